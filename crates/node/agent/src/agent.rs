@@ -9,27 +9,27 @@ use std::time::Duration;
 
 use icefield_cgroup::Groups;
 use icefield_dns::DnsServer;
+use icefield_runtime::accounts::Accounts;
+use icefield_runtime::data::{Home, access};
+use icefield_runtime::driver::{DriverHost, Drivers};
+use icefield_runtime::systemd::Systemd;
+use icefield_runtime::time::Alarm;
 use icefield_spec::Revision;
 use rustix::net::SocketType;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use crate::accounts::Accounts;
 use crate::activation::Activation;
 use crate::agent_loop::{AgentLoop, Alarms, Listeners};
 use crate::api::defer_accept;
-use crate::data::{Home, access, format};
 use crate::discovery::Discovery;
-use crate::driver::{DriverHost, Drivers};
 use crate::generation::GenerationChoice;
 use crate::metrics::Meter;
 use crate::replica::{Launcher, free_address};
 use crate::shutdown::Shutdown;
-use crate::systemd::Systemd;
-use crate::time::Alarm;
 use crate::volumes::removal;
-use crate::{AgentConfig, AgentError, DnsConfig, GuestConfig, NixConfig, ServiceUsers};
+use crate::{AgentConfig, AgentError, DnsConfig, GuestConfig, NixConfig, ServiceUsers, format};
 
 /// The number of attempts to lock the data folder, and the pause between them.
 const LOCK_TRIES: u32 = 20;
@@ -61,7 +61,7 @@ impl Agent {
         format::mark(&home)?;
         let lock = lock(&home).await?;
         removal::delete_removed(&home);
-        crate::data::trash::empty(&home);
+        icefield_runtime::data::trash::empty(&home);
         let generation = GenerationChoice::open(&home, config.node.clone(), config.timings.clone());
         if let Some(plan) = generation.plan().filter(|plan| plan.node != config.node) {
             return Err(AgentError::OtherNode { folder: data, owner: plan.node.clone(), node: config.node });

@@ -4,9 +4,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use icefield_runtime::driver::sandbox::run_tool;
 use rustix::fs::{MemfdFlags, memfd_create};
-
-use crate::driver::sandbox::run_tool;
 
 /// Runs a script with the program `nft`, as one transaction. It blocks.
 pub(crate) fn apply(nft: &Path, script: &str) -> io::Result<()> {

@@ -21,7 +21,7 @@ use icefield_client::{Client, Http};
 use icefield_cluster::{State, changed_keys};
 use icefield_raft::Leader;
 use icefield_spec::Name;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -1,12 +1,12 @@
 use std::collections::BTreeSet;
 
 use icefield_plan::{GenerationNumber, PlannedSystem, ReplicaId};
+use icefield_runtime::time::Uptime;
 use icefield_spec::{Millis, StorePath};
 use serde::{Deserialize, Serialize};
 
 use super::clock::{Clock, Deadline};
 use super::step::Step;
-use crate::time::Uptime;
 
 /// The number of times that a step is tried before the attempt goes back or fails.
 const TRIES: u32 = 3;

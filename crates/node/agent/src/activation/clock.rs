@@ -1,7 +1,6 @@
+use icefield_runtime::time::Uptime;
 use icefield_spec::{Millis, Timestamp};
 use serde::{Deserialize, Serialize};
-
-use crate::time::Uptime;
 
 /// The current time, in a form that is still useful after a restart of the machine.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use icefield_nix::{Sources, boot_settings};
+use icefield_runtime::time::{Uptime, since_1970};
 use icefield_spec::{BootSettings, StorePath};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::Command;
@@ -15,7 +16,6 @@ use super::attempt::{MachineChange, MachineState, PreviousSystem};
 use super::clock::Clock;
 use super::{failed_units, orphans};
 use crate::exchange::Exchange;
-use crate::time::{Uptime, since_1970};
 
 /// The number of characters of a command's error that are kept for the message.
 const OUTPUT: usize = 400;

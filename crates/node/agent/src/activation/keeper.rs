@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use icefield_api::{SystemReport, SystemState};
 use icefield_plan::{GenerationNumber, PlannedSystem, ReplicaId};
+use icefield_runtime::data::record::{self, Durability};
+use icefield_runtime::time::Uptime;
 use icefield_spec::{Health, Millis, Probe};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -16,9 +18,7 @@ use super::failed_units;
 use super::host::{Host, HostError, SystemConfig};
 use super::rollback_timer::RollbackTimer;
 use super::step::Step;
-use crate::data::record::{self, Durability};
 use crate::exchange::Exchange;
-use crate::time::Uptime;
 
 /// The time since the last contact with a server after which a node no longer counts as connected.
 const CONTACT: Millis = Millis::new(10_000);

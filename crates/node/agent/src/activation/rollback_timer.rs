@@ -3,8 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use icefield_runtime::data::record;
+
 use super::attempt::Attempt;
-use crate::data::record;
 
 /// The time after the agent's own deadline that it has for its own rollback, in seconds.
 const MARGIN: u64 = 120;

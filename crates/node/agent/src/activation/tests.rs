@@ -5,13 +5,13 @@ mod system;
 use std::collections::BTreeSet;
 
 use icefield_plan::{GenerationNumber, PlannedSystem};
+use icefield_runtime::time::Uptime;
 use icefield_spec::{Millis, StorePath, Timestamp};
 use proptest::prelude::*;
 
 use super::attempt::{Attempt, MachineChange, MachineState, PreviousSystem};
 use super::clock::Clock;
 use super::step::Step;
-use crate::time::Uptime;
 
 fn system(letter: char) -> StorePath {
     StorePath::new(&format!("/nix/store/{}-nixos-system", String::from(letter).repeat(32))).unwrap()

@@ -1,11 +1,11 @@
 //! The part of the agent's loop that ends the agent, with its replicas or without them.
 
 use icefield_cgroup::Groups;
+use icefield_runtime::data::private;
+use icefield_runtime::driver::shut_down_drivers;
 
 use super::AgentLoop;
 use super::server_link::ServerLink;
-use crate::driver::shut_down_drivers;
-use crate::secrets::private;
 
 impl AgentLoop {
     /// Ends the agent after its replicas have stopped.

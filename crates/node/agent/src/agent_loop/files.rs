@@ -3,14 +3,15 @@
 use std::fmt::Display;
 
 use icefield_plan::{NodePlan, ReplicaId};
+use icefield_runtime::NotStarted;
+use icefield_runtime::launch::RunOrder;
+use icefield_runtime::log::make_room;
 use icefield_spec::Reload;
 
 use super::renderer::RenderPurpose;
 use super::{AgentLoop, RenderedFiles};
-use crate::driver::NotStarted;
 use crate::files::{RenderedFile, send_reload_signal, write_changed};
 use crate::replica::Run;
-use crate::shim::{RunOrder, make_room};
 
 impl AgentLoop {
     /// Schedules a check of the files of all running replicas. Changes that come until then are written together.

@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::core::Moment;
+use icefield_runtime::time::Moment;
 
 /// The time for which a port is left alone after a program outside the cluster was found to use it.
 const AVOIDED_FOR: Duration = Duration::from_secs(600);

@@ -4,11 +4,10 @@
 use std::time::Duration;
 
 use icefield_cgroup::{groups_of, killed_singly, last_killed, memory_kills, with_subgroups};
+use icefield_runtime::time::{Moment, align_down};
 
 use super::AgentLoop;
-use crate::core::Moment;
 use crate::replica::Run;
-use crate::time::align_down;
 
 /// The interval between checks. Only machines where the kernel kills single processes need them: those with version 1 of control
 /// groups, and those where systemd runs replicas.

@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use icefield_fs::untrusted::remove_tree;
 use icefield_plan::{NodePlan, PlannedMesh, PlannedReplica, ReplicaId};
+use icefield_runtime::data::{Home, access, record};
+use icefield_runtime::driver::bridge_address;
 use icefield_spec::{LocalService, Mesh, MeshConfig, Name, Run, ServiceName, Unit};
 use tokio::sync::watch;
 
 use super::AgentLoop;
 use super::server_link::set;
-use crate::data::{Home, access, record};
-use crate::driver::bridge_address;
 use crate::mesh::{AddressBook, Firewall, MeshInput, MeshState, MeshTargets};
 use crate::replica::listening_addresses;
 

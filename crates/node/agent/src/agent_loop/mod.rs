@@ -26,6 +26,7 @@ use std::sync::Arc;
 
 use icefield_clock::ClockMonitor;
 use icefield_plan::Generation;
+use icefield_runtime::time::{Alarm, Moment, Uptime, since_1970};
 use icefield_spec::Timestamp;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -46,7 +47,7 @@ use self::tasks::Tasks;
 use self::volumes::VolumeScans;
 use crate::AgentConfig;
 use crate::activation::Activation;
-use crate::core::{Action, InitialState, Moment, NodeState, NodeTarget, decide};
+use crate::core::{Action, InitialState, NodeState, NodeTarget, decide};
 use crate::discovery::Discovery;
 use crate::files::ReloadSchedule;
 use crate::generation::GenerationChoice;
@@ -57,7 +58,6 @@ use crate::replica::{Adopted, Launcher, Run, Teams, adopt};
 use crate::servers::AnsweredHeartbeat;
 use crate::shutdown::{Shutdown, machine_stops};
 use crate::systemd::Drift;
-use crate::time::{Alarm, Uptime, since_1970};
 use crate::volumes::{Copies, VolumeHolds, VolumeStore};
 
 /// The agent's main loop.

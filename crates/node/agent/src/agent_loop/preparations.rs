@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use icefield_plan::NodePlan;
+use icefield_runtime::driver::Drivers;
 use icefield_spec::{Revision, Unit};
 use tokio::sync::{Mutex, oneshot};
 
 use super::{AgentEvent, Tasks};
-use crate::driver::Drivers;
 
 /// The pause after the first failure, and the longest pause. An attempt can take minutes of the disk's time.
 const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(120));

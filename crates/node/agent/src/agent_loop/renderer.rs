@@ -2,12 +2,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use icefield_plan::ReplicaId;
+use icefield_runtime::launch::Incarnation;
 use icefield_spec::Revision;
 use icefield_worker::TemplateWorker;
 use tokio::sync::Semaphore;
 
 use super::{AgentEvent, Tasks};
-use crate::core::Incarnation;
 use crate::files::{Drafts, FileError, RenderedFile};
 
 /// Renders the templates of replicas in the background.

@@ -2,16 +2,16 @@
 
 use icefield_api::Heartbeat;
 use icefield_plan::ReplicaId;
+use icefield_runtime::NotStarted;
+use icefield_runtime::launch::{Incarnation, Outcome};
 use icefield_spec::{Port, Revision};
 use tokio::time::Instant;
 
 use super::renderer::RenderPurpose;
 use super::{AgentEvent, AgentLoop, CheckedRun, watch_memory};
-use crate::core::{CheckResult, Event, Incarnation};
-use crate::driver::NotStarted;
+use crate::core::{CheckResult, Event};
 use crate::files::RenderedFile;
 use crate::replica::{NumberedRunEvent, RunEvent, used_ports_from};
-use crate::shim::Outcome;
 
 impl AgentLoop {
     /// Begins to start a replica: at once, or after its templates are rendered.

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use icefield_nix::Nix;
 use icefield_plan::{NodePlan, ReplicaId};
+use icefield_runtime::data::{Home, is_under_pressure};
+use icefield_runtime::time::Moment;
 use icefield_spec::{SecretVersion, ServiceName, StorePath, Unit};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -12,8 +14,6 @@ use super::AgentLoop;
 use super::preparations::Preparations;
 use super::server_link::set;
 use crate::closures::{Closures, planned_closures};
-use crate::core::Moment;
-use crate::data::{Home, is_under_pressure};
 use crate::discovery::{EndpointFiles, used_services};
 use crate::mesh::MeshTargets;
 use crate::secrets::SecretStore;

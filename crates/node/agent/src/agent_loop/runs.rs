@@ -6,18 +6,19 @@ use std::sync::Arc;
 
 use icefield_api::TraceParent;
 use icefield_plan::{NodePlan, ReplicaId};
+use icefield_runtime::NotStarted;
+use icefield_runtime::data::ReplicaHome;
+use icefield_runtime::driver::driver_of;
+use icefield_runtime::launch::{RunOrder, renew_private_tmp};
+use icefield_runtime::process::Process;
+use icefield_runtime::time::{Uptime, since_1970};
 use icefield_spec::{Health, Millis, NixosContainer, Probe, Revision};
 use tokio::task::spawn_blocking;
 
 use super::{AgentEvent, CheckedRun, Tasks};
 use crate::core::{CheckKind, CheckResult, NodeState};
-use crate::data::ReplicaHome;
-use crate::driver::{NotStarted, driver_of};
 use crate::probe::{CheckedReplica, run_check};
-use crate::process::Process;
 use crate::replica::{NumberedRunEvent, Run, RunEvent, RunParameters, RunWatch, Teams, await_end, await_ready, launch};
-use crate::shim::{RunOrder, renew_private_tmp};
-use crate::time::{Uptime, since_1970};
 use crate::volumes::{Mounter, change_owner_of_folders};
 use crate::{AgentConfig, systemd};
 

@@ -9,6 +9,8 @@ use futures_util::FutureExt as _;
 use icefield_api::{AgentUrl, Heartbeat, HeartbeatReply, Line, TrustRevisions};
 use icefield_client::{IdentityFolder, Keeper, Keyring};
 use icefield_plan::GenerationNumber;
+use icefield_runtime::process::boot_id;
+use icefield_runtime::time::{Alarm, Uptime};
 use icefield_spec::{Revision, ServiceName};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -21,10 +23,8 @@ use crate::exchange::Exchange;
 use crate::host::{FirewallKeeper, guard_metadata, keep_registered};
 use crate::mesh::MeshKeeper;
 use crate::metrics::{send_samples, serve_metrics};
-use crate::process::boot_id;
 use crate::secrets::SecretFetcher;
 use crate::servers::{GenerationFollower, Heartbeats, NodeWatcher, Report, Servers, keep_servers_current};
-use crate::time::{Alarm, Uptime};
 use crate::{session, usage, volumes};
 
 /// The sockets on which an agent listens.

@@ -7,13 +7,13 @@ use std::time::Duration;
 use icefield_api::Heartbeat;
 use icefield_cgroup::Groups;
 use icefield_plan::ReplicaId;
+use icefield_runtime::data::record::{self, Durability};
+use icefield_runtime::launch::RunOrder;
+use icefield_runtime::time::Moment;
 use icefield_spec::{Bytes, Size};
 
 use super::AgentLoop;
-use crate::core::Moment;
-use crate::data::record::{self, Durability};
 use crate::replica::Run;
-use crate::shim::RunOrder;
 
 /// The time for which a kill is reported. It outlasts a change of the leader.
 const REPORTED_FOR: Duration = Duration::from_secs(60);

@@ -2,13 +2,13 @@ use std::future::pending;
 use std::sync::Arc;
 
 use icefield_api::SystemReport;
+use icefield_runtime::time::Uptime;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::server_link::set;
 use crate::activation::{Activation, ActivationInput};
 use crate::exchange::Exchange;
-use crate::time::Uptime;
 
 /// The activation of the node's NixOS system, if this agent does that.
 pub(super) struct NodeSystem {

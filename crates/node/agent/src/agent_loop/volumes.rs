@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use icefield_api::{VolumeFault, VolumeInventory, VolumeOwner};
 use icefield_plan::{NodePlan, PlannedReplica, PlannedVolume, ReplicaId};
+use icefield_runtime::NotStarted;
+use icefield_runtime::time::Moment;
 use icefield_spec::{Name, Unit};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
 use super::{AgentEvent, AgentLoop};
-use crate::core::Moment;
-use crate::driver::NotStarted;
 use crate::volumes::{
     NodeVolumes, Oversized, ReplicaVolumes, Scan, SentVolume, VolumeLimit, VolumeStore, WantedVolume,
 };

@@ -3,12 +3,12 @@ use std::io;
 use std::path::PathBuf;
 
 use icefield_api::LogEntry;
+use icefield_runtime::log::LineTimes;
+use icefield_runtime::time::since_1970;
 use icefield_spec::Timestamp;
 use regex::bytes::{Regex, RegexBuilder};
 
 use super::logs::{LogReader, Piece};
-use crate::shim::LineTimes;
-use crate::time::since_1970;
 
 /// The conditions for the lines of a log.
 #[derive(Debug, Clone, Default)]
@@ -246,7 +246,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::shim::{LogLimits, write_log};
+    use icefield_runtime::log::{LogLimits, RotatingLog};
 
     const fn at(millis: u64) -> Timestamp {
         Timestamp::from_millis(1_798_113_600_000 + millis)
@@ -256,7 +256,9 @@ mod tests {
     fn written(folder: &Path, numbers: std::ops::Range<u64>) -> PathBuf {
         let path = folder.join("log");
         let pieces = numbers.map(|number| (at(number * 1000), format!("{number}\n")));
-        write_log(&path, LogLimits { file_bytes: 20, files: 4 }, pieces);
+        let mut log = RotatingLog::new(path.clone(), LogLimits { file_bytes: 20, files: 4 });
+        pieces.for_each(|(at, text)| log.write_at(at, text.as_bytes()));
+        drop(log);
         path
     }
 

@@ -12,6 +12,7 @@ use futures_util::stream::unfold;
 use futures_util::{Stream, TryStreamExt as _};
 use icefield_api::{ErrorCode, LogEntry, TIMED_LOG};
 use icefield_plan::ReplicaId;
+use icefield_runtime::data::Home;
 use icefield_spec::{ServiceName, Timestamp};
 use serde::Deserialize;
 use tokio::sync::Semaphore;
@@ -20,7 +21,6 @@ use tokio::task::spawn_blocking;
 use super::log_lines::{FoundLines, LineFilter, LogLines};
 use super::logs::LogReader;
 use super::routes::error_response;
-use crate::data::Home;
 use crate::replica::ended_logs;
 
 /// The interval at which a followed log is checked for new output.

@@ -5,9 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use icefield_fs::untrusted::nonblocking;
+use icefield_runtime::log::rotated;
 use icefield_spec::Timestamp;
-
-use crate::shim::rotated;
 
 /// A piece of a log file.
 #[derive(Debug, Default)]

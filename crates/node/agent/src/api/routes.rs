@@ -7,11 +7,11 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::get;
 use icefield_api::{ErrorBody, ErrorCode, PastGeneration};
+use icefield_runtime::data::Home;
 
 use super::log_route::logs;
 use crate::SystemConfig;
 use crate::activation::closure;
-use crate::data::Home;
 use crate::generation::past;
 
 /// Returns the routes of the agent's own API.

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use icefield_cache::UnpackedPackages;
 use icefield_nix::{Nix, NixConfig, NixError, Sources};
+use icefield_runtime::data::access;
 use icefield_spec::StorePath;
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use crate::agent_loop::AgentEvent;
-use crate::data::access;
 use crate::exchange::Exchange;
 use crate::servers::retry_pause;
 
@@ -171,9 +171,9 @@ mod tests {
 
     use super::*;
     use crate::Security;
-    use crate::data::Home;
     use crate::exchange::ExchangeConfig;
     use crate::servers::Servers;
+    use icefield_runtime::data::Home;
 
     fn path() -> StorePath {
         "/nix/store/d8saylrbwdk1qrhr29965vdb9ahx5y0d-web".parse().unwrap()

@@ -1,8 +1,10 @@
 use icefield_plan::{NodePlan, PlannedReplica, ReplicaId};
+use icefield_runtime::launch::Incarnation;
+use icefield_runtime::time::Moment;
 use icefield_spec::{Health, Unit};
 
 use super::replica::{Phase, Replica};
-use super::{CheckKind, Incarnation, Moment, NodeState, Timings};
+use super::{CheckKind, NodeState, Timings};
 
 /// A step that the agent must carry out.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,10 +1,10 @@
 use std::time::Duration;
 
 use icefield_api::ReplicaState;
+use icefield_runtime::time::{Moment, align_down};
 use icefield_spec::{Health, Unit};
 
-use super::{Moment, Timings};
-use crate::time::align_down;
+use super::Timings;
 
 /// The result of one health check.
 #[derive(Debug, Clone, PartialEq, Eq)]

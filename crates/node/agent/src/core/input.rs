@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use icefield_api::Exit;
+use icefield_runtime::launch::Incarnation;
 use icefield_spec::{Health, Millis};
 
-use super::{CheckKind, CheckResult, Incarnation};
+use super::{CheckKind, CheckResult};
 
 /// The state in which a starting agent finds a replica.
 #[derive(Debug, Clone)]

@@ -2,10 +2,11 @@ use std::collections::BTreeMap;
 
 use icefield_api::{Line, ReplicaReport, ReplicaState};
 use icefield_plan::ReplicaId;
+use icefield_runtime::time::Moment;
 use icefield_spec::{Health, Millis, Revision};
 
 use super::replica::{Phase, Replica};
-use super::{CheckKind, Event, InitialState, Moment, Timings};
+use super::{CheckKind, Event, InitialState, Timings};
 
 /// The state of all replicas on this node, as the agent knows it.
 #[derive(Debug, Clone)]

@@ -1,12 +1,14 @@
 use std::time::Duration;
 
 use icefield_api::{Exit, ReplicaState};
+use icefield_runtime::launch::Incarnation;
+use icefield_runtime::time::Moment;
 use icefield_spec::{Millis, RestartPolicy, Unit};
 
 use super::backoff::Backoff;
 use super::crash_loop::CrashLoop;
 use super::health_state::Checks;
-use super::{CheckKind, Event, Incarnation, InitialState, Moment, Timings};
+use super::{CheckKind, Event, InitialState, Timings};
 
 /// The state machine of one replica.
 ///

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use icefield_api::Endpoints;
 use icefield_plan::{Endpoint, NodePlan};
+use icefield_runtime::data::record::{self, RecordError};
+use icefield_runtime::data::{Home, access};
 use icefield_spec::{Revision, ServiceName};
 
-use crate::data::record::{self, RecordError};
-use crate::data::{Home, access};
 use crate::mesh::{MeshTargets, through_mesh};
 
 /// The files that tell replicas the endpoints of the services they use.

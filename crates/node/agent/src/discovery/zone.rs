@@ -9,6 +9,8 @@ use icefield_api::{EndpointNews, EndpointWatch, Endpoints};
 use icefield_client::jitter;
 use icefield_dns::Zone;
 use icefield_plan::Endpoint;
+use icefield_runtime::data::Home;
+use icefield_runtime::data::record::{self, Durability};
 use icefield_spec::{Name, Revision, ServiceName};
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
@@ -18,8 +20,6 @@ use tokio::time::{Instant, sleep, timeout};
 use super::following::AskedServices;
 use super::host_names::HostNames;
 use crate::Timings;
-use crate::data::Home;
-use crate::data::record::{self, Durability};
 use crate::mesh::{MeshTargets, through_mesh};
 use crate::servers::{Servers, retry_pause};
 

@@ -23,6 +23,7 @@ use icefield_cache::{
 };
 use icefield_fs::untrusted::remove_tree;
 use icefield_nix::{NixConfig, Sources};
+use icefield_runtime::data::Home;
 use icefield_spec::{Name, StorePath};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpListener;
@@ -32,7 +33,6 @@ pub(crate) use self::local_cache::LocalCache;
 use self::peer_security::PeerSecurity;
 use self::read_only_cache::read_only_cache;
 use crate::Security;
-use crate::data::Home;
 use crate::servers::Servers;
 
 /// The settings for exchanging closures with other nodes.

@@ -3,6 +3,8 @@ use std::path::Path;
 
 use icefield_api::SecretValue;
 use icefield_plan::Endpoint;
+use icefield_runtime::NotStarted;
+use icefield_runtime::data::{Home, record};
 use icefield_spec::template::{Peer, TemplateData, TemplateError};
 use icefield_spec::{
     Bytes, FileContent, FileMode, Name, ReplicaContext, Revision, Run, ServiceName, ServiceRef, Unit, replica_variables,
@@ -10,8 +12,6 @@ use icefield_spec::{
 use zeroize::Zeroizing;
 
 use super::{FileError, RenderedFile};
-use crate::data::{Home, record};
-use crate::driver::NotStarted;
 
 /// The data that files are made from, besides the unit and the replica.
 pub(crate) struct FileData<'a> {
@@ -186,7 +186,7 @@ mod tests {
     use icefield_spec::{Bytes, ConfigFile, Cpu, FileMode, ReplicaIndex, Run};
 
     use super::*;
-    use crate::data::Access;
+    use icefield_runtime::data::Access;
 
     fn name<N: std::str::FromStr<Err = icefield_spec::InvalidName>>(text: &str) -> N {
         text.parse().unwrap()

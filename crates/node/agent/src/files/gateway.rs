@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use icefield_api::SecretValue;
 use icefield_plan::PlannedGateway;
+use icefield_runtime::NotStarted;
+use icefield_runtime::driver::DriverHost;
 use icefield_spec::{FileMode, Name, ProxyConfig, ServiceName};
 use zeroize::Zeroizing;
 
 use super::RenderedFile;
-use crate::driver::{DriverHost, NotStarted};
 
 /// Returns the file in `folder` that the proxy of the gateway `name` follows. The proxy notices changes by itself.
 pub(crate) fn proxy_config(

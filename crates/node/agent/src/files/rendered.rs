@@ -4,11 +4,11 @@ use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 use icefield_fs::untrusted::nonblocking;
+use icefield_runtime::data::Access;
 use icefield_spec::Reload;
 use zeroize::Zeroizing;
 
 use super::FileError;
-use crate::data::Access;
 
 /// A file with its intended content.
 pub(crate) struct RenderedFile {

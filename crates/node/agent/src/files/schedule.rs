@@ -2,9 +2,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use icefield_plan::ReplicaId;
+use icefield_runtime::time::Moment;
 
 use crate::Timings;
-use crate::core::Moment;
 
 /// Schedules the updates of replicas' files, and the restarts that these cause.
 ///

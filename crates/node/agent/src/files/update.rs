@@ -1,10 +1,10 @@
 use icefield_plan::ReplicaId;
+use icefield_runtime::data::Access;
+use icefield_runtime::process::{Process, signal_alone};
 use icefield_spec::{Reload, ReloadSignal};
 use rustix::process::Signal;
 
 use super::{FileError, RenderedFile};
-use crate::data::Access;
-use crate::process::{Process, signal_alone};
 
 /// Writes the files whose content has changed. Returns the reload actions that they ask for, each once.
 pub(crate) fn write_changed(id: &ReplicaId, files: &[RenderedFile], access: Access) -> Result<Vec<Reload>, FileError> {

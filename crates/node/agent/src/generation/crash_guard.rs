@@ -1,8 +1,8 @@
 use std::path::PathBuf;
 
-use crate::core::Moment;
-use crate::data::record::{self, Durability};
 use icefield_plan::GenerationNumber;
+use icefield_runtime::data::record::{self, Durability};
+use icefield_runtime::time::Moment;
 
 /// Records on disk that a generation is being applied, until the agent has run well with it for a while.
 ///

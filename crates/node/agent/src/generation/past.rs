@@ -5,10 +5,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use icefield_plan::{Generation, GenerationNumber};
+use icefield_runtime::data::record::{self, Durability, RecordError};
 use icefield_spec::StorePath;
 
 use crate::closures::planned_closures;
-use crate::data::record::{self, Durability, RecordError};
 
 /// The number of generations that are kept.
 const LIMIT: usize = 20;

@@ -3,11 +3,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use icefield_plan::{Generation, GenerationNumber, PLAN_SCHEMA};
+use icefield_runtime::data::Home;
+use icefield_runtime::data::record::{self, Durability, RecordError};
 use icefield_spec::Name;
 
 use super::refusal::{GenerationRefusal, RefusalReason};
-use crate::data::Home;
-use crate::data::record::{self, Durability, RecordError};
 
 /// The newest generation that the node has accepted, kept on disk.
 #[derive(Debug)]

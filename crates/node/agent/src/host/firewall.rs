@@ -11,16 +11,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use icefield_plan::NodePlan;
+use icefield_runtime::accounts::SERVICE_UIDS;
+use icefield_runtime::data::record::{self, Durability};
+use icefield_runtime::driver::Drivers;
 use icefield_spec::{Name, Protocols};
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::sshd::sshd_ports;
-use crate::accounts::SERVICE_UIDS;
 use crate::agent_loop::AgentEvent;
-use crate::data::record::{self, Durability};
-use crate::driver::Drivers;
 use crate::nftables;
 use crate::replica::used_addresses;
 use crate::servers::Servers;

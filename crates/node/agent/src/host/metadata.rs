@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use icefield_runtime::accounts::{ContainerIds, SERVICE_UIDS, TENANT_REQUESTS_UID};
+use icefield_runtime::driver::Drivers;
 use icefield_spec::CLOUD_METADATA_NETWORKS;
 use tokio::task::spawn_blocking;
 
-use crate::accounts::{ContainerIds, SERVICE_UIDS, TENANT_REQUESTS_UID};
-use crate::driver::Drivers;
 use crate::nftables;
 
 /// The time after which the table is written again, since a reload of the machine's own firewall deletes all tables.

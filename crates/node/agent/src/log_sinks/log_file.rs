@@ -6,11 +6,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use icefield_fs::untrusted::nonblocking;
 use icefield_plan::ReplicaId;
+use icefield_runtime::data::Home;
+use icefield_runtime::log::{LineTimes, rotated};
 use icefield_spec::Timestamp;
 
-use crate::data::Home;
 use crate::replica::ended_logs;
-use crate::shim::{LineTimes, rotated};
 
 /// A file of a replica's log.
 #[derive(Debug)]

@@ -22,6 +22,7 @@ use std::sync::Arc;
 
 use icefield_api::LogSinkTrouble;
 use icefield_plan::NodePlan;
+use icefield_runtime::data::Home;
 use icefield_spec::{LogSink, ServiceName};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
@@ -32,7 +33,6 @@ use self::reader::Reader;
 pub(crate) use self::worker::SinkReport;
 use self::worker::{Order, Worker};
 use crate::agent_loop::AgentEvent;
-use crate::data::Home;
 use crate::replica::Teams;
 use crate::secrets::SecretStore;
 

@@ -4,13 +4,13 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 
 use icefield_plan::{NodePlan, ReplicaId};
+use icefield_runtime::data::Home;
+use icefield_runtime::data::record::{self, Durability};
+use icefield_runtime::time::since_1970;
 use icefield_spec::{LogSink, ServiceName, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::log_file::LogFile;
-use crate::data::Home;
-use crate::data::record::{self, Durability};
-use crate::time::since_1970;
 
 /// The output that a log sink has accepted from this node. It is kept on disk, so that the next agent continues there.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use icefield_plan::ReplicaId;
+use icefield_runtime::data::Home;
 use icefield_spec::{LogSink, ServiceName};
 
 use super::line::LogLine;
 use super::log_file::{LogFile, open_log};
 use super::progress::{Position, Progress};
-use crate::data::Home;
 use crate::replica::ended_logs;
 
 /// Reads the output that a log sink has not accepted yet.

@@ -4,10 +4,9 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 
 use icefield_plan::Endpoint;
+use icefield_runtime::data::record::{self, Durability};
 use icefield_spec::{Gateway, MeshAddresses, MeshTarget, Name, Protocols, ServiceName};
 use serde::{Deserialize, Serialize};
-
-use crate::data::record::{self, Durability};
 
 /// The addresses of the services that this node calls through the mesh.
 pub(crate) type MeshTargets = BTreeMap<ServiceName, MeshAddresses>;

@@ -3,11 +3,11 @@ use std::fmt::Display;
 use std::io;
 use std::path::PathBuf;
 
+use icefield_runtime::network::netlink;
 use icefield_spec::{Mesh, MeshConfig};
 
 use super::MeshInput;
 use super::addresses::REDIRECTED;
-use crate::driver::sandbox::netlink;
 use crate::nftables;
 
 /// The statements that delete the table `icefield_mesh` of a family, whether it exists or not.

@@ -10,6 +10,9 @@ use icefield_api::{DeniedCalls, Line, ServiceCertificateRequest};
 use icefield_client::Keyring;
 use icefield_pki::{Fingerprint, KeyPair, ServiceCredential};
 use icefield_plan::ReplicaId;
+use icefield_runtime::data::{Access, Home, private};
+use icefield_runtime::driver::Drivers;
+use icefield_runtime::time::since_1970;
 use icefield_spec::{Bytes, DeniedCall, Gateway, MeshConfig, MeshReport, Name, ProxyConfig, Revision, ServiceName};
 use rustix::fs::{Mode, OFlags};
 use tokio::sync::{mpsc, watch};
@@ -18,12 +21,8 @@ use tokio::time::{Instant, timeout};
 
 use super::Firewall;
 use crate::agent_loop::AgentEvent;
-use crate::data::{Access, Home};
-use crate::driver::Drivers;
 use crate::files::proxy_file;
-use crate::secrets::private;
 use crate::servers::Servers;
-use crate::time::since_1970;
 
 /// The memory that the proxy must have for each connection, in bytes. Refusing one is better than being killed with all.
 const CONNECTION: u64 = 64 << 10;

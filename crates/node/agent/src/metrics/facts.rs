@@ -7,11 +7,11 @@ use std::time::Instant;
 use icefield_api::{LastExit, TraceParent};
 use icefield_metrics::exposition::image_of;
 use icefield_plan::{NodePlan, ReplicaId};
+use icefield_runtime::data::Home;
+use icefield_runtime::launch::Outcome;
 use icefield_spec::{Bytes, Millis, Name, Revision};
 
 use crate::core::NodeState;
-use crate::data::Home;
-use crate::shim::Outcome;
 use crate::volumes::VolumeDirectories;
 
 /// The facts about the planned replicas, and the node's own counts.

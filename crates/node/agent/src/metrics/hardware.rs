@@ -4,8 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use icefield_api::Hardware;
-
-use crate::time::since_1970;
+use icefield_runtime::time::since_1970;
 
 /// Reads the counters below `sys`, where sysfs is mounted. Those that the kernel does not have count as 0.
 ///

@@ -19,6 +19,7 @@ use axum::routing::get;
 use icefield_api::ErrorCode;
 use icefield_dns::QueryCounts;
 use icefield_plan::ReplicaId;
+use icefield_runtime::data::Home;
 use icefield_spec::{MetricsEndpoint, Name, ReplicaIndex, ServiceName};
 use parking_lot::{Mutex, MutexGuard};
 
@@ -27,7 +28,6 @@ pub(crate) use self::listener::serve_metrics;
 pub(crate) use self::sampler::send_samples;
 use self::volumes::VolumeUse;
 use crate::api::error_response;
-use crate::data::Home;
 use crate::usage::{KnownRuns, running};
 
 /// The source of this node's metrics. The agent's loop tells it what only the loop knows.

@@ -9,6 +9,8 @@ use icefield_api::operations::SendSample;
 use icefield_api::{NodeSample, SampleOrder, ServiceSample};
 use icefield_metrics::summary::{Totals, add_sample};
 use icefield_plan::ReplicaId;
+use icefield_runtime::launch::RunOrder;
+use icefield_runtime::time::since_1970;
 use icefield_spec::{Flow, GatewayReport, Mesh, MetricsEndpoint};
 use rustix::fs::statvfs;
 use tokio::task::JoinSet;
@@ -16,8 +18,6 @@ use tokio::task::JoinSet;
 use super::scrape::{ScrapeError, scrape};
 use super::{Meter, round_trips};
 use crate::servers::Servers;
-use crate::shim::RunOrder;
-use crate::time::since_1970;
 use crate::usage::Measured;
 
 /// The time until the first sample, and until the next one if no server has answered.

@@ -9,12 +9,12 @@ use hyper::header::{ACCEPT, CONNECTION, HOST, USER_AGENT};
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use icefield_metrics::text::{Reading, TextError, TextReader};
+use icefield_runtime::launch::RunOrder;
 use icefield_spec::MetricsEndpoint;
 use tokio::io::AsyncReadExt as _;
 use tokio::task::JoinSet;
 
 use crate::probe::Target;
-use crate::shim::RunOrder;
 
 /// The time for a whole scrape.
 const PATIENCE: Duration = Duration::from_secs(3);

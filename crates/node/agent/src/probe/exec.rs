@@ -2,14 +2,14 @@ use std::ffi::OsString;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use icefield_runtime::driver::find_program;
+use icefield_runtime::launch::{HELD_BACK, ProgramOrder};
 use icefield_spec::expand_all;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::AsyncReadExt as _;
 use tokio::process::Command;
 
 use super::CheckFailure;
-use crate::driver::find_program;
-use crate::shim::{HELD_BACK, ProgramOrder};
 
 /// The number of bytes of the command's standard error that are kept for the message.
 const OUTPUT: usize = 512;

@@ -2,10 +2,10 @@ use std::io;
 use std::process::ExitStatus;
 use std::time::Duration;
 
+use icefield_runtime::driver::NoProgram;
 use icefield_spec::{HttpCheck, InvalidReference, Millis, Name};
 
 use super::target::Target;
-use crate::driver::NoProgram;
 
 /// The reason for which a health check failed.
 #[derive(Debug, thiserror::Error)]

@@ -12,6 +12,7 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::sync::Arc;
 
+use icefield_runtime::launch::RunOrder;
 use icefield_spec::{Health, Probe};
 use tokio::time::timeout;
 
@@ -19,7 +20,6 @@ use self::failure::CheckFailure;
 pub(crate) use self::target::Target;
 pub(crate) use self::tls::verified;
 use crate::core::CheckResult;
-use crate::shim::RunOrder;
 
 /// The replica that is checked.
 #[derive(Debug)]

@@ -2,11 +2,11 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use icefield_runtime::launch::RunOrder;
 use icefield_spec::Name;
 use tokio::net::{TcpStream, lookup_host};
 
 use super::CheckFailure;
-use crate::shim::RunOrder;
 
 /// A port of a replica, as a check reaches it.
 #[derive(Debug, Clone)]

@@ -3,18 +3,18 @@ use std::time::Duration;
 use icefield_api::Exit;
 use icefield_cgroup::Leftovers;
 use icefield_plan::ReplicaId;
+use icefield_runtime::data::{ReplicaHome, record};
+use icefield_runtime::driver::sandbox::RunProgress;
+use icefield_runtime::launch::{ProcessRecord, RunOrder};
+use icefield_runtime::process::{Process, lock_holder};
+use icefield_runtime::time::since_1970;
 use icefield_spec::Millis;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::supervisor::{kill_leftovers, outcome};
 use super::watch::RunWatch;
 use crate::core::InitialState;
-use crate::data::{ReplicaHome, record};
-use crate::driver::sandbox::RunProgress;
-use crate::process::{Process, lock_holder};
-use crate::shim::{ProcessRecord, RunOrder};
 use crate::systemd;
-use crate::time::since_1970;
 
 /// The state in which an earlier agent left a replica.
 pub(crate) struct Adopted {

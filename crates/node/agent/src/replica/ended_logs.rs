@@ -13,10 +13,9 @@ use std::time::Duration;
 use icefield_api::Heartbeat;
 use icefield_fs::untrusted::remove_tree;
 use icefield_plan::ReplicaId;
+use icefield_runtime::data::{Home, ReplicaHome, replica_of};
+use icefield_runtime::time::Moment;
 use icefield_spec::{Bytes, Millis, Timestamp};
-
-use crate::core::Moment;
-use crate::data::{Home, ReplicaHome, replica_of};
 
 /// The limits for the output of replicas that no longer run on the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,16 +3,15 @@ use std::time::{Duration, Instant};
 
 use icefield_cgroup::{Groups, Leftovers};
 use icefield_plan::ReplicaId;
+use icefield_runtime::data::record::{self, Durability};
+use icefield_runtime::data::{Home, ReplicaHome, private};
+use icefield_runtime::driver::shut_down_drivers;
+use icefield_runtime::launch::{ExitRecord, Outcome, ProcessRecord, RunOrder};
+use icefield_runtime::process::{Process, RunLock, kill_session, lock_holder, signal_group};
+use icefield_runtime::time::since_1970;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::AgentError;
-use crate::data::record::{self, Durability};
-use crate::data::{Home, ReplicaHome};
-use crate::driver::shut_down_drivers;
-use crate::process::{Process, RunLock, kill_session, lock_holder, signal_group};
-use crate::secrets::private;
-use crate::shim::{ExitRecord, Outcome, ProcessRecord, RunOrder};
-use crate::time::since_1970;
 
 /// The time that killed processes may take to end.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);

@@ -9,24 +9,26 @@ use icefield_api::TraceParent;
 use icefield_cgroup::Groups;
 use icefield_fs::untrusted::remove_tree;
 use icefield_plan::{NodePlan, PlannedReplica, ReplicaId};
+use icefield_runtime::accounts::Accounts;
+use icefield_runtime::data::access::{self, Access};
+use icefield_runtime::data::record::{self, Durability};
+use icefield_runtime::data::{Home, ReplicaHome, private, trash};
+use icefield_runtime::driver::{DriverOrder, Drivers, Launch};
+use icefield_runtime::launch::{HELD_BACK, Incarnation, ProgramOrder, RunOrder, SandboxOrder, Surroundings, UnitOrder};
+use icefield_runtime::log::record_time;
+use icefield_runtime::shim::extend_deadline;
+use icefield_runtime::systemd::{Systemd, SystemdError, UnitReplica};
+use icefield_runtime::time::{Uptime, since_1970};
+use icefield_runtime::{Account, NotStarted};
 use icefield_spec::{Bytes, Run, Size, Stop, StopSignal, StopTarget, Unit, replica_variables};
 
 use super::paths::ReplicaPaths;
 use super::ports::first_port_in_use;
 use super::{past_attempts, port_theft};
 use crate::LogLimits;
-use crate::accounts::{Account, Accounts};
-use crate::core::{Incarnation, drain};
-use crate::data::access::{self, Access};
-use crate::data::record::{self, Durability};
-use crate::data::{Home, ReplicaHome, trash};
-use crate::driver::sandbox::SandboxOrder;
-use crate::driver::{DriverOrder, Drivers, Launch, NotStarted};
+use crate::core::drain;
 use crate::files::{self, Drafts, FileData, FileError, RenderedFile};
-use crate::secrets::{SecretStore, SecretTexts, private, secret_variables, write_environment};
-use crate::shim::{HELD_BACK, ProgramOrder, RunOrder, Surroundings, extend_deadline, record_time};
-use crate::systemd::{Systemd, SystemdError, UnitOrder, UnitReplica};
-use crate::time::{Uptime, since_1970};
+use crate::secrets::{SecretStore, SecretTexts, secret_variables, write_environment};
 use crate::volumes::VolumeDirectories;
 
 /// The request to end that the monitor of a container or a virtual machine gets.

@@ -21,4 +21,4 @@ pub(crate) use ports::{listening_addresses, used_addresses, used_ports_from};
 pub(crate) use run::{NumberedRunEvent, Run, RunEvent};
 pub(crate) use supervisor::{await_end, await_ready, launch};
 pub(crate) use teams::Teams;
-pub(crate) use watch::{RunWatch, pidfd};
+pub(crate) use watch::RunWatch;

@@ -2,8 +2,7 @@
 
 use icefield_fs::untrusted::remove_tree;
 use icefield_plan::ReplicaId;
-
-use crate::data::{Home, trash};
+use icefield_runtime::data::{Home, trash};
 
 /// The number of attempts that are kept of each job.
 const LIMIT: usize = 10;

@@ -2,11 +2,11 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use icefield_plan::{NodePlan, ReplicaId};
+use icefield_runtime::data::Home;
+use icefield_runtime::driver::sandbox;
+use icefield_runtime::launch::Incarnation;
 use icefield_spec::{Name, ReplicaContext, Run, ServiceName, ServiceRef, Unit};
 
-use crate::core::Incarnation;
-use crate::data::Home;
-use crate::driver::sandbox;
 use crate::files;
 use crate::volumes::VolumeDirectories;
 

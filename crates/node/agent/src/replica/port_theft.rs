@@ -8,15 +8,15 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use icefield_plan::ReplicaId;
+use icefield_runtime::data::{Home, record};
+use icefield_runtime::launch::RunOrder;
+use icefield_runtime::process::{Process, lineage};
 use rustix::io::Errno;
 use rustix::net::SocketType;
 use tokio::time::sleep;
 
 use super::kill::KilledReplica;
 use super::ports::{PortUser, try_bind};
-use crate::data::{Home, record};
-use crate::process::{Process, lineage};
-use crate::shim::RunOrder;
 
 /// The time that a killed replica may take to give an address back, and the interval at which that is checked.
 const TIMEOUT: Duration = Duration::from_secs(2);

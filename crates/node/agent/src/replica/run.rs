@@ -4,15 +4,15 @@ use std::sync::Arc;
 use icefield_api::Exit;
 use icefield_cgroup::Leftovers;
 use icefield_plan::ReplicaId;
+use icefield_runtime::NotStarted;
+use icefield_runtime::data::ReplicaHome;
+use icefield_runtime::data::record::{self, Durability};
+use icefield_runtime::launch::{Outcome, RunOrder, StopRequest};
+use icefield_runtime::process::{Process, lock_holder, signal_group, signal_number};
+use icefield_runtime::shim::extend_deadline;
+use icefield_runtime::time::Uptime;
 use icefield_spec::Revision;
 use rustix::process::{Pid, Signal, kill_process};
-
-use crate::data::ReplicaHome;
-use crate::data::record::{self, Durability};
-use crate::driver::NotStarted;
-use crate::process::{Process, lock_holder, signal_group};
-use crate::shim::{Outcome, RunOrder, StopRequest, extend_deadline, signal_number};
-use crate::time::Uptime;
 
 /// A run of a replica that this agent manages.
 #[derive(Debug)]

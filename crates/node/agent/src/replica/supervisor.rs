@@ -4,17 +4,18 @@ use std::time::Duration;
 
 use icefield_api::Exit;
 use icefield_cgroup::Leftovers;
+use icefield_runtime::NotStarted;
+use icefield_runtime::data::{ReplicaHome, record};
+use icefield_runtime::driver::sandbox::RunProgress;
+use icefield_runtime::launch::{ExitRecord, Outcome, ProcessRecord, RunOrder, UnitOrder};
+use icefield_runtime::process::{Process, kill_session};
+use icefield_runtime::shim::STARTED;
 use icefield_spec::Millis;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::process::Command;
 
 use super::watch::RunWatch;
-use crate::data::{ReplicaHome, record};
-use crate::driver::NotStarted;
-use crate::driver::sandbox::RunProgress;
-use crate::process::{Process, kill_session};
-use crate::shim::{ExitRecord, Outcome, ProcessRecord, RunOrder, STARTED};
-use crate::systemd::{self, UnitOrder};
+use crate::systemd;
 
 /// The time that a supervisor may take to start its program.
 const START_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,10 +1,9 @@
 //! The secrets of replicas: getting them from the servers, and keeping them in memory for the programs.
 
 mod fetch;
-pub(crate) mod private;
 mod store;
 mod variables;
 
 pub(crate) use fetch::SecretFetcher;
 pub(crate) use store::SecretStore;
-pub(crate) use variables::{SecretTexts, environment_text, secret_variables, write_environment};
+pub(crate) use variables::{SecretTexts, secret_variables, write_environment};

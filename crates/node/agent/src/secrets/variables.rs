@@ -6,12 +6,11 @@ use std::path::Path;
 
 use icefield_api::SecretValue;
 use icefield_plan::ReplicaId;
+use icefield_runtime::data::Home;
+use icefield_runtime::launch::{SecretVariables, environment_text};
 use icefield_spec::{Bytes, Name, Unit};
 use serde::Serialize;
 use zeroize::Zeroizing;
-
-use crate::data::Home;
-use crate::shim::SecretVariables;
 
 const MAX_SIZE: u64 = 1 << 20;
 
@@ -65,27 +64,6 @@ pub(crate) fn write_environment(path: &Path, prefix: &str, variables: &SecretTex
     let text = environment_text(prefix, variables.iter().map(|(name, value)| (name, value.0.as_str())));
     let mut file = fs::OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(path)?;
     file.write_all(text.as_bytes())
-}
-
-/// Returns variables as the text of an environment file, which systemd and shells read alike.
-pub(crate) fn environment_text<'a>(
-    prefix: &str,
-    variables: impl Iterator<Item = (&'a String, &'a str)>,
-) -> Zeroizing<String> {
-    let mut text = Zeroizing::new(String::new());
-    for (name, value) in variables {
-        text.push_str(prefix);
-        text.push_str(name);
-        text.push_str("=\"");
-        for character in value.chars() {
-            if matches!(character, '"' | '\\' | '$' | '`') {
-                text.push('\\');
-            }
-            text.push(character);
-        }
-        text.push_str("\"\n");
-    }
-    text
 }
 
 /// A secret text. It can be serialised, but not printed.

@@ -8,6 +8,8 @@ use icefield_api::{
 };
 use icefield_client::{ClientError, HeartbeatStream, Pace};
 use icefield_plan::{GenerationNumber, ReplicaId};
+use icefield_runtime::data::DiskWatch;
+use icefield_runtime::time::{Alarm, Moment, Uptime, align_down};
 use icefield_spec::{Host, Millis, Name, Revision, ServiceName, Timestamp};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
@@ -16,9 +18,6 @@ use super::Servers;
 use super::clock::ClockNews;
 use crate::Timings;
 use crate::agent_loop::AgentEvent;
-use crate::core::Moment;
-use crate::data::DiskWatch;
-use crate::time::{Alarm, Uptime, align_down};
 
 /// The changing parts of a heartbeat.
 #[derive(Debug, Clone, PartialEq, Default)]

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use icefield_api::{SessionEnd, SessionRequest, TerminalRequest};
+use icefield_runtime::launch::{HELD_BACK, RunOrder};
+use icefield_runtime::process::Process;
 use parking_lot::Mutex;
 use rustix::fs::{Gid, Mode, OFlags, Uid, fchmod, fchown};
 use rustix::process::{Pid, Signal, kill_process};
@@ -18,8 +20,6 @@ use tokio::sync::watch;
 use super::channel::Channel;
 use super::replica::{RunningReplica, SessionError};
 use super::streams::{Streams, set_size};
-use crate::process::Process;
-use crate::shim::{HELD_BACK, RunOrder};
 
 /// The time that the shim may take to end a command. It kills what is left after its own grace period.
 const CLEANUP: Duration = Duration::from_secs(20);

@@ -34,6 +34,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use icefield_api::{ErrorCode, SessionRequest};
 use icefield_plan::ReplicaId;
+use icefield_runtime::data::Home;
 use icefield_spec::ServiceName;
 use parking_lot::Mutex;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite};
@@ -44,7 +45,6 @@ use self::ports::ForwardedPort;
 use self::replica::{RunningReplica, SessionError};
 use self::volumes::{VolumeAction, VolumeTransfer};
 use crate::api::error_response;
-use crate::data::Home;
 use crate::replica::Teams;
 use crate::volumes::VolumeHolds;
 

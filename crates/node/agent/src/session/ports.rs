@@ -8,6 +8,8 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::post;
 use futures_util::StreamExt as _;
+use icefield_runtime::launch::RunOrder;
+use icefield_runtime::process::Process;
 use icefield_spec::Name;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::tcp::OwnedWriteHalf;
@@ -15,8 +17,6 @@ use tokio_util::io::ReaderStream;
 
 use super::replica::{RunningReplica, SessionError};
 use crate::probe::Target;
-use crate::process::Process;
-use crate::shim::RunOrder;
 
 /// The time that a replica has to accept a connection.
 const CONNECT: Duration = Duration::from_secs(5);

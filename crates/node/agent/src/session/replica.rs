@@ -1,8 +1,7 @@
 use icefield_plan::ReplicaId;
-
-use crate::data::{Home, ReplicaHome, record};
-use crate::process::Process;
-use crate::shim::{ProcessRecord, RunOrder, order_of_companion};
+use icefield_runtime::data::{Home, ReplicaHome, record};
+use icefield_runtime::launch::{ProcessRecord, RunOrder, read_spec};
+use icefield_runtime::process::Process;
 
 /// A replica that runs on this node.
 #[derive(Debug)]
@@ -37,7 +36,7 @@ impl RunningReplica {
         // Some replicas consist only of units that wait for an event, and have no process.
         let process =
             record.map(|record| record.process).filter(|process| process.pid().is_none() || process.is_alive());
-        match (process, order_of_companion(&home)) {
+        match (process, read_spec(&home)) {
             (Some(process), Ok(order)) => Ok(Self { home, order, process }),
             _ => Err(SessionError::NotRunning(id)),
         }

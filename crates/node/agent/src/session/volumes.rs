@@ -17,6 +17,8 @@ use futures_util::TryStreamExt as _;
 use icefield_api::SessionEnd;
 use icefield_archive::{ExactUnpackError, pack_exactly, unpack_exactly};
 use icefield_plan::ReplicaId;
+use icefield_runtime::data::Home;
+use icefield_runtime::process::lock_holder;
 use icefield_spec::Millis;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
@@ -24,8 +26,6 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio_util::io::{ReaderStream, StreamReader, SyncIoBridge};
 
-use crate::data::Home;
-use crate::process::lock_holder;
 use crate::volumes::removal::{delete_removed, set_aside};
 use crate::volumes::{HoldError, ReplicaVolumes, VolumeHolds, WhileSpace};
 

@@ -2,9 +2,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use icefield_plan::ReplicaId;
-
-use super::UnitOrder;
-use crate::core::Moment;
+use icefield_runtime::launch::UnitOrder;
+use icefield_runtime::time::Moment;
 
 /// The changes that somebody else made to units on this node, and that the agent has reverted.
 #[derive(Debug, Default)]

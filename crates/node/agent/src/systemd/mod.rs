@@ -1,27 +1,7 @@
-//! Runs `nix(…)` replicas as units of the machine's systemd.
-//!
-//! `machine` and `drop_in` determine the unit files, `order` writes and removes them, and `run` starts, watches and stops the replica.
-//!
-//! ```text
-//! icefield-<node>-web-0-<revision>.target    the replica
-//! icefield-<node>-web-<revision>@0.service   its program
-//! icefield-….service.d/50-icefield.conf      command, environment, limits, log
-//! ```
-//!
-//! The agent restarts units that have ended, and systemd does not (`Restart=no`). So the agent can count the failures,
-//! and the pauses between restarts grow. Singletons, attempts of jobs, and packages with volumes on the node run under
-//! a supervisor instead.
+//! Starts, watches and repairs the replicas that run as systemd units. [`icefield_runtime::systemd`] writes their unit files.
 
 mod drift;
-mod drop_in;
-mod machine;
-mod manager;
-mod order;
 mod run;
-mod state;
 
 pub(crate) use drift::Drift;
-pub(crate) use machine::{Systemd, SystemdError, UnitReplica};
-pub use manager::{SystemdConfig, SystemdManager};
-pub(crate) use order::UnitOrder;
 pub(crate) use run::{UnitWatch, adopt, await_end, await_start, launch};

@@ -1,19 +1,18 @@
 use std::time::Duration;
 
 use icefield_api::Exit;
+use icefield_runtime::NotStarted;
+use icefield_runtime::data::ReplicaHome;
+use icefield_runtime::data::record::{self, Durability};
+use icefield_runtime::launch::{Outcome, ProcessRecord, RunOrder, UnitOrder};
+use icefield_runtime::process::{Process, pidfd};
+use icefield_runtime::systemd::UnitState;
+use icefield_runtime::time::since_1970;
 use icefield_spec::Millis;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::order::UnitOrder;
-use super::state::UnitState;
 use crate::core::InitialState;
-use crate::data::ReplicaHome;
-use crate::data::record::{self, Durability};
-use crate::driver::NotStarted;
-use crate::process::Process;
-use crate::replica::{Adopted, RunWatch, pidfd};
-use crate::shim::{Outcome, ProcessRecord, RunOrder};
-use crate::time::since_1970;
+use crate::replica::{Adopted, RunWatch};
 
 /// The time that units may take to stop after their grace period.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,7 +1,8 @@
 use std::path::{Path, PathBuf};
 
+use icefield_runtime::process::read_kernel_file;
+
 use super::Resources;
-use crate::process::read_kernel_file;
 
 /// Reads the counters of control groups, of either version.
 pub(super) fn read(groups: &[PathBuf]) -> Resources {

@@ -17,13 +17,12 @@ use axum::routing::get;
 use icefield_api::{NodeUsage, ReplicaUsage};
 use icefield_cgroup::{groups_of, groups_of_container};
 use icefield_plan::ReplicaId;
+use icefield_runtime::data::{Home, ReplicaHome, record};
+use icefield_runtime::launch::{ProcessRecord, RunOrder};
+use icefield_runtime::process::{Process, lock_holder};
+use icefield_runtime::time::Uptime;
 use icefield_spec::{Bytes, Millis, Name};
 use parking_lot::Mutex;
-
-use crate::data::{Home, ReplicaHome, record};
-use crate::process::{Process, lock_holder};
-use crate::shim::{ProcessRecord, RunOrder};
-use crate::time::Uptime;
 
 /// The resources that a replica uses, or a part of them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -4,11 +4,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
+use icefield_runtime::process::read_kernel_file;
 use procfs::process::{Stat, all_processes};
 use procfs::{FromRead as _, page_size, ticks_per_second};
 
 use super::Resources;
-use crate::process::read_kernel_file;
 
 /// The processes of this machine, by the id of their parent.
 pub(super) type ProcessTree = BTreeMap<i32, Vec<Stat>>;

@@ -5,11 +5,10 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 
 use icefield_plan::{ReplicaId, VolumeId};
+use icefield_runtime::data::Home;
+use icefield_runtime::data::access::{Access, open_to_services};
+use icefield_runtime::launch::Mount;
 use icefield_spec::{Name, Unit};
-
-use super::Mount;
-use crate::data::Home;
-use crate::data::access::{Access, open_to_services};
 
 /// The directories of a replica's volumes on its node.
 #[derive(Debug, Clone, Default)]

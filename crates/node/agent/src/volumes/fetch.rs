@@ -13,6 +13,7 @@ use icefield_client::{Http, HttpOptions, send_untrusted};
 use icefield_fs::untrusted::remove_tree;
 use icefield_pki::ExpectedPeer;
 use icefield_plan::{Epoch, VolumeFetch, VolumeId};
+use icefield_runtime::data::{Home, VolumeHome};
 use icefield_spec::Bytes;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::spawn_blocking;
@@ -23,7 +24,6 @@ use super::VolumeStore;
 use super::routes::SIZE;
 use super::space::{WhileSpace, free_for_copies};
 use crate::Security;
-use crate::data::{Home, VolumeHome};
 
 /// The time in which the other node must send something. After that, the replica goes on there.
 const SILENCE: Duration = Duration::from_secs(20);

@@ -9,14 +9,13 @@ use std::time::{Duration, Instant};
 
 use icefield_fs::untrusted::disk_usage;
 use icefield_plan::{NodePlan, ReplicaId};
+use icefield_runtime::data::{Home, free_under_pressure};
 use icefield_spec::{Bytes, Name};
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 
 use super::MEASURING;
 use crate::agent_loop::AgentEvent;
-use crate::data::Home;
-use crate::data::free_under_pressure;
 
 /// The time between two checks of the free space.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

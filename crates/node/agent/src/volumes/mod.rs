@@ -17,7 +17,7 @@ pub(crate) use copies::Copies;
 pub(crate) use directories::VolumeDirectories;
 pub(crate) use holds::{HoldError, NodeVolumes, ReplicaVolumes, SentVolume, VolumeHolds};
 pub(crate) use limits::{Oversized, VolumeLimit, watch_limits};
-pub(crate) use mounts::{Mount, Mounter};
+pub(crate) use mounts::Mounter;
 pub(crate) use owner::change_owner_of_folders;
 pub(crate) use space::WhileSpace;
 pub(crate) use store::{Scan, VolumeStore, WantedVolume};

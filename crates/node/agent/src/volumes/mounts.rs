@@ -6,11 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use icefield_runtime::driver::find_program;
+use icefield_runtime::launch::Mount;
 use icefield_spec::VolumeSource;
-use serde::{Deserialize, Serialize};
 use tokio::process::Command;
-
-use crate::driver::find_program;
 
 /// The time that one command may take; an unreachable file server must not block a replica for ever.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -18,14 +17,6 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// The folder in which the kernel lists the mapped images of Ceph: `0/pool` and `0/name` say which one is `/dev/rbd0`.
 const MAPPED_IMAGES: &str = "/sys/bus/rbd/devices";
-
-/// A volume of a replica that must be mounted.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Mount {
-    /// The folder on which it is mounted.
-    pub(crate) target: PathBuf,
-    pub(crate) source: VolumeSource,
-}
 
 /// Mounts volumes with programs of the node, which it finds in `path`.
 #[derive(Debug, Clone)]

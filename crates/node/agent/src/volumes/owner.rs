@@ -6,10 +6,10 @@ use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use icefield_fs::untrusted::Handle;
+use icefield_runtime::Account;
+use icefield_runtime::accounts::{ContainerIds, is_own};
+use icefield_runtime::launch::RunOrder;
 use icefield_spec::VolumeSource;
-
-use crate::accounts::{Account, ContainerIds, is_own};
-use crate::shim::RunOrder;
 
 /// Makes a run's folders belong to its user. That can take long for a volume with many files.
 ///

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use icefield_plan::VolumeId;
+use icefield_runtime::data::{Home, trash};
+use icefield_runtime::process::RunLock;
 
 use super::mounts::has_mounts;
-use crate::data::{Home, trash};
-use crate::process::RunLock;
 
 /// Removes a volume, which disappears at once. Its files are deleted in the background,
 /// which may take a while.

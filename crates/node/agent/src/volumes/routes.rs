@@ -13,6 +13,8 @@ use icefield_api::{ErrorCode, VolumeSize};
 use icefield_archive::pack_exactly;
 use icefield_fs::untrusted::disk_usage;
 use icefield_plan::{Epoch, VolumeId};
+use icefield_runtime::data::VolumeHome;
+use icefield_runtime::process::lock_holder;
 use icefield_spec::{Bytes, Name};
 use rustix::fs::statvfs;
 use tokio::task::spawn_blocking;
@@ -20,8 +22,6 @@ use tokio_util::io::{ReaderStream, SyncIoBridge};
 
 use super::{MEASURING, VolumeHolds, removal};
 use crate::api::error_response;
-use crate::data::VolumeHome;
-use crate::process::lock_holder;
 
 /// The header with the size of a volume, in bytes.
 pub(super) const SIZE: HeaderName = HeaderName::from_static("icefield-size");

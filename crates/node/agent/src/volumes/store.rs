@@ -9,13 +9,13 @@ use std::sync::Arc;
 
 use icefield_api::{StoredVolume, VolumeInventory, VolumeMetadata, VolumeOwner};
 use icefield_plan::{PlannedVolume, VolumeId, VolumeSend};
+use icefield_runtime::data::record::{self, Durability};
+use icefield_runtime::data::{Home, VolumeHome};
 use icefield_spec::Name;
 use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx, syncfs};
 
 use super::removal::{delete_removed, set_aside};
-use crate::data::record::{self, Durability};
-use crate::data::{Home, VolumeHome};
 
 /// The volumes on the node's disk. All methods block.
 #[derive(Debug, Clone)]

@@ -12,13 +12,13 @@ use icefield_api::{SystemReport, SystemState};
 use icefield_lab::require;
 use icefield_nix::Sources;
 use icefield_plan::{GenerationNumber, PlannedSystem};
+use icefield_runtime::time::Uptime;
 use icefield_spec::{Health, Millis, Probe, StorePath, Timestamp};
 use tempfile::TempDir;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::activation::{Activation, ActivationInput, SystemConfig};
-use crate::time::Uptime;
 
 const SCRIPT: &str = include_str!("../../../tests/host/host.sh");
 const PATIENCE: Duration = Duration::from_secs(60);

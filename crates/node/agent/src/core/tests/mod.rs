@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use icefield_api::{Exit, ReplicaState};
 use icefield_plan::{Epoch, NodePlan, PLAN_SCHEMA, PlannedReplica, PlannedUnit, PlannedVolume, ReplicaId, VolumeId};
+use icefield_runtime::launch::Incarnation;
+use icefield_runtime::time::Moment;
 use icefield_spec::{Bytes, Cpu, Health, Millis, Port, Probe, RestartPolicy, Run, Unit};
 
-use super::{
-    Action, CheckKind, CheckResult, Event, Incarnation, InitialState, Moment, NodeState, NodeTarget, Timings, decide,
-};
+use super::{Action, CheckKind, CheckResult, Event, InitialState, NodeState, NodeTarget, Timings, decide};
 
 fn name<N: std::str::FromStr<Err = icefield_spec::InvalidName>>(text: &str) -> N {
     text.parse().unwrap()

@@ -4,14 +4,13 @@ use std::panic::resume_unwind;
 use std::sync::mpsc;
 
 use icefield_client::send_untrusted;
+use icefield_runtime::accounts::TENANT_REQUESTS_UID;
 use parking_lot::Mutex;
 use reqwest::{RequestBuilder, Response};
 use rustix::fs::Uid;
 use rustix::thread::set_thread_res_uid;
 use tokio::runtime::{Builder, Handle};
 use tokio::task::JoinSet;
-
-use crate::accounts::TENANT_REQUESTS_UID;
 
 /// The network rights with which a sink is contacted. Firewalls judge a socket by the user that created it.
 #[derive(Debug, Clone)]

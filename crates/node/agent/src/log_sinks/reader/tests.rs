@@ -2,13 +2,13 @@ use std::fs::{self, OpenOptions};
 use std::io::Write as _;
 use std::time::SystemTime;
 
+use icefield_runtime::log::{LogLimits, RotatingLog, make_room};
+use icefield_runtime::time::since_1970;
 use icefield_spec::SinkTarget;
 use proptest::prelude::*;
 
 use super::*;
 use crate::replica::ended_logs::{EndedLogLimits, EndedLogs};
-use crate::shim::{LogLimits, make_room, write_log};
-use crate::time::since_1970;
 
 /// A limit at which few lines fill a file.
 const SMALL: LogLimits = LogLimits { file_bytes: 20, files: 4 };
@@ -41,7 +41,8 @@ impl Node {
             std::thread::sleep(Duration::from_millis(2));
             (since_1970(), (*line).to_owned())
         });
-        write_log(&self.log(replica), limits, pieces);
+        let mut log = RotatingLog::new(self.log(replica), limits);
+        pieces.for_each(|(at, text)| log.write_at(at, text.as_bytes()));
     }
 
     /// Continues with the progress on disk, like the next agent.

@@ -1,0 +1,88 @@
+//! The format version of the agent's data directory.
+
+use std::io;
+use std::path::Path;
+
+use icefield_runtime::data::Home;
+use icefield_runtime::data::record::{self, Durability, RecordError};
+use serde::{Deserialize, Serialize};
+
+use crate::AgentError;
+
+const FORMAT_VERSION: u32 = 1;
+
+/// The content of `format.json`.
+#[derive(Serialize, Deserialize)]
+struct Marker {
+    format_version: u32,
+}
+
+/// Checks, without writing anything, that this program can use the agent directory `data`. A directory in which no agent has
+/// run passes, also if it is missing or already holds an identity or volumes.
+///
+/// # Errors
+/// The directory has another format, or its `format.json` is damaged or unreadable.
+pub fn check_format(data: &Path) -> Result<(), AgentError> {
+    if !data.is_dir() {
+        return Ok(());
+    }
+    let home = Home::new(data);
+    // Every agent leaves a lock file, but development builds wrote no marker. The lock is created last, so it is read first.
+    let was_used = home.lock().exists();
+    match record::read(&home.format()).map_err(|error| unusable(&home, error))? {
+        None if was_used => Err(AgentError::UnreleasedFormat { directory: data.into() }),
+        None | Some(Marker { format_version: FORMAT_VERSION }) => Ok(()),
+        Some(Marker { format_version: found }) => {
+            Err(AgentError::UnsupportedFormat { directory: data.into(), found, supported: FORMAT_VERSION })
+        }
+    }
+}
+
+/// Records the format in a directory that has passed [`check_format`]. Call it before creating the lock file: a crash in
+/// between must not leave what looks like a development build's directory.
+pub(crate) fn mark(home: &Home) -> Result<(), AgentError> {
+    if home.format().exists() {
+        return Ok(());
+    }
+    let marker = Marker { format_version: FORMAT_VERSION };
+    record::write(&home.format(), &marker, Durability::PowerLoss).map_err(|error| unusable(home, error))
+}
+
+fn unusable(home: &Home, error: RecordError) -> AgentError {
+    AgentError::Folder { folder: home.root().into(), source: io::Error::other(error) }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn a_first_start_can_be_interrupted_at_any_step() {
+        let parent = tempfile::tempdir().unwrap();
+        let home = Home::new(parent.path().join("agent"));
+        check_format(home.root()).unwrap();
+        fs::create_dir(home.root()).unwrap();
+        for file in ["identity.pem", "format.new"] {
+            fs::write(home.root().join(file), "{").unwrap();
+            check_format(home.root()).unwrap();
+        }
+        mark(&home).unwrap();
+        check_format(home.root()).unwrap();
+        fs::write(home.lock(), "").unwrap();
+        check_format(home.root()).unwrap();
+    }
+
+    #[test]
+    fn other_formats_are_refused() {
+        let data = tempfile::tempdir().unwrap();
+        let home = Home::new(data.path());
+        fs::write(home.lock(), "").unwrap();
+        assert!(matches!(check_format(home.root()), Err(AgentError::UnreleasedFormat { .. })));
+        fs::write(home.format(), r#"{"format_version": 2}"#).unwrap();
+        assert!(matches!(check_format(home.root()), Err(AgentError::UnsupportedFormat { found: 2, .. })));
+        fs::write(home.format(), "junk").unwrap();
+        assert!(check_format(home.root()).unwrap_err().to_string().contains("format.json"));
+    }
+}

@@ -1,0 +1,306 @@
+//! The machine's users that services run as.
+
+mod container_ids;
+mod numbers;
+mod passwd;
+mod rights;
+
+use std::path::{Path, PathBuf};
+
+use icefield_spec::{Privilege, Run, ServiceName, SystemGroup, SystemUser, Unit};
+use parking_lot::Mutex;
+
+pub use container_ids::ContainerIds;
+use numbers::Numbers;
+pub use numbers::SERVICE_UIDS;
+use passwd::Passwd;
+
+use crate::data::Home;
+use crate::data::access::closed_ancestor;
+use crate::{Account, NotStarted};
+
+/// The user that owns the sockets of requests which the agent makes for a tenant.
+pub const TENANT_REQUESTS_UID: u32 = *SERVICE_UIDS.start() - 1;
+
+/// The machine's users that an agent runs services as.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum ServiceUsers {
+    /// All services run as the agent's user. An agent that is not root has no choice.
+    #[default]
+    Agent,
+    /// Services run as root, like the agent, unless they name another user. For developers who work as root.
+    Named,
+    /// Each service has its own user, unless it names one of `allowed`. For machines of a fleet.
+    Own {
+        /// The users, groups and capabilities that services may have.
+        allowed: Vec<Privilege>,
+    },
+}
+
+/// Determines the account of each service.
+#[derive(Debug)]
+pub struct Accounts {
+    users: ServiceUsers,
+    numbers: Mutex<Numbers>,
+    /// The agent's data folder.
+    home: Home,
+    /// The error that [`Accounts::check_access`] found at the start.
+    closed: Option<ClosedFolder>,
+}
+
+impl Accounts {
+    /// Loads the user IDs that earlier agents have allocated in `home`.
+    pub fn open(users: ServiceUsers, home: &Home) -> Self {
+        let mut accounts = Self { users, numbers: Mutex::new(Numbers::open(home)), home: home.clone(), closed: None };
+        accounts.closed = accounts.check_access().err();
+        accounts
+    }
+
+    /// Checks that services with their own users can reach their folders.
+    ///
+    /// # Errors
+    /// They cannot.
+    fn check_access(&self) -> Result<(), ClosedFolder> {
+        match closed_ancestor(self.home.root()) {
+            Some(folder) if matches!(self.users, ServiceUsers::Own { .. }) => Err(ClosedFolder(folder.to_owned())),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns why services cannot reach their folders, if so.
+    pub const fn closed(&self) -> Option<&ClosedFolder> {
+        self.closed.as_ref()
+    }
+
+    /// Returns the account that a replica of `service` runs as; `None` for the agent's user. `work` is
+    /// its own directory. If the machine does not list the user, `passwd` and `group` files that do are written into
+    /// `names`.
+    ///
+    /// # Errors
+    /// The user is not allowed here, or the machine does not have it.
+    pub fn of(
+        &self,
+        service: &ServiceName,
+        unit: &Unit,
+        work: &Path,
+        names: &Path,
+    ) -> Result<Option<Account>, NotStarted> {
+        let root = SystemUser::root();
+        let is_nixos = matches!(unit.run, Run::Nixos(_));
+        let (allowed, user) = match (&self.users, &unit.user) {
+            (ServiceUsers::Agent, _) => return Ok(None),
+            // It has CAP_SYS_ADMIN, and so needs a user namespace even in a development cluster.
+            _ if is_nixos => (None, None),
+            (ServiceUsers::Named, None) if unit.process.privileges().next().is_none() => return Ok(None),
+            (ServiceUsers::Named, user) => (None, user.as_ref().or(Some(&root))),
+            (ServiceUsers::Own { allowed }, user) => (Some(allowed.as_slice()), user.as_ref()),
+        };
+        let passwd = Passwd::read();
+        let unlisted = |number: u32| Account {
+            name: service.name().to_owned(),
+            uid: number,
+            gid: number,
+            group: None,
+            groups: Vec::new(),
+            home: work.to_owned(),
+            names: Some(names.to_owned()),
+        };
+        let mut account = match user {
+            // Images expect to start as root, and to have other users.
+            None if is_nixos || matches!(&unit.run, Run::Container(container) if container.vm.is_none()) => {
+                let ids = ContainerIds::of(&self.home, service.namespace()).map_err(NotStarted::for_now)?;
+                Account { names: None, ..unlisted(ids.first) }
+            }
+            None => {
+                let mut numbers = self.numbers.lock();
+                let number = numbers.of(service, &passwd);
+                unlisted(number.map_err(NotStarted::for_now)?)
+            }
+            Some(user) => {
+                let account = passwd.find(user).or_else(|| user.number().map(unlisted));
+                let account = account.ok_or_else(|| {
+                    NotStarted::for_now(format!("this node has no user {user}; its base can declare one"))
+                })?;
+                if allowed.is_some_and(|allowed| !allowed.iter().any(|one| is_user_of(one, &account, &passwd))) {
+                    return Err(NotStarted::for_good(format!(
+                        "this node lets no service run as {user}: leave out user = \"{user}\", or start its agent with \
+                         --allow-user {user}"
+                    )));
+                }
+                account
+            }
+        };
+        rights::give(&mut account, &unit.process, &passwd, allowed)?;
+        if !account.is_root() {
+            self.check_access().map_err(NotStarted::for_now)?;
+        }
+        if account.names.is_some() {
+            let written = passwd.write_with(&account, names);
+            written.map_err(|error| NotStarted::for_now(format!("cannot write {}: {error}", names.display())))?;
+        }
+        Ok(Some(account))
+    }
+
+    /// Returns the user that [`Self::of`] gives a replica, if services have users of their own here.
+    pub fn user_of(&self, service: &ServiceName, unit: &Unit) -> Option<u32> {
+        let passwd = matches!(self.users, ServiceUsers::Own { .. }).then(Passwd::read)?;
+        match &unit.user {
+            Some(user) => passwd.find(user).map(|account| account.uid).or_else(|| user.number()),
+            None => {
+                let mut numbers = self.numbers.lock();
+                numbers.of(service, &passwd).ok()
+            }
+        }
+    }
+
+    /// True if the agent can give services the settings that only root can give.
+    pub fn have_rights(&self) -> bool {
+        self.users != ServiceUsers::Agent
+    }
+
+    /// Returns entries for the agent's list of drivers, so that only services with allowed users, groups and capabilities are placed
+    /// on its node.
+    pub fn drivers(&self) -> Vec<String> {
+        let ServiceUsers::Own { allowed } = &self.users else {
+            return Privilege::ANY_DRIVERS.map(str::to_owned).to_vec();
+        };
+        let passwd = Passwd::read();
+        let mut drivers: Vec<String> = allowed.iter().map(Privilege::driver).collect();
+        // A service may name the same user or group by its name or by its number.
+        for account in allowed.iter().filter_map(|one| passwd.find(user_of(one)?)) {
+            let aliases = [account.name, account.uid.to_string()];
+            drivers.extend(aliases.iter().filter_map(|alias| Some(SystemUser::new(alias).ok()?.driver())));
+        }
+        let groups = rights::groups(allowed, &passwd);
+        let names =
+            passwd.listed_groups().filter(|(_, number)| groups.contains(number)).map(|(name, _)| name.to_owned());
+        let aliases = names.chain(groups.iter().map(u32::to_string));
+        drivers.extend(aliases.filter_map(|alias| Some(Privilege::Group(SystemGroup::new(&alias).ok()?).driver())));
+        drivers.sort();
+        drivers.dedup();
+        drivers
+    }
+
+    /// Returns a message about a replica that runs as another user than its service names, or without settings that only root can
+    /// give it.
+    pub fn message(&self, unit: &Unit) -> Option<String> {
+        if self.users != ServiceUsers::Agent {
+            return None;
+        }
+        // A sandbox provides these without root.
+        let missing = if unit.run.is_sandboxed() { String::new() } else { unit.process.of_root().join(", ") };
+        let how = match &unit.user {
+            None if missing.is_empty() => return None,
+            None => format!("without its {missing}"),
+            Some(user) if missing.is_empty() => format!("as the agent's user, not as {user}"),
+            Some(user) => format!("as the agent's user, not as {user}, and without its {missing}"),
+        };
+        Some(format!("runs {how}, because the agent is not root"))
+    }
+}
+
+/// The error for a folder on the way to the agent's data folder that the users of services cannot pass through.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "services cannot come to their folders, because {folder} is closed to their users: open it (chmod o+x {folder}), or start \
+     the agent with another --data", folder = .0.display()
+)]
+pub struct ClosedFolder(PathBuf);
+
+/// True if `number` is in the range for services' own users.
+pub fn is_own(number: u32) -> bool {
+    SERVICE_UIDS.contains(&number)
+}
+
+fn user_of(privilege: &Privilege) -> Option<&SystemUser> {
+    match privilege {
+        Privilege::User(user) => Some(user),
+        _ => None,
+    }
+}
+
+/// True if this is the user of `account`.
+fn is_user_of(allowed: &Privilege, account: &Account, passwd: &Passwd) -> bool {
+    let Some(user) = user_of(allowed) else { return false };
+    let number = user.number().or_else(|| passwd.find(user).map(|found| found.uid));
+    number == Some(account.uid) && !is_own(account.uid) && !ContainerIds::ALL.contains(&account.uid)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use icefield_spec::{Bytes, Cpu, Run};
+
+    use super::*;
+
+    fn account(users: ServiceUsers, user: Option<&str>) -> Result<Option<Account>, NotStarted> {
+        account_below(0o711, users, user)
+    }
+
+    /// Returns the account if the agent's folder has this mode.
+    fn account_below(mode: u32, users: ServiceUsers, user: Option<&str>) -> Result<Option<Account>, NotStarted> {
+        let folder = tempfile::tempdir().unwrap();
+        fs::set_permissions(folder.path(), fs::Permissions::from_mode(mode)).unwrap();
+        let run = Run::Exec { command: vec!["true".into()] };
+        let mut unit = Unit::new(run, Cpu::from_millis(1), Bytes::new(1));
+        unit.user = user.map(|user| user.parse().unwrap());
+        let accounts = Accounts::open(users, &Home::new(folder.path()));
+        accounts.of(&"web".parse().unwrap(), &unit, Path::new("/work"), &folder.path().join("names"))
+    }
+
+    fn own(allowed: &[&str]) -> ServiceUsers {
+        ServiceUsers::Own { allowed: allowed.iter().map(|user| Privilege::User(user.parse().unwrap())).collect() }
+    }
+
+    #[test]
+    fn a_closed_folder_is_told_before_a_program_fails_by_it() {
+        let refused = account_below(0o700, own(&["root"]), None).unwrap_err();
+        assert!(refused.retry && refused.message.contains("open it (chmod o+x /"), "{refused:?}");
+        assert!(account_below(0o700, own(&["root"]), Some("root")).unwrap().unwrap().is_root());
+        assert_eq!(account_below(0o700, ServiceUsers::Named, None), Ok(None));
+    }
+
+    #[test]
+    fn a_service_has_a_user_of_its_own_unless_it_names_one_that_is_allowed() {
+        let account_of_its_own = account(own(&["root"]), None).unwrap().unwrap();
+        assert!(SERVICE_UIDS.contains(&account_of_its_own.uid) && account_of_its_own.name == "web");
+        assert!(account(own(&["root"]), Some("0")).unwrap().unwrap().is_root());
+        assert_eq!(account(own(&["1234"]), Some("1234")).unwrap().unwrap().gid, 1234);
+        let refused = account(own(&["1234"]), Some("root")).unwrap_err();
+        assert!(!refused.retry && refused.message.ends_with("start its agent with --allow-user root"), "{refused:?}");
+        assert!(account(own(&["70007"]), Some("70007")).is_err(), "that is another service's");
+        assert!(account(own(&["no-such"]), Some("no-such")).unwrap_err().message.contains("has no user no-such"));
+    }
+
+    #[test]
+    fn services_of_one_name_in_two_namespaces_have_different_users() {
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::set_permissions(directory.path(), std::os::unix::fs::PermissionsExt::from_mode(0o711)).unwrap();
+        let accounts = Accounts::open(own(&[]), &Home::new(directory.path()));
+        let unit = Unit::new(Run::Exec { command: vec!["run".into()] }, Cpu::from_millis(1), Bytes::new(1));
+        let user = |service: &str| accounts.user_of(&service.parse().unwrap(), &unit).unwrap();
+        let users = ["bank/db", "shop/db", "db"].map(user);
+        assert_eq!(std::collections::BTreeSet::from(users).len(), 3);
+        assert_eq!(user("bank/db"), users[0]);
+    }
+
+    #[test]
+    fn elsewhere_services_run_as_the_agent_does() {
+        assert_eq!(account(ServiceUsers::Agent, Some("1234")), Ok(None));
+        assert_eq!(account(ServiceUsers::Named, None), Ok(None));
+        assert_eq!(account(ServiceUsers::Named, Some("1234")).unwrap().unwrap().uid, 1234);
+    }
+
+    #[test]
+    fn an_agent_tells_names_and_numbers_of_whom_it_allows() {
+        let drivers = |users| Accounts::open(users, &Home::new("/nowhere")).drivers();
+        let of_root = drivers(own(&["root", "1234567"]));
+        let users: Vec<&String> = of_root.iter().filter(|driver| driver.starts_with("user:")).collect();
+        assert_eq!(users, ["user:1234567", "user:root"]);
+        assert!(of_root.iter().any(|driver| driver == "group-root"), "{of_root:?}");
+        assert_eq!(drivers(own(&[])), Vec::<String>::new());
+        assert_eq!(drivers(ServiceUsers::Agent), ["user:*", "groups", "capabilities"]);
+    }
+}

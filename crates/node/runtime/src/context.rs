@@ -1,0 +1,16 @@
+//! Context for I/O errors.
+
+use std::fmt::Display;
+use std::io;
+
+/// Adds to an error what was being done.
+pub(crate) trait Doing<T> {
+    /// Turns an error into `cannot WHAT: ERROR`.
+    fn doing(self, what: impl Display) -> io::Result<T>;
+}
+
+impl<T, E: Display> Doing<T> for Result<T, E> {
+    fn doing(self, what: impl Display) -> io::Result<T> {
+        self.map_err(|error| io::Error::other(format!("cannot {what}: {error}")))
+    }
+}

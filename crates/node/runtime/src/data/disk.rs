@@ -1,0 +1,143 @@
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use icefield_api::FullDisk;
+use tokio::sync::watch;
+use tokio::task::{JoinSet, spawn_blocking};
+
+/// Watches the free space on the disk of the agent's folder. Replicas write their logs and volumes there, and the agent its plans.
+pub struct DiskWatch {
+    full: watch::Receiver<Option<FullDisk>>,
+    _task: JoinSet<()>,
+}
+
+/// The free space in bytes below which a disk counts as full. For a small disk, it is a twentieth of the disk's size.
+const LOW: u64 = 64 << 20;
+
+impl DiskWatch {
+    /// Starts to poll the free space of the file system with `folder`. It needs a Tokio runtime.
+    pub fn start(folder: PathBuf) -> Self {
+        let (sender, full) = watch::channel(None);
+        let mut task = JoinSet::new();
+        task.spawn(watch(folder, sender));
+        Self { full, _task: task }
+    }
+
+    /// Returns true if the result has changed since the last call of [`Self::full`].
+    pub fn has_changed(&self) -> bool {
+        self.full.has_changed().unwrap_or(false)
+    }
+
+    /// Returns the disk if it is nearly full.
+    pub fn full(&mut self) -> Option<FullDisk> {
+        self.full.borrow_and_update().clone()
+    }
+}
+
+/// The bytes that a fast disk can write in a second. The more of them are free, the later the next check can be.
+const FASTEST: u64 = 1 << 30;
+
+/// The bounds of the time between two checks.
+const SHORTEST_PAUSE: Duration = Duration::from_secs(2);
+const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+
+async fn watch(folder: PathBuf, full: watch::Sender<Option<FullDisk>>) {
+    loop {
+        let path = folder.clone();
+        let was_full = full.borrow().is_some();
+        // A file system that hangs must not block the heartbeats.
+        let Ok(checked) = spawn_blocking(move || check(&path, was_full)).await else { return };
+        let mut pause = LONGEST_PAUSE;
+        match checked {
+            Ok((free, now)) => {
+                pause = pause_at(free);
+                if now.is_some() != was_full {
+                    match &now {
+                        Some(disk) => tracing::warn!(free = %disk.free, path = %disk.path, "the disk is nearly full"),
+                        None => tracing::info!("there is space on the disk again"),
+                    }
+                }
+                full.send_if_modified(|before| std::mem::replace(before, now.clone()) != now);
+            }
+            Err(error) => tracing::debug!(%error, "how full the disk is cannot be told"),
+        }
+        tokio::time::sleep(pause).await;
+    }
+}
+
+/// Returns the time until the next check of a disk with `free` free bytes.
+fn pause_at(free: u64) -> Duration {
+    Duration::from_secs(free / FASTEST).clamp(SHORTEST_PAUSE, LONGEST_PAUSE)
+}
+
+/// Returns the free bytes on the disk that contains `folder`, and a report if that disk is nearly full.
+fn check(folder: &Path, was_full: bool) -> std::io::Result<(u64, Option<FullDisk>)> {
+    let Space { free, size } = Space::of(folder)?;
+    Ok((free, is_full(free, size, was_full).then(|| FullDisk::new(free, folder))))
+}
+
+/// Returns true if the disk that contains `directory` has so little room that old releases should be deleted.
+pub fn is_under_pressure(directory: &Path) -> bool {
+    free_under_pressure(directory).is_some()
+}
+
+/// Returns the free bytes on the disk that contains `directory`, if it [`is_under_pressure`].
+pub fn free_under_pressure(directory: &Path) -> Option<u64> {
+    Space::of(directory).ok().filter(Space::is_under_pressure).map(|space| space.free)
+}
+
+/// The space of a file system in bytes.
+struct Space {
+    free: u64,
+    size: u64,
+}
+
+impl Space {
+    fn of(directory: &Path) -> std::io::Result<Self> {
+        let disk = rustix::fs::statvfs(directory)?;
+        let [free, size] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
+        Ok(Self { free, size })
+    }
+
+    /// 15 % is the kubelet's threshold for images. On a large disk, that is far more than any release needs.
+    fn is_under_pressure(&self) -> bool {
+        self.free < (self.size / 100 * 15).min(4 << 30)
+    }
+}
+
+/// Returns true if a disk counts as full. One that `was_full` needs half as much free space again, so that its state does not flap.
+fn is_full(free: u64, size: u64, was_full: bool) -> bool {
+    let low = LOW.min(size / 20);
+    free < if was_full { low + low / 2 } else { low }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_disk_is_under_pressure_only_when_few_gigabytes_are_left() {
+        let is_under_pressure = |free: u64, size: u64| Space { free: free << 30, size: size << 30 }.is_under_pressure();
+        assert!(is_under_pressure(1, 10) && !is_under_pressure(2, 10));
+        assert!(is_under_pressure(3, 250) && !is_under_pressure(30, 250));
+    }
+
+    #[test]
+    fn a_disk_is_looked_at_again_before_it_can_be_full() {
+        for (gibibytes, seconds) in [(0, 2), (12, 12), (4000, 30)] {
+            assert_eq!(pause_at(gibibytes << 30), Duration::from_secs(seconds), "{gibibytes} GiB");
+        }
+    }
+
+    #[test]
+    fn a_disk_at_the_bound_does_not_come_and_go() {
+        const MIB: u64 = 1 << 20;
+        let cases = [(65, false, false), (63, false, true), (90, true, true), (97, true, false)];
+        for (free, was_full, full) in cases {
+            assert_eq!(is_full(free * MIB, 100 << 30, was_full), full, "{free} MiB, {was_full}");
+        }
+        assert!(!is_full(MIB, 4 * MIB, false), "a small disk is not full from the start");
+        assert!(is_full(0, 4 * MIB, false));
+        assert!(!is_full(0, 0, false), "nothing is known of some file systems");
+    }
+}

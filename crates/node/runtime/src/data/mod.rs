@@ -1,0 +1,12 @@
+//! The agent's data folder: its layout, its records, the users that may access it, and the free space on its disk.
+
+pub mod access;
+mod disk;
+mod home;
+pub mod private;
+pub mod record;
+pub mod trash;
+
+pub use access::Access;
+pub use disk::{DiskWatch, free_under_pressure, is_under_pressure};
+pub use home::{Home, ReplicaHome, VolumeHome, replica_of};

@@ -1,0 +1,194 @@
+//! The directory in memory for secrets.
+
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, symlink};
+use std::path::{Path, PathBuf};
+
+use icefield_fs::untrusted::remove_tree;
+use icefield_spec::Revision;
+use rustix::fs::statfs;
+use rustix::process::geteuid;
+
+use crate::data::{Home, access};
+
+/// The usual places of file systems in memory.
+pub(crate) const IN_MEMORY: [&str; 2] = ["/run", "/dev/shm"];
+
+/// The types that `statfs` reports for file systems that keep nothing on disk: tmpfs and ramfs.
+const TMPFS: u64 = 0x0102_1994;
+const RAMFS: u64 = 0x8584_58f6;
+
+/// Ensures that [`Home::private`] is a folder in memory that nobody else can list. Secrets are kept there as files. The users of
+/// services pass through it to their own files.
+///
+/// It is a real folder if that is in memory: somebody has mounted a tmpfs there, or the agent's whole folder is on one. Otherwise
+/// it is a link to a folder on one of the machine's tmpfs. `on_disk` allows a folder on disk if there is none.
+pub fn open(home: &Home, on_disk: bool) -> Result<(), PrivateFolderError> {
+    open_within(home, &IN_MEMORY, on_disk)?;
+    let path = home.private();
+    let opened = fs::canonicalize(&path).and_then(|folder| access::open_to_services(&folder));
+    opened.map_err(|source| PrivateFolderError::Open { path, source })
+}
+
+fn open_within(home: &Home, in_memory: &[&str], on_disk: bool) -> Result<(), PrivateFolderError> {
+    let path = home.private();
+    let fail = |source: io::Error| PrivateFolderError::Create { path: path.clone(), source };
+    if let Some(target) = linked(&path).map_err(fail)? {
+        if is_ours(&target) && is_in_memory(&target) {
+            return Ok(());
+        }
+        // After a restart of the machine, the link leads nowhere.
+        fs::remove_file(&path).map_err(fail)?;
+    }
+    let is_there = fs::symlink_metadata(&path).is_ok();
+    if is_there || is_in_memory(home.root()) {
+        make(&path).map_err(fail)?;
+        if is_in_memory(&path) || on_disk {
+            return Ok(());
+        }
+        fs::remove_dir(&path).map_err(|source| PrivateFolderError::OnDisk { path: path.clone(), source })?;
+    }
+    let name = format!("icefield-{}", Revision::of(&home.root().to_string_lossy()).short());
+    for folder in in_memory.iter().map(Path::new).filter(|folder| is_in_memory(folder)) {
+        let folder = folder.join(&name);
+        if make(&folder).is_ok() {
+            return symlink(&folder, &path).map_err(fail);
+        }
+    }
+    if on_disk {
+        tracing::warn!("there is no file system in memory, so secrets are kept on a disk, in {}", path.display());
+        return make(&path).map_err(fail);
+    }
+    Err(PrivateFolderError::NoneInMemory { tried: in_memory.join(" nor "), path })
+}
+
+/// An error of providing the folder for secrets.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum PrivateFolderError {
+    #[error("cannot open {} to the users of services: {source}", path.display())]
+    Open { path: PathBuf, source: io::Error },
+    #[error("secrets cannot be kept at {}: {source}", path.display())]
+    Create { path: PathBuf, source: io::Error },
+    #[error("{} is on a disk, where no secret is written, and is not empty: {source}", path.display())]
+    OnDisk { path: PathBuf, source: io::Error },
+    #[error(
+        "no secret is written to a disk, and neither {tried} is a file system in memory that this agent may write to; mount one: \
+         mount -t tmpfs -o mode=0700,nosuid,nodev tmpfs {}", path.display()
+    )]
+    NoneInMemory { tried: String, path: PathBuf },
+}
+
+/// Deletes the folder and everything in it.
+pub fn clear(home: &Home) {
+    let path = home.private();
+    let cleared = match linked(&path) {
+        Ok(Some(target)) => remove_tree(&target).and_then(|()| fs::remove_file(&path)),
+        Ok(None) if is_mount_point(&path) => delete_within(&path),
+        Ok(None) => remove_tree(&path),
+        Err(error) => Err(error),
+    };
+    if let Err(error) = cleared {
+        tracing::warn!(%error, "secrets stay in {}", path.display());
+    }
+}
+
+/// Returns the target of a symbolic link; `None` if `path` is not a link.
+fn linked(path: &Path) -> io::Result<Option<PathBuf>> {
+    match fs::symlink_metadata(path) {
+        Ok(found) if found.is_symlink() => fs::read_link(path).map(Some),
+        Ok(_) => Ok(None),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+fn delete_within(folder: &Path) -> io::Result<()> {
+    fs::read_dir(folder)?.try_for_each(|entry| remove_tree(&entry?.path()))
+}
+
+fn is_mount_point(folder: &Path) -> bool {
+    let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
+    device(folder).is_some() && folder.parent().is_some_and(|parent| device(parent) != device(folder))
+}
+
+/// Creates a folder that only its owner can access, or checks that an existing one is like that.
+fn make(folder: &Path) -> io::Result<()> {
+    match DirBuilder::new().mode(0o700).create(folder) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => match is_ours(folder) {
+            true => Ok(()),
+            false => Err(io::Error::new(
+                io::ErrorKind::PermissionDenied,
+                "others may read or write it, so it is not this agent's alone",
+            )),
+        },
+        other => other,
+    }
+}
+
+/// True if it is a folder of this agent that nobody else can list or write to. Other users may have created one with its name where
+/// everybody can write.
+fn is_ours(folder: &Path) -> bool {
+    let found = fs::symlink_metadata(folder);
+    found.is_ok_and(|found| found.is_dir() && found.uid() == geteuid().as_raw() && found.mode() & 0o066 == 0)
+}
+
+pub(crate) fn is_in_memory(path: &Path) -> bool {
+    statfs(path).is_ok_and(|found| matches!(u64::try_from(found.f_type), Ok(TMPFS | RAMFS)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+
+    #[test]
+    fn is_in_memory_and_for_the_agent_alone() {
+        let root = tempfile::tempdir().unwrap();
+        let home = Home::new(root.path());
+        open(&home, false).unwrap();
+        let target = fs::canonicalize(home.private()).unwrap();
+        assert!(is_in_memory(&target), "{}", target.display());
+        assert_eq!(fs::metadata(&target).unwrap().permissions().mode() & 0o766, 0o700);
+        fs::write(home.private().join("kept"), "x").unwrap();
+        open(&home, false).unwrap();
+        assert!(home.private().join("kept").exists(), "the next agent finds what is there");
+        clear(&home);
+        assert!(!target.exists() && fs::symlink_metadata(home.private()).is_err());
+    }
+
+    #[test]
+    fn a_link_from_before_the_machine_was_restarted_is_made_anew() {
+        let root = tempfile::tempdir().unwrap();
+        let home = Home::new(root.path());
+        symlink("/dev/shm/icefield-that-is-gone", home.private()).unwrap();
+        open(&home, false).unwrap();
+        assert!(fs::canonicalize(home.private()).is_ok());
+        clear(&home);
+    }
+
+    #[test]
+    fn nothing_is_written_to_a_disk_unless_that_is_allowed() {
+        let root = tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).unwrap();
+        let home = Home::new(root.path());
+        assert!(!is_in_memory(root.path()), "the sources are on a disk");
+        let refused = open_within(&home, &["/proc"], false).unwrap_err().to_string();
+        assert!(refused.starts_with("no secret is written to a disk"), "{refused}");
+        assert!(fs::symlink_metadata(home.private()).is_err());
+        open_within(&home, &["/proc"], true).unwrap();
+        assert_eq!(fs::metadata(home.private()).unwrap().permissions().mode() & 0o777, 0o700);
+        fs::write(home.private().join("kept"), "x").unwrap();
+        assert!(open_within(&home, &["/proc"], false).is_err(), "it is not allowed any more");
+    }
+
+    #[test]
+    fn a_folder_that_others_may_enter_is_refused() {
+        let root = tempfile::tempdir().unwrap();
+        let folder = root.path().join("open");
+        fs::create_dir(&folder).unwrap();
+        fs::set_permissions(&folder, fs::Permissions::from_mode(0o755)).unwrap();
+        assert!(make(&folder).is_err());
+    }
+}

@@ -1,0 +1,61 @@
+//! Deletes directories of replicas in the background. They may hold millions of files, which would stall the agent's loop.
+
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
+use std::{fs, io, thread};
+
+use icefield_fs::untrusted::remove_tree;
+use icefield_plan::ReplicaId;
+
+use super::Home;
+
+/// Discards the directories that a replica's program could write to.
+pub fn discard_writable(home: &Home, id: &ReplicaId) {
+    let replica = home.replica(id);
+    for directory in [replica.work(), replica.tmp()] {
+        if let Err(error) = discard(home, &directory) {
+            tracing::warn!(replica = %id, %error, "cannot delete {}", directory.display());
+        }
+    }
+}
+
+/// Removes a directory from its place at once. One that does not exist is no error.
+fn discard(home: &Home, directory: &Path) -> io::Result<()> {
+    match fs::remove_dir(directory) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {}
+        _ => return Ok(()),
+    }
+    let target = home.trash().join(UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos().to_string());
+    let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(home.trash());
+    if created.and_then(|()| fs::rename(directory, &target)).is_err() {
+        // The disk may be full.
+        return remove_tree(directory);
+    }
+    delete_in_background(vec![target]);
+    Ok(())
+}
+
+/// Deletes what an earlier agent has discarded.
+pub fn empty(home: &Home) {
+    delete_in_background(
+        fs::read_dir(home.trash()).into_iter().flatten().flatten().map(|entry| entry.path()).collect(),
+    );
+}
+
+/// Deletes directories on a thread that does not keep the agent from exiting.
+pub fn delete_in_background(directories: Vec<PathBuf>) {
+    if directories.is_empty() {
+        return;
+    }
+    let delete = move || {
+        for directory in directories {
+            if let Err(error) = remove_tree(&directory) {
+                tracing::warn!(directory = %directory.display(), %error, "cannot delete a directory");
+            }
+        }
+    };
+    if let Err(error) = thread::Builder::new().name("removal".into()).spawn(delete) {
+        tracing::warn!(%error, "cannot delete directories until the agent restarts");
+    }
+}

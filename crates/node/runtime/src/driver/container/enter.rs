@@ -1,0 +1,77 @@
+use std::fs::{self, File};
+use std::io::{self, IsTerminal as _};
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::process::CommandExt as _;
+use std::process::Stdio;
+
+use icefield_cgroup::groups_of;
+use rustix::fs::{Gid, Mode, Uid};
+use rustix::thread::{
+    CapabilitySet, CapabilitySets, LinkNameSpaceType, move_into_link_name_space, set_capabilities, set_thread_groups,
+    set_thread_res_gid, set_thread_res_uid,
+};
+
+use super::PROCESS;
+use super::spec::ContainerOrder;
+use crate::context::Doing as _;
+use crate::data::{ReplicaHome, record};
+use crate::launch::{HELD_BACK, Task, pack, unpack};
+use crate::process::Process;
+
+/// Does a task in a running container, and returns the exit status.
+pub(super) fn enter(container: &ContainerOrder, home: &ReplicaHome, task: &Task) -> io::Result<i32> {
+    match task {
+        // Only the runtime gives a program all restrictions of the container, such as its filter of system calls.
+        Task::Command(program, arguments) => {
+            let mut podman = container.podman.command();
+            podman.args(["exec", "--interactive", "--detach-keys="]).stdin(Stdio::inherit());
+            if io::stdin().is_terminal() {
+                let term = std::env::var(format!("{HELD_BACK}TERM"));
+                podman.arg("--tty").args(term.map(|term| format!("--env=TERM={term}")));
+            }
+            Err(podman.arg(&container.name).arg(program).args(arguments).exec()).doing("start Podman")
+        }
+        // The image needs no `tar` for these.
+        Task::Pack(path) => join_file_system(home).map(|()| pack(path)),
+        Task::Unpack(path) => join_file_system(home).map(|()| unpack(path)),
+    }
+}
+
+/// Gives this process the file system, the user and the limits of the container's first process. It stays outside of the container's
+/// process namespace, where no program of the container can see it.
+fn join_file_system(home: &ReplicaHome) -> io::Result<()> {
+    let gone = || io::Error::other("its container has ended");
+    let process = record::read::<Process>(&home.root().join(PROCESS)).ok().flatten().ok_or_else(gone)?;
+    let pid = process.pid().ok_or_else(gone)?;
+    let users = File::open(format!("/proc/{pid}/ns/user"))?;
+    let mounts = File::open(format!("/proc/{pid}/ns/mnt"))?;
+    let folder = fs::read_link(format!("/proc/{pid}/cwd"))?;
+    for group in groups_of(pid) {
+        // An agent that is not root may have no groups of its own.
+        let _ = fs::write(group.join("cgroup.procs"), "0");
+    }
+    if users.metadata()?.ino() != fs::metadata("/proc/self/ns/user")?.ino() {
+        move_into_link_name_space(users.as_fd(), Some(LinkNameSpaceType::User)).doing("enter the container")?;
+    }
+    // The numbers are those within the namespace now. This also shows that the process id was not reused.
+    let credentials = process.credentials().ok_or_else(gone)?;
+    move_into_link_name_space(mounts.as_fd(), Some(LinkNameSpaceType::Mount)).doing("enter the container")?;
+    let groups: Vec<Gid> = credentials.groups.into_iter().map(Gid::from_raw).collect();
+    let user = Uid::from_raw(credentials.uid);
+    let group = Gid::from_raw(credentials.gid);
+    set_thread_groups(&groups)?;
+    set_thread_res_gid(group, group, group)?;
+    set_thread_res_uid(user, user, user)?;
+    if user.is_root() {
+        let kept = CapabilitySet::DAC_OVERRIDE | CapabilitySet::FOWNER;
+        set_capabilities(
+            None,
+            CapabilitySets { effective: kept, permitted: kept, inheritable: CapabilitySet::empty() },
+        )?;
+    }
+    rustix::process::umask(Mode::from_raw_mode(0o022));
+    // The folder may have been deleted. Relative paths then begin at the root.
+    let _ = std::env::set_current_dir(folder);
+    Ok(())
+}

@@ -1,0 +1,147 @@
+//! Containers, by Podman.
+//!
+//! The monitor runs `podman run --detach --log-driver=passthrough`. Podman ends as soon as the container runs, and leaves its
+//! `conmon`, which becomes a child of the monitor and exits with the container's status. The container writes to the monitor's
+//! pipe. So no service of Podman runs, and nothing is polled.
+//!
+//! - `order` turns a unit into options of Podman.
+//! - `run` is the monitor's work.
+//! - `hook` runs between the creation of the container's network namespace and the start of its program.
+//! - `enter` does tasks in a running container.
+//! - `nixos` and `terminal` have what a container with its own systemd needs besides.
+
+mod enter;
+mod hook;
+mod nixos;
+mod run;
+mod spec;
+mod terminal;
+
+use std::fs;
+use std::io;
+use std::net::Ipv4Addr;
+
+use icefield_spec::{Image, Run, Unit};
+use rustix::process::geteuid;
+
+pub(crate) use self::hook::network_hook;
+use self::spec::ContainerOrder;
+use super::sandbox::{self, NodeImage, Podman, monitor_main, run_tool};
+use super::{Driver, DriverHost, DriverOrder, Launch, built_closure};
+use crate::data::{Home, ReplicaHome, record};
+use crate::launch::{ExecError, RunOrder, Task, fail, join_beside_container, secrets_of};
+use crate::process::Process;
+use crate::{Account, NotStarted};
+
+/// The files in a replica's folder that exist as long as Podman may know its container, and secrets for it.
+const CREATED: &str = "container";
+const SECRETS: &str = "container-secrets";
+/// The record of the container's first process, in a replica's folder.
+const PROCESS: &str = "container.json";
+
+/// The file with the container's address on the bridge, in a replica's directory.
+const ADDRESS: &str = "container.address";
+
+/// Runs containers that share the kernel of their node.
+#[derive(PartialEq, Eq)]
+pub(super) enum ContainerDriver {
+    /// For `container(…)`.
+    Application,
+    /// For `nixos(…)`.
+    Nixos,
+}
+
+impl Driver for ContainerDriver {
+    fn name(&self) -> &'static str {
+        match self {
+            Self::Application => "container",
+            Self::Nixos => "nixos",
+        }
+    }
+
+    fn is_available(&self, host: &DriverHost) -> bool {
+        // Only root can delegate a cgroup to a container.
+        host.has_tools(&["podman"]) && (*self == Self::Application || host.has_nix() && geteuid().is_root())
+    }
+
+    fn prepare(&self, host: &DriverHost, unit: &Unit, system: &str) -> io::Result<()> {
+        let podman = Podman::open(host)?;
+        match &unit.run {
+            Run::Nixos(_) => nixos::prepare(host, built_closure(unit, system).map_err(io::Error::other)?),
+            Run::Container(container) if matches!(container.image, Image::Nix { .. }) => Ok(()),
+            _ => NodeImage::of(host, unit, system).map_err(io::Error::other)?.load(&podman),
+        }
+    }
+
+    fn account(&self, _host: &DriverHost, own: Option<Account>) -> Option<Account> {
+        Some(Account { names: None, ..own? })
+    }
+
+    fn order(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverOrder, NotStarted> {
+        spec::order(host, launch)
+    }
+
+    fn start(&self, order: &RunOrder, home: &ReplicaHome, supervisor: &str) -> Result<(), ExecError> {
+        let secrets = secrets_of(order)?;
+        let container = sandbox::settings(order).map_err(ExecError::Sandbox)?;
+        // Podman needs the agent's privileges. But an image decides how much memory it takes, and a container does for its network.
+        let join_groups = || join_beside_container(order);
+        monitor_main(home, supervisor, join_groups, async |monitor| {
+            run::run(monitor, order, home, container, secrets).await
+        })
+    }
+
+    fn exec(&self, order: &RunOrder, home: &ReplicaHome, task: &Task) -> i32 {
+        // Podman parses the container's /etc/passwd, which can have any size.
+        if matches!(task, Task::Command(..))
+            && let Err(error) = join_beside_container(order)
+        {
+            return fail(&error);
+        }
+        let done = sandbox::settings(order).and_then(|container| enter::enter(&container, home, task));
+        done.unwrap_or_else(|error| fail(&error))
+    }
+
+    fn clean_up(&self, order: &RunOrder, home: &ReplicaHome) {
+        let Ok(ContainerOrder { podman, name, .. }) = sandbox::settings(order) else { return };
+        let remove = |record: &str, words: &[&str]| {
+            let record = home.root().join(record);
+            let Ok(names) = fs::read_to_string(&record) else { return };
+            let run = || run_tool(podman.command().args(words).args(names.lines()), Podman::TIMEOUT);
+            // Podman fails if a container ends while it is being removed, and finds it ended the next time.
+            let again = |_| {
+                std::thread::sleep(std::time::Duration::from_millis(500));
+                run()
+            };
+            if podman.is_set_up()
+                && let Err(error) = run().or_else(again).or_else(again)
+            {
+                tracing::warn!(replica = %order.replica, %error, "Podman may keep a part of its container");
+            }
+            let _ = fs::remove_file(record);
+        };
+        remove(CREATED, &["rm", "--force", "--ignore", "--time=0"]);
+        remove(SECRETS, &["secret", "rm"]);
+        let _ = fs::remove_file(run::variables_file(&podman, &name));
+    }
+
+    fn tidy(&self, host: &DriverHost) {
+        match self {
+            Self::Application => NodeImage::unload_unused(host),
+            Self::Nixos => nixos::remove_unused(host),
+        }
+    }
+
+    fn shut_down(&self, home: &Home) {
+        Podman::remove(home);
+    }
+}
+
+/// Returns the address that Podman has given the running container of a replica, if it is on the bridge.
+pub fn bridge_address(home: &ReplicaHome) -> Option<Ipv4Addr> {
+    let process: Process = record::read(&home.root().join(PROCESS)).ok()??;
+    if !process.is_alive() {
+        return None;
+    }
+    fs::read_to_string(home.root().join(ADDRESS)).ok()?.trim().parse().ok()
+}

@@ -1,0 +1,326 @@
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use icefield_cgroup::{memory_kills, most_tasks, path_for_runtime, prepare_for_runtime, with_subgroups};
+use icefield_spec::{Stop, StopTarget};
+use rustix::mount::{MountPropagationFlags, mount_bind_recursive, mount_change};
+use rustix::process::{Pid, Signal, WaitStatus, pidfd_send_signal, setpriority_process};
+use tokio::io::unix::AsyncFd;
+use tokio::time::Instant;
+use zeroize::Zeroizing;
+
+use super::hook::NetworkSetup;
+use super::spec::ContainerOrder;
+use super::terminal::ConsoleTerminal;
+use super::{ADDRESS, CREATED, PROCESS, SECRETS};
+use crate::context::Doing as _;
+use crate::data::ReplicaHome;
+use crate::data::record::{self, Durability};
+use crate::driver::sandbox::{Monitor, MonitorEvent, Podman, delete, run_tool, run_tool_into};
+use crate::launch::{Outcome, RunOrder, SecretValues};
+use crate::process::{Process, pidfd, signal_descendants_of, signal_number};
+
+/// The files in the replica's folder to which Podman writes the ids of its `conmon` and of the container's first process.
+const CONMON_PID: &str = "conmon.pid";
+const FIRST_PID: &str = "container.pid";
+
+/// The longest value in a file of variables, in bytes.
+const LONGEST_LINE: usize = 60_000;
+
+/// `SIGRTMIN+3` of glibc, on which systemd stops all units and exits.
+#[expect(unsafe_code, reason = "rustix has no constants for real-time signals")]
+// SAFETY: the number is valid, no C library reserves it, and it is only sent to other processes.
+const HALT: Signal = unsafe { Signal::from_raw_unchecked(37) };
+
+/// Runs a container to its end.
+pub(super) async fn run(
+    monitor: &mut Monitor,
+    order: &RunOrder,
+    home: &ReplicaHome,
+    container: ContainerOrder,
+    secrets: SecretValues,
+) -> io::Result<Outcome> {
+    // The paths of sockets must be short.
+    std::env::set_current_dir(home.root())?;
+    [ADDRESS, CONMON_PID, FIRST_PID, PROCESS].iter().try_for_each(|file| delete(file.as_ref()))?;
+    if container.nice > 0 {
+        // An agent that already gives way to others cannot give more than it has.
+        let _ = setpriority_process(None, container.nice.into());
+    }
+    let mut network = container.network.as_ref().map(|network| NetworkSetup::new(network, order, home)).transpose()?;
+    if network.as_ref().is_some_and(NetworkSetup::is_bridged) {
+        share_network_namespaces().doing("make /run/netns a shared mount")?;
+    }
+    let mut command = container.podman.command();
+    network.iter().for_each(|network| network.add_global_options(&mut command));
+    command.args(["run", "--detach", "--rm", "--log-driver=passthrough", "--no-healthcheck", "--http-proxy=false"]);
+    command.args(["--systemd=false", "--sdnotify=ignore", "--passwd=false", "--name", &container.name]);
+    command.arg("--conmon-pidfile").arg(home.root().join(CONMON_PID)).arg("--pidfile").arg(home.root().join(FIRST_PID));
+    command.args(network.as_ref().map_or_else(|| vec!["--network=host".into()], NetworkSetup::options));
+    prepare_for_runtime(&order.groups);
+    command.args(limit_options(order));
+    add_variables(&mut command, &container, order, secrets)?;
+    let terminal = container.systemd_user.map(ConsoleTerminal::open).transpose().doing("open its console")?;
+    command.args(terminal.iter().map(|terminal| format!("--volume={}:/dev/console:dev", terminal.path)));
+    command.args(&container.options).args(&container.image);
+
+    fs::write(CREATED, &container.name)?;
+    let podman = monitor.spawn(&mut command, Stdio::null())?;
+    let is_stopped = await_start(monitor, podman, network.as_mut(), &container).await?;
+    delete(&variables_file(&container.podman, &container.name))?;
+    let conmon = read_pid(CONMON_PID)?;
+    let first = first_process(conmon)?;
+    // Podman forgets a container that has exited.
+    if network.as_ref().is_some_and(NetworkSetup::is_bridged)
+        && let Err(error) = record_address(&container)
+        && first_process(conmon)?.is_some()
+    {
+        return Err(error);
+    }
+    monitor.set_ready()?;
+    let mut running = RunningContainer {
+        conmon,
+        first,
+        network: network.and_then(|network| network.process()),
+        stop: container.stop,
+        has_systemd: terminal.is_some(),
+        stop_again: None,
+    };
+    if is_stopped {
+        running.stop();
+    }
+    let outcome = running.await_end(monitor, order).await;
+    if let Some(terminal) = terminal {
+        terminal.drain();
+    }
+    outcome
+}
+
+/// Does what `ip netns add` does first. Podman does it too late for a container with a user namespace. Unless all mounts are
+/// shared, as under systemd, it then cannot tear down the network, and the old port forwards hide those of the next container.
+fn share_network_namespaces() -> io::Result<()> {
+    const DIRECTORY: &str = "/run/netns";
+    fs::create_dir_all(DIRECTORY)?;
+    let lock = File::open(DIRECTORY)?;
+    lock.lock()?;
+    let share = || mount_change(DIRECTORY, MountPropagationFlags::SHARED | MountPropagationFlags::REC);
+    Ok(share().or_else(|_| mount_bind_recursive(DIRECTORY, DIRECTORY).and_then(|()| share()))?)
+}
+
+/// Waits until Podman has started the container. Returns true if the container was asked to end meanwhile.
+async fn await_start(
+    monitor: &mut Monitor,
+    child: Pid,
+    mut network: Option<&mut NetworkSetup<'_>>,
+    container: &ContainerOrder,
+) -> io::Result<bool> {
+    let deadline = Instant::now() + Podman::TIMEOUT;
+    let mut is_stopped = false;
+    let status = loop {
+        if let Some(status) = monitor.status(child) {
+            break status;
+        }
+        tokio::select! {
+            event = monitor.next(Some(deadline)) => match event? {
+                MonitorEvent::Deadline => return Err(io::Error::other("Podman has not started it in two minutes")),
+                // A Podman that is interrupted leaves more behind.
+                MonitorEvent::Stop => is_stopped = true,
+                MonitorEvent::Changed | MonitorEvent::Reload(_) => {}
+            },
+            hook = NetworkSetup::hook_calls(network.as_deref()) => {
+                if let Some(network) = &mut network {
+                    network.connect(hook?, container).await?;
+                }
+            }
+        }
+    };
+    match status.exit_status() {
+        Some(0) => Ok(is_stopped),
+        Some(_) => Err(io::Error::other(reason(&monitor.console.last_line()))),
+        None => Err(io::Error::other("Podman was killed while it started the container")),
+    }
+}
+
+/// Returns the part of an error of Podman that means something to a user.
+fn reason(line: &str) -> String {
+    let line = line.trim_start_matches("Error: ");
+    let line = line.rsplit_once("unable to start container process: ").map_or(line, |(_, cause)| cause);
+    let line = line.trim_start_matches("error during container init: ");
+    let line = line.split_once(": OCI runtime attempted").map_or(line, |(cause, _)| cause);
+    format!("cannot start the container: {}", line.trim_start_matches("exec: "))
+}
+
+fn limit_options(order: &RunOrder) -> Vec<String> {
+    let Some(parent) = path_for_runtime(&order.groups) else { return Vec::new() };
+    // The replica's group also has room for Podman, so the container's own group needs the limit.
+    let mut options = vec!["--cgroups=no-conmon".to_owned(), format!("--cgroup-parent={}", parent.display())];
+    options.push(format!("--memory={}", order.memory.get()));
+    options.extend(most_tasks().map(|tasks| format!("--pids-limit={tasks}")));
+    options
+}
+
+/// Returns the file in memory from which Podman reads the variables of the container `name`.
+pub(super) fn variables_file(podman: &Podman, name: &str) -> PathBuf {
+    podman.memory.join(format!("{name}.env"))
+}
+
+/// Gives the container its variables. They must be neither on Podman's command line, which everybody can read, nor in its
+/// environment, where they would steer Podman itself.
+fn add_variables(
+    command: &mut Command,
+    container: &ContainerOrder,
+    order: &RunOrder,
+    secrets: SecretValues,
+) -> io::Result<()> {
+    let path = variables_file(&container.podman, &container.name);
+    let write = |text: &str| {
+        let mut file = File::options().create(true).truncate(true).write(true).mode(0o600).open(&path)?;
+        file.write_all(text.as_bytes())
+    };
+    let plain = order.program.environment.iter().map(|(name, value)| (name, value.as_str()));
+    let mut lines = Zeroizing::new(String::new());
+    let mut stored = String::new();
+    for (number, (name, value)) in plain.chain(secrets.iter().map(|(name, value)| (name, value.as_str()))).enumerate() {
+        if value.len() <= LONGEST_LINE && !value.contains(['\n', '\r']) {
+            lines.extend([name.as_str(), "=", value, "\n"]);
+            continue;
+        }
+        // A line cannot hold it, but a secret of Podman can.
+        let secret = format!("run-{}-{number}", order.run);
+        stored.extend([secret.as_str(), "\n"]);
+        fs::write(SECRETS, &stored)?;
+        write(value)?;
+        let created =
+            run_tool(container.podman.command().args(["secret", "create", &secret]).arg(&path), Podman::TIMEOUT);
+        created.doing(format_args!("give it the variable {name}"))?;
+        command.arg(format!("--secret={secret},type=env,target={name}"));
+    }
+    write(&lines)?;
+    command.arg("--env-file").arg(path);
+    Ok(())
+}
+
+/// Records the address that Podman has assigned. The container itself could claim any, in a nested network namespace.
+fn record_address(container: &ContainerOrder) -> io::Result<()> {
+    let mut inspect = container.podman.command();
+    inspect.args([
+        "container",
+        "inspect",
+        "--format={{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}",
+        &container.name,
+    ]);
+    let draft = format!("{ADDRESS}.new");
+    run_tool_into(&mut inspect, File::create(&draft)?, Podman::TIMEOUT).doing("find the container's address")?;
+    fs::rename(draft, ADDRESS)
+}
+
+fn read_pid(file: &str) -> io::Result<Pid> {
+    let number = fs::read_to_string(file).doing(format_args!("read {file}"))?.trim().parse().ok();
+    number.and_then(Pid::from_raw).ok_or_else(|| io::Error::other(format!("Podman has written no process to {file}")))
+}
+
+/// Opens the container's first process, and records it. Returns `None` if it has ended already.
+fn first_process(conmon: Pid) -> io::Result<Option<AsyncFd<OwnedFd>>> {
+    let pid = read_pid(FIRST_PID)?.as_raw_nonzero().get().unsigned_abs();
+    let (Some(opened), Ok(process)) = (pidfd(pid)?, Process::of(pid)) else { return Ok(None) };
+    // Another process may have its id by now.
+    if crate::process::lineage(pid).get(1) != Some(&conmon.as_raw_nonzero().get().unsigned_abs()) {
+        return Ok(None);
+    }
+    record::write(PROCESS.as_ref(), &process, Durability::ThisBoot).map_err(io::Error::other)?;
+    Ok(Some(opened))
+}
+
+struct RunningContainer {
+    conmon: Pid,
+    first: Option<AsyncFd<OwnedFd>>,
+    /// The process that provides its network, if one does.
+    network: Option<Pid>,
+    stop: Stop,
+    has_systemd: bool,
+    /// The time at which the request to stop is repeated.
+    stop_again: Option<Instant>,
+}
+
+impl RunningContainer {
+    async fn await_end(mut self, monitor: &mut Monitor, order: &RunOrder) -> io::Result<Outcome> {
+        let ran_out_of_memory = || memory_kills(&with_subgroups(&order.groups)) > 0;
+        let mut out_of_memory = ran_out_of_memory();
+        let status = loop {
+            if let Some(status) = monitor.status(self.conmon) {
+                break status;
+            }
+            if self.first.is_some() && self.network.is_some_and(|network| monitor.status(network).is_some()) {
+                return Err(io::Error::other("slirp4netns, which provides its network, has ended"));
+            }
+            tokio::select! {
+                event = monitor.next(self.stop_again) => match event? {
+                    MonitorEvent::Stop | MonitorEvent::Deadline => self.stop(),
+                    MonitorEvent::Reload(signal) => self.signal(signal),
+                    MonitorEvent::Changed => {}
+                },
+                () = ended(self.first.as_ref()) => {
+                    // In version 1, the count is in the container's own group, which Podman is about to remove.
+                    out_of_memory = ran_out_of_memory();
+                    self.first = None;
+                }
+            }
+        };
+        out_of_memory |= ran_out_of_memory();
+        let outcome = match outcome(status, out_of_memory, order)? {
+            // The kernel reports a reboot or a halt of a PID namespace as SIGHUP or SIGINT.
+            Outcome::Exited { code: 129 | 130, left } if self.has_systemd => Outcome::Exited { code: 0, left },
+            // systemd outlives the unit that the kernel has killed.
+            Outcome::Exited { code: 1.., .. } if self.has_systemd && out_of_memory => {
+                Outcome::OutOfMemory { limit: order.memory }
+            }
+            outcome => outcome,
+        };
+        // conmon has had Podman remove the container.
+        fs::remove_file(CREATED)?;
+        Ok(outcome)
+    }
+
+    fn stop(&mut self) {
+        if self.has_systemd {
+            // It is lost while the activation script runs.
+            self.stop_again = Some(Instant::now() + Duration::from_secs(5));
+            return self.signal(HALT);
+        }
+        let signal = signal_number(self.stop.signal);
+        match self.stop.to {
+            StopTarget::Main => [signal, Signal::CONT].into_iter().for_each(|signal| self.signal(signal)),
+            StopTarget::All => signal_descendants_of(self.conmon, &[signal, Signal::CONT]),
+        }
+    }
+
+    fn signal(&self, signal: Signal) {
+        if let Some(first) = &self.first {
+            // It may have just ended.
+            let _ = pidfd_send_signal(first.get_ref(), signal);
+        }
+    }
+}
+
+async fn ended(process: Option<&AsyncFd<OwnedFd>>) {
+    match process {
+        Some(process) => drop(process.readable().await),
+        None => std::future::pending().await,
+    }
+}
+
+fn outcome(conmon: WaitStatus, out_of_memory: bool, order: &RunOrder) -> io::Result<Outcome> {
+    /// The status of conmon if SIGKILL has ended the container. Nearly no other signal ends the first process of a namespace.
+    const KILLED: i32 = 128 + 9;
+    match conmon.exit_status() {
+        Some(KILLED) if out_of_memory => Ok(Outcome::OutOfMemory { limit: order.memory }),
+        Some(KILLED) => Ok(Outcome::Signalled { signal: 9 }),
+        Some(code) => Ok(Outcome::Exited { code, left: None }),
+        None => Err(io::Error::other("Podman's conmon was killed, and the container with it")),
+    }
+}

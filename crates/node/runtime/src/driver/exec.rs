@@ -1,0 +1,50 @@
+use std::path::PathBuf;
+
+use icefield_spec::expand_all;
+
+use super::{Driver, DriverHost, DriverOrder, Launch, find_program};
+use crate::NotStarted;
+use crate::launch::ProgramOrder;
+
+/// Runs programs that are installed on the node.
+pub(super) struct ExecDriver;
+
+impl Driver for ExecDriver {
+    fn name(&self) -> &'static str {
+        "exec"
+    }
+
+    fn order(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverOrder, NotStarted> {
+        let folder = host.exec_dir.clone().unwrap_or_else(|| launch.home.work());
+        program(host, launch, None, folder).map(DriverOrder::from)
+    }
+}
+
+/// Finds the program of a unit's command. `own_path` comes before the node's `PATH`. Relative paths begin in `folder`, where the
+/// program also starts.
+pub(super) fn program(
+    host: &DriverHost,
+    launch: &Launch<'_>,
+    own_path: Option<String>,
+    folder: PathBuf,
+) -> Result<ProgramOrder, NotStarted> {
+    let arguments = expanded(launch, launch.unit.run.command())?;
+    let mut environment = host.environment(launch.variables);
+    if let Some(own) = own_path {
+        let path = match environment.get("PATH").filter(|path| !path.is_empty()) {
+            Some(path) => format!("{own}:{path}"),
+            None => own,
+        };
+        environment.insert("PATH".into(), path);
+    }
+    let name = arguments.first().ok_or_else(|| NotStarted::for_good("the command is empty"))?;
+    let path = environment.get("PATH").map_or("", String::as_str);
+    let program = find_program(name, path, &folder).map_err(NotStarted::for_now)?;
+    Ok(ProgramOrder { program, arguments, environment, folder })
+}
+
+/// Returns the words of a command with the values of the replica's variables.
+pub(super) fn expanded(launch: &Launch<'_>, words: &[String]) -> Result<Vec<String>, NotStarted> {
+    let lookup = |name: &str| launch.variables.get(name).cloned();
+    expand_all(words, &lookup).map_err(|error| NotStarted::for_good(format!("its command: {error}")))
+}

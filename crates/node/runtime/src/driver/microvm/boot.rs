@@ -1,0 +1,143 @@
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+
+use icefield_spec::{Container, ContainerMount, Microvm, Package, Revision, Run, Unit};
+
+use super::disks::{self, Source};
+use crate::NotStarted;
+use crate::context::Doing as _;
+use crate::driver::host::HostFile;
+use crate::driver::sandbox::{NodeImage, package_folder, regular_file};
+use crate::driver::{DriverHost, built_closure};
+
+/// The files that all replicas of a unit boot from. Some are made on the node; see [`Self::make`].
+pub(super) struct BootFiles {
+    pub(super) kernel: PathBuf,
+    pub(super) initrd: Option<PathBuf>,
+    pub(super) root: Option<PathBuf>,
+    /// The disk with Icefield's own program.
+    pub(super) tools: PathBuf,
+    /// The disks with mounted packages, each with its path in the container.
+    pub(super) packages: Vec<(PathBuf, String)>,
+    /// The Nix store, if it is shared with the guest.
+    pub(super) store: Option<PathBuf>,
+    /// The guest's own part of the kernel's command line.
+    pub(super) cmdline: String,
+    /// The closure of a NixOS guest.
+    pub(super) closure: Option<PathBuf>,
+    /// The files that are made, each with what it is made of.
+    made: Vec<(PathBuf, Source)>,
+}
+
+impl BootFiles {
+    pub(super) fn of(host: &DriverHost, unit: &Unit, system: &str) -> Result<Self, NotStarted> {
+        let program =
+            host.program.clone().ok_or_else(|| NotStarted::for_good("the agent cannot read its own program"))?;
+        let mut files = Self {
+            kernel: PathBuf::new(),
+            initrd: None,
+            root: None,
+            tools: PathBuf::new(),
+            packages: Vec::new(),
+            store: None,
+            cmdline: String::new(),
+            closure: None,
+            made: Vec::new(),
+        };
+        files.tools = files.made_of(host, Source::Tools(program));
+        let found = match &unit.run {
+            Run::Container(container) => files.add_image(host, NodeImage::of(host, unit, system)?, container),
+            Run::Microvm(machine) if !machine.is_nixos() => files.add_packages(host, machine),
+            _ => files.add_closure(host, built_closure(unit, system)?.as_str()),
+        };
+        found.map(|()| files).map_err(NotStarted::for_now)
+    }
+
+    /// Makes the files that are not there yet.
+    pub(super) fn make(&self, host: &DriverHost) -> io::Result<()> {
+        self.made.iter().try_for_each(|(file, source)| disks::make(host, file, source))
+    }
+
+    /// Returns the file with the snapshot of the booted kernel, if the unit asks for one.
+    pub(super) fn snapshot(&self, host: &DriverHost, unit: &Unit) -> Option<PathBuf> {
+        let vm = unit.run.vm().filter(|vm| vm.snapshot)?;
+        // A snapshot fits only the same machine in the same version of QEMU.
+        let qemu = host.tool(super::qemu::PROGRAM).ok().and_then(HostFile::open).map(|program| program.version);
+        let made: Vec<&PathBuf> = self.made.iter().map(|(file, _)| file).collect();
+        let machine = Revision::of(&(made, vm, unit.cpu, unit.memory, host.kvm, qemu));
+        Some(self.root.as_ref()?.with_extension(format!("{}.snapshot", machine.short())))
+    }
+
+    fn made_of(&mut self, host: &DriverHost, source: Source) -> PathBuf {
+        let file = host.home.machines().join(source.name());
+        self.made.push((file.clone(), source));
+        file
+    }
+
+    fn add_image(&mut self, host: &DriverHost, image: NodeImage, container: &Container) -> io::Result<()> {
+        let kernel = host.kernel.clone().ok_or_else(|| io::Error::other("this agent has no kernel for guests"))?;
+        self.kernel = self.made_of(host, Source::Copy("kernel", kernel));
+        self.initrd = host.initrd.clone().map(|initrd| self.made_of(host, Source::Copy("initrd", initrd)));
+        self.root = Some(self.made_of(host, Source::Image(image)));
+        for (target, mount) in &container.mounts {
+            if let ContainerMount::Package { package } = mount {
+                let disk = self.made_of(host, Source::Package(package_folder(host, package)?));
+                self.packages.push((disk, target.clone()));
+            }
+        }
+        Ok(())
+    }
+
+    fn add_packages(&mut self, host: &DriverHost, machine: &Microvm) -> io::Result<()> {
+        let single = |what: &str, package: &Package| {
+            let file = only_file(&package_folder(host, package)?)?;
+            file.ok_or_else(|| io::Error::other(format!("its {what} is not a single file")))
+        };
+        self.kernel = single("kernel", machine.kernel.as_ref().ok_or_else(|| io::Error::other("it has no kernel"))?)?;
+        self.initrd = machine.initrd.as_ref().map(|initrd| single("initrd", initrd)).transpose()?;
+        if let Some(root) = &machine.root {
+            let folder = package_folder(host, root)?;
+            self.root = Some(only_file(&folder)?.unwrap_or_else(|| self.made_of(host, Source::Package(folder))));
+            self.cmdline = "root=/dev/vda rw".into();
+        }
+        Ok(())
+    }
+
+    /// Adds the files of a NixOS guest, which `guest.nix` of the crate `nix` names.
+    fn add_closure(&mut self, host: &DriverHost, closure: &str) -> io::Result<()> {
+        let folder = PathBuf::from(host.nix.physical(closure));
+        let store = folder.parent().unwrap_or(&folder).to_owned();
+        let file = |name: &str| {
+            let mut path = folder.join(name);
+            // The links name the store as the guest sees it. They must not lead to other files of the node.
+            for _ in 0..8 {
+                let Ok(target) = fs::read_link(&path) else { break };
+                path = path.with_file_name(host.nix.physical(&target.to_string_lossy()));
+            }
+            let path = path.canonicalize().doing(format_args!("find the {name} of its system"))?;
+            match path.starts_with(store.canonicalize()?) {
+                true => regular_file(path),
+                false => Err(io::Error::other(format!("the {name} of its system is not in the Nix store"))),
+            }
+        };
+        self.kernel = file("kernel")?;
+        self.initrd = Some(file("initrd")?);
+        File::open(file("cmdline")?)?.take(1_024).read_to_string(&mut self.cmdline)?;
+        match folder.join("root").symlink_metadata() {
+            Ok(_) => self.root = Some(file("root")?),
+            Err(_) => self.store = Some(store.clone()),
+        }
+        self.closure = Some(folder);
+        Ok(())
+    }
+}
+
+/// Returns the file in a package that has nothing else.
+fn only_file(folder: &Path) -> io::Result<Option<PathBuf>> {
+    let entries: Vec<_> = fs::read_dir(folder)?.take(2).collect::<Result<_, _>>()?;
+    match &entries[..] {
+        [entry] if entry.file_type()?.is_file() => Ok(Some(entry.path())),
+        _ => Ok(None),
+    }
+}

@@ -1,0 +1,95 @@
+use std::io::{self, IsTerminal as _, Read as _, Write as _};
+use std::net::TcpStream;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rustix::termios::{OptionalActions, tcgetattr, tcgetwinsize, tcsetattr};
+
+use super::spec::GuestChannel;
+use crate::driver::sandbox::text;
+use crate::guest::{Frame, GuestAction, GuestRequest, GuestTask, PIECE};
+use crate::launch::{HELD_BACK, Task};
+
+/// The time that a guest has to accept a request.
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// The interval at which the size of a terminal is looked at.
+const RESIZE: Duration = Duration::from_millis(200);
+
+/// Has the guest do a task with the streams of this process, and returns the exit status.
+pub(super) fn do_task(channel: &GuestChannel, task: &Task) -> io::Result<i32> {
+    let task = match task {
+        Task::Command(program, arguments) => {
+            let arguments = arguments.iter().map(|word| word.to_string_lossy().into_owned());
+            GuestTask::Command([text(program)].into_iter().chain(arguments).collect())
+        }
+        Task::Pack(path) => GuestTask::Pack(text(path)),
+        Task::Unpack(path) => GuestTask::Unpack(text(path)),
+    };
+    let terminal = io::stdin().is_terminal().then(|| (size(), std::env::var(format!("{HELD_BACK}TERM")).ok()));
+    let has_terminal = terminal.is_some();
+    let mut stream = open(channel, GuestAction::Run { task, terminal })?;
+    stream.set_read_timeout(None)?;
+    let sender = Arc::new(Mutex::new(stream.try_clone()?));
+    let send = move |frame: Frame| frame.write(&mut *sender.lock());
+    if has_terminal {
+        // The terminal in the guest echoes, and turns keys into signals.
+        let mut settings = tcgetattr(io::stdin())?;
+        settings.make_raw();
+        tcsetattr(io::stdin(), OptionalActions::Now, &settings)?;
+        let send = send.clone();
+        thread::spawn(move || follow_size(send));
+    }
+    thread::spawn(move || {
+        let mut buffer = vec![0; PIECE];
+        while let Ok(length @ 1..) = io::stdin().read(&mut buffer) {
+            send(Frame::Input(buffer[..length].to_vec()))?;
+        }
+        send(Frame::InputEnd)
+    });
+    loop {
+        match Frame::read(&mut stream).map_err(|_| io::Error::other("the guest has ended"))? {
+            Frame::Output(bytes) => io::stdout().write_all(&bytes).and_then(|()| io::stdout().flush())?,
+            Frame::Errors(bytes) => io::stderr().write_all(&bytes)?,
+            Frame::Exit(status) => return Ok(status.into()),
+            _ => return Err(io::Error::other("the guest's answer makes no sense")),
+        }
+    }
+}
+
+/// Sends the guest a request with its input, and waits until that is done.
+pub(super) fn send(channel: &GuestChannel, action: GuestAction, input: &[u8]) -> io::Result<()> {
+    let mut stream = open(channel, action)?;
+    stream.set_write_timeout(Some(TIMEOUT))?;
+    input.chunks(PIECE).try_for_each(|piece| Frame::Input(piece.to_vec()).write(&mut stream))?;
+    Frame::InputEnd.write(&mut stream)?;
+    Frame::read(&mut stream).map(drop)
+}
+
+fn open(channel: &GuestChannel, action: GuestAction) -> io::Result<TcpStream> {
+    let request = serde_json::to_vec(&GuestRequest { token: channel.token.clone(), action })?;
+    let opened = TcpStream::connect_timeout(&channel.address, TIMEOUT).and_then(|mut stream| {
+        stream.set_nodelay(true)?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        Frame::Request(request).write(&mut stream)?;
+        Frame::read(&mut stream).map(|_| stream)
+    });
+    opened.map_err(|_| io::Error::other("the guest does not answer; it must run `guest serve`, see docs/drivers.md"))
+}
+
+/// Returns the rows and columns of the terminal.
+fn size() -> [u16; 2] {
+    tcgetwinsize(io::stdin()).map_or([24, 80], |size| [size.ws_row, size.ws_col])
+}
+
+fn follow_size(send: impl Fn(Frame) -> io::Result<()>) -> io::Result<()> {
+    let mut known = size();
+    loop {
+        thread::sleep(RESIZE);
+        if size() != known {
+            known = size();
+            send(Frame::Resize(known))?;
+        }
+    }
+}

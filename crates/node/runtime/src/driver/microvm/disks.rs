@@ -1,0 +1,174 @@
+//! The read-only files that the virtual machines of a node share. Each is made once, and named after what it is made of.
+
+use std::ffi::OsString;
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use procfs::process::{MMapPath, Process};
+
+use crate::context::Doing as _;
+use crate::data::access;
+use crate::driver::DriverHost;
+use crate::driver::host::HostFile;
+use crate::driver::sandbox::{NodeImage, Podman, delete, is_of_missing_package, run_tool_on};
+
+/// The size of a disk that is made of files, in bytes. Its file has holes, so only what is written takes space.
+const SIZE: u64 = 8 << 30;
+/// The longest time for making a file.
+const TIMEOUT: Duration = Duration::from_secs(1_800);
+
+/// The options of `mke2fs` for a disk that starts afresh with each run, and so needs no journal. The folder with its files follows.
+const FORMAT: [&str; 9] = ["-q", "-F", "-t", "ext4", "-O", "^has_journal", "-m", "0", "-d"];
+
+/// The origin of a shared file.
+pub(super) enum Source {
+    /// The agent's own program, for a disk on which it runs in any guest.
+    Tools(HostFile),
+    /// A file of the node, with a word for it. The users of services may not be able to read the original.
+    Copy(&'static str, HostFile),
+    /// The folder of a package, for a disk with its files.
+    Package(PathBuf),
+    /// An image, for a disk with its files.
+    Image(NodeImage),
+}
+
+impl Source {
+    /// Returns the name of the file.
+    pub(super) fn name(&self) -> String {
+        match self {
+            Self::Tools(program) => format!("tools-{}", program.version),
+            Self::Copy(what, file) => format!("{what}-{}", file.version),
+            Self::Package(folder) => format!("{}.disk", folder.file_name().unwrap_or_default().display()),
+            Self::Image(image) => format!("{}.disk", image.name),
+        }
+    }
+}
+
+/// Makes `file`, unless it is there. After a crash, it is whole or not there.
+pub(super) fn make(host: &DriverHost, file: &Path, source: &Source) -> io::Result<()> {
+    write_whole(host, file, |draft| match source {
+        Source::Tools(program) => tools_disk(host, program, draft).doing("make the disk with Icefield's program"),
+        Source::Copy(what, from) => fs::copy(&from.path, draft).map(drop).doing(format_args!("copy the {what}")),
+        Source::Package(folder) => folder_disk(host, folder, draft, "").doing("make a disk of its files"),
+        Source::Image(image) => image_disk(host, image, draft),
+    })
+}
+
+/// Has `write` create a file in an empty folder, and moves it to `file`, unless that exists.
+pub(super) fn write_whole(
+    host: &DriverHost,
+    file: &Path,
+    write: impl FnOnce(&Path) -> io::Result<()>,
+) -> io::Result<()> {
+    if file.exists() {
+        return Ok(());
+    }
+    access::open_to_services(&host.home.machines())?;
+    let drafts = host.home.machines().join("drafts");
+    delete(&drafts)?;
+    fs::create_dir(&drafts)?;
+    let draft = drafts.join("draft");
+    let written = write(&draft).and_then(|()| {
+        fs::set_permissions(&draft, Permissions::from_mode(0o644))?;
+        File::open(&draft)?.sync_all()?;
+        fs::rename(&draft, file)
+    });
+    delete(&drafts)?;
+    written
+}
+
+/// Deletes the files of packages that are gone, and those of earlier versions of the agent and of the kernel. Machines that still use
+/// one have it open.
+pub(super) fn delete_unused(host: &DriverHost) {
+    let current = [&host.program, &host.kernel, &host.initrd].into_iter().flatten();
+    let is_current = |name: &str| current.clone().any(|file| name.ends_with(&file.version));
+    for entry in fs::read_dir(host.home.machines()).into_iter().flatten().flatten() {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let is_unused = if name.contains('.') { is_of_missing_package(host, &name) } else { !is_current(&name) };
+        if is_unused && let Err(error) = delete(&entry.path()) {
+            tracing::warn!("{error}");
+        }
+    }
+}
+
+fn folder_disk(host: &DriverHost, folder: &Path, disk: &Path, label: &str) -> io::Result<()> {
+    File::create(disk)?.set_len(SIZE)?;
+    let mut command = Command::new(host.tool("mke2fs")?);
+    run_tool_on(&host.home.machines(), command.args(["-L", label]).args(FORMAT).arg(folder).arg(disk), TIMEOUT)
+}
+
+fn image_disk(host: &DriverHost, image: &NodeImage, disk: &Path) -> io::Result<()> {
+    let podman = Podman::open(host)?;
+    let is_needed = image.is_loaded(&podman);
+    image.load(&podman)?;
+    File::create(disk)?.set_len(SIZE)?;
+    // Without root, the image can be mounted only within Podman's user namespace, and only there its files have their owners.
+    let script = format!(
+        r#"root=$("$@" image mount "$IMAGE") || exit; mke2fs {} "$root" "$DISK"; made=$?; "$@" image unmount "$IMAGE"; exit $made"#,
+        FORMAT.join(" ")
+    );
+    let inner = podman.command();
+    let words: Vec<OsString> = [inner.get_program()].into_iter().chain(inner.get_args()).map(Into::into).collect();
+    let mut command = podman.as_root("sh");
+    command.args(["-c", &script, "sh"]).args(words).env("IMAGE", image.tag()).env("DISK", disk);
+    let made = run_tool_on(&host.home.machines(), &mut command, TIMEOUT);
+    if !is_needed {
+        image.unload(&podman);
+    }
+    made.doing("make a disk of its image")
+}
+
+/// Makes a disk with the agent's program and its libraries. `guest` there starts it; [`command`] does the same without a shell.
+fn tools_disk(host: &DriverHost, program: &HostFile, disk: &Path) -> io::Result<()> {
+    let folder = disk.with_file_name("tools");
+    // An initrd moves its own mounts to these.
+    for name in ["lib", "dev", "proc", "run", "sys", "tmp"] {
+        fs::create_dir_all(folder.join(name))?;
+        fs::set_permissions(folder.join(name), Permissions::from_mode(0o755))?;
+    }
+    fs::copy(&program.path, folder.join("icefield"))?;
+    if let Some(loader) = loader() {
+        let listed = Command::new(loader).arg("--list").arg(&program.path).output()?;
+        // The lines look like `libc.so.6 => /lib/libc.so.6 (0x7f00)`.
+        for line in String::from_utf8_lossy(&listed.stdout).lines() {
+            if let [name, "=>", path, ..] = line.split_whitespace().collect::<Vec<_>>()[..] {
+                fs::copy(path, folder.join("lib").join(Path::new(name).file_name().unwrap_or_default()))?;
+            }
+        }
+        fs::copy(loader, folder.join("lib/loader"))?;
+    }
+    let words = command(host, r#""$here""#).join(" ");
+    fs::write(folder.join("guest"), format!("#!/bin/sh\nhere=$(dirname \"$0\")\nexec {words} \"$@\"\n"))?;
+    fs::set_permissions(folder.join("guest"), Permissions::from_mode(0o755))?;
+    folder_disk(host, &folder, disk, "icefield-tools")
+}
+
+/// Returns the command line that reaches [`crate::guest`] if the disk with the tools is mounted at `root`.
+pub(super) fn command(host: &DriverHost, root: &str) -> Vec<String> {
+    let mut words = Vec::new();
+    if loader().is_some() {
+        words.extend([format!("{root}/lib/loader"), "--library-path".to_owned(), format!("{root}/lib")]);
+    }
+    words.push(format!("{root}/icefield"));
+    words.extend(host.shim.iter().skip(1).map(|word| word.to_string_lossy().into_owned()));
+    words.push("guest".into());
+    words
+}
+
+/// Returns the dynamic loader of this process; `None` if the program is linked statically.
+fn loader() -> Option<&'static Path> {
+    static LOADER: std::sync::LazyLock<Option<PathBuf>> = std::sync::LazyLock::new(|| {
+        let maps = Process::myself().and_then(|own| own.maps()).ok()?;
+        maps.into_iter().find_map(|map| match map.pathname {
+            MMapPath::Path(path) if path.file_name()?.to_str()?.starts_with("ld-") => {
+                Some(path.to_str()?.trim_end_matches(" (deleted)").into())
+            }
+            _ => None,
+        })
+    });
+    LOADER.as_deref()
+}

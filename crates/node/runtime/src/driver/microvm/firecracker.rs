@@ -1,0 +1,114 @@
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::body::Bytes;
+use hyper::header::{CONTENT_TYPE, HOST};
+use hyper_util::rt::TokioIo;
+use serde_json::{Value, json};
+use tokio::net::UnixStream;
+
+use super::qemu::SOCKET;
+use super::run::volume_disk;
+use super::spec::{Disk, Hardware};
+use crate::context::Doing as _;
+use crate::driver::sandbox::run_tool_on;
+
+/// The programs that must be installed.
+pub(super) const PROGRAMS: [&str; 4] = ["firecracker", "slirp4netns", "ip", "unshare"];
+
+/// The copy of the root disk, in the working folder. Firecracker cannot keep changes apart from a shared file.
+pub(super) const ROOT_COPY: &str = "root.disk";
+
+/// Joins the guest's device (`tap1`) to that of slirp4netns (`tap0`), and becomes Firecracker.
+const START: &str = "ip -batch - << END && exec firecracker --api-sock \"$0\" --level Error
+link add bridge0 type bridge
+tuntap add tap0 mode tap
+tuntap add tap1 mode tap
+link set tap0 master bridge0 up
+link set tap1 master bridge0 up
+link set bridge0 up
+END";
+
+/// The time that Firecracker has for an answer, and the time for copying the root.
+const TIMEOUT: Duration = Duration::from_secs(30);
+const COPY_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Returns the command that starts Firecracker in a network namespace of its own, which needs no privileges.
+pub(super) fn command(hardware: &Hardware) -> Command {
+    let mut command = Command::new("unshare");
+    command.env_clear().env("PATH", &hardware.path);
+    command.args(["--user", "--map-root-user", "--net", "sh", "-c", START, SOCKET]);
+    command
+}
+
+/// Makes the replica's own copy of a root that it can write to.
+pub(super) fn copy_root(hardware: &Hardware) -> io::Result<()> {
+    let Some(Disk::Copy(shared)) = hardware.disks.first() else { return Ok(()) };
+    let mut copy = Command::new("cp");
+    copy.env_clear().env("PATH", &hardware.path).args(["--reflink=auto", "--sparse=always", "--no-preserve=mode"]);
+    run_tool_on(".".as_ref(), copy.arg(shared).arg(ROOT_COPY), COPY_TIMEOUT).doing("copy its root")
+}
+
+/// True if Firecracker accepts requests.
+pub(super) async fn is_listening() -> bool {
+    UnixStream::connect(SOCKET).await.is_ok()
+}
+
+/// Describes the machine to Firecracker, and starts it.
+pub(super) async fn boot(hardware: &Hardware, identity: &Path) -> io::Result<()> {
+    put("/machine-config", json!({"vcpu_count": hardware.vcpus, "mem_size_mib": hardware.memory.get() >> 20})).await?;
+    let mut source = json!({"kernel_image_path": hardware.kernel, "boot_args": hardware.cmdline});
+    if let Some(initrd) = &hardware.initrd {
+        source["initrd_path"] = json!(initrd);
+    }
+    put("/boot-source", source).await?;
+    for (number, disk) in hardware.disks.iter().enumerate() {
+        let (file, is_read_only): (PathBuf, bool) = match disk {
+            Disk::ReadOnly(file) => (file.clone(), true),
+            Disk::Copy(_) => (ROOT_COPY.into(), false),
+            Disk::Identity => (identity.to_owned(), true),
+            Disk::Volume(folder, _) => (volume_disk(folder), false),
+        };
+        // By default, Firecracker ignores a guest that wants its data on the disk.
+        let cache = if matches!(disk, Disk::Volume(..)) { "Writeback" } else { "Unsafe" };
+        let id = format!("disk{number}");
+        // For a root device, it would add a `root=` of its own to the kernel's command line.
+        let drive = json!({
+            "drive_id": id, "path_on_host": file, "is_root_device": false, "is_read_only": is_read_only, "cache_type": cache,
+        });
+        put(&format!("/drives/{id}"), drive).await?;
+    }
+    put("/network-interfaces/net", json!({"iface_id": "net", "host_dev_name": "tap1"})).await?;
+    put("/entropy", json!({})).await?;
+    put("/actions", json!({"action_type": "InstanceStart"})).await
+}
+
+/// Asks the guest to shut down. Firecracker has no power button, but it ends when the guest restarts.
+pub(super) async fn shut_down() -> io::Result<()> {
+    put("/actions", json!({"action_type": "SendCtrlAltDel"})).await
+}
+
+async fn put(path: &str, body: Value) -> io::Result<()> {
+    let exchange = async {
+        let stream = TokioIo::new(UnixStream::connect(SOCKET).await?);
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.map_err(io::Error::other)?;
+        tokio::spawn(connection);
+        let request = hyper::Request::put(path).header(HOST, "localhost").header(CONTENT_TYPE, "application/json");
+        let request = request.body(Full::new(Bytes::from(body.to_string()))).map_err(io::Error::other)?;
+        let answer = sender.send_request(request).await.map_err(io::Error::other)?;
+        let status = answer.status();
+        let body = Limited::new(answer.into_body(), 64 << 10).collect().await.map_err(io::Error::other)?;
+        io::Result::Ok((status, body.to_bytes()))
+    };
+    let answered = tokio::time::timeout(TIMEOUT, exchange).await.map_err(io::Error::from).flatten();
+    let (status, body) = answered.doing("reach Firecracker")?;
+    if status.is_success() {
+        return Ok(());
+    }
+    let fault = serde_json::from_slice::<Value>(&body).ok();
+    let reason = fault.as_ref().and_then(|fault| fault["fault_message"].as_str()).unwrap_or(status.as_str());
+    Err(io::Error::other(format!("Firecracker refuses {path}: {reason}")))
+}

@@ -1,0 +1,70 @@
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read as _, Write as _};
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
+
+use rustix::fs::{MemfdFlags, memfd_create};
+use tar::{Builder, Header};
+use zeroize::Zeroizing;
+
+use crate::context::Doing as _;
+use crate::guest::{GuestOrder, LARGEST_IDENTITY, ORDER_FILE};
+use crate::launch::environment_text;
+
+/// The disk from which a guest learns who it is: a tar archive in memory. Children of this process inherit it.
+pub(super) struct IdentityDisk(File);
+
+impl IdentityDisk {
+    /// Creates a disk of zeros. It always has the same size, because a guest from a snapshot remembers that.
+    pub(super) fn blank() -> io::Result<Self> {
+        let file = File::from(memfd_create("identity", MemfdFlags::empty())?);
+        file.set_len(LARGEST_IDENTITY as u64)?;
+        Ok(Self(file))
+    }
+
+    /// Creates the disk with a guest's order, its variables as a file for shells and systemd, and `files`.
+    pub(super) fn new(order: &GuestOrder, files: &BTreeMap<String, PathBuf>) -> io::Result<Self> {
+        let variables = environment_text("", order.variables.iter().map(|(name, value)| (name, value.as_str())));
+        let order = Zeroizing::new(serde_json::to_vec(order)?);
+        let archive = archive(&[(ORDER_FILE, &order), ("environment", variables.as_bytes())], files)?;
+        let mut disk = Self::blank()?;
+        disk.0.write_all(&archive)?;
+        Ok(disk)
+    }
+
+    /// Returns the path by which a child opens it.
+    pub(super) fn path(&self) -> PathBuf {
+        format!("/proc/self/fd/{}", self.0.as_raw_fd()).into()
+    }
+}
+
+/// Returns a tar archive with texts that only root may read, and with files of the node. Files that are missing are left out.
+pub(super) fn archive(texts: &[(&str, &[u8])], files: &BTreeMap<String, PathBuf>) -> io::Result<Zeroizing<Vec<u8>>> {
+    let mut bytes = Zeroizing::new(Vec::new());
+    let mut archive = Builder::new(&mut *bytes);
+    let mut add = |name: &str, mode: u32, content: &[u8]| {
+        let mut header = Header::new_gnu();
+        header.set_size(content.len() as u64);
+        header.set_mode(mode & 0o777);
+        archive.append_data(&mut header, name, content)?;
+        match archive.get_ref().len() < LARGEST_IDENTITY - 4_096 {
+            true => Ok(()),
+            false => Err(io::Error::other(format!("its files have more than {} MiB", LARGEST_IDENTITY >> 20))),
+        }
+    };
+    texts.iter().try_for_each(|(name, text)| add(name, 0o600, text))?;
+    for (name, path) in files {
+        let file = match File::open(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            opened => opened.doing(format_args!("read {}", path.display()))?,
+        };
+        let mut content = Zeroizing::new(Vec::new());
+        (&file).take(LARGEST_IDENTITY as u64).read_to_end(&mut content)?;
+        add(name, file.metadata()?.permissions().mode(), &content)?;
+    }
+    archive.finish()?;
+    drop(archive);
+    Ok(bytes)
+}

@@ -1,0 +1,112 @@
+//! Virtual machines, by QEMU or Firecracker. The guest is a NixOS system, any kernel with a root, or a container's image.
+//!
+//! All replicas of a unit boot from the same read-only files. A replica gets its name, variables and secrets on a small disk in
+//! memory, and Icefield's own program on another one; see [`crate::guest`]. The serial console is the log.
+//!
+//! - `boot` finds or makes the files that a unit boots from, with `disks`.
+//! - `order` describes the machine of one replica.
+//! - `run` is the monitor's work, and `identity` writes the disk in memory.
+//! - `qemu` and `firecracker` start and control the programs of these names; `snapshot` saves a booted kernel.
+//! - `client` talks to Icefield's program in the guest.
+
+mod boot;
+mod client;
+mod disks;
+mod firecracker;
+mod identity;
+mod qemu;
+mod run;
+mod snapshot;
+mod spec;
+
+use std::io;
+
+use icefield_spec::{Unit, Vmm};
+
+use self::boot::BootFiles;
+use self::spec::MachineOrder;
+use super::sandbox::{self, Podman, monitor_main};
+use super::{Driver, DriverHost, DriverOrder, Launch};
+use crate::data::{Home, ReplicaHome};
+use crate::launch::{ExecError, RunOrder, Task, become_part, fail, secrets_of};
+use crate::{Account, NotStarted};
+
+/// Runs virtual machines with one monitor program, for one kind of guest.
+pub(super) struct MicrovmDriver {
+    name: &'static str,
+    vmm: Vmm,
+    /// True if the guests are images of containers, which boot the node's kernel.
+    runs_images: bool,
+}
+
+pub(super) const MICROVM_QEMU: MicrovmDriver =
+    MicrovmDriver { name: "microvm-qemu", vmm: Vmm::Qemu, runs_images: false };
+pub(super) const MICROVM_FIRECRACKER: MicrovmDriver =
+    MicrovmDriver { name: "microvm-firecracker", vmm: Vmm::Firecracker, runs_images: false };
+pub(super) const CONTAINER_QEMU: MicrovmDriver =
+    MicrovmDriver { name: "container-qemu", vmm: Vmm::Qemu, runs_images: true };
+pub(super) const CONTAINER_FIRECRACKER: MicrovmDriver =
+    MicrovmDriver { name: "container-firecracker", vmm: Vmm::Firecracker, runs_images: true };
+
+impl Driver for MicrovmDriver {
+    fn name(&self) -> &'static str {
+        self.name
+    }
+
+    fn is_available(&self, host: &DriverHost) -> bool {
+        let has_vmm = match self.vmm {
+            Vmm::Qemu => cfg!(target_arch = "x86_64") && host.has_tools(&[qemu::PROGRAM]),
+            // Nobody has this program without KVM. If it cannot use that, it says so.
+            Vmm::Firecracker => host.has_tools(&firecracker::PROGRAMS),
+        };
+        let has_guest = !self.runs_images || (host.kernel.is_some() && host.has_tools(&["podman"]));
+        has_vmm && has_guest && host.has_tools(&["mke2fs"])
+    }
+
+    fn prepare(&self, host: &DriverHost, unit: &Unit, system: &str) -> io::Result<()> {
+        let files = BootFiles::of(host, unit, system).map_err(io::Error::other)?;
+        files.make(host)?;
+        match files.snapshot(host, unit) {
+            Some(file) if !file.exists() => snapshot::take(host, unit, &files, &file),
+            _ => Ok(()),
+        }
+    }
+
+    fn account(&self, host: &DriverHost, own: Option<Account>) -> Option<Account> {
+        let mut account = Account { names: None, ..own? };
+        // Where the device belongs to the group of root, that group must not come with it.
+        account.groups.extend(host.kvm.filter(|group| *group != 0));
+        Some(account)
+    }
+
+    fn order(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverOrder, NotStarted> {
+        spec::order(host, launch)
+    }
+
+    fn start(&self, order: &RunOrder, home: &ReplicaHome, supervisor: &str) -> Result<(), ExecError> {
+        let secrets = secrets_of(order)?;
+        let machine = sandbox::settings(order).map_err(ExecError::Sandbox)?;
+        // A guest that breaks out of its machine has only the rights of the service's user.
+        let change_user = || become_part(order, home);
+        monitor_main(home, supervisor, change_user, async |monitor| run::run(monitor, order, machine, secrets).await)
+    }
+
+    fn exec(&self, order: &RunOrder, home: &ReplicaHome, task: &Task) -> i32 {
+        let done = sandbox::settings(order).and_then(|machine: MachineOrder| {
+            become_part(order, home).map_err(io::Error::other)?;
+            client::do_task(&machine.channel, task)
+        });
+        done.unwrap_or_else(|error| fail(&error))
+    }
+
+    fn tidy(&self, host: &DriverHost) {
+        disks::delete_unused(host);
+    }
+
+    fn shut_down(&self, home: &Home) {
+        if let Err(error) = sandbox::delete(&home.machines()) {
+            tracing::warn!("{error}");
+        }
+        Podman::remove(home);
+    }
+}

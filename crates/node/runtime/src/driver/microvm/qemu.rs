@@ -1,0 +1,134 @@
+use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::run::volume_disk;
+use super::spec::{Disk, Hardware};
+use crate::context::Doing as _;
+use crate::driver::sandbox::Forward;
+use crate::network::GUEST_ADDRESS;
+
+pub(super) const PROGRAM: &str = "qemu-system-x86_64";
+/// The socket for commands (QMP), in QEMU's working folder.
+pub(super) const SOCKET: &str = "vmm.sock";
+
+/// The time that QEMU has for an answer.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Returns the command line of QEMU. The guest's console is its standard output, and it keeps what the guest writes to its root in
+/// its working folder.
+pub(super) fn command(hardware: &Hardware, identity: &Path, forwards: &[Forward]) -> io::Result<Command> {
+    let mut command = Command::new(PROGRAM);
+    command.env_clear().env("PATH", &hardware.path).env("TMPDIR", ".");
+    command.args([
+        "-machine",
+        "microvm,acpi=on,rtc=on",
+        "-nodefaults",
+        "-no-user-config",
+        "-no-reboot",
+        "-display",
+        "none",
+    ]);
+    // The cache of translated code would otherwise grow to a gigabyte.
+    command.args(if hardware.has_kvm {
+        ["-accel", "kvm", "-cpu", "host"]
+    } else {
+        ["-accel", "tcg,tb-size=64", "-cpu", "max"]
+    });
+    // This machine hangs with exactly 2 GiB.
+    let memory = match hardware.memory.get() >> 20 {
+        2_048 => 2_046,
+        other => other,
+    };
+    command.args(["-smp", &hardware.vcpus.to_string(), "-m", &format!("{memory}M")]);
+    let clock = if hardware.has_kvm { String::new() } else { emulated_clock() };
+    command.arg("-kernel").arg(&hardware.kernel).arg("-append").arg(format!("{clock}{}", hardware.cmdline));
+    if let Some(initrd) = &hardware.initrd {
+        command.arg("-initrd").arg(initrd);
+    }
+    command.args(["-chardev", "file,id=console,path=/dev/stdout,append=on", "-serial", "chardev:console"]);
+    command.args(["-qmp", &format!("unix:{SOCKET},server=on,wait=off")]);
+    // The guest names its disks in this order.
+    for (number, disk) in hardware.disks.iter().enumerate() {
+        let (file, how) = match disk {
+            Disk::ReadOnly(file) => (file.clone(), "readonly=on"),
+            Disk::Copy(file) => (file.clone(), "snapshot=on"),
+            Disk::Identity => (identity.to_owned(), "readonly=on"),
+            Disk::Volume(folder, _) => (volume_disk(folder), "discard=unmap"),
+        };
+        command.arg("-drive").arg(format!("id=disk{number},if=none,format=raw,{how},file={}", escaped(&file)));
+        command.args(["-device", &format!("virtio-blk-device,drive=disk{number}")]);
+    }
+    let mut network = format!("user,id=net,ipv6=off,dhcpstart={GUEST_ADDRESS}");
+    for forward in forwards {
+        let protocol = forward.protocol;
+        let address = forward.ipv4()?;
+        let port = forward.from.port();
+        network += &format!(",hostfwd={protocol}:{address}:{port}-{GUEST_ADDRESS}:{}", forward.to);
+    }
+    command.args(["-netdev", &network]);
+    command.args(["-device", "virtio-net-device,netdev=net"]);
+    command.args(["-device", "virtio-rng-device"]);
+    if let Some(store) = &hardware.store {
+        let share = format!("local,id=store,security_model=none,readonly=on,multidevs=remap,path={}", escaped(store));
+        command.args(["-fsdev", &share]);
+        command.args(["-device", "virtio-9p-device,fsdev=store,mount_tag=store"]);
+    }
+    Ok(command)
+}
+
+/// Returns the kernel's options for the clock of an emulated machine, which is that of the node's processor. A guest that measures
+/// it on a busy node fails to, and hangs.
+fn emulated_clock() -> String {
+    // On x86, BogoMIPS are twice the megahertz of the time stamp counter, whatever the present speed of the processor is.
+    let info = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+    let bogomips =
+        info.lines().find_map(|line| line.strip_prefix("bogomips")?.split(':').nth(1)?.trim().parse::<f64>().ok());
+    bogomips
+        .map(|bogomips| format!("tsc_early_khz={:.0} tsc=reliable no_timer_check ", bogomips * 500.0))
+        .unwrap_or_default()
+}
+
+/// Keeps QEMU from starting programs and from gaining privileges.
+pub(super) fn confine(command: &mut Command) {
+    command.args(["-sandbox", "on,obsolete=deny,elevateprivileges=deny,spawn=deny"]);
+}
+
+/// Returns a path as the value of an option, in which a comma would begin the next one.
+fn escaped(path: &Path) -> String {
+    path.to_string_lossy().replace(',', ",,")
+}
+
+/// A connection for commands to QEMU. Its methods block.
+pub(super) struct Qmp(BufReader<UnixStream>);
+
+impl Qmp {
+    pub(super) fn connect(socket: &Path) -> io::Result<Self> {
+        let stream = UnixStream::connect(socket).doing("reach QEMU")?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        let mut qmp = Self(BufReader::new(stream));
+        qmp.execute("qmp_capabilities", &json!({}))?;
+        Ok(qmp)
+    }
+
+    /// Carries out a command, and returns its result.
+    pub(super) fn execute(&mut self, command: &str, arguments: &Value) -> io::Result<Value> {
+        self.0.get_mut().write_all(json!({"execute": command, "arguments": arguments}).to_string().as_bytes())?;
+        loop {
+            let mut line = Vec::new();
+            self.0.by_ref().take(1 << 20).read_until(b'\n', &mut line)?;
+            // The greeting and events come in between.
+            let mut message: Value = serde_json::from_slice(&line).doing("read the answer of QEMU")?;
+            if let Some(error) = message.get("error") {
+                return Err(io::Error::other(format!("QEMU refuses {command}: {}", error["desc"])));
+            }
+            if let Some(result) = message.get_mut("return") {
+                return Ok(result.take());
+            }
+        }
+    }
+}

@@ -1,0 +1,246 @@
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use icefield_spec::{Bytes, Vmm};
+use rustix::process::{Pid, Signal, WaitStatus};
+use serde_json::json;
+use tokio::task::spawn_blocking;
+use tokio::time::Instant;
+
+use super::identity::{IdentityDisk, archive};
+use super::qemu::{self, Qmp};
+use super::spec::{Disk, MachineOrder};
+use super::{client, firecracker, snapshot};
+use crate::context::Doing as _;
+use crate::driver::sandbox::{Monitor, MonitorEvent, Tap, UserNetwork, delete, listening_address, random, run_tool_on};
+use crate::guest::{GuestAction, GuestMessage};
+use crate::launch::{Outcome, RunOrder, SecretValues};
+use crate::time::since_1970;
+
+/// The interval at which files that can change are looked at, and a request to shut down is repeated.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Returns the disk in the folder of a volume.
+pub(super) fn volume_disk(folder: &Path) -> PathBuf {
+    folder.join("disk.ext4")
+}
+
+/// Runs a virtual machine to its end.
+pub(super) async fn run(
+    monitor: &mut Monitor,
+    order: &RunOrder,
+    mut machine: MachineOrder,
+    secrets: SecretValues,
+) -> io::Result<Outcome> {
+    std::env::set_current_dir(&order.program.folder)?;
+    [qemu::SOCKET, firecracker::ROOT_COPY].iter().try_for_each(|file| delete(file.as_ref()))?;
+    listening_address(&order.incarnation.address, &mut machine.forwards)?;
+    machine.forwards.push(machine.channel.forward());
+    for disk in &machine.hardware.disks {
+        if let Disk::Volume(folder, size) = disk {
+            create_volume(&machine.hardware.path, folder, *size).doing(format_args!("use {}", folder.display()))?;
+        }
+    }
+    let plain = order.program.environment.iter().map(|(name, value)| (name.clone(), value.clone().into()));
+    machine.guest.variables = plain.chain(secrets).collect();
+    machine.guest.resumed = machine.snapshot.as_ref().map(|_| random().map(|seed| (seed, since_1970()))).transpose()?;
+    let versions = file_versions(&machine);
+    let identity = IdentityDisk::new(&machine.guest, &machine.files)?;
+    machine.guest.variables.clear();
+    monitor.console.watch_serial(machine.ready.clone());
+    let (vmm, network) = match machine.hardware.vmm {
+        Vmm::Qemu => (start_qemu(monitor, &machine, &identity).await?, None),
+        Vmm::Firecracker => start_firecracker(monitor, &machine, &identity).await?,
+    };
+    let running = RunningMachine { machine, vmm, network, versions, is_ready: false, is_stopping: false };
+    let outcome = running.await_end(monitor, order.memory).await;
+    let _ = delete(firecracker::ROOT_COPY.as_ref());
+    outcome
+}
+
+async fn start_qemu(monitor: &mut Monitor, machine: &MachineOrder, identity: &IdentityDisk) -> io::Result<Pid> {
+    let mut command = qemu::command(&machine.hardware, &identity.path(), &machine.forwards)?;
+    qemu::confine(&mut command);
+    let Some(file) = &machine.snapshot else { return monitor.spawn(&mut command, Stdio::null()) };
+    let vmm =
+        monitor.spawn(command.args(["-incoming", "fd:0"]), File::open(file).doing("read its snapshot")?.into())?;
+    let deadline = Instant::now() + machine.boot_timeout.duration();
+    // The socket is missing at first. If QEMU ends, the caller finds out why.
+    while !spawn_blocking(snapshot::resume).await?.unwrap_or(false) && monitor.status(vmm).is_none() {
+        let event = monitor.next(Some(Instant::now() + Duration::from_millis(2))).await?;
+        if event == MonitorEvent::Stop || Instant::now() > deadline {
+            return Err(io::Error::other(format!(
+                "QEMU has not resumed its snapshot: {}",
+                monitor.console.last_line()
+            )));
+        }
+    }
+    Ok(vmm)
+}
+
+async fn start_firecracker(
+    monitor: &mut Monitor,
+    machine: &MachineOrder,
+    identity: &IdentityDisk,
+) -> io::Result<(Pid, Option<Pid>)> {
+    firecracker::copy_root(&machine.hardware)?;
+    let vmm = monitor.spawn(&mut firecracker::command(&machine.hardware), Stdio::null())?;
+    let deadline = Instant::now() + machine.boot_timeout.duration();
+    while !firecracker::is_listening().await {
+        let event = monitor.next(Some(Instant::now() + Duration::from_millis(1))).await?;
+        if event == MonitorEvent::Stop || monitor.status(vmm).is_some() || Instant::now() > deadline {
+            return Err(io::Error::other(format!("Firecracker does not start: {}", monitor.console.last_line())));
+        }
+    }
+    let network = UserNetwork::start(&machine.hardware.path, vmm, Tap::Bridged, &machine.forwards).await?;
+    firecracker::boot(&machine.hardware, &identity.path()).await?;
+    Ok((vmm, Some(network.process)))
+}
+
+/// Creates the disk of a volume, unless it has one.
+fn create_volume(path: &str, folder: &Path, size: Bytes) -> io::Result<()> {
+    let disk = volume_disk(folder);
+    if disk.exists() {
+        return Ok(());
+    }
+    let draft = disk.with_extension("new");
+    delete(&draft)?;
+    if fs::read_dir(folder)?.flatten().any(|entry| entry.file_name() != "lost+found") {
+        // An empty disk beside them would look like lost data.
+        return Err(io::Error::other(
+            "it has files, and a virtual machine needs a disk; export them, and copy them in",
+        ));
+    }
+    File::create_new(&draft)?.set_len(size.get())?;
+    let mut format = Command::new("mke2fs");
+    format.env_clear().env("PATH", path).args(["-q", "-F", "-t", "ext4", "-m", "0"]).arg(&draft);
+    run_tool_on(folder, &mut format, Duration::from_secs(600))?;
+    fs::rename(draft, disk)?;
+    File::open(folder)?.sync_all()
+}
+
+/// Returns values that change whenever one of the guest's files does.
+fn file_versions(machine: &MachineOrder) -> Vec<Option<(u64, i64, i64)>> {
+    let version = |path: &PathBuf| fs::metadata(path).ok().map(|file| (file.ino(), file.mtime(), file.mtime_nsec()));
+    machine.files.values().map(version).collect()
+}
+
+struct RunningMachine {
+    machine: MachineOrder,
+    vmm: Pid,
+    /// The process that provides its network, if the VMM does not.
+    network: Option<Pid>,
+    /// The versions of the files that the guest has.
+    versions: Vec<Option<(u64, i64, i64)>>,
+    is_ready: bool,
+    is_stopping: bool,
+}
+
+impl RunningMachine {
+    async fn await_end(mut self, monitor: &mut Monitor, memory: Bytes) -> io::Result<Outcome> {
+        let mut deadline = Some(Instant::now() + self.machine.boot_timeout.duration());
+        loop {
+            let mut is_ready = monitor.console.has_wanted();
+            let messages = monitor.console.take_messages();
+            let mut end = None;
+            // A guest with a system of its own has no program that could end.
+            if self.machine.ready.is_none() {
+                for message in messages.iter() {
+                    match serde_json::from_str(message) {
+                        Ok(GuestMessage::Ready) => is_ready = true,
+                        Ok(message) => end = end.or(message.outcome(memory)),
+                        Err(_) => {}
+                    }
+                }
+            }
+            if is_ready && !self.is_ready {
+                monitor.set_ready()?;
+                self.is_ready = true;
+                deadline = self.machine.has_changing_files.then(Instant::now);
+            }
+            if let Some(outcome) = end {
+                return Ok(outcome);
+            }
+            if let Some(status) = monitor.status(self.vmm) {
+                return self.outcome(monitor, status);
+            }
+            if self.network.is_some_and(|network| monitor.status(network).is_some()) {
+                return Err(io::Error::other("slirp4netns, which provides its network, has ended"));
+            }
+            match monitor.next(deadline).await? {
+                MonitorEvent::Changed => continue,
+                MonitorEvent::Stop if !self.is_ready => return Err(io::Error::other("it was stopped while it booted")),
+                MonitorEvent::Deadline if !self.is_ready => return Err(self.too_slow(monitor)),
+                MonitorEvent::Reload(_) if !self.is_ready => continue,
+                MonitorEvent::Stop => {
+                    self.is_stopping = true;
+                    self.ask_to_stop();
+                }
+                MonitorEvent::Reload(signal) => self.update_files(Some(signal)),
+                MonitorEvent::Deadline if self.is_stopping => self.ask_to_stop(),
+                MonitorEvent::Deadline => self.update_files(None),
+            }
+            // A guest that has just booted may not listen to its power button yet. A program is asked only once.
+            let repeats =
+                if self.is_stopping { self.machine.guest.program.is_none() } else { self.machine.has_changing_files };
+            deadline = repeats.then(|| Instant::now() + INTERVAL);
+        }
+    }
+
+    /// Asks the guest to end. If that fails, the supervisor kills it after the grace period.
+    fn ask_to_stop(&self) {
+        let channel = self.machine.channel.clone();
+        match (&self.machine.guest.program, self.machine.hardware.vmm) {
+            (Some(_), _) => drop(spawn_blocking(move || client::send(&channel, GuestAction::Stop, &[]))),
+            (None, Vmm::Firecracker) => drop(tokio::spawn(firecracker::shut_down())),
+            (None, Vmm::Qemu) => {
+                spawn_blocking(|| Qmp::connect(qemu::SOCKET.as_ref())?.execute("system_powerdown", &json!({})));
+            }
+        }
+    }
+
+    /// Sends the guest its files if they have changed, and then a signal for its program.
+    fn update_files(&mut self, signal: Option<Signal>) {
+        let versions = file_versions(&self.machine);
+        if versions == self.versions && signal.is_none() {
+            return;
+        }
+        let Ok(files) = archive(&[], &self.machine.files) else { return };
+        self.versions = versions;
+        let channel = self.machine.channel.clone();
+        let action = GuestAction::Update { signal: signal.map(Signal::as_raw) };
+        // A guest with a system of its own need not listen.
+        spawn_blocking(move || client::send(&channel, action, &files));
+    }
+
+    fn too_slow(&self, monitor: &Monitor) -> io::Error {
+        let sign = self.machine.ready.as_ref().map(|text| format!(" ({text:?} on its console)")).unwrap_or_default();
+        let last = match monitor.console.last_line() {
+            line if line.is_empty() => "it has written nothing".to_owned(),
+            line => format!("its last line: {line}"),
+        };
+        io::Error::other(format!("the guest is not ready after {}{sign}; {last}", self.machine.boot_timeout))
+    }
+
+    fn outcome(&self, monitor: &Monitor, status: WaitStatus) -> io::Result<Outcome> {
+        let last = monitor.console.last_line();
+        let message = match (monitor.console.panic(), status.exit_status()) {
+            (Some(reason), _) => format!("the guest's kernel has panicked: {reason}"),
+            (None, None) => return Ok(Outcome::Signalled { signal: status.terminating_signal().unwrap_or_default() }),
+            (None, Some(0)) if !self.is_ready && last.is_empty() => {
+                "the guest has ended before it was ready, without a word; it may need more memory".to_owned()
+            }
+            (None, Some(0)) if !self.is_ready => {
+                format!("the guest has ended before it was ready; its last line: {last}")
+            }
+            (None, Some(0)) if self.machine.ready.is_some() => return Ok(Outcome::Exited { code: 0, left: None }),
+            (None, Some(0)) => "the guest has ended, without a word about its program".to_owned(),
+            (None, Some(_)) => format!("the virtual machine has failed: {last}"),
+        };
+        Err(io::Error::other(message))
+    }
+}

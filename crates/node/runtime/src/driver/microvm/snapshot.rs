@@ -1,0 +1,85 @@
+//! Snapshots of a booted kernel.
+//!
+//! The machine boots with a blank identity, so Icefield's init waits before it has read anything of the image. Replicas resume
+//! there, each with its own disks. The init then seeds the kernel's random numbers anew, and sets the clock.
+
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader, Read as _};
+use std::os::fd::AsRawFd as _;
+use std::path::Path;
+use std::process::{Child, Stdio};
+use std::sync::mpsc;
+use std::time::{Duration, Instant};
+
+use icefield_spec::{Unit, VmSettings};
+use serde_json::json;
+
+use super::boot::BootFiles;
+use super::disks::write_whole;
+use super::identity::IdentityDisk;
+use super::qemu::{self, Qmp};
+use super::spec::Hardware;
+use crate::console::Console;
+use crate::context::Doing as _;
+use crate::driver::DriverHost;
+use crate::guest::GuestMessage;
+
+/// Boots the machine of a unit, and saves it to `file`.
+pub(super) fn take(host: &DriverHost, unit: &Unit, files: &BootFiles, file: &Path) -> io::Result<()> {
+    let limit = unit.run.vm().and_then(|vm| vm.boot_timeout).unwrap_or(VmSettings::BOOT_TIMEOUT).duration();
+    let taken = write_whole(host, file, |draft| {
+        let folder = draft.parent().unwrap_or(draft);
+        let identity = IdentityDisk::blank()?;
+        let mut command = qemu::command(&Hardware::of(host, unit, files), &identity.path(), &[])?;
+        let mut qemu =
+            command.current_dir(folder).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
+        let saved = await_init(&mut qemu, limit).and_then(|()| save(draft, limit));
+        let _ = qemu.kill();
+        qemu.wait()?;
+        saved
+    });
+    taken.doing("take a snapshot")
+}
+
+/// Lets the machine of the QEMU in the working folder go on, once that has read its snapshot. Returns false if it is too early.
+pub(super) fn resume() -> io::Result<bool> {
+    let mut qmp = Qmp::connect(qemu::SOCKET.as_ref())?;
+    if qmp.execute("query-status", &json!({}))?["status"] == "inmigrate" {
+        return Ok(false);
+    }
+    qmp.execute("cont", &json!({})).map(|_| true)
+}
+
+fn await_init(qemu: &mut Child, limit: Duration) -> io::Result<()> {
+    let console = qemu.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
+    let waiting = format!("{}{}", Console::MESSAGE, serde_json::to_string(&GuestMessage::Waiting)?);
+    let (sender, receiver) = mpsc::channel();
+    std::thread::spawn(move || {
+        let lines = BufReader::new(console.take(16 << 20)).split(b'\n').map_while(Result::ok);
+        lines.filter(|line| line.starts_with(waiting.as_bytes())).try_for_each(|_| sender.send(()))
+    });
+    receiver
+        .recv_timeout(limit)
+        .map_err(|_| io::Error::other("the guest does not boot; without snapshot, its log says why"))
+}
+
+fn save(draft: &Path, limit: Duration) -> io::Result<()> {
+    // The whole path could be too long for a socket.
+    let folder = File::open(draft.parent().unwrap_or(draft))?;
+    let mut qmp = Qmp::connect(&Path::new("/proc/self/fd").join(folder.as_raw_fd().to_string()).join(qemu::SOCKET))?;
+    // An emulating QEMU before 9.0 can miss writes of a guest that runs while it is saved, and every replica would then crash.
+    qmp.execute("stop", &json!({}))?;
+    qmp.execute("migrate-set-parameters", &json!({"max-bandwidth": 1_u64 << 40}))?;
+    let name = draft.file_name().unwrap_or_default().display();
+    qmp.execute("migrate", &json!({"uri": format!("exec:cat > {name}.part && mv {name}.part {name}")}))?;
+    let started = Instant::now();
+    loop {
+        let progress = qmp.execute("query-migrate", &json!({}))?;
+        match progress["status"].as_str() {
+            Some("completed") if draft.exists() => return Ok(()),
+            Some("failed") => return Err(io::Error::other(progress["error-desc"].to_string())),
+            _ if started.elapsed() > limit => return Err(io::ErrorKind::TimedOut.into()),
+            _ => std::thread::sleep(Duration::from_millis(10)),
+        }
+    }
+}

@@ -1,0 +1,215 @@
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::path::PathBuf;
+
+use icefield_spec::{Bytes, Container, ContainerMount, Microvm, Millis, Run, Stop, StopTarget, Unit, VmSettings, Vmm};
+use serde::{Deserialize, Serialize};
+
+use super::boot::BootFiles;
+use super::disks;
+use crate::NotStarted;
+use crate::driver::sandbox::{self, FILES, Forward, NodeImage, VOLUMES, forwards, host_name, random, random_text};
+use crate::driver::{DriverHost, DriverOrder, Launch};
+use crate::guest::{CHANNEL_PORT, GuestDisk, GuestOrder, GuestProgram};
+use crate::launch::Surroundings;
+use crate::network::GATEWAY;
+
+/// The memory that the monitor and the VMM may use besides that of the guest.
+const OVERHEAD: Bytes = Bytes::new(192 << 20);
+/// The size of a volume's disk, unless the volume declares one.
+const VOLUME_SIZE: Bytes = Bytes::new(1 << 30);
+
+/// The settings of one run of a virtual machine.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct MachineOrder {
+    pub(super) hardware: Hardware,
+    pub(super) forwards: Vec<Forward>,
+    pub(super) channel: GuestChannel,
+    /// The text on the console that shows that the guest is ready; `None` if Icefield's program says it.
+    pub(super) ready: Option<String>,
+    pub(super) boot_timeout: Millis,
+    pub(super) snapshot: Option<PathBuf>,
+    /// The settings within the guest, without variables.
+    pub(super) guest: GuestOrder,
+    /// The files that the guest gets: their paths on the node, by their paths in its `/run/icefield`.
+    pub(super) files: BTreeMap<String, PathBuf>,
+    /// True if these files can change while it runs.
+    pub(super) has_changing_files: bool,
+}
+
+/// A virtual machine, regardless of the program that runs it.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Hardware {
+    pub(super) vmm: Vmm,
+    /// The folders in which programs are searched.
+    pub(super) path: String,
+    pub(super) has_kvm: bool,
+    pub(super) vcpus: u64,
+    pub(super) memory: Bytes,
+    pub(super) kernel: PathBuf,
+    pub(super) initrd: Option<PathBuf>,
+    pub(super) cmdline: String,
+    /// The disks, which the guest calls `/dev/vda`, `/dev/vdb` and so on.
+    pub(super) disks: Vec<Disk>,
+    /// The Nix store, if it is shared with the guest.
+    pub(super) store: Option<PathBuf>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Disk {
+    /// A shared file, which the guest cannot change.
+    ReadOnly(PathBuf),
+    /// A shared file. What the guest writes is kept apart, and lost at its end.
+    Copy(PathBuf),
+    /// The replica's identity.
+    Identity,
+    /// A file in the folder of a volume, with the size that it is created with.
+    Volume(PathBuf, Bytes),
+}
+
+/// The way to Icefield's program in the guest.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct GuestChannel {
+    pub(super) address: SocketAddr,
+    /// The secret without which the guest does not answer. Every program of the node can reach the address.
+    pub(super) token: String,
+}
+
+impl Hardware {
+    /// Returns the machine of a unit, without its volumes.
+    pub(super) fn of(host: &DriverHost, unit: &Unit, files: &BootFiles) -> Self {
+        let vm = unit.run.vm().copied().unwrap_or_default();
+        // The root of a NixOS guest is in memory, and its disk is the store.
+        let root = files.root.clone().map(if files.closure.is_some() { Disk::ReadOnly } else { Disk::Copy });
+        let mut disks: Vec<Disk> =
+            root.into_iter().chain([Disk::Identity, Disk::ReadOnly(files.tools.clone())]).collect();
+        let identity = device(disks.len() - 2);
+        let tools = device(disks.len() - 1);
+        disks.extend(files.packages.iter().map(|(disk, _)| Disk::ReadOnly(disk.clone())));
+        // After a panic the guest restarts at once, which ends the VMM.
+        let reboot = if vm.vmm == Vmm::Qemu { "t" } else { "k" };
+        let mut cmdline =
+            format!("console=ttyS0 quiet loglevel=3 panic=-1 reboot={reboot} icefield.identity={identity}");
+        match &unit.run {
+            Run::Microvm(machine) => cmdline.extend([" ", files.cmdline.trim(), " ", &machine.cmdline]),
+            _ => {
+                let words = disks::command(host, "");
+                cmdline +=
+                    &format!(" loglevel=1 root={tools} ro fastboot init={} -- {} init", words[0], words[1..].join(" "));
+            }
+        }
+        let by_cpu = unit.cpu.millis().div_ceil(1_000).clamp(1, VmSettings::MOST_VCPUS.into());
+        Self {
+            vmm: vm.vmm,
+            path: host.tool_path.clone(),
+            has_kvm: host.kvm.is_some(),
+            vcpus: vm.vcpus.map_or(by_cpu, u64::from),
+            memory: unit.memory,
+            kernel: files.kernel.clone(),
+            initrd: files.initrd.clone(),
+            cmdline,
+            disks,
+            store: files.store.clone(),
+        }
+    }
+}
+
+/// Returns the guest's name for the disk at this index.
+fn device(index: usize) -> String {
+    format!("/dev/vd{}", char::from(b'a' + index.min(25) as u8))
+}
+
+pub(super) fn order(host: &DriverHost, launch: &Launch<'_>) -> Result<DriverOrder, NotStarted> {
+    let unit = launch.unit;
+    let files = BootFiles::of(host, unit, launch.system)?;
+    let mut hardware = Hardware::of(host, unit, &files);
+    let first_package = hardware.disks.len() - files.packages.len();
+    let package = |(at, (_, target)): (usize, &(PathBuf, String))| GuestDisk {
+        device: device(first_package + at),
+        target: target.clone(),
+        is_volume: false,
+    };
+    let mut disks: Vec<GuestDisk> = files.packages.iter().enumerate().map(package).collect();
+    for (name, volume) in &unit.volumes {
+        let target = format!("{VOLUMES}/{name}");
+        disks.push(GuestDisk { device: device(hardware.disks.len()), target, is_volume: true });
+        hardware.disks.push(Disk::Volume(launch.volume(name)?.to_owned(), volume.size.unwrap_or(VOLUME_SIZE)));
+    }
+    let (program, ready) = match &unit.run {
+        Run::Container(container) => (Some(program(host, launch, container)?), None),
+        Run::Microvm(machine) => (None, Some(machine.ready.clone().unwrap_or_else(|| Microvm::READY.to_owned()))),
+        _ => return Err(NotStarted::for_good("it is no virtual machine")),
+    };
+    let channel =
+        channel().map_err(|error| NotStarted::for_now(format!("no port is free for its commands: {error}")))?;
+    let mut resolver = sandbox::resolver(host, launch);
+    // The guest has a 127.0.0.1 of its own, and reaches that of the node by its router.
+    if let Some(resolver) = resolver.as_mut().filter(|resolver| resolver.upstream.ip() == Ipv4Addr::LOCALHOST) {
+        resolver.upstream.set_ip(GATEWAY.into());
+    }
+    let guest = GuestOrder {
+        host_name: host_name(launch),
+        token: channel.token.clone(),
+        resolver,
+        disks,
+        program,
+        ..GuestOrder::default()
+    };
+    let settings = MachineOrder {
+        hardware,
+        forwards: forwards(launch),
+        channel,
+        ready,
+        boot_timeout: unit.run.vm().and_then(|vm| vm.boot_timeout).unwrap_or(VmSettings::BOOT_TIMEOUT),
+        snapshot: files.snapshot(host, unit),
+        guest,
+        files: guest_files(launch),
+        has_changing_files: !unit.peers().is_empty(),
+    };
+    sandbox::order(launch, files.closure, OVERHEAD, &settings)
+}
+
+impl GuestChannel {
+    pub(super) const fn forward(&self) -> Forward {
+        Forward::tcp(self.address, CHANNEL_PORT)
+    }
+}
+
+/// Picks a free port at a random loopback address, where no other program is going to take it.
+fn channel() -> io::Result<GuestChannel> {
+    let [b, c, d] = random()?;
+    let address = TcpListener::bind((Ipv4Addr::new(127, b.clamp(1, 254), c, d), 0))?.local_addr()?;
+    Ok(GuestChannel { address, token: random_text::<32>()? })
+}
+
+fn guest_files(launch: &Launch<'_>) -> BTreeMap<String, PathBuf> {
+    let files = launch.unit.files.keys().map(|path| path.trim_start_matches('/'));
+    let files = files.map(|path| (format!("files/{path}"), launch.files.join(path)));
+    let endpoints = launch.unit.uses.iter().map(|used| format!("{}.json", used.file_name()));
+    files.chain(endpoints.map(|name| (format!("endpoints/{name}"), launch.endpoints.join(name)))).collect()
+}
+
+/// Returns the program that Icefield's init runs from the image of a container.
+fn program(host: &DriverHost, launch: &Launch<'_>, container: &Container) -> Result<GuestProgram, NotStarted> {
+    let unit = launch.unit;
+    let image = NodeImage::of(host, unit, launch.system)?.settings().map_err(NotStarted::for_now)?;
+    let volumes = container.mounts.iter().filter_map(|(target, mount)| match mount {
+        ContainerMount::Volume { volume } => Some((format!("{VOLUMES}/{volume}"), target.clone())),
+        _ => None,
+    });
+    let files = unit.files.keys().map(|path| (format!("{FILES}{path}"), path.clone()));
+    let paths = unit.volumes.keys().map(|key| (key.clone(), PathBuf::from(format!("{VOLUMES}/{key}")))).collect();
+    let surroundings = Surroundings::new(unit, launch.variables, &paths, false).map_err(NotStarted::for_good)?;
+    Ok(GuestProgram {
+        arguments: image.arguments(launch, container)?,
+        stop: unit.stop.unwrap_or(Stop { signal: image.stop_signal(), to: StopTarget::Main }),
+        image_env: image.env.unwrap_or_default(),
+        user: container.user.clone().or(image.user).unwrap_or_default(),
+        workdir: image.working_dir.unwrap_or_default(),
+        surroundings,
+        read_only_root: unit.process.read_only_root,
+        tmpfs: container.tmpfs.iter().cloned().collect(),
+        binds: volumes.chain(files).collect(),
+    })
+}

@@ -1,0 +1,216 @@
+//! Drivers: each runs one kind of unit. [`Driver`] is their contract, and `tests/common/conformance.rs` holds all of them to it.
+//!
+//! A new driver is a module here, and a line in [`DRIVERS`].
+
+mod container;
+mod exec;
+mod host;
+mod microvm;
+mod nix;
+mod package;
+mod proxy;
+pub mod sandbox;
+mod search;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use icefield_plan::ReplicaId;
+use icefield_spec::{Name, Run, StorePath, Unit};
+
+pub use container::bridge_address;
+pub(crate) use container::network_hook;
+pub use host::DriverHost;
+pub use host::GuestConfig;
+pub use search::{NoProgram, find_program};
+
+use crate::data::{Home, ReplicaHome};
+use crate::launch::{
+    ExecError, Incarnation, ProgramOrder, RunOrder, SandboxOrder, Task, become_program, do_as_replica,
+};
+use crate::{Account, NotStarted};
+
+/// All drivers, in the order in which an agent reports them.
+const DRIVERS: &[&dyn Driver] = &[
+    &exec::ExecDriver,
+    &package::PackageDriver,
+    &nix::NixDriver,
+    &container::ContainerDriver::Nixos,
+    &container::ContainerDriver::Application,
+    &microvm::MICROVM_QEMU,
+    &microvm::MICROVM_FIRECRACKER,
+    &microvm::CONTAINER_QEMU,
+    &microvm::CONTAINER_FIRECRACKER,
+    &proxy::ProxyDriver::Gateway,
+    &proxy::ProxyDriver::Mesh,
+];
+
+/// The contract between the agent and the code for one kind of unit.
+///
+/// | step | method | process |
+/// |---|---|---|
+/// | prepare | [`prepare`](Self::prepare) once for a unit, [`order`](Self::order) for each run | the agent |
+/// | start | [`start`](Self::start) | a child of the replica's supervisor |
+/// | stop | a signal to that child; after the grace period, all of its descendants are killed | the supervisor |
+/// | observe | the child's output is the log, and its end is that of the run | the supervisor |
+/// | exec | [`exec`](Self::exec), also for health checks and copies | a process of its own |
+/// | usage | the replica's control groups, else the descendants of the supervisor | the agent |
+/// | adopt | the supervisor's lock and the records in the replica's folder | the next agent |
+/// | clean up | [`clean_up`](Self::clean_up) after a run, [`tidy`](Self::tidy), [`shut_down`](Self::shut_down) | the agent |
+///
+/// So stopping, observing, measuring and adopting are the same for all drivers, and a driver keeps no state in the agent's memory.
+/// Where systemd runs a replica, it takes the place of the supervisor.
+pub trait Driver: Sync {
+    /// Returns the name: see [`Run::driver`].
+    fn name(&self) -> &'static str;
+
+    /// True if the machine has what the driver needs: see [`Run::needs_of_driver`].
+    fn is_available(&self, _host: &DriverHost) -> bool {
+        true
+    }
+
+    /// Does the slow work that all replicas of a sandboxed unit share, such as unpacking an image. The unit's packages and closures
+    /// are there. It blocks, is never called twice at once, and must be quick if the work has been done.
+    fn prepare(&self, _host: &DriverHost, _unit: &Unit, _system: &str) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Returns the machine's user for a replica, given the one that the service has.
+    fn account(&self, _host: &DriverHost, own: Option<Account>) -> Option<Account> {
+        own
+    }
+
+    /// Returns everything that [`Self::start`] needs for one run.
+    fn order(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverOrder, NotStarted>;
+
+    /// Becomes the program, or stands for it until it has ended. `supervisor` is the id of the parent process.
+    fn start(&self, order: &RunOrder, home: &ReplicaHome, supervisor: &str) -> Result<(), ExecError> {
+        Err(become_program(order, home, supervisor))
+    }
+
+    /// Does a task in the surroundings of a running replica, with the streams of this process. Returns the exit status.
+    fn exec(&self, order: &RunOrder, home: &ReplicaHome, task: &Task) -> i32 {
+        do_as_replica(order, home, task)
+    }
+
+    /// Removes what a run has left besides processes, however it has ended. It blocks, and may be called again.
+    fn clean_up(&self, _order: &RunOrder, _home: &ReplicaHome) {}
+
+    /// Removes the results of [`Self::prepare`] whose packages are gone. It blocks, and is never called beside that.
+    fn tidy(&self, _host: &DriverHost) {}
+
+    /// Removes everything that the driver has on the machine, when no replica runs any more. It blocks.
+    fn shut_down(&self, _home: &Home) {}
+}
+
+/// The properties of a replica that a driver needs.
+#[derive(Debug)]
+pub struct Launch<'a> {
+    /// The cluster's name.
+    pub cluster: &'a Name,
+    /// The service and the index of the replica.
+    pub id: &'a ReplicaId,
+    /// The number of the run.
+    pub run: u64,
+    /// The revision, ports and volumes that it starts with.
+    pub incarnation: &'a Incarnation,
+    /// The definition of the replica.
+    pub unit: &'a Unit,
+    /// The system of its node, such as `x86_64-linux`.
+    pub system: &'a str,
+    /// Its variables: those from Icefield and those of its unit.
+    pub variables: &'a BTreeMap<String, String>,
+    /// The user that it runs as; `None` for the agent's.
+    pub account: Option<&'a Account>,
+    pub home: &'a ReplicaHome,
+    /// The directory of each of its volumes, by key.
+    pub volumes: &'a BTreeMap<Name, PathBuf>,
+    /// The directory with its rendered configuration files.
+    pub files: &'a Path,
+    /// The directory with the endpoint files of the services that it uses.
+    pub endpoints: &'a Path,
+}
+
+impl Launch<'_> {
+    /// Returns the directory of the volume `key`.
+    ///
+    /// # Errors
+    /// The replica has no such volume.
+    pub fn volume(&self, key: &Name) -> Result<&Path, NotStarted> {
+        let directory = self.volumes.get(key).map(PathBuf::as_path);
+        directory.ok_or_else(|| NotStarted::for_now(format!("its volume {key:?} is not ready")))
+    }
+}
+
+/// A driver's part of the order for a run.
+#[derive(Debug)]
+pub struct DriverOrder {
+    /// The process to execute. For a sandbox, only its environment counts.
+    pub program: ProgramOrder,
+    /// The container or virtual machine, if there is one.
+    pub sandbox: Option<SandboxOrder>,
+}
+
+impl From<ProgramOrder> for DriverOrder {
+    fn from(program: ProgramOrder) -> Self {
+        Self { program, sandbox: None }
+    }
+}
+
+/// Returns the closure or the package that a unit runs from on nodes of `system`.
+pub(crate) fn built_closure<'a>(unit: &'a Unit, system: &str) -> Result<&'a StorePath, NotStarted> {
+    unit.run.path_on(system).ok_or_else(|| not_built(system))
+}
+
+fn not_built(system: &str) -> NotStarted {
+    NotStarted::for_good(format!("it was not built for {system}; `icefield apply FILE` builds it"))
+}
+
+/// Returns the driver of a run. Programs without a sandbox are all started and entered in the same way.
+pub fn driver_of(order: &RunOrder) -> &'static dyn Driver {
+    let name = order.sandbox.as_ref().map(|sandbox| sandbox.driver.as_str());
+    DRIVERS.iter().copied().find(|driver| Some(driver.name()) == name).unwrap_or(&exec::ExecDriver)
+}
+
+/// Calls [`Driver::shut_down`] of all drivers.
+pub fn shut_down_drivers(home: &Home) {
+    DRIVERS.iter().for_each(|driver| driver.shut_down(home));
+}
+
+/// The drivers that work on a machine.
+pub struct Drivers {
+    /// The machine's tools and directories.
+    pub host: DriverHost,
+    available: Vec<&'static dyn Driver>,
+}
+
+impl Drivers {
+    /// Detects which drivers work on `host`.
+    pub fn new(host: DriverHost) -> Self {
+        let available = DRIVERS.iter().copied().filter(|driver| driver.is_available(&host)).collect();
+        Self { host, available }
+    }
+
+    /// Returns the names that the agent reports to the scheduler.
+    pub fn names(&self) -> Vec<String> {
+        self.available.iter().map(|driver| driver.name().to_owned()).collect()
+    }
+
+    /// Returns the driver for a unit, or says what the machine needs for it.
+    pub fn of(&self, unit: &Unit) -> Result<&'static dyn Driver, NotStarted> {
+        let name = unit.run.driver();
+        self.available.iter().copied().find(|driver| driver.name() == name).ok_or_else(|| {
+            let needs = Run::needs_of_driver(name).unwrap_or("a newer version");
+            NotStarted::for_good(format!("this agent has no {name} driver; for that it needs {needs}"))
+        })
+    }
+
+    /// Calls [`Driver::tidy`] of the available drivers.
+    pub fn tidy(&self) {
+        self.available.iter().for_each(|driver| driver.tidy(&self.host));
+    }
+}
+
+#[cfg(test)]
+mod tests;

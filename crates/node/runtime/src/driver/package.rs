@@ -1,0 +1,18 @@
+use super::exec::program;
+use super::{Driver, DriverHost, DriverOrder, Launch, built_closure};
+use crate::NotStarted;
+
+/// Runs programs that come with their own files. They start in the folder with these files, which is read-only.
+pub(super) struct PackageDriver;
+
+impl Driver for PackageDriver {
+    fn name(&self) -> &'static str {
+        "package"
+    }
+
+    fn order(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverOrder, NotStarted> {
+        let folder = host.home.packages().path(built_closure(launch.unit, launch.system)?.base_name());
+        let path = format!("{0}/bin:{0}", folder.display());
+        program(host, launch, Some(path), folder).map(DriverOrder::from)
+    }
+}

@@ -1,0 +1,42 @@
+use icefield_spec::{Port, ProxyConfig};
+
+use super::{Driver, DriverHost, DriverOrder, Launch};
+use crate::NotStarted;
+use crate::launch::ProgramOrder;
+
+/// Runs a proxy, which is a part of the agent's own program.
+pub(super) enum ProxyDriver {
+    Gateway,
+    Mesh,
+}
+
+impl Driver for ProxyDriver {
+    fn name(&self) -> &'static str {
+        match self {
+            Self::Gateway => "gateway",
+            Self::Mesh => "mesh",
+        }
+    }
+
+    fn order(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverOrder, NotStarted> {
+        let (config, endpoints) = match self {
+            Self::Gateway => (launch.files.join(ProxyConfig::FILE), launch.endpoints.to_owned()),
+            Self::Mesh => (host.home.mesh().join(ProxyConfig::FILE), host.home.mesh_endpoints()),
+        };
+        let address = launch.variables.get("ICEFIELD_ADDRESS").cloned().unwrap_or_default();
+        let mut arguments = vec!["icefield".into(), "proxy".into()];
+        arguments.extend([config, endpoints].map(|path| path.to_string_lossy().into_owned()));
+        arguments.push(address);
+        for (name, number) in &launch.incarnation.ports {
+            let protocol = if matches!(launch.unit.ports.get(name), Some(Port::Udp(_))) { "udp" } else { "tcp" };
+            arguments.push(format!("{name}={number}/{protocol}"));
+        }
+        if matches!(self, Self::Gateway) {
+            arguments.push(format!("--memory={}", launch.unit.memory.get()));
+        }
+        // A shim starts it, which is the same program. The service's user may have no access to the folder that this is in.
+        let program = "/proc/self/exe".into();
+        let environment = host.environment(launch.variables);
+        Ok(ProgramOrder { program, arguments, environment, folder: launch.home.work() }.into())
+    }
+}

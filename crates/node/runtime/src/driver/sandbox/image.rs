@@ -1,0 +1,226 @@
+use std::fs::{self, File};
+use std::io::{self, BufReader, BufWriter, Read as _, Write};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use icefield_cache::Hash;
+use icefield_spec::{Container, ImageFiles, Revision, StopSignal, StorePath, Unit};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::tool::check_room;
+use super::{Podman, delete, regular_file, run_tool, run_tool_on};
+use crate::NotStarted;
+use crate::context::Doing as _;
+use crate::driver::exec::expanded;
+use crate::driver::{DriverHost, Launch, not_built};
+
+/// The largest configuration of an image, in bytes.
+const LARGEST_CONFIG: u64 = 4 << 20;
+/// The most bytes in all layers of an image when they are decompressed.
+const LARGEST_IMAGE: u64 = 32 << 30;
+/// The longest time for unpacking an image.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(1_800);
+
+/// An image whose packages are on this node.
+pub(crate) struct NodeImage {
+    /// The name of everything that is made of it: see [`is_of_missing_package`].
+    pub(crate) name: String,
+    config: PathBuf,
+    layers: Vec<PathBuf>,
+}
+
+/// The part of an image's configuration that says how to run it.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(crate) struct ImageSettings {
+    entrypoint: Option<Vec<String>>,
+    cmd: Option<Vec<String>>,
+    pub(crate) env: Option<Vec<String>>,
+    pub(crate) user: Option<String>,
+    pub(crate) working_dir: Option<String>,
+    stop_signal: Option<String>,
+}
+
+/// True if a file whose name is `PACKAGE.ANYTHING` is not needed any more, because that package is gone.
+pub(crate) fn is_of_missing_package(host: &DriverHost, name: &str) -> bool {
+    name.split_once('.').is_some_and(|(package, _)| !host.home.packages().path(package).exists())
+}
+
+impl NodeImage {
+    /// Returns the image of a container on nodes of `system`.
+    pub(crate) fn of(host: &DriverHost, unit: &Unit, system: &str) -> Result<Self, NotStarted> {
+        let files = unit.run.image_on(system).ok_or_else(|| not_built(system))?;
+        let blob = |path: &StorePath| host.home.packages().path(path.base_name()).join(ImageFiles::BLOB);
+        Ok(Self {
+            name: format!("{}.{}", files.config.base_name(), Revision::of(files)),
+            config: blob(&files.config),
+            layers: files.layers.iter().map(blob).collect(),
+        })
+    }
+
+    /// Returns its name in Podman.
+    pub(crate) fn tag(&self) -> String {
+        tag(&self.name)
+    }
+
+    pub(crate) fn settings(&self) -> io::Result<ImageSettings> {
+        let settings = Option::<ImageSettings>::deserialize(&self.read_config()?["config"]);
+        Ok(settings.doing("read the configuration of its image")?.unwrap_or_default())
+    }
+
+    /// Unpacks the image into Podman's storage, unless it is there.
+    pub(crate) fn load(&self, podman: &Podman) -> io::Result<()> {
+        let loaded = podman.folder.join("images").join(&self.name);
+        if loaded.exists() {
+            return Ok(());
+        }
+        let layouts = podman.folder.join("layouts");
+        delete(&layouts)?;
+        let pulled = self.write_layout(&layouts.join(&self.name), &podman.folder).and_then(|id| {
+            let mut pull = podman.command();
+            // A killed Podman leaves its copies of the layers there.
+            pull.env("TMPDIR", &layouts);
+            // Podman 4 names the image after the path. Podman 5 gives it no name.
+            pull.current_dir(&layouts).args(["pull", "--quiet", &format!("oci:{}", self.name)]);
+            run_tool_on(&podman.folder, &mut pull, LOAD_TIMEOUT)?;
+            run_tool(podman.command().args(["tag", &id.hex(), &self.tag()]), Podman::TIMEOUT)
+        });
+        delete(&layouts)?;
+        if pulled.is_err() {
+            // The next command deletes the half of a layer that a killed Podman has left in the storage.
+            let _ = run_tool(podman.command().args(["image", "prune", "--force"]), Podman::TIMEOUT);
+        }
+        pulled.doing("unpack its image")?;
+        fs::write(loaded, "")
+    }
+
+    /// Removes the image from Podman's storage.
+    pub(crate) fn unload(&self, podman: &Podman) {
+        unload(podman, &self.name);
+    }
+
+    /// True if the image is in Podman's storage.
+    pub(crate) fn is_loaded(&self, podman: &Podman) -> bool {
+        podman.folder.join("images").join(&self.name).exists()
+    }
+
+    /// Removes the images from Podman's storage whose packages are gone.
+    pub(crate) fn unload_unused(host: &DriverHost) {
+        let Some(podman) = Podman::find(&host.home) else { return };
+        let loaded = fs::read_dir(podman.folder.join("images")).into_iter().flatten().flatten();
+        let names = loaded.filter_map(|entry| entry.file_name().into_string().ok());
+        names.filter(|name| is_of_missing_package(host, name)).for_each(|name| unload(&podman, &name));
+    }
+
+    fn read_config(&self) -> io::Result<Value> {
+        let mut text = Vec::new();
+        File::open(regular_file(self.config.clone())?)?.take(LARGEST_CONFIG).read_to_end(&mut text)?;
+        let config = serde_json::from_slice::<serde_json::Map<String, Value>>(&text);
+        Ok(config.doing("read the configuration of its image")?.into())
+    }
+
+    /// Writes an OCI image layout to `folder`, which is on the disk with `disk`. Returns the id that Podman will give the image.
+    ///
+    /// Podman reads an image with the agent's rights, so it gets only cleaned layers and the settings that it needs.
+    fn write_layout(&self, folder: &Path, disk: &Path) -> io::Result<Hash> {
+        let blobs = folder.join("blobs/sha256");
+        fs::create_dir_all(&blobs)?;
+        let describe = |kind: &str, hash: Hash, size: u64| json!({"mediaType": format!("application/vnd.oci.image.{kind}"), "digest": format!("sha256:{}", hash.hex()), "size": size});
+        let write = |kind: &str, value: &Value| {
+            let text = value.to_string();
+            let hash = Hash::of(text.as_bytes());
+            fs::write(blobs.join(hash.hex()), &text).map(|()| (hash, describe(kind, hash, text.len() as u64)))
+        };
+        let mut layers = Vec::new();
+        let mut room = LARGEST_IMAGE;
+        let draft = folder.join("layer");
+        for layer in &self.layers {
+            let from = BufReader::new(File::open(regular_file(layer.clone())?)?);
+            let to = BufWriter::with_capacity(1 << 20, CarefulFile { file: File::create(&draft)?, disk });
+            icefield_archive::clean_layer(from, to, room)?;
+            let hash = Hash::read(File::open(&draft)?)?;
+            let size = fs::metadata(&draft)?.len();
+            fs::rename(&draft, blobs.join(hash.hex()))?;
+            layers.push(describe("layer.v1.tar", hash, size));
+            room = room.saturating_sub(size);
+        }
+        let given = self.read_config()?;
+        let settings = self.settings()?;
+        // Without `=`, an entry would import variables of Podman's own environment.
+        let env: Vec<&String> = settings.env.iter().flatten().filter(|entry| entry.contains('=')).collect();
+        let config = json!({
+            // Podman knows an image by the hash of this, and two images must not have the same.
+            "author": self.name,
+            "architecture": given["architecture"],
+            "os": "linux",
+            "config": {"Env": env, "User": settings.user, "WorkingDir": settings.working_dir, "Volumes": given["config"]["Volumes"]},
+            "rootfs": {"type": "layers", "diff_ids": layers.iter().map(|layer| &layer["digest"]).collect::<Vec<_>>()},
+        });
+        let (id, config) = write("config.v1+json", &config)?;
+        let (_, manifest) =
+            write("manifest.v1+json", &json!({"schemaVersion": 2, "config": config, "layers": layers}))?;
+        fs::write(folder.join("index.json"), json!({"schemaVersion": 2, "manifests": [manifest]}).to_string())?;
+        fs::write(folder.join("oci-layout"), r#"{"imageLayoutVersion": "1.0.0"}"#)?;
+        Ok(id)
+    }
+}
+
+/// A file that stops growing before it has filled the disk with the folder `disk`.
+struct CarefulFile<'a> {
+    file: File,
+    disk: &'a Path,
+}
+
+impl Write for CarefulFile<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        check_room(self.disk)?;
+        self.file.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
+
+fn tag(name: &str) -> String {
+    format!("localhost/{name}")
+}
+
+fn unload(podman: &Podman, name: &str) {
+    // This fails while a container uses the image. It is tried again later.
+    match run_tool(podman.command().args(["rmi", "--ignore", &tag(name)]), Podman::TIMEOUT) {
+        Ok(()) => drop(fs::remove_file(podman.folder.join("images").join(name))),
+        Err(error) => tracing::debug!(%error, name, "an image stays for now"),
+    }
+}
+
+impl ImageSettings {
+    /// Returns the program of a container with its arguments. The rules are Docker's.
+    pub(crate) fn arguments(&self, launch: &Launch<'_>, container: &Container) -> Result<Vec<String>, NotStarted> {
+        let entrypoint = match &container.entrypoint {
+            Some(own) => expanded(launch, own)?,
+            None => self.entrypoint.clone().unwrap_or_default(),
+        };
+        let command = match container.command.is_empty() && container.entrypoint.is_none() {
+            true => self.cmd.clone().unwrap_or_default(),
+            false => expanded(launch, &container.command)?,
+        };
+        let arguments = [entrypoint, command].concat();
+        match arguments.is_empty() {
+            true => Err(NotStarted::for_good("its image names no program; give container() a command")),
+            false => Ok(arguments),
+        }
+    }
+
+    /// Returns the signal that the image wants to be stopped with. It is SIGTERM if a service could not declare that one.
+    pub(crate) fn stop_signal(&self) -> StopSignal {
+        let wanted = self.stop_signal.as_deref().unwrap_or_default().to_ascii_uppercase();
+        let is_wanted = |word: &str, signal: StopSignal| {
+            wanted.trim_start_matches("SIG") == word
+                || wanted == crate::process::signal_number(signal).as_raw().to_string()
+        };
+        let found = StopSignal::ALL.into_iter().find(|(word, signal)| is_wanted(word, *signal));
+        found.map(|(_, signal)| signal).unwrap_or_default()
+    }
+}

@@ -1,0 +1,123 @@
+//! The parts that containers and virtual machines share.
+//!
+//! The supervisor of such a replica does not start the program itself, but a [`Monitor`]. That process starts Podman or the
+//! virtual machine, passes output and signals on, and writes to the replica's folder when the program is ready and how it has
+//! ended ([`RunProgress`]). Everything that it starts stays its descendant, so killing the replica needs no other program.
+
+mod image;
+mod monitor;
+mod podman;
+mod progress;
+mod tool;
+mod user_network;
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+
+use icefield_spec::{Bytes, DOMAIN, Name, Package, Unit};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+pub(super) use self::image::{ImageSettings, NodeImage, is_of_missing_package};
+pub(super) use self::monitor::{Monitor, MonitorEvent, monitor_main};
+pub(crate) use self::podman::Podman;
+pub use self::progress::RunProgress;
+pub use self::tool::run_tool;
+pub(crate) use self::tool::run_tool_into;
+pub(super) use self::tool::{delete, run_tool_on};
+pub(super) use self::user_network::{Forward, Tap, UserNetwork, forwards, listening_address};
+use super::{DriverHost, DriverOrder, Launch};
+use crate::NotStarted;
+use crate::context::Doing as _;
+use crate::launch::{ProgramOrder, RunOrder, SandboxOrder};
+use crate::network::resolver::Resolver;
+
+/// The folder in a sandbox with a folder for each volume.
+pub const VOLUMES: &str = "/volumes";
+/// The folder in a sandbox with the endpoints of the services that the replica uses.
+pub const ENDPOINTS: &str = "/run/icefield/endpoints";
+/// The folder in a virtual machine with the replica's files.
+pub const FILES: &str = "/run/icefield/files";
+
+/// Returns a driver's order for a sandbox. `closure` is the one that must stay in the store while it runs.
+pub(super) fn order(
+    launch: &Launch<'_>,
+    closure: Option<PathBuf>,
+    overhead: Bytes,
+    settings: &impl Serialize,
+) -> Result<DriverOrder, NotStarted> {
+    let sandbox = SandboxOrder {
+        driver: launch.unit.run.driver().to_owned(),
+        forwards_ports: launch.unit.run.published().is_some(),
+        overhead,
+        settings: serde_json::to_value(settings).map_err(NotStarted::for_good)?,
+    };
+    let program = ProgramOrder {
+        program: closure.unwrap_or_default(),
+        arguments: Vec::new(),
+        environment: launch.variables.clone(),
+        folder: launch.home.work(),
+    };
+    Ok(DriverOrder { program, sandbox: Some(sandbox) })
+}
+
+/// Reads the settings that a driver gave to [`order`].
+pub(super) fn settings<T: DeserializeOwned>(order: &RunOrder) -> io::Result<T> {
+    let sandbox = order.sandbox.as_ref().ok_or_else(|| io::Error::other("the replica has no sandbox"))?;
+    T::deserialize(&sandbox.settings).doing("read the order of its run")
+}
+
+/// Returns the numbers that the ports of a replica have for its program. `on_node` are those that they have on the node.
+pub fn inner_ports(unit: &Unit, on_node: &BTreeMap<Name, u16>) -> BTreeMap<Name, u16> {
+    let published = |name: &Name| unit.run.published()?.get(name).copied();
+    on_node.iter().map(|(name, number)| (name.clone(), published(name).unwrap_or(*number))).collect()
+}
+
+/// Returns the DNS settings for a replica; `None` if the agent answers no DNS, or the replica needs port 53 itself.
+pub(super) fn resolver(host: &DriverHost, launch: &Launch<'_>) -> Option<Resolver> {
+    if inner_ports(launch.unit, &launch.incarnation.ports).values().any(|port| *port == 53) {
+        return None;
+    }
+    let cluster = format!("{}.{DOMAIN}", launch.cluster);
+    let namespace = launch.id.service.namespace().map(|namespace| format!("{namespace}.{cluster}"));
+    Some(Resolver { upstream: host.dns?, search: namespace.into_iter().chain([cluster]).collect() })
+}
+
+/// Returns the host name of a replica.
+pub(super) fn host_name(launch: &Launch<'_>) -> String {
+    // With the largest index, the name has the 63 characters that a label may have.
+    format!("{:.52}-{}", launch.id.service.name(), launch.id.index)
+}
+
+/// Returns the folder of a package on this node.
+pub(super) fn package_folder(host: &DriverHost, package: &Package) -> io::Result<PathBuf> {
+    let stored = package.stored().ok_or_else(|| io::Error::other("its files are not in the cluster"))?;
+    Ok(host.home.packages().path(stored.base_name()))
+}
+
+/// Returns `path` if it is a regular file. A package can contain a link to any file of the node.
+pub(super) fn regular_file(path: PathBuf) -> io::Result<PathBuf> {
+    match path.symlink_metadata().doing(format_args!("read {}", path.display()))?.is_file() {
+        true => Ok(path),
+        false => Err(io::Error::other(format!("{} is no regular file", path.display()))),
+    }
+}
+
+/// Returns random bytes from the kernel.
+pub(super) fn random<const N: usize>() -> io::Result<[u8; N]> {
+    let mut bytes = [0; N];
+    File::open("/dev/urandom")?.read_exact(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// Returns `N` random bytes as hexadecimal digits.
+pub(super) fn random_text<const N: usize>() -> io::Result<String> {
+    Ok(random::<N>()?.iter().map(|byte| format!("{byte:02x}")).collect())
+}
+
+/// Returns a path as text. The agent's folder is UTF-8, and so is everything that a spec names.
+pub(super) fn text(path: &Path) -> String {
+    path.to_string_lossy().into_owned()
+}

@@ -1,0 +1,164 @@
+use std::collections::BTreeMap;
+use std::io::{self, PipeWriter};
+use std::process::{Command, Stdio};
+
+use rustix::fs::{Mode, fchmod};
+use rustix::process::{
+    Pid, Signal, WaitOptions, WaitStatus, getpid, getppid, set_child_subreaper, set_parent_process_death_signal,
+};
+use tokio::net::unix::pipe::Receiver;
+use tokio::signal::unix::{self, SignalKind};
+use tokio::time::{Instant, sleep_until};
+
+use super::RunProgress;
+use crate::console::Console;
+use crate::context::Doing as _;
+use crate::data::ReplicaHome;
+use crate::launch::{ExecError, Outcome};
+use crate::process::signal_descendants;
+
+/// The signals that tell a program to read its files again.
+const RELOADS: [Signal; 4] = [Signal::HUP, Signal::USR1, Signal::USR2, Signal::WINCH];
+
+/// The process that stands for a container or a virtual machine: the parent of everything that belongs to it.
+pub(crate) struct Monitor {
+    pub(crate) console: Console,
+    progress: RunProgress,
+    /// The ends of the pipe that all children write to.
+    output: Receiver,
+    input: PipeWriter,
+    /// The children that have ended, by process id.
+    ended: BTreeMap<i32, WaitStatus>,
+    children: unix::Signal,
+    stop: unix::Signal,
+    /// Arrives when the supervisor has ended.
+    abandoned: unix::Signal,
+    reloads: Vec<(Signal, unix::Signal)>,
+}
+
+/// The reason why [`Monitor::next`] has returned.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MonitorEvent {
+    /// A child has ended, or there was output.
+    Changed,
+    /// The supervisor asks the program to end.
+    Stop,
+    /// The agent has changed a file of the program, which is to get this signal.
+    Reload(Signal),
+    /// The deadline has passed.
+    Deadline,
+}
+
+/// Makes this process a monitor, and records the outcome that `run` returns. An error before that is a failed start.
+///
+/// `change_user` is called first. It may give up the agent's privileges.
+pub(crate) fn monitor_main(
+    home: &ReplicaHome,
+    supervisor: &str,
+    change_user: impl FnOnce() -> Result<(), ExecError>,
+    run: impl AsyncFnOnce(&mut Monitor) -> io::Result<Outcome>,
+) -> Result<(), ExecError> {
+    let progress = RunProgress::open(home).map_err(ExecError::Sandbox)?;
+    change_user()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(ExecError::Sandbox)?;
+    let watched = runtime.block_on(async {
+        let mut monitor = Monitor::new(progress, supervisor)?;
+        let outcome = run(&mut monitor).await.unwrap_or_else(|error| Outcome::Failed { message: error.to_string() });
+        // The supervisor does this too, unless it is gone.
+        signal_descendants(&[Signal::KILL]);
+        monitor.copy_rest();
+        monitor.console.flush();
+        monitor.progress.set_outcome(&outcome)
+    });
+    // A request to a guest may still block a thread.
+    runtime.shutdown_background();
+    watched.map_err(ExecError::Sandbox)
+}
+
+impl Monitor {
+    fn new(progress: RunProgress, supervisor: &str) -> io::Result<Self> {
+        let listen = |signal: Signal| unix::signal(SignalKind::from_raw(signal.as_raw()));
+        let reloads = RELOADS.into_iter().map(|signal| Ok((signal, listen(signal)?))).collect::<io::Result<_>>()?;
+        let abandoned = listen(Signal::QUIT)?;
+        // SIGKILL would leave the children running, and a singleton without its fence.
+        set_parent_process_death_signal(Some(Signal::QUIT))?;
+        if getppid().is_none_or(|pid| pid.as_raw_nonzero().to_string() != supervisor) {
+            return Err(io::Error::other(ExecError::NoSupervisor));
+        }
+        set_child_subreaper(Some(getpid()))?;
+        let (output, input) = io::pipe()?;
+        // Programs may open /dev/stderr again after they have changed their user. Nobody else has a path to the pipe.
+        fchmod(&input, Mode::from_raw_mode(0o666))?;
+        Ok(Self {
+            console: Console::new(io::stdout()),
+            progress,
+            output: Receiver::from_owned_fd(output.into())?,
+            input,
+            ended: BTreeMap::new(),
+            children: listen(Signal::CHILD)?,
+            stop: listen(Signal::TERM)?,
+            abandoned,
+            reloads,
+        })
+    }
+
+    /// Starts a child whose output goes to the console.
+    pub(crate) fn spawn(&self, command: &mut Command, input: Stdio) -> io::Result<Pid> {
+        let child = command.stdin(input).stdout(self.input.try_clone()?).stderr(self.input.try_clone()?).spawn();
+        Ok(Pid::from_child(&child.doing(format_args!("start {}", command.get_program().display()))?))
+    }
+
+    /// Returns the status of a child, if it has ended. All of its output has then reached the console.
+    pub(crate) fn status(&self, child: Pid) -> Option<WaitStatus> {
+        self.ended.get(&child.as_raw_nonzero().get()).copied()
+    }
+
+    /// Records that the program runs.
+    pub(crate) fn set_ready(&mut self) -> io::Result<()> {
+        self.progress.set_ready()
+    }
+
+    /// Copies output and reaps children until something has happened. Dropping the future loses nothing.
+    ///
+    /// # Errors
+    /// The supervisor is gone.
+    pub(crate) async fn next(&mut self, deadline: Option<Instant>) -> io::Result<MonitorEvent> {
+        let reloads = &mut self.reloads;
+        let reload = std::future::poll_fn(|context| {
+            let mut received = reloads
+                .iter_mut()
+                .filter_map(|(signal, stream)| stream.poll_recv(context).is_ready().then_some(*signal));
+            received.next().map_or(std::task::Poll::Pending, std::task::Poll::Ready)
+        });
+        tokio::select! {
+            _ = self.abandoned.recv() => return Err(io::Error::other(ExecError::NoSupervisor)),
+            _ = self.stop.recv() => return Ok(MonitorEvent::Stop),
+            signal = reload => return Ok(MonitorEvent::Reload(signal)),
+            () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
+                return Ok(MonitorEvent::Deadline);
+            }
+            _ = self.children.recv() => {
+                while let Ok(Some((child, status))) = rustix::process::wait(WaitOptions::NOHANG) {
+                    self.ended.insert(child.as_raw_nonzero().get(), status);
+                }
+                self.copy_rest();
+            }
+            ready = self.output.readable() => {
+                ready?;
+                let mut buffer = [0; 64 << 10];
+                if let Ok(length) = self.output.try_read(&mut buffer) {
+                    self.console.write(&buffer[..length]);
+                }
+            }
+        }
+        Ok(MonitorEvent::Changed)
+    }
+
+    /// Copies what is in the pipe now. A program that writes without a pause cannot keep this busy.
+    fn copy_rest(&mut self) {
+        let mut rest = vec![0; rustix::io::ioctl_fionread(&self.output).map_or(0, |length| length as usize)];
+        if let Ok(length) = rustix::io::read(&self.output, &mut rest) {
+            self.console.write(&rest[..length]);
+        }
+    }
+}

@@ -1,0 +1,195 @@
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, symlink};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use icefield_cgroup::has_version_1;
+use rustix::mount::{UnmountFlags, unmount};
+use rustix::process::{Signal, geteuid};
+use serde::{Deserialize, Serialize};
+
+use super::{delete, random_text, run_tool};
+use crate::context::Doing as _;
+use crate::data::Home;
+use crate::data::private::{IN_MEMORY, is_in_memory};
+use crate::data::record::{self, Durability};
+use crate::driver::DriverHost;
+use crate::process::{Process, boot_id, signal_alone};
+
+/// The folders of Podman's storage that describe containers. They contain the values of secret variables, so they are in memory.
+const OF_CONTAINERS: [&str; 3] = ["libpod", "overlay-containers", "secrets"];
+
+/// The Podman of one agent. It has its own storage, which lasts until the machine restarts: images are loaded again from their
+/// packages then. So neither left-over containers nor a storage that a power cut has damaged can keep a node from working.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Podman {
+    program: PathBuf,
+    /// The folder on the disk, with the images and what containers write.
+    pub(crate) folder: PathBuf,
+    /// The folder in memory, with the state of the containers.
+    pub(crate) memory: PathBuf,
+    /// The boot that these folders belong to.
+    boot: String,
+    /// The variables `PATH` and `HOME`.
+    pub(crate) path: String,
+    home: Option<String>,
+    /// The OCI runtime, if not Podman's default.
+    runtime: Option<PathBuf>,
+}
+
+impl Podman {
+    /// The time that a command may take which does not copy an image. Commands wait for each other.
+    pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
+
+    /// Returns the agent's Podman, if it was set up since the machine started.
+    pub(crate) fn find(home: &Home) -> Option<Self> {
+        Self::recorded(home).filter(Self::is_set_up)
+    }
+
+    /// Returns the agent's Podman, and sets it up if necessary.
+    pub(crate) fn open(host: &DriverHost) -> io::Result<Self> {
+        let program = host.tool("podman")?;
+        // Of the runtimes, only runc knows groups that are relative to its own, which version 1 needs.
+        let runtime = if has_version_1() { host.tool("runc").ok() } else { None };
+        let path = host.tool_path.clone();
+        let home = host.base_env.get("HOME").cloned();
+        let podman = match Self::find(&host.home) {
+            Some(known) => Self { program, path, home, runtime, ..known },
+            None => {
+                let memory = memory_folder(&host.home)?;
+                let podman =
+                    Self { program, folder: host.home.podman(), memory, boot: boot_id()?, path, home, runtime };
+                podman.set_up().inspect_err(|_| podman.remove_memory())?;
+                podman
+            }
+        };
+        record::write(&podman.folder.join("podman.json"), &podman, Durability::ThisBoot).map_err(io::Error::other)?;
+        Ok(podman)
+    }
+
+    /// True if its containers can still exist.
+    pub(crate) fn is_set_up(&self) -> bool {
+        boot_id().is_ok_and(|boot| boot == self.boot) && self.memory.exists()
+    }
+
+    /// Returns the command line of Podman, without a subcommand.
+    pub(crate) fn command(&self) -> Command {
+        self.command_for(&self.folder.join("storage"), "run")
+    }
+
+    /// Returns a command that runs `program` as root of Podman's user namespace, who owns the files of the images.
+    pub(crate) fn as_root(&self, program: &str) -> Command {
+        self.unshare(self.command(), program)
+    }
+
+    /// Deletes all that the agent with this folder has of Podman. No container may run.
+    pub(crate) fn remove(home: &Home) {
+        let Some(podman) = Self::find(home) else { return };
+        let removed = run_tool(podman.command().args(["rm", "--all", "--force", "--time=0"]), Self::TIMEOUT);
+        if let Err(error) = removed.and_then(|()| podman.delete_folder()) {
+            tracing::warn!(%error, "the images in {} stay", podman.folder.display());
+        }
+        podman.remove_memory();
+    }
+
+    fn recorded(home: &Home) -> Option<Self> {
+        record::read(&home.podman().join("podman.json")).ok().flatten()
+    }
+
+    fn set_up(&self) -> io::Result<()> {
+        self.delete_folder()?;
+        let storage = self.folder.join("storage");
+        for folder in [&self.folder, &storage, &self.folder.join("tmp"), &self.folder.join("images")] {
+            DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(folder)
+                .doing(format_args!("make {}", folder.display()))?;
+        }
+        fs::create_dir(self.folder.join("empty"))?;
+        for name in OF_CONTAINERS {
+            // Without root, Podman has made one of them while it deleted the storage of an earlier boot.
+            DirBuilder::new().recursive(true).mode(0o700).create(self.memory.join(name))?;
+            symlink(self.memory.join(name), storage.join(name))?;
+        }
+        // The root of each container passes through here to a directory that only it can enter.
+        fs::set_permissions(self.memory.join("overlay-containers"), fs::Permissions::from_mode(0o711))?;
+        // Since version 4.8, Podman has a database of SQLite instead of the folder `libpod`.
+        symlink(self.memory.join("libpod/db.sql"), storage.join("db.sql"))?;
+        // Without root, the first command leaves a process that keeps the user namespace. It must not belong to a replica.
+        run_tool(self.command().args(["images", "--quiet"]), Self::TIMEOUT).doing("use Podman")
+    }
+
+    fn command_for(&self, storage: &Path, run: &str) -> Command {
+        let mut command = Command::new(&self.program);
+        command.env_clear().env("PATH", &self.path).envs(self.home.iter().map(|home| ("HOME", home)));
+        command.env("XDG_RUNTIME_DIR", &self.memory).env("TMPDIR", self.folder.join("tmp"));
+        command.arg("--root").arg(storage).arg("--runroot").arg(self.memory.join(run));
+        command.arg("--tmpdir").arg(self.memory.join("tmp"));
+        command.args(["--cgroup-manager=cgroupfs", "--events-backend=none", "--log-level=error"]);
+        if let Some(runtime) = &self.runtime {
+            command.arg("--runtime").arg(runtime);
+        }
+        command.current_dir("/").stdin(Stdio::null());
+        command
+    }
+
+    fn unshare(&self, mut podman: Command, program: &str) -> Command {
+        if geteuid().is_root() {
+            let mut command = Command::new(program);
+            command.env_clear().env("PATH", &self.path).stdin(Stdio::null());
+            return command;
+        }
+        podman.args(["unshare", program]);
+        podman
+    }
+
+    /// Deletes the folder on the disk. Without root, its files belong to the subordinate users of the agent's user.
+    fn delete_folder(&self) -> io::Result<()> {
+        if !self.folder.exists() {
+            return Ok(());
+        }
+        // Podman makes this folder a mount of its own.
+        let overlay = self.folder.join("storage/overlay");
+        let _ = unmount(&overlay, UnmountFlags::DETACH);
+        let mut command = self.unshare(self.command_for(&self.memory.join("spare"), "spare-run"), "sh");
+        let script = r#"umount -l "$1" 2> /dev/null; exec rm -rf --one-file-system "$0""#;
+        let deleted = run_tool(command.args(["-c", script]).arg(&self.folder).arg(overlay), Self::TIMEOUT);
+        deleted.doing(format_args!("delete {}", self.folder.display()))
+    }
+
+    /// Ends the process that keeps the user namespace, and deletes the folder in memory.
+    fn remove_memory(&self) {
+        for file in ["tmp/pause.pid", "libpod/tmp/pause.pid"] {
+            let pid = fs::read_to_string(self.memory.join(file)).ok().and_then(|pid| pid.trim().parse::<u32>().ok());
+            let name = pid.and_then(|pid| fs::read_to_string(format!("/proc/{pid}/comm")).ok()).unwrap_or_default();
+            if let Some(process) = pid.and_then(|pid| Process::of(pid).ok())
+                && ["catatonit", "podman"].iter().any(|known| name.starts_with(known))
+            {
+                signal_alone(&process, Signal::KILL);
+            }
+        }
+        if let Err(error) = delete(&self.memory) {
+            tracing::warn!("{error}");
+        }
+    }
+}
+
+/// Creates a folder in memory that only the agent can enter. Its path is short, because Podman puts sockets there.
+fn memory_folder(home: &Home) -> io::Result<PathBuf> {
+    if let Some(before) = Podman::recorded(home) {
+        before.remove_memory();
+    }
+    let name = format!("icefield-{}", random_text::<6>()?);
+    let folders = IN_MEMORY.iter().map(Path::new).filter(|folder| is_in_memory(folder));
+    let made =
+        folders.map(|folder| folder.join(&name)).find(|folder| DirBuilder::new().mode(0o700).create(folder).is_ok());
+    made.ok_or_else(|| {
+        io::Error::other(format!(
+            "neither {} is a file system in memory that this agent may write to",
+            IN_MEMORY.join(" nor ")
+        ))
+    })
+}

@@ -1,0 +1,118 @@
+use std::io::{self, Read};
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::mpsc;
+use std::time::{Duration, Instant};
+
+use icefield_fs::untrusted::remove_tree;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open};
+
+use crate::context::Doing as _;
+
+/// The number of bytes at the end of a program's errors that are kept.
+const KEPT: usize = 4 << 10;
+/// The free space in bytes that must stay on a disk. Logs, volumes and records need it more.
+const RESERVE: u64 = 256 << 20;
+/// The interval at which the free space is looked at.
+const INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
+
+/// Runs a program to its end, for `limit` at most.
+///
+/// # Errors
+/// It fails or takes longer. The message is the last line of its errors.
+pub fn run_tool(command: &mut Command, limit: Duration) -> io::Result<()> {
+    run_tool_into(command, Stdio::null(), limit)
+}
+
+/// Runs a program like [`run_tool`], and writes its standard output to `output`.
+pub(crate) fn run_tool_into(command: &mut Command, output: impl Into<Stdio>, limit: Duration) -> io::Result<()> {
+    run(command.stdout(output), limit, || Ok(()))
+}
+
+/// Runs a program like [`run_tool`], and ends it before it has filled the disk with `folder`.
+pub(crate) fn run_tool_on(folder: &Path, command: &mut Command, limit: Duration) -> io::Result<()> {
+    check_room(folder)?;
+    run(command.stdout(Stdio::null()), limit, || check_room(folder))
+}
+
+/// Fails if the disk with `folder` is nearly full.
+pub(super) fn check_room(folder: &Path) -> io::Result<()> {
+    let disk = rustix::fs::statvfs(folder)?;
+    match disk.f_bavail.saturating_mul(disk.f_frsize) {
+        RESERVE.. => Ok(()),
+        _ => Err(io::Error::other(format!(
+            "the disk with {} is full: less than {} MiB would stay free",
+            folder.display(),
+            RESERVE >> 20
+        ))),
+    }
+}
+
+fn run(command: &mut Command, limit: Duration, may_go_on: impl Fn() -> io::Result<()>) -> io::Result<()> {
+    let name = Path::new(command.get_program()).file_name().unwrap_or_default().display().to_string();
+    let child = command.stderr(Stdio::piped()).process_group(0).spawn();
+    let mut child = child.doing(format_args!("start {name}"))?;
+    let (sender, errors) = mpsc::channel();
+    if let Some(pipe) = child.stderr.take() {
+        std::thread::spawn(move || sender.send(last_line(pipe)));
+    }
+    let started = Instant::now();
+    let pid = Pid::from_child(&child);
+    let waited = pidfd_open(pid, PidfdFlags::empty()).map_err(io::Error::from).and_then(|process| {
+        while !poll(&mut [PollFd::new(&process, PollFlags::IN)], Some(&INTERVAL)).is_ok_and(|ready| ready > 0) {
+            may_go_on()?;
+            if started.elapsed() > limit {
+                return Err(io::Error::other(format!("{name} has not ended after {} s", limit.as_secs())));
+            }
+        }
+        Ok(())
+    });
+    if waited.is_err() {
+        let _ = kill_process_group(pid, Signal::KILL);
+    }
+    let status = child.wait()?;
+    waited?;
+    if status.success() {
+        return Ok(());
+    }
+    // A process that the program has left may still hold the pipe.
+    let line = errors.recv_timeout(Duration::from_secs(1)).unwrap_or_default();
+    Err(io::Error::other(match line.trim_start_matches("Error: ") {
+        _ if status.code().is_none() => format!("{name} was killed"),
+        "" => format!("{name} has failed ({status})"),
+        line => line.to_owned(),
+    }))
+}
+
+fn last_line(mut pipe: impl Read) -> String {
+    let mut kept = Vec::new();
+    let mut buffer = [0; KEPT];
+    while let Ok(length @ 1..) = pipe.read(&mut buffer) {
+        kept.extend_from_slice(&buffer[..length]);
+        kept.drain(..kept.len().saturating_sub(KEPT));
+    }
+    String::from_utf8_lossy(&kept).trim().lines().next_back().unwrap_or_default().trim().to_owned()
+}
+
+/// Deletes a file or a folder, if it exists.
+pub(crate) fn delete(path: &Path) -> io::Result<()> {
+    remove_tree(path).doing(format_args!("delete {}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sh(script: &str, limit: u64) -> String {
+        run_tool(Command::new("sh").args(["-c", script]), Duration::from_millis(limit)).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn a_tool_that_fails_or_hangs_says_so() {
+        assert_eq!(sh("yes | head -c 1000000 >&2; echo Error: no space >&2; exit 1", 20_000), "no space");
+        assert_eq!(sh("kill -9 $$", 20_000), "sh was killed");
+        assert_eq!(sh("sleep 1000", 10), "sh has not ended after 0 s");
+    }
+}

@@ -1,0 +1,153 @@
+use std::fs::{self, File};
+use std::io::{self, IsTerminal as _, Write as _};
+use std::os::fd::AsFd as _;
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use rustix::fs::{Gid, Uid};
+use rustix::process::{Pid, Signal, chroot, ioctl_tiocsctty, kill_process_group, setsid};
+use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
+
+use super::{GuestOrder, GuestProgram, GuestTask, ROOT, read_order};
+use crate::context::Doing as _;
+use crate::launch::{pack, unpack};
+
+/// The search path of an image that has none.
+const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// Does a task with the root, the user and the variables of the replica. Returns the exit status, unless it becomes a program.
+pub(super) fn enter(task: GuestTask) -> io::Result<i32> {
+    let order = read_order()?;
+    setsid()?;
+    let _ = fs::write("/proc/self/oom_score_adj", "0");
+    if io::stdin().is_terminal() {
+        ioctl_tiocsctty(io::stdin())?;
+    }
+    let join = || order.program.as_ref().map(join_image).transpose();
+    match task {
+        GuestTask::Program => {
+            // The copy closes when the program runs; see `init::start`.
+            let mut errors = File::from(io::stdin().as_fd().try_clone_to_owned()?);
+            let arguments = order.program.as_ref().map_or(&[][..], |program| &program.arguments);
+            let Err(error) = join().and_then(|user| become_program(&order, user, arguments, Stdio::null()));
+            write!(errors, "{error}").map(|()| 1)
+        }
+        GuestTask::Command(words) => {
+            become_program(&order, join()?, &words, Stdio::inherit()).map(|never| match never {})
+        }
+        GuestTask::Pack(path) => join().map(|_| pack(path.as_ref())),
+        GuestTask::Unpack(path) => join().map(|_| unpack(path.as_ref())),
+    }
+}
+
+/// Sends a signal to all processes but the first and this one.
+pub(super) fn signal_all(signal: Signal) {
+    // For `kill`, the group with the number 1 stands for all.
+    let _ = kill_process_group(Pid::INIT, signal);
+}
+
+fn join_image(program: &GuestProgram) -> io::Result<ImageUser> {
+    chroot(ROOT)?;
+    let folder = Path::new("/").join(program.surroundings.workdir().unwrap_or(program.workdir.as_ref()));
+    std::env::set_current_dir(&folder).doing(format_args!("enter {}", folder.display()))?;
+    // The limits of the guest's kernel are not the operator's, so the declared ones can be higher.
+    program.surroundings.apply_without_ceiling().map_err(io::Error::other)?;
+    let user = ImageUser::find(&program.user)?;
+    let uid = Uid::from_raw(user.uid);
+    let gid = Gid::from_raw(user.gid);
+    if io::stdin().is_terminal() {
+        rustix::fs::fchown(io::stdin(), Some(uid), None)?;
+    }
+    set_thread_groups(&user.groups.iter().copied().map(Gid::from_raw).collect::<Vec<_>>())?;
+    set_thread_res_gid(gid, gid, gid)?;
+    set_thread_res_uid(uid, uid, uid)?;
+    Ok(user)
+}
+
+fn become_program(
+    order: &GuestOrder,
+    user: Option<ImageUser>,
+    words: &[String],
+    input: Stdio,
+) -> io::Result<std::convert::Infallible> {
+    let (name, arguments) = words.split_first().ok_or_else(|| io::Error::other("the command is empty"))?;
+    let mut command = Command::new(name);
+    if let (Some(program), Some(user)) = (&order.program, user) {
+        command.env_clear().env("PATH", PATH).env("HOME", user.home).env("HOSTNAME", &order.host_name);
+        if io::stdin().is_terminal()
+            && let Ok(term) = std::env::var("TERM")
+        {
+            command.env("TERM", term);
+        }
+        command.envs(program.image_env.iter().filter_map(|line| line.split_once('=')));
+    }
+    command.envs(order.variables.iter().map(|(name, value)| (name, value.as_str())));
+    Err(command.args(arguments).stdin(input).exec()).doing(format_args!("execute {name}"))
+}
+
+/// A user of an image.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct ImageUser {
+    pub(super) uid: u32,
+    pub(super) gid: u32,
+    groups: Vec<u32>,
+    home: String,
+}
+
+impl ImageUser {
+    /// Looks up `USER` or `USER:GROUP` in the files below the current root. An empty text stands for root.
+    pub(super) fn find(text: &str) -> io::Result<Self> {
+        let read = |file: &str| fs::read_to_string(file).unwrap_or_default();
+        Self::parse(text, &read("/etc/passwd"), &read("/etc/group"))
+    }
+
+    fn parse(text: &str, users: &str, groups: &str) -> io::Result<Self> {
+        let (user, group) = text.split_once(':').map_or((text, None), |(user, group)| (user, Some(group)));
+        let user = if user.is_empty() { "0" } else { user };
+        let field = |line: &str, at: usize| line.split(':').nth(at).unwrap_or_default().to_owned();
+        let number = |line: &str, at: usize| field(line, at).parse::<u32>().ok();
+        let find = |file: &str, name: &str| {
+            file.lines().find(|line| field(line, 0) == name || field(line, 2) == name).map(str::to_owned)
+        };
+        let missing = |what: &str, name: &str| io::Error::other(format!("its image has no {what} {name}"));
+        let entry = find(users, user).unwrap_or_default();
+        let uid = number(&entry, 2).or(user.parse().ok()).ok_or_else(|| missing("user", user))?;
+        let gid = match group {
+            Some(name) => {
+                let listed = find(groups, name).and_then(|line| number(&line, 2));
+                listed.or(name.parse().ok()).ok_or_else(|| missing("group", name))?
+            }
+            None => number(&entry, 3).unwrap_or(0),
+        };
+        let name = field(&entry, 0);
+        let is_member =
+            |line: &&str| group.is_none() && !name.is_empty() && field(line, 3).split(',').any(|one| one == name);
+        let groups = groups.lines().filter(is_member).filter_map(|line| number(line, 2)).collect();
+        Ok(Self {
+            uid,
+            gid,
+            groups,
+            home: Some(field(&entry, 5)).filter(|home| !home.is_empty()).unwrap_or("/".into()),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn users_are_found_as_in_a_container() {
+        let users = "root:x:0:0::/root:/bin/sh\nweb:x:33:34::/srv:/bin/sh\n";
+        let find =
+            |text| ImageUser::parse(text, users, "web:x:34:\nlogs:x:4:root,web\n").map_err(|error| error.to_string());
+        let user =
+            |uid, gid, groups: &[u32], home: &str| Ok(ImageUser { uid, gid, groups: groups.into(), home: home.into() });
+        assert_eq!(find(""), user(0, 0, &[4], "/root"));
+        assert_eq!(find("33"), user(33, 34, &[4], "/srv"));
+        assert_eq!(find("web:logs"), user(33, 4, &[], "/srv"));
+        assert_eq!(find("1000:1001"), user(1000, 1001, &[], "/"));
+        assert_eq!(find("nobody"), Err("its image has no user nobody".into()));
+    }
+}

@@ -1,0 +1,201 @@
+//! The init of a guest that is a container's image. It starts on the read-only disk with the tools.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::symlink;
+use std::os::unix::process::ExitStatusExt as _;
+use std::path::Path;
+use std::process::Child;
+use std::time::Duration;
+
+use icefield_spec::Timestamp;
+use rustix::fs::{Mode, fchmod};
+use rustix::ioctl::{NoArg, Opcode, ioctl, opcode};
+use rustix::mount::{MountFlags, mount, mount_bind, mount_bind_recursive, mount_remount};
+use rustix::process::{Pid, Signal, WaitOptions, chroot, fchdir};
+use rustix::time::{ClockId, Timespec, clock_settime};
+
+use super::enter::{ImageUser, signal_all};
+use super::serve::Server;
+use super::setup::{PAUSE, identity_disk, make_folder, mount_disk, mount_new, set_up_identity};
+use super::{GuestMessage, GuestOrder, GuestProgram, GuestTask, IDENTITY, ROOT, enter_command, own_command};
+use crate::console::Console;
+use crate::context::Doing as _;
+
+/// Runs as process 1: mounts the kernel's file systems, starts `guest main`, and reaps orphans.
+pub(super) fn first_process() -> io::Result<i32> {
+    for (kind, target) in [("proc", "/proc"), ("sysfs", "/sys"), ("devtmpfs", "/dev")] {
+        // An initrd may have mounted it.
+        let _ = mount_new(kind, target.as_ref(), c"");
+    }
+    mount_new("tmpfs", "/run".as_ref(), c"mode=755")?;
+    let main = Pid::from_child(&own_command()?.arg("main").spawn()?);
+    loop {
+        if rustix::process::wait(WaitOptions::empty())?.is_some_and(|(child, _)| child == main) {
+            return Err(io::Error::other("Icefield's program in the guest has ended"));
+        }
+    }
+}
+
+/// Runs the image's program, and tells the monitor about it. The monitor then ends the machine.
+pub(super) fn run_image() -> io::Result<i32> {
+    // The kernel must take the program, and not this process, when memory runs out.
+    fs::write("/proc/self/oom_score_adj", "-1000")?;
+    let end =
+        run_program().unwrap_or_else(|error| GuestMessage::Failed(format!("{error:.400}", error = error.to_string())));
+    tell(&end)?;
+    loop {
+        std::thread::park();
+    }
+}
+
+fn run_program() -> io::Result<GuestMessage> {
+    await_identity()?;
+    let order = set_up_identity()?;
+    if let Some((seed, now)) = order.resumed {
+        part_from_snapshot(&seed, now)?;
+    }
+    let program = order.program.as_ref().ok_or_else(|| io::Error::other("the guest has no program"))?;
+    mount_root(&order, program)?;
+    let server = Server::start(order)?;
+    let (output, input) = io::pipe()?;
+    // Programs may open /dev/stderr again after they have changed their user.
+    fchmod(&input, Mode::from_raw_mode(0o666))?;
+    let mut child = start(input)?;
+    server.set_program(Pid::from_child(&child));
+    tell(&GuestMessage::Ready)?;
+    std::thread::spawn(move || server.accept());
+    let copying = std::thread::spawn(move || copy_to_console(output));
+    let status = child.wait()?;
+    // As in a container, nothing outlives the first process.
+    signal_all(Signal::KILL);
+    let _ = copying.join();
+    rustix::fs::sync();
+    let has_killed = |line: &str| line.strip_prefix("oom_kill ").is_some_and(|count| count != "0");
+    Ok(match (status.code(), status.signal().unwrap_or_default()) {
+        (None, 9) | (Some(137), _) if fs::read_to_string("/proc/vmstat")?.lines().any(has_killed) => {
+            GuestMessage::OutOfMemory
+        }
+        (Some(code), _) => GuestMessage::Exited(code),
+        (None, signal) => GuestMessage::Signalled(signal),
+    })
+}
+
+/// Starts the program. Its standard input is a pipe that closes when the program runs, or carries the reason why it does not.
+fn start(output: io::PipeWriter) -> io::Result<Child> {
+    let (errors, sender) = io::pipe()?;
+    let child = enter_command(&GuestTask::Program)?.stdin(sender).stdout(output.try_clone()?).stderr(output).spawn()?;
+    match io::read_to_string(errors)? {
+        error if error.is_empty() => Ok(child),
+        error => Err(io::Error::other(error)),
+    }
+}
+
+/// Copies the program's output, and ends its last line, so that a message can follow.
+fn copy_to_console(mut output: io::PipeReader) -> io::Result<()> {
+    let mut buffer = [0; 4_096];
+    let mut last = b'\n';
+    while let length @ 1.. = output.read(&mut buffer)? {
+        io::stdout().write_all(&buffer[..length]).and_then(|()| io::stdout().flush())?;
+        last = buffer[length - 1];
+    }
+    if last == b'\n' { Ok(()) } else { io::stdout().write_all(b"\n") }
+}
+
+fn tell(message: &GuestMessage) -> io::Result<()> {
+    writeln!(io::stdout(), "{}{}", Console::MESSAGE, serde_json::to_string(message)?)
+}
+
+/// Waits until the disk with the identity is not blank. The kernel forgets what it has read when the disk is closed.
+fn await_identity() -> io::Result<()> {
+    let disk = identity_disk()?;
+    let is_blank = || {
+        let mut first = [0];
+        File::open(&disk)?.read_exact(&mut first).map(|()| first == [0])
+    };
+    if is_blank()? {
+        tell(&GuestMessage::Waiting)?;
+    }
+    while is_blank()? {
+        std::thread::sleep(PAUSE);
+    }
+    Ok(())
+}
+
+/// Gives this guest other random numbers than all others from the same snapshot, and the present time.
+#[expect(unsafe_code, reason = "no library offers this request to the kernel")]
+fn part_from_snapshot(seed: &[u8], now: Timestamp) -> io::Result<()> {
+    const RNDRESEEDCRNG: Opcode = opcode::none(b'R', 0x07);
+    let mut random = File::options().write(true).open("/dev/urandom")?;
+    random.write_all(seed)?;
+    // SAFETY: random(4) defines this request for this device, without an argument.
+    unsafe { ioctl(&random, NoArg::<RNDRESEEDCRNG>::new()) }.doing("seed random numbers")?;
+    let now = Timespec::try_from(Duration::from_millis(now.millis())).map_err(io::Error::other)?;
+    clock_settime(ClockId::Realtime, now).doing("set the clock")
+}
+
+/// Mounts the image at [`ROOT`], with everything that a program expects in it.
+fn mount_root(order: &GuestOrder, program: &GuestProgram) -> io::Result<()> {
+    let root = Path::new(ROOT);
+    make_folder(root)?;
+    mount("/dev/vda", root, "ext4", MountFlags::NOATIME, c"noinit_itable").doing("mount its image")?;
+    let _ = fs::remove_dir(root.join("lost+found"));
+    // An initrd may have mounted the first.
+    let _ = mount_new("devpts", "/dev/pts".as_ref(), c"mode=620,ptmxmode=666");
+    mount_new("tmpfs", "/dev/shm".as_ref(), c"mode=1777")?;
+    for (name, target) in [("fd", ""), ("stdin", "/0"), ("stdout", "/1"), ("stderr", "/2")] {
+        let _ = symlink(format!("/proc/self/fd{target}"), Path::new("/dev").join(name));
+    }
+    for folder in ["/dev", "/proc", "/sys", IDENTITY] {
+        bind(folder.as_ref(), &root.join(&folder[1..]))?;
+    }
+    fs::write(format!("{IDENTITY}/hosts"), format!("127.0.0.1 localhost {}\n::1 localhost\n", order.host_name))?;
+    fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0")?;
+    // Links in the image must lead to its own files.
+    let outside = File::open("/")?;
+    chroot(root)?;
+    let mounted = mount_within(order, program);
+    fchdir(outside)?;
+    chroot(".")?;
+    mounted
+}
+
+fn mount_within(order: &GuestOrder, program: &GuestProgram) -> io::Result<()> {
+    let user = ImageUser::find(&program.user)?;
+    let usual: &[&str] = if program.read_only_root { &["/tmp", "/var/tmp"] } else { &[] };
+    let usual = usual.iter().copied();
+    for folder in usual.chain(program.tmpfs.iter().map(String::as_str)) {
+        // The identity is below /run, and must stay visible.
+        if folder != "/run" {
+            mount_new("tmpfs", folder.as_ref(), c"mode=1777")?;
+        }
+    }
+    order.disks.iter().try_for_each(|disk| mount_disk(disk, Some((user.uid, user.gid))))?;
+    for name in ["resolv.conf", "hosts"] {
+        let target = Path::new("/etc").join(name);
+        // It may be a link that leads nowhere.
+        let _ = fs::remove_file(&target);
+        bind(&Path::new(IDENTITY).join(name), &target)?;
+    }
+    program.binds.iter().try_for_each(|(from, to)| bind(from.as_ref(), to.as_ref()))?;
+    make_folder(&Path::new("/").join(program.surroundings.workdir().unwrap_or(program.workdir.as_ref())))?;
+    if program.read_only_root {
+        mount_remount("/", MountFlags::BIND | MountFlags::RDONLY, c"").doing("make its root read-only")?;
+    }
+    Ok(())
+}
+
+/// Shows a file or folder at `to`, which is created if necessary.
+fn bind(from: &Path, to: &Path) -> io::Result<()> {
+    let bound = if from.is_dir() {
+        make_folder(to)?;
+        mount_bind_recursive(from, to)
+    } else {
+        to.parent().map_or(Ok(()), make_folder)?;
+        if !to.exists() {
+            File::create(to).doing(format_args!("make {}", to.display()))?;
+        }
+        mount_bind(from, to)
+    };
+    bound.doing(format_args!("mount {}", to.display()))
+}

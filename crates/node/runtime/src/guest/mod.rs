@@ -1,0 +1,182 @@
+//! Icefield's part within a virtual machine. The agent's own program runs there, from a read-only disk.
+//!
+//! - `guest setup` unpacks the identity to `/run/icefield`, and sets up the host name, the network and the volumes.
+//! - `guest serve` does what the node asks for through a forwarded port: commands, health checks, copies, new files.
+//! - `guest init` is the first process if the guest is a container's image. It starts `guest main`, which does both of the above
+//!   and runs the image's program.
+//! - `guest enter` becomes a program of the replica.
+//!
+//! A guest with a system of its own calls the first two itself, or does without them.
+
+mod enter;
+mod frame;
+mod init;
+mod serve;
+mod setup;
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::io;
+use std::process::Command;
+
+use icefield_spec::{Bytes, Stop, Timestamp};
+use serde::{Deserialize, Serialize};
+use zeroize::Zeroizing;
+
+pub(crate) use self::frame::{Frame, PIECE};
+use crate::context::Doing as _;
+use crate::launch::{Outcome, Surroundings, fail};
+use crate::network::resolver::Resolver;
+
+/// The port in the guest on which `guest serve` listens. It is below those that a node gives to replicas.
+pub(crate) const CHANNEL_PORT: u16 = 19_999;
+/// The size of the disk with the identity, in bytes.
+pub(crate) const LARGEST_IDENTITY: usize = 16 << 20;
+/// The name of the [`GuestOrder`] on that disk.
+pub(crate) const ORDER_FILE: &str = "machine.json";
+
+/// The folder to which that disk is unpacked.
+const IDENTITY: &str = "/run/icefield";
+/// The folder at which the image of a container is mounted.
+const ROOT: &str = "/run/root";
+
+/// The settings of a guest.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct GuestOrder {
+    pub(crate) host_name: String,
+    /// The secret that requests of the node must have.
+    pub(crate) token: String,
+    /// The replica's variables, with its secrets.
+    pub(crate) variables: BTreeMap<String, Zeroizing<String>>,
+    pub(crate) resolver: Option<Resolver>,
+    pub(crate) disks: Vec<GuestDisk>,
+    /// The program, if the guest is a container's image.
+    pub(crate) program: Option<GuestProgram>,
+    /// Random bytes and the time, if the guest resumes a snapshot.
+    pub(crate) resumed: Option<([u8; 32], Timestamp)>,
+}
+
+impl std::fmt::Debug for GuestOrder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("GuestOrder").field("host_name", &self.host_name).finish_non_exhaustive()
+    }
+}
+
+/// A disk with an ext4 file system that the guest mounts.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct GuestDisk {
+    pub(crate) device: String,
+    pub(crate) target: String,
+    /// True for a volume. Other disks are read-only.
+    pub(crate) is_volume: bool,
+}
+
+/// The program of a container's image.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct GuestProgram {
+    pub(crate) arguments: Vec<String>,
+    pub(crate) stop: Stop,
+    /// The image's own variables, as `NAME=VALUE`.
+    pub(crate) image_env: Vec<String>,
+    /// `USER` or `USER:GROUP`; empty for root.
+    pub(crate) user: String,
+    /// The image's working folder; empty for the root.
+    pub(crate) workdir: String,
+    pub(crate) surroundings: Surroundings,
+    pub(crate) read_only_root: bool,
+    pub(crate) tmpfs: Vec<String>,
+    /// The files and folders that also appear at another path.
+    pub(crate) binds: Vec<(String, String)>,
+}
+
+/// A line on the console with which the init tells the monitor something.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum GuestMessage {
+    /// The identity is blank, so this is the moment for a snapshot.
+    Waiting,
+    /// The program runs.
+    Ready,
+    /// The program cannot be started, for this reason.
+    Failed(String),
+    /// The program has ended, and the volumes are written.
+    Exited(i32),
+    Signalled(i32),
+    OutOfMemory,
+}
+
+impl GuestMessage {
+    /// Returns the end of a run, if this tells of one. `memory` is that of the guest.
+    pub(crate) fn outcome(self, memory: Bytes) -> Option<Outcome> {
+        match self {
+            Self::Waiting | Self::Ready => None,
+            Self::Failed(message) => Some(Outcome::Failed { message }),
+            Self::Exited(code) => Some(Outcome::Exited { code, left: None }),
+            Self::Signalled(signal) => Some(Outcome::Signalled { signal }),
+            Self::OutOfMemory => Some(Outcome::OutOfMemory { limit: memory }),
+        }
+    }
+}
+
+/// A request of the node to `guest serve`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct GuestRequest {
+    pub(crate) token: String,
+    pub(crate) action: GuestAction,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum GuestAction {
+    /// Does a task. A terminal has its rows and columns, and its type.
+    Run { task: GuestTask, terminal: Option<([u16; 2], Option<String>)> },
+    /// Asks the image's program to end.
+    Stop,
+    /// Replaces files by those of the archive in the input, then sends the image's program a signal.
+    Update { signal: Option<i32> },
+}
+
+/// The work of `guest enter`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum GuestTask {
+    /// Runs the image's program.
+    Program,
+    Command(Vec<String>),
+    Pack(String),
+    Unpack(String),
+}
+
+/// Runs `guest` with these arguments, and returns the exit status.
+pub(crate) fn guest_main(arguments: &[OsString]) -> i32 {
+    let words: Vec<&str> = arguments.iter().filter_map(|word| word.to_str()).collect();
+    let done = match words[..] {
+        // The kernel adds the words of its command line that it does not know.
+        ["init", ..] => init::first_process(),
+        ["main"] => init::run_image(),
+        ["setup"] => setup::set_up_system().map(|()| 0),
+        ["serve"] => read_order().and_then(|order| serve::Server::start(order)?.accept()),
+        ["enter", task] => serde_json::from_str(task).map_err(io::Error::other).and_then(enter::enter),
+        _ => Err(io::Error::other("usage: guest setup | guest serve")),
+    };
+    done.unwrap_or_else(|error| fail(&error))
+}
+
+fn read_order() -> io::Result<GuestOrder> {
+    let text =
+        std::fs::read(format!("{IDENTITY}/{ORDER_FILE}")).doing("read the identity; `guest setup` unpacks it")?;
+    Ok(serde_json::from_slice(&Zeroizing::new(text))?)
+}
+
+/// Returns the command that runs `guest` again. This process was started through a loader, which `/proc/self/exe` would name.
+fn own_command() -> io::Result<Command> {
+    let line = std::fs::read_to_string("/proc/self/cmdline")?;
+    let mut words = line.split('\0').take_while(|word| *word != "guest");
+    let mut command = Command::new(words.next().unwrap_or_default());
+    command.args(words).arg("guest");
+    Ok(command)
+}
+
+/// Returns the command that does a task as a part of the replica.
+fn enter_command(task: &GuestTask) -> io::Result<Command> {
+    let mut command = own_command()?;
+    command.arg("enter").arg(serde_json::to_string(task)?);
+    Ok(command)
+}

@@ -1,0 +1,127 @@
+use std::ffi::CStr;
+use std::fs::{self, DirBuilder, File, Permissions};
+use std::io::{self, Read, Seek as _, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _, chown};
+use std::path::{Component, Path};
+use std::time::{Duration, Instant};
+
+use rustix::fs::Mode;
+use rustix::mount::{MountFlags, mount};
+
+use super::{GuestDisk, GuestOrder, IDENTITY, read_order};
+use crate::context::Doing as _;
+use crate::network::resolver::Resolver;
+use crate::network::{GATEWAY, GUEST_ADDRESS, NAME_SERVER, netlink};
+
+/// The time that the kernel may take to find a device.
+const DEVICE_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const PAUSE: Duration = Duration::from_millis(10);
+
+/// Sets up a guest that has a system of its own.
+pub(super) fn set_up_system() -> io::Result<()> {
+    make_folder(IDENTITY.as_ref())?;
+    // The secrets must not reach the root's disk.
+    mount_new("tmpfs", IDENTITY.as_ref(), c"mode=755")?;
+    let order = set_up_identity()?;
+    // A system that has a link there manages the file itself.
+    if !Path::new("/etc/resolv.conf").is_symlink() {
+        let _ = fs::copy(format!("{IDENTITY}/resolv.conf"), "/etc/resolv.conf");
+    }
+    order.disks.iter().try_for_each(|disk| mount_disk(disk, None))
+}
+
+/// Unpacks the identity, and sets up the host name and the network.
+pub(super) fn set_up_identity() -> io::Result<GuestOrder> {
+    rustix::process::umask(Mode::from_raw_mode(0o022));
+    unpack_files(File::open(identity_disk()?)?).doing("read the identity")?;
+    let order = read_order()?;
+    fs::write("/proc/sys/kernel/hostname", &order.host_name)?;
+    // The second server answers if the guest does not run `guest serve`.
+    let resolver = order.resolver.as_ref().map(Resolver::configuration).unwrap_or_default();
+    fs::write(format!("{IDENTITY}/resolv.conf"), format!("{resolver}nameserver {NAME_SERVER}\n"))?;
+    let device = wait_for("a network device; its kernel needs virtio_net", network_device)?;
+    netlink::share_loopback()?;
+    netlink::set_up(device)?;
+    netlink::add_address(device, GUEST_ADDRESS)?;
+    netlink::add_default_route(GATEWAY)?;
+    Ok(order)
+}
+
+/// Returns the path of the disk with the identity, which the kernel's command line names.
+pub(super) fn identity_disk() -> io::Result<String> {
+    let line = fs::read_to_string("/proc/cmdline")?;
+    let disk = line.split_whitespace().find_map(|word| word.strip_prefix("icefield.identity="));
+    let disk = disk.ok_or_else(|| io::Error::other("this is no guest of Icefield"))?;
+    wait_for(disk, || Path::new(disk).exists().then(|| disk.to_owned()))
+}
+
+/// Writes the files of an archive from the node into `/run/icefield`. They are overwritten in place, because a file may be mounted
+/// somewhere else.
+pub(super) fn unpack_files(archive: impl Read) -> io::Result<()> {
+    for entry in tar::Archive::new(archive).entries()? {
+        let mut entry = entry?;
+        let name = entry.path()?.into_owned();
+        if !name.components().all(|part| matches!(part, Component::Normal(_))) {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        let path = Path::new(IDENTITY).join(name);
+        path.parent().map_or(Ok(()), make_folder)?;
+        let mut content = Vec::new();
+        entry.read_to_end(&mut content)?;
+        if fs::read(&path).is_ok_and(|known| known == content) {
+            continue;
+        }
+        let mut file = File::options().create(true).truncate(false).write(true).mode(0o600).open(&path)?;
+        file.write_all(&content)?;
+        let length = file.stream_position()?;
+        file.set_len(length)?;
+        file.set_permissions(Permissions::from_mode(entry.header().mode()?))?;
+    }
+    Ok(())
+}
+
+/// Mounts a disk. A new volume is given to `owner`, a user and a group.
+pub(super) fn mount_disk(disk: &GuestDisk, owner: Option<(u32, u32)>) -> io::Result<()> {
+    let target = Path::new(&disk.target);
+    wait_for(&disk.device, || Path::new(&disk.device).exists().then_some(()))?;
+    make_folder(target)?;
+    let flags = if disk.is_volume { MountFlags::empty() } else { MountFlags::RDONLY };
+    mount(&disk.device, target, "ext4", flags, None).doing(format_args!("mount {}", disk.target))?;
+    // Only a new disk has this folder, and some databases refuse a volume that is not empty.
+    if disk.is_volume
+        && fs::remove_dir(target.join("lost+found")).is_ok()
+        && let Some((user, group)) = owner
+    {
+        chown(target, Some(user), Some(group))?;
+    }
+    Ok(())
+}
+
+/// Mounts a file system that has no device.
+pub(super) fn mount_new(kind: &str, target: &Path, options: &CStr) -> io::Result<()> {
+    make_folder(target)?;
+    mount(kind, target, kind, MountFlags::empty(), options).doing(format_args!("mount {}", target.display()))
+}
+
+pub(super) fn make_folder(folder: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o755).create(folder).doing(format_args!("make {}", folder.display()))
+}
+
+fn network_device() -> Option<u32> {
+    let mut devices = fs::read_dir("/sys/class/net").ok()?.flatten().map(|entry| entry.path());
+    let device = devices.find(|device| device.join("device").exists())?;
+    fs::read_to_string(device.join("ifindex")).ok()?.trim().parse().ok()
+}
+
+fn wait_for<T>(what: &str, find: impl Fn() -> Option<T>) -> io::Result<T> {
+    let started = Instant::now();
+    loop {
+        match find() {
+            Some(found) => return Ok(found),
+            None if started.elapsed() > DEVICE_TIMEOUT => {
+                return Err(io::Error::other(format!("the guest lacks {what}")));
+            }
+            None => std::thread::sleep(PAUSE),
+        }
+    }
+}

@@ -1,0 +1,19 @@
+use zeroize::Zeroizing;
+
+/// Returns variables as the text of an environment file, which systemd and shells read alike.
+pub fn environment_text<'a>(prefix: &str, variables: impl Iterator<Item = (&'a String, &'a str)>) -> Zeroizing<String> {
+    let mut text = Zeroizing::new(String::new());
+    for (name, value) in variables {
+        text.push_str(prefix);
+        text.push_str(name);
+        text.push_str("=\"");
+        for character in value.chars() {
+            if matches!(character, '"' | '\\' | '$' | '`') {
+                text.push('\\');
+            }
+            text.push(character);
+        }
+        text.push_str("\"\n");
+    }
+    text
+}

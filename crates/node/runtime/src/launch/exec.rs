@@ -1,0 +1,147 @@
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+use std::io::{self};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use icefield_cgroup::group_for_monitor;
+use rustix::process::{Signal, getppid, set_parent_process_death_signal};
+use zeroize::Zeroizing;
+
+use super::exec_context::take_on;
+use super::exec_error::ExecError;
+use super::{HELD_BACK, RunOrder, fail, pack, too_long, unpack};
+use crate::data::{ReplicaHome, record};
+
+/// Makes the kernel kill this process when its parent ends. Returns false if the parent has already ended.
+pub(crate) fn die_with_parent(parent: &str) -> bool {
+    set_parent_process_death_signal(Some(Signal::KILL)).is_ok()
+        // The kernel does not send the signal if the parent ended before the request.
+        && getppid().is_some_and(|pid| pid.as_raw_nonzero().to_string() == parent)
+}
+
+/// Executes the program. Only returns if that fails.
+pub(crate) fn become_program(order: &RunOrder, home: &ReplicaHome, parent: &str) -> ExecError {
+    if let Err(error) = join_groups(order) {
+        return error;
+    }
+    let program = &order.program;
+    let name = program.arguments.first().cloned().unwrap_or_default();
+    let secret = match secrets_of(order) {
+        Ok(secret) => secret,
+        Err(error) => return error,
+    };
+    if let Err(error) = take_on(order, home) {
+        return error;
+    }
+    // The kernel drops the request when a process changes its user.
+    if !die_with_parent(parent) {
+        return ExecError::NoSupervisor;
+    }
+    if let Err(source) = std::env::set_current_dir(&program.folder) {
+        return ExecError::Folder { folder: program.folder.clone(), source, user: order.user_suffix() };
+    }
+    if let Err(error) = order.surroundings.enter_workdir(order, home) {
+        return error;
+    }
+    let source = Command::new(&program.program)
+        .arg0(&name)
+        .args(program.arguments.iter().skip(1))
+        .env_clear()
+        .envs(&program.environment)
+        .envs(secret.iter().map(|(name, value)| (name, value.as_str())))
+        .exec();
+    if source.kind() == io::ErrorKind::ArgumentListTooLong {
+        return ExecError::TooLong { name, problem: too_long::explain(program, &secret) };
+    }
+    ExecError::Execute { name: format!("{name}: "), file: program.program.clone(), source, user: order.user_suffix() }
+}
+
+/// The values of secret variables, by name.
+pub(crate) type SecretValues = BTreeMap<String, Zeroizing<String>>;
+
+/// Reads the secret variables of a run, and deletes the file that contains them.
+pub(crate) fn secrets_of(order: &RunOrder) -> Result<SecretValues, ExecError> {
+    let Some(secret) = &order.secret else { return Ok(SecretValues::new()) };
+    let read = record::read::<BTreeMap<String, String>>(&secret.file);
+    record::delete(&secret.file)?;
+    let read = read.map_err(|_| ExecError::UnreadableSecrets(secret.file.clone()))?;
+    let variables = read.ok_or(ExecError::NoSecrets)?;
+    Ok(variables.into_iter().map(|(name, value)| (name, Zeroizing::new(value))).collect())
+}
+
+/// Moves this process into the control groups of the replica. It must have only one thread.
+pub(super) fn join_groups(order: &RunOrder) -> Result<(), ExecError> {
+    order.groups.iter().try_for_each(|group| join_group(group))
+}
+
+/// Moves this process under the limits of the replica, and leaves room for the groups of a container.
+pub(crate) fn join_beside_container(order: &RunOrder) -> Result<(), ExecError> {
+    for group in &order.groups {
+        let own = group_for_monitor(group).map_err(|source| ExecError::JoinGroup { group: group.clone(), source })?;
+        join_group(&own)?;
+    }
+    Ok(())
+}
+
+fn join_group(group: &Path) -> Result<(), ExecError> {
+    // Version 1 can move a single thread. To move a process, the kernel waits for all processors, which takes 10 ms and more.
+    let tasks = group.join("tasks");
+    let file = if tasks.exists() { tasks } else { group.join("cgroup.procs") };
+    // `0` stands for the writer.
+    std::fs::write(file, "0").map_err(|source| ExecError::JoinGroup { group: group.to_owned(), source })
+}
+
+/// Something that is done beside a running replica.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Task {
+    /// Runs a program with these arguments.
+    Command(PathBuf, Vec<OsString>),
+    /// Writes an archive of a file or folder to standard output.
+    Pack(PathBuf),
+    /// Unpacks the archive on standard input at a path.
+    Unpack(PathBuf),
+}
+
+/// Does a task with the user and the surroundings of a replica that has no sandbox.
+///
+/// A command keeps the streams of this process, and its working folder if the service declares none. It also keeps the environment,
+/// in which the program's own variables have the prefix [`HELD_BACK`]. This only returns from a command that cannot be executed.
+pub(crate) fn do_as_replica(order: &RunOrder, home: &ReplicaHome, task: &Task) -> i32 {
+    if let Err(error) = become_part(order, home) {
+        return fail(&error);
+    }
+    match task {
+        Task::Command(program, arguments) => {
+            let source = Command::new(program).args(arguments).env_clear().envs(variables()).exec();
+            fail(&ExecError::Execute { name: String::new(), file: program.clone(), source, user: order.user_suffix() })
+        }
+        Task::Pack(path) => pack(path),
+        Task::Unpack(path) => unpack(path),
+    }
+}
+
+/// Reads the replica's order.
+pub fn read_spec(home: &ReplicaHome) -> Result<RunOrder, ExecError> {
+    record::read(&home.run())?.ok_or_else(|| ExecError::NoOrder(home.run()))
+}
+
+/// Gives this process the control groups, the user and the surroundings of a replica.
+pub(crate) fn become_part(order: &RunOrder, home: &ReplicaHome) -> Result<(), ExecError> {
+    join_groups(order)?;
+    take_on(order, home)?;
+    order.surroundings.enter_workdir(order, home)
+}
+
+/// Returns the program's environment: the variables of this process, then those that were held back from it.
+pub(crate) fn variables() -> Vec<(OsString, OsString)> {
+    let (held_back, others): (Vec<_>, Vec<_>) =
+        std::env::vars_os().partition(|(name, _)| name.as_bytes().starts_with(HELD_BACK.as_bytes()));
+    let own = held_back.into_iter().map(|(name, value)| {
+        let name = OsStr::from_bytes(&name.as_bytes()[HELD_BACK.len()..]);
+        (name.to_owned(), value)
+    });
+    others.into_iter().chain(own).collect()
+}

@@ -1,0 +1,197 @@
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::PathBuf;
+
+use icefield_spec::{Capability, FileMode, InvalidReference, Limit, LimitedResource, Name, Unit, expand};
+use rustix::fs::Mode;
+use rustix::process::{Resource, Rlimit, getpriority_process, getrlimit, setpriority_process, setrlimit, umask};
+use rustix::thread::CapabilitySet;
+use serde::{Deserialize, Serialize};
+
+use super::RunOrder;
+use super::exec_error::ExecError;
+use super::file_view::change_file_view;
+use super::privileges::take_on_account;
+use crate::data::ReplicaHome;
+
+/// The surroundings of a replica's programs besides their user, as [`icefield_spec::ProcessSettings`] declares them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Surroundings {
+    /// The folder that they start in. A relative path is below the replica's own folder.
+    workdir: Option<PathBuf>,
+    umask: Option<FileMode>,
+    limits: BTreeMap<LimitedResource, Limit>,
+    nice: u8,
+    pub(super) capabilities: BTreeSet<Capability>,
+    pub(super) read_only_root: bool,
+    /// True if it gets its own `/tmp`.
+    pub private_tmp: bool,
+    /// The folders of its volumes, which it can write to in any case.
+    pub(super) volumes: Vec<PathBuf>,
+    /// The agent's directories with files of other tenants. They look empty, except for the package that the program starts in.
+    pub hidden: Vec<PathBuf>,
+    /// The directory of its files with secrets. It is mounted read-only, or their owner could fill the shared tmpfs.
+    pub secret_files: Option<PathBuf>,
+}
+
+impl Surroundings {
+    /// Returns the surroundings of a replica with these `variables`, whose volumes are folders of `volumes`. If `by_root` is false,
+    /// it has none that only root can give.
+    ///
+    /// # Errors
+    /// The working folder refers to an unknown variable.
+    pub fn new(
+        unit: &Unit,
+        variables: &BTreeMap<String, String>,
+        volumes: &BTreeMap<Name, PathBuf>,
+        by_root: bool,
+    ) -> Result<Self, InvalidReference> {
+        let declared = &unit.process;
+        let lookup = |name: &str| variables.get(name).cloned();
+        let changes_files = by_root && (declared.read_only_root || declared.private_tmp);
+        Ok(Self {
+            workdir: declared.workdir.as_ref().map(|text| expand(text, &lookup)).transpose()?.map(PathBuf::from),
+            umask: declared.umask,
+            limits: declared.limits.clone(),
+            nice: declared.nice,
+            capabilities: if by_root { declared.capabilities.clone() } else { BTreeSet::new() },
+            read_only_root: by_root && declared.read_only_root,
+            private_tmp: by_root && declared.private_tmp,
+            volumes: if changes_files { volumes.values().cloned().collect() } else { Vec::new() },
+            hidden: Vec::new(),
+            secret_files: None,
+        })
+    }
+
+    /// True if nothing was declared.
+    pub(crate) fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Returns the declared capabilities as the kernel takes them.
+    pub(super) fn capability_set(&self) -> CapabilitySet {
+        let bits = self.capabilities.iter().fold(0, |bits, capability| bits | 1_u64 << capability.number());
+        CapabilitySet::from_bits_retain(bits)
+    }
+
+    /// Enters the working folder, if one was declared. Creates one that is below the replica's own folder.
+    pub(super) fn enter_workdir(&self, order: &RunOrder, home: &ReplicaHome) -> Result<(), ExecError> {
+        let Some(workdir) = &self.workdir else { return Ok(()) };
+        let folder = home.work().join(workdir);
+        let created = if workdir.is_absolute() { Ok(()) } else { fs::create_dir_all(&folder) };
+        created.and_then(|()| std::env::set_current_dir(&folder)).map_err(|source| ExecError::Folder {
+            folder,
+            source,
+            user: order.user_suffix(),
+        })
+    }
+
+    /// Returns the working folder, if one was declared.
+    pub(crate) fn workdir(&self) -> Option<&std::path::Path> {
+        self.workdir.as_deref()
+    }
+
+    /// Applies what every process may do to itself. Root could exceed the agent's own limits, but those are the operator's.
+    fn apply(&self) -> Result<(), ExecError> {
+        self.limits.iter().try_for_each(|(resource, limit)| check_limit(*resource, *limit))?;
+        self.apply_without_ceiling()
+    }
+
+    /// Applies the same, with limits that may be higher than those of this process.
+    pub(crate) fn apply_without_ceiling(&self) -> Result<(), ExecError> {
+        if let Some(mode) = self.umask {
+            umask(Mode::from_raw_mode(mode.bits()));
+        }
+        if self.nice > 0 {
+            // An agent that already gives way to others cannot give more than it has.
+            let nice = getpriority_process(None).map_or(self.nice.into(), |own| own.max(self.nice.into()));
+            setpriority_process(None, nice).map_err(|error| ExecError::Nice(error.into()))?;
+        }
+        self.limits.iter().try_for_each(|(resource, limit)| apply_limit(*resource, *limit))
+    }
+}
+
+/// Gives this process the user and the surroundings of a replica's programs. Only its working folder stays.
+///
+/// The process must have only one thread, because the kernel changes nothing but the calling thread.
+pub(super) fn take_on(order: &RunOrder, home: &ReplicaHome) -> Result<(), ExecError> {
+    change_file_view(order, home)?;
+    take_on_account(order).map_err(|source| ExecError::User { source, user: order.user_suffix() })?;
+    order.surroundings.apply()
+}
+
+/// Checks that a limit is not higher than that of this process.
+pub(crate) fn check_limit(resource: LimitedResource, limit: Limit) -> Result<(), ExecError> {
+    match getrlimit(of_kernel(resource)).maximum {
+        Some(highest) if number(limit).is_none_or(|wanted| wanted > highest) => {
+            Err(ExecError::Limit { resource, limit, highest })
+        }
+        _ => Ok(()),
+    }
+}
+
+fn apply_limit(resource: LimitedResource, limit: Limit) -> Result<(), ExecError> {
+    setrlimit(of_kernel(resource), Rlimit { current: number(limit), maximum: number(limit) })
+        .map_err(|error| ExecError::NotLimited { resource, source: error.into() })
+}
+
+const fn number(limit: Limit) -> Option<u64> {
+    match limit {
+        Limit::AtMost(number) => Some(number),
+        Limit::Unlimited => None,
+    }
+}
+
+const fn of_kernel(resource: LimitedResource) -> Resource {
+    match resource {
+        LimitedResource::Core => Resource::Core,
+        LimitedResource::Cpu => Resource::Cpu,
+        LimitedResource::Fsize => Resource::Fsize,
+        LimitedResource::Memlock => Resource::Memlock,
+        LimitedResource::Msgqueue => Resource::Msgqueue,
+        LimitedResource::Nofile => Resource::Nofile,
+        LimitedResource::Nproc => Resource::Nproc,
+        LimitedResource::Rtprio => Resource::Rtprio,
+        LimitedResource::Sigpending => Resource::Sigpending,
+        LimitedResource::Stack => Resource::Stack,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use icefield_spec::{Bytes, Cpu, ProcessSettings, Run, Volume};
+
+    use super::*;
+
+    #[test]
+    fn an_agent_that_is_not_root_gives_what_it_can() {
+        let run = Run::Exec { command: vec!["true".into()] };
+        let mut unit = Unit::new(run, Cpu::from_millis(1), Bytes::new(1));
+        unit.volumes.insert("data".parse().unwrap(), Volume::default());
+        unit.process = ProcessSettings {
+            workdir: Some("$A/x".into()),
+            nice: 3,
+            private_tmp: true,
+            capabilities: ["NET_RAW", "CHOWN"].map(|name| name.parse().unwrap()).into(),
+            ..ProcessSettings::default()
+        };
+        let variables = BTreeMap::from([("A".to_owned(), "/a".to_owned())]);
+        let volumes = [("data".parse().unwrap(), "/volumes/data".into())].into();
+        let surroundings = |by_root| Surroundings::new(&unit, &variables, &volumes, by_root).unwrap();
+        let whole = surroundings(true);
+        assert_eq!(whole.volumes, [PathBuf::from("/volumes/data")]);
+        assert_eq!(whole.capability_set(), CapabilitySet::NET_RAW | CapabilitySet::CHOWN);
+        let reduced = Surroundings { workdir: Some("/a/x".into()), nice: 3, ..Surroundings::default() };
+        assert_eq!(surroundings(false), reduced);
+        assert!(Surroundings::new(&unit, &BTreeMap::new(), &volumes, true).is_err());
+    }
+
+    #[test]
+    fn no_limit_exceeds_that_of_the_agent() {
+        let highest = getrlimit(Resource::Nofile).maximum.unwrap();
+        let refused = check_limit(LimitedResource::Nofile, Limit::AtMost(highest + 1)).unwrap_err().to_string();
+        assert!(refused.contains(&format!("nofile = {}", highest + 1)) && refused.contains("LimitNOFILE"), "{refused}");
+        assert!(check_limit(LimitedResource::Nofile, Limit::Unlimited).is_err());
+    }
+}

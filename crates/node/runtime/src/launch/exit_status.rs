@@ -1,0 +1,13 @@
+use std::io::{self, Write as _};
+
+/// The exit status of a process that could not become its program. Shells use the same.
+pub(crate) const NOT_EXECUTED: i32 = 127;
+
+/// The exit status of a supervisor that could not do its work.
+pub(crate) const FAILED: i32 = 70;
+
+/// Prints the reason why a program was not executed, and returns the exit status for that.
+pub(crate) fn fail(error: &dyn std::fmt::Display) -> i32 {
+    let _ = writeln!(io::stderr(), "{error}");
+    NOT_EXECUTED
+}

@@ -1,0 +1,245 @@
+//! The view that a replica's programs have of the file system, if it differs from the machine's.
+//!
+//! Each process that becomes a program of the replica makes the same mounts in a namespace of its own, so that they are gone when the
+//! process is.
+
+use std::ffi::OsString;
+use std::fs;
+use std::io;
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::{Path, PathBuf};
+
+use icefield_fs::untrusted::{Handle, remove_tree};
+use procfs::process::{MountInfo, Process};
+use rustix::io::Errno;
+use rustix::mount::{
+    MountFlags, MountPropagationFlags, mount, mount_bind, mount_bind_recursive, mount_change, mount_remount,
+};
+
+use super::RunOrder;
+use super::exec_error::ExecError;
+use crate::data::ReplicaHome;
+
+/// The folders that a private `/tmp` replaces.
+const TEMPORARY: [&str; 2] = ["/tmp", "/var/tmp"];
+
+/// The folders of the kernel, which stay as they are in a read-only root.
+const KERNELS: [&str; 3] = ["/dev", "/proc", "/sys"];
+
+/// Shows this process and its children the file system as the replica's programs see it.
+pub(super) fn change_file_view(order: &RunOrder, home: &ReplicaHome) -> Result<(), ExecError> {
+    let names = order.account.as_ref().filter(|account| !account.is_root()).and_then(|account| account.names.as_ref());
+    let surroundings = &order.surroundings;
+    let is_declared = surroundings.private_tmp || surroundings.read_only_root;
+    if !is_declared && names.is_none() && surroundings.hidden.is_empty() {
+        return Ok(());
+    }
+    let failed = |what| move |source| ExecError::FileView { what, source };
+    let folder = std::env::current_dir();
+    match unshare_mounts() {
+        // The agent may run in a container that forbids mounts.
+        Err(error) if !is_declared && error.kind() == io::ErrorKind::PermissionDenied => return Ok(()),
+        unshared => unshared.map_err(failed("own mounts"))?,
+    }
+    for directory in &surroundings.hidden {
+        hide(directory, &order.program.folder).map_err(failed("a view without other tenants' files"))?;
+    }
+    if let Some(directory) = surroundings.secret_files.as_ref().filter(|directory| directory.exists()) {
+        let flags = MountFlags::BIND | MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV;
+        // A user namespace cannot clear `noexec`, which /run often has.
+        let remount = |()| {
+            mount_remount(directory, flags, c"").or_else(|_| mount_remount(directory, flags | MountFlags::NOEXEC, c""))
+        };
+        mount_bind(directory, directory)
+            .and_then(remount)
+            .map_err(io::Error::from)
+            .map_err(failed("read-only secrets"))?;
+    }
+    if surroundings.private_tmp {
+        cover_temporary(order, home).map_err(failed("a private /tmp"))?;
+    }
+    if let Some(names) = names {
+        let _ = show_names(names);
+    }
+    if surroundings.read_only_root {
+        make_read_only(order, home).map_err(failed("a read-only root"))?;
+    }
+    // The working folder is still that below the new mounts. It may not be visible any more.
+    let _ = folder.and_then(std::env::set_current_dir);
+    Ok(())
+}
+
+/// Gives this process mounts of its own. Later mounts outside become visible in here, but not the other way round.
+fn unshare_mounts() -> io::Result<()> {
+    unshare_namespace()?;
+    Ok(mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?)
+}
+
+#[expect(
+    deprecated,
+    reason = "the new function is unsafe for the sake of file descriptors, which are not unshared here"
+)]
+fn unshare_namespace() -> io::Result<()> {
+    Ok(rustix::thread::unshare(rustix::thread::UnshareFlags::NEWNS)?)
+}
+
+/// Replaces the machine's `passwd` and `group` files by those in `folder`.
+fn show_names(folder: &Path) -> io::Result<()> {
+    mount_bind(folder.join("passwd"), "/etc/passwd")?;
+    mount_bind(folder.join("group"), "/etc/group")?;
+    // A name service cache would answer from the machine's files. Without its socket, programs read the files themselves.
+    let _ = mount_bind(folder.join("group"), "/run/nscd/socket");
+    Ok(())
+}
+
+/// Replaces `/tmp` and `/var/tmp` by the replica's own folders, see [`renew_private_tmp`].
+///
+/// The agent's folder or the program may be below `/tmp`, above all on the machines of developers. Then the entry of `/tmp` that
+/// contains it stays visible.
+fn cover_temporary(order: &RunOrder, home: &ReplicaHome) -> io::Result<()> {
+    let program = &order.program;
+    let needed = [home.root(), &program.program, &program.folder].into_iter();
+    let needed: Vec<PathBuf> = needed.filter_map(|path| path.canonicalize().ok()).collect();
+    for folder in TEMPORARY.map(Path::new) {
+        // One may be missing, or a link to the other.
+        if folder.canonicalize().ok().as_deref() != Some(folder) {
+            continue;
+        }
+        let own = own_temporary(home, folder);
+        for path in &needed {
+            let Some(entry) = path.strip_prefix(folder).ok().and_then(|within| within.iter().next()) else { continue };
+            keep_visible(&Handle::open(&folder.join(entry))?, &own.join(entry))?;
+        }
+        mount_bind_recursive(&own, folder)?;
+    }
+    Ok(())
+}
+
+/// Covers `directory` with an empty one. `own` stays visible if it is an entry of it.
+fn hide(directory: &Path, own: &Path) -> io::Result<()> {
+    let kept = (own.parent() == Some(directory)).then(|| Handle::open(own)).transpose()?;
+    mount("tmpfs", directory, "tmpfs", MountFlags::NOSUID | MountFlags::NODEV, c"mode=711,size=4k")?;
+    kept.map_or(Ok(()), |kept| keep_visible(&kept, own))
+}
+
+/// Mounts `source` at `mount_point`, which is created if necessary. A tenant may control the last component of either.
+fn keep_visible(source: &Handle, mount_point: &Path) -> io::Result<()> {
+    let created = if source.metadata().is_dir() {
+        fs::create_dir(mount_point)
+    } else {
+        fs::File::create_new(mount_point).map(drop)
+    };
+    match created {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+        _ => {}
+    }
+    let target = Handle::open(mount_point)?;
+    if source.metadata().is_symlink() || target.metadata().is_symlink() {
+        return Err(io::Error::other(format!("{} is a symlink", mount_point.display())));
+    }
+    Ok(mount_bind_recursive(source.proc_path(), target.proc_path())?)
+}
+
+/// Returns the folder that a replica sees as `folder`, which is one of [`TEMPORARY`].
+fn own_temporary(home: &ReplicaHome, folder: &Path) -> PathBuf {
+    home.tmp().join(folder.strip_prefix("/").unwrap_or(folder).to_string_lossy().replace('/', "-"))
+}
+
+/// Deletes what the last run of a replica has left in its private `/tmp`. Creates the folders for the next run if `is_wanted`.
+///
+/// # Errors
+/// Something cannot be deleted or created.
+pub fn renew_private_tmp(home: &ReplicaHome, is_wanted: bool) -> io::Result<()> {
+    use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+    remove_tree(&home.tmp())?;
+    if !is_wanted {
+        return Ok(());
+    }
+    fs::DirBuilder::new().mode(0o700).create(home.tmp())?;
+    for folder in TEMPORARY.map(|folder| own_temporary(home, Path::new(folder))) {
+        fs::create_dir(&folder)?;
+        fs::set_permissions(&folder, fs::Permissions::from_mode(0o1777))?;
+    }
+    Ok(())
+}
+
+/// Makes all mounts read-only, except those of the kernel, the replica's own folder, its volumes and its private `/tmp`.
+fn make_read_only(order: &RunOrder, home: &ReplicaHome) -> io::Result<()> {
+    let work = home.work();
+    let writable = std::iter::once(&work).chain(&order.surroundings.volumes).map(|folder| folder.canonicalize());
+    let writable: Vec<PathBuf> = writable.collect::<io::Result<_>>()?;
+    for folder in &writable {
+        // As a mount of its own, it can be left out below.
+        mount_bind_recursive(folder, folder)?;
+    }
+    let is_temporary =
+        |path: &Path| order.surroundings.private_tmp && TEMPORARY.iter().any(|own| path == Path::new(own));
+    for mount in Process::myself().and_then(|own| own.mountinfo()).map_err(io::Error::other)? {
+        let path = unescaped(&mount.mount_point);
+        let stays = writable.iter().any(|folder| path.starts_with(folder))
+            || KERNELS.iter().any(|folder| path.starts_with(folder))
+            || is_temporary(&path);
+        if stays || mount.mount_options.contains_key("ro") {
+            continue;
+        }
+        match mount_remount(&path, flags(&mount) | MountFlags::BIND | MountFlags::RDONLY, c"") {
+            // Another mount covers it, or it belongs to a user who lets not even root in.
+            Ok(()) | Err(Errno::INVAL | Errno::NOENT | Errno::NOTDIR | Errno::ACCESS) => {}
+            Err(error) => return Err(io::Error::new(error.kind(), format!("{}: {error}", path.display()))),
+        }
+    }
+    Ok(())
+}
+
+/// Returns the flags of a mount that a change would remove if it did not name them. The kernel keeps those about access times.
+fn flags(mount: &MountInfo) -> MountFlags {
+    let known = [
+        ("nosuid", MountFlags::NOSUID),
+        ("nodev", MountFlags::NODEV),
+        ("noexec", MountFlags::NOEXEC),
+        ("nosymfollow", MountFlags::NOSYMFOLLOW),
+    ];
+    let set = known.into_iter().filter(|(name, _)| mount.mount_options.contains_key(*name));
+    set.fold(MountFlags::empty(), |flags, (_, flag)| flags | flag)
+}
+
+/// Returns a path as it is. `mountinfo` has spaces and similar characters in octal, like `\040`.
+fn unescaped(path: &Path) -> PathBuf {
+    let escaped = path.as_os_str().as_encoded_bytes();
+    let mut out = Vec::with_capacity(escaped.len());
+    let mut at = 0;
+    while let Some(byte) = escaped.get(at) {
+        let digits = if *byte == b'\\' { escaped.get(at + 1..at + 4) } else { None };
+        let code = digits.and_then(|digits| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 8).ok());
+        out.push(code.unwrap_or(*byte));
+        at += if code.is_some() { 4 } else { 1 };
+    }
+    PathBuf::from(OsString::from_vec(out))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mount_keeps_what_it_forbids() {
+        let line = "36 35 98:0 / /mnt/a\\040b\\134 rw,nosuid,noexec,relatime master:1 - ext4 /dev/sda rw";
+        let mount = MountInfo::from_line(line).unwrap();
+        assert_eq!(flags(&mount), MountFlags::NOSUID | MountFlags::NOEXEC);
+        assert_eq!(unescaped(&mount.mount_point), Path::new("/mnt/a b\\"));
+        assert_eq!(unescaped(Path::new("/a\\0")), Path::new("/a\\0"));
+    }
+
+    #[test]
+    fn a_private_tmp_is_empty_at_each_start() {
+        let folder = tempfile::tempdir().unwrap();
+        let home = ReplicaHome::new(folder.path());
+        renew_private_tmp(&home, true).unwrap();
+        let own = own_temporary(&home, Path::new("/var/tmp"));
+        fs::write(own.join("left"), "").unwrap();
+        renew_private_tmp(&home, true).unwrap();
+        assert!(own.ends_with("tmp/var-tmp") && fs::read_dir(&own).unwrap().count() == 0);
+        renew_private_tmp(&home, false).unwrap();
+        assert!(!home.tmp().exists());
+    }
+}

@@ -1,0 +1,48 @@
+use std::collections::BTreeMap;
+
+use icefield_plan::{NodePlan, PlannedReplica, VolumeId};
+use icefield_spec::{Name, Revision};
+use serde::{Deserialize, Serialize};
+
+/// The properties that identify a replica's process: if any of them changes, the process is replaced.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Incarnation {
+    /// The hash of its unit.
+    pub revision: Revision,
+    /// Its port numbers on the node, by name.
+    pub ports: BTreeMap<Name, u16>,
+    /// The node's address.
+    pub address: String,
+    /// Its volumes on the node's disk, by key.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub volumes: BTreeMap<Name, VolumeId>,
+    /// See [`PlannedReplica::restart`].
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub restart: u64,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
+}
+
+impl Incarnation {
+    /// Returns what `plan` wants `replica` to run as.
+    pub fn of(plan: &NodePlan, replica: &PlannedReplica) -> Self {
+        Self {
+            revision: replica.revision,
+            ports: replica.ports.clone(),
+            address: plan.address.clone(),
+            volumes: replica.volume_ids(),
+            restart: replica.restart,
+        }
+    }
+
+    /// True if the plan still wants the replica to run as this.
+    pub fn is_of(&self, plan: &NodePlan, replica: &PlannedReplica) -> bool {
+        self.revision == replica.revision
+            && self.ports == replica.ports
+            && self.address == plan.address
+            && self.volumes == replica.volume_ids()
+            && self.restart == replica.restart
+    }
+}

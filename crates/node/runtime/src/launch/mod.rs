@@ -1,0 +1,32 @@
+//! The launch spec that the agent hands to a shim, the records that come back, and the steps from a root process to the program.
+
+mod background;
+mod copy;
+mod environment_file;
+mod exec;
+mod exec_context;
+mod exec_error;
+mod exit_status;
+mod file_view;
+mod incarnation;
+mod privileges;
+mod spec;
+mod too_long;
+
+pub(crate) use copy::{pack, unpack};
+pub use environment_file::environment_text;
+pub(crate) use exec::{
+    SecretValues, become_part, become_program, die_with_parent, do_as_replica, join_beside_container, secrets_of,
+    variables,
+};
+pub use exec::{Task, read_spec};
+pub use exec_context::Surroundings;
+pub(crate) use exec_context::check_limit;
+pub use exec_error::ExecError;
+pub(crate) use exit_status::{FAILED, NOT_EXECUTED, fail};
+pub use file_view::renew_private_tmp;
+pub use incarnation::Incarnation;
+pub use spec::{
+    ExitRecord, HELD_BACK, Mount, Outcome, ProcessRecord, ProgramOrder, RunOrder, SandboxOrder, SecretVariables,
+    StopRequest, SystemdConfig, SystemdManager, UnitOrder,
+};

@@ -1,0 +1,375 @@
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use icefield_plan::ReplicaId;
+use icefield_spec::{Bytes, Millis, Name, Stop, Timestamp, VolumeSource};
+use serde::{Deserialize, Serialize};
+
+use super::background::foreground_option;
+use super::{Incarnation, Surroundings};
+use crate::Account;
+use crate::data::Access;
+use crate::log::LogLimits;
+use crate::process::Process;
+use crate::time::Uptime;
+
+/// The prefix for a service's variables while they pass through a process that still runs as root.
+///
+/// The dynamic linker runs code that `LD_PRELOAD` and similar variables name. Without the prefix, root would run code of the
+/// service.
+pub const HELD_BACK: &str = "ICEFIELD_FOR_PROGRAM_";
+
+/// `run.json`: one run of a replica, for its supervisor and for the next agent.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunOrder {
+    /// The number that distinguishes this run from the replica's others.
+    pub run: u64,
+    /// The service and the index of the replica.
+    pub replica: ReplicaId,
+    /// The revision, ports and volumes that it starts with.
+    pub incarnation: Incarnation,
+    /// The ports that it has declared for UDP only. Their numbers may be another program's for TCP.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub udp_ports: Vec<Name>,
+    /// The number of restarts before this run.
+    pub restarts: u32,
+    /// The number of failures in a row before this run.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub failures: u32,
+    /// The request to end, which its supervisor passes on.
+    pub stop: Stop,
+    /// The time from the stop signal to SIGKILL.
+    pub stop_grace: Millis,
+    /// The time that it runs on after it has left discovery.
+    pub drain: Millis,
+    /// The memory limit.
+    pub memory: Bytes,
+    /// Its present size, if the cluster chooses it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size: Option<icefield_spec::Size>,
+    /// The process to execute.
+    pub program: ProgramOrder,
+    /// The container or virtual machine that the program runs in. `program` then has only its variables.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sandbox: Option<SandboxOrder>,
+    /// The user that its programs run as; `None` for the agent's user.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub account: Option<Account>,
+    /// The surroundings of its programs besides that user.
+    #[serde(default, skip_serializing_if = "Surroundings::is_default")]
+    pub surroundings: Surroundings,
+    /// The folders that must belong to that user before it starts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub folders: Vec<PathBuf>,
+    /// The units that make up the replica, if systemd runs it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub units: Option<UnitOrder>,
+    /// The volumes that are mounted while it runs.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub mounts: Vec<Mount>,
+    /// The locks of the replica's volumes on this node, which its supervisor holds.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub locks: Vec<PathBuf>,
+    /// True if it is never restarted, because it is a job.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub once: bool,
+    /// The secret variables of the program.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secret: Option<SecretVariables>,
+    /// The folders of the control groups that the program joins.
+    pub groups: Vec<PathBuf>,
+    /// The size and the number of its log files.
+    pub log: LogLimits,
+    /// The deadline of a singleton, which the agent can extend later.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fence: Option<Uptime>,
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+const fn is_zero(number: &u32) -> bool {
+    *number == 0
+}
+
+impl RunOrder {
+    /// Returns the TCP ports that are reserved for the replica.
+    pub fn tcp_ports(&self) -> impl Iterator<Item = (&Name, u16)> {
+        self.incarnation
+            .ports
+            .iter()
+            .filter(|(name, _)| !self.udp_ports.contains(name))
+            .map(|(name, number)| (name, *number))
+    }
+
+    /// Returns the access to the replica's files. It matches the owner of the replica's folders.
+    pub fn access(&self) -> Access {
+        let owner = if self.folders.is_empty() { None } else { self.account.as_ref() };
+        if self.sandbox.is_some() { Access::of_sandbox(owner) } else { Access::of(owner) }
+    }
+
+    /// Returns a text that names the program's user, to end an error message with. It is empty if that is the agent's user.
+    pub(super) fn user_suffix(&self) -> String {
+        match &self.account {
+            Some(account) => format!(" (as user {}, {})", account.name, account.uid),
+            None => String::new(),
+        }
+    }
+}
+
+/// A program with its arguments, environment and working folder.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProgramOrder {
+    /// The file that is executed.
+    pub program: PathBuf,
+    /// Its arguments, beginning with its own name.
+    pub arguments: Vec<String>,
+    /// Its complete environment.
+    pub environment: BTreeMap<String, String>,
+    /// The working folder.
+    pub folder: PathBuf,
+}
+
+impl ProgramOrder {
+    /// Returns the same program, started through `shim` as the user of the replica in `folder`. Until then, its variables have the
+    /// prefix [`HELD_BACK`].
+    pub(crate) fn through_shim(&self, shim: &[OsString], folder: &Path) -> Self {
+        let text = |word: &OsStr| word.to_string_lossy().into_owned();
+        let own = shim.iter().map(|word| text(word));
+        let own = own.chain(["command".to_owned(), text(folder.as_os_str()), text(self.program.as_os_str())]);
+        let held_back = |(name, value): (&String, &String)| (format!("{HELD_BACK}{name}"), value.clone());
+        Self {
+            program: shim.first().map(PathBuf::from).unwrap_or_default(),
+            arguments: own.chain(self.arguments.iter().skip(1).cloned()).collect(),
+            environment: self.environment.iter().map(held_back).collect(),
+            folder: self.folder.clone(),
+        }
+    }
+}
+
+/// The part of a run's order for a container or a virtual machine.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SandboxOrder {
+    /// The name of the driver.
+    pub driver: String,
+    /// True if another program accepts the connections to the replica's ports, and passes them on.
+    pub forwards_ports: bool,
+    /// The memory that the sandbox itself may use besides that of the unit.
+    pub overhead: Bytes,
+    /// The rest, which only the driver reads.
+    pub(crate) settings: serde_json::Value,
+}
+
+/// A volume of a replica that must be mounted.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mount {
+    /// The folder on which it is mounted.
+    pub target: PathBuf,
+    /// The NFS export or RBD image.
+    pub source: VolumeSource,
+}
+
+/// The units that make up a replica. They are part of `run.json`, so that the next agent finds all of them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnitOrder {
+    /// The manager that runs the units.
+    pub manager: SystemdConfig,
+    /// The target, which is started and stopped.
+    pub target: String,
+    /// The service with the program.
+    pub service: String,
+    /// The texts of the files in the manager's directory, by path.
+    pub files: BTreeMap<String, String>,
+    /// The file in memory with the secret variables.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secrets: Option<PathBuf>,
+}
+
+/// The kind of a systemd manager.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum SystemdManager {
+    /// The manager of the machine, which is its first process.
+    System,
+    /// The manager of the user that the agent runs as.
+    User,
+}
+
+/// The systemd manager that runs services as units.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SystemdConfig {
+    /// The kind of the manager.
+    pub manager: SystemdManager,
+    /// The folder that units are linked into. The manager must read it, and a restart of the machine must empty it.
+    pub unit_dir: PathBuf,
+    /// `XDG_RUNTIME_DIR` of a user's manager.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub runtime_dir: Option<PathBuf>,
+}
+
+/// The secret variables of a program. No record contains their values.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SecretVariables {
+    /// The names of the variables.
+    pub names: Vec<String>,
+    /// The file in memory that holds their values until the program starts. Reading it deletes it.
+    pub file: PathBuf,
+}
+
+/// `process.json`: the process of a run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProcessRecord {
+    /// See [`LaunchSpec::run`].
+    pub run: u64,
+    /// The main process.
+    #[serde(flatten)]
+    pub process: Process,
+    /// The time of its start.
+    pub started_at: Timestamp,
+}
+
+/// `stop.json`: the agent's request to end a run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StopRequest {
+    /// See [`LaunchSpec::run`].
+    pub run: u64,
+    /// The time at which everything that is left is killed.
+    pub kill_at: Uptime,
+}
+
+/// `exit.json`: the end of a run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExitRecord {
+    /// See [`LaunchSpec::run`].
+    pub run: u64,
+    /// The exit status, or the reason why it was killed.
+    pub outcome: Outcome,
+    /// The time of the end.
+    pub at: Timestamp,
+}
+
+/// The way in which a run ended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "kebab-case")]
+#[expect(missing_docs, reason = "the variants describe their fields")]
+pub enum Outcome {
+    /// The program exited by itself.
+    Exited {
+        code: i32,
+        /// The name of a process that it left in the background, and that was ended with it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        left: Option<String>,
+    },
+    /// A signal ended the program.
+    Signalled { signal: i32 },
+    /// The kernel killed the program because it exceeded its memory limit.
+    OutOfMemory { limit: Bytes },
+    /// The supervisor killed the program because its node could not renew its lease.
+    Fenced,
+    /// The agent killed the program because it had taken a port of `owner`.
+    TookPort { port: u16, owner: String },
+    /// The program could not be executed.
+    NotStarted { message: String },
+    /// The container or the virtual machine itself has failed, and not its program.
+    Failed { message: String },
+    /// Neither a supervisor nor an agent saw the end.
+    #[serde(rename = "unseen")]
+    Unknown { message: String },
+}
+
+impl Outcome {
+    /// Returns the exit code, if the program exited by itself.
+    pub const fn code(&self) -> Option<i32> {
+        match self {
+            Self::Exited { code, .. } => Some(*code),
+            _ => None,
+        }
+    }
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Exited { code, left: None } => write!(f, "exited with status {code}"),
+            // The command has not begun yet, so only the shell that called it is known.
+            Self::Exited { code, left: Some(name) } if ["sh", "bash", "dash"].contains(&name.as_str()) => write!(
+                f,
+                "exited with status {code}, but left a command running in the background, which was ended, too: have it stay \
+                 in the foreground, without `&`"
+            ),
+            Self::Exited { code, left: Some(name) } => {
+                write!(
+                    f,
+                    "exited with status {code}, but left {name} running in the background, which was ended, too: "
+                )?;
+                match foreground_option(name) {
+                    Some(option) => write!(f, "have it stay in the foreground with {option}"),
+                    None => f.write_str("have it stay in the foreground"),
+                }
+            }
+            Self::Signalled { signal } => match signal_name(*signal) {
+                Some(name) => write!(f, "killed by {name}"),
+                None => write!(f, "killed by signal {signal}"),
+            },
+            Self::OutOfMemory { limit } => write!(f, "killed: out of memory (limit {limit})"),
+            Self::Fenced => f.write_str("killed: a singleton, and its node could not renew its lease"),
+            Self::TookPort { port, owner } => {
+                write!(f, "killed, because it had taken port {port}, which belongs to {owner}")
+            }
+            Self::NotStarted { message } | Self::Failed { message } | Self::Unknown { message } => f.write_str(message),
+        }
+    }
+}
+
+const fn signal_name(signal: i32) -> Option<&'static str> {
+    Some(match signal {
+        1 => "SIGHUP",
+        2 => "SIGINT",
+        3 => "SIGQUIT",
+        4 => "SIGILL",
+        6 => "SIGABRT",
+        7 => "SIGBUS",
+        8 => "SIGFPE",
+        9 => "SIGKILL",
+        10 => "SIGUSR1",
+        11 => "SIGSEGV",
+        12 => "SIGUSR2",
+        13 => "SIGPIPE",
+        14 => "SIGALRM",
+        15 => "SIGTERM",
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_process_that_is_still_root_does_not_get_the_variables_of_a_service() {
+        let program = ProgramOrder {
+            program: "/bin/web".into(),
+            arguments: vec!["web".into(), "-v".into()],
+            environment: BTreeMap::from([("LD_PRELOAD".to_owned(), "/volume/own.so".to_owned())]),
+            folder: "/".into(),
+        };
+        let through = program.through_shim(&["/icefield".into(), "shim".into()], Path::new("/data/web-0"));
+        assert_eq!(through.arguments, ["/icefield", "shim", "command", "/data/web-0", "/bin/web", "-v"]);
+        assert_eq!(through.environment.keys().collect::<Vec<_>>(), ["ICEFIELD_FOR_PROGRAM_LD_PRELOAD"]);
+    }
+
+    #[test]
+    fn an_end_is_described_in_words() {
+        let words = |outcome: Outcome| outcome.to_string();
+        assert_eq!(words(Outcome::Exited { code: 3, left: None }), "exited with status 3");
+        assert_eq!(
+            words(Outcome::Exited { code: 0, left: Some("nginx".into()) }),
+            "exited with status 0, but left nginx running in the background, which was ended, too: have it stay in the \
+             foreground with -g 'daemon off;'"
+        );
+        assert_eq!(words(Outcome::Signalled { signal: 9 }), "killed by SIGKILL");
+        assert_eq!(words(Outcome::Signalled { signal: 40 }), "killed by signal 40");
+        let limit = Bytes::new(64 << 20);
+        assert_eq!(words(Outcome::OutOfMemory { limit }), "killed: out of memory (limit 64MiB)");
+    }
+}

@@ -1,0 +1,273 @@
+use std::fs::{File, OpenOptions};
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use icefield_fs::untrusted::nonblocking;
+use icefield_spec::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::times::{TimesWriter, copy_times, record_time, times_path};
+use crate::time::since_1970;
+
+/// The limits for the output that is kept of a replica.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogLimits {
+    /// The size in bytes at which a new file begins. A line is only split between two files if it is longer than 64 KiB beyond this
+    /// size.
+    pub file_bytes: u64,
+    /// The maximum number of files, including the one being written; at least 1.
+    pub files: u32,
+}
+
+impl Default for LogLimits {
+    fn default() -> Self {
+        Self { file_bytes: 8 << 20, files: 4 }
+    }
+}
+
+/// A log file that rotates itself: when it is full, `log` becomes `log.1`, `log.1` becomes `log.2`, and the oldest file is deleted.
+/// The times of its lines are rotated with it.
+#[derive(Debug)]
+pub struct RotatingLog {
+    path: PathBuf,
+    limits: LogLimits,
+    file: Option<File>,
+    times: Option<TimesWriter>,
+    size: u64,
+    /// True if the last byte ended a line.
+    line_start: bool,
+}
+
+impl RotatingLog {
+    /// The number of bytes by which a line may exceed a full file.
+    const OVERRUN: u64 = 64 << 10;
+    /// The size in bytes that the times of a file may always reach. Beyond that, they may be as large as the file itself.
+    const TIMES: u64 = 64 << 10;
+
+    /// Continues the file at `path`.
+    pub const fn new(path: PathBuf, limits: LogLimits) -> Self {
+        Self { path, limits, file: None, times: None, size: 0, line_start: true }
+    }
+
+    /// Appends `bytes`. If the disk is full they are lost, because the replica must not block.
+    pub fn write(&mut self, bytes: &[u8]) {
+        self.write_at(since_1970(), bytes);
+    }
+
+    /// Appends output with the timestamp `now`, and rotates the files as they fill up.
+    pub fn write_at(&mut self, now: Timestamp, mut bytes: &[u8]) {
+        while !bytes.is_empty() {
+            let Ok(room) = self.room() else { return };
+            let times = self.times.as_ref().map_or(0, TimesWriter::size);
+            if self.line_start && times > self.limits.file_bytes.max(Self::TIMES) {
+                self.rotate();
+                continue;
+            }
+            let take = self.take(bytes, room);
+            if take == 0 {
+                self.rotate();
+                continue;
+            }
+            let (piece, later) = bytes.split_at(take);
+            // Readers expect the time before the output.
+            if let Some(times) = &mut self.times {
+                times.record(self.size, now);
+            }
+            match self.file.as_mut().map(|file| file.write_all(piece)) {
+                Some(Ok(())) => {
+                    self.size += take as u64;
+                    self.line_start = piece.ends_with(b"\n");
+                }
+                _ => self.file = None,
+            }
+            bytes = later;
+        }
+    }
+
+    /// Returns the number of bytes that still fit into the file, including the overrun for a line.
+    fn room(&mut self) -> io::Result<u64> {
+        if self.file.is_none() {
+            let file = OpenOptions::new().create(true).append(true).open(&self.path)?;
+            self.size = file.metadata()?.len();
+            self.times = Some(TimesWriter::open(&self.path, &file));
+            self.file = Some(file);
+        }
+        Ok((self.limits.file_bytes.max(1) + Self::OVERRUN).saturating_sub(self.size))
+    }
+
+    /// Returns how many of `bytes` belong into the current file; none if that is full.
+    fn take(&self, bytes: &[u8], room: u64) -> usize {
+        let soft = usize::try_from(room.saturating_sub(Self::OVERRUN)).unwrap_or(usize::MAX);
+        if bytes.len() <= soft {
+            return bytes.len();
+        }
+        if let Some(end) = bytes[..soft].iter().rposition(|byte| *byte == b'\n') {
+            return end + 1;
+        }
+        if self.line_start && self.size > 0 {
+            return 0;
+        }
+        let hard = bytes.len().min(usize::try_from(room).unwrap_or(usize::MAX));
+        bytes[..hard].iter().position(|byte| *byte == b'\n').map_or(hard, |end| end + 1)
+    }
+
+    fn rotate(&mut self) {
+        self.file = None;
+        self.times = None;
+        self.line_start = true;
+        let last = self.limits.files.max(1) - 1;
+        let mut moved = last > 0;
+        for number in (1..=last).rev() {
+            moved &= move_file(&self.path, number - 1).is_ok() || number > 1;
+        }
+        if !moved {
+            // Losing old output is better than growing without limit.
+            let _ = std::fs::remove_file(&self.path);
+        }
+    }
+}
+
+/// Gives a file of the log at `path` its next name, and its times, too. Readers find the times by the file that they belong to.
+fn move_file(path: &Path, number: u32) -> io::Result<()> {
+    let from = rotated(path, number);
+    let to = rotated(path, number + 1);
+    let moved = std::fs::rename(&from, &to);
+    // The times may be missing, for example after a full disk.
+    let _ = std::fs::rename(times_path(&from), times_path(&to));
+    moved
+}
+
+/// Rotates the log at `path` if it is full. This is for a writer that always appends and keeps the same file open, so the file is
+/// copied and then truncated. Output that is written in between is lost. Also records the time for what is written next.
+pub fn make_room(path: &Path, limits: LogLimits) {
+    if std::fs::metadata(path).is_ok_and(|data| data.len() > limits.file_bytes.max(1)) {
+        let last = limits.files.max(1) - 1;
+        for number in (1..last).rev() {
+            let _ = move_file(path, number);
+        }
+        if last > 0 {
+            let copy = rotated(path, 1);
+            let _ = copy_start(path, &copy).and_then(|_| copy_times(path, &copy));
+        }
+        // Losing old output is better than growing without limit.
+        let _ = nonblocking().write(true).truncate(true).open(path);
+    }
+    record_time(path, since_1970());
+}
+
+/// Copies up to 32 MiB. The program owns its log, and can make it a sparse file of any size.
+fn copy_start(log: &Path, copy: &Path) -> io::Result<u64> {
+    let mut start = nonblocking().read(true).open(log)?.take(32 << 20);
+    io::copy(&mut start, &mut OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(copy)?)
+}
+
+/// Returns the path of the file after `number` rotations; 0 is the one being written.
+pub fn rotated(path: &Path, number: u32) -> PathBuf {
+    if number == 0 {
+        return path.to_owned();
+    }
+    let mut name = path.as_os_str().to_owned();
+    name.push(format!(".{number}"));
+    name.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn files(folder: &Path) -> Vec<String> {
+        let path = folder.join("log");
+        (0..10).map_while(|number| std::fs::read_to_string(rotated(&path, number)).ok()).collect()
+    }
+
+    fn log(folder: &Path, file_bytes: u64, files: u32) -> RotatingLog {
+        RotatingLog::new(folder.join("log"), LogLimits { file_bytes, files })
+    }
+
+    #[test]
+    fn lines_stay_whole_and_the_oldest_file_goes() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut log = log(folder.path(), 10, 3);
+        log.write(b"one\ntwo\nthree\n");
+        log.write(b"four\nfive\nsix\nseven\n");
+        assert_eq!(files(folder.path()), ["six\nseven\n", "four\nfive\n", "three\n"].map(str::to_owned));
+    }
+
+    #[test]
+    fn a_line_written_in_parts_is_not_torn() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut log = log(folder.path(), 10, 3);
+        for part in ["abcdefgh", "ijkl", "mn\nnext\n"] {
+            log.write(part.as_bytes());
+        }
+        assert_eq!(files(folder.path()), ["next\n", "abcdefghijklmn\n"].map(str::to_owned));
+    }
+
+    #[test]
+    fn an_endless_line_is_bounded_all_the_same() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut log = log(folder.path(), 1000, 2);
+        for _ in 0..100 {
+            log.write(&[b'x'; 8192]);
+        }
+        let sizes: Vec<usize> = files(folder.path()).iter().map(String::len).collect();
+        assert!(sizes.len() == 2 && sizes.iter().all(|size| *size as u64 <= 1000 + RotatingLog::OVERRUN), "{sizes:?}");
+    }
+
+    #[test]
+    fn the_next_run_goes_on_where_the_last_one_stopped() {
+        let folder = tempfile::tempdir().unwrap();
+        log(folder.path(), 10, 2).write(b"first\n");
+        log(folder.path(), 10, 2).write(b"second\n");
+        assert_eq!(files(folder.path()), ["second\n", "first\n"].map(str::to_owned));
+    }
+
+    proptest::proptest! {
+        /// Checks that the kept output is the end of what was written, in whole lines and within the limits.
+        #[test]
+        fn what_is_kept_is_the_end_of_what_was_written(pieces in proptest::collection::vec("[a-c\n]{0,12}", 0..40)) {
+            let folder = tempfile::tempdir().unwrap();
+            let mut log = log(folder.path(), 16, 3);
+            pieces.iter().for_each(|piece| log.write(piece.as_bytes()));
+            let (written, kept) = (pieces.concat(), files(folder.path()));
+            let longest = written.split_inclusive('\n').map(str::len).max().unwrap_or(0);
+            let joined: String = kept.iter().rev().map(String::as_str).collect();
+            assert!(written.ends_with(&joined), "{joined:?} of {written:?}");
+            assert!(joined.len() == written.len() || kept.len() == 3, "lost though there was room");
+            for (number, file) in kept.iter().enumerate() {
+                assert!(file.len() <= 16 + longest, "{file:?}");
+                assert!(number == 0 || file.ends_with('\n'), "torn: {file:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_writer_that_goes_on_finds_room_in_the_same_file() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("log");
+        let mut writer = OpenOptions::new().create(true).append(true).open(&path).unwrap();
+        for text in ["first line\n", "second line\n", "third line\n", "x\n"] {
+            make_room(&path, LogLimits { file_bytes: 5, files: 3 });
+            writer.write_all(text.as_bytes()).unwrap();
+        }
+        assert_eq!(files(folder.path()), ["x\n", "third line\n", "second line\n"].map(str::to_owned));
+    }
+
+    #[test]
+    fn one_file_is_enough() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut log = log(folder.path(), 10, 1);
+        log.write(b"one\ntwo\nthree\nfour\n");
+        assert_eq!(files(folder.path()), ["four\n".to_owned()]);
+    }
+
+    #[test]
+    fn a_huge_sparse_log_is_not_copied_whole() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("log");
+        File::create(&path).unwrap().set_len(1 << 30).unwrap();
+        make_room(&path, LogLimits { file_bytes: 5, files: 3 });
+        assert_eq!(rotated(&path, 1).metadata().unwrap().len(), 32 << 20);
+    }
+}

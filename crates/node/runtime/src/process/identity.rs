@@ -1,0 +1,106 @@
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, Read as _};
+
+use serde::{Deserialize, Serialize};
+use zeroize::Zeroizing;
+
+use super::table::Entry;
+
+/// A process that cannot be confused with a later one that has the same process id. It may also stand for no process at all: some
+/// replicas only consist of units that wait for an event.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Process {
+    /// The process id; 0 for no process.
+    pub(super) pid: u32,
+    /// The start time, in clock ticks since the machine's start.
+    start: u64,
+    /// The machine's boot id at that time.
+    boot: String,
+}
+
+impl Process {
+    /// Returns the process that has the process id `pid` now.
+    pub fn of(pid: u32) -> io::Result<Self> {
+        Ok(Self { pid, start: Entry::read(pid)?.start, boot: boot_id()? })
+    }
+
+    /// Returns a process that had the process id `pid`, and has ended.
+    pub fn of_ended(pid: u32) -> Self {
+        Self { pid, start: u64::MAX, boot: boot_id().unwrap_or_default() }
+    }
+
+    /// Returns a value that stands for no process: a replica may consist of timers, sockets and the like.
+    pub fn none() -> Self {
+        Self::of_ended(0)
+    }
+
+    /// Returns its process id; `None` if this stands for no process.
+    pub const fn pid(&self) -> Option<u32> {
+        if self.pid == 0 { None } else { Some(self.pid) }
+    }
+
+    /// True if it still runs.
+    pub fn is_alive(&self) -> bool {
+        let same = |entry: &Entry| entry.start == self.start && !entry.has_ended();
+        self.is_of_this_boot() && Entry::read(self.pid).is_ok_and(|entry| same(&entry))
+    }
+
+    /// Returns the variables among `names` from the environment that its program was started with.
+    pub fn variables(&self, names: &[String]) -> Vec<(String, String)> {
+        // `execve` takes no more, but a process can point the file at any amount of its memory with `PR_SET_MM_MAP`.
+        const MAX_SIZE: u64 = 6 << 20;
+        let mut all = Zeroizing::new(Vec::new());
+        let read = File::open(format!("/proc/{}/environ", self.pid))
+            .and_then(|file| file.take(MAX_SIZE).read_to_end(&mut all));
+        if read.is_err() || !self.is_alive() {
+            return Vec::new();
+        }
+        let texts = all.split(|byte| *byte == 0).filter_map(|text| std::str::from_utf8(text).ok()?.split_once('='));
+        let mut wanted: BTreeSet<&str> = names.iter().map(String::as_str).collect();
+        let named = texts.filter(|(name, _)| wanted.remove(name));
+        named.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+    }
+
+    /// True if the machine has not restarted since the process started.
+    pub fn is_of_this_boot(&self) -> bool {
+        boot_id().is_ok_and(|boot| boot == self.boot)
+    }
+
+    /// True if a process that started at `start` may be a descendant of this one.
+    pub(super) const fn is_older_than(&self, start: u64) -> bool {
+        self.start <= start
+    }
+
+    /// True if another process has its process id now.
+    pub(super) fn is_replaced(&self) -> bool {
+        Entry::read(self.pid).is_ok_and(|entry| entry.start != self.start)
+    }
+}
+
+/// Returns the id that the kernel chose when this machine booted.
+pub fn boot_id() -> io::Result<String> {
+    static KNOWN: std::sync::OnceLock<String> = std::sync::OnceLock::new();
+    if let Some(known) = KNOWN.get() {
+        return Ok(known.clone());
+    }
+    let read = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
+    Ok(KNOWN.get_or_init(|| read.trim().to_owned()).clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_very_process_is_alive() {
+        let own = Process::of(std::process::id()).unwrap();
+        assert!(own.is_alive());
+        assert!(!Process { start: own.start + 1, ..own.clone() }.is_alive(), "another start time");
+        assert!(!Process { boot: "another".into(), ..own.clone() }.is_alive(), "another boot");
+        assert!(!Process { pid: u32::MAX, ..own.clone() }.is_alive(), "no such number");
+        let none = Process::none();
+        assert!(none.pid().is_none() && !none.is_alive() && !none.is_older_than(0) && none.is_of_this_boot());
+        assert_eq!(own.pid(), Some(std::process::id()));
+    }
+}

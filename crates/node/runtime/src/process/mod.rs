@@ -1,0 +1,17 @@
+//! Processes of this machine, which are never confused with others that have the same process id.
+
+mod credentials;
+mod identity;
+mod lock;
+mod pidfd;
+mod signal;
+mod sweep;
+mod table;
+
+pub use identity::{Process, boot_id};
+pub use lock::{RunLock, lock_holder};
+pub use pidfd::pidfd;
+pub use signal::signal_number;
+pub(crate) use sweep::{first_descendant, kill_descendants, signal_descendants, signal_descendants_of};
+pub use sweep::{kill_session, lineage, signal_alone, signal_group};
+pub use table::read_kernel_file;

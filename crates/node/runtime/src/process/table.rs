@@ -1,0 +1,80 @@
+use std::io;
+
+/// The fields of `/proc/PID/stat` that are needed here.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Entry {
+    pub(super) pid: u32,
+    /// The name of its program, of which the kernel keeps 15 bytes.
+    pub(super) name: String,
+    pub(super) state: char,
+    pub(super) parent: u32,
+    /// The id of its process group.
+    pub(super) group: u32,
+    pub(super) session: u32,
+    /// The start time, in clock ticks since the machine's start.
+    pub(super) start: u64,
+}
+
+/// Reads a file of `/proc` or `/sys`. These have no size, so `fs::read` would find the end by many small reads.
+pub fn read_kernel_file(path: impl AsRef<std::path::Path>) -> io::Result<String> {
+    let mut bytes = Vec::with_capacity(4_096);
+    // `take` also keeps the library from asking for the file's size and position.
+    io::Read::read_to_end(&mut io::Read::take(std::fs::File::open(path)?, u64::MAX), &mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+impl Entry {
+    pub(super) fn read(pid: u32) -> io::Result<Self> {
+        Self::parse(&read_kernel_file(format!("/proc/{pid}/stat"))?)
+            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("/proc/{pid}/stat is not as expected")))
+    }
+
+    /// Parses the text of the file. The program's name is in parentheses and may itself contain parentheses and spaces, so fields
+    /// are counted from the last closing parenthesis.
+    fn parse(stat: &str) -> Option<Self> {
+        let (before, after) = stat.rsplit_once(')')?;
+        let (pid, name) = before.split_once(" (")?;
+        let fields: Vec<&str> = after.split_whitespace().collect();
+        Some(Self {
+            pid: pid.parse().ok()?,
+            name: name.to_owned(),
+            state: fields.first()?.chars().next()?,
+            parent: fields.get(1)?.parse().ok()?,
+            group: fields.get(2)?.parse().ok()?,
+            session: fields.get(3)?.parse().ok()?,
+            start: fields.get(19)?.parse().ok()?,
+        })
+    }
+
+    /// True if the process has ended. That includes a zombie, whose parent has not reaped it yet.
+    pub(super) const fn has_ended(&self) -> bool {
+        matches!(self.state, 'Z' | 'X')
+    }
+}
+
+/// Returns all processes in no particular order. Those that end meanwhile are left out.
+pub(super) fn all() -> Vec<Entry> {
+    let Ok(folder) = std::fs::read_dir("/proc") else { return Vec::new() };
+    let pids = folder.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+    pids.filter_map(|pid| Entry::read(pid).ok()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_with_parentheses_does_not_mislead() {
+        let stat = "42 (a) S 9 (b) R 7 42 41 0 -1 4194304 1 0 0 0 0 0 0 0 20 0 1 0 98765 1 1 1";
+        let expected =
+            Entry { pid: 42, name: "a) S 9 (b".into(), state: 'R', parent: 7, group: 42, session: 41, start: 98765 };
+        assert_eq!(Entry::parse(stat), Some(expected));
+    }
+
+    #[test]
+    fn what_is_no_stat_line_is_none() {
+        for text in ["", "42", "42 (a", "42 (a) S", "x (a) S 1 2 3"] {
+            assert_eq!(Entry::parse(text), None, "{text:?}");
+        }
+    }
+}

@@ -1,0 +1,66 @@
+use std::ffi::OsString;
+use std::io::{self};
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
+use std::process::{Child, Command};
+use std::time::{Duration, Instant};
+
+use icefield_cgroup::Leftovers;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::process::{Pid, PidfdFlags, getpid, pidfd_open, set_child_subreaper};
+
+use super::supervise::end_leftovers;
+use crate::launch::{FAILED, fail};
+
+/// Runs a program that belongs to no replica for at most `limit` milliseconds; see [`run_until`]. `user` is the number of its user
+/// and its group, or empty for those of this process.
+pub(super) fn run(limit: &str, user: &str, program: &OsString, arguments: &[OsString]) -> i32 {
+    let Some(deadline) = deadline(limit) else { return FAILED };
+    let mut command = Command::new(program);
+    if !user.is_empty() {
+        let Ok(user) = user.parse() else { return FAILED };
+        command.uid(user).gid(user);
+    }
+    run_until(command.args(arguments), deadline)
+}
+
+/// Returns the time at which a limit in milliseconds is over.
+pub(super) fn deadline(limit: &str) -> Option<Instant> {
+    Instant::now().checked_add(Duration::from_millis(limit.parse().ok()?))
+}
+
+/// Runs `command` and returns its exit status.
+///
+/// As soon as it has ended, or at `deadline`, everything that it has started is killed. This process becomes the parent of all
+/// orphans among them, so none can hide in a session or a process group of its own.
+pub(super) fn run_until(command: &mut Command, deadline: Instant) -> i32 {
+    if let Err(error) = set_child_subreaper(Some(getpid())) {
+        return fail(&error);
+    }
+    let mut child = match command.spawn() {
+        Ok(child) => child,
+        Err(error) => return fail(&format!("cannot execute {}: {error}", command.get_program().display())),
+    };
+    let ended = wait(&child, deadline);
+    let status = if ended.is_ok() { child.try_wait() } else { Ok(None) };
+    end_leftovers(&Leftovers::new(&[]));
+    match status {
+        Ok(Some(status)) => status.code().or(status.signal().map(|signal| 128 + signal)).unwrap_or(FAILED),
+        // The agent has measured the time itself.
+        _ => FAILED,
+    }
+}
+
+/// Returns when `child` has ended, or at `deadline`.
+fn wait(child: &Child, deadline: Instant) -> io::Result<()> {
+    let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
+    let pid = pid.ok_or_else(|| io::Error::other("the command's process has no number"))?;
+    let process = pidfd_open(pid, PidfdFlags::empty())?;
+    loop {
+        let left = deadline.saturating_duration_since(Instant::now());
+        let left = Timespec::try_from(left).map_err(io::Error::other)?;
+        match poll(&mut [PollFd::new(&process, PollFlags::IN)], Some(&left)) {
+            Err(rustix::io::Errno::INTR) => {}
+            done => return Ok(done.map(drop)?),
+        }
+    }
+}

@@ -1,0 +1,31 @@
+use std::fs::OpenOptions;use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+
+use rustix::process::setsid;
+
+
+use crate::data::{ReplicaHome, record};
+use crate::driver::driver_of;
+use crate::launch::{ExecError, FAILED, NOT_EXECUTED, RunOrder, die_with_parent};
+
+/// Has the driver start the program of the replica in `folder`, and returns the exit status unless this process becomes the program.
+pub(super) fn run(folder: &Path, parent: &str) -> i32 {
+    let home = ReplicaHome::new(folder);
+    if setsid().is_err() || !die_with_parent(parent) {
+        return FAILED;
+    }
+    // This is opened now because the replica's user may not write there. It stays empty if the program starts.
+    let start_error = OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(home.start_error());
+    let error = match record::read::<RunOrder>(&home.run()) {
+        Ok(Some(order)) => match driver_of(&order).start(&order, &home, parent) {
+            Ok(()) => return 0,
+            Err(error) => error,
+        },
+        Ok(None) => ExecError::NoOrder(home.run()),
+        Err(error) => error.into(),
+    };
+    // If this cannot be written, the exit status alone must report the failure.
+    let _ = start_error.and_then(|mut file| file.write_all(error.to_string().as_bytes()));
+    NOT_EXECUTED
+}

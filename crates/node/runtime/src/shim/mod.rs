@@ -1,0 +1,68 @@
+//! The supervisor of a replica: a small process of its own, so that the replica outlives its agent.
+//!
+//! The agent starts `shim supervise FOLDER SHIM…`, where `SHIM…` is the command line of the shim itself. That process
+//! ([`supervise`]) writes the logs and waits for the program's end. It starts `shim exec FOLDER PID` ([`exec`]), which joins the
+//! right session and control groups and then becomes the program. Everything they need is in the replica's folder, so neither
+//! depends on the agent.
+//!
+//! `shim command FOLDER PROGRAM ARGUMENTS…` becomes another program of the replica ([`command`]), with the same user and
+//! surroundings.
+//! `shim check FOLDER MILLISECONDS PROGRAM ARGUMENTS…` runs a health check in the same way, and kills what that leaves ([`check`]).
+//! `shim bounded MILLISECONDS USER PROGRAM ARGUMENTS…` does that for a program of no replica, such as a log sink ([`bounded`]).
+//!
+//! `shim session FOLDER AGENT WORDS…` supervises a command that somebody runs beside the replica ([`session`]). Its words are those
+//! of `shim command`, of `shim terminal`, which first makes a terminal its own, or of `shim pack` and `shim unpack` ([`copy`]).
+//!
+//! For a container or a virtual machine, `shim exec` becomes its monitor instead ([`crate::driver::sandbox`]). `shim hook` sets up
+//! the network of a container, and `shim guest` runs within a virtual machine ([`crate::guest`]).
+//!
+//! To end a replica, the agent leaves a [`StopRequest`] in the folder and sends the supervisor SIGTERM. The supervisor finds
+//! everything that the program has started, asks it to end, and kills what is left after the grace period ([`running_program`]).
+//!
+//! The supervisor of a singleton also has a fence: a deadline at which it kills the program, unless the agent extends it.
+
+mod bounded;
+mod check;
+mod command;
+mod exec;
+mod fence;
+mod running_program;
+mod session;
+mod supervise;
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+pub use fence::extend_deadline;
+pub use supervise::STARTED;
+
+use crate::driver::network_hook;
+use crate::guest::guest_main;
+use crate::launch::{FAILED, Task};
+
+/// Runs as a supervisor. `args` are the arguments after the hidden subcommand that `AgentConfig::shim_command` names. Returns the
+/// exit status.
+pub fn shim_main(args: impl Iterator<Item = OsString>) -> i32 {
+    let args: Vec<OsString> = args.collect();
+    let words: Vec<Option<&str>> = args.iter().map(|arg| arg.to_str()).collect();
+    let task = |task: Task| command::run(&PathBuf::from(&args[1]), &task);
+    match words.as_slice() {
+        [Some("supervise"), _, _, ..] => supervise::run(&PathBuf::from(&args[1]), &args[2..]),
+        [Some("exec"), _, Some(parent)] => exec::run(&PathBuf::from(&args[1]), parent),
+        [Some("command"), _, _, ..] => task(Task::Command(PathBuf::from(&args[2]), args[3..].to_vec())),
+        [Some("terminal"), _, _, ..] => match session::take_terminal() {
+            Ok(()) => task(Task::Command(PathBuf::from(&args[2]), args[3..].to_vec())),
+            Err(status) => status,
+        },
+        [Some("pack"), _, _] => task(Task::Pack(PathBuf::from(&args[2]))),
+        [Some("unpack"), _, _] => task(Task::Unpack(PathBuf::from(&args[2]))),
+        [Some("hook"), _, Some(node)] => network_hook(&PathBuf::from(&args[1]), *node == "local"),
+        [Some("guest"), ..] => guest_main(&args[1..]),
+        [Some("session"), _, Some(agent), _, ..] => session::run(&PathBuf::from(&args[1]), agent, &args[3..]),
+        [Some("check"), _, Some(limit), _, ..] => {
+            check::run(&PathBuf::from(&args[1]), limit, &PathBuf::from(&args[3]), &args[4..])
+        }
+        [Some("bounded"), Some(limit), Some(user), _, ..] => bounded::run(limit, user, &args[3], &args[4..]),
+        _ => FAILED,
+    }
+}

@@ -1,0 +1,201 @@
+use std::io;
+
+use icefield_cgroup::Leftovers;
+use icefield_spec::{StopTarget, Timestamp};
+use rustix::process::{Pid, Signal, WaitOptions, WaitStatus};
+use rustix::time::{TimerfdClockId, TimerfdTimerFlags};
+use tokio::net::unix::pipe::Receiver;
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::fence::Fence;
+use crate::data::{ReplicaHome, record};
+use crate::launch::{RunOrder, StopRequest};
+use crate::log::RotatingLog;
+use crate::process::{Process, first_descendant, signal_alone, signal_descendants, signal_number};
+use crate::time::{Timer, Uptime, since_1970};
+
+/// A program that runs, with everything that it has started. The calling process must be its parent and a child subreaper.
+pub(super) struct RunningProgram<'a> {
+    pub(super) pid: Pid,
+    pub(super) process: &'a Process,
+    pub(super) order: &'a RunOrder,
+    pub(super) home: &'a ReplicaHome,
+    /// Its control groups, which may contain more processes, such as health checks.
+    pub(super) groups: &'a Leftovers,
+    /// The deadline, if it is a singleton.
+    pub(super) fence: Option<Fence>,
+    pub(super) output: ProgramOutput,
+    pub(super) signals: Signals,
+}
+
+/// The signals that a supervisor receives.
+pub(super) struct Signals {
+    /// A child has ended.
+    children: tokio::signal::unix::Signal,
+    /// The agent has left a [`StopRequest`].
+    requests: tokio::signal::unix::Signal,
+    /// Signals that would end the supervisor, and with it the program, if nobody received them.
+    _ignored: Vec<tokio::signal::unix::Signal>,
+}
+
+/// The output of a program, and the log that it goes to.
+pub(super) struct ProgramOutput {
+    pub(super) pipe: Receiver,
+    pub(super) log: RotatingLog,
+    pub(super) is_open: bool,
+}
+
+/// The end of a program. Processes that it has started may still run.
+#[derive(Debug)]
+pub(super) struct ProgramEnd {
+    pub(super) status: WaitStatus,
+    pub(super) at: Timestamp,
+    /// True if it was killed because the deadline of a singleton had passed.
+    pub(super) fenced: bool,
+    pub(super) out_of_memory: bool,
+    /// The name of a process that it left behind, if nobody had asked it to end.
+    pub(super) left: Option<String>,
+}
+
+/// The steps by which all processes of a replica end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    /// Nobody has asked them to end.
+    Running,
+    /// They were asked to end, and will be killed at this time.
+    Asked(Uptime),
+    Killed,
+}
+
+impl Signals {
+    pub(super) fn receive() -> io::Result<Self> {
+        let ignored = [SignalKind::hangup(), SignalKind::interrupt(), SignalKind::quit()];
+        let _ignored = ignored.into_iter().map(signal).collect::<io::Result<Vec<_>>>()?;
+        Ok(Self { children: signal(SignalKind::child())?, requests: signal(SignalKind::terminate())?, _ignored })
+    }
+}
+
+impl RunningProgram<'_> {
+    /// Waits for the end of the program and then, until the grace period is over, for that of everything it has started. Processes
+    /// that are left after that must be killed.
+    ///
+    /// If the program ends by itself, the others are asked to end.
+    pub(super) async fn ended(&mut self) -> io::Result<ProgramEnd> {
+        let stop = self.order.stop;
+        let timer = Timer::new(TimerfdClockId::Boottime)?;
+        let mut stage = Stage::Running;
+        let mut fenced = false;
+        let mut end = None;
+        loop {
+            let (status, is_childless) = reap(self.pid);
+            if let Some(status) = status {
+                let left = if stage == Stage::Running && !is_childless { first_descendant() } else { None };
+                let out_of_memory = self.groups.ran_out_of_memory();
+                end = Some(ProgramEnd { status, at: since_1970(), fenced, out_of_memory, left });
+                if stage == Stage::Running && !is_childless && stop.to == StopTarget::All {
+                    signal_descendants(&[signal_number(stop.signal), Signal::CONT]);
+                    stage = kill_later(&timer, Uptime::now() + self.order.stop_grace)?;
+                }
+            }
+            let is_over = is_childless || stage == Stage::Killed || stop.to == StopTarget::Main;
+            if let Some(end) = end.take_if(|_| is_over) {
+                return Ok(end);
+            }
+            let has_expired = tokio::select! {
+                _ = self.signals.children.recv() => false,
+                _ = self.signals.requests.recv() => {
+                    if stage == Stage::Running && let Some(request) = self.stop_request() {
+                        self.ask_to_end();
+                        stage = kill_later(&timer, request.kill_at)?;
+                    }
+                    false
+                }
+                ready = self.output.pipe.readable(), if self.output.is_open => {
+                    ready?;
+                    self.output.copy();
+                    false
+                }
+                over = run_out(self.fence.as_mut()), if stage != Stage::Killed => {
+                    over?;
+                    fenced = true;
+                    true
+                }
+                fired = timer.fired() => {
+                    fired?;
+                    matches!(stage, Stage::Asked(kill_at) if Uptime::now() >= kill_at)
+                }
+            };
+            if has_expired {
+                signal_descendants(&[Signal::KILL]);
+                self.groups.kill();
+                stage = Stage::Killed;
+            }
+        }
+    }
+
+    /// Returns the agent's request to end this run, if there is one.
+    fn stop_request(&self) -> Option<StopRequest> {
+        let request = record::read::<StopRequest>(&self.home.stop()).ok().flatten()?;
+        Some(request).filter(|request| request.run == self.order.run)
+    }
+
+    /// Asks the program to end. SIGCONT follows, because a stopped process does not handle other signals.
+    fn ask_to_end(&self) {
+        let stop = self.order.stop;
+        let signals = [signal_number(stop.signal), Signal::CONT];
+        match stop.to {
+            StopTarget::All => signal_descendants(&signals),
+            StopTarget::Main => signals.into_iter().for_each(|signal| signal_alone(self.process, signal)),
+        }
+    }
+}
+
+impl ProgramOutput {
+    /// Copies one piece of the output to the log.
+    fn copy(&mut self) {
+        let mut buffer = [0; 64 << 10];
+        match self.pipe.try_read(&mut buffer) {
+            Ok(length) if length > 0 => self.log.write(&buffer[..length]),
+            Err(error) if matches!(error.kind(), io::ErrorKind::Interrupted | io::ErrorKind::WouldBlock) => {}
+            _ => self.is_open = false,
+        }
+    }
+
+    /// Copies all that is in the pipe after the program has ended.
+    pub(super) fn copy_rest(&mut self) {
+        let mut buffer = [0; 64 << 10];
+        // `try_read` would miss the last words of a program, if the runtime has not yet seen them arrive.
+        while let Ok(length @ 1..) = rustix::io::retry_on_intr(|| rustix::io::read(&self.pipe, &mut buffer)) {
+            self.log.write(&buffer[..length]);
+        }
+    }
+}
+
+/// Sets `timer` to the time at which processes are killed that have not ended by then.
+fn kill_later(timer: &Timer, at: Uptime) -> io::Result<Stage> {
+    // The number zero would stop the timer.
+    let at = at.max(Uptime::from_millis(1));
+    timer.set(TimerfdTimerFlags::ABSTIME, at.timespec())?;
+    Ok(Stage::Asked(at))
+}
+
+/// Returns when the deadline of a singleton has passed; never for other replicas.
+async fn run_out(fence: Option<&mut Fence>) -> io::Result<()> {
+    match fence {
+        Some(fence) => fence.run_out().await,
+        None => std::future::pending().await,
+    }
+}
+
+/// Reaps all children that have ended. Returns the program's status if it is one of them, and true if no other children are left.
+fn reap(program: Pid) -> (Option<WaitStatus>, bool) {
+    let mut status = None;
+    loop {
+        match rustix::process::wait(WaitOptions::NOHANG) {
+            Ok(Some((pid, ended))) if pid == program => status = Some(ended),
+            Ok(Some(_)) => {}
+            Ok(None) => return (status, false),
+            Err(_) => return (status, true),
+        }
+    }
+}

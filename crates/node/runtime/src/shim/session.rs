@@ -1,0 +1,104 @@
+use std::ffi::OsString;
+use std::future::pending;
+use std::io::{self, Write as _};
+use std::os::fd::OwnedFd;
+use std::os::unix::process::ExitStatusExt as _;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use icefield_cgroup::Leftovers;
+use rustix::process::{Signal, getpid, getppid, ioctl_tiocsctty, set_child_subreaper, setsid};
+use tokio::io::unix::AsyncFd;
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::check::join_unit;
+use super::supervise::end_leftovers;
+use crate::data::{ReplicaHome, record};
+use crate::launch::{FAILED, NOT_EXECUTED, ProcessRecord, read_spec};
+use crate::process::{pidfd, signal_descendants};
+
+/// The time that a command has to end after it was asked to.
+const GRACE: Duration = Duration::from_secs(5);
+
+/// The exit status of a command that was killed.
+const KILLED: i32 = 128 + 9;
+
+/// Supervises a command that somebody runs beside the replica in `folder`. `words` start it. Returns its exit status.
+///
+/// Everything that it has started ends with it. All of that also ends when the replica does, when `agent`, the process id of this
+/// process's parent, is gone, and when that sends SIGTERM or SIGHUP, which the command gets, too.
+pub(super) fn run(folder: &Path, agent: &str, words: &[OsString]) -> i32 {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let status = runtime.and_then(|runtime| runtime.block_on(supervise(&ReplicaHome::new(folder), agent, words)));
+    end_leftovers(&Leftovers::new(&[]));
+    status.unwrap_or_else(|error| {
+        let _ = writeln!(io::stderr(), "{error}");
+        FAILED
+    })
+}
+
+async fn supervise(home: &ReplicaHome, agent: &str, words: &[OsString]) -> io::Result<i32> {
+    let mut terminated = signal(SignalKind::terminate())?;
+    let mut hung_up = signal(SignalKind::hangup())?;
+    set_child_subreaper(Some(getpid()))?;
+    let parent = watch(agent.parse().ok())?;
+    // The number may belong to another process if the agent ended before.
+    if parent.is_none() || getppid().is_none_or(|pid| pid.as_raw_nonzero().to_string() != agent) {
+        return Ok(FAILED);
+    }
+    let record = record::read::<ProcessRecord>(&home.process()).map_err(io::Error::other)?;
+    let replica = record.map(|record| record.process).and_then(|process| process.pid().map(|pid| (process, pid)));
+    let replica = match replica {
+        Some((process, pid)) => {
+            let ends = watch(Some(pid))?;
+            if !process.is_alive() {
+                return Ok(KILLED);
+            }
+            ends
+        }
+        None => None,
+    };
+    if read_spec(home).is_ok_and(|order| order.units.is_some()) {
+        join_unit(home);
+    }
+    let mut child = Command::new(&words[0]).args(&words[1..]).spawn()?;
+    let mut ends = std::pin::pin!(ended(watch(Some(child.id()))?));
+    let asked = tokio::select! {
+        () = &mut ends => {
+            let status = child.wait()?;
+            return Ok(status.code().or(status.signal().map(|signal| 128 + signal)).unwrap_or(FAILED));
+        }
+        () = ended(replica) => return Ok(KILLED),
+        () = ended(parent) => Signal::TERM,
+        _ = terminated.recv() => Signal::TERM,
+        _ = hung_up.recv() => Signal::HUP,
+    };
+    signal_descendants(&[asked, Signal::CONT]);
+    let _ = tokio::time::timeout(GRACE, ends).await;
+    Ok(KILLED)
+}
+
+fn watch(pid: Option<u32>) -> io::Result<Option<AsyncFd<OwnedFd>>> {
+    pid.map_or(Ok(None), pidfd)
+}
+
+/// Returns when a process has ended; never if there is none.
+async fn ended(process: Option<AsyncFd<OwnedFd>>) {
+    match process {
+        Some(process) => {
+            let _ = process.readable().await;
+        }
+        None => pending().await,
+    }
+}
+
+/// Makes the terminal on standard input that of this process, in a session of its own. Then keys such as Ctrl-C reach the programs
+/// that run in it.
+pub(super) fn take_terminal() -> Result<(), i32> {
+    let taken = setsid().and_then(|_| ioctl_tiocsctty(io::stdin()));
+    taken.map_err(|error| {
+        let _ = writeln!(io::stderr(), "cannot use the terminal: {error}");
+        NOT_EXECUTED
+    })
+}

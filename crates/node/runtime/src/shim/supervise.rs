@@ -1,0 +1,155 @@
+use std::ffi::OsString;
+use std::io::{self, Write as _};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use icefield_cgroup::Leftovers;
+use rustix::fs::{Mode, fchmod};
+use rustix::process::{Pid, WaitOptions, WaitStatus, getpid, set_child_subreaper, setsid};
+use tokio::net::unix::pipe::Receiver;
+
+use super::fence::Fence;
+use super::running_program::{ProgramEnd, ProgramOutput, RunningProgram, Signals};
+use crate::data::ReplicaHome;
+use crate::data::record::{self, Durability};
+use crate::driver::sandbox::RunProgress;
+use crate::launch::{ExitRecord, FAILED, Outcome, ProcessRecord, RunOrder};
+use crate::log::RotatingLog;
+use crate::process::{Process, RunLock, kill_descendants};
+use crate::time::since_1970;
+
+/// The line that a supervisor writes to its standard output when the program's process exists. After an error, it writes that
+/// instead.
+pub const STARTED: &str = "started";
+
+/// The time that killed processes of a program may take to end. They only take longer if the kernel is stuck.
+const LEFTOVERS: Duration = Duration::from_secs(10);
+
+/// Runs the replica in `folder` until its end.
+pub(super) fn run(folder: &Path, shim: &[OsString]) -> i32 {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build();
+    match runtime.and_then(|runtime| runtime.block_on(supervise(&ReplicaHome::new(folder), shim))) {
+        Ok(()) => 0,
+        Err(error) => {
+            write_line(&error.to_string());
+            FAILED
+        }
+    }
+}
+
+async fn supervise(home: &ReplicaHome, shim: &[OsString]) -> io::Result<()> {
+    // A new session detaches this process from the agent's terminal. An error only means that it already has one.
+    let _ = setsid();
+    let fail = |message: String| io::Error::other(message);
+    let Some(_lock) = RunLock::take(&home.lock())? else {
+        return Err(fail("the replica's last run has not ended yet".into()));
+    };
+    let order: RunOrder = record::read(&home.run())
+        .map_err(|error| fail(error.to_string()))?
+        .ok_or_else(|| fail(format!("{} is gone", home.run().display())))?;
+    let mut volume_locks = Vec::new();
+    for lock in &order.locks {
+        let in_use = || fail(format!("its volumes are in use: another process holds {}", lock.display()));
+        volume_locks.push(RunLock::take(lock)?.ok_or_else(in_use)?);
+    }
+    set_child_subreaper(Some(getpid()))?;
+    let signals = Signals::receive()?;
+    let groups = Leftovers::new(&order.groups);
+    let mut fence = order.fence.map(|until| Fence::new(home.fence(), until)).transpose()?;
+    if fence.as_mut().is_some_and(Fence::is_over) {
+        return Err(fail("the node's lease has run out, so a singleton is not started".into()));
+    }
+    let (pid, pipe) = spawn(home, shim)?;
+    let process = Process::of(pid.as_raw_nonzero().get().unsigned_abs())?;
+    let record = ProcessRecord { run: order.run, process, started_at: since_1970() };
+    record::write(&home.process(), &record, Durability::ThisBoot).map_err(|error| fail(error.to_string()))?;
+    write_line(STARTED);
+
+    let output = ProgramOutput { pipe, log: RotatingLog::new(home.log(), order.log), is_open: true };
+    let mut program =
+        RunningProgram { pid, process: &record.process, order: &order, home, groups: &groups, fence, output, signals };
+    let end = program.ended().await?;
+    end_leftovers(&groups);
+    program.output.copy_rest();
+    let at = end.at;
+    let outcome = match std::fs::read_to_string(home.start_error()) {
+        Ok(message) if !message.is_empty() => Outcome::NotStarted { message },
+        _ if end.fenced => Outcome::Fenced,
+        _ if let Some(outcome) = order.sandbox.as_ref().and_then(|_| RunProgress::outcome(home)) => outcome,
+        _ if end.out_of_memory && was_killed(end.status) => Outcome::OutOfMemory { limit: order.memory },
+        _ => outcome(end),
+    };
+    let record = ExitRecord { run: order.run, outcome, at };
+    let keep = if order.once { Durability::PowerLoss } else { Durability::ThisBoot };
+    record::write(&home.exit(), &record, keep).map_err(|error| fail(error.to_string()))
+}
+
+/// Starts the process that becomes the program, with one pipe for all of its output.
+fn spawn(home: &ReplicaHome, shim: &[OsString]) -> io::Result<(Pid, Receiver)> {
+    let (output, input) = io::pipe()?;
+    // Programs may open /dev/stderr again after they have changed their user. Nobody else has a path to the pipe.
+    fchmod(&input, Mode::from_raw_mode(0o666))?;
+    let child = Command::new(&shim[0])
+        .args(&shim[1..])
+        .arg("exec")
+        .arg(home.root())
+        .arg(std::process::id().to_string())
+        .env_clear()
+        .stdin(Stdio::null())
+        .stdout(input.try_clone()?)
+        .stderr(input)
+        .spawn()?;
+    let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
+    let pid = pid.ok_or_else(|| io::Error::other("the program's process has no number"))?;
+    Ok((pid, Receiver::from_owned_fd(output.into())?))
+}
+
+/// Kills everything that a program leaves behind, and waits until it is gone, so that its ports and files are free.
+pub(super) fn end_leftovers(leftovers: &Leftovers) {
+    let deadline = Instant::now() + LEFTOVERS;
+    loop {
+        let left = leftovers.kill();
+        // All orphaned descendants become children of this process, so without children nothing is left.
+        let childless = is_childless();
+        if (left == 0 && childless) || Instant::now() > deadline {
+            return;
+        }
+        if !childless {
+            kill_descendants();
+        }
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
+
+/// Reaps all children that have ended. Returns true if no others are left.
+fn is_childless() -> bool {
+    loop {
+        match rustix::process::wait(WaitOptions::NOHANG) {
+            Ok(Some(_)) => {}
+            Ok(None) => return false,
+            Err(_) => return true,
+        }
+    }
+}
+
+/// True if the kernel may have sent SIGKILL. A shell exits with 137 if SIGKILL ended its child.
+fn was_killed(status: WaitStatus) -> bool {
+    status.terminating_signal() == Some(9) || status.exit_status() == Some(137)
+}
+
+fn outcome(end: ProgramEnd) -> Outcome {
+    match (end.status.exit_status(), end.status.terminating_signal()) {
+        // The parent of a program that puts itself into the background reports success.
+        (Some(0), _) => Outcome::Exited { code: 0, left: end.left },
+        (Some(code), _) => Outcome::Exited { code, left: None },
+        (None, Some(signal)) => Outcome::Signalled { signal },
+        (None, None) => Outcome::Unknown { message: "ended in a way that is neither an exit nor a signal".into() },
+    }
+}
+
+/// Writes a line to the agent, if it still listens.
+fn write_line(line: &str) {
+    let mut out = io::stdout().lock();
+    let _ = writeln!(out, "{}", line.replace('\n', " ")).and_then(|()| out.flush());
+}

@@ -1,0 +1,132 @@
+use std::fs;
+use std::io;
+use std::path::Path;
+
+use icefield_spec::Size;
+
+use super::drop_in::limits;
+use crate::data::record;
+use crate::launch::UnitOrder;
+
+impl UnitOrder {
+    /// Returns the names of both units.
+    pub fn all(&self) -> [&str; 2] {
+        [&self.target, &self.service]
+    }
+
+    /// Writes the files in the manager's folder, and removes those that only `before` had there. Returns the names of all files
+    /// that this has changed. The manager must be reloaded to notice them.
+    pub fn install(&self, before: Option<&Self>) -> io::Result<Vec<String>> {
+        let mut changed = Vec::new();
+        for (name, text) in &self.files {
+            let path = self.manager.unit_dir.join(name);
+            if !has_text(&path, text) {
+                write(&path, text)?;
+                changed.push(name.clone());
+            }
+        }
+        if let Some(before) = before {
+            for name in before.files.keys().filter(|name| !self.files.contains_key(*name)) {
+                before.remove_file(name);
+                changed.push(name.clone());
+            }
+        }
+        Ok(changed)
+    }
+
+    /// Changes the limits in its files. The manager applies them to the running units when it reloads.
+    pub fn resize(&mut self, from: Size, to: Size) -> io::Result<()> {
+        let [from, to] = [from, to].map(|size| format!("\n{}", limits(size.cpu, size.memory)));
+        for text in self.files.values_mut() {
+            *text = text.replace(&from, &to);
+        }
+        self.install(None)?;
+        self.manager.reload_soon();
+        Ok(())
+    }
+
+    /// Removes all files from the manager's folder, and reloads the manager.
+    pub fn uninstall(&self) {
+        self.remove();
+        self.manager.reload_soon();
+    }
+
+    fn remove(&self) {
+        for name in self.files.keys() {
+            self.remove_file(name);
+        }
+        self.delete_secrets();
+    }
+
+    /// Deletes the file with the secret variables.
+    pub fn delete_secrets(&self) {
+        let Some(secrets) = &self.secrets else { return };
+        if let Err(error) = record::delete(secrets) {
+            tracing::warn!(%error, "secret variables stay");
+        }
+    }
+
+    /// Kills all units and removes their files. Blocks the thread until that is done.
+    pub fn end_now(&self) {
+        self.manager.end_now(&self.all());
+        self.remove();
+    }
+
+    fn remove_file(&self, name: &str) {
+        let path = self.manager.unit_dir.join(name);
+        if let Err(error) = fs::remove_file(&path)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            tracing::warn!(%error, "{} stays", path.display());
+        }
+        if let Some(folder) = path.parent().filter(|folder| *folder != self.manager.unit_dir) {
+            // This fails if others have put files into the folder, and these must stay.
+            let _ = fs::remove_dir(folder);
+        }
+    }
+}
+
+fn has_text(path: &Path, text: &str) -> bool {
+    let is_file = fs::symlink_metadata(path).is_ok_and(|data| data.is_file());
+    is_file && fs::read(path).is_ok_and(|found| found == text.as_bytes())
+}
+
+fn write(path: &Path, text: &str) -> io::Result<()> {
+    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    icefield_fs::replace(path, text.as_bytes(), 0o644, icefield_fs::Durability::ThisBoot)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::launch::SystemdConfig;
+
+    fn order(folder: &Path, files: &[(&str, &str)]) -> UnitOrder {
+        UnitOrder {
+            manager: SystemdConfig { unit_dir: folder.into(), ..SystemdConfig::system() },
+            target: "a.target".into(),
+            service: "a.service".into(),
+            files: files.iter().map(|&(name, text)| (name.into(), text.into())).collect(),
+            secrets: None,
+        }
+    }
+
+    #[test]
+    fn what_is_not_as_it_is_to_be_is_put_right_and_nothing_is_left() {
+        let root = tempfile::tempdir().unwrap();
+        let folder = root.path();
+        let text = "[Unit]\n";
+        let first = order(folder, &[("a.service", text), ("a.service.d/50.conf", text)]);
+        assert_eq!(first.install(None).unwrap(), ["a.service", "a.service.d/50.conf"]);
+        assert_eq!(first.install(None).unwrap(), Vec::<String>::new());
+        fs::write(folder.join("a.service.d/50.conf"), "[Unit]\nx\n").unwrap();
+        fs::remove_file(folder.join("a.service")).unwrap();
+        assert_eq!(first.install(None).unwrap(), ["a.service", "a.service.d/50.conf"]);
+        fs::write(folder.join("machines.service"), "").unwrap();
+        let second = order(folder, &[("b.service", text)]);
+        assert_eq!(second.install(Some(&first)).unwrap(), ["b.service", "a.service", "a.service.d/50.conf"]);
+        second.remove();
+        let left: Vec<_> = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+        assert_eq!(left, ["machines.service"]);
+    }
+}

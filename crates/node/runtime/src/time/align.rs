@@ -1,0 +1,28 @@
+use std::time::Duration;
+
+use super::Moment;
+
+/// Returns the last multiple of `every` that is not after `latest`.
+///
+/// An agent does its periodic work on such multiples. So several tasks are due at the same time, and it wakes up once for all of
+/// them.
+pub fn align_down(latest: Moment, every: Duration) -> Moment {
+    let over = latest.as_nanos().checked_rem(every.as_nanos()).unwrap_or(0);
+    latest.saturating_sub(Duration::from_nanos(u64::try_from(over).unwrap_or(0)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_result_is_never_late_and_less_than_one_interval_early() {
+        let ms = Duration::from_millis;
+        for (latest, every, expected) in
+            [(1_000, 1_000, 1_000), (1_999, 1_000, 1_000), (2_300, 500, 2_000), (700, 1_000, 0)]
+        {
+            assert_eq!(align_down(ms(latest), ms(every)), ms(expected));
+        }
+        assert_eq!(align_down(ms(700), Duration::ZERO), ms(700), "what is due all the time is due now");
+    }
+}

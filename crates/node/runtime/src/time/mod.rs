@@ -1,0 +1,16 @@
+//! Clocks and timers: the machine's clocks, the timers of the kernel, and the alignment of periodic work.
+
+mod alarm;
+mod align;
+mod timer;
+mod uptime;
+mod wall_clock;
+
+pub use alarm::Alarm;
+pub use align::align_down;
+pub(crate) use timer::Timer;
+pub use uptime::Uptime;
+pub use wall_clock::since_1970;
+
+/// A point in time, as the duration since a fixed start.
+pub type Moment = std::time::Duration;

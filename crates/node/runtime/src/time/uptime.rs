@@ -1,0 +1,60 @@
+use std::ops::{Add, Sub};
+
+use icefield_spec::Millis;
+use rustix::time::{ClockId, Timespec, clock_gettime};
+use serde::{Deserialize, Serialize};
+
+/// A point in time, in milliseconds since the machine was started. The time in which it was suspended counts. In JSON it is that
+/// number.
+///
+/// Leases are measured by this clock, because nobody can set it. It starts again with the machine.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Uptime(u64);
+
+impl Uptime {
+    /// The start of the machine. It also stands for "never" where the latest of several times counts.
+    pub const START: Self = Self(0);
+
+    /// Returns the present time.
+    pub fn now() -> Self {
+        let now = clock_gettime(ClockId::Boottime);
+        let seconds = u64::try_from(now.tv_sec).unwrap_or(0);
+        Self(seconds.saturating_mul(1_000).saturating_add(u64::try_from(now.tv_nsec).unwrap_or(0) / 1_000_000))
+    }
+
+    /// Creates a time from the milliseconds since the machine's start.
+    pub const fn from_millis(millis: u64) -> Self {
+        Self(millis)
+    }
+
+    /// Returns the milliseconds since the machine's start.
+    pub const fn millis(self) -> u64 {
+        self.0
+    }
+
+    /// Returns this time for a timer that uses `CLOCK_BOOTTIME`.
+    pub(crate) fn timespec(self) -> Timespec {
+        Timespec {
+            tv_sec: i64::try_from(self.0 / 1_000).unwrap_or(i64::MAX),
+            tv_nsec: i64::try_from(self.0 % 1_000).unwrap_or(0) * 1_000_000,
+        }
+    }
+}
+
+impl Add<Millis> for Uptime {
+    type Output = Self;
+
+    fn add(self, duration: Millis) -> Self {
+        Self(self.0.saturating_add(duration.get()))
+    }
+}
+
+/// The difference to a later time is zero.
+impl Sub for Uptime {
+    type Output = Millis;
+
+    fn sub(self, earlier: Self) -> Millis {
+        Millis::new(self.0.saturating_sub(earlier.0))
+    }
+}
