@@ -2,7 +2,7 @@
 
 #![cfg_attr(fuzzing, no_main)]
 
-use icefield_metrics::text::{Reading, TextError, TextReader};
+use icefield_openmetrics::text::{Reading, TextError, TextReader};
 
 const MAX_SERIES: usize = 20;
 

@@ -1,6 +1,5 @@
 use std::sync::Arc;
 
-use icefield_client::Keyring;
 use icefield_pki::Chain;
 use icefield_pki::rustls::ServerConfig;
 use tokio::io::AsyncWriteExt;
@@ -19,9 +18,9 @@ const PLAIN: &str = r#"{"code":"invalid","message":"this server speaks TLS alone
 pub enum Security {
     /// Connections are not secured.
     Plain,
-    /// Connections use TLS with the identity of a machine of the cluster. Clients may have a certificate of the same cluster.
-    Keyring(Keyring),
-    /// Connections use TLS with another certificate.
+    /// Connections use TLS with the configuration that the function returns at that time. With `None`, they are closed.
+    Rotating(Arc<dyn Fn() -> Option<Arc<ServerConfig>> + Send + Sync>),
+    /// Connections use TLS with a fixed certificate.
     Certificate(Arc<ServerConfig>),
 }
 
@@ -40,7 +39,7 @@ impl Security {
     fn config(&self, http2: bool) -> Option<Arc<ServerConfig>> {
         let config = match self {
             Self::Plain => None,
-            Self::Keyring(keyring) => keyring.server_config(),
+            Self::Rotating(current) => current(),
             Self::Certificate(config) => Some(Arc::clone(config)),
         }?;
         if http2 {

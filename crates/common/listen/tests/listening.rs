@@ -10,7 +10,6 @@ use http::{Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
-use icefield_client::{Keyring, KeyringContent};
 use icefield_listen::{Answers, Host, Http2, Limits, NewClient, Security, serve};
 use icefield_pki::rustls::pki_types::ServerName;
 use icefield_pki::{Authority, Credential, ExpectedPeer, Identity, KeyPair, client_config};
@@ -191,8 +190,9 @@ async fn pings_prove_nothing_and_certificates_do() {
         Credential::new(chain, key).unwrap()
     };
     let bundle = icefield_pki::Bundle::from(&authority);
-    let content = KeyringContent::new(bundle.clone(), Some(issue(Identity::Server(name("s1")))));
-    let listening = Listening::start(Security::Keyring(Keyring::new(content)), 8, AUTHENTICATION_TIMEOUT).await;
+    let config = icefield_pki::server_config(&bundle, &issue(Identity::Server(name("s1"))));
+    let security = Security::Rotating(Arc::new(move || Some(Arc::clone(&config))));
+    let listening = Listening::start(security, 8, AUTHENTICATION_TIMEOUT).await;
     let connect = async |credential: Option<&Credential>| {
         let config = Arc::new(client_config(&bundle, credential, ExpectedPeer::Server));
         let server = ServerName::try_from("server.icefield").unwrap();

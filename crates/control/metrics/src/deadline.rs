@@ -2,9 +2,8 @@
 //! is wrong by up to the errors of both. There are three answers: met, missed, and unknowable.
 
 use icefield_api::{ServiceSample, ServiceStatus, Status};
+use icefield_openmetrics::summary::within;
 use icefield_spec::{Millis, Timestamp};
-
-use crate::summary::within;
 
 /// Returns the names of the columns with the messages that have met a deadline for certain, and with those that may have.
 pub(crate) fn columns(deadline: Millis) -> [String; 2] {

@@ -6,6 +6,7 @@
 //!  a service's own metrics ──text──▶ summary ──▶ NodeSample ──recorder──▶ Frame ──▶ history ──▶ charts, KPIs, alerts
 //! ```
 //!
+//! `exposition`, `text` and `summary` are in [`icefield_openmetrics`].
 //! `files` has what is written for other programs: rules for Prometheus, OpenSLO, dashboards for Grafana.
 //!
 //! # Words
@@ -23,19 +24,9 @@
 //!   that.
 
 mod deadline;
-pub mod exposition;
 pub mod files;
 pub mod history;
 pub mod indicators;
 pub mod otlp;
 pub mod queries;
 pub mod recorder;
-pub mod summary;
-pub mod text;
-
-use icefield_spec::ServiceName;
-
-/// Returns the value of the label `namespace`. Dashboards for Kubernetes expect one for everything.
-pub fn namespace_of(service: &ServiceName) -> &str {
-    service.namespace().unwrap_or("default")
-}

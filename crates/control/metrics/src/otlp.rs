@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 
 use icefield_api::TraceParent;
+use icefield_openmetrics::text::{MetricKind, Reading};
 use icefield_spec::Timestamp;
 use serde_json::{Value, json};
-
-use crate::text::{MetricKind, Reading};
 
 /// The `AggregationTemporality` of values that count from a start.
 const CUMULATIVE: u8 = 2;
@@ -163,7 +162,7 @@ pub fn encode_spans(resource: &[(&str, &str)], spans: &[FinishedSpan]) -> Vec<u8
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::text::TextReader;
+    use icefield_openmetrics::text::TextReader;
 
     #[test]
     fn a_histogram_counts_each_bucket_by_itself() {

@@ -1,9 +1,9 @@
 //! Queries in PromQL, for a Prometheus that scrapes a cluster.
 
+use icefield_openmetrics::exposition::pod_name;
+use icefield_openmetrics::namespace_of;
 use icefield_spec::{MetricsEndpoint, Millis, Name, ServiceName};
 
-use crate::exposition::pod_name;
-use crate::namespace_of;
 use crate::recorder::Subject;
 
 /// Returns the matchers for the series of a service.

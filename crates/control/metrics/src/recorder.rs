@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use icefield_api::{Line, NodeSample, NodeState, RoundTrips, ServiceSample, ServiceStatus, Status};
+use icefield_openmetrics::exposition::is_down;
+use icefield_openmetrics::summary::{add_sample, is_plausible, quantile, within};
 use icefield_placement::ReplicaId;
 use icefield_spec::{
     Flow, Millis, Name, ReplicaIndex, RoutedRequests, Service, ServiceIndex, ServiceName, Spec, Timestamp,
 };
 
 use crate::deadline;
-use crate::exposition::is_down;
 use crate::history::{Interval, Points};
-use crate::summary::{add_sample, is_plausible, quantile, within};
 
 /// The things that the history has a table for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use icefield_api::{EventKind, Heartbeat};
 use icefield_cluster::observe::Observations;
 use icefield_cluster::reconcile::{Config, Reconciler, every, lease, promise};
 use icefield_cluster::{Applied, Command, State};
-use icefield_metrics::exposition::Histogram;
+use icefield_openmetrics::exposition::Histogram;
 use icefield_raft::{Group, Leader, ProposeError, blocking};
 use icefield_spec::{Millis, Name, Timestamp};
 use tokio::sync::{Mutex, MutexGuard, OwnedMutexGuard, watch};

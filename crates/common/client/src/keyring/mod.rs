@@ -154,6 +154,12 @@ impl Keyring {
         credential.map(|credential| server_config(&bundle, &credential))
     }
 
+    /// Returns a function that calls [`Self::server_config`], for a listener that must follow renewals.
+    pub fn server_configs(&self) -> Arc<dyn Fn() -> Option<Arc<ServerConfig>> + Send + Sync> {
+        let keyring = self.clone();
+        Arc::new(move || keyring.server_config())
+    }
+
     /// Returns true if an authority is trusted now. A connection outlasts the trust that it was opened with.
     pub fn trusts(&self, authority: Fingerprint) -> bool {
         self.inner.content.read().bundle.contains(authority)

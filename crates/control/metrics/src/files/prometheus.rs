@@ -1,7 +1,8 @@
 use std::fmt::Write as _;
 
+use icefield_openmetrics::text::TextReader;
+
 use super::quoted;
-use crate::text::TextReader;
 
 /// Returns a `prometheus.yml` that finds everything of a cluster by its `servers`. It expects the files `token` and, with TLS,
 /// `authority.pem` beside it. With `agent_port`, nodes are scraped there.

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use icefield_api::Severity;
+use icefield_openmetrics::namespace_of;
 use icefield_spec::{Name, Objective, Service, ServiceName, Spec};
 
 use super::{NamedText, quoted};
 use crate::indicators::burn_rules;
-use crate::namespace_of;
 use crate::queries::{Requests, of_service};
 
 /// An objective with what it belongs to.

@@ -61,7 +61,7 @@ pub(crate) async fn serve(
     (router, runtimes): (Router, Option<[Handle; 2]>),
     mut ends: watch::Receiver<bool>,
 ) {
-    let security = keyring.clone().map_or(Security::Plain, Security::Keyring);
+    let security = keyring.as_ref().map_or(Security::Plain, |keyring| Security::Rotating(keyring.server_configs()));
     let (control, crowd) = runtimes.map(|[control, crowd]| (control, crowd)).unzip();
     let host = Arc::new(RouterService { keyring, token, router, control, crowd, servers: Mutex::default() });
     icefield_listen::serve(listener, security, LIMITS, host, async {

@@ -7,10 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use icefield_api::{NodeCounters, Status, percent_encode};
 use icefield_cluster::State;
-use icefield_metrics::exposition::{
+use icefield_openmetrics::exposition::{
     Exposition, Histogram, expose_cluster, expose_kubernetes, expose_node, own_process, write,
 };
-use icefield_metrics::text::TextReader;
+use icefield_openmetrics::text::TextReader;
 use icefield_placement::ReplicaId;
 use icefield_spec::Name;
 

@@ -22,7 +22,9 @@ pub(super) async fn serve(listener: TcpListener, security: Security, cache: Arc<
     let token = if let Security::Local(token) = &security { Some(token.clone()) } else { None };
     let security = match security {
         Security::Plain | Security::Local(_) => icefield_listen::Security::Plain,
-        Security::Keyring(keyring) | Security::Members(keyring) => icefield_listen::Security::Keyring(keyring),
+        Security::Keyring(keyring) | Security::Members(keyring) => {
+            icefield_listen::Security::Rotating(keyring.server_configs())
+        }
         Security::Certificate(config) => icefield_listen::Security::Certificate(config),
     };
     let pause = cache.limits.stall_timeout;

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use hyper::{Method, StatusCode};
-use icefield_metrics::exposition::{own_process, write};
+use icefield_openmetrics::exposition::{own_process, write};
 
 use super::route::Target;
 

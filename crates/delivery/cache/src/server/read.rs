@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use hyper::header::{ACCEPT_RANGES, CONTENT_RANGE, ETAG, HeaderValue, RANGE};
 use hyper::{HeaderMap, StatusCode};
-use icefield_metrics::exposition::OPENMETRICS;
+use icefield_openmetrics::exposition::OPENMETRICS;
 use tokio::sync::mpsc;
 
 use super::Body;

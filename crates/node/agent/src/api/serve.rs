@@ -53,7 +53,7 @@ pub(crate) async fn serve(
             let router = router.layer(from_fn_with_state(servers, admit_server));
             let for_nodes = for_nodes.layer(from_fn_with_state(keyring.clone(), admit_node));
             let router = router.merge(for_nodes);
-            (icefield_listen::Security::Keyring(keyring.clone()), Some(keyring), router)
+            (icefield_listen::Security::Rotating(keyring.server_configs()), Some(keyring), router)
         }
         Security::Plain(token) => {
             let token = token.of_node(node.as_str());

@@ -3,7 +3,7 @@
 use std::fs;
 
 use icefield_api::{NetworkCounters, NodeCounters, ProcessCounters, ReplicaCounters};
-use icefield_metrics::exposition::own_process;
+use icefield_openmetrics::exposition::own_process;
 use procfs::FromRead as _;
 use procfs::net::InterfaceDeviceStatus;
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use icefield_api::{LastExit, TraceParent};
-use icefield_metrics::exposition::image_of;
+use icefield_openmetrics::exposition::image_of;
 use icefield_plan::{NodePlan, ReplicaId};
 use icefield_runtime::data::Home;
 use icefield_runtime::launch::Outcome;

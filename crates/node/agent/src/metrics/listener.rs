@@ -10,7 +10,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::routing::get;
 use hyper_util::service::TowerToHyperService;
 use icefield_listen::{Answers, Host, Limits, NewClient, Security};
-use icefield_metrics::exposition::{OPENMETRICS, expose_node, write};
+use icefield_openmetrics::exposition::{OPENMETRICS, expose_node, write};
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use icefield_api::operations::SendSample;
 use icefield_api::{NodeSample, SampleOrder, ServiceSample};
-use icefield_metrics::summary::{Totals, add_sample};
+use icefield_openmetrics::summary::{Totals, add_sample};
 use icefield_plan::ReplicaId;
 use icefield_runtime::launch::RunOrder;
 use icefield_runtime::time::since_1970;

@@ -8,7 +8,7 @@ use hyper::client::conn::http1::Builder;
 use hyper::header::{ACCEPT, CONNECTION, HOST, USER_AGENT};
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
-use icefield_metrics::text::{Reading, TextError, TextReader};
+use icefield_openmetrics::text::{Reading, TextError, TextReader};
 use icefield_runtime::launch::RunOrder;
 use icefield_spec::MetricsEndpoint;
 use tokio::io::AsyncReadExt as _;

@@ -131,7 +131,7 @@ async fn start(
                 certificate_config(&read_text(chain)?, &read_text(key)?)
                     .map_err(|error| CommandError::caused_by(format!("{} cannot be used", chain.display()), &error))?,
             ),
-            (_, _, keyring) => keyring.cloned().map_or(Security::Plain, Security::Keyring),
+            (_, _, keyring) => keyring.map_or(Security::Plain, |keyring| Security::Rotating(keyring.server_configs())),
         };
         tasks.spawn(serve_https(Arc::clone(endpoint), listen(address).await?, security));
         tracing::info!(%address, "serving HTTP");
