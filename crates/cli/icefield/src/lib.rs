@@ -8,7 +8,6 @@
 
 pub mod addon;
 pub mod args;
-mod artefacts;
 mod build_view;
 mod builders;
 mod building;
@@ -36,6 +35,7 @@ mod login_file;
 pub mod open_files;
 mod outage;
 pub mod output;
+mod output_folder;
 mod own_files;
 pub mod packages;
 pub mod paint;

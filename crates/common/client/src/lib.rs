@@ -10,9 +10,9 @@
 
 mod body;
 mod client;
+mod heartbeat_backoff;
 mod http;
 mod keyring;
-mod pace;
 mod reach;
 mod untrusted;
 
@@ -21,11 +21,11 @@ pub use client::{
     Client, ClientError, HeartbeatStream, LogLine, LogLines, LogRequest, LogStream, MetricsOf, Session, SessionError,
     TracedGeneration,
 };
+pub use heartbeat_backoff::{Pace, jitter};
 pub use http::{Http, HttpOptions};
 pub use keyring::{
     Applicant, AskServers, IdentityError, IdentityFolder, JoinError, Keeper, Keyring, KeyringContent, ServerList,
     SurveyResult, join,
 };
-pub use pace::{Pace, jitter};
 pub use reach::reach;
 pub use untrusted::send_untrusted;

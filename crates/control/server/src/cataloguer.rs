@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::clock::Clock;
-use crate::leading::Leading;
+use crate::leader_state::Leading;
 
 /// Keeps the catalog of endpoints up to date while this server leads and clients watch it.
 pub(crate) struct Cataloguer {

@@ -12,7 +12,7 @@
 //! - `packages` keeps the files that programs come with.
 //! - [`roster`] is the list of the servers, for everyone who must find them.
 //! - `security` gives a server its identity, and writes and sends the audit log.
-//! - `vault` gives a server access to the sealed secrets, and keeps the cluster key with the right servers.
+//! - `secrets` gives a server access to the sealed secrets, and keeps the cluster key with the right servers.
 //! - [`restore`] makes a new cluster from a backup.
 //! - [`Server`] starts and connects all of these.
 //!
@@ -26,7 +26,7 @@ mod cataloguer;
 mod clock;
 mod extras;
 mod http;
-mod leading;
+mod leader_state;
 mod monitoring;
 mod oidc;
 mod packages;
@@ -34,14 +34,14 @@ mod relay;
 mod restore;
 pub mod roster;
 mod runtimes;
+mod secrets;
 mod security;
 mod server;
-mod vault;
 
 pub use begin::Begin;
 pub use clock::Clock;
 pub use extras::{Evaluator, Extras};
-pub use leading::Leading;
+pub use leader_state::Leading;
 pub use monitoring::{HardwareReports, RiskWatch};
 pub use restore::{RestoreSecrets, restore};
 pub use security::{AuditSink, Security, SecurityError};

@@ -6,7 +6,7 @@ use icefield_raft::{Disk, FolderError, Member, RestoreError, Restored};
 use icefield_secrets::{ClusterKey, RecoveryError, RecoveryKey, ServerKey};
 
 use crate::clock::Clock;
-use crate::vault::KeyFile;
+use crate::secrets::KeyFile;
 
 /// The treatment of everything that is sealed in a backup: the secrets, and the private key of the certificate authority.
 #[derive(Debug, Clone, Copy)]

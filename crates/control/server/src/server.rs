@@ -22,17 +22,17 @@ use crate::cataloguer::Cataloguer;
 use crate::clock::Clock;
 use crate::extras::Extras;
 use crate::http::{self, Admission, App, ComputeLimit, HttpTransport, ParseMemory};
-use crate::leading::Leading;
+use crate::leader_state::Leading;
 use crate::monitoring::{self, Monitoring};
 use crate::packages::PackageKeeper;
 use crate::relay::Relay;
 use crate::roster::{self, PeerReports, Search, stay_known};
 use crate::runtimes::Runtimes;
+use crate::secrets::{self, Vault};
 use crate::security::{
     AuditFeed, AuditSink, Founding, PendingIdentity, PreparedIdentity, Security, SecurityError, follow_trust, prepare,
     show_key, write_audit, write_down,
 };
-use crate::vault::{self, Vault};
 
 /// The configuration of a server.
 #[derive(Debug, Clone)]
@@ -268,7 +268,7 @@ impl Server {
                 async move { client.move_server(&server, &to).await.map(drop).map_err(|error| error.to_string()) }
             }
         }));
-        tasks.spawn(vault::keep(Arc::clone(&group), Arc::clone(&vault), http.clone(), clock));
+        tasks.spawn(secrets::keep(Arc::clone(&group), Arc::clone(&vault), http.clone(), clock));
         let (written, entries) = watch::channel(0);
         let audit = data.join("audit.jsonl");
         for sink in audit_to {

@@ -1,8 +1,8 @@
 use schemars::{SchemaGenerator, generate::SchemaSettings};
 use serde_json::{Map, Value, json};
 
-use crate::operation::BodySchema;
 use crate::operations::OPERATIONS;
+use crate::protocol::operation::BodySchema;
 use crate::{Access, BodySize, ErrorBody, IdempotencyKey, Operation};
 
 /// Returns the OpenAPI 3.1 document of the API. It is generated from [`OPERATIONS`] and the types on the wire.

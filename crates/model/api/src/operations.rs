@@ -16,7 +16,7 @@ use crate::Access::{
 };
 use crate::BodySize::{self, Large};
 use crate::RequestKind::{Compute, Heartbeat as Report, NodePlan, Read, Session, Stream, Write};
-use crate::operation::{STALE, delete, get, post};
+use crate::protocol::operation::{STALE, delete, get, post};
 use crate::{
     AdminTokenRequest, Alive, ApplyRequest, ApplyResponse, AuditLog, BackupKeyAnswer, BackupKeyRequest, BaseHistory,
     BaseRolloutAnswer, BlockPage, CaStatus, CallerStatus, ClosureManifest, ClosurePeers, ClosureProgress, DeniedCalls,

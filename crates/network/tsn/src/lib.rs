@@ -15,7 +15,7 @@
 
 mod linux;
 mod network;
-mod refusal;
+mod rejection;
 mod schedule;
 mod search;
 mod topology;
@@ -23,5 +23,5 @@ mod yang;
 
 pub use linux::NodeSetup;
 pub use network::{Link, Network, NetworkSettings, PeriodicFlow, PortName, Shaper, Switch};
-pub use refusal::{Part, Reason, Refusal};
+pub use rejection::{Part, Reason, Refusal};
 pub use schedule::{GateEntry, Hop, PortSchedule, Schedule, ScheduledFlow};

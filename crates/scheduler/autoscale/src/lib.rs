@@ -23,7 +23,7 @@
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types, clippy::iter_over_hash_type))]
 
-mod lessons;
+mod learned_policy;
 mod meter;
 pub mod overload;
 mod profile;
@@ -35,7 +35,7 @@ mod trace;
 mod trust;
 mod vertical;
 
-pub use lessons::Lessons;
+pub use learned_policy::Lessons;
 pub use meter::{Meter, Need, Reading, Signal};
 pub use profile::Profile;
 pub use replay::{Replayer, propose};

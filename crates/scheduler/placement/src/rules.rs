@@ -16,6 +16,7 @@ mod layout;
 mod max_skew;
 mod min_domains;
 mod one_per_node;
+mod pin;
 mod prefer;
 mod privilege;
 mod quota;
@@ -24,14 +25,13 @@ mod reserve;
 mod service;
 mod spread_max;
 mod taint;
-mod tie;
 mod traffic;
 
 use crate::engine::{Group, LabelId, NodeId, Side, State, World};
 pub(crate) use evenness::step_of;
 pub(crate) use layout::Fill;
+pub(crate) use pin::Tie;
 pub(crate) use service::ServiceRules;
-pub(crate) use tie::Tie;
 pub(crate) use traffic::Traffic;
 
 /// One point in the engine's units, billionths. Points are whole numbers, so that sums do not depend on their order.

@@ -16,10 +16,10 @@ use icefield_provision::install::AGENT_PORT;
 use icefield_spec::{Mesh, Name, NixModule, ResolvedSpec, Run, ServiceName, Spec};
 
 use crate::args::SourceArgs;
-use crate::artefacts::Artefacts;
 use crate::building::BuildArguments;
 use crate::command_error::CommandError;
 use crate::output;
+use crate::output_folder::Artefacts;
 use crate::paint::style;
 use crate::platform::{CompileTask, Delegation, KubernetesArgs, Platform, SpecSource, Task};
 use crate::render::count;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use clap::Args;
 use icefield_raft::{Disk, FolderDisk, Member};
-use icefield_server::RestoreSecrets;
 use icefield_secrets::RecoveryKey;
+use icefield_server::RestoreSecrets;
 
 use crate::command_error::CommandError;
 use crate::output;

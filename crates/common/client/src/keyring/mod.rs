@@ -3,7 +3,7 @@
 mod due;
 mod folder;
 mod join;
-mod keeper;
+mod renewer;
 mod survey;
 mod survey_result;
 
@@ -20,7 +20,7 @@ use parking_lot::{Mutex, RwLock};
 
 pub use self::folder::{IdentityError, IdentityFolder};
 pub use self::join::{Applicant, JoinError, join};
-pub use self::keeper::Keeper;
+pub use self::renewer::Keeper;
 pub(crate) use self::survey::without_removed;
 pub use self::survey_result::{AskServers, ServerList, SurveyResult};
 use crate::{Http, HttpOptions};

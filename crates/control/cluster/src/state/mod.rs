@@ -13,13 +13,13 @@ mod autoscale;
 mod base;
 mod base_record;
 mod base_step;
-mod carry_out;
 mod clocks;
 mod closures;
 mod cluster_version;
 mod command;
 mod evacuation;
 mod event;
+mod execute;
 mod expected;
 mod fingerprint;
 mod follows;
@@ -34,6 +34,7 @@ mod journal;
 mod lease;
 mod names;
 mod node;
+mod node_conditions;
 mod node_record;
 mod note;
 mod notified;
@@ -42,8 +43,8 @@ mod past_specs;
 mod place;
 mod placed;
 mod rebalance;
-mod refusal;
 mod register;
+mod rejection;
 mod releases;
 mod repositories;
 mod request;
@@ -60,13 +61,12 @@ pub(crate) mod sample;
 mod scale;
 mod secrets;
 mod service_record;
-mod shortlist;
 mod sizes;
 mod steer;
 mod subject;
 mod systems;
 mod traffic;
-mod troubles;
+mod truncated_list;
 mod trust;
 mod volumes;
 
@@ -90,13 +90,14 @@ pub use holders::Holders;
 pub use job_record::JobRecord;
 pub use job_step::JobStep;
 pub use lease::FormerLease;
+pub use node_conditions::{TroubleStep, Troubles};
 pub use node_record::NodeRecord;
 pub use notified::Notified;
 pub use packages::{package_uses, packages_of};
 pub use past_specs::KeptSpecs;
 pub use placed::{Decision, Placed};
 pub use rebalance::Rebalance;
-pub use refusal::{
+pub use rejection::{
     AccessRefusal, GitRefusal, JobRefusal, NodeRefusal, PlaceRefusal, Refusal, RestartRefusal, RolloutRefusal,
     SecretRefusal, SpecRefusal, TrustRefusal, Unknown, VolumeRefusal,
 };
@@ -110,10 +111,9 @@ pub use rollout_subject::{RolloutSubject, RolloutTarget};
 pub use scale::Scales;
 pub use secrets::{Grant, KeyRecord, MissingSecret, SecretId, SecretRecord, SecretStep, Secrets, Version};
 pub use service_record::ServiceRecord;
-pub use shortlist::Shortlist;
 pub use sizes::{ChosenSizes, SizeChange, SizeGrants};
 pub use traffic::TrafficTable;
-pub use troubles::{TroubleStep, Troubles};
+pub use truncated_list::Shortlist;
 pub use trust::{
     Enrolment, JoinRecord, JoinTokenUse, PoolGrant, Renewal, Secret, SsoSession, Trust, TrustStep, UserRecord, VALIDITY,
 };

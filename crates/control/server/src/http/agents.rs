@@ -13,10 +13,10 @@ use icefield_cluster::State;
 use icefield_spec::Name;
 use serde::de::DeserializeOwned;
 
-use super::answer::Streaming;
 use super::app::App;
 use super::body;
-use super::failure::Failure;
+use super::error::Failure;
+use super::response::Streaming;
 
 /// The client for a node's agent, which is asked on behalf of people.
 ///

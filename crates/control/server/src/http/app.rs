@@ -13,26 +13,26 @@ use icefield_spec::{Millis, Name, Timestamp};
 use icefield_worker::TemplateWorker;
 use tokio::sync::{Mutex, watch};
 
-use super::admission::Admission;
-use super::compute_limit::ComputeLimit;
-use super::failure::Failure;
-use super::joining_names::JoiningNames;
-use super::lineups::Lineups;
-use super::live::LiveView;
-use super::login::Logins;
-use super::open_streams::OpenStreams;
-use super::parse_memory::ParseMemory;
+use super::error::Failure;
+use super::fairness::admission::Admission;
+use super::fairness::compute_limit::ComputeLimit;
+use super::fairness::open_streams::OpenStreams;
+use super::fairness::parse_memory::ParseMemory;
+use super::handlers::distribution_orders::Lineups;
+use super::handlers::joining_names::JoiningNames;
+use super::handlers::live::LiveView;
+use super::handlers::login::Logins;
 use super::request_clock::RequestClock;
 use super::write::Write;
 use crate::Extras;
 use crate::cataloguer::Cataloguer;
 use crate::clock::Clock;
-use crate::leading::Leading;
+use crate::leader_state::Leading;
 use crate::monitoring::Monitoring;
 use crate::packages::PackageKeeper;
 use crate::relay::Relay;
 use crate::roster::{PeerReports, Roster};
-use crate::vault::Vault;
+use crate::secrets::Vault;
 
 /// The data that all request handlers share.
 pub(crate) struct App {

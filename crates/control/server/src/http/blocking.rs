@@ -5,7 +5,7 @@ use icefield_api::ErrorCode;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::block_in_place;
 
-use super::failure::Failure;
+use super::error::Failure;
 
 /// Runs a long computation on a thread where it does not hold up other tasks.
 pub(crate) async fn blocking<T: Send + 'static>(compute: impl FnOnce() -> T + Send + 'static) -> Result<T, Failure> {

@@ -9,8 +9,8 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::blocking::blocking;
-use super::compute_limit::ComputeLimit;
-use super::failure::Failure;
+use super::error::Failure;
+use super::fairness::compute_limit::ComputeLimit;
 use super::limits::{BODY_PAUSE, BODY_TIME};
 
 /// The size in bytes above which a body is parsed on another thread, because that would hold up other tasks.

@@ -12,10 +12,10 @@ use icefield_api::{Alive, EndpointNews, FilePart, Operation, SessionRequest, Tex
 use icefield_cluster::PreparedNews;
 
 use super::app::App;
+use super::auth::sender::Sender;
 use super::body::JsonBody;
-use super::failure::Failure;
+use super::error::Failure;
 use super::reading::{Answer, Encoded};
-use super::sender::Sender;
 use super::write::{JsonWrite, Write};
 
 /// An operation of the API, and the handler that serves it.

@@ -6,8 +6,8 @@ use icefield_api::ErrorCode;
 use icefield_cluster::State;
 use icefield_spec::{Name, NotFound, ServiceName, ServiceRef};
 
-use super::failure::Failure;
-use super::sender::Sender;
+use super::auth::sender::Sender;
+use super::error::Failure;
 
 /// Returns the service or job that a path names: `shop.web`, `shop%2Fweb` or just `web`. Someone who may change only
 /// `namespaces` means those first. A name that nothing has is returned as it is, for the answer to name it.

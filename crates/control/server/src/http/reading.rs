@@ -11,7 +11,7 @@ use icefield_cluster::State;
 use serde::{Deserialize, Serialize};
 
 use super::app::App;
-use super::failure::Failure;
+use super::error::Failure;
 use super::watch::query;
 
 /// The query of a request that reads something and does not wait.

@@ -9,14 +9,15 @@ use icefield_api::{ErrorCode, openapi};
 use icefield_raft::Rpc;
 
 use super::app::App;
-use super::failure::Failure;
-use super::guard::front;
+use super::auth::guard::front;
+use super::error::Failure;
 use super::handler::{Route, route};
-use super::{
-    autoscale, bases, closure_cache, closures, cluster, declarations, endpoints, enrol, git, heartbeats, jobs, live,
-    login, mesh, metrics, nodes, packages, peers, reach, rebalance, rollouts, scale, secrets, series, servers,
+use super::handlers::{
+    autoscale, bases, closure_cache, closures, cluster, declarations, endpoints, enroll, git, heartbeats, jobs, live,
+    login, mesh, metrics, nodes, packages, reachability, rebalance, rollouts, scale, secrets, series, servers,
     services, sessions, specs, trust, usage, volume_moves, volumes,
 };
+use super::peer::rpc;
 
 /// The OpenAPI document. It is created only once, because it never changes.
 static OPENAPI: LazyLock<serde_json::Value> = LazyLock::new(openapi);
@@ -78,8 +79,8 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(MoveVolumes, volume_moves::begin),
         route(CancelVolumeMove, volume_moves::cancel),
         route(GetTrust, trust::trust),
-        route(Enrol, enrol::enrol),
-        route(RenewCertificate, enrol::renew),
+        route(Enrol, enroll::enrol),
+        route(RenewCertificate, enroll::renew),
         route(GetCa, trust::ca),
         route(RotateCa, trust::rotate),
         route(ListJoinTokens, trust::join_tokens),
@@ -140,7 +141,7 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(SetSso, login::configure),
         route(Relay, heartbeats::relay),
         route(WatchEndpoints, endpoints::watch),
-        route(ReportUnreachable, reach::report),
+        route(ReportUnreachable, reachability::report),
         route(StreamHeartbeats, heartbeats::stream),
     ]
 }
@@ -162,7 +163,7 @@ pub(crate) fn router(app: Arc<App>) -> Router {
     router =
         router.route("/v1/openapi.json", get(|| async { Json(&*OPENAPI) })).route("/healthz", get(|| async { "ok" }));
     for rpc in Rpc::ALL {
-        let answer = move |state, extensions, headers, body| peers::answer(rpc, state, extensions, headers, body);
+        let answer = move |state, extensions, headers, body| rpc::answer(rpc, state, extensions, headers, body);
         router = router.route(rpc.path(), post(answer));
     }
     let pages = app.extras.pages.clone();

@@ -26,7 +26,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::failure::Failure;
+use super::error::Failure;
 use super::limits::{ANSWER_PAUSE, CONNECTIONS, HEAD, HEAD_BYTES, HEADERS, PROOF};
 use crate::Extras;
 

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::app::App;
-use super::failure::Failure;
+use super::error::Failure;
 
 /// The maximum time that a watch may wait.
 pub(crate) const LONGEST: Duration = Duration::from_secs(60);

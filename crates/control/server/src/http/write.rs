@@ -7,10 +7,10 @@ use icefield_cluster::State;
 use icefield_cluster::state::{self, Author, Fingerprint};
 use icefield_spec::{Name, Timestamp};
 
+use super::auth::sender::Sender;
 use super::body::JsonBody;
-use super::failure::Failure;
+use super::error::Failure;
 use super::headers::KEY;
-use super::sender::Sender;
 
 /// A request that changes something, and its body.
 pub(crate) struct JsonWrite<T>(pub(crate) Write, pub(crate) JsonBody<T>);

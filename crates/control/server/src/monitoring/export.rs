@@ -17,7 +17,7 @@ use icefield_spec::{HttpEndpoint, Name, Spec};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::outside::{OutsideError, collector_url};
+use super::external::{OutsideError, collector_url};
 use super::{ServerMetrics, add_event, node_metrics, replica_metrics};
 use crate::http::App;
 

@@ -8,8 +8,8 @@ mod alerts;
 pub(crate) mod autoscale;
 mod copy;
 mod export;
+mod external;
 mod objectives;
-mod outside;
 mod own_metrics;
 mod probes;
 mod prometheus;
@@ -36,7 +36,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
 pub(crate) use self::alerts::run_program;
-pub(crate) use self::outside::{Outside, OutsideError, read_json, secret};
+pub(crate) use self::external::{Outside, OutsideError, read_json, secret};
 pub(crate) use self::own_metrics::{ServerMetrics, node_metrics, replica_metrics};
 pub(crate) use self::prometheus::read_charts;
 pub(crate) use self::rebalance::outlook;

@@ -9,7 +9,7 @@ use icefield_spec::{HttpEndpoint, Timestamp};
 use reqwest::Method;
 use serde::Deserialize;
 
-use super::outside::{OutsideError, read_json};
+use super::external::{OutsideError, read_json};
 use crate::http::App;
 
 /// The time after which the cluster's own history is shown instead.

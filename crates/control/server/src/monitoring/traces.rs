@@ -14,7 +14,7 @@ use icefield_spec::{HttpEndpoint, Millis, Name, Revision, ServiceName, Spec, Tim
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::outside::collector_url;
+use super::external::collector_url;
 use crate::http::App;
 
 /// The most traces at a time, and the most replicas of a node that get a span with one plan.

@@ -3,7 +3,7 @@
 //! A package counts as stored once a majority of the servers has it, as for every change. So it survives whatever the state
 //! survives. A server that lacks a package which the state names gets it from the others.
 
-mod keeper;
+mod replicator;
 mod uploads;
 
-pub(crate) use keeper::PackageKeeper;
+pub(crate) use replicator::PackageKeeper;

@@ -12,7 +12,7 @@ use icefield_raft::Leader;
 use icefield_spec::{Name, Revision, Timestamp};
 
 use crate::http::{App, Failure, blocking, settle, take_sample};
-use crate::leading::Promise;
+use crate::leader_state::Promise;
 
 /// The largest batch that is handled without another thread.
 const SMALL: usize = 8;

@@ -12,13 +12,13 @@ use icefield_cluster::{Applied, Command, State};
 use icefield_fs::write_private;
 use icefield_pki::{Authority, Chain, Credential, Identity, KeyPair, UserToken};
 use icefield_raft::{Group, Leader};
-use icefield_spec::{Name, Timestamp};
 use icefield_secrets::VaultError;
+use icefield_spec::{Name, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::SecurityError;
 use crate::clock::Clock;
-use crate::vault::{Vault, seats};
+use crate::secrets::{Vault, seats};
 
 /// The authority and the identities that the first server makes before there is a state to store them in. They stay in
 /// a file until the state has them, so that a crash in between loses nothing.

@@ -25,7 +25,7 @@ pub use self::audit_sink::AuditSink;
 pub(crate) use self::founding::{Founding, PendingIdentity, write_down};
 pub(crate) use self::prepare::{PreparedIdentity, prepare};
 pub(crate) use self::show_key::show_key;
-use crate::vault::seats;
+use crate::secrets::seats;
 
 /// A server's kind of transport security.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use icefield_raft::{Disk, FolderContents, FolderDisk};
 use icefield_spec::{Name, Timestamp};
 
 use super::SecurityError;
-use crate::vault::Vault;
+use crate::secrets::Vault;
 
 /// The cluster's certificate authority, opened from the server's own folder. The server issues its own certificate with
 /// it when no other server can or would.

@@ -10,9 +10,9 @@ use icefield_listen::{Answers, Host, Http2, NewClient, network};
 use icefield_pki::LocalToken;
 use tokio::net::TcpListener;
 
-use super::answer::Refusal;
 use super::client_limits::ClientLimitTable;
 use super::limits::{AHEAD, BUFFER, FIRST_REQUEST_TIMEOUT, HEAD, HEAD_BYTES, HEADERS, PARTS, STREAMS};
+use super::response::Refusal;
 use super::route::Service;
 use super::{Body, Cache, Security};
 

@@ -1,6 +1,5 @@
 //! The HTTP server of the cache, with the protocol that Nix uses.
 
-mod answer;
 mod body;
 mod buffers;
 mod client_limits;
@@ -11,6 +10,7 @@ mod limits;
 mod range;
 mod read;
 mod republish;
+mod response;
 mod route;
 mod token;
 mod upload;

@@ -10,10 +10,10 @@ use icefield_openmetrics::exposition::OPENMETRICS;
 use tokio::sync::mpsc;
 
 use super::Body;
-use super::answer::{Answer, Refusal, answer, text};
 use super::client_limits::ClientLimits;
 use super::etag::{continues, etag, is_known, quoted};
 use super::range::{RequestedRange, part};
+use super::response::{Answer, Refusal, answer, text};
 use super::route::{Service, Target};
 use crate::blocking_permit::BlockingPermit;
 use crate::fetch::{CLOSURE, FetchError, Fetcher, VIA};

@@ -6,10 +6,10 @@ use hyper::{Method, Request, StatusCode};
 use tokio::sync::{AcquireError, Semaphore};
 use tokio::time::timeout;
 
-use super::answer::{Answer, Refusal, text};
 use super::client_limits::{ClientLimitTable, ClientLimits};
 use super::counts::RequestCounts;
 use super::limits::PERMIT_TIMEOUT;
+use super::response::{Answer, Refusal, text};
 use super::{Body, Cache, Limits};
 use crate::blocking_permit::BlockingPermit;
 use crate::narinfo::is_file_name;

@@ -11,10 +11,10 @@ use hyper::header::EXPECT;
 use hyper::{HeaderMap, StatusCode};
 use tokio::sync::mpsc;
 
-use super::answer::{Answer, Refusal, text};
 use super::limits::{EXTRA, SPARE};
 use super::read::{blocking, unavailable};
 use super::republish::republish;
+use super::response::{Answer, Refusal, text};
 use super::route::{Service, Target};
 use crate::checker::{Checker, FileHashes};
 use crate::compression::Compression;

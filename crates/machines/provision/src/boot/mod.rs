@@ -5,11 +5,11 @@
 
 mod address;
 mod clock;
-mod course;
 mod facts;
 mod kubeadm;
 mod setup;
 mod source;
+mod step;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -22,9 +22,9 @@ use icefield_spec::Name;
 use serde::{Deserialize, Serialize};
 
 pub use self::clock::ClockCheck;
-use self::course::{Course, Membership};
 use self::kubeadm::KubeadmRun;
 use self::source::SeedSources;
+use self::step::{Course, Membership};
 use crate::seed::Seed;
 use crate::system::{Failing as _, now, read_small};
 

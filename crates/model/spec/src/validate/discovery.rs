@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Check;
-use crate::discovery::{host_variable, port_variable};
+use crate::network::discovery::{host_variable, port_variable};
 use crate::{Name, Port, ServiceName, ServiceRef, Unit};
 
 /// The content of a variable about a service: its host name, or one of its ports.

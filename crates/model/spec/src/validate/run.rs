@@ -1,7 +1,7 @@
 use std::collections::BTreeSet;
 
 use super::Check;
-use crate::variables::{InvalidReference, MAX_TEXT_LEN, references};
+use crate::workload::variables::{InvalidReference, MAX_TEXT_LEN, references};
 use crate::{Run, Unit, nearest};
 
 impl Check<'_> {

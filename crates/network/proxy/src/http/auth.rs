@@ -10,7 +10,7 @@ use hyper::{HeaderMap, Request, Response};
 use super::body::{Content, Upload};
 use super::headers::{self, FORWARDED_METHOD, FORWARDED_URI, FORWARDED_USER};
 use super::inflow::Inflow;
-use super::refusal::Refusal;
+use super::rejection::Refusal;
 use super::upstream::{self, Upstream};
 use crate::table::Auth;
 

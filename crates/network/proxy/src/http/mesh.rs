@@ -10,7 +10,7 @@ use super::body::{Content, Upload};
 use super::connection::{Connection, Role};
 use super::http1::close_after;
 use super::inflow::Inflow;
-use super::refusal::Refusal;
+use super::rejection::Refusal;
 use super::upstream::{self, FAILURE, Upstream};
 use super::{headers, target};
 use crate::mesh::LAG;

@@ -18,7 +18,7 @@ mod inflow;
 mod linger;
 mod mesh;
 mod pool;
-mod refusal;
+mod rejection;
 mod request;
 mod target;
 mod upstream;

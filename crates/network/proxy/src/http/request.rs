@@ -17,7 +17,7 @@ use super::connection::{Connection, Role};
 use super::headers::{self, Client, FORWARDED_PREFIX};
 use super::http1::close_after;
 use super::inflow::Inflow;
-use super::refusal::{Refusal, page, redirect};
+use super::rejection::{Refusal, page, redirect};
 use super::upstream::{self, Upstream};
 use super::{auth, compress, deadline, mesh, target};
 use crate::limits::Slot;

@@ -16,7 +16,7 @@ use super::body::{Content, Upload, UploadProgress};
 use super::connection::Connection;
 use super::inflow::Inflow;
 use super::pool::{Lease, SendError};
-use super::refusal::Refusal;
+use super::rejection::Refusal;
 use super::{deadline, headers};
 use crate::balancer::{ATTEMPTS, Balancer};
 use crate::mesh::Identity;

@@ -2,7 +2,7 @@
 //!
 //! `attempt` decides: a state machine that uses no files or processes. Each step is on disk before it is carried out, and can be
 //! repeated, so the next agent continues if this one is killed. `host` is the real machine: its store, its profile, and the
-//! commands that change them. `keeper` connects the two.
+//! commands that change them. `controller` connects the two.
 //!
 //! ```text
 //! fetch ─▶ verify ─▶ (await drain) ─▶ set profile ─▶ switch ─▶ (reboot) ─▶ confirm ─▶ active
@@ -14,9 +14,9 @@
 mod attempt;
 mod clock;
 mod closure;
+mod controller;
 mod failed_units;
 mod host;
-mod keeper;
 mod orphans;
 mod rollback_timer;
 mod step;
@@ -24,5 +24,5 @@ mod step;
 mod tests;
 
 pub(crate) use closure::closure;
+pub use controller::{Activation, ActivationInput};
 pub use host::SystemConfig;
-pub use keeper::{Activation, ActivationInput};

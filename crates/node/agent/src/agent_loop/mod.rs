@@ -53,7 +53,7 @@ use crate::files::ReloadSchedule;
 use crate::generation::GenerationChoice;
 use crate::log_sinks::LogSinks;
 use crate::metrics::Meter;
-use crate::replica::ended_logs::EndedLogs;
+use crate::replica::archived_logs::EndedLogs;
 use crate::replica::{Adopted, Launcher, Run, Teams, adopt};
 use crate::servers::AnsweredHeartbeat;
 use crate::shutdown::{Shutdown, machine_stops};

@@ -21,7 +21,7 @@ use tokio::task::spawn_blocking;
 use super::log_lines::{FoundLines, LineFilter, LogLines};
 use super::logs::LogReader;
 use super::routes::error_response;
-use crate::replica::ended_logs;
+use crate::replica::archived_logs;
 
 /// The interval at which a followed log is checked for new output.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);
@@ -76,7 +76,7 @@ pub(super) async fn logs(
     // Earlier output of the same replica belongs to the time that is asked for.
     let mut paths = match query.since {
         None if is_here => Vec::new(),
-        since => ended_logs::of_replica(&home, &id, since.unwrap_or_default()),
+        since => archived_logs::of_replica(&home, &id, since.unwrap_or_default()),
     };
     if !is_here && paths.is_empty() {
         return error_response(ErrorCode::NotFound, format!("there is no replica {id} on this node"));

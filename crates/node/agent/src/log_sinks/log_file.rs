@@ -10,7 +10,7 @@ use icefield_runtime::data::Home;
 use icefield_runtime::log::{LineTimes, rotated};
 use icefield_spec::Timestamp;
 
-use crate::replica::ended_logs;
+use crate::replica::archived_logs;
 
 /// A file of a replica's log.
 #[derive(Debug)]
@@ -29,7 +29,7 @@ pub(super) struct LogFile {
 pub(super) fn open_log(home: &Home, id: &ReplicaId) -> Vec<LogFile> {
     // The log of a replica that ends moves to the others. So it is opened first: no file is missing from both places.
     let mut present = open_files(&home.replica(id).log());
-    let ended = ended_logs::of_replica(home, id, Timestamp::EPOCH);
+    let ended = archived_logs::of_replica(home, id, Timestamp::EPOCH);
     let mut files: Vec<LogFile> = ended.iter().flat_map(|log| open_files(log)).collect();
     present.retain(|file| files.iter().all(|ended| ended.inode != file.inode));
     files.append(&mut present);

@@ -10,11 +10,11 @@
 //! - `destination` has a file for each protocol.
 
 mod destination;
+mod failures;
 mod line;
 mod log_file;
 mod progress;
 mod reader;
-mod trouble;
 mod worker;
 
 use std::collections::BTreeMap;

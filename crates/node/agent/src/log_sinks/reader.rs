@@ -10,7 +10,7 @@ use icefield_spec::{LogSink, ServiceName};
 use super::line::LogLine;
 use super::log_file::{LogFile, open_log};
 use super::progress::{Position, Progress};
-use crate::replica::ended_logs;
+use crate::replica::archived_logs;
 
 /// Reads the output that a log sink has not accepted yet.
 #[derive(Debug, Clone)]
@@ -107,7 +107,7 @@ impl Reader {
         let present = self.home.known_replicas().unwrap_or_default();
         let present: Vec<(ReplicaId, PathBuf)> = present.into_iter().map(|(id, home)| (id, home.log())).collect();
         // A replica that ends meanwhile is in at least one of the lists, because this one is read later.
-        let mut logs: BTreeMap<ReplicaId, PathBuf> = ended_logs::kept(&self.home).collect();
+        let mut logs: BTreeMap<ReplicaId, PathBuf> = archived_logs::kept(&self.home).collect();
         for (id, log) in present {
             if log.exists() || !logs.contains_key(&id) {
                 logs.insert(id, log);

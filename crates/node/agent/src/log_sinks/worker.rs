@@ -10,8 +10,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::destination::{Destination, Failure, NodeContext, deliver};
+use super::failures::RecentTrouble;
 use super::reader::{Batch, Reader};
-use super::trouble::RecentTrouble;
 use crate::agent_loop::AgentEvent;
 
 /// The instructions for a [`Worker`].

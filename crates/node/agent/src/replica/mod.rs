@@ -1,7 +1,7 @@
 //! The runs of replicas: preparing, starting, watching, adopting and killing them.
 
 mod adopt;
-pub(crate) mod ended_logs;
+pub(crate) mod archived_logs;
 mod kill;
 mod launcher;
 mod past_attempts;

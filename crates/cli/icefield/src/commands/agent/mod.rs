@@ -10,8 +10,8 @@ use icefield_agent::{
 };
 use icefield_api::{Capacity, ErrorCode};
 use icefield_client::{ClientError, IdentityFolder, JoinError, Keyring, KeyringContent};
-use icefield_provision::install::AGENT_PORT;
 use icefield_pki::{Identity, JoinToken};
+use icefield_provision::install::AGENT_PORT;
 use icefield_spec::{Bytes, Capability, Host, Millis, Name, PortRange, Privilege, SystemGroup, SystemUser};
 use rustix::process::geteuid;
 

@@ -7,8 +7,8 @@ mod step;
 
 use std::collections::BTreeMap;
 
-use icefield_spec::{Name, SecretVersion, Timestamp};
 use icefield_secrets::{KeyId, PublicKey, Sealed, SealedClusterKey};
+use icefield_spec::{Name, SecretVersion, Timestamp};
 use serde::{Deserialize, Serialize};
 
 pub use self::id::SecretId;

@@ -3,8 +3,8 @@ use std::sync::Arc;
 
 use icefield_api::StateVersion;
 use icefield_pki::Fingerprint;
-use icefield_spec::{SecretVersion, Timestamp};
 use icefield_secrets::{AuthorityRecord, KeyId, PublicKey, Sealed};
+use icefield_spec::{SecretVersion, Timestamp};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 

@@ -19,8 +19,8 @@ use std::sync::Arc;
 
 use icefield_api::{RotationPhase, SsoConfig, TrustRevisions};
 use icefield_pki::{Bundle, Fingerprint, Identity, Revocations, TokenId};
-use icefield_spec::{Name, Timestamp};
 use icefield_secrets::AuthorityRecord;
+use icefield_spec::{Name, Timestamp};
 use serde::{Deserialize, Serialize};
 
 pub use self::enrolment::{Enrolment, Renewal, VALIDITY};

@@ -1,7 +1,7 @@
 use icefield_api::RotationPhase;
 use icefield_pki::{Fingerprint, Identity};
-use icefield_spec::Timestamp;
 use icefield_secrets::AuthorityRecord;
+use icefield_spec::Timestamp;
 
 use super::Trust;
 use crate::state::TrustRefusal;

@@ -3,8 +3,8 @@ use std::sync::Arc;
 
 use icefield_api::{RotationPhase, SshKey, SsoConfig};
 use icefield_pki::{Chain, Fingerprint, Identity, KeyPin, TokenId};
-use icefield_spec::{MachineFacts, Millis, Name, Revision, Timestamp};
 use icefield_secrets::AuthorityRecord;
+use icefield_spec::{MachineFacts, Millis, Name, Revision, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::enrolment::Report;

@@ -8,7 +8,7 @@ use icefield_spec::SinkTarget;
 use proptest::prelude::*;
 
 use super::*;
-use crate::replica::ended_logs::{EndedLogLimits, EndedLogs};
+use crate::replica::archived_logs::{EndedLogLimits, EndedLogs};
 
 /// A limit at which few lines fill a file.
 const SMALL: LogLimits = LogLimits { file_bytes: 20, files: 4 };

@@ -1,0 +1,34 @@
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
+use icefield_cluster::State;
+use icefield_cluster::access::{Caller, Credentials, Scope};
+use icefield_cluster::state::Author;
+
+use crate::http::error::Failure;
+
+/// The sender of a request, as the guard has identified it.
+#[derive(Debug, Clone)]
+pub(crate) struct Sender {
+    /// The sender's identity.
+    pub(crate) caller: Caller,
+    /// The credentials of its connection.
+    pub(crate) presented: Credentials,
+    /// The sender as the audit log shows it.
+    pub(crate) author: Author,
+}
+
+impl Sender {
+    /// Returns the part of the cluster that the sender may read.
+    pub(crate) const fn scope<'a>(&'a self, state: &'a State) -> Scope<'a> {
+        Scope::new(state, &self.author.namespaces)
+    }
+}
+
+impl<S: Send + Sync> FromRequestParts<S> for Sender {
+    type Rejection = Failure;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Failure> {
+        let sender = parts.extensions.get().cloned();
+        sender.ok_or_else(|| Failure::invalid("it is not known who asks"))
+    }
+}

@@ -1,0 +1,242 @@
+use std::sync::Arc;
+
+use axum::response::{IntoResponse, Response};
+use hyper::body::Body as _;
+use icefield_api::{BodySize, RequestKind};
+
+use super::requester::Requester;
+use super::shares::{NoShare, Share, Shares};
+use crate::http::error::Failure;
+use crate::http::limits::{ANSWERS, LEAST_ANSWER, OWN_ANSWERS, RequestLimit, body_limit, request_limit};
+use crate::http::response::{ChargedBody, Streaming};
+
+/// Decides which requests are let in. It limits the number of requests of each kind, the memory for their bodies, and
+/// the memory for answers that wait for their clients. Each requester gets only a share of these.
+#[derive(Debug)]
+pub(crate) struct Admission {
+    kinds: [Shares; RequestKind::ALL.len()],
+    /// The memory for request bodies, in bytes.
+    bodies: [Shares; BodyBudget::ALL.len()],
+    /// The memory for answers, in bytes.
+    answers: Shares,
+}
+
+/// The memory budget for a request body. Each group of senders has a budget of its own, so that none keeps the bodies
+/// of another from being read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum BodyBudget {
+    /// The reports of agents.
+    Agents,
+    /// The bodies of other senders that the cluster knows.
+    Known,
+    /// The bodies of unknown senders.
+    Strangers,
+}
+
+/// The place and the memory that a request holds until it is answered.
+#[derive(Debug)]
+pub(crate) struct Admitted {
+    place: Share,
+    requester: Arc<Requester>,
+    _body: Option<Share>,
+}
+
+/// The memory that a request body holds. While its body is still arriving, a request holds nothing else, so slow
+/// senders do not keep others from being served.
+#[derive(Debug)]
+pub(crate) struct BodyMemory<'a> {
+    held: Option<Share>,
+    budget: BodyBudget,
+    requester: Arc<Requester>,
+    bodies: &'a Shares,
+}
+
+impl BodyBudget {
+    const ALL: [Self; 3] = [Self::Agents, Self::Known, Self::Strangers];
+
+    fn shares(self) -> Shares {
+        // Every sender may have at least one body of the largest size.
+        let (total, largest) = match self {
+            Self::Agents => (128 << 20, BodySize::Heartbeat),
+            Self::Known => (256 << 20, BodySize::Large),
+            Self::Strangers => (8 << 20, BodySize::Small),
+        };
+        Shares::new(total, 4, body_limit(largest))
+    }
+}
+
+impl Admission {
+    pub(crate) fn new() -> Self {
+        Self {
+            kinds: RequestKind::ALL.map(|kind| {
+                let limit = request_limit(kind);
+                Shares::new(limit.total, limit.divisor, 2)
+            }),
+            bodies: BodyBudget::ALL.map(BodyBudget::shares),
+            answers: Shares::new(ANSWERS, 4, OWN_ANSWERS),
+        }
+    }
+
+    /// Refuses a request, before its body is read, if it could not be let in.
+    pub(crate) fn check(&self, kind: RequestKind, requester: &Requester) -> Result<(), Failure> {
+        self.check_answers(requester)?;
+        self.kinds[kind as usize].check(requester, 1).map_err(|why| too_many(kind, why))
+    }
+
+    /// Refuses a requester whose unread answers hold more than its share of memory.
+    fn check_answers(&self, requester: &Requester) -> Result<(), Failure> {
+        if let Err(NoShare::OwnLimit(bytes)) = self.answers.check(requester, 0) {
+            let message =
+                format!("{} MiB of answers to you wait to be read; read them, or end their requests", bytes >> 20);
+            return Err(Failure::overloaded(message));
+        }
+        Ok(())
+    }
+
+    /// Starts to account for a request body, which does not hold any memory yet.
+    pub(crate) fn body(&self, budget: BodyBudget, requester: &Arc<Requester>) -> BodyMemory<'_> {
+        BodyMemory { held: None, budget, requester: Arc::clone(requester), bodies: &self.bodies[budget as usize] }
+    }
+
+    /// Lets in a request whose whole body has arrived, or refuses it at once.
+    pub(crate) fn admit(&self, kind: RequestKind, body: BodyMemory<'_>) -> Result<Admitted, Failure> {
+        let BodyMemory { held, requester, .. } = body;
+        let place = self.kinds[kind as usize].take(&requester, 1).map_err(|why| too_many(kind, why))?;
+        Ok(Admitted { place, requester, _body: held })
+    }
+
+    /// Charges the requester for an answer until it has received all of it or has disconnected. The place and the
+    /// memory of the request itself are given back. Only an answer that is still being made while it is sent keeps its
+    /// place.
+    pub(crate) fn charge_until_sent(&self, admitted: Admitted, kind: RequestKind, mut response: Response) -> Response {
+        let on_its_way = response.extensions_mut().remove::<Streaming>().is_some()
+            || matches!(kind, RequestKind::Stream | RequestKind::Session);
+        let Admitted { place, requester, .. } = admitted;
+        // Requests that were let in together get their answers later. Those that only read can be repeated.
+        if matches!(kind, RequestKind::Read | RequestKind::Watch)
+            && let Err(failure) = self.check_answers(&requester)
+        {
+            return failure.into_response();
+        }
+        let share = match response.body().size_hint().exact() {
+            Some(0) => return response,
+            Some(size) if !on_its_way => {
+                self.answers.charge(&requester, usize::try_from(size).unwrap_or(usize::MAX).max(LEAST_ANSWER))
+            }
+            _ => place,
+        };
+        response.map(|body| ChargedBody::body(body, share))
+    }
+}
+
+impl BodyMemory<'_> {
+    /// Reserves memory until the body holds `bytes` in total, or refuses the request at once.
+    pub(crate) fn hold(&mut self, bytes: usize) -> Result<(), Failure> {
+        let more = bytes.saturating_sub(self.held.as_ref().map_or(0, Share::amount));
+        let more = self.bodies.take(&self.requester, more).map_err(|why| {
+            Failure::overloaded(match why {
+                NoShare::Full => format!("bodies of {} MiB are held", self.bodies.total() >> 20),
+                NoShare::OwnLimit(own) => {
+                    format!("{} KiB of the {:?} bodies that are held are yours", own >> 10, self.budget)
+                }
+            })
+        })?;
+        match &mut self.held {
+            Some(held) => held.merge(more),
+            none => *none = Some(more),
+        }
+        Ok(())
+    }
+}
+
+fn too_many(kind: RequestKind, why: NoShare) -> Failure {
+    let RequestLimit { total, noun, .. } = request_limit(kind);
+    Failure::overloaded(match why {
+        NoShare::Full => format!("{total} {noun} are under way"),
+        NoShare::OwnLimit(own) => format!("{own} of the {noun} under way are yours"),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn user(name: &str) -> Arc<Requester> {
+        Arc::new(Requester::User(icefield_spec::Name::new(name).unwrap()))
+    }
+
+    fn admit(admission: &Admission, kind: RequestKind, requester: &Arc<Requester>) -> Result<Admitted, Failure> {
+        admission.check(kind, requester)?;
+        admission.admit(kind, admission.body(BodyBudget::Known, requester))
+    }
+
+    #[test]
+    fn one_kind_does_not_starve_another() {
+        let admission = Admission::new();
+        let anyone = Arc::new(Requester::Trusted);
+        let all = (0..request_limit(RequestKind::Compute).total)
+            .map(|_| admit(&admission, RequestKind::Compute, &anyone).unwrap());
+        let mut held: Vec<Admitted> = all.collect();
+        let refused = admit(&admission, RequestKind::Compute, &anyone).unwrap_err().into_response();
+        assert_eq!(refused.status(), 429);
+        assert_eq!(refused.headers()["retry-after"], "1");
+        for kind in RequestKind::ALL.into_iter().filter(|kind| *kind != RequestKind::Compute) {
+            assert!(admit(&admission, kind, &anyone).is_ok(), "{kind:?}");
+        }
+        held.pop();
+        assert!(admit(&admission, RequestKind::Compute, &anyone).is_ok());
+    }
+
+    #[test]
+    fn answers_that_are_not_taken_count_for_who_asked() {
+        let admission = Admission::new();
+        let [vera, adam] = ["vera", "adam"].map(user);
+        let ask = |kind, requester, bytes: usize| {
+            let admitted = admit(&admission, kind, requester)?;
+            Ok::<_, Failure>(admission.charge_until_sent(admitted, kind, vec![0_u8; bytes].into_response()))
+        };
+        let mut untaken = Vec::new();
+        while let Ok(answer) = ask(RequestKind::Read, &vera, 4 << 20) {
+            untaken.push(answer);
+            assert!(untaken.len() < 100, "there is no end");
+        }
+        assert!(untaken.len() > 10, "{}", untaken.len());
+        for kind in RequestKind::ALL {
+            assert!(ask(kind, &vera, 1).is_err() && ask(kind, &adam, 4 << 20).is_ok(), "{kind:?}");
+        }
+        untaken.truncate(10);
+        assert!(ask(RequestKind::Read, &vera, 1).is_ok());
+        // A log has no end, and holds its place until its reader has gone.
+        let logs: Vec<_> = std::iter::from_fn(|| ask(RequestKind::Stream, &vera, 1).ok()).collect();
+        assert!(logs.len() > 50 && logs.len() < request_limit(RequestKind::Stream).total / 2, "{}", logs.len());
+        assert!(ask(RequestKind::Stream, &adam, 1).is_ok());
+    }
+
+    #[test]
+    fn requests_that_were_let_in_together_do_not_exceed_the_memory_for_answers() {
+        let admission = Admission::new();
+        let admitted: Vec<_> =
+            (0..100).map(|_| admit(&admission, RequestKind::Watch, &user("vera")).unwrap()).collect();
+        let large = bytes::Bytes::from(vec![0; 32 << 20]);
+        let answer =
+            |admitted| admission.charge_until_sent(admitted, RequestKind::Watch, large.clone().into_response());
+        let answers: Vec<Response> = admitted.into_iter().map(answer).collect();
+        let held = answers.iter().filter(|answer| answer.status() == 200).count() * large.len();
+        assert!((1..=ANSWERS / 2).contains(&held), "{held}");
+    }
+
+    #[test]
+    fn bodies_are_bounded_for_each_who_sends_them() {
+        let admission = Admission::new();
+        let [vera, adam] = ["vera", "adam"].map(user);
+        let largest = body_limit(BodySize::Large);
+        let mut large = admission.body(BodyBudget::Known, &vera);
+        for bytes in [1, 1 << 20, largest] {
+            large.hold(bytes).unwrap();
+        }
+        assert!(admission.body(BodyBudget::Known, &vera).hold(1).is_err());
+        admission.body(BodyBudget::Known, &adam).hold(largest).unwrap();
+        drop(large);
+        admission.body(BodyBudget::Known, &vera).hold(largest).unwrap();
+    }
+}

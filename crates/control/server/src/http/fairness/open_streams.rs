@@ -1,0 +1,68 @@
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use icefield_spec::Name;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::oneshot;
+
+/// The streams of heartbeats that this server goes on answering: at most one for each node.
+///
+/// The limits on requests count a stream only once, however many lines it has. The newest one wins, because the machine of an older one
+/// may have died without closing it.
+#[derive(Debug, Default, Clone)]
+pub(crate) struct OpenStreams(Arc<Mutex<BTreeMap<Name, oneshot::Sender<()>>>>);
+
+/// A node's place among the [`OpenStreams`]. Dropping it frees the place.
+pub(crate) struct StreamPlace {
+    all: OpenStreams,
+    node: Name,
+    replaced: oneshot::Receiver<()>,
+}
+
+impl OpenStreams {
+    /// Takes the place of `node`, also from another stream.
+    pub(crate) fn take(&self, node: Name) -> StreamPlace {
+        let (sender, replaced) = oneshot::channel();
+        self.places().insert(node.clone(), sender);
+        StreamPlace { all: self.clone(), node, replaced }
+    }
+
+    fn places(&self) -> MutexGuard<'_, BTreeMap<Name, oneshot::Sender<()>>> {
+        self.0.lock()
+    }
+}
+
+impl StreamPlace {
+    /// Returns when another stream has taken the place.
+    pub(crate) async fn lost(mut self) {
+        let _ = (&mut self.replaced).await;
+    }
+}
+
+impl Drop for StreamPlace {
+    fn drop(&mut self) {
+        self.replaced.close();
+        let mut places = self.all.places();
+        // An entry that is still open belongs to a newer stream.
+        if places.get(&self.node).is_some_and(oneshot::Sender::is_closed) {
+            places.remove(&self.node);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[test]
+    fn the_newest_stream_of_a_node_stays_and_ended_ones_leave_nothing() {
+        let all = OpenStreams::default();
+        let [old, other, new] = ["n1", "n2", "n1"].map(|node| all.take(Name::new(node).unwrap()));
+        assert!(old.lost().now_or_never().is_some());
+        assert_eq!(all.places().len(), 2);
+        assert!([other, new].into_iter().all(|place| place.lost().now_or_never().is_none()));
+        assert!(all.places().is_empty());
+    }
+}

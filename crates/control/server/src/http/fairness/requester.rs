@@ -1,0 +1,60 @@
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+
+use axum::http::Extensions;
+use axum::http::request::Parts;
+use icefield_cluster::access::Caller;
+use icefield_listen::{ConnectionSlot, network};
+use icefield_spec::Name;
+
+use crate::http::app::App;
+use crate::http::auth::guard::{original_sender, token};
+use crate::http::error::Failure;
+use crate::http::limits::PROOF;
+
+/// The client that is charged for a request, as clients share a server's capacity.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) enum Requester {
+    /// A server, or anyone in a cluster without certificates. It has no limit of its own.
+    Trusted,
+    /// A node.
+    Node(Name),
+    /// A person or program with a user token.
+    User(Name),
+    /// Anyone else, by the address that [`network`] returns.
+    Stranger(IpAddr),
+}
+
+impl Requester {
+    /// Finds out who is charged for a request, according to this server's own state.
+    pub(crate) async fn of(app: &App, parts: &Parts) -> Self {
+        let state = app.group.state().await;
+        let peer = original_sender(app, &state, parts);
+        match Caller::of(&state.trust, &peer.presented, token(&parts.headers), app.clock.now()) {
+            Caller::Local | Caller::Server(_) => Self::Trusted,
+            Caller::Node(name) => Self::Node(name),
+            Caller::User { name, .. } => Self::User(name),
+            Caller::Nobody(_) => Self::Stranger(network(peer.from.parse().unwrap_or(Ipv4Addr::UNSPECIFIED.into()))),
+        }
+    }
+
+    /// True if the cluster knows the client.
+    pub(crate) fn is_known(&self) -> bool {
+        !matches!(self, Self::Stranger(_))
+    }
+
+    /// Moves the connection of a request out of those of strangers, if the request has proven who sends it.
+    pub(crate) fn claim_place(&self, extensions: &Extensions) -> Result<(), Failure> {
+        let Some(slot) = extensions.get::<Arc<ConnectionSlot>>() else { return Ok(()) };
+        let kept = match self {
+            Self::Trusted => slot.authenticate(None),
+            Self::Node(name) => slot.authenticate(Some(&format!("node/{name}"))),
+            Self::User(name) => slot.authenticate_user(&format!("user/{name}")),
+            Self::Stranger(_) => return Ok(()),
+        };
+        kept.map_err(|full| {
+            let seconds = PROOF.as_secs();
+            Failure::overloaded(format!("{} connections are open; this one ends within {seconds} seconds", full.slots))
+        })
+    }
+}

@@ -1,0 +1,64 @@
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::{Path, State};
+use axum::http::Uri;
+use icefield_api::{ClosurePeers, SCHEMA};
+use icefield_cluster::view::ClosureDistribution;
+use icefield_spec::Millis;
+use serde::Deserialize;
+
+use super::distribution_orders::Lineup;
+use crate::http::app::{App, name};
+use crate::http::error::Failure;
+use crate::http::watch;
+
+/// The time for which a lineup is reused: many nodes ask for the same closure at the same time.
+const GOOD: Millis = Millis::new(1_000);
+/// The length of the hash at the beginning of a store path's name.
+const HASH: usize = 32;
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct PeersQuery {
+    hash: String,
+}
+
+/// Returns the nodes from which a node may get a closure.
+pub(crate) async fn peers(
+    State(app): State<Arc<App>>,
+    Path(node): Path<String>,
+    uri: Uri,
+) -> Result<Json<ClosurePeers>, Failure> {
+    let node = name(&node)?;
+    let PeersQuery { hash } = watch::query(&uri)?;
+    if hash.len() != HASH || !hash.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit()) {
+        let message = format!("{hash:?} is not a store path's hash; write the first {HASH} characters of its name");
+        return Err(Failure::invalid(message));
+    }
+    let now = app.clock.now();
+    let state = app.group.state().await;
+    let recent = {
+        let mut lineups = app.lineups.lock();
+        lineups.retain(|_, lineup| now - lineup.made_at < GOOD);
+        // A node that got its replica since then has no place in it, and would fetch from the origin.
+        let is_usable =
+            |lineup: &&Lineup| lineup.version == state.version || lineup.distribution.path_for(&node).is_some();
+        lineups.get(&hash).filter(is_usable).map(|lineup| Arc::clone(&lineup.distribution))
+    };
+    let lineup = match recent {
+        Some(lineup) => lineup,
+        None => {
+            let lineup = Arc::new(app.leading.look(|seen| ClosureDistribution::new(&state, seen, &hash)).await?);
+            let kept = Lineup { made_at: now, version: state.version, distribution: Arc::clone(&lineup) };
+            app.lineups.lock().insert(hash, kept);
+            lineup
+        }
+    };
+    let path = lineup.path_for(&node).cloned();
+    let manifest = match &path {
+        Some(root) => super::closure_cache::find(&app, &state, root).await?,
+        None => None,
+    };
+    Ok(Json(ClosurePeers { schema: SCHEMA, path, manifest, peers: lineup.peers_for(&node) }))
+}

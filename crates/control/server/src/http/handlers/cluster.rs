@@ -1,0 +1,101 @@
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::Uri;
+use icefield_api::{Event, EventKind, Events, Line, NoteAnswer, NoteRequest, SCHEMA, Status};
+use icefield_cluster::{Command, view};
+
+use crate::http::app::App;
+use crate::http::auth::sender::Sender;
+use crate::http::blocking::blocking;
+use crate::http::error::Failure;
+use crate::http::reading::{Answer, Encoded, Read};
+use crate::http::watch::{self, IndexSource, Watch};
+use crate::http::write::JsonWrite;
+
+/// Returns the status of the cluster.
+pub(crate) async fn status(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Encoded<Status>, Failure> {
+    let watch: Watch = watch::query(&uri)?;
+    Read::new(&app, watch.stale).await?;
+    let index = || async {
+        let state = app.group.state().await;
+        match app.leading.look(|seen| view::status_index(&state, seen)).await {
+            Err(_) if watch.stale => Ok(state.version.get()),
+            index => Ok(index?),
+        }
+    };
+    watch.until(&app, IndexSource::StateAndObservations, index).await?;
+    let read = Read::after_wait(&app, watch.stale).await;
+    let servers = app.servers();
+    let stale = read.stale;
+    let look = move |state: &_, seen: Option<&_>| match seen {
+        Some(seen) => Some(Status { stale, ..view::status(state, seen, servers) }),
+        None => stale.map(|stale| view::stale_status(state, servers, stale)),
+    };
+    // A status has a row for each replica, so writing it takes long, and each one that is not written yet holds much memory.
+    let turn = Arc::clone(&app.status_turn).lock_owned().await;
+    let mut status = app.look_at_copy(Arc::clone(&read.state), look).await?.ok_or_else(Failure::not_leader)?;
+    blocking(move || {
+        let _turn = turn;
+        sender.scope(&read.state).restrict_status(&mut status);
+        for service in &mut status.services {
+            let declared = read.state.spec.as_ref().and_then(|spec| spec.services.get(&service.name));
+            service.size =
+                declared.and_then(|declared| app.monitoring.sizing(&read.state, &service.name, &declared.unit));
+        }
+        read.answer(status).encode()
+    })
+    .await
+}
+
+/// Returns the events, oldest first.
+pub(crate) async fn events(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Answer<Events>, Failure> {
+    let watch: Watch = watch::query(&uri)?;
+    Read::new(&app, watch.stale).await?;
+    watch
+        .until(&app, IndexSource::State, || async { Ok(sender.scope(&*app.group.state().await).last_event()) })
+        .await?;
+    let read = Read::after_wait(&app, watch.stale).await;
+    let events = read.state.events_after(watch.after().unwrap_or(0)).into_iter();
+    let events = events.filter(|event| sender.scope(&read.state).has_event(event)).map(Event::from).collect();
+    Ok(read.answer(Events { schema: SCHEMA, events, stale: read.stale }))
+}
+
+/// Adds an operator's note to the events.
+pub(crate) async fn note(
+    State(app): State<Arc<App>>,
+    JsonWrite(write, body): JsonWrite<NoteRequest>,
+) -> Result<Json<NoteAnswer>, Failure> {
+    let NoteRequest { text } = body.parse().await?;
+    check_note(&text).map_err(Failure::invalid)?;
+    let notes = vec![(EventKind::Note, "operator".to_owned(), text)];
+    let version = app.change(&write, Command::Note { at: app.clock.now(), notes }).await?;
+    Ok(Json(NoteAnswer { schema: SCHEMA, version }))
+}
+
+/// Checks that a note is a single line of plain text wherever it is shown. The error says what is wrong.
+fn check_note(text: &str) -> Result<(), String> {
+    match text.chars().find(|character| !Line::is_plain(*character)) {
+        _ if text.trim().is_empty() => Err("a note has a text".into()),
+        _ if text.len() > NoteRequest::LONGEST => {
+            Err(format!("a note has at most {} bytes, and this one {}", NoteRequest::LONGEST, text.len()))
+        }
+        Some(character) => Err(format!("a note is one line of plain text, without {:?}", character)),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_note_is_one_line() {
+        assert_eq!(check_note("deploying 42: größer"), Ok(()));
+        assert_eq!(check_note(&"x".repeat(1_024)), Ok(()));
+        for text in ["", "  ", "two\nlines", "\u{1b}[31mred", "a\u{2028}b", "\u{202e}turned", &"ä".repeat(513)] {
+            assert!(check_note(text).is_err(), "{text:?}");
+        }
+    }
+}

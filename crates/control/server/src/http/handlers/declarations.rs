@@ -1,0 +1,149 @@
+//! The declarations of teams beside the fleet's: an apply replaces one of them, and is checked together with all others.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use axum::extract::{Path, State};
+use axum::http::Uri;
+use icefield_api::{ApplyRequest, Declaration, ErrorBody, ErrorCode, HistoryEntry, PlanBasis, Releases, SCHEMA};
+use icefield_cluster::State as Agreed;
+use icefield_cluster::state::{Author, GitRefusal, Refusal};
+use icefield_spec::{DeclarationName, Name, Spec};
+
+use super::specs::{checked, invalid};
+use crate::http::app::App;
+use crate::http::auth::sender::Sender;
+use crate::http::error::Failure;
+use crate::http::reading::{Answer, Read};
+
+/// The most names that a refusal lists.
+const LISTED: usize = 20;
+
+/// Returns the releases of a declaration.
+pub(crate) async fn releases(
+    State(app): State<Arc<App>>,
+    sender: Sender,
+    Path(name): Path<String>,
+    uri: Uri,
+) -> Result<Answer<Releases>, Failure> {
+    let name: DeclarationName = name.parse().map_err(|error| Failure::invalid(format!("{error}")))?;
+    sender.author.check_team(Some(name.team())).map_err(Refusal::from)?;
+    let read = Read::of(&app, &uri).await?;
+    let releases = read.state.releases.of(&name).to_vec();
+    Ok(read.answer(Releases { schema: SCHEMA, releases }))
+}
+
+/// Leaves only the request's own part in its spec, under the names that the state has, and checks what needs no state.
+/// It waits for the process that runs the templates, so the caller must hold no lock.
+pub(crate) fn prepare(app: &App, request: &mut ApplyRequest) -> Result<(), Failure> {
+    let empty = Spec::empty(request.spec.cluster.clone());
+    let mut spec = std::mem::replace(&mut request.spec, empty);
+    spec.with_namespaces().map_err(|same| Failure::new(ErrorCode::InvalidSpec, same.to_string()))?;
+    if app.extras.is_local {
+        spec.make_gateways_local();
+    }
+    let Some(declaration) = &request.declaration else {
+        // A client may send the spec in force back with its changes. The fleet's part must hold without the others, which
+        // their teams can remove at any time.
+        let mut own = spec.into_part(None);
+        invalid(&app.templates.check(&mut own))?;
+        request.spec = checked(own, None)?;
+        return Ok(());
+    };
+    check_team_part(declaration, &spec)?;
+    invalid(&app.templates.check(&mut spec))?;
+    request.spec = spec;
+    Ok(())
+}
+
+/// Refuses a team's spec that has anything but services, jobs and log sinks of its own namespace.
+fn check_team_part(declaration: &Declaration, spec: &Spec) -> Result<(), Failure> {
+    let name = &declaration.name;
+    check_variables(&declaration.variables)?;
+    if *spec != spec.clone().into_workloads() {
+        let message = format!("{name} may declare only services, jobs and log sinks; the rest is the fleet's");
+        return Err(Failure::new(ErrorCode::InvalidSpec, message));
+    }
+    let workloads = spec.workloads().into_iter();
+    let outside = workloads.filter(|workload| !workload.namespace().is_some_and(|namespace| name.may_use(namespace)));
+    let details: Vec<String> = outside.take(LISTED).map(ToString::to_string).collect();
+    if details.is_empty() {
+        return Ok(());
+    }
+    let message = format!("{name} may declare only what is in its own namespace, and these are not");
+    Err(ErrorBody { code: ErrorCode::Forbidden, message, details }.into())
+}
+
+/// Refuses values for `var()` that are too large to be kept.
+pub(crate) fn check_variables<'a>(
+    variables: impl IntoIterator<Item = (&'a String, &'a String)>,
+) -> Result<(), Failure> {
+    match variables.into_iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() {
+        0..=Declaration::VARIABLES => Ok(()),
+        _ => Err(Failure::new(
+            ErrorCode::TooLarge,
+            format!("variables have at most {} KiB together", Declaration::VARIABLES >> 10),
+        )),
+    }
+}
+
+/// Returns the environment that the request's declaration may use.
+pub(crate) fn namespace(request: &ApplyRequest) -> Option<Name> {
+    request.part()?.namespace().ok()
+}
+
+/// True if the spec after the request has more than one part, or has had that before.
+pub(crate) fn is_shared(state: &Agreed, request: &ApplyRequest) -> bool {
+    request.declaration.is_some() || !state.releases.is_empty()
+}
+
+/// Returns the spec that the request leads to, with the numbers of replicas of the files, and checks it as a whole.
+pub(crate) fn whole_spec(state: &Agreed, request: &ApplyRequest, author: Option<&Author>) -> Result<Spec, Failure> {
+    if !is_shared(state, request) {
+        return Ok(request.spec.clone());
+    }
+    if let Some(name) = request.part() {
+        check_team(state, name, &request.spec, author)?;
+    }
+    let taken = state.spec.iter().flat_map(|spec| spec.declared_elsewhere(request.part(), &request.spec));
+    let details: Vec<String> =
+        taken.take(LISTED).map(|(name, owner)| format!("{name} is in {}", DeclarationName::describe(owner))).collect();
+    if !details.is_empty() && !request.take_over {
+        let message = "another declaration has these already; give them other names, or move them here with \
+                       `icefield apply --take-over`";
+        return Err(ErrorBody { code: ErrorCode::Conflict, message: message.into(), details }.into());
+    }
+    checked(state.with_part(request.part(), request.spec.clone()).map_err(Refusal::from)?, request.part())
+}
+
+/// Refuses a declaration of another team, one in another team's namespace, and one too many.
+fn check_team(state: &Agreed, name: &DeclarationName, spec: &Spec, author: Option<&Author>) -> Result<(), Failure> {
+    if let Some(author) = author {
+        state.check_team(Some(name.team()), author).map_err(Refusal::from)?;
+        let environment = name.namespace().ok();
+        let allowed = state.with_environments(author.namespaces.clone(), environment.as_ref());
+        let used: BTreeSet<&str> = spec.workloads().into_iter().filter_map(|workload| workload.namespace()).collect();
+        if let Some(foreign) = used.into_iter().find(|used| !allowed.is_empty() && !allowed.contains(*used)) {
+            let message = format!("the namespace {foreign} is another team's; give the branch another name");
+            return Err(Failure::new(ErrorCode::Forbidden, message));
+        }
+    }
+    let limit = state.spec.as_ref().map(|spec| spec.push_policy()).unwrap_or_default().declarations;
+    let others = state.releases.names().filter(|other| other.team() == name.team());
+    if state.releases.of(name).is_empty() && !spec.workloads().is_empty() && others.count() >= limit as usize {
+        return Err(Refusal::from(GitRefusal::Declarations { limit }).into());
+    }
+    Ok(())
+}
+
+/// Returns the basis of the request's plan. Specs of other declarations since then do not make it outdated.
+pub(crate) fn own_basis(state: &Agreed, request: &ApplyRequest) -> Option<PlanBasis> {
+    let mut basis = request.expect?;
+    if basis
+        .spec
+        .is_some_and(|planned| HistoryEntry::only_others_since(state.history.iter().rev(), planned, request.part()))
+    {
+        basis.spec = state.history.back().map(|entry| entry.revision);
+    }
+    Some(basis)
+}

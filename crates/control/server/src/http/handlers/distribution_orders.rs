@@ -1,0 +1,17 @@
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use icefield_api::StateVersion;
+use icefield_cluster::view::ClosureDistribution;
+use icefield_spec::Timestamp;
+
+/// The lineups that were made lately, by the hash at the beginning of the closure's path in the store.
+pub(crate) type Lineups = HashMap<String, Lineup>;
+
+/// The order in which nodes get a closure from each other, as it was at one time.
+pub(crate) struct Lineup {
+    pub(crate) made_at: Timestamp,
+    /// The version of the state that it was made from.
+    pub(crate) version: StateVersion,
+    pub(crate) distribution: Arc<ClosureDistribution>,
+}

@@ -1,0 +1,114 @@
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::{Path, State};
+use axum::http::Uri;
+use icefield_api::{EndpointChanges, EndpointMark, EndpointWatch, ErrorCode, ServiceEndpoints};
+use icefield_cluster::{EndpointCatalog, PreparedNews, view};
+use icefield_raft::Leader;
+use serde::Deserialize;
+use tokio::time::Instant;
+
+use crate::http::app::App;
+use crate::http::auth::sender::Sender;
+use crate::http::body::JsonBody;
+use crate::http::error::Failure;
+use crate::http::names::named;
+use crate::http::reading::{Answer, Read};
+use crate::http::watch::{LONGEST, Watch, query};
+
+/// The timeout for the first catalog, which is only made once somebody asks for it.
+const FIRST: Duration = Duration::from_secs(5);
+
+/// Returns the endpoints of a service's healthy replicas.
+pub(crate) async fn of_service(
+    State(app): State<Arc<App>>,
+    Path(service): Path<String>,
+    sender: Sender,
+    uri: Uri,
+) -> Result<Answer<ServiceEndpoints>, Failure> {
+    let watch: Watch = query(&uri)?;
+    let read = Read::new(&app, watch.stale).await?;
+    let service = named(&read.state, &service, &sender.author.namespaces)?;
+    let absent = || Failure::not_found(format!("there is no service {service}"));
+    if !read.state.services.contains_key(&service) {
+        return Err(absent());
+    }
+    if let Some(after) = watch.after()
+        && read.stale.is_none()
+    {
+        let is_news = |catalog: &EndpointCatalog| catalog.index_of(service.as_str()).is_some_and(|index| index > after);
+        let catalog = until(&app, watch.longest(), is_news).await?;
+        return Ok(read.answer(catalog.service(service.as_str()).ok_or_else(absent)?));
+    }
+    // A request that does not wait gets the current endpoints, not those that were last sent to watches.
+    let index = app.cataloguer.subscribe().borrow().as_ref().and_then(|catalog| catalog.index_of(service.as_str()));
+    let look = move |state: &_, seen: Option<&_>| seen.map(|seen| view::endpoints(state, seen, &service));
+    match app.look(Arc::clone(&read.state), look).await? {
+        Some(endpoints) => Ok(read.answer(ServiceEndpoints { index: index.unwrap_or(0), endpoints })),
+        None if read.stale.is_some() => {
+            let message = "only the leading server knows which replicas are healthy; ask without stale=true";
+            Err(Failure::new(ErrorCode::Conflict, message))
+        }
+        None => Err(Failure::not_leader()),
+    }
+}
+
+/// Waits for changes of the endpoints that an agent or another server follows.
+pub(crate) async fn watch(
+    State(app): State<Arc<App>>,
+    body: JsonBody<EndpointWatch>,
+) -> Result<Json<PreparedNews>, Failure> {
+    let watch = body.parse_in_turn(&app.compute_limit).await?;
+    app.relay.endpoints.watch(&app, watch).await.map(Json)
+}
+
+/// The query of a watch of all endpoints.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Changes {
+    after: Option<u64>,
+    #[serde(default)]
+    epoch: u64,
+    #[serde(default)]
+    wait: u64,
+}
+
+/// Returns the endpoints of all services, or only those that have changed.
+pub(crate) async fn all(State(app): State<Arc<App>>, uri: Uri) -> Result<Json<EndpointChanges>, Failure> {
+    let Changes { after, epoch, wait } = query(&uri)?;
+    let known = after.map(|index| EndpointMark { epoch, index });
+    Read::new(&app, false).await?;
+    let longest = Duration::from_millis(wait).min(LONGEST);
+    let catalog = until(&app, longest, |catalog| catalog.has_news(known)).await?;
+    Ok(Json(catalog.since(known)))
+}
+
+/// Waits until `is_news` accepts the catalog, but no longer than `longest`, and returns the catalog.
+async fn until(
+    app: &App,
+    longest: Duration,
+    is_news: impl Fn(&EndpointCatalog) -> bool,
+) -> Result<Arc<EndpointCatalog>, Failure> {
+    let first = Instant::now() + FIRST;
+    let until = Instant::now() + longest;
+    let mut catalogs = app.cataloguer.subscribe();
+    let mut leader = app.group.leader();
+    let mut ends = app.ends.clone();
+    loop {
+        let catalog = catalogs.borrow_and_update().clone();
+        let deadline = match catalog {
+            Some(catalog) if is_news(&catalog) || Instant::now() >= until => return Ok(catalog),
+            Some(_) => until,
+            None if Instant::now() >= first => return Err(Failure::not_leader()),
+            None => first,
+        };
+        tokio::select! {
+            _ = catalogs.changed() => {}
+            _ = leader.wait_for(|leader| !matches!(leader, Leader::Me(_))) => return Err(Failure::not_leader()),
+            _ = ends.wait_for(|ends| *ends) => return Err(Failure::ending()),
+            () = tokio::time::sleep_until(deadline) => {}
+        }
+    }
+}

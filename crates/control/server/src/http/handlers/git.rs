@@ -1,0 +1,234 @@
+//! The operations of the git endpoints: users, the host key, repositories and followed branches.
+
+use std::io::Read as _;
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::{Path, State};
+use icefield_api::{
+    ErrorCode, EventKind, Follow, FollowOutcome, FollowReport, FollowRequest, FollowStatus, Follows, GitCredential,
+    GitUser, HostKeySeed, Repositories, Repository, RepositoryChange, RepositoryStep, RoundAnswer, RoundStep, SCHEMA,
+    SSO_USER_PREFIX, SecretValue,
+};
+use icefield_cluster::access::{Caller, Credentials};
+use icefield_cluster::state::{Refusal, SecretId, SecretStep};
+use icefield_cluster::{Command, State as Agreed};
+use icefield_spec::{DeclarationName, GIT_HOST_KEY, RepositoryName, is_reserved_secret};
+
+use super::declarations::check_variables;
+use super::secrets::{failure, key_to_seal_with};
+use crate::http::app::{App, name, settle};
+use crate::http::auth::sender::Sender;
+use crate::http::body::JsonBody;
+use crate::http::error::Failure;
+use crate::http::write::JsonWrite;
+
+/// Returns the user that a key or a token belongs to.
+pub(crate) async fn identify(
+    State(app): State<Arc<App>>,
+    body: JsonBody<GitCredential>,
+) -> Result<Json<GitUser>, Failure> {
+    let state = app.state().await?;
+    let now = app.clock.now();
+    let found = match body.parse().await? {
+        GitCredential::SshKey(key) => {
+            state.trust.users.iter().find(|(_, user)| user.ssh_keys.contains(&key) && user.is_valid(now))
+        }
+        GitCredential::Token(token) => token.text().and_then(|token| state.trust.user(&token.parse().ok()?, now).ok()),
+    };
+    let (name, user) = found.ok_or_else(|| Failure::not_found("no user with a valid token has this key or token"))?;
+    Ok(Json(GitUser { name: name.clone(), role: user.role, namespaces: user.namespaces.clone() }))
+}
+
+/// Returns the secret of the host key, and creates it if there is none.
+pub(crate) async fn host_key(State(app): State<Arc<App>>) -> Result<Json<HostKeySeed>, Failure> {
+    let id = SecretId { namespace: None, name: name(GIT_HOST_KEY)? };
+    // Endpoints that start together must get the same one.
+    let _alone = app.apply_turn.lock().await;
+    let key = key_to_seal_with(&app).await?;
+    if let Some((_, version)) = app.state().await?.secrets.newest(&id) {
+        return Ok(Json(HostKeySeed { seed: key.open(&id.to_string(), &version.sealed).map_err(failure)? }));
+    }
+    let mut bytes = vec![0; 32];
+    let random = std::fs::File::open("/dev/urandom").and_then(|mut source| source.read_exact(&mut bytes));
+    random.map_err(|error| Failure::new(ErrorCode::Internal, format!("there are no random numbers: {error}")))?;
+    let seed = SecretValue::from(bytes);
+    let sealed = key.seal(&id.to_string(), &seed).map_err(failure)?;
+    let step = SecretStep::Set { id, sealed, by: "a git endpoint".into() };
+    settle(app.group.propose(Command::Secret { at: app.clock.now(), step }).await?)?;
+    Ok(Json(HostKeySeed { seed }))
+}
+
+/// Returns the repositories of the sender's namespaces.
+pub(crate) async fn repositories(State(app): State<Arc<App>>, sender: Sender) -> Result<Json<Repositories>, Failure> {
+    let state = app.state().await?;
+    let own = state.repositories.iter().filter(|(name, _)| sender.author.check_team(Some(&name.team)).is_ok());
+    let repositories = own.map(|(name, repository)| (name.clone(), Repository::clone(repository))).collect();
+    Ok(Json(Repositories { schema: SCHEMA, repositories }))
+}
+
+/// Returns a repository of the sender's namespaces.
+pub(crate) async fn repository(
+    State(app): State<Arc<App>>,
+    Path(name): Path<String>,
+    sender: Sender,
+) -> Result<Json<Repository>, Failure> {
+    let name = own_repository(&name, &sender)?;
+    Ok(Json(found(&*app.state().await?, &name)))
+}
+
+/// Takes a step of a push.
+pub(crate) async fn change(
+    State(app): State<Arc<App>>,
+    Path(name): Path<String>,
+    sender: Sender,
+    JsonWrite(write, body): JsonWrite<RepositoryChange>,
+) -> Result<Json<Repository>, Failure> {
+    // Endpoints trust the packs of a repository, because one of them has checked each.
+    if sender.presented == Credentials::Nothing {
+        return Err(Failure::new(ErrorCode::Forbidden, "a repository is changed by `git push` alone"));
+    }
+    let name = own_repository(&name, &sender)?;
+    app.group.state().await.check_team(Some(&name.team), &sender.author).map_err(Refusal::from)?;
+    let change: RepositoryChange = body.parse().await?;
+    let is_move = matches!(change.step, RepositoryStep::Move { .. });
+    let command = Command::Repository { at: app.clock.now(), name: name.clone(), by: sender.author.who, change };
+    // Only the moves of branches are worth an entry in the audit log.
+    if is_move {
+        app.change(&write, command).await?
+    } else {
+        settle(app.group.propose(command).await?)?
+    };
+    Ok(Json(found(&*app.group.state().await, &name)))
+}
+
+fn own_repository(name: &str, sender: &Sender) -> Result<RepositoryName, Failure> {
+    let name: RepositoryName = name.parse().map_err(|error| Failure::invalid(format!("{error}")))?;
+    sender.author.check_team(Some(&name.team)).map_err(Refusal::from)?;
+    Ok(name)
+}
+
+fn found(state: &Agreed, name: &RepositoryName) -> Repository {
+    state.repositories.get(name).map(|repository| Repository::clone(repository)).unwrap_or_default()
+}
+
+/// Returns the followed branches: all for a server, and those of their namespaces for users.
+pub(crate) async fn follows(State(app): State<Arc<App>>, sender: Sender) -> Result<Json<Follows>, Failure> {
+    Ok(Json(visible_follows(&app, &*app.state().await?, &sender)))
+}
+
+fn visible_follows(app: &App, state: &Agreed, sender: &Sender) -> Follows {
+    let is_visible = |status: &&FollowStatus| {
+        let team = status.declaration.as_ref().map(DeclarationName::team);
+        !matches!(sender.caller, Caller::Node(_)) && sender.author.check_team(team).is_ok()
+    };
+    Follows {
+        schema: SCHEMA,
+        now: app.clock.now(),
+        follows: state.follows.iter().filter(is_visible).cloned().collect(),
+    }
+}
+
+/// Begins, changes or ends the following of a branch.
+pub(crate) async fn set_follow(
+    State(app): State<Arc<App>>,
+    sender: Sender,
+    JsonWrite(write, body): JsonWrite<FollowRequest>,
+) -> Result<Json<Follows>, Failure> {
+    let request: FollowRequest = body.parse().await?;
+    request.follow.as_ref().map_or(Ok(()), check_follow)?;
+    let user = match &sender.caller {
+        Caller::User { name, .. } if request.follow.is_some() && name.as_str().starts_with(SSO_USER_PREFIX) => {
+            let message = "a followed branch is deployed with your rights, which expire with this session; use a token from \
+                           `icefield token create`";
+            return Err(Failure::new(ErrorCode::Forbidden, message));
+        }
+        Caller::User { name, .. } => Some(name.clone()),
+        _ => None,
+    };
+    app.change(&write, Command::Follow { at: app.clock.now(), user, change: request }).await?;
+    Ok(Json(visible_follows(&app, &*app.group.state().await, &sender)))
+}
+
+fn check_follow(follow: &Follow) -> Result<(), Failure> {
+    check_variables(&follow.variables)?;
+    if follow.every < Follow::OFTEN {
+        return Err(Failure::invalid(format!(
+            "a branch is fetched at most every {}; a webhook is faster",
+            Follow::OFTEN
+        )));
+    }
+    if follow.review.as_ref() == Some(&follow.branch) {
+        return Err(Failure::invalid("the branch for review must be another one than the followed one"));
+    }
+    let is_part = |part: &str| !matches!(part, "" | "." | "..") && !part.contains(char::is_control);
+    if !follow.folder.is_empty() && !follow.folder.split('/').all(is_part) {
+        return Err(Failure::invalid("the folder is a path within the repository, like deploy/shop"));
+    }
+    Ok(())
+}
+
+/// Takes a step of a followed branch's round.
+pub(crate) async fn step_round(
+    State(app): State<Arc<App>>,
+    body: JsonBody<RoundStep>,
+) -> Result<Json<RoundAnswer>, Failure> {
+    let mut step: RoundStep = body.parse().await?;
+    let before = app.state().await?;
+    let at = app.clock.now();
+    let mut answer = RoundAnswer { status: None, credentials: None };
+    let mut notes = Vec::new();
+    match &mut step {
+        // Strangers call webhooks, so only a call that changes something may reach the log.
+        RoundStep::Wake { hook } => match before.follows.iter().find(|status| status.follow.hook == *hook) {
+            None => return Err(Failure::not_found("there is no such webhook")),
+            Some(status) if status.due <= at => return Ok(Json(answer)),
+            Some(_) => {}
+        },
+        RoundStep::Claim { .. } => {}
+        RoundStep::Report { declaration, report, .. } => {
+            report.details.truncate(FollowReport::DETAILS);
+            report.at = at;
+            notes.extend(before.follow_of(declaration.as_ref()).and_then(|status| news(status, report)));
+        }
+    }
+    let claimed = if let RoundStep::Claim { declaration, .. } = &step { Some(declaration.clone()) } else { None };
+    settle(app.group.propose(Command::Round { at, step }).await?)?;
+    if !notes.is_empty() {
+        app.group.propose(Command::Note { at, notes }).await?;
+    }
+    let state = app.group.state().await;
+    if let Some(status) = claimed.and_then(|declaration| state.follow_of(declaration.as_ref())) {
+        answer = RoundAnswer { credentials: credentials(&app, &state, status)?, status: Some(status.clone()) };
+    }
+    Ok(Json(answer))
+}
+
+/// Opens the secret with the login for a followed repository; `None` if it needs none, or the secret is missing.
+fn credentials(app: &App, state: &Agreed, status: &FollowStatus) -> Result<Option<SecretValue>, Failure> {
+    let Some(name) = status.follow.credentials.clone().filter(|name| !is_reserved_secret(name)) else {
+        return Ok(None);
+    };
+    let id = SecretId { namespace: status.declaration.as_ref().map(|declaration| declaration.team().clone()), name };
+    let (Some((_, version)), Some(key)) = (state.secrets.newest(&id), app.vault.cluster_key(state).map_err(failure)?)
+    else {
+        return Ok(None);
+    };
+    key.open(&id.to_string(), &version.sealed).map(Some).map_err(failure)
+}
+
+/// Returns the event for a round whose outcome is new.
+fn news(status: &FollowStatus, report: &FollowReport) -> Option<(EventKind, String, String)> {
+    let is_same = |last: &FollowReport| {
+        let was = if last.outcome == FollowOutcome::Healed { FollowOutcome::InSync } else { last.outcome };
+        (was, &last.fetched) == (report.outcome, &report.fetched)
+    };
+    if status.report.as_ref().is_some_and(is_same) {
+        return None;
+    }
+    let subject = status.declaration.as_ref().map_or_else(|| "fleet".into(), ToString::to_string);
+    let commit = report.fetched.as_ref().map_or_else(String::new, |commit| format!(" at {}", commit.short()));
+    let reason = report.details.first().map_or_else(String::new, |line| format!(": {}", line.as_str()));
+    let message = format!("branch {}{commit}: {}{reason}", status.follow.branch, report.outcome.words());
+    Some((EventKind::Note, format!("follow {subject}"), message))
+}

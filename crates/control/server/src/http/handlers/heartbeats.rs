@@ -1,0 +1,169 @@
+//! The heartbeats of agents: full reports, and confirmations of the last one, singly or in a stream.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::{Path, State};
+use axum::response::{IntoResponse, Response};
+use futures_util::StreamExt;
+use futures_util::stream::{iter, unfold};
+use icefield_api::{
+    Alive, ErrorCode, Heartbeat, HeartbeatLines, HeartbeatReply, NodeAnswer, NodeMessage, RelayAnswer, RelayBatch,
+};
+use icefield_cluster::access::Caller;
+use icefield_cluster::observe::check_reach;
+use icefield_raft::Leader;
+use icefield_spec::Name;
+use tokio::time::{Instant, sleep_until};
+
+use crate::http::app::{App, name};
+use crate::http::auth::sender::Sender;
+use crate::http::body::JsonBody;
+use crate::http::error::Failure;
+use crate::http::peer::duplex::RequestLines;
+use crate::relay::leaders_reply;
+
+/// The most nodes of a fleet whose agents are sent to the leader. Followers get too few heartbeats from so few to fill batches, so
+/// their detour only doubles the work.
+const FEW_NODES: usize = 500;
+
+/// Processes an agent's report.
+pub(crate) async fn report(
+    State(app): State<Arc<App>>,
+    Path(node): Path<String>,
+    sender: Sender,
+    body: JsonBody<Heartbeat>,
+) -> Result<Json<HeartbeatReply>, Failure> {
+    let node = name(&node)?;
+    let bytes = body.bytes();
+    let mut heartbeat = body.parse_in_turn(&app.report_limit).await?;
+    check_reach(&*app.group.state().await, &node, &mut heartbeat, &sender.author.from)
+        .map_err(|refusal| Failure::invalid(refusal.to_string()))?;
+    let reply = pass_on(&app, node, NodeMessage::Report(Box::new(heartbeat)), bytes).await?;
+    Ok(Json(complete(&app, reply).await))
+}
+
+/// Records that an agent's last report is still true.
+pub(crate) async fn alive(
+    State(app): State<Arc<App>>,
+    Path(node): Path<String>,
+    body: JsonBody<Alive>,
+) -> Result<Json<HeartbeatReply>, Failure> {
+    let node = name(&node)?;
+    let bytes = body.bytes();
+    confirm(&app, &node, body.parse().await?, bytes).await.map(Json)
+}
+
+/// Does the same for each line of the body, and answers each with a line. It ends the node's earlier stream.
+///
+/// The answer simply ends where there is more to say. The agent then repeats its heartbeat as a request of its own, which has the
+/// errors and the limits of all others.
+pub(crate) async fn stream(
+    State(app): State<Arc<App>>,
+    Path(node): Path<String>,
+    sender: Sender,
+    body: Body,
+) -> Result<Response, Failure> {
+    let node = name(&node)?;
+    let mut ends = app.ends.clone();
+    let place = app.open_streams.take(node.clone());
+    let mut heartbeats = StreamedHeartbeats {
+        node,
+        app,
+        sender,
+        body: RequestLines::new(body),
+        lines: HeartbeatLines::default(),
+        earliest: Instant::now(),
+    };
+    let Some(first) = heartbeats.answer_next().await? else { return Ok(().into_response()) };
+    let rest = unfold(heartbeats, async |mut heartbeats| Some((heartbeats.answer_next().await.ok()??, heartbeats)));
+    let end = async move {
+        tokio::select! {
+            _ = ends.wait_for(|ends| *ends) => {}
+            () = place.lost() => {}
+        }
+    };
+    let answers = iter([first]).chain(rest.take_until(end));
+    Ok(Body::from_stream(answers.map(Ok::<_, Infallible>)).into_response())
+}
+
+/// The heartbeats in the body of one request.
+struct StreamedHeartbeats {
+    app: Arc<App>,
+    node: Name,
+    sender: Sender,
+    body: RequestLines,
+    lines: HeartbeatLines,
+    /// The time before which the next heartbeat is not answered.
+    earliest: Instant,
+}
+
+impl StreamedHeartbeats {
+    /// The most bytes of a heartbeat's line.
+    const LONGEST: usize = 1 << 10;
+    /// The shortest time between two answers. The limits on requests count a stream only once.
+    const APART: Duration = Duration::from_millis(10);
+
+    /// Waits for the next heartbeat, and returns the line that answers it; `None` if the stream has to end.
+    async fn answer_next(&mut self) -> Result<Option<Vec<u8>>, Failure> {
+        let line = self.body.next(Self::LONGEST).await?;
+        let now = Instant::now();
+        if now < self.earliest {
+            sleep_until(self.earliest).await;
+        }
+        self.earliest = self.earliest.max(now) + Self::APART;
+        let alive = self
+            .lines
+            .read_heartbeat(&line)
+            .map_err(|error| Failure::invalid(format!("a line of the body is no heartbeat: {error}")))?;
+        // The machine may have been removed since the stream began.
+        let Sender { caller, presented, .. } = &self.sender;
+        if Caller::of(&self.app.group.state().await.trust, presented, None, self.app.clock.now()) != *caller {
+            return Ok(None);
+        }
+        let reply = confirm(&self.app, &self.node, alive, line.len()).await?;
+        // Endpoints can be large, and nobody is charged for the memory of an unread line.
+        Ok(reply.endpoints.is_empty().then(|| self.lines.write_reply(reply).ok()).flatten())
+    }
+}
+
+/// Answers a confirmation of `bytes` bytes.
+async fn confirm(app: &App, node: &Name, alive: Alive, bytes: usize) -> Result<HeartbeatReply, Failure> {
+    let reply = if let Some(reply) = app.relay.own_reply(app, node, &alive).await {
+        reply
+    } else if let Some(reply) = leaders_reply(app, node, alive).await {
+        reply
+    } else {
+        pass_on(app, node.clone(), NodeMessage::Alive(alive), bytes).await?
+    };
+    Ok(complete(app, reply).await)
+}
+
+async fn pass_on(app: &App, node: Name, message: NodeMessage, bytes: usize) -> Result<HeartbeatReply, Failure> {
+    match app.relay.pass_on(app, node, message, bytes).await? {
+        NodeAnswer::Heard(reply) | NodeAnswer::Vouched(reply) => Ok(*reply),
+        _ => Err(Failure::new(ErrorCode::Internal, "the leader has not answered the heartbeat")),
+    }
+}
+
+/// Adds the parts of an answer that depend on the server that gives it.
+async fn complete(app: &App, reply: HeartbeatReply) -> HeartbeatReply {
+    let state = app.group.state().await;
+    let is_small = state.nodes.len().max(state.trust.enrolled.len()) <= FEW_NODES;
+    let leader = match &*app.group.leader().borrow() {
+        Leader::Other(member) if is_small => Some(member.api.clone()),
+        _ => None,
+    };
+    HeartbeatReply { time: Some(app.clock.reading()), leader, ..reply }
+}
+
+/// Answers the messages that another server passes on.
+pub(crate) async fn relay(
+    State(app): State<Arc<App>>,
+    body: JsonBody<RelayBatch>,
+) -> Result<Json<RelayAnswer>, Failure> {
+    crate::relay::answer(&app, body.parse().await?).await.map(Json)
+}

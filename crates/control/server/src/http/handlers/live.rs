@@ -1,0 +1,257 @@
+//! The operations for the dashboard: the live view, one service, the caller, and the evaluation of files.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::{Path, State};
+use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
+use axum::response::{IntoResponse, Response};
+use futures_util::stream::unfold;
+use icefield_api::{
+    CallerStatus, ErrorCode, EvaluateAnswer, EvaluateRequest, LiveNode, LiveService, LiveUpdate, NodeReplicas,
+    NodeStatus, ReplicaState, Role, RolloutState, ServiceDetail, ServiceStatus, Status,
+};
+use icefield_cluster::access::{Caller, Scope};
+use icefield_cluster::view;
+use icefield_spec::Name;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use crate::http::app::App;
+use crate::http::auth::sender::Sender;
+use crate::http::blocking::blocking;
+use crate::http::body::JsonBody;
+use crate::http::error::Failure;
+use crate::http::names::readable;
+use crate::monitoring::Latest;
+
+/// The interval at which changes are looked for.
+const LOOK: Duration = Duration::from_millis(100);
+/// The longest silence of a stream. A browser that hears nothing for longer connects again.
+const SILENCE: Duration = Duration::from_secs(10);
+
+/// The newest view, which all viewers share. It is made only while somebody watches.
+#[derive(Default)]
+pub(crate) struct LiveView(Mutex<Option<MadeView>>);
+
+struct MadeView {
+    view: Arc<LiveUpdate>,
+    /// The index of the status and the step that it was made from.
+    from: (u64, Arc<Latest>),
+    /// The time until which it is not made again, whatever changes.
+    until: Instant,
+}
+
+impl LiveView {
+    async fn newest(&self, app: &App) -> Result<Arc<LiveUpdate>, Failure> {
+        let mut made = self.0.lock().await;
+        if let Some(made) = made.as_ref().filter(|made| Instant::now() < made.until) {
+            return Ok(Arc::clone(&made.view));
+        }
+        let start = Instant::now();
+        let state = app.group.state().await;
+        let latest = app.monitoring.latest();
+        let index = app.leading.look(|seen| view::status_index(&state, seen)).await?;
+        let view = match made.take() {
+            Some(MadeView { view, from, .. }) if from.0 == index && Arc::ptr_eq(&from.1, &latest) => view,
+            _ => {
+                let last_event = state.last_event;
+                let measured = Arc::clone(&latest);
+                let status = app.status(state).await?;
+                blocking(move || Arc::new(whole_view(status, &measured, last_event))).await?
+            }
+        };
+        // However large the fleet is, viewers take at most a quarter of a core.
+        let until = start + (start.elapsed() * 4).max(LOOK / 2);
+        Ok(Arc::clone(&made.insert(MadeView { view, from: (index, latest), until }).view))
+    }
+}
+
+fn percent(used: f32, all: f32) -> u8 {
+    (used / all.max(f32::MIN_POSITIVE) * 100.0).round() as u8
+}
+
+fn whole_view(status: Status, latest: &Latest, last_event: u64) -> LiveUpdate {
+    let mut replicas: BTreeMap<&Name, BTreeMap<ReplicaState, u32>> = BTreeMap::new();
+    for replica in status.services.iter().flat_map(|service| &service.replicas) {
+        if let Some(node) = &replica.node {
+            *replicas.entry(node).or_default().entry(replica.state).or_default() += 1;
+        }
+    }
+    let node = |node: &NodeStatus| {
+        let cpu = node.cpu.millis() as f32;
+        let memory = node.memory.get() as f32;
+        let load = latest.loads.get(&node.name);
+        let live = LiveNode {
+            zone: node.labels.get("zone").cloned(),
+            state: node.state,
+            load: load.map(|load| {
+                [percent(load.cpu * 1e3, cpu), percent(load.memory, memory), percent(load.disk.unwrap_or(0.0), 1.0)]
+            }),
+            reserved: [percent(node.cpu_used.millis() as f32, cpu), percent(node.memory_used.get() as f32, memory)],
+            replicas: replicas.remove(&node.name).unwrap_or_default(),
+        };
+        (node.name.clone(), Some(live))
+    };
+    let service = |service: &ServiceStatus| {
+        let troubled = service.replicas.iter().filter(|replica| replica.state != ReplicaState::Healthy);
+        let requests = latest.requests.get(&service.name).into_iter().flatten();
+        let [requests, errors] = requests.fold([0.0; 2], |sum, step| [sum[0] + step[0], sum[1] + step[1]]);
+        let live = LiveService {
+            revision: service.revision,
+            desired: service.desired,
+            healthy: service.healthy,
+            updated: service.updated,
+            restarts: service.replicas.iter().fold(0, |sum: u32, replica| sum.saturating_add(replica.restarts)),
+            rollout: service.rollout.clone().filter(|rollout| rollout.state != RolloutState::Done),
+            problem: troubled
+                .filter_map(|replica| replica.message.as_deref())
+                .map(|message| message.chars().take(300).collect())
+                .next(),
+            errors: (requests > 0.0).then(|| (errors / requests * 1e3).round() as u16),
+            alert: latest.alerts.get(&service.name).copied(),
+        };
+        (service.name.clone(), Some(live))
+    };
+    let nodes = status.nodes.iter().map(node).collect();
+    let services = status.services.iter().map(service).collect();
+    LiveUpdate {
+        cluster: status.cluster,
+        servers: status.servers,
+        conditions: status.conditions,
+        last_event,
+        nodes,
+        services,
+    }
+}
+
+fn changed<K: Ord + Clone, V: PartialEq + Clone>(
+    before: &BTreeMap<K, Option<V>>,
+    after: &BTreeMap<K, Option<V>>,
+) -> BTreeMap<K, Option<V>> {
+    let gone = before.keys().filter(|key| !after.contains_key(*key)).map(|key| (key.clone(), None));
+    let new = after
+        .iter()
+        .filter(|(key, value)| before.get(*key) != Some(*value))
+        .map(|(key, value)| (key.clone(), value.clone()));
+    gone.chain(new).collect()
+}
+
+/// Returns the server-sent event that leads from one view to the next.
+fn event(scope: Scope<'_>, before: Option<&LiveUpdate>, after: &LiveUpdate) -> String {
+    const MAX_CONDITIONS: usize = 100;
+    let mut services =
+        before.map_or_else(|| after.services.clone(), |before| changed(&before.services, &after.services));
+    services.retain(|name, _| scope.has(name));
+    let update = LiveUpdate {
+        nodes: before.map_or_else(|| after.nodes.clone(), |before| changed(&before.nodes, &after.nodes)),
+        services,
+        cluster: after.cluster.clone(),
+        servers: after.servers.clone(),
+        conditions: after
+            .conditions
+            .iter()
+            .filter(|one| scope.has_condition(one))
+            .take(MAX_CONDITIONS)
+            .cloned()
+            .collect(),
+        last_event: after.last_event.min(scope.last_event()),
+    };
+    format!("data: {}\n\n", serde_json::to_string(&update).unwrap_or_default())
+}
+
+/// Follows the cluster until this server no longer leads. Nothing is queued: a viewer that is slow gets larger steps.
+pub(crate) async fn follow(State(app): State<Arc<App>>, sender: Sender) -> Result<Response, Failure> {
+    app.state().await?;
+    let events = unfold(None, move |sent: Option<Arc<LiveUpdate>>| {
+        let app = Arc::clone(&app);
+        let sender = sender.clone();
+        async move {
+            let start = Instant::now();
+            while !*app.ends.borrow() {
+                let newest = app.live.newest(&app).await.ok()?;
+                if !sent.as_ref().is_some_and(|sent| Arc::ptr_eq(sent, &newest)) {
+                    let state = app.group.state().await;
+                    return blocking(move || {
+                        (Ok::<_, Infallible>(event(sender.scope(&state), sent.as_deref(), &newest)), Some(newest))
+                    })
+                    .await
+                    .ok();
+                }
+                if start.elapsed() > SILENCE {
+                    // A leader that is cut off would go on showing a cluster that it no longer knows.
+                    tokio::time::timeout(SILENCE, app.state()).await.ok()?.ok()?;
+                    return Some((Ok(":\n\n".into()), sent));
+                }
+                tokio::time::sleep(LOOK).await;
+            }
+            None
+        }
+    });
+    Ok(([(CONTENT_TYPE, "text/event-stream"), (CACHE_CONTROL, "no-store")], Body::from_stream(events)).into_response())
+}
+
+/// Returns the status of one service, with the programs of its revisions.
+pub(crate) async fn service(
+    State(app): State<Arc<App>>,
+    Path(service): Path<String>,
+    sender: Sender,
+) -> Result<Json<ServiceDetail>, Failure> {
+    let state = app.state().await?;
+    let name = readable(&state, &service, &sender)?;
+    let record = state.services.get(&name).ok_or_else(|| Failure::not_found(format!("there is no service {name}")))?;
+    let units = record.units.iter().map(|(revision, planned)| (*revision, Arc::clone(&planned.unit))).collect();
+    let update = state.spec.as_ref().and_then(|spec| spec.services.get(&name)).map(|service| service.update.clone());
+    let status = app.look(state, move |state, seen| view::services(state, seen?, [&name]).pop()).await?;
+    Ok(Json(ServiceDetail { status: status.ok_or_else(Failure::not_leader)?, units, update }))
+}
+
+/// Lists the replicas on a node.
+pub(crate) async fn node_replicas(
+    State(app): State<Arc<App>>,
+    sender: Sender,
+    Path(node): Path<String>,
+) -> Result<Json<NodeReplicas>, Failure> {
+    let node = crate::http::app::name(&node)?;
+    let state = app.state().await?;
+    let replicas =
+        app.look(Arc::clone(&state), move |state, seen| Some(view::replicas_on(state, seen?, &node))).await?;
+    let mut replicas = replicas.ok_or_else(Failure::not_leader)?;
+    replicas.retain(|(service, _)| sender.scope(&state).has(service));
+    Ok(Json(NodeReplicas { replicas }))
+}
+
+/// Returns the caller's name and rights.
+pub(crate) async fn caller(sender: Sender) -> Result<Json<CallerStatus>, Failure> {
+    Ok(Json(match sender.caller {
+        Caller::User { name, role, .. } => {
+            CallerStatus { name: Some(name), role, namespaces: sender.author.namespaces }
+        }
+        _ => CallerStatus { name: None, role: Role::Admin, namespaces: sender.author.namespaces },
+    }))
+}
+
+/// Evaluates files.
+pub(crate) async fn evaluate(
+    State(app): State<Arc<App>>,
+    sender: Sender,
+    body: JsonBody<EvaluateRequest>,
+) -> Result<Json<EvaluateAnswer>, Failure> {
+    let evaluator =
+        app.extras.evaluator.ok_or_else(|| Failure::new(ErrorCode::Unsupported, "this server evaluates no files"))?;
+    let request = body.parse().await?;
+    let state = app.state().await?;
+    // Each evaluation may take much memory. The lock goes with the thread, which a client that leaves does not end.
+    let turn = Arc::clone(&app.evaluation_turn)
+        .try_lock_owned()
+        .map_err(|_| Failure::overloaded("another file is being evaluated"))?;
+    let evaluate = move || {
+        let _turn = turn;
+        evaluator(request, state.spec.as_ref().map(|spec| sender.scope(&state).spec(spec)))
+    };
+    blocking(evaluate).await.map(Json)
+}

@@ -1,0 +1,279 @@
+//! Single sign-on: its configuration, and the exchange of OpenID Connect grants for session tokens.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::State;
+use icefield_api::{
+    DeviceAuthorization, Done, ErrorCode, Line, LoginGrant, LoginOptions, LoginRequest, LoginResponse, Rights, Role,
+    SCHEMA, SSO_USER_PREFIX, SecretValue, SessionToken, SsoConfig, TokenProof, TrustedIssuer, UserProvider,
+};
+use icefield_cluster::Command;
+use icefield_cluster::state::{Author, Secret, SsoSession, TrustStep, UserRecord};
+use icefield_listen::network;
+use icefield_pki::UserToken;
+use icefield_spec::{Name, Revision, SSO_CLIENT_SECRET};
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio::time::Instant;
+
+use super::enroll::no_trust;
+use super::trust::{change_trust, check_new_team};
+use crate::http::app::{App, name, settle};
+use crate::http::auth::guard::audit_refusal;
+use crate::http::auth::sender::Sender;
+use crate::http::body::JsonBody;
+use crate::http::error::{Failure, Rejection};
+use crate::http::write::JsonWrite;
+use crate::monitoring::secret;
+use crate::oidc::{self, DevicePoll, OidcError, UserLogin};
+
+/// Limits the requests that unauthenticated clients make this server send to the provider, which has rate limits of its own.
+#[derive(Default)]
+pub(crate) struct Logins(Mutex<Vec<(Instant, IpAddr)>>);
+
+impl Logins {
+    const WINDOW: Duration = Duration::from_secs(5);
+    const MAX_IN_TOTAL: usize = 500;
+    const MAX_PER_NETWORK: usize = 10;
+
+    /// Counts a request from the IP address `from`, or refuses it.
+    fn admit(&self, from: &str) -> Result<(), Failure> {
+        let source = network(from.parse().unwrap_or(Ipv4Addr::UNSPECIFIED.into()));
+        let mut recent = self.0.lock();
+        recent.retain(|(at, _)| at.elapsed() < Self::WINDOW);
+        let own = recent.iter().filter(|(_, other)| *other == source).count();
+        if recent.len() >= Self::MAX_IN_TOTAL || own >= Self::MAX_PER_NETWORK {
+            return Err(Failure::overloaded("too many logins"));
+        }
+        recent.push((Instant::now(), source));
+        Ok(())
+    }
+}
+
+/// Returns the single sign-on configuration.
+pub(crate) async fn config(State(app): State<Arc<App>>) -> Result<Json<SsoConfig>, Failure> {
+    Ok(Json(SsoConfig::clone(&app.state().await?.trust.sso)))
+}
+
+/// Replaces the single sign-on configuration.
+pub(crate) async fn configure(
+    State(app): State<Arc<App>>,
+    JsonWrite(write, body): JsonWrite<SsoConfig>,
+) -> Result<Json<Done>, Failure> {
+    let config: SsoConfig = body.parse().await?;
+    config.validate().map_err(Failure::invalid)?;
+    let state = app.state().await?;
+    config.namespaces().try_for_each(|team| check_new_team(&state, team))?;
+    // Known issuers are not contacted, so that a binding can be removed while its provider is down.
+    let known: BTreeSet<&str> = state.trust.sso.issuers().map(|issuer| issuer.url).collect();
+    let wanted: BTreeSet<&str> = config.issuers().map(|issuer| issuer.url).collect();
+    for issuer in &wanted - &known {
+        app.discovery.get(&app.monitoring.outside, issuer).await?;
+    }
+    change_trust(&app, &write, TrustStep::ConfigureSso { config: config.into() }).await?;
+    Ok(Json(Done { schema: SCHEMA }))
+}
+
+/// Returns the URL at which a login in a browser begins.
+pub(crate) async fn options(State(app): State<Arc<App>>) -> Result<Json<LoginOptions>, Failure> {
+    let authorization_url = match &app.group.state().await.trust.sso.users {
+        Some(provider) => Some(user_login(&app, provider).await?.authorization_url()?),
+        None => None,
+    };
+    Ok(Json(LoginOptions { authorization_url }))
+}
+
+/// Starts a login with a device code.
+pub(crate) async fn authorize_device(
+    State(app): State<Arc<App>>,
+    sender: Sender,
+) -> Result<Json<DeviceAuthorization>, Failure> {
+    app.logins.admit(&sender.author.from)?;
+    let config = Arc::clone(&app.group.state().await.trust.sso);
+    Ok(Json(user_login(&app, user_provider(&config)?).await?.authorize_device().await?))
+}
+
+/// Exchanges a grant for a session token.
+pub(crate) async fn log_in(
+    State(app): State<Arc<App>>,
+    sender: Sender,
+    body: JsonBody<LoginRequest>,
+) -> Result<Json<LoginResponse>, Failure> {
+    let request: LoginRequest = body.parse().await?;
+    if !matches!(request.grant, LoginGrant::IdToken { .. }) {
+        app.logins.admit(&sender.author.from)?;
+    }
+    exchange(&app, request, &sender.author).await.map(Json).inspect_err(|failure| {
+        // Anybody can get a valid ID token from a public provider, so even verified identities share the anonymous budget.
+        audit_refusal(&app, &Rejection::Forbidden(failure.message().into()), sender.author.clone());
+    })
+}
+
+async fn exchange(app: &App, request: LoginRequest, author: &Author) -> Result<LoginResponse, Failure> {
+    let config = Arc::clone(&app.group.state().await.trust.sso);
+    let is_ci = matches!(request.grant, LoginGrant::IdToken { .. });
+    let (issuer, claims): (TrustedIssuer<'_>, _) = match request.grant {
+        LoginGrant::AuthorizationCode { code, verifier, redirect_uri } => {
+            let provider = user_provider(&config)?;
+            (provider.into(), user_login(app, provider).await?.exchange_code(code, verifier, redirect_uri).await?)
+        }
+        LoginGrant::DeviceCode { code, interval } => {
+            let provider = user_provider(&config)?;
+            match user_login(app, provider).await?.poll_device(code, interval).await? {
+                DevicePoll::Approved(claims) => (provider.into(), claims),
+                DevicePoll::Pending(interval) => return Ok(LoginResponse::Pending { interval }),
+            }
+        }
+        LoginGrant::IdToken { token } => {
+            let issuer = oidc::select_provider(&config.ci, &token)?.into();
+            (issuer, oidc::verify(app, issuer, &token, None).await?)
+        }
+    };
+    let role = request.role;
+    let (rights, bindings) = issuer.rights(&claims, role).ok_or_else(|| no_binding(issuer, &claims, role))?;
+    let identity = if is_ci { Identity::ci(&rights, &bindings) } else { Identity::person(&claims) };
+    let session = open_session(app, issuer, &identity, rights, bindings).await?;
+    let subject = Line::from(format!("{} at {}", display_name(&claims), issuer.url));
+    let author = Author {
+        who: format!("user {}", session.user),
+        subject: subject.chars().take(Author::SUBJECT).collect(),
+        ..author.clone()
+    };
+    app.audit(author.facts(None, format!("logged in as {}", session.rights))).await?;
+    Ok(LoginResponse::Granted(session))
+}
+
+fn user_provider(config: &SsoConfig) -> Result<&UserProvider, Failure> {
+    config.users.as_ref().ok_or_else(|| Failure::not_found("this cluster has no single sign-on for users"))
+}
+
+async fn user_login<'a>(app: &'a App, provider: &'a UserProvider) -> Result<UserLogin<'a>, Failure> {
+    let secret = secret(app, &name(SSO_CLIENT_SECRET)?).await.ok();
+    let secret = secret.as_ref().and_then(SecretValue::text).map(str::trim);
+    Ok(UserLogin::new(app, provider, secret).await?)
+}
+
+async fn open_session(
+    app: &App,
+    issuer: TrustedIssuer<'_>,
+    identity: &Identity,
+    rights: Rights,
+    bindings: BTreeSet<Revision>,
+) -> Result<SessionToken, Failure> {
+    let authority = app.group.state().await.trust.mark.ok_or_else(no_trust)?.signer;
+    let token = UserToken::generate(authority)
+        .map_err(|error| Failure::new(ErrorCode::Internal, format!("cannot generate a token: {error}")))?;
+    let at = app.clock.now();
+    let expires = at + issuer.ttl;
+    let user = identity.user(&rights)?;
+    let record = UserRecord {
+        role: rights.role,
+        namespaces: rights.namespaces.clone(),
+        secrets: vec![Secret::new(TokenProof { id: token.id(), hash: token.hash(), authority }, Some(expires))],
+        created: at,
+        by: issuer.url.into(),
+        ssh_keys: BTreeSet::new(),
+    };
+    let session = SsoSession { user: user.clone(), identity: identity.hash, record, bindings }.into();
+    settle(app.group.propose(Command::Trust { at, step: TrustStep::OpenSession { id: token.id(), session } }).await?)?;
+    Ok(SessionToken { token: token.reveal().into_bytes().into(), user, rights, expires })
+}
+
+/// Shows the identity's own claims, but not the values that bindings require.
+fn no_binding(issuer: TrustedIssuer<'_>, claims: &Value, role: Option<Role>) -> Failure {
+    let describe = |(name, value): (&str, Option<&Value>)| match value {
+        Some(value) => format!("{name} is {value}"),
+        None if claims.get(name).is_some() => format!("{name} is not verified"),
+        None => format!("{name} is missing"),
+    };
+    let tested: Vec<String> = issuer.tested_claims(claims).into_iter().map(describe).collect();
+    let role = role.map_or_else(|| "role".into(), |role| role.to_string());
+    let mut who = display_name(claims).to_owned();
+    let label = Identity::person(claims).label;
+    if label != who {
+        who += &format!(" (unverified: {label})");
+    }
+    let received: Vec<&str> = claims.as_object().into_iter().flatten().map(|(name, _)| name.as_str()).collect();
+    let message =
+        format!("no {role} binding matches {who}: {}; claims received: {}", tested.join(", "), received.join(" "));
+    Failure::new(ErrorCode::Forbidden, Line::from(message))
+}
+
+/// Returns the verified e-mail address, or else the subject. Users can choose their other claims.
+fn display_name(claims: &Value) -> &str {
+    match claims["email"].as_str() {
+        Some(email) if claims["email_verified"] == true => email,
+        _ => claims["sub"].as_str().unwrap_or_default(),
+    }
+}
+
+/// A person, or the CI jobs of some role bindings.
+struct Identity {
+    /// Only for readers: people may be able to choose it.
+    label: String,
+    hash: Revision,
+}
+
+impl Identity {
+    fn person(claims: &Value) -> Self {
+        let label = ["email", "preferred_username", "sub"].iter().find_map(|name| claims[name].as_str());
+        Self { label: label.unwrap_or_default().into(), hash: Revision::of(&(&claims["iss"], &claims["sub"])) }
+    }
+
+    /// With an identity for each subject, a tenant could multiply its per-user limits by creating branches.
+    fn ci(rights: &Rights, bindings: &BTreeSet<Revision>) -> Self {
+        let team = rights.namespaces.first().map(Name::as_str).unwrap_or_default();
+        Self { label: format!("ci-{team}"), hash: Revision::of(bindings) }
+    }
+
+    /// Returns the user name. It differs with the rights, because the git endpoint acts for a user by name.
+    fn user(&self, rights: &Rights) -> Result<Name, Failure> {
+        let label = self.label.chars().take_while(|letter| *letter != '@').take(24);
+        let label: String = label.map(|letter| if letter.is_ascii_alphanumeric() { letter } else { '-' }).collect();
+        let hash = Revision::of(&(self.hash, rights)).to_string();
+        name(&format!("{SSO_USER_PREFIX}{}-{}", label.trim_matches('-').to_ascii_lowercase(), &hash[..16]))
+    }
+}
+
+impl From<OidcError> for Failure {
+    fn from(error: OidcError) -> Self {
+        let code = match error {
+            // Clients take `Unavailable` for a missing leader, and would repeat the request with a spent code.
+            OidcError::Provider(_) => ErrorCode::Conflict,
+            OidcError::Rejected(_) | OidcError::IdToken(_) => ErrorCode::Unauthenticated,
+            OidcError::Request(_) => ErrorCode::Invalid,
+        };
+        Self::new(code, Line::from(error.to_string()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn any_subject_has_a_name_that_differs_with_the_rights() {
+        for subject in ["", "@", "ünï", "repo:Acme/shop:ref:refs/heads/main", &"x".repeat(255)] {
+            let [viewer, deployer] = [Role::Viewer, Role::Deployer].map(|role| {
+                Identity::person(&json!({"sub": subject})).user(&Rights { role, namespaces: BTreeSet::new() }).unwrap()
+            });
+            assert_ne!(viewer, deployer);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_network_cannot_use_up_the_rate_limit() {
+        let logins = Logins::default();
+        let admitted = (1..1_000).filter(|host| logins.admit(&format!("2001:db8::{host}")).is_ok()).count();
+        assert_eq!(admitted, Logins::MAX_PER_NETWORK);
+        logins.admit("10.0.0.1").unwrap();
+        tokio::time::advance(Logins::WINDOW).await;
+        logins.admit("2001:db8::1").unwrap();
+    }
+}

@@ -1,0 +1,36 @@
+//! The handlers of the API's operations, by resource. `router` lists them.
+
+pub(crate) mod autoscale;
+pub(crate) mod bases;
+pub(crate) mod closure_cache;
+pub(crate) mod closures;
+pub(crate) mod cluster;
+pub(crate) mod declarations;
+pub(crate) mod distribution_orders;
+pub(crate) mod endpoints;
+pub(crate) mod enroll;
+pub(crate) mod git;
+pub(crate) mod heartbeats;
+pub(crate) mod jobs;
+pub(crate) mod joining_names;
+pub(crate) mod live;
+pub(crate) mod login;
+pub(crate) mod mesh;
+pub(crate) mod metrics;
+pub(crate) mod nodes;
+pub(crate) mod packages;
+pub(crate) mod reachability;
+pub(crate) mod rebalance;
+pub(crate) mod rollouts;
+pub(crate) mod scale;
+pub(crate) mod secrets;
+pub(crate) mod series;
+pub(crate) mod server_url;
+pub(crate) mod servers;
+pub(crate) mod services;
+pub(crate) mod sessions;
+pub(crate) mod specs;
+pub(crate) mod trust;
+pub(crate) mod usage;
+pub(crate) mod volume_moves;
+pub(crate) mod volumes;

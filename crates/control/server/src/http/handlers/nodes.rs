@@ -1,0 +1,165 @@
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::{Path, State};
+use axum::http::{HeaderMap, Uri};
+use icefield_api::{
+    DrainReport, ErrorCode, NodeAction, NodeAddresses, NodeHistory, NodeStatus, PastGeneration, SCHEMA,
+};
+use icefield_cluster::observe::Observations;
+use icefield_cluster::{Command, view};
+use icefield_plan::{Generation, GenerationNumber};
+use icefield_raft::Leader;
+use icefield_spec::Name;
+
+use crate::http::agents::AgentClient;
+use crate::http::app::{App, name};
+use crate::http::error::Failure;
+use crate::http::headers::TRACES_OF_REPLICAS;
+use crate::http::reading::{Answer, Encoded, Read};
+use crate::http::watch::{self, IndexSource, Watch};
+use crate::http::write::JsonWrite;
+
+/// Cordons, drains, uncordons or removes a node.
+pub(crate) async fn node(
+    State(app): State<Arc<App>>,
+    Path(node): Path<String>,
+    JsonWrite(write, body): JsonWrite<NodeAction>,
+) -> Result<Json<NodeStatus>, Failure> {
+    let node = name(&node)?;
+    let action = body.parse().await?;
+    let prepare = async |state: Arc<icefield_cluster::State>| {
+        if state.nodes.contains_key(&node) || state.has_unseen(&node) {
+            return Ok(Command::Node { at: app.clock.now(), node: node.clone(), action });
+        }
+        Err(absent(&node))
+    };
+    app.prepare_change(&write, prepare).await?;
+    let state = app.group.state().await;
+    let status = app.leading.look(|seen| view::node_status(&state, seen, &node)).await?;
+    // Nothing is left of a node that was removed before its agent was first heard from.
+    Ok(Json(status.unwrap_or_else(|| view::unseen_node(&node))))
+}
+
+/// Lists the addresses of all nodes.
+pub(crate) async fn addresses(State(app): State<Arc<App>>) -> Result<Json<NodeAddresses>, Failure> {
+    let state = app.state().await?;
+    let addresses = state.nodes.values().filter(|node| !node.removed).map(|node| node.address.clone()).collect();
+    Ok(Json(NodeAddresses { schema: SCHEMA, addresses }))
+}
+
+/// Previews a drain of a node, or reports the rest of one that is in progress.
+pub(crate) async fn drain(State(app): State<Arc<App>>, Path(node): Path<String>) -> Result<Json<DrainReport>, Failure> {
+    let node = name(&node)?;
+    let state = app.state().await?;
+    let now = app.clock.now();
+    let absent = absent(&node);
+    let look = move |state: &icefield_cluster::State, seen: Option<&Observations>| {
+        seen.map(|seen| view::drain_report(state, seen, &node, now))
+    };
+    let report = app.look(state, look).await?.ok_or_else(Failure::not_leader)?;
+    report.map(Json).ok_or(absent)
+}
+
+fn absent(node: &Name) -> Failure {
+    Failure::not_found(format!("there is no node {node}, or its agent has not been seen yet"))
+}
+
+/// Returns the systems that a node was asked to run, newest first.
+pub(crate) async fn history(
+    State(app): State<Arc<App>>,
+    Path(node): Path<String>,
+    uri: Uri,
+) -> Result<Answer<NodeHistory>, Failure> {
+    let node = name(&node)?;
+    let read = Read::of(&app, &uri).await?;
+    let history = view::node_history(&read.state, &node);
+    let history = history.ok_or_else(|| Failure::not_found(format!("there is no node {node}")))?;
+    Ok(read.answer(NodeHistory { stale: read.stale, ..history }))
+}
+
+/// Returns one of the last generations of a node, which its agent has kept.
+pub(crate) async fn generation(
+    State(app): State<Arc<App>>,
+    Path((node, number)): Path<(String, String)>,
+) -> Result<Json<PastGeneration>, Failure> {
+    /// The timeout for the agent's answer, for which it has to ask its store.
+    const ANSWER: Duration = Duration::from_secs(15);
+    /// The maximum size of that answer, in bytes.
+    const LARGEST: usize = 32 << 20;
+    let node = name(&node)?;
+    let number: GenerationNumber =
+        number.parse().map_err(|_| Failure::invalid(format!("{number:?} is not the number of a generation")))?;
+    let state = app.state().await?;
+    let generation: PastGeneration =
+        AgentClient::of(&app, &state, &node)?.json(&format!("/v1/generations/{number}"), ANSWER, LARGEST).await?;
+    if generation.generation.number != number || generation.generation.plan.node != node {
+        let message = format!("the agent of node {node} answers with something else than its generation {number}");
+        return Err(Failure::new(ErrorCode::Conflict, message));
+    }
+    Ok(Json(generation))
+}
+
+/// Returns a node's current generation. An agent that names its units gets it from this server's own state, without them.
+pub(crate) async fn plan(
+    State(app): State<Arc<App>>,
+    Path(node): Path<String>,
+    headers: HeaderMap,
+    uri: Uri,
+) -> Result<Encoded<Generation>, Failure> {
+    let node = name(&node)?;
+    let watch: Watch = watch::query(&uri)?;
+    let known = headers.get(Generation::KNOWN_UNITS).and_then(|known| known.to_str().ok());
+    if let Some(after) = known.and(watch.after()) {
+        if !await_plan(&app, &node, after, watch.asked().min(watch::LONGEST_OF_AGENTS)).await? {
+            return Ok(Encoded::nothing());
+        }
+    } else {
+        Read::new(&app, watch.stale).await?;
+        let number = || async { Ok(offered(&*app.group.state().await, &node)) };
+        watch.until(&app, IndexSource::State, number).await?;
+    }
+    // The state is read in the turn, so that a queue of requests does not keep old copies of it.
+    let turn = app.compute_limit.turn().await;
+    let read = Read::after_wait(&app, watch.stale).await;
+    let mut generation = read
+        .state
+        .offered_plan(&node)
+        .ok_or_else(|| Failure::not_found(format!("node {node} has no generation yet")))?;
+    generation.leave_out(known.unwrap_or_default());
+    let answer = read
+        .answer(generation)
+        .encode()
+        .with_header(TRACES_OF_REPLICAS, app.monitoring.traces.of_node(&read.state, &node));
+    turn.end().await;
+    Ok(answer)
+}
+
+/// Returns the number of the generation that a node would get now; 0 for none.
+fn offered(state: &icefield_cluster::State, node: &Name) -> u64 {
+    if state.unreachable.contains_key(node) {
+        return 0;
+    }
+    state.nodes.get(node).map_or(0, |record| record.generation.get())
+}
+
+/// Waits for a generation after `after`, but no longer than `longest`. Returns false if it is still that one.
+async fn await_plan(app: &App, node: &Name, after: u64, longest: Duration) -> Result<bool, Failure> {
+    let own = node.clone();
+    let mut waiter = app.relay.plans.add(node.clone(), move |state| offered(state, &own) > after);
+    if offered(&*app.group.state().await, node) <= after {
+        let mut ends = app.ends.clone();
+        tokio::select! {
+            _ = tokio::time::timeout(longest, waiter.woken()) => {}
+            () = async { drop(ends.wait_for(|ends| *ends).await) } => return Err(Failure::ending()),
+        }
+    }
+    let state = app.group.state().await;
+    let is_traced = state.spec.as_ref().is_some_and(|spec| spec.telemetry().export.is_some());
+    // Only the leader knows the spans of an apply.
+    if is_traced && offered(&state, node) > after && matches!(*app.group.leader().borrow(), Leader::Other(_)) {
+        return Err(Failure::not_leader());
+    }
+    Ok(offered(&state, node) != after)
+}

@@ -1,0 +1,217 @@
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::{Path, State};
+use axum::http::Uri;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use icefield_api::{ErrorBody, ErrorCode, PackageProgress, SCHEMA};
+use icefield_cache::{LARGEST_PACKAGE, PathHash, ReceiveError, StoreDir, StorePath};
+use icefield_cluster::State as Agreed;
+use icefield_cluster::state::{package_uses, packages_of};
+use icefield_spec::{Name, Problem, Problems, Quota, Revision, Run, Spec};
+use serde::Deserialize;
+use tokio_util::io::ReaderStream;
+
+use crate::http::app::App;
+use crate::http::auth::sender::Sender;
+use crate::http::blocking::blocking;
+use crate::http::error::Failure;
+use crate::http::response::Streaming;
+use crate::http::watch::query;
+
+/// The number of bytes that are read from a package at a time.
+const PIECE: usize = 256 << 10;
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct PartQuery {
+    at: u64,
+    size: u64,
+}
+
+/// Stores the next part of a package. Once all are here, the other servers get the package.
+pub(crate) async fn receive(
+    State(app): State<Arc<App>>,
+    sender: Sender,
+    Path(package): Path<String>,
+    uri: Uri,
+    part: Bytes,
+) -> Result<Json<PackageProgress>, Failure> {
+    let position @ PartQuery { size, .. } = query(&uri)?;
+    let path: StorePath = package.parse().map_err(|_| Failure::invalid(format!("{package:?} is not a package")))?;
+    let hash = path.hash();
+    let state = app.group.state().await;
+    let shared = Arc::clone(&app);
+    let received = blocking(move || store_part(&shared, &state, &sender, &path, &position, &part)).await??;
+    let stored = received == size && app.packages.is_stored(hash).await;
+    Ok(Json(PackageProgress { schema: SCHEMA, received, stored }))
+}
+
+/// Stores a part within the sender's quota, and returns the number of bytes that the sender need not send.
+fn store_part(
+    app: &App,
+    state: &Agreed,
+    sender: &Sender,
+    path: &StorePath,
+    &PartQuery { at, size }: &PartQuery,
+    part: &[u8],
+) -> Result<u64, Failure> {
+    let packages = app.packages.packages();
+    let tenant = sender.caller.namespaces();
+    if tenant.is_empty() {
+        return Ok(packages.receive(path, size, at, part)?);
+    }
+    let name = path.to_string();
+    let used = used_by(state, sender);
+    if used.contains(name.as_str()) {
+        return Ok(packages.receive(path, size, at, part)?);
+    }
+    let size_of = |name: &str| Some(packages.open_nar(&name.parse().ok()?).ok()??.1);
+    let used = used.into_iter().map(|name| (name, size_of(name).unwrap_or(0))).collect();
+    let now = app.clock.now();
+    let charged = app.packages.uploads().charge(
+        &tenant,
+        (&name, size.min(LARGEST_PACKAGE)),
+        &used,
+        quota_of(state, &tenant),
+        now,
+    );
+    charged.map_err(|error| Failure::new(ErrorCode::TooLarge, error.to_string()))?;
+    let was_sent = app.packages.uploads().is_complete(&tenant, &name);
+    let received = if was_sent {
+        packages.receive(path, size, at, part)?
+    } else {
+        packages.receive_from(&format!("-{}", Revision::of(&tenant)), path, size, at, part)?
+    };
+    if received == size {
+        app.packages.uploads().complete(&tenant, &name, now);
+    }
+    Ok(received)
+}
+
+/// Returns the space that the packages of a tenant with these namespaces may take.
+pub(crate) fn quota_of(state: &Agreed, tenant: &BTreeSet<Name>) -> icefield_spec::Bytes {
+    let declared = |team| state.spec.as_ref()?.namespaces.get::<Name>(team)?.packages;
+    let each = tenant.iter().map(|team| declared(team).unwrap_or(Quota::DEFAULT_PACKAGES).get());
+    icefield_spec::Bytes::new(each.fold(0, u64::saturating_add))
+}
+
+/// Returns the names of the packages that the sender's namespaces use.
+fn used_by<'a>(state: &'a Agreed, sender: &Sender) -> BTreeSet<&'a str> {
+    state.used_packages().filter(|(user, _)| sender.scope(state).has(user)).map(|(_, path)| path.base_name()).collect()
+}
+
+/// Rejects a tenant's spec with a package that the tenant neither uses nor has sent: it may be another's private image.
+pub(crate) fn check_possessed(app: &App, state: &Agreed, sender: &Sender, spec: &Spec) -> Result<(), Failure> {
+    let tenant = sender.caller.namespaces();
+    if tenant.is_empty() {
+        return Ok(());
+    }
+    let used = used_by(state, sender);
+    super::closure_cache::check_possessed(state, sender, spec)?;
+    for (user, path) in package_uses(spec).filter(|(user, _)| sender.scope(state).has(user)) {
+        if !used.contains(path.base_name()) && !app.packages.uploads().is_complete(&tenant, path.base_name()) {
+            let message = format!(
+                "{user} needs the package {}, which you have not sent to this leader; apply or push again",
+                path.short()
+            );
+            return Err(Failure::new(ErrorCode::Forbidden, message));
+        }
+    }
+    Ok(())
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct InfoQuery {
+    /// True if this server is to get the package from the others, if it lacks it.
+    #[serde(default)]
+    fetch: bool,
+    /// Tells [`crate::http::peer::dispatch`] that this server is meant, and not the leader.
+    #[serde(default, rename = "stale")]
+    _stale: bool,
+}
+
+/// Returns the description of a package in the format of Nix caches.
+pub(crate) async fn info(State(app): State<Arc<App>>, Path(file): Path<String>, uri: Uri) -> Result<Response, Failure> {
+    let InfoQuery { fetch, .. } = query(&uri)?;
+    let hash = file.strip_suffix(".narinfo").and_then(|hash| hash.parse::<PathHash>().ok());
+    let hash = hash.ok_or_else(|| Failure::not_found(format!("{file:?} is not the file of a package")))?;
+    if fetch {
+        app.packages.obtain(hash).await;
+    }
+    let packages = app.packages.packages().clone();
+    let text = blocking(move || packages.narinfo(hash)).await?.map_err(unreadable)?;
+    text.map(IntoResponse::into_response).ok_or_else(|| Failure::not_found("this server does not have the package"))
+}
+
+/// Returns the files of a package in the archive format of Nix.
+pub(crate) async fn files(State(app): State<Arc<App>>, Path(file): Path<String>) -> Result<Response, Failure> {
+    let packages = app.packages.packages().clone();
+    let nar = blocking(move || packages.nar(&file)).await?.map_err(unreadable)?;
+    let (nar, _) = nar.ok_or_else(|| Failure::not_found("this server does not have the package"))?;
+    let pieces = ReaderStream::with_capacity(tokio::fs::File::from_std(nar), PIECE);
+    let mut response = Response::new(Body::from_stream(pieces));
+    response.extensions_mut().insert(Streaming);
+    Ok(response)
+}
+
+/// Returns a problem for each service and job whose files only the sender of the spec has.
+pub(crate) fn unsent(spec: &Spec) -> Problems {
+    let services = spec.services.iter().map(|(name, service)| ("services", name, &service.unit.run));
+    let jobs = spec.jobs.iter().map(|(name, job)| ("jobs", name, &job.unit.run));
+    let mut problems = Problems::default();
+    for (field, name, run) in services.chain(jobs) {
+        let lacks_image = matches!(run, Run::Container(container) if container.lacks_image());
+        if lacks_image || run.packages().iter().any(|package| package.stored().is_none()) {
+            let problem = Problem::new(format!("{field}.{name}.run"), "its files are not in the cluster");
+            problems.add(problem.help("`icefield apply FILE` sends them"));
+        }
+    }
+    problems
+}
+
+/// Refuses a spec with new packages that are not on a majority of the servers.
+pub(crate) async fn check_stored(app: &App, spec: &Spec) -> Result<(), Failure> {
+    let new: Vec<icefield_spec::StorePath> = {
+        let state = app.group.state().await;
+        let known = state.packages();
+        packages_of(spec).into_iter().filter(|path| !known.contains(path)).cloned().collect()
+    };
+    for path in new {
+        let parsed = StoreDir::packages().path(path.as_str());
+        let hash = parsed.map_err(|error| Failure::invalid(error.to_string()))?.hash();
+        if !app.packages.is_stored(hash).await {
+            let short = path.short();
+            let message = format!(
+                "the files {short} are not on most servers; `icefield apply FILE` sends them, and `icefield member list` shows \
+                 which servers answer"
+            );
+            return Err(ErrorBody::new(ErrorCode::Conflict, message).into());
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn unreadable(error: std::io::Error) -> Failure {
+    tracing::error!(%error, "a package cannot be read");
+    Failure::new(ErrorCode::Internal, "this server cannot read the package; its log says more")
+}
+
+impl From<ReceiveError> for Failure {
+    fn from(error: ReceiveError) -> Self {
+        let code = match &error {
+            ReceiveError::TooLarge(_) => ErrorCode::TooLarge,
+            ReceiveError::Damaged(_) => ErrorCode::Invalid,
+            ReceiveError::Full { .. } => ErrorCode::ReadOnly,
+            ReceiveError::Io(error) => {
+                tracing::error!(%error, "a package cannot be stored");
+                ErrorCode::Internal
+            }
+        };
+        Self::new(code, error.to_string())
+    }
+}

@@ -1,0 +1,61 @@
+//! The check of an agent's report that another node's machine no longer answers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::{Path, State};
+use futures_util::future::join_all;
+use icefield_api::{Reach, Unreachable, percent_encode};
+use icefield_client::reach;
+use icefield_cluster::Rate;
+use icefield_spec::{Millis, Name};
+
+use crate::http::agents::AgentClient;
+use crate::http::app::{App, name};
+use crate::http::body::JsonBody;
+use crate::http::error::Failure;
+
+/// The limit on the reports of one node.
+pub(crate) const UNREACHABLE_REPORTS: Rate = Rate { burst: 10, refill: Millis::new(1_000) };
+/// The number of other nodes that are asked.
+const WITNESSES: usize = 2;
+/// The bounds of the time that a handshake gets.
+const PATIENCE: (Millis, Millis) = (Millis::new(150), Millis::new(1_000));
+/// The time that a witness has besides.
+const ANSWER: Duration = Duration::from_millis(100);
+
+/// Has this server and some other nodes try the reported node. It counts as unreachable if none of them gets an answer. So one node
+/// alone, whether it lies or is cut off, cannot have another one evacuated.
+pub(crate) async fn report(
+    State(app): State<Arc<App>>,
+    Path(watcher): Path<String>,
+    body: JsonBody<Unreachable>,
+) -> Result<Json<Reach>, Failure> {
+    let watcher = name(&watcher)?;
+    let Unreachable { node, waited } = body.parse().await?;
+    let since = app.clock.now();
+    let witnesses =
+        app.leading.look(|seen| seen.may_report(&watcher, &node).then(|| seen.witnesses(&node, &watcher, WITNESSES)));
+    let witnesses = witnesses.await?;
+    let state = app.group.state().await;
+    let address = state.nodes.get(&node).and_then(|record| Some(record.api.split_once("://")?.1));
+    let Some((witnesses, address)) = witnesses.zip(address) else { return Ok(Json(Reach::Unknown)) };
+    if !app.unreachable_limits.lock().take(&watcher, since) {
+        return Err(Failure::overloaded(format!("{watcher} reports unreachable nodes too often")));
+    }
+    let patience = waited.clamp(PATIENCE.0, PATIENCE.1);
+    let path = format!("/v1/reach?address={}&wait={}", percent_encode(&address), patience.get());
+    let ask = async |witness: &Name| {
+        let agent = AgentClient::of(&app, &state, witness).ok()?;
+        let within = patience.duration() + ANSWER;
+        tokio::time::timeout(within, agent.json::<Reach>(&path, within, 64)).await.ok()?.ok()
+    };
+    let (own, others) = tokio::join!(reach(address, patience.duration()), join_all(witnesses.iter().map(ask)));
+    let results: Vec<Reach> = others.into_iter().flatten().chain([own]).collect();
+    let verdict = [Reach::Answers, Reach::Silent].into_iter().find(|result| results.contains(result));
+    if verdict == Some(Reach::Silent) {
+        app.leading.observe(|seen, now| seen.set_unreachable(&node, since, now)).await?;
+    }
+    Ok(Json(verdict.unwrap_or(Reach::Unknown)))
+}

@@ -1,0 +1,164 @@
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use axum::Json;
+use axum::extract::State;
+use icefield_api::{
+    ErrorCode, RebalanceAnswer, RebalanceLayout, RebalanceProblem, RebalanceProblemRequest, RebalanceProposal,
+    RebalanceRequest, RebalanceStart, RebalanceStop, Reservation, SCHEMA,
+};
+use icefield_cluster::Command;
+use icefield_cluster::reconcile::{LayoutError, Search, check, export_problem, propose, propose_layout};
+use icefield_cluster::state::{Rebalance, RebalanceStep};
+use icefield_ising::Bifurcation;
+use icefield_placement::{Annealing, Solver};
+use icefield_spec::{Millis, SolverChoice, Spec};
+
+use crate::http::app::App;
+use crate::http::blocking::blocking;
+use crate::http::body::JsonBody;
+use crate::http::error::Failure;
+use crate::http::write::JsonWrite;
+use crate::monitoring;
+
+/// Searches for a better layout.
+pub(crate) async fn look(
+    State(app): State<Arc<App>>,
+    body: JsonBody<RebalanceRequest>,
+) -> Result<Json<RebalanceProposal>, Failure> {
+    search(&app, body.parse().await?, std::thread::available_parallelism().map_or(1, usize::from)).await.map(Json)
+}
+
+/// Searches for a better layout with `threads` threads, or one for each solver if that is more.
+pub(crate) async fn search(app: &App, request: RebalanceRequest, threads: usize) -> Result<RebalanceProposal, Failure> {
+    const DEFAULT: u64 = 5;
+    let RebalanceRequest { seconds, moves, solver, ahead } = request;
+    let seconds = seconds.unwrap_or(DEFAULT);
+    let ahead = ahead.unwrap_or_default();
+    if !(1..=RebalanceRequest::LONGEST).contains(&seconds) {
+        let longest = RebalanceRequest::LONGEST;
+        return Err(Failure::invalid(format!("seconds is {seconds}; it may be from 1 to {longest}")));
+    }
+    check_ahead(ahead)?;
+    // Only one search runs at a time, because each may use all processors.
+    let Ok(search_lock) = Arc::clone(&app.search_lock).try_lock_owned() else {
+        return Err(conflict("a better layout is being looked for already; try again when that is done"));
+    };
+    let state = app.state().await?;
+    let outlook = monitoring::outlook(app, &state, ahead).await?;
+    let ends = app.ends.clone();
+    let start = Instant::now();
+    let time = Duration::from_secs(seconds);
+    let proposal = blocking(move || {
+        // The lock is held until the search has ended, even if the client has gone.
+        let _search_lock = search_lock;
+        let spent = || start.elapsed().as_secs_f64() / time.as_secs_f64();
+        let stop = || *ends.borrow() || start.elapsed() >= time;
+        let solvers = solvers(solver.unwrap_or_default());
+        propose(&state, &Search { solvers, outlook: &outlook, moves, threads, stop: &stop, spent: &spent })
+    });
+    proposal.await?.map_err(conflict)
+}
+
+/// Returns the solvers of a choice. Of equal layouts, that of the first wins.
+fn solvers(choice: SolverChoice) -> &'static [&'static dyn Solver] {
+    match choice {
+        SolverChoice::Auto => &[&Annealing, &Bifurcation],
+        SolverChoice::Search => &[&Annealing],
+        SolverChoice::Bifurcation => &[&Bifurcation],
+    }
+}
+
+fn check_ahead(ahead: Millis) -> Result<(), Failure> {
+    if ahead > RebalanceRequest::FURTHEST {
+        return Err(Failure::invalid(format!("ahead is {ahead}; it may be at most {}", RebalanceRequest::FURTHEST)));
+    }
+    Ok(())
+}
+
+/// Returns the placement problem for an external solver.
+pub(crate) async fn problem(
+    State(app): State<Arc<App>>,
+    body: JsonBody<RebalanceProblemRequest>,
+) -> Result<Json<RebalanceProblem>, Failure> {
+    let RebalanceProblemRequest { ahead } = body.parse().await?;
+    check_ahead(ahead)?;
+    let state = app.state().await?;
+    let outlook = monitoring::outlook(&app, &state, ahead).await?;
+    blocking(move || export_problem(&state, &outlook, ahead)).await?.map(Json).map_err(conflict)
+}
+
+/// Checks an external solver's layout, and turns it into a proposal.
+pub(crate) async fn layout(
+    State(app): State<Arc<App>>,
+    body: JsonBody<RebalanceLayout>,
+) -> Result<Json<RebalanceProposal>, Failure> {
+    let request = body.parse().await?;
+    check_ahead(request.basis.ahead)?;
+    let state = app.state().await?;
+    let outlook = monitoring::outlook(&app, &state, request.basis.ahead).await?;
+    blocking(move || propose_layout(&state, outlook, request)).await?.map(Json).map_err(|error| match error {
+        LayoutError::Malformed(_) | LayoutError::Rejected | LayoutError::NeedsExpectedReplicas => {
+            Failure::invalid(error.to_string())
+        }
+        LayoutError::Refused(_) | LayoutError::Stale(_) => conflict(error),
+    })
+}
+
+/// Starts to carry out a proposal.
+pub(crate) async fn start(
+    State(app): State<Arc<App>>,
+    JsonWrite(write, body): JsonWrite<RebalanceStart>,
+) -> Result<Json<RebalanceAnswer>, Failure> {
+    let start = body.parse().await?;
+    app.prepare_change(&write, async |state| start_command(&app, state, start).await).await?;
+    Ok(answer(&app).await)
+}
+
+/// Checks a proposal, and returns the command that starts it.
+pub(crate) async fn start_command(
+    app: &App,
+    state: Arc<icefield_cluster::State>,
+    RebalanceStart { version: seen, changes, reservations }: RebalanceStart,
+) -> Result<Command, Failure> {
+    if seen < state.basis {
+        let message = "the spec, the nodes or the placement have changed since this was proposed; look for a better \
+                       layout again";
+        return Err(conflict(message));
+    }
+    let at = app.clock.now();
+    let is_possible = |own: &Reservation| {
+        let is_declared =
+            |spec: &Spec| spec.services.contains_key(&own.service) && spec.fleet_node(own.node.as_str()).is_some();
+        own.until <= at + RebalanceRequest::FURTHEST && state.spec.as_deref().is_some_and(is_declared)
+    };
+    if reservations.len() > Reservation::MAX || !reservations.iter().all(is_possible) {
+        let most = Reservation::MAX;
+        let furthest = RebalanceRequest::FURTHEST;
+        let message =
+            format!("there may be {most} reservations, for declared services and nodes, and for at most {furthest}");
+        return Err(Failure::invalid(message));
+    }
+    let changes = blocking(move || check(&state, &changes)).await?.map_err(conflict)?;
+    Ok(Command::Rebalance { at, step: RebalanceStep::Start { seen, changes, reservations } })
+}
+
+/// Stops the rebalance that is in progress.
+pub(crate) async fn stop(
+    State(app): State<Arc<App>>,
+    JsonWrite(write, body): JsonWrite<RebalanceStop>,
+) -> Result<Json<RebalanceAnswer>, Failure> {
+    let RebalanceStop {} = body.parse().await?;
+    let step = RebalanceStep::End { reason: "stopped".into() };
+    app.change(&write, Command::Rebalance { at: app.clock.now(), step }).await?;
+    Ok(answer(&app).await)
+}
+
+async fn answer(app: &App) -> Json<RebalanceAnswer> {
+    let rebalance = app.group.state().await.rebalance.as_ref().map(Rebalance::status);
+    Json(RebalanceAnswer { schema: SCHEMA, rebalance })
+}
+
+fn conflict(message: impl ToString) -> Failure {
+    Failure::new(ErrorCode::Conflict, message.to_string())
+}

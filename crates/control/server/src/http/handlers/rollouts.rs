@@ -1,0 +1,56 @@
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::{Path, State};
+use axum::http::Uri;
+use icefield_api::{RolloutAction, RolloutAnswer, RolloutHistory, SCHEMA};
+use icefield_cluster::access::check_rollback;
+use icefield_cluster::{Command, view};
+use icefield_spec::ServiceName;
+
+use crate::http::app::App;
+use crate::http::auth::sender::Sender;
+use crate::http::error::Failure;
+use crate::http::names::{named, readable};
+use crate::http::reading::{Answer, Read};
+use crate::http::write::JsonWrite;
+
+/// Returns the last rollouts of a service, newest first.
+pub(crate) async fn history(
+    State(app): State<Arc<App>>,
+    Path(service): Path<String>,
+    sender: Sender,
+    uri: Uri,
+) -> Result<Answer<RolloutHistory>, Failure> {
+    let read = Read::of(&app, &uri).await?;
+    let service = readable(&read.state, &service, &sender)?;
+    let history = view::rollout_history(&read.state, &service).ok_or_else(|| absent(&service))?;
+    Ok(read.answer(RolloutHistory { stale: read.stale, ..history }))
+}
+
+/// Pauses, resumes, confirms, undoes or retries a rollout.
+pub(crate) async fn steer(
+    State(app): State<Arc<App>>,
+    Path(service): Path<String>,
+    JsonWrite(write, body): JsonWrite<RolloutAction>,
+) -> Result<Json<RolloutAnswer>, Failure> {
+    let namespaces = write.author().map(|author| author.namespaces).unwrap_or_default();
+    let service = named(&*app.state().await?, &service, &namespaces)?;
+    let action = body.parse().await?;
+    let prepare = async |state: Arc<icefield_cluster::State>| {
+        if !state.services.contains_key(&service) {
+            return Err(absent(&service));
+        }
+        check_rollback(&state, &service, action, &namespaces)?;
+        Ok(Command::Steer { at: app.clock.now(), service: service.clone(), action })
+    };
+    app.prepare_change(&write, prepare).await?;
+    let state = app.group.state().await;
+    let rollout = app.leading.look(|seen| view::rollout_status(&state, seen, &service)).await?;
+    let rollout = rollout.ok_or_else(|| absent(&service))?;
+    Ok(Json(RolloutAnswer { schema: SCHEMA, service, rollout }))
+}
+
+pub(crate) fn absent(service: &ServiceName) -> Failure {
+    Failure::not_found(format!("there is no service {service}"))
+}

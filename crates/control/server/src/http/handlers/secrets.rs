@@ -1,0 +1,371 @@
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::{Path, State};
+use axum::http::Uri;
+use icefield_api::{
+    BackupKeyAnswer, BackupKeyRequest, Done, ErrorBody, ErrorCode, NodeSecrets, RegistryLogin, RegistryLoginRequest,
+    Role, SCHEMA, SecretAnswer, SecretList, SecretRequest, SecretValue, ServerKeyRequest,
+};
+use icefield_cluster::access::{Caller, NewSecretRead};
+use icefield_cluster::state::{Author, MissingSecret, Refusal, SecretId, SecretStep, Version};
+use icefield_cluster::{Command, State as Agreed, view};
+use icefield_pki::SiteCertificate;
+use icefield_secrets::{ClusterKey, PublicKey, VaultError};
+use icefield_spec::{
+    DeclarationName, GatewayTls, Name, ResolvedSpec, SSO_CLIENT_SECRET, SecretVersion, Spec, Timestamp,
+    is_reserved_secret,
+};
+use serde::Deserialize;
+
+use crate::http::app::{App, name, settle};
+use crate::http::auth::sender::Sender;
+use crate::http::body::JsonBody;
+use crate::http::error::Failure;
+use crate::http::reading::{Answer, Read};
+use crate::http::watch::query;
+use crate::http::write::{JsonWrite, Write};
+use crate::secrets::seats;
+
+/// Returns all secrets, without their values.
+pub(crate) async fn list(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Answer<SecretList>, Failure> {
+    let read = Read::of(&app, &uri).await?;
+    let list = visible_secrets(&read.state, &sender);
+    Ok(read.answer(list))
+}
+
+fn visible_secrets(state: &Agreed, sender: &Sender) -> SecretList {
+    let mut list = view::secrets(state);
+    list.secrets.retain(|secret| sender.scope(state).has_namespace(secret.namespace.as_ref().map(Name::as_str)));
+    list
+}
+
+/// Refuses a deployer's change of a secret that belongs to the servers.
+fn check_reserved(id: &SecretId, sender: &Sender) -> Result<(), Failure> {
+    let is_deployer = matches!(sender.caller, Caller::User { role: Role::Deployer, .. });
+    if is_deployer && id.namespace.is_none() && is_reserved_secret(&id.name) {
+        return Err(Failure::new(ErrorCode::Forbidden, format!("only an admin can change the secret {id}")));
+    }
+    Ok(())
+}
+
+/// Sets the value of a secret.
+pub(crate) async fn set(
+    State(app): State<Arc<App>>,
+    sender: Sender,
+    JsonWrite(write, body): JsonWrite<SecretRequest>,
+) -> Result<Json<SecretAnswer>, Failure> {
+    let SecretRequest { name, namespace, value } = body.parse().await?;
+    if value.reveal().len() > SecretValue::LARGEST {
+        let message = format!("a secret has at most {} KiB", SecretValue::LARGEST >> 10);
+        return Err(Failure::new(ErrorCode::TooLarge, message));
+    }
+    let id = SecretId { namespace, name };
+    check_reserved(&id, &sender)?;
+    let key = key_to_seal_with(&app).await?;
+    // The state remembers a hash of the request. Without a salt, it would reveal a value that is easy to guess.
+    let write = write.salted(&*key.salt());
+    let state = app.state().await?;
+    let write = write.reaching(&state, id.namespace.as_ref());
+    let first = app.previous_outcome(&write, &state).map(settle).transpose()?;
+    if first.is_none() {
+        // The answer says if the value is the present one, which only the secret's team may learn.
+        write.author().map_or(Ok(()), |author| author.check_secret(&id)).map_err(Refusal::from)?;
+        check_room(&state, &id, write.author().is_some_and(|author| !author.namespaces.is_empty()))?;
+    }
+    if first.is_none() && value.text().is_none() {
+        check_users(&state, &id)?;
+    }
+    if first.is_none() {
+        check_certificate(&state, &id, &value, app.clock.now())?;
+    }
+    let before = if first.is_none() { state.secrets.newest(&id) } else { None };
+    let same = before.and_then(|(number, version)| {
+        let known = key.open(&id.to_string(), &version.sealed).ok()?;
+        (known == value).then_some(number)
+    });
+    if let Some(version) = same {
+        let (services, kept) = Default::default();
+        return Ok(Json(SecretAnswer { schema: SCHEMA, version, changed: false, services, kept }));
+    }
+    let sealed = key.seal(&id.to_string(), &value).map_err(failure)?;
+    let by = write.author().map_or_else(String::new, |author| author.who);
+    let step = SecretStep::Set { id: id.clone(), sealed, by };
+    app.change(&write, Command::Secret { at: app.clock.now(), step }).await?;
+    let state = app.group.state().await;
+    let version = state.secrets.newest(&id).map(|(number, _)| number).unwrap_or_default();
+    let (services, kept) = state.takers_of(&id);
+    Ok(Json(SecretAnswer { schema: SCHEMA, version, changed: true, services, kept }))
+}
+
+/// Sets a secret without a namespace that the servers keep for themselves. `by` says for what.
+pub(crate) async fn set_own_secret(app: &App, name: Name, value: &SecretValue, by: &str) -> Result<(), Failure> {
+    let id = SecretId { namespace: None, name };
+    let sealed = key_to_seal_with(app).await?.seal(&id.to_string(), value).map_err(failure)?;
+    let step = SecretStep::Set { id, sealed, by: by.into() };
+    settle(app.group.propose(Command::Secret { at: app.clock.now(), step }).await?).map(drop)
+}
+
+/// Refuses a new secret in a namespace that has many, if `is_restricted` is true: a deployer of some namespaces must
+/// not use up the space for secrets in the cluster.
+fn check_room(state: &Agreed, id: &SecretId, is_restricted: bool) -> Result<(), Failure> {
+    /// The number of secrets in a namespace from which such a deployer may not add another one.
+    const MOST: usize = 1_000;
+    let records = &state.secrets.records;
+    // A team can have any number of environments, so they count together.
+    let full = || {
+        let team = id.namespace.as_ref().and_then(|namespace| state.team_of(namespace));
+        let namespaces: BTreeSet<&Name> = records.keys().filter_map(|other| other.namespace.as_ref()).collect();
+        let own: BTreeSet<&Name> = namespaces.into_iter().filter(|other| state.team_of(other) == team).collect();
+        records
+            .keys()
+            .filter(|other| other.namespace.as_ref().is_some_and(|other| own.contains(other)))
+            .nth(MOST - 1)
+            .is_some()
+    };
+    if !is_restricted || records.contains_key(id) || !full() {
+        return Ok(());
+    }
+    let message = format!("the namespace of {id} has {MOST} secrets already; remove some (`icefield secret rm NAME`)");
+    Err(Failure::new(ErrorCode::Conflict, message))
+}
+
+/// Refuses a value that clients would not accept if a gateway serves the secret as its certificate.
+fn check_certificate(state: &Agreed, id: &SecretId, value: &SecretValue, now: Timestamp) -> Result<(), Failure> {
+    let mut services = state.spec.iter().flat_map(|spec| &spec.services);
+    let user = services.find(|(_, service)| match service.gateway.as_ref().and_then(|gateway| gateway.tls.as_ref()) {
+        Some(GatewayTls::Secrets { secrets }) => service.namespace == id.namespace && secrets.contains(&id.name),
+        _ => false,
+    });
+    let Some((gateway, _)) = user else { return Ok(()) };
+    let checked = SiteCertificate::from_pem(value.text().unwrap_or_default()).and_then(|site| site.check(now));
+    checked.map_err(|error| {
+        Failure::invalid(format!("the gateway {gateway} cannot use this value of {id} as its certificate: {error}"))
+    })
+}
+
+/// Refuses a value that is no text if a service or job gets the secret as an environment variable.
+fn check_users(state: &Agreed, id: &SecretId) -> Result<(), Failure> {
+    let Some(spec) = &state.spec else { return Ok(()) };
+    let (at_once, later) = state.takers_of(id);
+    for name in at_once.iter().chain(&later) {
+        let service = spec.services.get(name).map(|service| &service.unit);
+        let Some(unit) = service.or_else(|| spec.jobs.get(name).map(|job| &job.unit)) else { continue };
+        if let Some((variable, _)) = unit.secret_env.iter().find(|(_, secret)| **secret == id.name) {
+            let message = format!(
+                "{name} gets {id} as the variable {variable}, which can only hold text without zero bytes; give it \
+                 this value as a file, or encode it, for example in base64"
+            );
+            return Err(Failure::invalid(message));
+        }
+    }
+    Ok(())
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct SecretRemoval {
+    #[serde(default)]
+    namespace: Option<Name>,
+    #[serde(default)]
+    force: bool,
+}
+
+/// Removes a secret.
+pub(crate) async fn remove(
+    State(app): State<Arc<App>>,
+    Path(secret): Path<String>,
+    uri: Uri,
+    sender: Sender,
+    write: Write,
+) -> Result<Json<SecretList>, Failure> {
+    let SecretRemoval { namespace, force } = query(&uri)?;
+    let id = SecretId { namespace, name: name(&secret)? };
+    check_reserved(&id, &sender)?;
+    let state = app.state().await?;
+    if !force && id.namespace.is_none() && id.name == SSO_CLIENT_SECRET && state.trust.sso.users.is_some() {
+        return Err(Failure::new(ErrorCode::Conflict, format!("single sign-on uses {id}; --force removes it anyway")));
+    }
+    let write = write.reaching(&state, id.namespace.as_ref());
+    let step = SecretStep::Remove { id, force };
+    app.change(&write, Command::Secret { at: app.clock.now(), step }).await?;
+    Ok(Json(visible_secrets(&*app.group.state().await, &sender)))
+}
+
+/// Refuses telemetry that names a secret which is not there.
+pub(crate) fn check_telemetry(state: &icefield_cluster::State, spec: &icefield_spec::Spec) -> Result<(), Failure> {
+    let mut names = spec.telemetry.iter().flat_map(|telemetry| telemetry.secrets());
+    match names.find(|name| state.secrets.newest(&SecretId { namespace: None, name: (*name).clone() }).is_none()) {
+        None => Ok(()),
+        Some(name) => {
+            let message = format!(
+                "telemetry() names the secret \"{name}\", which is not there; `icefield secret set {name}` makes it"
+            );
+            Err(Failure::new(ErrorCode::UnknownSecret, message))
+        }
+    }
+}
+
+/// Returns the login for a registry. A deployer could as well give the secret to a service and read it there. All the same, nothing
+/// but such a login leaves here, and only after the request is in the audit log.
+pub(crate) async fn registry_login(
+    State(app): State<Arc<App>>,
+    sender: Sender,
+    body: JsonBody<RegistryLoginRequest>,
+) -> Result<Json<RegistryLogin>, Failure> {
+    let RegistryLoginRequest { secret, namespace, registry } = body.parse().await?;
+    let id = SecretId { namespace, name: secret };
+    let state = app.state().await?;
+    let own = state.with_environments(sender.author.namespaces.clone(), id.namespace.as_ref());
+    if !own.is_empty() && !id.namespace.as_ref().is_some_and(|namespace| own.contains(namespace)) {
+        return Err(Failure::new(ErrorCode::Forbidden, format!("the secret {id} is not in one of your namespaces")));
+    }
+    let (number, version) =
+        state.secrets.newest(&id).ok_or_else(|| Failure::not_found(format!("there is no secret {id}")))?;
+    let key = app.vault.cluster_key(&state).map_err(failure)?.ok_or_else(|| failure(VaultError::Closed))?;
+    let value = key.open(&id.to_string(), &version.sealed).map_err(failure)?;
+    let login = RegistryLogin::find(value.reveal(), &registry).ok_or_else(|| {
+        let how = "`podman login --authfile FILE REGISTRY` writes a file to set it to";
+        Failure::not_found(format!("the secret {id} has no login for this registry; {how}"))
+    })?;
+    app.audit(sender.author.facts(None, format!("gave a login from {id} version {number}"))).await?;
+    Ok(Json(login))
+}
+
+/// Returns the decrypted secrets that a node's plan names.
+pub(crate) async fn of_node(
+    State(app): State<Arc<App>>,
+    Path(node): Path<String>,
+    sender: Sender,
+    uri: axum::http::Uri,
+) -> Result<Json<NodeSecrets>, Failure> {
+    #[derive(serde::Deserialize)]
+    struct Lacking {
+        only: Option<String>,
+    }
+    let node = name(&node)?;
+    let Lacking { only } = crate::http::watch::query(&uri)?;
+    let state = app.state().await?;
+    let mut sealed = view::secrets_of(&state, &node);
+    if let Some(only) = only {
+        let only: std::collections::BTreeSet<&str> = only.split(',').collect();
+        sealed.retain(|number, _| only.contains(number.to_string().as_str()));
+    }
+    let mut answer = NodeSecrets { schema: SCHEMA, values: Default::default() };
+    if sealed.is_empty() {
+        return Ok(Json(answer));
+    }
+    let key = app.vault.cluster_key(&state).map_err(failure)?.ok_or_else(|| failure(VaultError::Closed))?;
+    for (number, (id, version)) in &sealed {
+        answer.values.insert(*number, key.open(&id.to_string(), &version.sealed).map_err(failure)?);
+    }
+    note_read(&app, &node, sender.author, &sealed).await;
+    Ok(Json(answer))
+}
+
+/// Writes into the audit log which secret versions are new to a node that is given them. The node gets them even if
+/// that fails, because its services need them. Then its next read is logged.
+async fn note_read(app: &App, node: &Name, author: Author, given: &BTreeMap<SecretVersion, (&SecretId, &Version)>) {
+    /// The maximum number of secrets that are named in one entry.
+    const NAMED: usize = 20;
+    let reads = || app.secret_reads.lock();
+    let news = reads().read(node, &author.from, given.keys().copied().collect(), author.at);
+    let Some(NewSecretRead { versions, held_back }) = news else { return };
+    let name = |number: &SecretVersion| given.get(number).map(|(id, _)| format!("{id} version {number}"));
+    let mut outcome = format!("gave {}", versions.iter().take(NAMED).filter_map(name).collect::<Vec<_>>().join(", "));
+    if versions.len() > NAMED {
+        outcome += &format!(" and {} more", versions.len() - NAMED);
+    }
+    if held_back > 0 {
+        outcome += &format!(" ({held_back} reads of this node before this one were not written down)");
+    }
+    if let Err(error) = app.audit(author.facts(None, outcome)).await {
+        tracing::warn!(%node, ?error, "that a node was given secrets is not in the audit log yet");
+        reads().forget(node);
+    }
+}
+
+/// Records the public key of a server.
+pub(crate) async fn server_key(
+    State(app): State<Arc<App>>,
+    Path(server): Path<String>,
+    sender: Sender,
+    body: JsonBody<ServerKeyRequest>,
+) -> Result<Json<Done>, Failure> {
+    let own = match &sender.caller {
+        Caller::Local => true,
+        Caller::Server(name) => name.as_str() == server,
+        _ => false,
+    };
+    if !own {
+        return Err(Failure::new(ErrorCode::Forbidden, "a server makes only its own key known"));
+    }
+    let ServerKeyRequest { public } = body.parse().await?;
+    let public: PublicKey = public.parse().map_err(|_| Failure::invalid("this is no X25519 public key in base64"))?;
+    if !seats(&app.group).contains(&server) {
+        return Err(Failure::not_found(format!("there is no server {server} in this cluster")));
+    }
+    let step = SecretStep::Public { server, public };
+    settle(app.group.propose(Command::Secret { at: app.clock.now(), step }).await?)?;
+    Ok(Json(Done { schema: SCHEMA }))
+}
+
+/// Returns the key that opens the secrets in a backup, sealed for the requester. The request is first written into the
+/// audit log.
+pub(crate) async fn backup_key(
+    State(app): State<Arc<App>>,
+    sender: Sender,
+    body: JsonBody<BackupKeyRequest>,
+) -> Result<Json<BackupKeyAnswer>, Failure> {
+    let BackupKeyRequest { public } = body.parse().await?;
+    let public: PublicKey = public.parse().map_err(|_| Failure::invalid("this is no X25519 public key in base64"))?;
+    app.audit(sender.author.facts(None, "done".into())).await?;
+    let state = app.state().await?;
+    let key = app.vault.cluster_key(&state).map_err(failure)?;
+    let sealed = key.map(|key| key.grant(&public)).transpose().map_err(failure)?;
+    Ok(Json(BackupKeyAnswer { schema: SCHEMA, sealed: sealed.map(|sealed| sealed.as_str().to_owned()) }))
+}
+
+/// Returns the cluster key. The first one is created when it is first needed.
+pub(crate) async fn key_to_seal_with(app: &App) -> Result<ClusterKey, Failure> {
+    let state = app.state().await?;
+    if let Some(step) = app.vault.first_key(&state, &seats(&app.group)).map_err(failure)? {
+        // The state refuses this key if another request has created one in the meantime.
+        app.group.propose(Command::Secret { at: app.clock.now(), step }).await?;
+    }
+    let state = app.state().await?;
+    app.vault.cluster_key(&state).map_err(failure)?.ok_or_else(|| failure(VaultError::Closed))
+}
+
+/// Fills in what the cluster adds to a spec, such as the versions of its secrets and the ports of the services that it
+/// uses. Refuses the spec if a secret does not exist. Its author may change `namespaces`; all if empty.
+pub(crate) fn resolved(
+    state: &Agreed,
+    spec: Spec,
+    namespaces: &BTreeSet<Name>,
+    part: Option<&DeclarationName>,
+) -> Result<ResolvedSpec, Failure> {
+    let missing = match state.complete(spec, namespaces, part) {
+        Ok(complete) => return Ok(complete),
+        Err(missing) => missing,
+    };
+    let message = match missing.len() {
+        1 => "the spec names a secret that is not there".to_owned(),
+        count => format!("the spec names {count} secrets that are not there"),
+    };
+    let details = missing.iter().map(MissingSecret::to_string).collect();
+    Err(ErrorBody { code: ErrorCode::UnknownSecret, message, details }.into())
+}
+
+pub(crate) fn failure(error: VaultError) -> Failure {
+    match error {
+        VaultError::Closed => Failure::new(
+            ErrorCode::Unavailable,
+            "this server has not received the key for the secrets yet; another server sends it in a moment",
+        ),
+        VaultError::Lost | VaultError::Damaged | VaultError::NoRandomness => {
+            Failure::new(ErrorCode::Internal, format!("a secret: {error}"))
+        }
+    }
+}

@@ -1,0 +1,246 @@
+//! The operations of the history: samples come in, series and indicators go out, and servers exchange blocks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::ops::Bound;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use axum::Json;
+use axum::extract::{Path, State};
+use axum::http::Uri;
+use data_encoding::BASE64;
+use icefield_api::{
+    BlockPage, ErrorCode, HistoryBlocks, Kpis, NodeAnswer, NodeMessage, NodeSample, SCHEMA, SampleOrder, SeriesSource,
+    ServiceKpis, TimeSeries,
+};
+use icefield_cluster::State as Agreed;
+use icefield_metrics::history::{DAY, Points, is_count};
+use icefield_metrics::indicators::ServiceHistory;
+use icefield_metrics::queries::charts;
+use icefield_metrics::recorder::Subject;
+use icefield_spec::{Millis, Name, ReplicaIndex, ServiceName, Timestamp};
+use serde::Deserialize;
+
+use crate::http::app::{App, name};
+use crate::http::auth::sender::Sender;
+use crate::http::body::JsonBody;
+use crate::http::error::Failure;
+use crate::http::names::readable;
+use crate::http::watch::query;
+use crate::monitoring::{now, read_charts};
+
+fn hash(value: impl std::hash::Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
+}
+
+/// Takes the sample of a node, and orders the next one.
+pub(crate) async fn sample(
+    State(app): State<Arc<App>>,
+    Path(node): Path<String>,
+    body: JsonBody<NodeSample>,
+) -> Result<Json<SampleOrder>, Failure> {
+    let node = name(&node)?;
+    let bytes = body.bytes();
+    let sample = Box::new(body.parse_in_turn(&app.compute_limit).await?);
+    match app.relay.pass_on(&app, node, NodeMessage::Sample(sample), bytes).await? {
+        NodeAnswer::Sampled(order) => Ok(Json(order)),
+        _ => Err(Failure::new(ErrorCode::Internal, "the leader has not answered the sample")),
+    }
+}
+
+/// Records the sample of a node on the leader, and returns the order for the next one.
+pub(crate) async fn take_sample(app: &App, node: &Name, mut sample: NodeSample) -> SampleOrder {
+    let state = app.group.state().await;
+    let spec = match state.spec.as_ref() {
+        Some(spec) if state.nodes.contains_key(node) => spec,
+        _ => {
+            return SampleOrder { next: Millis::new(2_000), ..SampleOrder::default() };
+        }
+    };
+    let mut placed: Vec<_> = state.placed.on_node(node.as_str()).map(|(replica, _)| replica).collect();
+    placed.sort();
+    let has_path = sample.path.is_some();
+    if let Some(hardware) = sample.hardware {
+        app.monitoring.compare_clock(node, hardware.clock, app.clock.now());
+        app.monitoring.hardware().add(node, hardware, app.clock.now());
+    }
+    let gateway = |service: &ServiceName| Some((service.clone(), spec.services.get(service)?.gateway.as_deref()?));
+    let mut gateways: BTreeMap<_, _> = placed.iter().filter_map(|replica| gateway(&replica.service)).collect();
+    // A team can forge the counts of its own gateway, and must not burn the error budgets of others with them.
+    let team = |service: &ServiceName| spec.declared_by.get(service).map(|declaration| declaration.team());
+    gateways.retain(|name, gateway| {
+        team(name).is_none() || gateway.services().into_iter().all(|backend| team(backend) == team(name))
+    });
+    // A node may lie, so it counts only for what its gateways route to.
+    let backends: BTreeSet<&ServiceName> = gateways.values().flat_map(|gateway| gateway.services()).collect();
+    for (service, routed) in std::mem::take(&mut sample.routed) {
+        if backends.contains(&service) {
+            app.monitoring.recorder().add_routed(service, routed);
+        }
+    }
+    app.monitoring.recorder().add(node, &placed, sample);
+    let scrape = placed
+        .iter()
+        .filter_map(|replica| Some((replica.service.clone(), spec.services.get(&replica.service)?.metrics.clone()?)));
+    // Each node has its moment in the first two thirds of a step. So they do not come at once, and are in time for its end.
+    let step = u64::from(app.monitoring.step.load(Ordering::Relaxed)) * 1_000;
+    let time = app.clock.now().millis();
+    let next = (time / step + 1) * step + hash(node) % (step * 2 / 3);
+    let is_due = !has_path || next / 60_000 != next.saturating_sub(step) / 60_000;
+    let peer = is_due.then(|| peer_of(&state, node, hash((node, next)))).flatten();
+    SampleOrder {
+        next: Millis::new(next - time),
+        scrape: scrape.collect(),
+        gateways: gateways.into_keys().collect(),
+        peer,
+        traffic: state.measures_traffic(),
+    }
+}
+
+/// Returns the address of another node's agent. `random` chooses it among the next 64.
+fn peer_of(state: &Agreed, node: &Name, random: u64) -> Option<String> {
+    let others = state
+        .nodes
+        .range::<_, Name>((Bound::Excluded(node), Bound::<&Name>::Unbounded))
+        .chain(state.nodes.range::<_, Name>((Bound::Unbounded, Bound::Excluded(node))));
+    let others: Vec<_> = others.take(64).filter(|(_, record)| !record.lost && !record.removed).collect();
+    let (_, record) = others.get(random.checked_rem(others.len() as u64)? as usize)?;
+    Some(record.api.split_once("://")?.1.to_owned())
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct SeriesQuery {
+    service: Option<String>,
+    replica: Option<ReplicaIndex>,
+    node: Option<Name>,
+    since: Option<String>,
+    points: Option<u32>,
+}
+
+/// Reads the query parameter `since` as seconds.
+fn seconds(since: Option<&str>, default: u32) -> Result<u32, Failure> {
+    let since = since.map(str::parse::<Millis>).transpose().map_err(|error| Failure::invalid(error.to_string()))?;
+    Ok(since.map_or(default, |since| (since.get() / 1_000).clamp(1, u64::from(1_000 * DAY)) as u32))
+}
+
+/// Returns the measurements of a subject.
+pub(crate) async fn series(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Json<TimeSeries>, Failure> {
+    let SeriesQuery { service, replica, node, since, points } = query(&uri)?;
+    let state = app.group.state().await;
+    let service = service.map(|service| readable(&state, &service, &sender)).transpose()?;
+    let subject = match (&service, replica, &node) {
+        (None, None, None) => Subject::Cluster,
+        (None, None, Some(node)) => Subject::Node(node),
+        (Some(service), None, None) => Subject::Service(service),
+        (Some(service), Some(index), None) => Subject::Replica(service, index),
+        _ => return Err(Failure::invalid("ask for a node, for a service, or for a service and one of its replicas")),
+    };
+    let seconds = seconds(since.as_deref(), 3_600)?;
+    let time = now(&app);
+    let width = seconds.div_ceil(points.unwrap_or(240).clamp(1, 3_000));
+    let mut source = SeriesSource::History;
+    if let Some((spec, prometheus)) =
+        state.spec.as_ref().and_then(|spec| Some((spec, spec.telemetry.as_ref()?.prometheus.as_ref()?)))
+    {
+        let metrics = service.as_ref().and_then(|service| spec.services.get(service)?.metrics.as_ref());
+        let queries = charts(&spec.cluster, subject, metrics, width.max(60));
+        match read_charts(&app, prometheus, queries, (time, width, seconds.div_ceil(width))).await {
+            Ok(series) if !series.values.is_empty() => return Ok(Json(series)),
+            Ok(_) => {}
+            Err(error) => tracing::debug!(%error, "Prometheus gives no chart"),
+        }
+        source = SeriesSource::Fallback;
+    }
+    let key = subject.key();
+    let prefix = replica.map(|index| format!("{index}_")).unwrap_or_default();
+    let series = app
+        .monitoring
+        .history
+        .read(move |history| Ok(as_series(history.read(&key, seconds, time)?.coarser(width), &prefix, source)));
+    series.await.map(Json)
+}
+
+/// Returns the columns that begin with `prefix`. Counts become rates per second, because points cover different times.
+fn as_series(Points { times, columns }: Points, prefix: &str, source: SeriesSource) -> TimeSeries {
+    let columns = columns.into_iter().filter_map(|(name, values)| {
+        let name = name.strip_prefix(prefix)?;
+        let rate = if is_count(name) { name.strip_suffix("_total").map(|name| format!("{name}_rate")) } else { None };
+        let values = values
+            .into_iter()
+            .zip(&times)
+            .map(|(value, (_, seconds))| if rate.is_some() { value / *seconds as f32 } else { value });
+        let values = values.map(|value| value.is_finite().then_some(value)).collect();
+        Some((rate.unwrap_or_else(|| name.to_owned()), values))
+    });
+    let values: BTreeMap<_, _> = columns.collect();
+    let times = times.iter().map(|(time, _)| Timestamp::from_millis(u64::from(*time) * 1_000)).collect();
+    TimeSeries { schema: SCHEMA, source, times, values }
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct KpiQuery {
+    service: Option<String>,
+    since: Option<String>,
+}
+
+/// Returns the key performance indicators.
+pub(crate) async fn kpis(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Json<Kpis>, Failure> {
+    let KpiQuery { service, since } = query(&uri)?;
+    let state = app.state().await?;
+    let only = service.map(|service| readable(&state, &service, &sender)).transpose()?;
+    if let Some(name) =
+        only.as_ref().filter(|name| !state.spec.as_ref().is_some_and(|spec| spec.services.contains_key(*name)))
+    {
+        return Err(Failure::not_found(format!("there is no service {name}")));
+    }
+    let seconds = seconds(since.as_deref(), DAY)?.min(30 * DAY);
+    let time = now(&app);
+    let latest = app.monitoring.latest();
+    let services = app.monitoring.history.read(move |history| {
+        let services = state
+            .spec
+            .iter()
+            .flat_map(|spec| &spec.services)
+            .filter(|(name, _)| only.as_ref().is_none_or(|only| only == *name) && sender.scope(&state).has(name));
+        let kpis = services.map(|service| {
+            let kpis = ServiceHistory::read(history, service, seconds, time)?.kpis(service, seconds);
+            Ok(ServiceKpis { problem: latest.problems.get(service.0).cloned().or(kpis.problem), ..kpis })
+        });
+        kpis.collect()
+    });
+    Ok(Json(Kpis { schema: SCHEMA, window: Millis::new(u64::from(seconds) * 1_000), services: services.await? }))
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct BlockQuery {
+    #[serde(default)]
+    recent: bool,
+    #[serde(default)]
+    from: String,
+}
+
+/// Lists the blocks of this server's history.
+pub(crate) async fn blocks(State(app): State<Arc<App>>, uri: Uri) -> Result<Json<HistoryBlocks>, Failure> {
+    let BlockQuery { recent, .. } = query(&uri)?;
+    Ok(Json(HistoryBlocks { blocks: app.monitoring.history.read(move |history| history.blocks(recent)).await? }))
+}
+
+/// Returns a part of a block.
+pub(crate) async fn block(
+    State(app): State<Arc<App>>,
+    Path(key): Path<String>,
+    uri: Uri,
+) -> Result<Json<BlockPage>, Failure> {
+    let BlockQuery { from, .. } = query(&uri)?;
+    let key = key.parse().map_err(|_| Failure::invalid("a block has a number"))?;
+    let page = app.monitoring.history.read(move |history| {
+        let chunks =
+            history.page(key, &from)?.into_iter().map(|(subject, chunk)| (subject, BASE64.encode(&chunk))).collect();
+        Ok(history.has(key)?.then_some(BlockPage { chunks }))
+    });
+    page.await?.map(Json).ok_or_else(|| Failure::not_found("the block has been compacted or removed"))
+}

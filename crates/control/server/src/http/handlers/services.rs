@@ -1,0 +1,102 @@
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::{Path, State};
+use axum::http::Uri;
+use axum::response::Response;
+use icefield_api::{EndedLogs, ServiceExplanation, percent_encode};
+use icefield_cluster::observe::Observations;
+use icefield_cluster::view;
+use icefield_placement::ReplicaId;
+use icefield_spec::{Name, ReplicaIndex, Timestamp};
+use serde::Deserialize;
+
+use crate::http::agents::AgentClient;
+use crate::http::app::App;
+use crate::http::auth::sender::Sender;
+use crate::http::error::Failure;
+use crate::http::names::readable;
+use crate::http::reading::{Answer, Read, add_age_header};
+use crate::http::watch::query;
+
+/// Explains the placement of each replica.
+pub(crate) async fn explain(
+    State(app): State<Arc<App>>,
+    Path(service): Path<String>,
+    sender: Sender,
+    uri: Uri,
+) -> Result<Answer<ServiceExplanation>, Failure> {
+    let read = Read::of(&app, &uri).await?;
+    let service = readable(&read.state, &service, &sender)?;
+    let absent = Failure::not_found(format!("there is no service {service}"));
+    let explanation = view::explain(&read.state, &service).ok_or(absent)?;
+    Ok(read.answer(ServiceExplanation { stale: read.stale, ..explanation }))
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct LogQuery {
+    tail: Option<u32>,
+    #[serde(default)]
+    follow: bool,
+    since: Option<Timestamp>,
+    until: Option<Timestamp>,
+    grep: Option<String>,
+    #[serde(default)]
+    times: bool,
+    /// The node that has the log, if that is not the replica's present one.
+    node: Option<Name>,
+    /// True if the replica's node may be taken from this server's own state.
+    #[serde(default)]
+    stale: bool,
+}
+
+/// Returns a replica's log from its agent.
+pub(crate) async fn logs(
+    State(app): State<Arc<App>>,
+    Path((service, index)): Path<(String, String)>,
+    sender: Sender,
+    uri: Uri,
+) -> Result<Response, Failure> {
+    /// The timeout for the start of the agent's answer.
+    const ANSWER: Duration = Duration::from_secs(5);
+    let index: ReplicaIndex =
+        index.parse().map_err(|_| Failure::invalid(format!("{index:?} is not the index of a replica")))?;
+    let LogQuery { tail, follow, since, until, grep, times, node, stale } = query(&uri)?;
+    let Read { state, stale } = Read::new(&app, stale).await?;
+    let replica = ReplicaId::new(readable(&state, &service, &sender)?, index);
+    // The log of a job's attempt stays on its node for a while after the attempt has ended.
+    let past = || state.jobs.get(&replica.service)?.node_of(replica.index);
+    let placed = || state.placed.get(&replica).map(|assignment| &assignment.node);
+    let Some(node) = node.as_ref().or_else(placed).or_else(past) else {
+        return Err(Failure::not_found(format!("replica {replica} is on no node")));
+    };
+    let mut path = format!("/v1/replicas/{}/{index}/logs?follow={follow}", replica.service.file_name());
+    let numbers = [
+        ("tail", tail.map(u64::from)),
+        ("since", since.map(Timestamp::millis)),
+        ("until", until.map(Timestamp::millis)),
+    ];
+    for (name, number) in numbers {
+        path.extend(number.map(|number| format!("&{name}={number}")));
+    }
+    path.extend(grep.map(|grep| format!("&grep={}", percent_encode(&grep))));
+    path.extend(times.then_some("&times=true"));
+    let log = AgentClient::of(&app, &state, node)?.log(&path, ANSWER, follow).await?;
+    Ok(add_age_header(stale, log))
+}
+
+/// Lists the logs of replicas that no longer run where they were.
+pub(crate) async fn ended_logs(
+    State(app): State<Arc<App>>,
+    Path(service): Path<String>,
+    sender: Sender,
+) -> Result<Json<EndedLogs>, Failure> {
+    let state = app.state().await?;
+    let service = readable(&state, &service, &sender)?;
+    let look = move |state: &icefield_cluster::State, seen: Option<&Observations>| {
+        seen.map(|seen| view::ended_logs(state, seen, &service))
+    };
+    app.look(state, look).await?.map(Json).ok_or_else(Failure::not_leader)
+}

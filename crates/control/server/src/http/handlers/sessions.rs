@@ -1,0 +1,64 @@
+//! Sessions with running replicas: commands beside them, and what builds on that.
+//!
+//! A session is one request whose body and whose answer go on until either side ends it. Its first line is a [`SessionRequest`].
+//! The leader checks the permission, writes the session into the audit log, and then passes all bytes between the client and the
+//! agent, which speak HTTP/2 with each other. That protocol never stops reading, so a client that is slow does not hold up a server.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::{Path, State};
+use axum::response::Response;
+use futures_util::StreamExt;
+use icefield_api::SessionRequest;
+use icefield_cluster::access::check_session;
+use icefield_cluster::state::Refusal;
+use icefield_placement::ReplicaId;
+use icefield_spec::ReplicaIndex;
+use tokio_util::io::ReaderStream;
+
+use crate::http::agents::AgentClient;
+use crate::http::app::App;
+use crate::http::auth::sender::Sender;
+use crate::http::error::Failure;
+use crate::http::names::named;
+use crate::http::peer::duplex::RequestLines;
+
+/// Connects the client with the agent that runs the replica.
+pub(crate) async fn open(
+    State(app): State<Arc<App>>,
+    Path((service, index)): Path<(String, String)>,
+    sender: Sender,
+    body: Body,
+) -> Result<Response, Failure> {
+    /// The timeout for the start of the agent's answer.
+    const ANSWER: Duration = Duration::from_secs(8);
+    let index: ReplicaIndex =
+        index.parse().map_err(|_| Failure::invalid(format!("{index:?} is not the index of a replica")))?;
+    let state = app.state().await?;
+    let author = sender.author;
+    let replica = ReplicaId::new(named(&state, &service, &author.namespaces)?, index);
+    if let Err(refusal) = state.check_reach(&replica.service, &author) {
+        return Err(Refusal::from(refusal).into());
+    }
+    check_session(&state, &replica.service, &author.namespaces)?;
+    let Some(node) = state.placed.get(&replica).map(|assignment| assignment.node.clone()) else {
+        return Err(Failure::not_found(format!("replica {replica} is on no node")));
+    };
+    let agent = AgentClient::of(&app, &state, &node)?;
+
+    let mut body = RequestLines::new(body);
+    let line = body.next(SessionRequest::LONGEST).await?;
+    let request: SessionRequest = serde_json::from_slice(&line).map_err(|error| {
+        Failure::invalid(format!("the first line of the body does not describe a session: {error}"))
+    })?;
+    let mut facts = author.facts(None, "begun".into());
+    facts.subject = format!("{replica} on {node}: {request}");
+    // Without this entry, there is no session.
+    app.audit(facts).await?;
+
+    let path = format!("/v1/replicas/{}/{index}/session", replica.service.file_name());
+    let line = futures_util::stream::iter([Ok(line.into())]);
+    agent.session(&path, reqwest::Body::wrap_stream(line.chain(ReaderStream::new(body.into_rest()))), ANSWER).await
+}

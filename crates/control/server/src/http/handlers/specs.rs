@@ -1,0 +1,319 @@
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::{Path, State};
+use axum::http::{HeaderMap, Uri};
+use icefield_api::{
+    ApplyRequest, ApplyResponse, ErrorBody, ErrorCode, EventKind, History, PlanBasis, PlanReport, SCHEMA, StateVersion,
+    UnplacedReplica,
+};
+use icefield_cluster::access::{Scope, check_overreach, check_request_size};
+use icefield_cluster::state::{ExpectedState, Outdated, Refusal, ago};
+use icefield_cluster::{Applied, Command, view};
+use icefield_spec::{DeclarationName, Name, Problems, ResolvedSpec, Revision, Spec, Timestamp};
+
+use super::declarations::{is_shared, namespace, own_basis, prepare, whole_spec};
+use super::packages::{check_possessed, check_stored, unsent};
+use super::secrets::{check_telemetry, resolved};
+use crate::http::app::{App, outdated, settle};
+use crate::http::auth::sender::Sender;
+use crate::http::blocking::may_block;
+use crate::http::body::JsonBody;
+use crate::http::error::Failure;
+use crate::http::headers::TRACE;
+use crate::http::reading::{Answer, Encoded, Read};
+use crate::http::write::JsonWrite;
+
+/// Returns the spec in force.
+pub(crate) async fn spec(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Encoded<Spec>, Failure> {
+    let read = Read::of(&app, &uri).await?;
+    let spec = read.state.spec.as_ref().ok_or_else(|| Failure::not_found("no spec has been applied yet"))?;
+    Ok(may_block(async { read.answer(sender.scope(&read.state).spec(spec)).encode() }).await)
+}
+
+/// Returns the history of the specs that were put in force, newest first.
+pub(crate) async fn history(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Answer<History>, Failure> {
+    let read = Read::of(&app, &uri).await?;
+    let entries = read.state.history.iter().rev().map(|entry| sender.scope(&read.state).history_entry(entry)).collect();
+    let kept = read.state.kept_versions();
+    Ok(read.answer(History { schema: SCHEMA, entries, kept, stale: read.stale }))
+}
+
+/// Returns an earlier spec of the fleet by its version in the history.
+pub(crate) async fn past_spec(
+    State(app): State<Arc<App>>,
+    sender: Sender,
+    Path(version): Path<String>,
+    uri: Uri,
+) -> Result<Encoded<Spec>, Failure> {
+    let number: StateVersion =
+        version.parse().map_err(|_| Failure::invalid(format!("{version:?} is not a version")))?;
+    let read = Read::of(&app, &uri).await?;
+    let spec = read.state.spec_of(number).ok_or_else(|| {
+        let kept: Vec<String> = read.state.kept_versions().iter().map(ToString::to_string).collect();
+        Failure::not_found(format!("the spec of version {number} is not kept; kept are {}", kept.join(", ")))
+    })?;
+    Ok(may_block(async { read.answer(sender.scope(&read.state).spec(&spec)).encode() }).await)
+}
+
+/// Returns the changes that an apply would make.
+pub(crate) async fn plan(
+    State(app): State<Arc<App>>,
+    sender: Sender,
+    body: JsonBody<ApplyRequest>,
+) -> Result<Json<PlanReport>, Failure> {
+    let mut request = body.parse().await?;
+    check_request_size(&*app.group.state().await, &request, &sender.author.namespaces)?;
+    prepare(&app, &mut request)?;
+    let state = app.state().await?;
+    let namespaces = state.with_environments(sender.author.namespaces.clone(), namespace(&request).as_ref());
+    let spec = whole_spec(&state, &request, Some(&sender.author))?;
+    check_author(&state, &spec, &request, &sender)?;
+    check_priorities(&state, &spec)?;
+    check_data(&state, &spec, &request)?;
+    let (spec, mut report) = report(&state, spec, &namespaces, request.part())?;
+    let own = spec
+        .services
+        .iter()
+        .filter(|(name, _)| spec.declared_by.get(*name) == request.part() && sender.scope(&state).has(name));
+    let sizes =
+        own.filter_map(|(name, service)| Some((name.clone(), app.monitoring.sizing(&state, name, &service.unit)?)));
+    report.sizes = sizes.filter(|(_, size)| size.is_notable()).collect();
+    Ok(Json(report))
+}
+
+/// Puts a spec in force.
+pub(crate) async fn apply(
+    State(app): State<Arc<App>>,
+    sender: Sender,
+    headers: HeaderMap,
+    JsonWrite(write, body): JsonWrite<ApplyRequest>,
+) -> Result<Json<ApplyResponse>, Failure> {
+    /// The maximum number of times that the plan is made, because something may change while it is being made.
+    const TURNS: usize = 10;
+    let began = app.clock.now();
+    let parent = headers.get(TRACE).and_then(|value| value.to_str().ok()?.parse().ok());
+    let mut request = body.parse().await?;
+    check_request_size(&*app.group.state().await, &request, &sender.author.namespaces)?;
+    prepare(&app, &mut request)?;
+    let state = app.state().await?;
+    check_telemetry(&state, &request.spec)?;
+    check_possessed(&app, &state, &sender, &request.spec)?;
+    check_stored(&app, &request.spec).await?;
+    let write = write.reaching(&state, namespace(&request).as_ref());
+    let namespaces = write.author().map(|author| author.namespaces).unwrap_or_default();
+    if !namespaces.is_empty() {
+        // A tenant's invalid spec never gets the lock: finding many problems takes long.
+        whole_spec(&state, &request, write.author().as_ref())?;
+    }
+    // Each apply makes the checks of all others outdated, so many teams at once would use up their turns.
+    let _alone = if is_shared(&state, &request) { Some(app.apply_turn.lock().await) } else { None };
+    let mut turn = 0;
+    loop {
+        turn += 1;
+        let state = app.state().await?;
+        let expect = own_basis(&state, &request);
+        let declared = whole_spec(&state, &request, write.author().as_ref())?;
+        if app.previous_outcome(&write, &state).is_none() {
+            check_author(&state, &declared, &request, &sender)?;
+        }
+        let numbers: Vec<u32> = declared.services.values().map(|service| service.replicas).collect();
+        let (spec, plan) = report(&state, declared, &namespaces, request.part())?;
+        let revision = spec.revision();
+        let trace = app.monitoring.traces.begin((&state, &spec), &plan, parent, began);
+        let is_current = expect.is_none_or(|expect| expect.spec == state.history.back().map(|entry| entry.revision));
+        let applied = match app.previous_outcome(&write, &state) {
+            Some(first) => first,
+            None => {
+                if state.spec.as_deref() != Some(&*spec) {
+                    check_priorities(&state, &spec)?;
+                    check_data(&state, &spec, &request)?;
+                    check_plan(&state, Scope::new(&state, &namespaces), expect.as_ref(), &plan, app.clock.now())?;
+                }
+                if !plan.unplaced.is_empty() && !request.allow_unplaced {
+                    return Err(unplaced(&plan).into());
+                }
+                // The state checks this once more, because something may change in between.
+                let basis = |expect: &PlanBasis| expect.plan.map(|_| state.basis);
+                let asked = expect.map(|expect| ExpectedState { spec: expect.spec, basis: basis(&expect) });
+                let expect = asked.or_else(|| expected_state(&state, &spec, &namespaces, is_shared(&state, &request)));
+                let at = app.clock.now();
+                match (state.outdated(at, &spec, expect), request.declaration.clone()) {
+                    (Some(outdated), _) => Applied::Outdated(outdated),
+                    (None, Some(declaration)) => {
+                        let spec = Arc::new(request.spec.clone());
+                        app.offer(&write, Command::Declare { at, declaration, spec, expect }).await?
+                    }
+                    (None, None) => {
+                        // The log has the numbers of replicas of the file, and not those that someone has set.
+                        let mut spec = spec.into_spec();
+                        set_numbers(&mut spec, &numbers);
+                        let spec = Box::new(spec.into_part(None));
+                        app.offer(&write, Command::Apply { at, spec, expect }).await?
+                    }
+                }
+            }
+        };
+        let again = match &applied {
+            Applied::Outdated(Outdated::Basis) => true,
+            // Another spec has come between the checks and the command. The next turn finds out if that matters.
+            Applied::Outdated(Outdated::Spec(_)) => is_current,
+            _ => false,
+        };
+        if again && turn < TURNS {
+            continue;
+        }
+        let version = settle(redact(applied, &namespaces))?;
+        let trace = trace.map(|trace| trace.start(&app, revision, write.author().map(|author| author.who)));
+        return Ok(Json(ApplyResponse { schema: SCHEMA, revision, version, report: plan, trace }));
+    }
+}
+
+/// Omits for a tenant what was applied since its plan, which names other tenants' users and services.
+fn redact(applied: Applied, namespaces: &BTreeSet<Name>) -> Applied {
+    match applied {
+        Applied::Outdated(Outdated::Spec(_)) if !namespaces.is_empty() => Applied::Outdated(Outdated::Spec(Vec::new())),
+        other => other,
+    }
+}
+
+/// Sets the numbers of replicas of the services in `spec`, in their order.
+fn set_numbers(spec: &mut Spec, numbers: &[u32]) {
+    for (service, number) in spec.services.values_mut().zip(numbers) {
+        service.replicas = *number;
+    }
+}
+
+/// Refuses a tenant's change to others in the fleet's part. It comes first, because plans and other errors quote what they concern.
+fn check_author(
+    state: &icefield_cluster::State,
+    spec: &Spec,
+    request: &ApplyRequest,
+    sender: &Sender,
+) -> Result<(), Failure> {
+    if request.declaration.is_none() {
+        state.check_fleet_change(spec, &sender.author).map_err(Refusal::from)?;
+    }
+    Ok(())
+}
+
+/// Refuses priorities above the maximum of their namespaces, unless they are in force already.
+fn check_priorities(state: &icefield_cluster::State, spec: &Spec) -> Result<(), Failure> {
+    invalid(&spec.excessive_priorities(state.spec.as_deref()))
+}
+
+/// Refuses a spec under which a replica would start without its data.
+fn check_data(state: &icefield_cluster::State, spec: &Spec, request: &ApplyRequest) -> Result<(), Failure> {
+    let is_rollback = request.declaration.as_ref().is_some_and(|declaration| declaration.withdraws);
+    state.check_volumes(spec, is_rollback).map_err(|error| Failure::new(ErrorCode::Conflict, error.to_string()))
+}
+
+/// Returns the spec that must still be current when the command is applied, if the checks above depend on it.
+fn expected_state(
+    state: &icefield_cluster::State,
+    spec: &Spec,
+    namespaces: &BTreeSet<Name>,
+    is_shared: bool,
+) -> Option<ExpectedState> {
+    let depends = is_shared || !namespaces.is_empty() || !spec.excessive_priorities(None).is_empty();
+    let in_force = state.history.back().map(|entry| entry.revision);
+    depends.then_some(ExpectedState { spec: in_force, basis: None })
+}
+
+/// Refuses a plan that would be different now, and says what has happened since it was made.
+fn check_plan(
+    state: &icefield_cluster::State,
+    scope: Scope<'_>,
+    expect: Option<&PlanBasis>,
+    plan: &PlanReport,
+    now: Timestamp,
+) -> Result<(), Failure> {
+    /// The maximum number of events in the answer.
+    const MAX_EVENTS: usize = 10;
+    // If another spec is in force, the state itself refuses the command.
+    let is_in_force = |expect: &&PlanBasis| state.history.back().map(|entry| entry.revision) == expect.spec;
+    let Some(expect) = expect.filter(is_in_force) else { return Ok(()) };
+    let differs = |hash: &Revision| *hash != plan.hash();
+    if !expect.plan.as_ref().is_some_and(differs) {
+        return Ok(());
+    }
+    let matters = |kind| matches!(kind, EventKind::Node | EventKind::Placement | EventKind::Rollout);
+    let since = state.events.iter().rev().take_while(|event| event.number > expect.event);
+    let since = since.filter(|event| matters(event.kind()) && scope.has_event(event)).take(MAX_EVENTS);
+    let mut lines: Vec<String> =
+        since.map(|event| format!("{}: {} ({})", event.subject(), event.message(), ago(now, event.at))).collect();
+    lines.reverse();
+    Err(outdated("the nodes or the placement have changed", lines))
+}
+
+/// Checks a spec in which `part` has changed, without regard to the state. Its templates must have been checked.
+pub(crate) fn checked(spec: Spec, part: Option<&DeclarationName>) -> Result<Spec, Failure> {
+    invalid(&spec.validate_change_of(part))?;
+    invalid(&unsent(&spec))?;
+    Ok(spec)
+}
+
+/// Refuses a spec that has problems.
+pub(crate) fn invalid(problems: &Problems) -> Result<(), Failure> {
+    if problems.is_empty() {
+        return Ok(());
+    }
+    let message = match problems.count() {
+        1 => "the spec has a problem".to_owned(),
+        count => format!("the spec has {count} problems"),
+    };
+    Err(ErrorBody { code: ErrorCode::InvalidSpec, message, details: problems.lines() }.into())
+}
+
+/// Returns the changes that a spec would make, and the spec with everything that the cluster fills in.
+fn report(
+    state: &icefield_cluster::State,
+    spec: Spec,
+    namespaces: &BTreeSet<Name>,
+    part: Option<&DeclarationName>,
+) -> Result<(ResolvedSpec, PlanReport), Failure> {
+    state.check_cluster(&spec).map_err(Refusal::from)?;
+    let mut scaled = state.scales.planned(&spec);
+    scaled.retain(|planned| spec.declared_by.get(&planned.service) == part);
+    let spec = resolved(state, spec, namespaces, part)?;
+    // Before the placement, which is expensive for a spec far beyond its limits.
+    check_overreach(state, &spec, namespaces)?;
+    let mut report = PlanReport { scaled, ..view::plan_report(state, &spec) };
+    if part.is_some() || !spec.declared_by.is_empty() {
+        view::restrict_report(&mut report, state, &spec, part);
+    }
+    Ok((spec, report))
+}
+
+/// Returns the error that lists the replicas that would fit nowhere, with the reasons.
+pub(crate) fn unplaced(report: &PlanReport) -> ErrorBody {
+    const SHOWN: usize = 20;
+    let message = match report.unplaced.len() {
+        1 => "one replica would fit nowhere".to_owned(),
+        count => format!("{count} replicas would fit nowhere"),
+    };
+    // Successive replicas that fit nowhere for the same reasons share a line.
+    let alike = |a: &UnplacedReplica, b: &UnplacedReplica| {
+        a.service == b.service && a.index.is_followed_by(b.index) && a.reasons == b.reasons
+    };
+    let line = |neighbours: &[UnplacedReplica]| {
+        let [first, rest @ ..] = neighbours else { return String::new() };
+        let which = match rest.last() {
+            Some(last) => format!("{}/{} to {}/{}", first.service, first.index, last.service, last.index),
+            None => format!("{}/{}", first.service, first.index),
+        };
+        let reasons = first.reasons.iter().map(|reason| match reason.fix.as_str() {
+            "" => format!("{} excludes {} nodes", reason.rule, reason.nodes),
+            fix => format!("{} excludes {} nodes ({fix})", reason.rule, reason.nodes),
+        });
+        format!("{which}: {}", reasons.collect::<Vec<_>>().join("; "))
+    };
+    let mut lines = report.unplaced.chunk_by(alike).map(line);
+    let mut details: Vec<String> = lines.by_ref().take(SHOWN).collect();
+    match lines.count() {
+        0 => {}
+        more => details.push(format!("… and {more} more lines like these")),
+    }
+    ErrorBody { code: ErrorCode::Unplaced, message, details }
+}

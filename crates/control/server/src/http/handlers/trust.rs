@@ -1,0 +1,281 @@
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::{Path, State};
+use axum::http::Uri;
+use icefield_api::{
+    AdminTokenRequest, AuditEntry, AuditLog, AuthorityStatus, CaStatus, Done, ErrorCode, JoinRole, JoinTokenRequest,
+    JoinTokenStatus, JoinTokens, Role, RotateRequest, SCHEMA, SshKeys, TrustAnswer, UserTokenRequest,
+    UserTokenRotation, UserTokens, Validity,
+};
+use icefield_cluster::state::{JoinRecord, PoolGrant, Refusal, Secret, TrustRefusal, TrustStep, UserRecord};
+use icefield_cluster::{Command, State as Agreed};
+use icefield_pki::{Authority, TokenId};
+use icefield_secrets::AuthorityRecord;
+use icefield_spec::{Millis, Name};
+use serde::Deserialize;
+
+use super::enroll::no_trust;
+use super::secrets::{failure, key_to_seal_with};
+use crate::http::app::{App, name};
+use crate::http::error::Failure;
+use crate::http::watch::query;
+use crate::http::write::{JsonWrite, Write};
+
+/// Returns the authorities and servers that the cluster trusts, and the certificates that it has revoked.
+pub(crate) async fn trust(State(app): State<Arc<App>>) -> Result<Json<TrustAnswer>, Failure> {
+    let state = app.group.state().await;
+    let (Some(bundle), Some(mark)) = (state.trust.bundle.clone(), state.trust.mark) else { return Err(no_trust()) };
+    let roster = app.roster.borrow().clone();
+    let (servers, servers_as_of) =
+        roster.map_or_else(Default::default, |roster| (roster.servers.clone(), roster.as_of));
+    let revoked = state.trust.revoked.clone();
+    Ok(Json(TrustAnswer { schema: SCHEMA, bundle, signer: mark.signer, revoked, servers, servers_as_of }))
+}
+
+/// Returns the certificate authorities, and the progress of a rotation.
+pub(crate) async fn ca(State(app): State<Arc<App>>) -> Result<Json<CaStatus>, Failure> {
+    Ok(Json(ca_status(&*app.state().await?)))
+}
+
+/// Starts a rotation of the certificate authority, or continues one.
+pub(crate) async fn rotate(
+    State(app): State<Arc<App>>,
+    JsonWrite(write, body): JsonWrite<RotateRequest>,
+) -> Result<Json<CaStatus>, Failure> {
+    let RotateRequest { finish, spread } = body.parse().await?;
+    let state = app.state().await?;
+    let now = app.clock.now();
+    let step = match (finish, state.trust.phase) {
+        (true, Some(phase)) => {
+            TrustStep::Advance { phase, without: state.trust.waits_for().into_iter().cloned().collect() }
+        }
+        (true, None) => {
+            let message = "no rotation is under way, so there is none to finish; `icefield ca rotate` starts one";
+            return Err(Failure::new(ErrorCode::Conflict, message));
+        }
+        (false, _) => {
+            let cluster = state.spec.as_ref().map(|spec| spec.cluster.clone());
+            let cluster = cluster.map_or_else(|| name("cluster"), Ok)?;
+            let authority = Authority::create(&cluster, now);
+            let authority = authority.map_err(|error| Failure::new(ErrorCode::Internal, error.to_string()))?;
+            let authority = key_to_seal_with(&app).await?.seal_authority(&authority).map_err(failure)?;
+            TrustStep::Rotate { authority: authority.into(), until: now + spread }
+        }
+    };
+    change_trust(&app, &write, step).await?;
+    Ok(Json(ca_status(&*app.group.state().await)))
+}
+
+/// Returns the join tokens.
+pub(crate) async fn join_tokens(State(app): State<Arc<App>>) -> Result<Json<JoinTokens>, Failure> {
+    Ok(Json(all_join_tokens(&*app.state().await?)))
+}
+
+/// Records a new join token.
+pub(crate) async fn create_join_token(
+    State(app): State<Arc<App>>,
+    JsonWrite(write, body): JsonWrite<JoinTokenRequest>,
+) -> Result<Json<JoinTokens>, Failure> {
+    let JoinTokenRequest { id, hash, role, name, pool, valid } = body.parse().await?;
+    if let Some(pool) = &pool {
+        if role != JoinRole::Node || name.is_some() || pool.limit == 0 {
+            return Err(Failure::invalid("a pool's token is for at least one node, and for none by name"));
+        }
+        if !app.state().await?.spec.as_ref().is_some_and(|spec| spec.pools.contains_key(&pool.name)) {
+            return Err(Refusal::from(TrustRefusal::NoPool(pool.name.clone())).into());
+        }
+    }
+    let expires = app.clock.now() + valid;
+    let record = JoinRecord {
+        hash,
+        role,
+        name,
+        expires,
+        by: write.author().map_or_else(String::new, |author| author.who),
+        used: None,
+        pool: pool.map(|pool| PoolGrant { pool, joined: Default::default() }),
+    };
+    change_trust(&app, &write, TrustStep::CreateJoinToken { id, record }).await?;
+    Ok(Json(all_join_tokens(&*app.group.state().await)))
+}
+
+/// Revokes a join token.
+pub(crate) async fn revoke_join_token(
+    State(app): State<Arc<App>>,
+    Path(id): Path<String>,
+    write: Write,
+) -> Result<Json<JoinTokens>, Failure> {
+    let id: TokenId = id.parse().map_err(|_| Failure::invalid(format!("{id:?} is not the id of a token")))?;
+    change_trust(&app, &write, TrustStep::RevokeJoinToken { id }).await?;
+    Ok(Json(all_join_tokens(&*app.group.state().await)))
+}
+
+/// Returns the tokens of people and programs.
+pub(crate) async fn tokens(State(app): State<Arc<App>>) -> Result<Json<UserTokens>, Failure> {
+    let state = app.state().await?;
+    Ok(Json(all_tokens(&app, &state)))
+}
+
+/// Records the token of a new user.
+pub(crate) async fn create_token(
+    State(app): State<Arc<App>>,
+    JsonWrite(write, body): JsonWrite<UserTokenRequest>,
+) -> Result<Json<UserTokens>, Failure> {
+    let UserTokenRequest { name, token, role, namespaces, valid, ssh_keys } = body.parse().await?;
+    let state = app.state().await?;
+    namespaces.iter().try_for_each(|team| check_new_team(&state, team))?;
+    let now = app.clock.now();
+    let secret = Secret::new(token, valid.unwrap_or_default().ends(now));
+    let record = UserRecord {
+        role,
+        namespaces,
+        secrets: vec![secret],
+        created: now,
+        ssh_keys,
+        by: write.author().map_or_else(String::new, |author| author.who),
+    };
+    change_trust(&app, &write, TrustStep::CreateUser { name, record }).await?;
+    Ok(Json(all_tokens(&app, &*app.group.state().await)))
+}
+
+/// Gives a user a new token.
+pub(crate) async fn rotate_token(
+    State(app): State<Arc<App>>,
+    Path(user): Path<String>,
+    JsonWrite(write, body): JsonWrite<UserTokenRotation>,
+) -> Result<Json<UserTokens>, Failure> {
+    let UserTokenRotation { token, overlap, valid } = body.parse().await?;
+    let token = Secret::new(token, valid.unwrap_or_default().ends(app.clock.now()));
+    let step = TrustStep::RotateUser { name: name(&user)?, token, overlap };
+    change_trust(&app, &write, step).await?;
+    Ok(Json(all_tokens(&app, &*app.group.state().await)))
+}
+
+/// Replaces the SSH keys of a user.
+pub(crate) async fn set_ssh_keys(
+    State(app): State<Arc<App>>,
+    Path(user): Path<String>,
+    JsonWrite(write, body): JsonWrite<SshKeys>,
+) -> Result<Json<UserTokens>, Failure> {
+    let SshKeys { keys } = body.parse().await?;
+    change_trust(&app, &write, TrustStep::SetSshKeys { name: name(&user)?, keys }).await?;
+    Ok(Json(all_tokens(&app, &*app.group.state().await)))
+}
+
+/// Gives an admin a new token because a server asks for it. A server has the authority's key, so this gives it no power
+/// that it does not have anyway.
+pub(crate) async fn admin_token(
+    State(app): State<Arc<App>>,
+    JsonWrite(write, body): JsonWrite<AdminTokenRequest>,
+) -> Result<Json<Done>, Failure> {
+    let AdminTokenRequest { name, token } = body.parse().await?;
+    let at = app.clock.now();
+    let token = Secret::new(token, Validity::default().ends(at));
+    let prepare = async |state: Arc<Agreed>| {
+        let step = match state.trust.users.get(&name) {
+            None => {
+                let by = write.author().map_or_else(String::new, |author| author.who);
+                let role = Role::Admin;
+                let namespaces = Default::default();
+                let record = UserRecord {
+                    role,
+                    namespaces,
+                    secrets: vec![token],
+                    created: at,
+                    by,
+                    ssh_keys: Default::default(),
+                };
+                TrustStep::CreateUser { name: name.clone(), record }
+            }
+            Some(record) if record.role == Role::Admin => {
+                TrustStep::RotateUser { name: name.clone(), token, overlap: Millis::default() }
+            }
+            Some(record) => {
+                let message = format!("{name} has the role {}; name an admin, or somebody new", record.role);
+                return Err(Failure::new(ErrorCode::Conflict, message));
+            }
+        };
+        Ok(Command::Trust { at, step })
+    };
+    app.prepare_change(&write, prepare).await?;
+    Ok(Json(Done { schema: SCHEMA }))
+}
+
+/// Revokes all tokens of a user.
+pub(crate) async fn revoke_token(
+    State(app): State<Arc<App>>,
+    Path(user): Path<String>,
+    write: Write,
+) -> Result<Json<UserTokens>, Failure> {
+    change_trust(&app, &write, TrustStep::RevokeUser { name: name(&user)? }).await?;
+    Ok(Json(all_tokens(&app, &*app.group.state().await)))
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct AuditQuery {
+    #[serde(default)]
+    after: u64,
+}
+
+/// Returns the audit log.
+pub(crate) async fn audit(State(app): State<Arc<App>>, uri: Uri) -> Result<Json<AuditLog>, Failure> {
+    let AuditQuery { after } = query(&uri)?;
+    let state = app.state().await?;
+    let entries = state.audit.after(after).map(|entry| AuditEntry::clone(entry)).collect();
+    Ok(Json(AuditLog { schema: SCHEMA, entries }))
+}
+
+/// Refuses a team that would take over an environment of another one.
+pub(crate) fn check_new_team(state: &Agreed, team: &Name) -> Result<(), Failure> {
+    let Some((used, owner)) = state.taken_by_team(team) else { return Ok(()) };
+    let message = format!(
+        "a team {team} would get {used}, an environment of {owner} with services or secrets; remove those, or take another name"
+    );
+    Err(Failure::new(ErrorCode::Conflict, message))
+}
+
+pub(crate) async fn change_trust(app: &App, write: &Write, step: TrustStep) -> Result<(), Failure> {
+    app.change(write, Command::Trust { at: app.clock.now(), step }).await.map(drop)
+}
+
+fn ca_status(state: &Agreed) -> CaStatus {
+    let trust = &state.trust;
+    let signer = trust.mark.map(|mark| mark.signer);
+    let authority = |authority: &AuthorityRecord| AuthorityStatus {
+        fingerprint: authority.fingerprint(),
+        expires: authority.certificate.expires(),
+        signs: Some(authority.fingerprint()) == signer,
+    };
+    let trusted = |fingerprint| trust.authorities.iter().any(|authority| authority.fingerprint() == fingerprint);
+    let outdated =
+        trust.users.iter().filter(|(_, record)| record.secrets.iter().all(|secret| !trusted(secret.authority)));
+    CaStatus {
+        schema: SCHEMA,
+        authorities: trust.authorities.iter().map(authority).collect(),
+        phase: trust.phase,
+        until: trust.spread_until,
+        waits_for: trust.waits_for().into_iter().cloned().collect(),
+        outdated_tokens: outdated.map(|(name, _)| name.to_string()).collect(),
+    }
+}
+
+fn all_join_tokens(state: &Agreed) -> JoinTokens {
+    let status = |(id, record): (&TokenId, &JoinRecord)| JoinTokenStatus {
+        id: *id,
+        role: record.role,
+        name: record.name.clone(),
+        expires: record.expires,
+        by: record.by.clone(),
+        used_by: record.used.as_ref().map(|used| used.chain.identity().clone()),
+        pool: record.pool.as_ref().map(|grant| grant.pool.clone()),
+        joined: record.pool.as_ref().map_or(record.used.is_some().into(), |grant| grant.joined.len() as u32),
+    };
+    JoinTokens { schema: SCHEMA, tokens: state.trust.join_tokens.iter().map(status).collect() }
+}
+
+fn all_tokens(app: &App, state: &Agreed) -> UserTokens {
+    let now = app.clock.now();
+    UserTokens { schema: SCHEMA, tokens: state.trust.user_statuses(now) }
+}

@@ -1,0 +1,75 @@
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::Uri;
+use futures_util::StreamExt;
+use futures_util::stream::iter;
+use icefield_api::{NodeUsage, SCHEMA, Usage};
+use icefield_spec::Name;
+use serde::Deserialize;
+use tokio::time::{Instant, timeout_at};
+
+use crate::http::agents::AgentClient;
+use crate::http::app::App;
+use crate::http::auth::sender::Sender;
+use crate::http::error::Failure;
+use crate::http::names::readable;
+use crate::http::watch::query;
+
+/// The number of agents that are asked at the same time.
+const AT_ONCE: usize = 64;
+/// The maximum size of an agent's answer, in bytes. It has room for ten thousand replicas.
+const LARGEST: usize = 4 << 20;
+/// The timeout for an agent.
+const ANSWER: Duration = Duration::from_secs(2);
+/// The timeout for all agents. Those of the largest fleets do not all answer in that time.
+const ALL: Duration = Duration::from_secs(6);
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct UsageQuery {
+    service: Option<String>,
+}
+
+/// Asks the agents what their replicas use at the moment.
+pub(crate) async fn usage(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Json<Usage>, Failure> {
+    let UsageQuery { service } = query(&uri)?;
+    let state = app.state().await?;
+    let service = service.map(|service| readable(&state, &service, &sender)).transpose()?;
+    let placed = state.placed.placement().iter();
+    let is_asked = |name: &_| service.as_ref().is_none_or(|service| name == service) && sender.scope(&state).has(name);
+    let placed = placed.filter(|(replica, _)| is_asked(&replica.service));
+    let nodes: BTreeSet<Name> = placed.map(|(_, assignment)| assignment.node.clone()).collect();
+    let end = Instant::now() + ALL;
+    let ask = async |node: Name| {
+        let answer = match AgentClient::of(&app, &state, &node) {
+            Ok(agent) => {
+                let answer = agent.json::<NodeUsage>("/v1/usage", ANSWER, LARGEST);
+                timeout_at(end, answer).await.ok().and_then(Result::ok)
+            }
+            Err(_) => None,
+        };
+        (node, answer)
+    };
+    let mut usage = Usage { schema: SCHEMA, nodes: Vec::new(), silent: Vec::new() };
+    let mut answers = iter(nodes).map(ask).buffer_unordered(AT_ONCE);
+    while let Some((node, answer)) = answers.next().await {
+        let Some(mut answer) = answer else {
+            usage.silent.push(node);
+            continue;
+        };
+        // A node may only speak for its own replicas, and once for each.
+        let is_own = |replica: &_| state.placed.get(replica).is_some_and(|assignment| assignment.node == node);
+        answer.replicas.retain(|used| is_asked(&used.replica.service) && is_own(&used.replica));
+        answer.replicas.sort_by(|one, other| one.replica.cmp(&other.replica));
+        answer.replicas.dedup_by(|one, other| one.replica == other.replica);
+        answer.node = node;
+        usage.nodes.push(answer);
+    }
+    usage.nodes.sort_by(|one, other| one.node.cmp(&other.node));
+    usage.silent.sort();
+    Ok(Json(usage))
+}

@@ -1,0 +1,106 @@
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::Uri;
+use icefield_api::{ErrorCode, VolumeChoice, VolumeDetach, VolumeRelease, VolumeRemoval, Volumes};
+use icefield_cluster::reconcile::{Difference, differences};
+use icefield_cluster::state::{Usage, VolumeStep};
+use icefield_cluster::{Command, view};
+use icefield_plan::VolumeId;
+
+use crate::http::agents::AgentClient;
+use crate::http::app::App;
+use crate::http::auth::sender::Sender;
+use crate::http::error::Failure;
+use crate::http::reading::{Answer, Read};
+use crate::http::write::{JsonWrite, Write};
+
+/// Returns the volumes on the nodes' own disks, including orphaned ones.
+pub(crate) async fn list(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Answer<Volumes>, Failure> {
+    let read = Read::of(&app, &uri).await?;
+    let volumes = app.leading.look(|seen| view::volumes(&read.state, Some(seen))).await;
+    let mut volumes = volumes.unwrap_or_else(|_| view::volumes(&read.state, None));
+    volumes.volumes.retain(|volume| sender.scope(&read.state).has(&volume.owner.service));
+    Ok(read.answer(Volumes { stale: read.stale, ..volumes }))
+}
+
+/// Gives up the data of a replica or job.
+pub(crate) async fn release(
+    State(app): State<Arc<App>>,
+    JsonWrite(write, body): JsonWrite<VolumeRelease>,
+) -> Result<Json<Volumes>, Failure> {
+    let VolumeRelease { owner } = body.parse().await?;
+    change(&app, &write, VolumeStep::Release { owner }).await
+}
+
+/// Chooses the copies on one node as the data of their owner.
+pub(crate) async fn choose(
+    State(app): State<Arc<App>>,
+    JsonWrite(write, body): JsonWrite<VolumeChoice>,
+) -> Result<Json<Volumes>, Failure> {
+    change(&app, &write, VolumeStep::Use(body.parse().await?)).await
+}
+
+/// Allows the next release to drop a volume.
+pub(crate) async fn detach(
+    State(app): State<Arc<App>>,
+    JsonWrite(write, body): JsonWrite<VolumeDetach>,
+) -> Result<Json<Volumes>, Failure> {
+    change(&app, &write, VolumeStep::Detach(body.parse().await?)).await
+}
+
+/// Ends the recovery after a restore, whatever still differs.
+pub(crate) async fn resume(State(app): State<Arc<App>>, write: Write) -> Result<Json<Volumes>, Failure> {
+    let state = app.state().await?;
+    let differences = app.leading.look(|seen| differences(&state, seen)).await?;
+    let unplanned = differences.into_iter().filter_map(|difference| match difference {
+        Difference::Unplanned(replica, node) => Some((replica, node)),
+        _ => None,
+    });
+    change(&app, &write, VolumeStep::Resume { unplanned: unplanned.collect() }).await
+}
+
+/// Deletes orphaned volumes with their data.
+///
+/// First the servers agree that nothing may use them any more, then the node's agent deletes them, and then the leader drops their
+/// records, because the node no longer reports them. A repeated request continues where the last one ended.
+pub(crate) async fn remove(
+    State(app): State<Arc<App>>,
+    JsonWrite(write, body): JsonWrite<VolumeRemoval>,
+) -> Result<Json<Volumes>, Failure> {
+    /// The timeout for the agent's response, which only renames a directory, and then for its report.
+    const TIMEOUT: Duration = Duration::from_secs(10);
+    const POLL_INTERVAL: Duration = Duration::from_millis(50);
+    let removal = body.parse().await?;
+    app.change(&write, Command::Volume { at: app.clock.now(), step: VolumeStep::Remove(removal.clone()) }).await?;
+    let state = app.group.state().await;
+    // A node that was removed has no agent to ask.
+    if state.nodes.get(&removal.node).is_some_and(|record| !record.removed) {
+        for id in being_removed(&state, &removal) {
+            AgentClient::of(&app, &state, &removal.node)?.delete(&format!("/v1/volumes/{id}"), TIMEOUT).await?;
+        }
+    }
+    let forgotten = async {
+        while !being_removed(&*app.group.state().await, &removal).is_empty() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, forgotten).await.map_err(|_| {
+        Failure::new(ErrorCode::Conflict, format!("{} has not confirmed the removal; try again", removal.node))
+    })?;
+    Ok(Json(view::volumes(&*app.group.state().await, None)))
+}
+
+fn being_removed(state: &icefield_cluster::State, removal: &VolumeRemoval) -> Vec<VolumeId> {
+    let on_node = state.volumes.of(&removal.owner).iter().filter(|record| record.node == removal.node);
+    let meant = on_node.filter(|record| record.usage == Usage::Removing && removal.id.is_none_or(|id| id == record.id));
+    meant.map(|record| record.id).collect()
+}
+
+/// Proposes a step, and returns the volumes after it.
+pub(crate) async fn change(app: &App, write: &Write, step: VolumeStep) -> Result<Json<Volumes>, Failure> {
+    app.change(write, Command::Volume { at: app.clock.now(), step }).await?;
+    Ok(Json(view::volumes(&*app.group.state().await, None)))
+}

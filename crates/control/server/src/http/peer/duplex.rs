@@ -1,0 +1,117 @@
+//! Requests whose body goes on while the answer is sent: sessions with replicas, and streams of heartbeats.
+
+use std::io;
+use std::sync::Arc;
+
+use axum::body::{Body, BodyDataStream};
+use axum::extract::Request;
+use axum::http::header::CONNECTION;
+use axum::http::{HeaderValue, Version};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use futures_util::TryStreamExt;
+use futures_util::stream::MapErr;
+use icefield_api::ErrorCode;
+use icefield_raft::Leader;
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt};
+use tokio_util::io::StreamReader;
+
+use super::forward::{self, ForwardError};
+use crate::http::app::App;
+use crate::http::auth::guard::guard;
+use crate::http::error::{Failure, is_retryable};
+use crate::http::fairness::admission::BodyBudget;
+use crate::http::fairness::requester::Requester;
+use crate::http::handler::Route;
+use crate::http::headers::FORWARDED;
+use crate::http::limits::BODY_PAUSE;
+
+/// Has a request answered by the leader, or by this server if it is one that agents relay. It cannot be repeated, so it is sent only once.
+pub(crate) async fn dispatch(app: &Arc<App>, route: &Route, request: Request, requester: &Arc<Requester>) -> Response {
+    let is_http1 = request.version() < Version::HTTP_2;
+    let mut response = admit_and_answer(app, route, request, requester).await;
+    // The answer can end before the request's body does, and then HTTP/1 has to close the connection. A client that is not told so
+    // may send its next request on it.
+    if is_http1 {
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    }
+    response
+}
+
+async fn admit_and_answer(app: &Arc<App>, route: &Route, request: Request, requester: &Arc<Requester>) -> Response {
+    let operation = route.operation;
+    let admitted = requester.claim_place(request.extensions()).and_then(|()| {
+        app.admission.check(operation.kind, requester)?;
+        app.admission.admit(operation.kind, app.admission.body(BodyBudget::Known, requester))
+    });
+    let admitted = match admitted {
+        Ok(admitted) => admitted,
+        Err(failure) => return failure.into_response(),
+    };
+    let answer = match operation.is_relayed {
+        true => own_answer(app, route, request).await,
+        false => leaders_answer(app, route, request).await,
+    };
+    app.admission.charge_until_sent(admitted, operation.kind, answer.unwrap_or_else(IntoResponse::into_response))
+}
+
+/// Returns this server's answer, unless that would need the leader's. Only the leader can refuse a sender, for example.
+async fn own_answer(app: &Arc<App>, route: &Route, request: Request) -> Result<Response, Failure> {
+    let answer = guard(app, route, request).await;
+    if !is_retryable(answer.headers()) {
+        return Ok(answer);
+    }
+    Err(Failure::new(ErrorCode::Unavailable, "this server cannot open the stream; a single heartbeat gets the reason"))
+}
+
+async fn leaders_answer(app: &Arc<App>, route: &Route, request: Request) -> Result<Response, Failure> {
+    let mut leader = app.group.leader();
+    let known = leader.wait_for(|leader| *leader != Leader::Nobody);
+    let leader = match tokio::time::timeout(app.timings.leader_timeout, known).await {
+        Ok(Ok(leader)) => leader.clone(),
+        Ok(Err(_)) | Err(_) => Leader::Nobody,
+    };
+    match leader {
+        Leader::Me(_) => Ok(guard(app, route, request).await),
+        _ if request.headers().contains_key(FORWARDED) => Err(Failure::not_leader()),
+        Leader::Nobody => Err(Failure::leaderless(&app.peer_reports.silent())),
+        Leader::Other(member) => {
+            let (parts, body) = request.into_parts();
+            let body = reqwest::Body::wrap_stream(body.into_data_stream());
+            let answer = forward::forward(app, &member, route.operation, &parts, body).await;
+            answer.map_err(|(ForwardError::NotSent | ForwardError::Lost)| Failure::not_leader())
+        }
+    }
+}
+
+type Chunks = MapErr<BodyDataStream, fn(axum::Error) -> io::Error>;
+
+/// The body of a request, read line by line.
+pub(crate) struct RequestLines(StreamReader<Chunks, Bytes>);
+
+impl RequestLines {
+    pub(crate) fn new(body: Body) -> Self {
+        Self(StreamReader::new(body.into_data_stream().map_err(io::Error::other as _)))
+    }
+
+    /// Reads a line with its end.
+    ///
+    /// # Errors
+    /// The line has more than `longest` bytes, or is not complete within [`BODY_PAUSE`].
+    pub(crate) async fn next(&mut self, longest: usize) -> Result<Vec<u8>, Failure> {
+        let mut line = Vec::new();
+        let mut start = (&mut self.0).take(longest as u64);
+        match tokio::time::timeout(BODY_PAUSE, start.read_until(b'\n', &mut line)).await {
+            Ok(Ok(_)) if line.ends_with(b"\n") => Ok(line),
+            _ => Err(Failure::invalid(format!(
+                "the body must begin with a line of JSON of at most {} KiB",
+                longest >> 10
+            ))),
+        }
+    }
+
+    /// Returns the bytes after the last line that was read.
+    pub(crate) fn into_rest(self) -> impl AsyncRead {
+        self.0
+    }
+}

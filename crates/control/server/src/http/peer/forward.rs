@@ -1,0 +1,100 @@
+use std::time::Duration;
+
+use axum::body::{Body, to_bytes};
+use axum::http::header::{AUTHORIZATION, CACHE_CONTROL, CONTENT_TYPE, RETRY_AFTER, X_CONTENT_TYPE_OPTIONS};
+use axum::http::request::Parts;
+use axum::http::{HeaderName, HeaderValue};
+use axum::response::Response;
+use hyper::body::Body as _;
+use icefield_api::{Operation, ServerStatus};
+use icefield_raft::Member;
+
+use crate::http::app::App;
+use crate::http::auth::guard::sender_header;
+use crate::http::error::repeat_mark;
+use crate::http::headers::{FORWARDED, KEY, PEER, TRACE, TRACES_OF_REPLICAS};
+use crate::http::limits::BUFFERED_ANSWER;
+use crate::http::response::Streaming;
+use crate::http::watch::forward_timeout;
+
+/// The header with the leader's URL in a forwarded answer. A client that sends its next request there saves the detour.
+const LEADER: HeaderName = HeaderName::from_static(ServerStatus::LEADER_HEADER);
+
+/// The reason why another server did not answer a forwarded request.
+#[derive(Debug)]
+pub(crate) enum ForwardError {
+    /// The other server could not be reached, and has not seen the request.
+    NotSent,
+    /// The other server may have seen the request and carried it out.
+    Lost,
+}
+
+/// Forwards a request to another server. The body of the answer is passed on while it arrives.
+pub(crate) async fn forward(
+    app: &App,
+    to: &Member,
+    operation: &Operation,
+    parts: &Parts,
+    body: impl Into<reqwest::Body>,
+) -> Result<Response, ForwardError> {
+    let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
+    let mut request = app.http.client().request(parts.method.clone(), format!("{}{path}", to.api));
+    for name in [CONTENT_TYPE, AUTHORIZATION, KEY, TRACE] {
+        if let Some(value) = parts.headers.get(&name) {
+            request = request.header(name, value);
+        }
+    }
+    if let Some(peer) = sender_header(parts) {
+        request = request.header(PEER, peer);
+    }
+    let request = request.header(FORWARDED, "1").body(body);
+    let answer = match tokio::time::timeout(forward_timeout(operation, &parts.uri), request.send()).await {
+        Ok(Ok(answer)) => answer,
+        Ok(Err(error)) if error.is_connect() => return Err(ForwardError::NotSent),
+        Ok(Err(_)) | Err(_) => return Err(ForwardError::Lost),
+    };
+    let mut response = buffer_if_short(relay(answer)).await?;
+    if let Ok(leader) = HeaderValue::from_str(&to.api) {
+        response.headers_mut().insert(LEADER, leader);
+    }
+    Ok(response)
+}
+
+/// Reads a short answer to its end, so that a slow client does not occupy a connection to the other server.
+async fn buffer_if_short(response: Response) -> Result<Response, ForwardError> {
+    /// The timeout for the rest of such an answer.
+    const REST: Duration = Duration::from_secs(10);
+    if response.body().size_hint().exact().is_none_or(|size| size > BUFFERED_ANSWER) {
+        return Ok(response);
+    }
+    let (mut head, body) = response.into_parts();
+    match tokio::time::timeout(REST, to_bytes(body, BUFFERED_ANSWER as usize)).await {
+        Ok(Ok(body)) => {
+            head.extensions.remove::<Streaming>();
+            Ok(Response::from_parts(head, Body::from(body)))
+        }
+        Ok(Err(_)) | Err(_) => Err(ForwardError::Lost),
+    }
+}
+
+/// Converts another server's answer into this server's own.
+fn relay(answer: reqwest::Response) -> Response {
+    let status = answer.status();
+    let header = |name| answer.headers().get(name).cloned();
+    let kind = header(CONTENT_TYPE).unwrap_or(HeaderValue::from_static("application/octet-stream"));
+    let others = [RETRY_AFTER, X_CONTENT_TYPE_OPTIONS, CACHE_CONTROL, TRACES_OF_REPLICAS]
+        .map(|name| (header(name.clone()), name));
+    let marked = answer.headers().clone();
+    // The body keeps its exact length, which decides how it is passed on and what its requester is charged.
+    let mut response = Response::new(Body::new(reqwest::Body::from(answer)));
+    response.extensions_mut().insert(Streaming);
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, kind);
+    repeat_mark(&marked, response.headers_mut());
+    for (value, name) in others {
+        if let Some(value) = value {
+            response.headers_mut().insert(name, value);
+        }
+    }
+    response
+}

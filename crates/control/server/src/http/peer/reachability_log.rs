@@ -1,0 +1,54 @@
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+/// Decides when to log that another server does not answer, and that it answers again: only once each, although the
+/// server is asked several times a second.
+#[derive(Debug, Default)]
+pub(crate) struct SilenceLog(Mutex<BTreeMap<String, SilentPeer>>);
+
+#[derive(Debug)]
+struct SilentPeer {
+    since: Instant,
+    is_logged: bool,
+}
+
+impl SilenceLog {
+    /// The time for which a server may be silent before that is logged. A restart takes less.
+    const PATIENCE: Duration = Duration::from_secs(3);
+
+    /// Records that `server` has answered. Returns true if its silence was logged.
+    pub(crate) fn answered(&self, server: &str) -> bool {
+        let mut silent = self.0.lock();
+        silent.remove(server).is_some_and(|silent| silent.is_logged)
+    }
+
+    /// Records at `now` that `server` has not answered. Returns true if that must be logged.
+    pub(crate) fn missed(&self, server: &str, now: Instant) -> bool {
+        let mut all = self.0.lock();
+        let silent = all.entry(server.to_owned()).or_insert(SilentPeer { since: now, is_logged: false });
+        let is_news = !silent.is_logged && now.duration_since(silent.since) >= Self::PATIENCE;
+        silent.is_logged |= is_news;
+        is_news
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_silence_is_told_of_once_and_its_end_too() {
+        let silence = SilenceLog::default();
+        let start = Instant::now();
+        let after = |seconds| start + Duration::from_secs(seconds);
+        assert!(!silence.answered("s1"));
+        assert!(!silence.missed("s1", start) && !silence.missed("s1", after(2)));
+        assert!(!silence.answered("s1"), "it was short");
+        let reported: Vec<u64> = (3..60).filter(|seconds| silence.missed("s1", after(*seconds))).collect();
+        assert_eq!(reported, [6]);
+        assert!(silence.answered("s1") && !silence.answered("s1"));
+        assert!(!silence.missed("s1", after(60)), "another one begins");
+    }
+}

@@ -1,0 +1,79 @@
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::stream;
+use icefield_client::{Http, read_body};
+use icefield_raft::{GROUP_HEADER, Message, TO_HEADER, Transport, TransportError};
+
+use super::reachability_log::SilenceLog;
+
+/// The most bytes of an answer. Answers only say how far a server has come.
+const MAX_ANSWER: usize = 1 << 20;
+
+/// The time for which a message stays on its way, even if Raft has stopped waiting for the answer.
+const LINGER: Duration = Duration::from_secs(1);
+
+/// Carries messages to the other servers over HTTP.
+#[derive(Debug, Clone)]
+pub(crate) struct HttpTransport {
+    http: Http,
+    silence: Arc<SilenceLog>,
+}
+
+impl HttpTransport {
+    pub(crate) fn new(http: Http) -> Self {
+        Self { http, silence: Arc::default() }
+    }
+
+    async fn send(http: reqwest::Client, message: Message, patience: Duration) -> Result<Bytes, reqwest::Error> {
+        let Message { to, group, rpc, body } = message;
+        let body = match <[Bytes; 1]>::try_from(body) {
+            Ok([whole]) => reqwest::Body::from(whole),
+            Err(parts) => reqwest::Body::wrap_stream(stream::iter(parts.into_iter().map(Ok::<_, std::io::Error>))),
+        };
+        let request = http.post(format!("{}{}", to.api, rpc.path()));
+        let request = request.header(GROUP_HEADER, &*group).header(TO_HEADER, &*to.name);
+        let answer = request.timeout(patience).body(body).send().await?;
+        read_body(answer.error_for_status()?, MAX_ANSWER).await
+    }
+}
+
+impl Transport for HttpTransport {
+    fn ask(&self, message: Message, patience: Duration) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+        let http = self.http.client();
+        let to = message.to.clone();
+        let silence = Arc::clone(&self.silence);
+        Box::pin(async move {
+            let answer = if patience < LINGER {
+                // Giving up would close the connection, and the next message would have to get a new one past the crowd.
+                let late = tokio::time::timeout(patience, tokio::spawn(Self::send(http, message, LINGER))).await;
+                late.ok()
+                    .and_then(Result::ok)
+                    .map_or_else(|| Err("it takes too long".into()), |sent| sent.map_err(|error| chain(&error)))
+            } else {
+                Self::send(http, message, patience).await.map_err(|error| chain(&error))
+            };
+            match &answer {
+                Ok(_) if silence.answered(&to.name) => tracing::info!("server {} answers again", to.name),
+                Err(error) if silence.missed(&to.name, Instant::now()) => {
+                    tracing::warn!(error, "server {} at {} does not answer", to.name, to.api);
+                }
+                _ => {}
+            }
+            answer.map_err(|reason| TransportError { to: to.api, reason })
+        })
+    }
+}
+
+/// Returns the message of an error, followed by those of its causes.
+fn chain(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    let mut next = error.source();
+    while let Some(cause) = next {
+        text = format!("{text}: {cause}");
+        next = cause.source();
+    }
+    text
+}

@@ -1,0 +1,11 @@
+//! A server's access to the sealed secrets of the cluster, and the leader's care for the cluster key.
+//!
+//! Only new values, keys and grants need random numbers. They are made here and proposed as commands, and never drawn
+//! while a command is applied.
+
+mod authority;
+mod key_file;
+mod store;
+
+pub(crate) use key_file::KeyFile;
+pub(crate) use store::{Vault, keep, seats};

@@ -1,0 +1,7 @@
+//! GitOps, packages and Nix closures.
+
+pub(crate) mod closure_manifest;
+pub(crate) mod closure_peers;
+pub(crate) mod follow;
+pub(crate) mod package;
+pub(crate) mod repository;

@@ -1,0 +1,179 @@
+use std::collections::BTreeMap;
+use std::fmt;
+
+use icefield_plan::GenerationNumber;
+use icefield_spec::{Name, Revision, StorePath, Timestamp};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::protocol::bounded;
+use crate::{Heartbeat, Line, RolloutEntry, RolloutState, RolloutStatus, Stale};
+
+/// A node's progress with a NixOS system.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum SystemState {
+    /// The node was never told to run a system.
+    #[default]
+    Idle,
+    /// The node fetches the system into its store, and verifies it.
+    Fetching,
+    /// The system is in the store, but needs a reboot of the machine, which waits until no replicas run there.
+    NeedsReboot,
+    /// The node switches to the system.
+    Switching,
+    /// The machine reboots into the system.
+    Rebooting,
+    /// The node runs the system, and has to stay healthy with it for a while.
+    Confirming,
+    /// The node runs the system and is healthy.
+    Active,
+    /// The system failed, and the node goes back to the one before.
+    RollingBack,
+    /// The system failed, and the node runs the one before again.
+    RolledBack,
+    /// The node could not switch to the system, or cannot go back from it.
+    Failed,
+}
+
+impl SystemState {
+    /// Returns true if the state stays the same until the node is told to run another system.
+    pub const fn is_final(self) -> bool {
+        matches!(self, Self::Active | Self::RolledBack | Self::Failed)
+    }
+}
+
+impl fmt::Display for SystemState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Idle => "idle",
+            Self::Fetching => "fetching",
+            Self::NeedsReboot => "needs a reboot",
+            Self::Switching => "switching",
+            Self::Rebooting => "rebooting",
+            Self::Confirming => "confirming",
+            Self::Active => "active",
+            Self::RollingBack => "rolling back",
+            Self::RolledBack => "rolled back",
+            Self::Failed => "failed",
+        })
+    }
+}
+
+/// An agent's report about its node's NixOS system.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+pub struct SystemReport {
+    /// The progress with the system that the node was last told to run.
+    pub state: SystemState,
+    /// The system that the node was last told to run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub system: Option<StorePath>,
+    /// The time when the node was told to run it; see [`icefield_plan::PlannedSystem::asked`].
+    pub asked: Timestamp,
+    /// The node's generation that names this system.
+    pub generation: GenerationNumber,
+    /// The system that the node runs now.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub running: Option<StorePath>,
+    /// The reason for the state, if there is one to report.
+    #[serde(default, skip_serializing_if = "str::is_empty")]
+    pub message: Line,
+    /// The deviations of the node from its generation.
+    #[serde(
+        default,
+        skip_serializing_if = "Vec::is_empty",
+        deserialize_with = "bounded::first::<_, _, { Heartbeat::DRIFT }>"
+    )]
+    pub drift: Vec<Line>,
+}
+
+/// The outcome of a system on a node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SystemEntry {
+    /// The node's generation that named the system.
+    pub generation: GenerationNumber,
+    /// The system.
+    pub system: StorePath,
+    /// The time when the node was told to run it, in milliseconds since 1970 (UTC).
+    pub asked: Timestamp,
+    /// The time of the outcome, in milliseconds since 1970 (UTC).
+    pub at: Timestamp,
+    /// The outcome, for which [`SystemState::is_final`] is true.
+    pub outcome: SystemState,
+    /// The reason for the state, if there is one to report.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub message: String,
+}
+
+/// The systems that a node was told to run, newest first.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NodeHistory {
+    /// The version of the answer's format.
+    pub schema: u32,
+    /// The node.
+    pub node: Name,
+    /// The outcomes; the cluster keeps the last twenty.
+    pub entries: Vec<SystemEntry>,
+    /// The state that an outdated answer is from; absent unless the request allowed one (`stale=true`).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stale: Option<Stale>,
+}
+
+/// A base that has a system.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BaseStatus {
+    /// The base's name.
+    pub name: Name,
+    /// The system that the base's nodes are to run.
+    pub system: StorePath,
+    /// The number of the base's nodes that have joined and whose agents can activate systems.
+    pub desired: u32,
+    /// The number of those nodes that run the system and have stayed healthy with it.
+    pub updated: u32,
+    /// The number of further nodes whose agents activate no systems. They are skipped.
+    pub unable: u32,
+    /// The number of nodes that still have to switch, without lost ones. Until the first has joined, these are all declared ones.
+    pub pending: u32,
+    /// The number of nodes that keep another system, because they are lost, have failed after the rollout, or were switched by hand.
+    pub held: u32,
+    /// The rollout that is under way, or the last one. Its revisions are hashes of systems.
+    pub rollout: RolloutStatus,
+}
+
+impl BaseStatus {
+    /// Returns the state of the rollout, which counts as failed if nodes stay on other systems.
+    pub fn outcome(&self) -> RolloutState {
+        if self.rollout.state == RolloutState::Done && self.unable + self.held > 0 {
+            RolloutState::Failed
+        } else {
+            self.rollout.state
+        }
+    }
+}
+
+/// The answer to a [`crate::RolloutAction`] on a base.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BaseRolloutAnswer {
+    /// The version of the answer's format.
+    pub schema: u32,
+    /// The base.
+    pub base: Name,
+    /// The status of its rollout after the action.
+    pub rollout: RolloutStatus,
+}
+
+/// The rollouts of a base.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BaseHistory {
+    /// The version of the answer's format.
+    pub schema: u32,
+    /// The base.
+    pub base: Name,
+    /// The systems, by the revisions that [`Self::rollouts`] uses.
+    pub systems: BTreeMap<Revision, StorePath>,
+    /// The last rollouts, newest first. The first one is under way, or was the last.
+    pub rollouts: Vec<RolloutEntry>,
+    /// The state that an outdated answer is from; absent unless the request allowed one (`stale=true`).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stale: Option<Stale>,
+}

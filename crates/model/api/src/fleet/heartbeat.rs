@@ -1,0 +1,307 @@
+use std::collections::BTreeMap;
+
+use icefield_placement::ReplicaId;
+use icefield_plan::{Endpoint, GenerationNumber};
+use icefield_spec::{Bytes, Cpu, Host, Millis, Name, PortRange, Revision, ServiceName, Timestamp};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::protocol::bounded;
+use crate::{
+    AgentUrl, Driver, FullDisk, Line, LogSinkTrouble, ReplicaState, SystemReport, TrustRevisions, VolumeCopy,
+    VolumeInventory,
+};
+
+/// An agent's regular report. The first one registers the node.
+///
+/// Much of it is shown to other nodes and to users, so a node that lies must not get more across than this type allows:
+/// each text has a type that parses it, and each list has a limit. Longer lists are refused, except that
+/// [`Heartbeat::DRIFT`] entries of drift are kept.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Heartbeat {
+    /// The time when the agent was started, in milliseconds since 1970. It distinguishes the agent's reports from those
+    /// of the agent before it.
+    pub started: Timestamp,
+    /// The number of this report, greater than all earlier ones since the agent was started.
+    pub number: u64,
+    /// The address that replicas on this node listen on and are reached at.
+    pub address: Host,
+    /// The URL of the agent's own API (logs); absent if servers cannot reach it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub api: Option<AgentUrl>,
+    /// The URL of the cache at which the agent serves its store's closures to other nodes; absent if it does not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cache: Option<AgentUrl>,
+    /// The machine's resources. Values that the spec declares for the node take precedence, except for the ports.
+    pub capacity: Capacity,
+    /// The kinds of programs that the agent can run, and the users that they may run as.
+    #[serde(deserialize_with = "bounded::list::<_, _, { Heartbeat::DRIVERS }>")]
+    pub drivers: Vec<Driver>,
+    /// The number of the generation that the agent has begun to apply; 0 for none.
+    pub generation: GenerationNumber,
+    /// All replicas on the node, including those that are being stopped.
+    #[serde(deserialize_with = "bounded::list::<_, _, { Heartbeat::REPLICAS }>")]
+    pub replicas: Vec<ReplicaReport>,
+    /// The services whose endpoints the node's replicas use, each with the revision of the endpoints that the agent knows, if any.
+    #[serde(deserialize_with = "bounded::map::<_, _, _, { Heartbeat::REPLICAS }>")]
+    pub endpoints: BTreeMap<ServiceName, Option<Revision>>,
+    /// A message about the node itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<Line>,
+    /// The recent deviations of the replicas' units from the generation, which the agent has corrected.
+    #[serde(
+        default,
+        skip_serializing_if = "Vec::is_empty",
+        deserialize_with = "bounded::first::<_, _, { Heartbeat::DRIFT }>"
+    )]
+    pub drift: Vec<Line>,
+    /// The report about the node's NixOS system; absent if the agent activates none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub system: Option<SystemReport>,
+    /// The disk of the agent's folder, if it is nearly full.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk: Option<FullDisk>,
+    /// The dynamic ports of replicas that programs outside the cluster use. The replicas get other ports.
+    #[serde(
+        default,
+        skip_serializing_if = "Vec::is_empty",
+        deserialize_with = "bounded::first::<_, _, { Heartbeat::FOREIGN_PORTS }>"
+    )]
+    pub foreign_ports: Vec<u16>,
+    /// The replicas with `memory = auto()` that were just killed for want of memory, each with its limit.
+    #[serde(
+        default,
+        skip_serializing_if = "Vec::is_empty",
+        deserialize_with = "bounded::first::<_, _, { Heartbeat::KILLED }>"
+    )]
+    #[schemars(with = "Vec<(String, icefield_spec::Bytes)>")]
+    pub killed: Vec<(ReplicaId, icefield_spec::Bytes)>,
+    /// The replicas that no longer run on the node, but whose logs it still has. Those that ended last come first.
+    #[serde(
+        default,
+        skip_serializing_if = "Vec::is_empty",
+        deserialize_with = "bounded::first::<_, _, { Heartbeat::ENDED_LOGS }>"
+    )]
+    pub ended_logs: Vec<ReplicaId>,
+    /// The id that the machine's kernel chose when it booted. It tells whether two agents run on the same machine.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub boot: Option<Line>,
+    /// The device and the inode of the agent's folder. Agents on one machine take over each other's replicas only if they share it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub folder: Option<[u64; 2]>,
+    /// The data on the node; absent until the agent has read its disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inventory: Option<VolumeInventory>,
+    /// The volumes that the node copies from others.
+    #[serde(
+        default,
+        skip_serializing_if = "Vec::is_empty",
+        deserialize_with = "bounded::first::<_, _, { Heartbeat::COPIES }>"
+    )]
+    pub copies: Vec<VolumeCopy>,
+    /// The log sinks that do not get all output of the node.
+    #[serde(
+        default,
+        skip_serializing_if = "Vec::is_empty",
+        deserialize_with = "bounded::first::<_, _, { Heartbeat::LOG_SINKS }>"
+    )]
+    pub log_sinks: Vec<LogSinkTrouble>,
+    /// The time by the machine's clock, with its error; absent if the machine has neither chrony nor a receiver.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clock: Option<crate::ClockReport>,
+    /// The parts per million by which the machine's clock gains on its server's, if that endangers leases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub runaway_ppm: Option<i32>,
+    /// True in the last heartbeat of an agent whose replicas have ended or are about to, because its machine shuts down.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub leaving: bool,
+    /// True in the last heartbeat of an agent whose replicas run on until another agent takes them over, as in an upgrade.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub returning: bool,
+}
+
+impl Heartbeat {
+    /// The most drivers that a node may report.
+    pub const DRIVERS: usize = 256;
+    /// The most replicas that a node may report, and the most services whose endpoints they use.
+    pub const REPLICAS: usize = 10_000;
+    /// The most entries of drift that are kept.
+    pub const DRIFT: usize = 50;
+    /// The most foreign ports that are kept.
+    pub const FOREIGN_PORTS: usize = 256;
+    /// The most entries of [`Self::killed`].
+    pub const KILLED: usize = 64;
+    /// The most replicas with logs that are kept.
+    pub const ENDED_LOGS: usize = 256;
+    /// The most copies of volumes that are kept.
+    pub const COPIES: usize = 256;
+    /// The most log sinks with troubles that are kept.
+    pub const LOG_SINKS: usize = 64;
+
+    /// Creates the first report of an agent that was `started` at this time and runs nothing.
+    pub fn new(started: Timestamp, address: Host, capacity: Capacity) -> Self {
+        Self {
+            started,
+            number: 1,
+            address,
+            api: None,
+            cache: None,
+            capacity,
+            drivers: Vec::new(),
+            generation: GenerationNumber::NONE,
+            replicas: Vec::new(),
+            endpoints: BTreeMap::new(),
+            message: None,
+            drift: Vec::new(),
+            system: None,
+            disk: None,
+            foreign_ports: Vec::new(),
+            killed: Vec::new(),
+            ended_logs: Vec::new(),
+            boot: None,
+            folder: None,
+            inventory: None,
+            copies: Vec::new(),
+            log_sinks: Vec::new(),
+            clock: None,
+            runaway_ppm: None,
+            leaving: false,
+            returning: false,
+        }
+    }
+}
+
+/// A short heartbeat, which an agent sends while its last [`Heartbeat`] is still true.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Alive {
+    /// The time when the agent was started; see [`Heartbeat::started`].
+    pub started: Timestamp,
+    /// The number of the report that is still true; see [`Heartbeat::number`].
+    pub number: u64,
+    /// True if the agent knows that the endpoints which its replicas use have not changed. Only then may the heartbeat be answered
+    /// without the leader.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub quiet: bool,
+}
+
+impl Alive {
+    /// Confirms report `number` of the agent that was `started` then, and asks for changed endpoints.
+    pub const fn new(started: Timestamp, number: u64) -> Self {
+        Self { started, number, quiet: false }
+    }
+}
+
+/// A machine's resources.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Capacity {
+    /// Its processors.
+    pub cpu: Cpu,
+    /// Its memory.
+    pub memory: Bytes,
+    /// The range from which dynamic ports are taken, if the agent was given one.
+    pub ports: Option<PortRange>,
+}
+
+/// An agent's report about one replica.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ReplicaReport {
+    /// The replica.
+    pub replica: ReplicaId,
+    /// The revision that the replica runs.
+    pub revision: Revision,
+    /// The number of the restart that its process was started for; see [`icefield_plan::PlannedReplica::restart`].
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub restart: u64,
+    /// Its state.
+    pub state: ReplicaState,
+    /// The id of its process.
+    pub pid: Option<u32>,
+    /// The time that it has been in this state.
+    pub since: Millis,
+    /// The number of times that its process was restarted after it had ended by itself.
+    pub restarts: u32,
+    /// True if it is in a crash loop. [`Self::state`] is then that of its present process.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub crash_loop: bool,
+    /// The key of a volume that takes more space than its declared size.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub oversized_volume: Option<Name>,
+    /// A message: how its last process ended, or what its health check answered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<Line>,
+    /// The number of its processes that the kernel has killed for want of memory, while the replica went on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub memory_kills: u32,
+    /// The exit of a process that is never restarted, once it has ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exit: Option<Exit>,
+}
+
+fn is_default(number: &u32) -> bool {
+    *number == 0
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
+}
+
+/// The exit of a process that is never restarted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Exit {
+    /// Its exit code, if it ended by itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub code: Option<i32>,
+    /// The time that it ran.
+    pub took: Millis,
+}
+
+/// A server's answer to a [`Heartbeat`] and to an [`Alive`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct HeartbeatReply {
+    /// The number of the node's newest generation; 0 for none.
+    pub generation: GenerationNumber,
+    /// The time from one heartbeat to the next.
+    pub every: Millis,
+    /// The node's lease: it may be declared lost if no heartbeat comes for this time.
+    pub lease: Millis,
+    /// The time for which the node may run its singletons, counted from when the answered heartbeat was sent. If it is
+    /// absent, earlier promises are not extended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fence: Option<Millis>,
+    /// True if the server does not know the report that an [`Alive`] names. The agent must then send a [`Heartbeat`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unknown: bool,
+    /// The endpoints that have changed since the revisions that the agent knows.
+    pub endpoints: BTreeMap<ServiceName, Endpoints>,
+    /// The revisions of the cluster's trusted and revoked certificates; absent in a cluster without certificates.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trust: Option<TrustRevisions>,
+    /// The revision of the list of servers in [`crate::TrustAnswer`]; absent in a cluster without certificates.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub servers: Option<Revision>,
+    /// The node that the agent is to watch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub watch: Option<crate::WatchedNode>,
+    /// The time by the clock of the server that answers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time: Option<crate::ServerTime>,
+    /// The URL of the leader, if the agent should move there because its fleet is small.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub leader: Option<String>,
+}
+
+/// The endpoints of a service: its healthy replicas.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Endpoints {
+    /// The hash of the list.
+    pub revision: Revision,
+    /// The endpoints, by index.
+    pub endpoints: Vec<Endpoint>,
+}
+
+impl Endpoints {
+    /// Creates a list with its hash.
+    pub fn new(endpoints: Vec<Endpoint>) -> Self {
+        Self { revision: Revision::of(&endpoints), endpoints }
+    }
+}

@@ -1,0 +1,110 @@
+//! The counters that an agent reads when its metrics are scraped.
+
+use std::collections::BTreeMap;
+
+use icefield_placement::ReplicaId;
+use icefield_spec::Name;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::protocol::bounded;
+use crate::{Heartbeat, Line};
+
+/// The counters of a node and of its replicas.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct NodeCounters {
+    /// The replicas that the node has.
+    #[serde(deserialize_with = "bounded::first::<_, _, { Heartbeat::REPLICAS }>")]
+    pub replicas: Vec<ReplicaCounters>,
+    /// The traffic of the node's own network.
+    pub network: NetworkCounters,
+    /// The resources of the agent itself.
+    pub agent: ProcessCounters,
+    /// The DNS queries that the agent has answered itself, forwarded, and dropped.
+    pub dns_queries: [u64; 3],
+    /// The closures and packages that the agent has fetched, and the attempts that failed.
+    pub fetches: [u64; 2],
+}
+
+/// The counters of one replica.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct ReplicaCounters {
+    /// The replica.
+    #[schemars(with = "String")]
+    pub replica: ReplicaId,
+    /// Its image, or the kind and the name of its program.
+    pub image: Line,
+    /// The resources of its processes; absent while none runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub process: Option<ProcessCounters>,
+    /// The time for which a limit has held its processes back, in microseconds.
+    pub throttled_time: u64,
+    /// The traffic of its own network; absent if it uses the node's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network: Option<NetworkCounters>,
+    /// The number of its processes that were killed for want of memory since the agent began.
+    pub memory_kills: u64,
+    /// The end of its last process.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_exit: Option<LastExit>,
+    /// Its volumes, by name.
+    #[serde(default, deserialize_with = "bounded::map::<_, _, _, 64>")]
+    pub volumes: BTreeMap<Name, VolumeCounters>,
+}
+
+/// The resources of one or several processes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ProcessCounters {
+    /// The processor time since their start, in microseconds.
+    pub cpu_time: u64,
+    /// The memory, in bytes.
+    pub memory: u64,
+}
+
+/// The traffic of all interfaces of a network but its loopback. Each pair has what was received, and what was sent.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NetworkCounters {
+    /// The bytes.
+    pub bytes: [u64; 2],
+    /// The packets.
+    pub packets: [u64; 2],
+    /// The packets that were dropped.
+    pub dropped: [u64; 2],
+    /// The errors.
+    pub errors: [u64; 2],
+}
+
+/// The end of a replica's process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct LastExit {
+    /// The exit code; 128 and the number of the signal if one has ended it.
+    pub code: i32,
+    /// True if it was killed for want of memory.
+    pub out_of_memory: bool,
+}
+
+/// The use of a volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct VolumeCounters {
+    /// The bytes of its files.
+    pub used: u64,
+    /// Its declared size in bytes, or else that of its file system.
+    pub capacity: u64,
+    /// The inodes of its file system.
+    pub inodes: u64,
+    /// The inodes of its file system that are used.
+    pub inodes_used: u64,
+}
+
+/// Targets for Prometheus, in the format of its `http_sd_config`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct ScrapeTargets(pub Vec<TargetGroup>);
+
+/// Targets with the same labels.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct TargetGroup {
+    /// The hosts with their ports.
+    pub targets: Vec<String>,
+    /// The labels.
+    pub labels: BTreeMap<String, String>,
+}

@@ -1,0 +1,47 @@
+use icefield_placement::ReplicaId;
+use icefield_spec::{Bytes, Millis, Name};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::Heartbeat;
+use crate::protocol::bounded;
+
+/// The resources that the replicas of some nodes use.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Usage {
+    /// The version of the answer's format.
+    pub schema: u32,
+    /// The nodes whose agents have answered.
+    pub nodes: Vec<NodeUsage>,
+    /// The nodes whose agents have not answered in time.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub silent: Vec<Name>,
+}
+
+/// The resources that the replicas of a node use.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NodeUsage {
+    /// The node.
+    pub node: Name,
+    /// The time of this measurement, in milliseconds since the node's start.
+    pub at: Millis,
+    /// Its running replicas.
+    #[serde(deserialize_with = "bounded::first::<_, _, { Heartbeat::REPLICAS }>")]
+    pub replicas: Vec<ReplicaUsage>,
+}
+
+/// The resources that a replica uses.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ReplicaUsage {
+    /// The replica.
+    #[schemars(with = "String")]
+    pub replica: ReplicaId,
+    /// The number of its run. After a restart, the processor time begins at zero again.
+    pub run: u64,
+    /// The processor time that its processes have used, in microseconds.
+    pub cpu_time: u64,
+    /// The memory that its processes use, without files that the kernel could drop.
+    pub memory: Bytes,
+    /// The memory that it may use.
+    pub memory_limit: Bytes,
+}

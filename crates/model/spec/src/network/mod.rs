@@ -1,0 +1,11 @@
+//! Ports, service discovery, ingress and the service mesh.
+
+pub(crate) mod discovery;
+pub(crate) mod gateway;
+pub(crate) mod gateway_report;
+pub(crate) mod host;
+pub(crate) mod mesh;
+pub(crate) mod mesh_config;
+pub(crate) mod port;
+pub(crate) mod proxy_config;
+pub(crate) mod route;

@@ -1,0 +1,15 @@
+//! Services and jobs, and their life cycle.
+
+pub(crate) mod config_file;
+pub(crate) mod dependency;
+pub(crate) mod http_check;
+pub(crate) mod job;
+pub(crate) mod probe;
+pub(crate) mod restart_policy;
+pub(crate) mod schedule;
+pub(crate) mod service;
+pub(crate) mod stop;
+pub(crate) mod unit;
+pub(crate) mod update;
+pub(crate) mod variables;
+pub(crate) mod volume;
