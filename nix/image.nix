@@ -19,6 +19,9 @@ let
     boot.loader.efi.canTouchEfiVariables = lib.mkImageMediaOverride false;
   };
 
+  # amazon-init would take the seed in the user data for a configuration.nix, and run nixos-rebuild.
+  withoutRebuild.virtualisation.amazon-init.enable = lib.mkDefault false;
+
   bootDisk = "/dev/icefield-boot-disk";
 
   # NixOS's own disk images boot either by BIOS or by UEFI. This one does both.
@@ -72,6 +75,12 @@ in
   imports = [ { config = lib.optionalAttrs (options ? disko) { disko.enableConfig = lib.mkImageMediaOverride false; }; } ];
 
   image.modules = {
+    amazon = withoutRebuild;
+    openstack = {
+      imports = [ withoutRebuild ];
+      # `openstack console log show` reads the serial port.
+      boot.kernelParams = [ "console=ttyS0" ];
+    };
     icefield-qcow2 = disk "qcow2";
     icefield-raw = disk "raw";
     # NixOS's variant `kexec` is the installer, whose console is root's without a password.

@@ -28,7 +28,9 @@ let
   };
 
   image = {
-    "a driver for its disk" = lib.any inInitrd [ [ "virtio_pci" "virtio_blk" ] [ "hv_storvsc" ] [ "mptspi" ] [ "nvme" "xen-blkfront" ] ];
+    "a driver for its disk" =
+      if lib.elem "amazon" config.system.nixos.tags then inInitrd [ "nvme" ] else lib.any inInitrd [ [ "virtio_pci" "virtio_blk" ] [ "hv_storvsc" ] [ "mptspi" ] ];
+    "no nixos-rebuild from user data" = !config.systemd.services ? amazon-init;
     "a serial console" = config.virtualisation.vmware.guest.enable || lib.any (lib.hasPrefix "console=ttyS0") boot.kernelParams;
     "a boot loader" = isNetboot || boot.loader.grub.enable || boot.loader.systemd-boot.enable;
     "the agent and the rollback timer" = starts "icefield-agent.service" && starts "icefield-rollback.timer";
