@@ -38,6 +38,8 @@ let
     port: rules:
     lib.elem port rules.allowedTCPPorts || lib.any (range: range.from <= port && port <= range.to) rules.allowedTCPPortRanges;
   closed = lib.filter (port: !lib.any (opens port) ([ firewall ] ++ lib.attrValues firewall.interfaces)) fixedPorts;
+
+  volatileKeys = lib.attrNames (lib.filterAttrs (_: key: lib.hasPrefix "/run/" key.path) config.deployment.keys or { });
 in
 {
   _file = "Icefield's base.nix";
@@ -63,7 +65,11 @@ in
       [
         "icefield-agent.service"
         "icefield-rollback.timer"
-      ];
+      ]
+    ++ lib.singleton {
+      assertion = volatileKeys == [ ];
+      message = "A rollout may reboot this host, which deletes these deployment.keys: ${toString volatileKeys}. Set their destDir to \"/var/keys\" and run `colmena upload-keys`, or use sops-nix or agenix.";
+    };
 
   warnings =
     lib.optional (!isImported && !config.services.openssh.enable)
@@ -73,5 +79,5 @@ in
     ++ lib.optional config.system.autoUpgrade.enable
       "system.autoUpgrade would replace the system that Icefield has rolled out. Turn it off."
     ++ lib.optional (config.deployment.keys or { } != { })
-      "Icefield does not upload deployment.keys. Run `colmena upload-keys` after each reboot, or use sops-nix or agenix.";
+      "Icefield does not upload deployment.keys. Run `colmena upload-keys` when they change.";
 }

@@ -196,7 +196,9 @@ fn imported_hosts_differ_only_by_the_module() {
     environment.write("infra/flake.nix", include_str!("adopted.nix"));
     environment.write("infra/hardware.nix", include_str!("hardware.nix"));
     evaluator.commit("infra");
-    evaluator.icefield(&["import", "infra", "--out", "infra/icefield.star"]);
+    // Its nixpkgs is a directory outside of the flake.
+    assert_has(&environment.run(["import", "infra"]).stderr, &["forbidden", "--impure"]);
+    evaluator.icefield(&["import", "infra", "--impure", "--out", "infra/icefield.star"]);
     let file = fs::read_to_string(environment.path("infra/icefield.star")).unwrap();
     assert_has(&file, &["10.0.0.5", "10.0.0.6", "#colmena.web", "edge"]);
 

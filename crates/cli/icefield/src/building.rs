@@ -337,7 +337,7 @@ impl BuildArguments {
 }
 
 /// Returns what a user can do about a failed build, if its cause is a known one.
-fn hint_for(failure: &NixError) -> Option<&'static str> {
+pub(crate) fn hint_for(failure: &NixError) -> Option<&'static str> {
     if failure.needs_daemon() {
         Some(
             "a build during the evaluation (import from derivation) needs Nix's daemon, or --impure for files that you trust",

@@ -1,8 +1,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
+use std::net::{IpAddr, Ipv4Addr};
 
 use icefield_nix::{Configuration, Deployment};
-use icefield_spec::{Bytes, Cpu, Name};
+use icefield_spec::{Bytes, Cpu, IMPLIED_LABELS, Name};
 
 /// A declaration generated from the NixOS configurations of a flake: a node and a base for each.
 pub(crate) struct Imported {
@@ -55,12 +56,12 @@ impl Imported {
             }
             let tags =
                 configuration.deployment.iter().flat_map(|deployment| &deployment.tags).filter_map(|tag| name_of(tag));
-            let labels: BTreeSet<String> = tags.map(|tag| format!("\"{tag}\": \"true\"")).collect();
+            let labels: BTreeSet<String> = tags.map(|tag| label(&tag)).collect();
             if !labels.is_empty() {
                 let _ = write!(out, ", labels = {{{}}}", Vec::from_iter(labels).join(", "));
             }
             out.push_str(")\n");
-            out.extend(configuration.deployment.iter().map(|deployment| notes(&name, deployment)));
+            out.extend(configuration.deployment.iter().map(|deployment| notes(&name, addresses, deployment)));
             if let [_, _, ..] = addresses {
                 let all = configuration.addresses.join(", ");
                 let _ = writeln!(out, "# It has several addresses, so name the one that others reach it by: {all}");
@@ -70,16 +71,27 @@ impl Imported {
     }
 }
 
-/// Returns the candidates for a node's address. Colmena's target counts unless it is a name, which may be an alias of SSH.
+/// Returns the entry of `labels` for a tag of Colmena.
+fn label(tag: &Name) -> String {
+    let prefix = if IMPLIED_LABELS.contains(&tag.as_str()) { "tag-" } else { "" };
+    format!("\"{prefix}{tag}\": \"true\"")
+}
+
+/// Returns the candidates for a node's address. As with `install`, its only private address wins. Colmena's target counts unless it
+/// is a name, which may be an alias of SSH.
 fn addresses(configuration: &Configuration) -> &[String] {
+    let is_private = |address: &&String| address.parse().is_ok_and(|address: Ipv4Addr| address.is_private());
+    if let [only] = configuration.addresses.iter().filter(is_private).collect::<Vec<_>>()[..] {
+        return std::slice::from_ref(only);
+    }
     match configuration.deployment.as_ref().and_then(|deployment| deployment.target_host.as_ref()) {
-        Some(host) if host.parse::<std::net::IpAddr>().is_ok() => std::slice::from_ref(host),
+        Some(host) if host.parse::<IpAddr>().is_ok() => std::slice::from_ref(host),
         _ => &configuration.addresses,
     }
 }
 
 /// Returns comments with the command that installs a node of Colmena, and with what is left out.
-fn notes(node: &Name, deployment: &Deployment) -> String {
+fn notes(node: &Name, addresses: &[String], deployment: &Deployment) -> String {
     let mut command = format!("icefield install --name {node}");
     if let Some(host) = &deployment.target_host {
         let user = deployment.target_user.as_ref().map(|user| format!("{user}@")).unwrap_or_default();
@@ -87,7 +99,13 @@ fn notes(node: &Name, deployment: &Deployment) -> String {
         let port = deployment.target_port.map(|port| format!(":{port}")).unwrap_or_default();
         command += &format!(" --on ssh://{user}{host}{port}");
     }
-    let mut notes = format!("# {}\n", command.escape_debug());
+    if let [address] = addresses {
+        command += &format!(" --address {address}");
+    }
+    let mut notes = format!("# {} [--new-cluster | --as-server]\n", command.escape_debug());
+    if deployment.build_on_target {
+        notes += "# Instead of deployment.buildOnTarget, use `icefield apply --builder ssh-ng://HOST`.\n";
+    }
     if !deployment.keys.is_empty() {
         let _ = writeln!(notes, "# Icefield does not upload its deployment.keys: {:?}", deployment.keys);
     }
@@ -162,4 +180,15 @@ node("db", base = "db", cpu = "1500m", memory = "1GiB")
         assert!(error.contains("would both be the node a-b"), "{error}");
         assert!(imported(&[("__", "x", none)]).text().unwrap_err().contains("could name a node"));
     }
+
+#[test]
+fn a_colmena_node_keeps_its_private_address_and_its_tags() {
+let mut hive = imported(&[("colmena.db", "x86_64-linux", &["203.0.113.7", "10.0.0.9"])]);
+hive.configurations.get_mut("colmena.db").unwrap().deployment = Some(Deployment {
+target_host: Some("203.0.113.7".into()), target_user: None, target_port: None, build_on_target: false,
+tags: vec!["EU_West".into(), "pool".into()], keys: Vec::new() });
+let text = hive.text().unwrap();
+assert!(text.contains(r#"labels = {"eu-west": "true", "tag-pool": "true"}"#), "{text}");
+assert!(text.contains("--on ssh://203.0.113.7 --address 10.0.0.9"), "{text}");
+}
 }

@@ -238,6 +238,10 @@ impl Transcript {
         } else if let Some(file) = &mut self.log {
             let _ = writeln!(file, "{line}");
         }
+        // Nix indents the cause of a failed evaluation, below a trace of nixpkgs' internals. The log has that trace.
+        if self.log.is_some() && line.starts_with("       error:") {
+            self.last.clear();
+        }
         if self.last.len() == SHOWN_LINES {
             self.last.pop_front();
         }
@@ -340,4 +344,12 @@ mod tests {
         let error = doubling.confined(Some(confinement)).run().unwrap_err();
         assert_eq!(error.to_string(), "trying: the evaluation takes more than 16MiB of memory");
     }
+
+#[test]
+fn the_trace_of_an_evaluation_is_only_in_the_log() {
+let log = tempfile::NamedTempFile::new().unwrap();
+let error = sh(r"printf 'error:\n       … while calling\n       error: typo\n' >&2; exit 1").log(log.path()).run();
+assert!(matches!(error, Err(NixError::Failed { output, .. }) if output.trim() == "error: typo"));
+assert!(std::fs::read_to_string(log).unwrap().contains("while calling"));
+}
 }

@@ -32,6 +32,8 @@ pub struct Deployment {
     pub target_user: Option<String>,
     /// The port for SSH.
     pub target_port: Option<u16>,
+    /// True if Colmena builds the system on the host.
+    pub build_on_target: bool,
     /// The tags.
     pub tags: Vec<String>,
     /// The names of the secret files that Colmena uploads.
@@ -54,6 +56,7 @@ in
   addresses = foldl' (known: one: if elem one known then known else known ++ [ one ]) [ ] ipv4;
   deployment = if config ? deployment.tags then {
     inherit (config.deployment) targetHost targetUser targetPort tags;
+    buildOnTarget = config.deployment.buildOnTarget or false;
     keys = attrNames config.deployment.keys;
   } else null;
 }"#;
@@ -63,26 +66,26 @@ impl Nix {
     /// a base. The nodes of a flake's Colmena hive have the prefix `colmena.`, and hide `nixosConfigurations` with the same names.
     ///
     /// # Errors
-    /// It cannot be evaluated, or uses files of this machine outside of its directory.
-    pub fn configuration_names(&self, source: &str) -> Result<Vec<String>, NixError> {
-        if !Path::new(source).is_file() {
+    /// It cannot be evaluated, or it uses files of this machine outside of its directory without `impure`.
+    pub fn configuration_names(&self, source: &str, impure: bool) -> Result<Vec<String>, NixError> {
+        if !impure && !Path::new(source).is_file() {
             let own = own_folder(source);
             let what = format!("looking at the inputs of {source}");
             check_inputs(self, Path::new("/"), source, &own, self.confinement(Some(&with_repositories(&own)))?, &what)?;
         }
-        self.ask(source, "builtins.attrNames", format!("evaluating {source}"))
+        self.ask(source, impure, "builtins.attrNames", format!("evaluating {source}"))
     }
 
     /// Returns the machine's properties from one of the configurations.
     ///
     /// # Errors
     /// Fails if the configuration cannot be evaluated.
-    pub fn configuration(&self, source: &str, name: &str) -> Result<Configuration, NixError> {
-        self.ask(source, &format!("all: ({ASK}) all.{}", nix_string(name)), format!("evaluating {source}#{name}"))
+    pub fn configuration(&self, source: &str, name: &str, impure: bool) -> Result<Configuration, NixError> {
+        self.ask(source, impure, &format!("all: ({ASK}) all.{}", nix_string(name)), format!("evaluating {source}#{name}"))
     }
 
     /// Applies a Nix function to the set of all configurations, and returns the result.
-    fn ask<T: DeserializeOwned>(&self, source: &str, function: &str, what: String) -> Result<T, NixError> {
+    fn ask<T: DeserializeOwned>(&self, source: &str, impure: bool, function: &str, what: String) -> Result<T, NixError> {
         let hive = include_str!("../../../../nix/hive.nix");
         let mut command = self.command(["eval", "--json", "--no-write-lock-file"]);
         let mut own = own_folder(source);
@@ -102,11 +105,12 @@ impl Nix {
                 nix_string(&url)
             );
             std::fs::write(wrapper.path().join("flake.nix"), flake).map_err(NixError::file("write", wrapper.path()))?;
-            command.arg("path:.#all");
+            command.arg("path:.#all").args(impure.then_some("--impure"));
         }
         command.args(["--apply", function]).current_dir(wrapper.path());
         let readable = [with_repositories(&own), vec![wrapper.path().to_owned()]].concat();
-        let answer = Call::new(command, &*what).confined(self.confinement(Some(&readable))?).run()?;
+        let confinement = if impure { None } else { self.confinement(Some(&readable))? };
+let answer = Call::new(command, &*what).confined(confinement).run()?;
         serde_json::from_str(&answer)
             .map_err(|_| NixError::Unreadable { what, answer: answer.chars().take(200).collect() })
     }

@@ -142,7 +142,8 @@ in
     }:
     modules:
     let
-      found = configurations.${name} or (throw "${what}: there is no configuration ${name}, only: ${toString (attrNames configurations)}");
+      others = if configurations == { } then "; a node of a Colmena hive is #colmena.${name}" else ", only: ${toString (attrNames configurations)}";
+      found = configurations.${name} or (throw "${what}: there is no configuration ${name}${others}");
       # NixOS gives most options a value in its own modules.
       nixos = toString found._module.specialArgs.modulesPath;
       isOwn = definition: builtins.substring 0 (builtins.stringLength nixos) (toString definition.file) != nixos;

@@ -9,7 +9,7 @@ use icefield_spec::{Bytes, Cpu, Name};
 use parking_lot::Mutex;
 
 use super::import_compose;
-use crate::building::NixArguments;
+use crate::building::{NixArguments, hint_for};
 use crate::command_error::CommandError;
 use crate::imported::{Imported, name_of};
 use crate::output;
@@ -38,6 +38,9 @@ pub(crate) struct ImportArgs {
     /// The memory to declare for each node of a flake
     #[arg(long, value_name = "SIZE", default_value = "1GiB")]
     memory: Bytes,
+    /// Let a flake or a hive read everything that you can read; use it only for those that you trust
+    #[arg(long)]
+    impure: bool,
     #[command(flatten)]
     nix: NixArguments,
     #[command(flatten)]
@@ -66,17 +69,18 @@ pub(crate) fn run(arguments: &ImportArgs) -> Result<u8, CommandError> {
         write(out, &import_compose::declaration(&file, out, cluster)?)?;
         return Ok(0);
     }
-    let failed = |error: NixError| CommandError::new("cannot import").cause(error.to_string());
+    let failed = |error: NixError| with_cause(CommandError::new("cannot import"), &error);
     let folder = folder(&arguments.flake)?;
     let flake = folder.as_ref().map_or_else(|| arguments.flake.clone(), |folder| folder.display().to_string());
     let nix = Nix::find(arguments.nix.config()).map_err(failed)?;
-    let names = nix.configuration_names(&flake).map_err(failed)?;
+    let names = nix.configuration_names(&flake, arguments.impure).map_err(failed)?;
     if names.is_empty() {
         return Err(CommandError::new(format!("{flake} has no nixosConfigurations and no Colmena hive")));
     }
+    output::print_to_stderr(&format!("evaluating {} …\n", names.join(", ")));
     let mut configurations = BTreeMap::new();
     let mut failures = BTreeMap::new();
-    for (name, answer) in evaluate(&nix, &flake, &names) {
+    for (name, answer) in evaluate(&nix, &flake, &names, arguments.impure) {
         match answer {
             Ok(configuration) => {
                 configurations.insert(name, configuration);
@@ -106,11 +110,19 @@ pub(crate) fn run(arguments: &ImportArgs) -> Result<u8, CommandError> {
     let count = format!("{} of {} configurations could not be evaluated", failures.len(), names.len());
     let error =
         if found > 0 { CommandError::new(format!("{count}; they are left out")) } else { CommandError::new(count) };
-    Err(failures.values().fold(error, |error, failure| error.cause(failure.to_string())))
+    Err(failures.values().fold(error, with_cause))
+}
+
+fn with_cause(error: CommandError, cause: &NixError) -> CommandError {
+    let error = error.cause(cause.to_string());
+    match hint_for(cause) {
+        Some(hint) => error.hint(hint),
+        None => error,
+    }
 }
 
 /// Evaluates all configurations, several at a time. A failure does not stop the others.
-fn evaluate(nix: &Nix, flake: &str, names: &[String]) -> Vec<(String, Result<Configuration, NixError>)> {
+fn evaluate(nix: &Nix, flake: &str, names: &[String], impure: bool) -> Vec<(String, Result<Configuration, NixError>)> {
     let left = Mutex::new(names.iter());
     let done = Mutex::new(Vec::new());
     std::thread::scope(|scope| {
@@ -119,7 +131,7 @@ fn evaluate(nix: &Nix, flake: &str, names: &[String]) -> Vec<(String, Result<Con
                 loop {
                     let next = left.lock().next();
                     let Some(name) = next else { return };
-                    let answer = nix.configuration(flake, name);
+                    let answer = nix.configuration(flake, name, impure);
                     done.lock().push((name.clone(), answer));
                 }
             });
