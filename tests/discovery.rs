@@ -12,7 +12,7 @@ use domain::rdata::AllRecordData;
 use serde_json::Value;
 
 use crate::common::secure::{SecureCluster, wait_for};
-use crate::common::{DevCluster, PATIENCE, TestEnvironment, kill, replicas};
+use crate::common::{DevCluster, WAIT_TIMEOUT, TestEnvironment, kill, replicas};
 
 const SERVICES: &str = r#"
 cluster("test")
@@ -56,7 +56,7 @@ pub(crate) fn until(
         let answer = ask(dns, name, rtype);
         match answer {
             Some((_, records)) if wanted(&records) => return records,
-            answer => assert!(start.elapsed() < PATIENCE, "{name} of {dns} is still {answer:?}"),
+            answer => assert!(start.elapsed() < WAIT_TIMEOUT, "{name} of {dns} is still {answer:?}"),
         }
         std::thread::sleep(Duration::from_millis(2));
     }
@@ -141,7 +141,7 @@ fn a_node_answers_without_servers_and_so_does_its_next_agent() {
     };
     let start = Instant::now();
     while !kept() {
-        assert!(start.elapsed() < PATIENCE, "what is known is not written down");
+        assert!(start.elapsed() < WAIT_TIMEOUT, "what is known is not written down");
         std::thread::sleep(Duration::from_millis(50));
     }
     let servers = running["servers"].as_array().unwrap();

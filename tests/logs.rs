@@ -7,7 +7,7 @@ use std::time::Instant;
 use serde_json::Value;
 
 use crate::common::secure::{SecureCluster, wait_for};
-use crate::common::{DevCluster, PATIENCE, TestEnvironment, all_healthy, service};
+use crate::common::{DevCluster, WAIT_TIMEOUT, TestEnvironment, all_healthy, service};
 
 /// Returns a declaration of three replicas on as many nodes. They write a line in turn, and then wait for the file `go`.
 fn declared(environment: &TestEnvironment, replicas: u32) -> String {
@@ -42,7 +42,7 @@ fn logs_of_all_replicas_are_one() {
     let logs = |arguments: &[&str]| environment.ok([&["logs", "web"], arguments].concat());
     let began = Instant::now();
     while logs(&[]).lines().count() < 9 {
-        assert!(began.elapsed() < PATIENCE, "{}", logs(&[]));
+        assert!(began.elapsed() < WAIT_TIMEOUT, "{}", logs(&[]));
         std::thread::sleep(std::time::Duration::from_millis(50));
     }
     let all: Vec<String> =
@@ -83,7 +83,7 @@ fn logs_of_all_replicas_are_one() {
     assert!(!logs(&[]).contains("web/2"), "{status}");
     let began = Instant::now();
     while !logs(&["--since", "1h"]).contains("web/2@") {
-        assert!(began.elapsed() < PATIENCE, "{}", logs(&["--since", "1h"]));
+        assert!(began.elapsed() < WAIT_TIMEOUT, "{}", logs(&["--since", "1h"]));
         std::thread::sleep(std::time::Duration::from_millis(50));
     }
     let ended = environment.ok(["logs", "web/2"]);

@@ -2,12 +2,12 @@
 
 #![cfg_attr(fuzzing, no_main)]
 
-use icefield_api::{EnrolRequest, Heartbeat, LogEntry, NodeSample, RelayBatch, SessionRequest, TraceParent};
+use icefield_api::{EnrollRequest, Heartbeat, LogEntry, NodeSample, RelayBatch, SessionRequest, TraceParent};
 use icefield_fuzz::{json_round_trip, text_round_trip};
 use icefield_plan::NodePlan;
 
 fn check(data: &[u8]) {
-    json_round_trip::<EnrolRequest>(data);
+    json_round_trip::<EnrollRequest>(data);
     json_round_trip::<Heartbeat>(data);
     json_round_trip::<NodePlan>(data);
     json_round_trip::<NodeSample>(data);

@@ -212,7 +212,7 @@ impl Node {
             if left.is_empty() {
                 return;
             }
-            assert!(started.elapsed() < super::PATIENCE, "this is left: {left:#?}");
+            assert!(started.elapsed() < super::WAIT_TIMEOUT, "this is left: {left:#?}");
             std::thread::sleep(Duration::from_millis(200));
         }
     }

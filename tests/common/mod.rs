@@ -16,7 +16,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 /// The longest time that a test waits for something. It is generous, for slow machines.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A Nix package with the machine's static `busybox`, under the names of all its programs.
 pub(crate) const BUSYBOX_PACKAGE: &str = r#"derivation {
@@ -213,7 +213,7 @@ impl<'a> DevCluster<'a> {
     pub(crate) fn until(&self, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
         let start = Instant::now();
         let mut last = Value::Null;
-        while start.elapsed() < PATIENCE {
+        while start.elapsed() < WAIT_TIMEOUT {
             let outcome = self.environment.run(["status", "--json"]);
             if outcome.code == Some(0) {
                 last = serde_json::from_str(&outcome.stdout).unwrap();

@@ -14,7 +14,7 @@ use icefield_client::{Http, HttpOptions, IdentityFolder, Keyring};
 use icefield_pki::ExpectedPeer;
 use serde_json::Value;
 
-use super::{Outcome, PATIENCE, TestEnvironment};
+use super::{Outcome, WAIT_TIMEOUT, TestEnvironment};
 
 /// The servers and agents of a cluster. They are stopped when this value is dropped.
 pub(crate) struct SecureCluster {
@@ -291,7 +291,7 @@ impl SecureCluster {
             if outcome.code == Some(0) && condition(&answer) {
                 return answer;
             }
-            assert!(start.elapsed() < PATIENCE, "waited in vain until {what}: {outcome:#?}");
+            assert!(start.elapsed() < WAIT_TIMEOUT, "waited in vain until {what}: {outcome:#?}");
             super::back_off(start);
         }
     }
@@ -324,7 +324,7 @@ impl Drop for SecureCluster {
 pub(crate) fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
-        assert!(start.elapsed() < PATIENCE, "waited in vain for {what}");
+        assert!(start.elapsed() < WAIT_TIMEOUT, "waited in vain for {what}");
         super::back_off(start);
     }
 }

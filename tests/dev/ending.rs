@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use super::{SLEEPERS, foreground};
-use crate::common::{DevCluster, PATIENCE, TestEnvironment};
+use crate::common::{DevCluster, WAIT_TIMEOUT, TestEnvironment};
 
 #[test]
 fn every_way_to_end_it_leaves_no_process() {
@@ -66,7 +66,7 @@ fn a_killed_dev_leaves_no_server_and_its_replicas_are_swept() {
     environment.ok(["dev", "--stop"]);
     let start = Instant::now();
     while !cluster.processes().is_empty() {
-        assert!(start.elapsed() < PATIENCE, "{:?}", cluster.processes());
+        assert!(start.elapsed() < WAIT_TIMEOUT, "{:?}", cluster.processes());
         std::thread::sleep(Duration::from_millis(20));
     }
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use icefield_lab::require;
 use serde_json::{Value, json};
 
-use crate::common::{DevCluster, PATIENCE, TestEnvironment, all_healthy, example, get, kill, replicas, request};
+use crate::common::{DevCluster, WAIT_TIMEOUT, TestEnvironment, all_healthy, example, get, kill, replicas, request};
 
 #[test]
 fn hello_serves_and_heals() {
@@ -61,13 +61,13 @@ fn shop_takes_an_order_through_all_its_programs() {
         // The endpoints of a service reach other services a moment after it is healthy.
         match get(&format!("{web}/order/ice")) {
             Some(answer) => break answer,
-            None => assert!(start.elapsed() < PATIENCE, "nothing can be ordered"),
+            None => assert!(start.elapsed() < WAIT_TIMEOUT, "nothing can be ordered"),
         }
         std::thread::sleep(Duration::from_millis(100));
     };
     assert!(ordered.contains("\"item\": \"ice\""), "{ordered}");
     while !get(&format!("{web}/orders")).unwrap_or_default().contains("\"sent\"") {
-        assert!(start.elapsed() < PATIENCE, "the order is not sent");
+        assert!(start.elapsed() < WAIT_TIMEOUT, "the order is not sent");
         std::thread::sleep(Duration::from_millis(100));
     }
     assert!(get(&format!("{web}/")).unwrap().contains("The Icefield Shop"));
@@ -77,7 +77,7 @@ fn shop_takes_an_order_through_all_its_programs() {
     kill(&store["pid"]);
     let start = Instant::now();
     while !get(&format!("{web}/orders")).unwrap_or_default().contains("\"sent\"") {
-        assert!(start.elapsed() < PATIENCE, "the order is lost");
+        assert!(start.elapsed() < WAIT_TIMEOUT, "the order is lost");
         std::thread::sleep(Duration::from_millis(100));
     }
     let node = nodes.iter().find(|node| node["name"] == store["node"]).unwrap();

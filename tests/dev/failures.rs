@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::{SLEEPERS, pids};
-use crate::common::{DevCluster, PATIENCE, TestEnvironment, all_healthy, kill, replicas};
+use crate::common::{DevCluster, WAIT_TIMEOUT, TestEnvironment, all_healthy, kill, replicas};
 
 #[test]
 fn a_killed_agent_leaves_its_replicas_and_the_next_one_adopts_them() {
@@ -16,7 +16,7 @@ fn a_killed_agent_leaves_its_replicas_and_the_next_one_adopts_them() {
     kill(&agent["pid"]);
     let start = Instant::now();
     while cluster.running()["nodes"][0]["pid"] == agent["pid"] || cluster.running()["nodes"][0]["pid"].is_null() {
-        assert!(start.elapsed() < PATIENCE, "the agent was not started anew");
+        assert!(start.elapsed() < WAIT_TIMEOUT, "the agent was not started anew");
         std::thread::sleep(Duration::from_millis(20));
     }
     let after = cluster.until("all is healthy", all_healthy);
@@ -40,7 +40,7 @@ fn a_killed_leader_is_replaced_and_nothing_is_lost() {
     while !cluster.running()["servers"][at]["pid"].is_u64()
         || cluster.running()["servers"][at]["pid"] == servers[at]["pid"]
     {
-        assert!(start.elapsed() < PATIENCE, "the server was not started anew");
+        assert!(start.elapsed() < WAIT_TIMEOUT, "the server was not started anew");
         std::thread::sleep(Duration::from_millis(20));
     }
     let after = cluster.until("a server leads", |status| status["leader"].is_string() && all_healthy(status));

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use icefield_lab::require;
 
 use crate::common::secure::SecureCluster;
-use crate::common::{Outcome, PATIENCE};
+use crate::common::{Outcome, WAIT_TIMEOUT};
 
 const HOST: &str = include_str!("../../crates/node/agent/tests/host/host.sh");
 
@@ -94,7 +94,7 @@ impl Fleet {
         let mut apply = command.spawn().unwrap();
         let start = Instant::now();
         while apply.try_wait().unwrap().is_none() {
-            assert!(start.elapsed() < PATIENCE * 3, "apply has no end");
+            assert!(start.elapsed() < WAIT_TIMEOUT * 3, "apply has no end");
             for node in NODES {
                 if !self.cluster.is_running(node) {
                     self.agent(node, &[]);

@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use icefield_lab::require;
 
-use crate::common::{DevCluster, PATIENCE, TestEnvironment};
+use crate::common::{DevCluster, WAIT_TIMEOUT, TestEnvironment};
 
 /// A configuration of Nix without build users, sandbox and network.
 const NIX: &str = "sandbox = false\nbuild-users-group =\nsubstitute = false\n";
@@ -67,7 +67,7 @@ impl Builder {
         let builder = Self { server, key: at("user"), folder, port };
         let start = std::time::Instant::now();
         while std::net::TcpStream::connect((address, port)).is_err() {
-            assert!(start.elapsed() < PATIENCE, "no answer: {}", builder.log());
+            assert!(start.elapsed() < WAIT_TIMEOUT, "no answer: {}", builder.log());
             std::thread::sleep(std::time::Duration::from_millis(50));
         }
         builder

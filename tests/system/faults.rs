@@ -9,7 +9,7 @@ use icefield_lab::{Hosts, require};
 use serde_json::Value;
 
 use crate::common::secure::wait_for;
-use crate::common::{self, Outcome, PATIENCE, TestEnvironment};
+use crate::common::{self, Outcome, WAIT_TIMEOUT, TestEnvironment};
 
 const SERVERS: [u16; 3] = [1, 2, 3];
 const NODES: [u16; 2] = [4, 5];
@@ -110,7 +110,7 @@ impl Fleet {
             if outcome.code == Some(0) && condition(&answer) {
                 return answer;
             }
-            assert!(start.elapsed() < PATIENCE, "waited in vain until {what}: {outcome:#?}");
+            assert!(start.elapsed() < WAIT_TIMEOUT, "waited in vain until {what}: {outcome:#?}");
             std::thread::sleep(Duration::from_millis(50));
         }
     }
@@ -131,7 +131,7 @@ impl Fleet {
                 self.acknowledged.insert(text);
                 left -= 1;
             }
-            assert!(began.elapsed() < PATIENCE, "nothing can be written");
+            assert!(began.elapsed() < WAIT_TIMEOUT, "nothing can be written");
         }
     }
 
@@ -297,7 +297,7 @@ fn a_node_that_is_cut_off_is_replaced_and_nothing_runs_twice() {
         if status.is_object() && is_healthy(&status) && singleton(&status) != before {
             break;
         }
-        assert!(start.elapsed() < PATIENCE, "{status:#}");
+        assert!(start.elapsed() < WAIT_TIMEOUT, "{status:#}");
     }
     // This is the time that the servers would give a restarting agent.
     assert!(start.elapsed() < Duration::from_secs(30), "{:?}", start.elapsed());
@@ -322,7 +322,7 @@ fn a_node_that_is_cut_off_is_replaced_and_nothing_runs_twice() {
         if status.is_object() && is_healthy(&status) && singleton(&status) != format!("n{host}") {
             break;
         }
-        assert!(start.elapsed() < PATIENCE, "{status:#}");
+        assert!(start.elapsed() < WAIT_TIMEOUT, "{status:#}");
     }
     fleet.signal(host, "-CONT");
     wait_for("the end of what runs twice", || {

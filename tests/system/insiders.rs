@@ -193,7 +193,7 @@ fn who_reads_secrets_is_written_down_and_who_may_no_longer_read_is_cut_off() {
     let last = &entries.last().unwrap()["hash"];
     let mut numbers = Vec::new();
     loop {
-        let line = sent.recv_timeout(common::PATIENCE).expect("the collector gets all of it");
+        let line = sent.recv_timeout(common::WAIT_TIMEOUT).expect("the collector gets all of it");
         let entry: Value = serde_json::from_str(&line).unwrap();
         numbers.push(entry["number"].as_u64().unwrap());
         if entry["hash"] == *last {

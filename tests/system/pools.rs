@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use icefield_api::{EnrolRequest, ErrorCode};
+use icefield_api::{EnrollRequest, ErrorCode};
 use icefield_client::{Client, ClientError, Http, HttpOptions};
 use icefield_pki::{Identity, JoinToken, KeyPair, joining_config};
 use icefield_provision::boot::ClockCheck;
@@ -60,8 +60,8 @@ fn node(cluster: &SecureCluster, name: &str) -> Value {
     answer["nodes"].as_array().unwrap().iter().find(|node| node["name"] == name).unwrap().clone()
 }
 
-fn request(token: &JoinToken, name: Option<&str>, zone: &str) -> EnrolRequest {
-    EnrolRequest {
+fn request(token: &JoinToken, name: Option<&str>, zone: &str) -> EnrollRequest {
+    EnrollRequest {
         token: token.reveal(),
         request: KeyPair::generate().unwrap().request().unwrap(),
         identity: name.map(|name| Identity::Node(name.parse().unwrap())),
@@ -74,7 +74,7 @@ fn block_on<T>(work: impl Future<Output = T>) -> T {
 }
 
 /// Sends all requests at once. Returns the name that each gets, or the refusal.
-fn enrol(cluster: &SecureCluster, requests: &[EnrolRequest]) -> Vec<String> {
+fn enrol(cluster: &SecureCluster, requests: &[EnrollRequest]) -> Vec<String> {
     block_on(futures_util::future::join_all(requests.iter().map(|request| async {
         let authority = request.token.parse::<JoinToken>().unwrap().authority();
         let client =
@@ -95,7 +95,7 @@ fn pool_token(cluster: &SecureCluster, pool: &str, limit: &str, valid: &str) -> 
 fn machines_that_join_at_once_get_the_next_names_up_to_the_limit() {
     let cluster = start();
     let token = pool_token(&cluster, "web", "30", "1h");
-    let requests: Vec<EnrolRequest> = (0..33).map(|_| request(&token, None, "a")).collect();
+    let requests: Vec<EnrollRequest> = (0..33).map(|_| request(&token, None, "a")).collect();
     let answers = enrol(&cluster, &requests);
     let names: BTreeSet<&String> = answers.iter().filter(|answer| answer.starts_with("web-")).collect();
     assert_eq!(names.len(), 30, "{answers:?}");
@@ -118,12 +118,12 @@ fn machines_that_join_at_once_get_the_next_names_up_to_the_limit() {
 fn a_token_of_a_pool_opens_nothing_else() {
     let cluster = start();
     let token = pool_token(&cluster, "db", "9", "1h");
-    let answer = |request: EnrolRequest| enrol(&cluster, &[request]).remove(0);
+    let answer = |request: EnrollRequest| enrol(&cluster, &[request]).remove(0);
     assert_eq!(answer(request(&token, None, "claimed")), "db-1");
     assert_eq!(node(&cluster, "db-1")["labels"]["zone"], "declared");
     assert_eq!(node(&cluster, "db-1")["labels"]["memory-mib"], "8192");
     let as_server =
-        EnrolRequest { identity: Some(Identity::Server("db-2".parse().unwrap())), ..request(&token, None, "a") };
+        EnrollRequest { identity: Some(Identity::Server("db-2".parse().unwrap())), ..request(&token, None, "a") };
     for (request, refusal) in [
         (request(&token, Some("db-1"), "a"), "there is a node db-1 already"),
         (request(&token, Some("web-1"), "a"), "has no node web-1"),

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use icefield_api::{BackupKeyRequest, RenewRequest, ServerMove};
 use icefield_client::{Client, Http, HttpOptions, IdentityFolder, Keyring, KeyringContent, join};
 use icefield_pki::{Authority, Bundle, Credential, ExpectedPeer, Identity, KeyPair};
-use icefield_secrets::{AuthorityRecord, ClusterKey, SealedClusterKey, ServerKey};
+use icefield_secrets::{CaRecord, ClusterKey, SealedClusterKey, ServerKey};
 use icefield_spec::{Name, Timestamp};
 use serde_json::Value;
 
@@ -52,7 +52,7 @@ fn stolen_authority(cluster: &SecureCluster) -> Authority {
     let text = fs::read_to_string(&backup).unwrap();
     assert!(!text.contains("PRIVATE KEY"), "a backup alone opens nothing");
     let state: Value = serde_json::from_str(text.splitn(3, '\n').last().unwrap()).unwrap();
-    let record: AuthorityRecord = serde_json::from_value(state["trust"]["authorities"][0].clone()).unwrap();
+    let record: CaRecord = serde_json::from_value(state["trust"]["authorities"][0].clone()).unwrap();
     let login = fs::read(cluster.environment.path("home/cluster.json")).unwrap();
     let login: Value = serde_json::from_slice(&login).unwrap();
     let admin = Client::over(http(held(&cluster.data("s1")).bundle, None), [cluster.url("s1")]);

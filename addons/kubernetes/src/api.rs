@@ -14,7 +14,7 @@ pub(crate) const MANAGER: &str = "icefield";
 /// The most requests of one operation that are under way at a time.
 pub(crate) const PARALLEL: usize = 16;
 /// The longest time for one request, with the repetitions that a busy server asks for.
-const PATIENCE: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.');
 
 /// The error of a request to Kubernetes.
@@ -242,8 +242,8 @@ impl Kubernetes {
 }
 
 async fn in_time<T>(request: impl Future<Output = kube::Result<T>>) -> Result<T, ApiError> {
-    let late = |_| ApiError::Unreachable(format!("{} s have passed", PATIENCE.as_secs()));
-    Ok(tokio::time::timeout(PATIENCE, request).await.map_err(late)??)
+    let late = |_| ApiError::Unreachable(format!("{} s have passed", REQUEST_TIMEOUT.as_secs()));
+    Ok(tokio::time::timeout(REQUEST_TIMEOUT, request).await.map_err(late)??)
 }
 
 fn found(answer: Result<Object, ApiError>) -> Result<Option<Object>, ApiError> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use icefield::paint::{one_line, style};
 use icefield::platform::{
-    CHANGES, DeployTask, Intent, OnArgs, Platform, ProgressView, Steering, Tally, ask, follow, unknown_service,
+    CHANGES, DeployTask, Intent, OnArgs, Platform, ProgressView, RolloutRequest, Tally, ask, follow, unknown_service,
     unsupported,
 };
 use icefield::render::Table;
@@ -258,17 +258,17 @@ pub(crate) async fn status(on: &OnArgs, service: Option<&ServiceName>) -> Result
 pub(crate) async fn steer(
     on: &OnArgs,
     service: &ServiceName,
-    steering: Steering,
+    steering: RolloutRequest,
     limit: Option<Duration>,
 ) -> Result<u8, CommandError> {
     let nomad = Nomad::connect(on)?;
     let job = named(&nomad, service).await?;
     let id = text(&job["ID"]);
     match steering {
-        Steering::Retry => {
+        RolloutRequest::Retry => {
             return Err(unsupported("`rollout retry`", Platform::Nomad).hint("applying the file again does that"));
         }
-        Steering::Undo => {
+        RolloutRequest::Undo => {
             let versions = nomad.get(&job_path(id, "/versions")).await?;
             let stable = versions["Versions"]
                 .as_array()
@@ -285,7 +285,7 @@ pub(crate) async fn steer(
                 )
                 .await?;
         }
-        Steering::Confirm => {
+        RolloutRequest::Confirm => {
             let found = deployment(&nomad, &job).await?.filter(|own| own["Status"] == "running");
             let found = found.ok_or_else(|| CommandError::new(format!("{service} waits for no confirmation")))?;
             let deployment: String =
@@ -297,7 +297,7 @@ pub(crate) async fn steer(
     }
     let Some(limit) = limit else { return output::line("applied").map(|()| 0) };
     let job = nomad.get(&job_path(id, "")).await?;
-    follow(Platform::Nomad, steering == Steering::Undo, limit, async || {
+    follow(Platform::Nomad, steering == RolloutRequest::Undo, limit, async || {
         Ok(view([(service.as_str(), &state(&nomad, &job).await?)].into_iter(), Tally::default()))
     })
     .await

@@ -131,7 +131,7 @@ impl<'a> Checkpoints<'a> {
     /// Creates a file in one step. `content` always runs to its end, because other replicas wait for what it sends or reads.
     fn write(&self, part: Part, content: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> io::Result<()> {
         let draft = self.folder.join("draft");
-        let mut file = Lasting(fs::create_dir_all(self.folder).and_then(|()| File::create(&draft)));
+        let mut file = DeferredErrorFile(fs::create_dir_all(self.folder).and_then(|()| File::create(&draft)));
         content(&mut file)?;
         file.0?.sync_data()?;
         fs::rename(draft, self.path(part))?;
@@ -209,9 +209,9 @@ fn warn(written: io::Result<()>) -> bool {
 }
 
 /// A file that takes all bytes even after its first error, which it keeps.
-struct Lasting(io::Result<File>);
+struct DeferredErrorFile(io::Result<File>);
 
-impl Write for Lasting {
+impl Write for DeferredErrorFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if let Ok(file) = &mut self.0
             && let Err(error) = file.write_all(bytes)

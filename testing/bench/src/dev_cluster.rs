@@ -23,7 +23,7 @@ pub(crate) struct DevCluster {
 }
 
 /// The longest time that a measurement may wait for a state of the cluster.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl DevCluster {
     /// Starts the example `name` and waits until all its replicas are healthy.
@@ -96,7 +96,7 @@ impl DevCluster {
     pub(crate) async fn until(&self, condition: impl Fn(&Status) -> bool) -> Result<Status, Failure> {
         let began = Instant::now();
         let mut seen = None;
-        while began.elapsed() < PATIENCE {
+        while began.elapsed() < WAIT_TIMEOUT {
             // Errors are expected: some measurements kill servers.
             let Ok(status) = self.client.status(seen, Duration::from_secs(1)).await else {
                 tokio::time::sleep(Duration::from_millis(5)).await;

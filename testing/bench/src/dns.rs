@@ -25,7 +25,7 @@ const REPLICAS: u32 = 3;
 /// The number of unanswered questions at a time.
 const WINDOW: usize = 64;
 /// The longest time that a change may take.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The goal, in answers per second.
 const GOAL: f64 = 50_000.0;
 
@@ -195,7 +195,7 @@ async fn change(common: &Common, runs: usize) -> Result<Change, Failure> {
                 }
             };
             let both = async { tokio::try_join!(listed, answered(dns, &question, there)) };
-            let (listed, answered) = tokio::time::timeout(PATIENCE, both).await??;
+            let (listed, answered) = tokio::time::timeout(WAIT_TIMEOUT, both).await??;
             times.push(answered.saturating_duration_since(listed));
         }
         // A replica that ends twice within two seconds is restarted with a backoff, which this figure does not measure.

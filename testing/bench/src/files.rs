@@ -20,7 +20,7 @@ use crate::{Common, Failure};
 const FILES: usize = 50;
 const GOAL_TIMES: f64 = 2.0;
 /// The longest time for all nodes to run the program.
-const PATIENCE: Duration = Duration::from_secs(900);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// The amount of data that the servers send until every node runs a program that comes with its own files.
 #[derive(Debug, Serialize)]
@@ -65,7 +65,7 @@ pub(crate) async fn measure(common: &Common, nodes: usize, mib: usize, folder: &
     let before = sent();
     let began = Instant::now();
     // All agents and servers share the processors of one machine, so an answer may take long.
-    servers.client.clone().retry_for(PATIENCE).apply(&request).await?;
+    servers.client.clone().retry_for(WAIT_TIMEOUT).apply(&request).await?;
     until(&servers, |status| !status.services.is_empty() && all_healthy(status)).await?;
     let sent_bytes = sent() - before;
     let seconds = began.elapsed().as_secs_f64();
@@ -142,7 +142,7 @@ fn without_service(spec: &Spec) -> Spec {
 
 async fn until(servers: &ServerGroup, condition: impl Fn(&Status) -> bool) -> Result<(), Failure> {
     let began = Instant::now();
-    while began.elapsed() < PATIENCE {
+    while began.elapsed() < WAIT_TIMEOUT {
         if servers.client.status(None, Duration::ZERO).await.is_ok_and(|status| condition(&status)) {
             return Ok(());
         }

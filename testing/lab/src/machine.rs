@@ -15,7 +15,7 @@ const INIT: &str = r#"cat /proc/sys/kernel/random/uuid > "$1" && mount --bind "$
 exec >/dev/null && while :; do sleep 86400; done"#;
 
 /// The longest time that the start of a machine or a program may take.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A machine that is switched on. Its processes see only each other. All of them are killed when this value is dropped,
 /// or when the thread that started the machine ends.
@@ -84,7 +84,7 @@ impl Program {
     pub fn start(command: &mut Command) -> io::Result<Self> {
         let mut outside = command.spawn()?;
         let start = Instant::now();
-        while start.elapsed() < PATIENCE {
+        while start.elapsed() < WAIT_TIMEOUT {
             if let Some(inside) = only_child(&outside)? {
                 return Ok(Self { outside, inside });
             }

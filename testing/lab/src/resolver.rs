@@ -11,7 +11,7 @@ use domain::base::{Message, MessageBuilder};
 use domain::rdata::{A, Srv};
 
 /// The longest time that a DNS server may take to answer.
-const PATIENCE: Duration = Duration::from_secs(2);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The DNS answer for a service.
 #[derive(Debug, Clone)]
@@ -58,7 +58,7 @@ fn ask(dns: SocketAddr, name: &str, rtype: Rtype) -> Option<Vec<u8>> {
     let question = question.finish();
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     socket.connect(dns).ok()?;
-    socket.set_read_timeout(Some(PATIENCE)).ok()?;
+    socket.set_read_timeout(Some(QUERY_TIMEOUT)).ok()?;
     socket.send(&question).ok()?;
     let mut answer = vec![0; 4_096];
     let length = socket.recv(&mut answer).ok()?;
@@ -66,8 +66,8 @@ fn ask(dns: SocketAddr, name: &str, rtype: Rtype) -> Option<Vec<u8>> {
     if !Message::from_slice(&answer).ok()?.header().tc() {
         return Some(answer);
     }
-    let mut stream = TcpStream::connect_timeout(&dns, PATIENCE).ok()?;
-    stream.set_read_timeout(Some(PATIENCE)).ok()?;
+    let mut stream = TcpStream::connect_timeout(&dns, QUERY_TIMEOUT).ok()?;
+    stream.set_read_timeout(Some(QUERY_TIMEOUT)).ok()?;
     let length = u16::try_from(question.len()).ok()?;
     stream.write_all(&[&length.to_be_bytes()[..], &question].concat()).ok()?;
     let mut length = [0; 2];

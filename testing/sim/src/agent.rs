@@ -37,7 +37,7 @@ impl Agent {
     /// The time from one heartbeat to the next.
     const EVERY: Duration = Duration::from_millis(250);
     /// The timeout of a request.
-    const PATIENCE: Duration = Duration::from_millis(375);
+    const REQUEST_TIMEOUT: Duration = Duration::from_millis(375);
     /// The pause before another server is asked.
     const PAUSE: Duration = Duration::from_millis(20);
 
@@ -75,7 +75,7 @@ impl Agent {
                 let node = self.node.clone();
                 let handle = async move |server: Arc<Server>| server.heartbeat(&node, heartbeat).await;
                 let asked = leader.take().unwrap_or_else(|| current.clone());
-                match hub.request(self.site, &asked, Self::PATIENCE, handle).await {
+                match hub.request(self.site, &asked, Self::REQUEST_TIMEOUT, handle).await {
                     Ok(Ok(reply)) => self.handle_reply(hub, &asked, sent, reply).await,
                     Ok(Err(refusal)) => {
                         match refusal.leader {
@@ -194,7 +194,7 @@ impl Agent {
         if reply.generation > self.generation() {
             let node = self.node.clone();
             let handle = async move |server: Arc<Server>| server.plan(&node).await;
-            if let Ok(Ok(Some(generation))) = hub.request(self.site, server, Self::PATIENCE, handle).await {
+            if let Ok(Ok(Some(generation))) = hub.request(self.site, server, Self::REQUEST_TIMEOUT, handle).await {
                 hub.check(generations::NAME, generations::offered(&self.node, self.generation(), generation.number));
                 self.apply(hub, generation);
             }
@@ -202,7 +202,7 @@ impl Agent {
         if self.machine().lacks_secrets() {
             let node = self.node.clone();
             let handle = async move |server: Arc<Server>| server.secrets(&node).await;
-            if let Ok(Ok(secrets)) = hub.request(self.site, server, Self::PATIENCE, handle).await {
+            if let Ok(Ok(secrets)) = hub.request(self.site, server, Self::REQUEST_TIMEOUT, handle).await {
                 self.machine().secrets = secrets;
             }
         }

@@ -18,7 +18,7 @@ use crate::history::History;
 use crate::hub::{Hub, NoAnswer};
 use crate::network::Site;
 use crate::rng::Rng;
-use crate::server::{Refusal, Server};
+use crate::server::{Rejection, Server};
 
 /// A simulated user who applies specs, sets secrets, steers rollouts, cordons and drains nodes, and reads the state.
 #[derive(Debug)]
@@ -49,7 +49,7 @@ enum WriteResult {
 
 impl Client {
     /// The timeout of a request.
-    const PATIENCE: Duration = Duration::from_secs(1);
+    const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
     /// The number of servers that are tried for one write.
     const TRIES: usize = 6;
     /// The pause before the next server is tried.
@@ -113,7 +113,7 @@ impl Client {
     /// read sealed values, so they are plain text here.
     async fn set_secrets(&mut self) -> bool {
         let handle = async |server: Arc<Server>| server.read().await;
-        let state = match self.hub.request(self.site, &self.current, Self::PATIENCE, handle).await {
+        let state = match self.hub.request(self.site, &self.current, Self::REQUEST_TIMEOUT, handle).await {
             Ok(Ok(state)) => state,
             Ok(Err(refusal)) => {
                 self.turn(Some(&refusal));
@@ -279,7 +279,7 @@ impl Client {
     /// could stand in the way of later moves.
     async fn move_volumes(&mut self) {
         let handle = async |server: Arc<Server>| server.read().await;
-        let Ok(Ok(state)) = self.hub.request(self.site, &self.current, Self::PATIENCE, handle).await else { return };
+        let Ok(Ok(state)) = self.hub.request(self.site, &self.current, Self::REQUEST_TIMEOUT, handle).await else { return };
         for (owner, copy) in state.volumes.iter().filter(|(_, copy)| !copy.is_current()) {
             let removal = VolumeRemoval { owner: owner.clone(), node: copy.node.clone(), id: Some(copy.id) };
             let command = Command::Volume { at: Timestamp::EPOCH, step: VolumeStep::Remove(removal) };
@@ -306,7 +306,7 @@ impl Client {
     async fn read(&mut self) {
         let floor = self.history.ask();
         let handle = async |server: Arc<Server>| server.read().await;
-        match self.hub.request(self.site, &self.current, Self::PATIENCE, handle).await {
+        match self.hub.request(self.site, &self.current, Self::REQUEST_TIMEOUT, handle).await {
             Ok(Ok(state)) => {
                 self.history.read(&self.hub, floor, &state);
                 self.learn(&state);
@@ -325,9 +325,9 @@ impl Client {
                 let at = server.clock.now();
                 (server.propose(&dated(command, at)).await, at)
             };
-            match self.hub.request(self.site, &self.current, Self::PATIENCE, handle).await {
+            match self.hub.request(self.site, &self.current, Self::REQUEST_TIMEOUT, handle).await {
                 Ok((Ok(applied), at)) => return WriteResult::Done(applied, at),
-                Ok((Err(Refusal { error: ProposeError::Unknown | ProposeError::Stopped(_), .. }), _)) => {
+                Ok((Err(Rejection { error: ProposeError::Unknown | ProposeError::Stopped(_), .. }), _)) => {
                     self.turn(None);
                     return WriteResult::Unknown;
                 }
@@ -344,7 +344,7 @@ impl Client {
     }
 
     /// Chooses the server for the next request: the leader that the refusal names, or a random running one.
-    fn turn(&mut self, refusal: Option<&Refusal>) {
+    fn turn(&mut self, refusal: Option<&Rejection>) {
         if let Some(leader) = refusal.and_then(|refusal| refusal.leader.clone()) {
             self.current = leader;
             return;

@@ -9,7 +9,7 @@ use crate::invariants::votes;
 use crate::network::Site;
 use crate::requester::Requester;
 use crate::rng::Rng;
-use crate::server::{Refusal, Server, server_name};
+use crate::server::{Rejection, Server, server_name};
 use crate::world::World;
 
 /// A simulated operator who replaces, adds, removes and moves servers one after the other, while other faults happen.
@@ -24,7 +24,7 @@ pub(crate) struct Operator {
 
 impl Operator {
     /// The time that a change may take. It is longer than any fault.
-    const PATIENCE: Duration = Duration::from_secs(70);
+    const WAIT_TIMEOUT: Duration = Duration::from_secs(70);
     /// The pause between two attempts or looks.
     const PAUSE: Duration = Duration::from_millis(100);
 
@@ -130,10 +130,10 @@ impl Operator {
     ) -> Result<T, String>
     where
         T: Send + 'static,
-        F: Future<Output = Result<Result<T, MembershipError>, Refusal>> + Send,
+        F: Future<Output = Result<Result<T, MembershipError>, Rejection>> + Send,
     {
         let hub = &self.world.hub;
-        let until = Instant::now() + Self::PATIENCE;
+        let until = Instant::now() + Self::WAIT_TIMEOUT;
         let requester = Requester { hub: Arc::clone(hub), site };
         let mut reason = "no leader answers".to_owned();
         while Instant::now() < until {
@@ -150,7 +150,7 @@ impl Operator {
 
     /// Waits until all servers run and agree about each other.
     async fn until_agreed(&self) -> Result<(), String> {
-        let until = Instant::now() + Self::PATIENCE;
+        let until = Instant::now() + Self::WAIT_TIMEOUT;
         loop {
             match self.world.check_votes() {
                 Err(reason) if until <= Instant::now() => return Err(reason),
@@ -166,12 +166,12 @@ impl Operator {
         /// The time that an agent needs to learn of a change, in milliseconds.
         const LEARN: u64 = 1_000;
         /// The longest wait for the agents, in milliseconds.
-        const PATIENCE: u64 = 15_000;
+        const WAIT_TIMEOUT: u64 = 15_000;
         let trace = &self.world.hub.trace;
         let changed = self.world.hub.trace.elapsed();
         let knows = |agent: &Arc<Agent>| self.world.heard(agent) >= agent.contact().since.max(changed) + LEARN;
         while !self.world.agents.iter().all(knows) {
-            if trace.elapsed() > changed + PATIENCE {
+            if trace.elapsed() > changed + WAIT_TIMEOUT {
                 return false;
             }
             sleep(Self::PAUSE).await;

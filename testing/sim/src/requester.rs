@@ -3,11 +3,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use icefield_client::{AskServers, ServerList};
+use icefield_client::{ServerDiscovery, ServerList};
 
 use crate::hub::Hub;
 use crate::network::Site;
-use crate::server::{Refusal, Server};
+use crate::server::{Rejection, Server};
 
 /// Sends requests from a site to the servers. Any server can answer them, or name the leader that can.
 #[derive(Debug, Clone)]
@@ -18,7 +18,7 @@ pub(crate) struct Requester {
 
 impl Requester {
     /// The timeout of a request.
-    const PATIENCE: Duration = Duration::from_millis(500);
+    const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 
     /// Asks `servers` (URLs) one after the other until the leader has answered. Returns `None` if it does not.
     pub(crate) async fn ask_leader<T, F>(
@@ -28,17 +28,17 @@ impl Requester {
     ) -> Option<T>
     where
         T: Send + 'static,
-        F: Future<Output = Result<T, Refusal>> + Send,
+        F: Future<Output = Result<T, Rejection>> + Send,
     {
         for server in servers {
             let mut leader = None;
-            match self.hub.request(self.site, server, Self::PATIENCE, handle.clone()).await {
+            match self.hub.request(self.site, server, Self::REQUEST_TIMEOUT, handle.clone()).await {
                 Ok(Ok(done)) => return Some(done),
                 Ok(Err(refusal)) => leader = refusal.leader,
                 Err(_) => {}
             }
             if let Some(leader) = leader
-                && let Ok(Ok(done)) = self.hub.request(self.site, &leader, Self::PATIENCE, handle.clone()).await
+                && let Ok(Ok(done)) = self.hub.request(self.site, &leader, Self::REQUEST_TIMEOUT, handle.clone()).await
             {
                 return Some(done);
             }
@@ -47,13 +47,13 @@ impl Requester {
     }
 }
 
-impl AskServers for Requester {
+impl ServerDiscovery for Requester {
     type Error = Infallible;
 
     async fn ask(&self, servers: &[String], _: usize) -> Result<Vec<ServerList>, Infallible> {
         let ask = async |url: &String| {
             let handle = async |server: Arc<Server>| (server.group.name().to_string(), server.roster().await);
-            let (name, roster) = self.hub.request(self.site, url, Self::PATIENCE, handle).await.ok()?;
+            let (name, roster) = self.hub.request(self.site, url, Self::REQUEST_TIMEOUT, handle).await.ok()?;
             Some(ServerList {
                 from: url.clone(),
                 name,

@@ -3,7 +3,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use icefield_raft::{Founders, Member, Start, seed_elections};
+use icefield_raft::{InitialMembers, Member, Start, seed_elections};
 use parking_lot::Mutex;
 use tokio::runtime::Builder;
 use tokio::task::JoinHandle;
@@ -78,7 +78,7 @@ async fn simulate(seed: u64, setup: Setup) -> Outcome {
     let world = Arc::new(World::new(seed, setup, [servers, agents, clients + 2]));
     let hub = Arc::clone(&world.hub);
     let founders = (0..servers).map(|server| Member::new(server_name(server), hub.address(server)));
-    let form = Start::Form(Founders::new(founders.collect()));
+    let form = Start::Form(InitialMembers::new(founders.collect()));
     for server in 0..servers {
         let off = rng.within(0..10_000) as i64;
         world.start(server, world.disk(), off, form.clone(), Vec::new()).await;

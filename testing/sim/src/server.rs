@@ -11,8 +11,8 @@ use icefield_cluster::{Applied, Command, State, view};
 use icefield_plan::{Generation, GenerationNumber};
 use icefield_raft::{Disk, Group, GroupConfig, Leader, Member, MembershipError, Message, ProposeError, Start, Timings};
 use icefield_secrets::SealedClusterKey;
-use icefield_server::roster::{PeerReports, Roster, Search, stay_known};
-use icefield_server::{Clock, Leading};
+use icefield_server::roster::{PeerReports, Members, Search, stay_known};
+use icefield_server::{Clock, LeaderState};
 use icefield_spec::{Name, Revision, SecretVersion, Timestamp};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
@@ -33,7 +33,7 @@ pub(crate) struct Server {
     pub(crate) group: Arc<Group>,
     pub(crate) disk: Arc<SimDisk>,
     pub(crate) clock: Clock,
-    pub(crate) leading: Arc<Leading>,
+    pub(crate) leading: Arc<LeaderState>,
     peer_reports: Arc<PeerReports>,
     setup: Setup,
     tasks: Mutex<JoinSet<()>>,
@@ -70,7 +70,7 @@ pub(crate) struct Reply {
 
 /// The reason why a server did not carry out a request.
 #[derive(Debug, Clone)]
-pub(crate) struct Refusal {
+pub(crate) struct Rejection {
     pub(crate) error: ProposeError,
     /// The URL of the leader, as far as this server knows.
     pub(crate) leader: Option<String>,
@@ -90,7 +90,7 @@ impl Server {
             timings,
         });
         let group = Arc::new(group.await.map_err(|error| error.to_string())?);
-        let leading = Arc::new(Leading::new(Arc::clone(&group), config, clock));
+        let leading = Arc::new(LeaderState::new(Arc::clone(&group), config, clock));
         let peer_reports = Arc::new(PeerReports::default());
         let mut tasks = JoinSet::new();
         let leads = Arc::clone(&leading);
@@ -156,8 +156,8 @@ impl Server {
     }
 
     /// Returns this server's list of servers.
-    pub(crate) async fn roster(&self) -> Roster {
-        Roster::of(&self.group).await
+    pub(crate) async fn roster(&self) -> Members {
+        Members::of(&self.group).await
     }
 
     /// Admits a server to the group with this number. Returns the group's id, and the number that the server really
@@ -167,7 +167,7 @@ impl Server {
         &self,
         number: u64,
         member: Member,
-    ) -> Result<Result<(u64, String), MembershipError>, Refusal> {
+    ) -> Result<Result<(u64, String), MembershipError>, Rejection> {
         if let Some(key) = &self.read().await?.secrets.key {
             let public = "A".repeat(43) + "=";
             let public = public.parse().map_err(|_| self.refusal(ProposeError::Unknown))?;
@@ -180,7 +180,7 @@ impl Server {
     }
 
     /// Returns the result of a membership change, or a refusal if another server leads.
-    pub(crate) fn change<T>(&self, changed: Result<T, MembershipError>) -> Result<Result<T, MembershipError>, Refusal> {
+    pub(crate) fn change<T>(&self, changed: Result<T, MembershipError>) -> Result<Result<T, MembershipError>, Rejection> {
         match changed {
             Err(MembershipError::NotLeader) => Err(self.refusal(ProposeError::NotLeader)),
             changed => Ok(changed),
@@ -188,7 +188,7 @@ impl Server {
     }
 
     /// Handles a heartbeat like the server's real API.
-    pub(crate) async fn heartbeat(&self, node: &Name, heartbeat: Heartbeat) -> Result<Reply, Refusal> {
+    pub(crate) async fn heartbeat(&self, node: &Name, heartbeat: Heartbeat) -> Result<Reply, Rejection> {
         let result = self.leading.heartbeat(node, heartbeat).await;
         result.map_err(|error| self.refusal(error))?;
         let fence = self.promise(node).await;
@@ -206,23 +206,23 @@ impl Server {
     }
 
     /// Returns a node's newest generation.
-    pub(crate) async fn plan(&self, node: &Name) -> Result<Option<Generation>, Refusal> {
+    pub(crate) async fn plan(&self, node: &Name) -> Result<Option<Generation>, Rejection> {
         Ok(self.read().await?.offered_plan(node))
     }
 
     /// Returns the values of the secrets that a node's plan names, by version number. They are not encrypted here.
-    pub(crate) async fn secrets(&self, node: &Name) -> Result<BTreeMap<SecretVersion, String>, Refusal> {
+    pub(crate) async fn secrets(&self, node: &Name) -> Result<BTreeMap<SecretVersion, String>, Rejection> {
         let state = self.read().await?;
         let given = view::secrets_of(&state, node).into_iter();
         Ok(given.map(|(number, (_, version))| (number, version.sealed.value.clone())).collect())
     }
 
     /// Returns the present state, by a linearizable read.
-    pub(crate) async fn read(&self) -> Result<Arc<State>, Refusal> {
+    pub(crate) async fn read(&self) -> Result<Arc<State>, Rejection> {
         self.state(self.setup.confirmed_reads).await
     }
 
-    async fn state(&self, confirmed: bool) -> Result<Arc<State>, Refusal> {
+    async fn state(&self, confirmed: bool) -> Result<Arc<State>, Rejection> {
         match confirmed {
             true => self.group.current_state().await.map_err(|error| self.refusal(error)),
             false if self.leads() => Ok(self.group.state().await),
@@ -231,7 +231,7 @@ impl Server {
     }
 
     /// Proposes a command, and returns once it is committed.
-    pub(crate) async fn propose(&self, command: &Command) -> Result<Applied, Refusal> {
+    pub(crate) async fn propose(&self, command: &Command) -> Result<Applied, Rejection> {
         self.group.propose(command.clone()).await.map_err(|error| self.refusal(error))
     }
 
@@ -240,12 +240,12 @@ impl Server {
         matches!(*self.group.leader().borrow(), Leader::Me(_))
     }
 
-    fn refusal(&self, error: ProposeError) -> Refusal {
+    fn refusal(&self, error: ProposeError) -> Rejection {
         let leader = match &*self.group.leader().borrow() {
             Leader::Other(member) => Some(member.api.clone()),
             Leader::Me(_) | Leader::Nobody => None,
         };
-        Refusal { error, leader }
+        Rejection { error, leader }
     }
 }
 

@@ -14,7 +14,7 @@ use super::image::Image;
 use super::run;
 
 /// The longest time that something may take on an emulated machine, such as its start.
-const PATIENCE: Duration = Duration::from_secs(180);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The emulator of a small machine. KVM would be ten times faster, but can hang where it does not work.
 const EMULATOR: [&str; 10] =
@@ -87,7 +87,7 @@ impl Guest {
     /// Like [`shell`](Self::shell), but returns an error if the machine does not answer, or if the script fails.
     pub(crate) fn try_shell(&self, script: &str) -> io::Result<String> {
         let mut stream = TcpStream::connect_timeout(&(self.address(), 9).into(), Duration::from_secs(1))?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
         write!(stream, "exec 2>&1; (set -e\n{script}\n) </dev/null && printf '\\nsuccess\\n'\n")?;
         stream.shutdown(Shutdown::Write)?;
         let mut output = String::new();
@@ -102,7 +102,7 @@ impl Guest {
     pub(crate) fn until(&self, what: &str, condition: impl Fn(&Self) -> bool) {
         let start = Instant::now();
         while !condition(self) {
-            assert!(start.elapsed() < PATIENCE, "waited in vain for {} until {what}", self.name);
+            assert!(start.elapsed() < WAIT_TIMEOUT, "waited in vain for {} until {what}", self.name);
             // Each question costs the emulator time.
             sleep(Duration::from_millis(500));
         }

@@ -17,7 +17,7 @@ use crate::common::{Outcome, TestEnvironment, all_healthy, example, get, replica
 const PACKAGES: &str =
     "systemd-sysv,systemd-resolved,udev,dbus,linux-image-cloud-amd64,cloud-init,openssh-server,busybox";
 /// The longest time that something may take on emulated machines that share two processors.
-const PATIENCE: Duration = Duration::from_secs(600);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The root file system of the machines.
 static ROOT: LazyLock<PathBuf> = LazyLock::new(|| {
@@ -145,7 +145,7 @@ fn address(number: u8) -> String {
 fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
-        assert!(start.elapsed() < PATIENCE, "waited in vain until {what}");
+        assert!(start.elapsed() < WAIT_TIMEOUT, "waited in vain until {what}");
         std::thread::sleep(Duration::from_secs(1));
     }
 }

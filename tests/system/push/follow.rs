@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::{assert_has, declaring};
 use crate::common::git::Pusher;
 use crate::common::secure::wait_for;
-use crate::common::{DevCluster, PATIENCE, TestEnvironment, output, request, service};
+use crate::common::{DevCluster, WAIT_TIMEOUT, TestEnvironment, output, request, service};
 
 /// A `git daemon` that serves a person's repository.
 struct Forge {
@@ -66,7 +66,7 @@ impl<'a> Following<'a> {
         let start = Instant::now();
         assert_eq!(request(&self.hook, "POST", "{}").0, 202);
         while self.report() == before {
-            assert!(start.elapsed() < PATIENCE, "no round has ended");
+            assert!(start.elapsed() < WAIT_TIMEOUT, "no round has ended");
             std::thread::sleep(std::time::Duration::from_millis(200));
         }
         let report = self.report();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use icefield::paint::style;
 use icefield::platform::{
-    CHANGES, DeployTask, Intent, OnArgs, Platform, Progress, ProgressView, Steering, ask, follow, local_secret_bytes,
+    CHANGES, DeployTask, Intent, OnArgs, Platform, Progress, ProgressView, RolloutRequest, ask, follow, local_secret_bytes,
     secret_variable, unknown_service,
 };
 use icefield::render::Table;
@@ -251,21 +251,21 @@ pub(crate) async fn status(on: &OnArgs, service: Option<&ServiceName>, json: boo
 pub(crate) async fn steer(
     on: &OnArgs,
     service: &ServiceName,
-    steering: Steering,
+    steering: RolloutRequest,
     limit: Option<Duration>,
 ) -> Result<u8, CommandError> {
     let api = connect(on).await?;
     let rollout = named(rollouts::read(&api, &scope(on)).await?, service)?;
     let (is_done, refusal) = match steering {
-        Steering::Undo => (
+        RolloutRequest::Undo => (
             rollout.change(&api, |record, now| record.go_back("it was undone", now)).await?,
             "has no earlier revision to go back to",
         ),
-        Steering::Retry if rollout.counts().failure.is_some() => (rollout.rerun(&api).await.map(|()| true)?, ""),
-        Steering::Retry => {
+        RolloutRequest::Retry if rollout.counts().failure.is_some() => (rollout.rerun(&api).await.map(|()| true)?, ""),
+        RolloutRequest::Retry => {
             (rollout.change(&api, |record, now| record.retry(now)).await?, "has neither failed nor been rolled back")
         }
-        Steering::Confirm => {
+        RolloutRequest::Confirm => {
             let confirm = |record: &mut crate::manifests::rollout::Record, _| {
                 record.is_confirmed = record.phase == Phase::Holding;
                 record.is_confirmed
@@ -282,5 +282,5 @@ pub(crate) async fn steer(
         namespaces: vec![id.namespace.clone()],
     };
     let revisions = [(id, revision_of(&rollout.record.target).to_owned())].into();
-    follow_rollouts(&api, &scope, &revisions, limit, steering == Steering::Undo).await
+    follow_rollouts(&api, &scope, &revisions, limit, steering == RolloutRequest::Undo).await
 }

@@ -15,7 +15,7 @@ use crate::Kubernetes;
 use crate::model::{NodeFacts, PodFacts, Snapshot};
 
 /// The time for which the destination of an evicted pod waits for its replacement.
-const MOVE_PATIENCE: Duration = Duration::from_secs(120);
+const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The facts about the objects of one kind, by UID.
 struct Store<T> {
@@ -100,7 +100,7 @@ impl Cache {
 
     fn update_pods(&self, event: &Event<Pod>) {
         let Contents { pods, moves, .. } = &mut *self.lock();
-        moves.retain(|_, (_, since)| since.elapsed() < MOVE_PATIENCE);
+        moves.retain(|_, (_, since)| since.elapsed() < REPLACEMENT_TIMEOUT);
         pods.update(event, |pod, old| {
             let mut facts = PodFacts::of(pod)?;
             let owner = facts.owner.as_ref().map(|(_, uid)| uid.clone()).unwrap_or_default();

@@ -17,9 +17,9 @@ use crate::{ApiError, Kubernetes};
 /// The time for which pods are collected, so that those of one rollout are placed together.
 const BATCH: Duration = Duration::from_millis(25);
 /// The time for which a pod waits for one that it must be near.
-const PARTNER_PATIENCE: Duration = Duration::from_secs(3);
+const AFFINITY_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time for which the scheduler may refuse the chosen node. Room may be about to become free.
-const REFUSAL_PATIENCE: Duration = Duration::from_secs(10);
+const SCHEDULING_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time for which the pods of a controller get no node after such a refusal.
 const HANDS_OFF: Duration = Duration::from_secs(300);
 
@@ -67,7 +67,7 @@ impl Bridge {
         timers.waiting =
             decisions.iter().filter(|decision| decision.may_wait).map(|decision| since(&decision.pod)).collect();
         decisions.retain(|decision| {
-            timers.waiting.get(&decision.pod.uid).is_none_or(|since| since.elapsed() > PARTNER_PATIENCE)
+            timers.waiting.get(&decision.pod.uid).is_none_or(|since| since.elapsed() > AFFINITY_TIMEOUT)
         });
         for decision in &mut decisions {
             if decision.pod.owner.as_ref().is_some_and(|(_, uid)| timers.hands_off.contains_key(uid)) {
@@ -125,7 +125,7 @@ impl Bridge {
             refused.iter().map(|pod| (pod.uid.clone(), timers.refused.get(&pod.uid).copied().unwrap_or(now))).collect();
         timers.hands_off.retain(|_, since| since.elapsed() < HANDS_OFF);
         for pod in refused {
-            let patience = if pod.place().is_some_and(is_emptying) { 6 * REFUSAL_PATIENCE } else { REFUSAL_PATIENCE };
+            let patience = if pod.place().is_some_and(is_emptying) { 6 * SCHEDULING_TIMEOUT } else { SCHEDULING_TIMEOUT };
             if timers.refused[&pod.uid].elapsed() > patience {
                 tracing::info!("replacing {}, whose node the scheduler refuses", pod.id);
                 timers.hands_off.extend(pod.owner.as_ref().map(|(_, uid)| (uid.clone(), now)));

@@ -9,7 +9,7 @@ use axum::{Json, Router};
 use data_encoding::BASE64;
 use http::{StatusCode, header};
 use hyper_util::service::TowerToHyperService;
-use icefield_listen::{Answers, Host, Limits, NewClient, Security};
+use icefield_listen::{HttpService, Host, Limits, NewClient, Security};
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -43,7 +43,7 @@ struct Routes(Router);
 impl Host for Routes {
     type Body = axum::body::Body;
 
-    fn accept(&self, client: NewClient) -> Option<impl Answers<Self::Body> + use<>> {
+    fn accept(&self, client: NewClient) -> Option<impl HttpService<Self::Body> + use<>> {
         // Answers change nothing and are no secret. Counting by address keeps one pod from taking the API server's slots.
         client.slot.authenticate(Some(&client.address.to_string())).ok()?;
         Some(TowerToHyperService::new(self.0.clone()))

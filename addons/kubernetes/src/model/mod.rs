@@ -122,13 +122,13 @@ fn host(node: &NodeFacts, may_empty: bool) -> Host {
 }
 
 /// The facts about a whole snapshot that the demand of each pod depends on.
-struct Surroundings<'a> {
+struct SnapshotContext<'a> {
     taints: BTreeMap<String, &'a Taint>,
     has_avoided_nodes: bool,
     by_namespace: BTreeMap<&'a str, Vec<&'a PodFacts>>,
 }
 
-impl Surroundings<'_> {
+impl SnapshotContext<'_> {
     fn services(&self, term: &PodTerm) -> BTreeSet<ServiceName> {
         let pods = term.namespaces.iter().filter_map(|namespace| self.by_namespace.get(namespace.as_str())).flatten();
         pods.filter(|pod| selects(term.selector.as_ref(), &pod.labels)).map(|pod| service_of(pod)).collect()
@@ -232,7 +232,7 @@ impl Snapshot {
         let nodes = self.nodes.iter().map(|node| (engine_name(&node.name), node.name.clone())).collect();
         let mut fed = FedEngine { engine: Engine::new(), pods: BTreeMap::new(), nodes };
         self.nodes.iter().for_each(|node| fed.engine.set_host(host(node, may_empty)));
-        let mut surroundings = Surroundings {
+        let mut surroundings = SnapshotContext {
             taints: self.nodes.iter().flat_map(|node| &node.taints).map(|taint| (taint_name(taint), taint)).collect(),
             has_avoided_nodes: self.nodes.iter().any(|node| node.is_avoided),
             by_namespace: BTreeMap::new(),

@@ -36,12 +36,12 @@ pub(super) struct Shape {
     pub(super) replicas: u32,
     /// The memory of each.
     pub(super) memory: Bytes,
-    pub(super) nearness: Nearness,
+    pub(super) nearness: Locality,
 }
 
 /// The rule that keeps the replicas of a run near each other.
 #[derive(Debug, Clone)]
-pub(super) enum Nearness {
+pub(super) enum Locality {
     Anywhere,
     /// Their nodes must share the value of this label.
     Within(String),
@@ -124,11 +124,11 @@ impl Draft {
             // Only replicas on different nodes keep each other's checkpoints. Nearness weighs more.
             service.rules.spread = vec![Spread { weight: Some(5), ..Spread::over(Affinity::same_node()) }];
             match shape.nearness.clone() {
-                Nearness::Anywhere => {}
-                Nearness::Within(label) => {
+                Locality::Anywhere => {}
+                Locality::Within(label) => {
                     service.rules.keep_with = vec![Affinity { service: self.name.clone(), label }]
                 }
-                Nearness::Preferably(label, value) => service.rules.prefer = vec![Prefer { label, value, weight: 100 }],
+                Locality::Preferably(label, value) => service.rules.prefer = vec![Prefer { label, value, weight: 100 }],
             }
         }
         let declaration = Some(Declaration::new(self.declaration.clone()));

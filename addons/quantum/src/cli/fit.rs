@@ -8,7 +8,7 @@ use icefield_api::{NodeState, NodeStatus, Status, UnplacedReason};
 use icefield_client::Client;
 use icefield_spec::{Bytes, Name};
 
-use super::declare::{Draft, Nearness, Shape, is_run};
+use super::declare::{Draft, Locality, Shape, is_run};
 use super::render::memory;
 use crate::{ControlFlow, Method, Task};
 
@@ -106,7 +106,7 @@ impl Fitting<'_> {
                 let shape = Shape {
                     replicas,
                     memory: Bytes::new(bytes),
-                    nearness: within.clone().map_or(Nearness::Anywhere, Nearness::Within),
+                    nearness: within.clone().map_or(Locality::Anywhere, Locality::Within),
                 };
                 let nodes = match self.plan(&shape).await? {
                     Ok(nodes) => nodes,
@@ -127,7 +127,7 @@ impl Fitting<'_> {
                     .iter()
                     .find(|own| nodes.first() == Some(&own.name) && nodes.iter().any(|node| *node != own.name));
                 let Some(value) = first.and_then(|node| node.labels.get(&label)).cloned() else { continue };
-                let shape = Shape { nearness: Nearness::Preferably(label, value), ..shape };
+                let shape = Shape { nearness: Locality::Preferably(label, value), ..shape };
                 if let Ok(nodes) = self.plan(&shape).await? {
                     return Ok(Some((shape, nodes)));
                 }

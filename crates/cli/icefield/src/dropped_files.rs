@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use icefield_api::{EvaluateAnswer, EvaluateRequest};
+use icefield_api::{EvaluateResponse, EvaluateRequest};
 use icefield_lang::{Evaluation, Limits, Request, evaluate_isolated};
 use icefield_spec::Spec;
 
@@ -14,15 +14,15 @@ use crate::wanted::team_context;
 const FILES: usize = 100;
 
 /// Evaluates files in a folder of their own and in a process with limits, as the command line does.
-pub(crate) fn evaluate(request: EvaluateRequest, in_force: Option<Spec>) -> EvaluateAnswer {
+pub(crate) fn evaluate(request: EvaluateRequest, in_force: Option<Spec>) -> EvaluateResponse {
     try_evaluate(request, in_force)
-        .unwrap_or_else(|error| EvaluateAnswer { spec: None, messages: error.lines().collect::<Vec<_>>().join("\n") })
+        .unwrap_or_else(|error| EvaluateResponse { spec: None, messages: error.lines().collect::<Vec<_>>().join("\n") })
 }
 
 fn try_evaluate(
     EvaluateRequest { root, files, declaration }: EvaluateRequest,
     in_force: Option<Spec>,
-) -> Result<EvaluateAnswer, CommandError> {
+) -> Result<EvaluateResponse, CommandError> {
     let is_plain = |name: &String| !name.is_empty() && !name.starts_with('.') && !name.contains(['/', '\0']);
     if files.len() > FILES || !files.keys().all(is_plain) || !files.contains_key(&root) {
         return Err(CommandError::new(format!(
@@ -47,7 +47,7 @@ fn try_evaluate(
     let Evaluation { spec, diagnostics, notes, .. } = evaluate_isolated(worker, &request);
     let messages: Vec<String> =
         notes.into_iter().chain(diagnostics.iter().map(|diagnostic| diagnostic.render(false))).collect();
-    Ok(EvaluateAnswer {
+    Ok(EvaluateResponse {
         spec: spec.map(|spec| if is_team { spec.into_workloads() } else { spec }),
         messages: messages.join("\n"),
     })

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until};
 const REORDER_WINDOW: Duration = Duration::from_millis(200);
 
 /// The time after which a followed log that sends nothing counts as silent. A stalled agent must not hold up the others.
-const PATIENCE: Duration = Duration::from_secs(2);
+const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The most bytes of last lines that are kept until all logs have been read.
 const TAIL_BYTES: usize = 64 << 20;
@@ -209,7 +209,7 @@ impl<E: Send + 'static> LogMerge<E> {
             let expected = match source.state {
                 SourceState::Ended => continue,
                 SourceState::Sending if !self.follow => return Choice::Wait(None),
-                SourceState::Sending => source.since + PATIENCE,
+                SourceState::Sending => source.since + STALL_TIMEOUT,
                 SourceState::Paused => now,
             };
             has_ended = false;
@@ -229,7 +229,7 @@ impl<E: Send + 'static> LogMerge<E> {
 /// Returns true if all lines that come now are newer than the last `tail` lines of each log.
 fn are_past<E>(sources: &[LogSource<E>], tail: usize) -> bool {
     sources.iter().all(|source| {
-        let is_silent = source.state != SourceState::Sending || source.since.elapsed() >= PATIENCE;
+        let is_silent = source.state != SourceState::Sending || source.since.elapsed() >= STALL_TIMEOUT;
         source.taken >= tail || source.lines.is_empty() && is_silent
     })
 }

@@ -2,7 +2,7 @@ use std::fs;
 use std::io;
 use std::path::PathBuf;
 
-use icefield_api::{KnownServer, TrustAnswer};
+use icefield_api::{KnownServer, TrustResponse};
 use icefield_client::{Client, Keyring, KeyringContent};
 use icefield_fs::write_private;
 use icefield_pki::{Bundle, ExpectedPeer, PeerPolicy, Revocations};
@@ -33,7 +33,7 @@ pub(crate) struct LoginFile {
 
 impl LoginFile {
     /// Creates the login to a cluster that has answered with `trust`.
-    pub(crate) fn new(servers: Vec<String>, trust: TrustAnswer, token: String) -> Self {
+    pub(crate) fn new(servers: Vec<String>, trust: TrustResponse, token: String) -> Self {
         Self { schema: 1, servers, bundle: trust.bundle, revoked: trust.revoked, known: trust.servers, token }
     }
 

@@ -8,7 +8,7 @@ use crate::command_error::CommandError;
 
 /// A folder of generated files, with a list of them so that the next run can remove those that are no longer generated.
 #[derive(Debug)]
-pub(crate) struct Artefacts {
+pub(crate) struct OutputFolder {
     folder: PathBuf,
     before: BTreeSet<String>,
     now: BTreeSet<String>,
@@ -17,7 +17,7 @@ pub(crate) struct Artefacts {
 /// The name of the file that lists the generated files.
 const LIST: &str = ".icefield-files";
 
-impl Artefacts {
+impl OutputFolder {
     /// Opens `folder` for writing. It must be new, empty, or written by an earlier run.
     pub(crate) fn open(folder: &Path) -> Result<Self, CommandError> {
         fs::create_dir_all(folder).map_err(|error| cannot("create", folder, &error))?;

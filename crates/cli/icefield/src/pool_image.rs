@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use clap::Args;
 use icefield_cache::{Destination, Hash, PublicKey, StoreDir, StorePath};
-use icefield_nix::{ImageOrder, image_target};
+use icefield_nix::{ImageRequest, image_target};
 use icefield_provision::image::{Format, RootImage};
 use icefield_spec::{Base, Machine, Name, Pool, ServiceName, Spec};
 use serde::Serialize;
@@ -135,7 +135,7 @@ impl ImageOptions {
         }
         let name: ServiceName =
             name.parse().map_err(|error| CommandError::caused_by("the pool's name is too long", &error))?;
-        let order = ImageOrder { name: &name, base, system, format: format.name, disk: format.disk };
+        let order = ImageRequest { name: &name, base, system, format: format.name, disk: format.disk };
         let view = BuildView::new(self.build.logs);
         let builds = self
             .build

@@ -43,7 +43,7 @@ pub(crate) struct Evaluated {
 
 /// The mistakes of a source.
 #[derive(Debug)]
-pub(crate) struct Mistakes {
+pub(crate) struct SourceErrors {
     /// All mistakes, as text for people.
     pub(crate) text: String,
     /// The number of mistakes.
@@ -106,7 +106,7 @@ impl Source {
     }
 
     /// Evaluates the file: JSON in this process, Starlark in a process of its own.
-    pub(crate) fn evaluate(&self) -> Result<Result<Evaluated, Mistakes>, CommandError> {
+    pub(crate) fn evaluate(&self) -> Result<Result<Evaluated, SourceErrors>, CommandError> {
         if self.text.is_none() && self.is_json()? {
             return self.read_json();
         }
@@ -130,7 +130,7 @@ impl Source {
         // The renderer lets no control characters of the file through.
         let rendered = diagnostics.iter().map(|diagnostic| mark_colours(&diagnostic.render(colour)));
         let text = rendered.collect::<Vec<_>>().join("\n");
-        let Some(spec) = spec else { return Ok(Err(Mistakes { text, count: diagnostics.len(), files })) };
+        let Some(spec) = spec else { return Ok(Err(SourceErrors { text, count: diagnostics.len(), files })) };
         // With a spec, they are all warnings.
         if !text.is_empty() {
             output::print_to_stderr(&format!("{}\n", text.trim_end()));
@@ -167,7 +167,7 @@ impl Source {
         CommandError::caused_by(format!("cannot read {}", self.path.display()), error)
     }
 
-    fn read_json(&self) -> Result<Result<Evaluated, Mistakes>, CommandError> {
+    fn read_json(&self) -> Result<Result<Evaluated, SourceErrors>, CommandError> {
         let metadata = fs::metadata(&self.path).map_err(|error| self.unreadable(&error))?;
         if !metadata.is_file() {
             return Err(CommandError::new(format!("{} is not a file", self.path.display())));
@@ -199,7 +199,7 @@ impl Source {
         let head = style("error:").for_stderr().red().bold().to_string();
         let lines: Vec<String> =
             problems.lines().iter().map(|problem| format!("{head} {}: {problem}", self.path.display())).collect();
-        Ok(Err(Mistakes { text: lines.join("\n"), count: problems.count(), files }))
+        Ok(Err(SourceErrors { text: lines.join("\n"), count: problems.count(), files }))
     }
 }
 

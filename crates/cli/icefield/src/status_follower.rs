@@ -8,7 +8,7 @@ use icefield_client::Client;
 use crate::command_error::CommandError;
 
 /// The time for which no server may answer. An election or the restart of a server takes less.
-const PATIENCE: Duration = Duration::from_secs(30);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The pause after a request that nobody has answered.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -42,8 +42,8 @@ impl<'a> StatusFollower<'a> {
             }
             Err(error) if error.is_passing() => {
                 let since = *self.silent_since.get_or_insert_with(Instant::now);
-                if since.elapsed() > PATIENCE {
-                    let message = format!("the cluster has not answered for {} s", PATIENCE.as_secs());
+                if since.elapsed() > RECONNECT_TIMEOUT {
+                    let message = format!("the cluster has not answered for {} s", RECONNECT_TIMEOUT.as_secs());
                     return Err(CommandError::caused_by(message, &error));
                 }
                 tokio::time::sleep(PAUSE).await;

@@ -20,7 +20,7 @@ use crate::{connect, output};
 
 /// The options that say what is to be in force.
 #[derive(Debug, Args)]
-pub(crate) struct WantedArgs {
+pub(crate) struct DesiredSpecArgs {
     #[command(flatten)]
     pub(crate) source: SourceArgs,
     #[command(flatten)]
@@ -41,7 +41,7 @@ pub(crate) struct WantedArgs {
     kubernetes: KubernetesArgs,
 }
 
-impl WantedArgs {
+impl DesiredSpecArgs {
     /// Returns the task of planning or applying the file on another platform, if `--on` names one.
     pub(crate) fn delegation<'a>(
         &'a self,
@@ -69,7 +69,7 @@ impl WantedArgs {
         &self,
         cluster: &ClusterArgs,
         (build, builders): (&BuildArguments, &BuildersArgs),
-    ) -> Result<Wanted, CommandError> {
+    ) -> Result<DesiredSpec, CommandError> {
         let name = self.part.declaration.as_ref();
         let mut declaration = name.cloned().map(Declaration::new);
         let mut selection = None;
@@ -103,12 +103,12 @@ impl WantedArgs {
             if name.is_some() { spec.into_workloads() } else { spec }
         };
         let request = ApplyRequest { declaration, take_over: self.take_over, ..ApplyRequest::whatever_is_there(spec) };
-        Ok(Wanted { request, selection, infrastructure })
+        Ok(DesiredSpec { request, selection, infrastructure })
     }
 }
 
 /// The declaration that a user wants in force.
-pub(crate) struct Wanted {
+pub(crate) struct DesiredSpec {
     pub(crate) request: ApplyRequest,
     /// The part of the file that `--only` names.
     pub(crate) selection: Option<Selection>,

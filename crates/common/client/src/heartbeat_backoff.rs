@@ -8,7 +8,7 @@ use icefield_api::HeartbeatReply;
 /// In a small fleet an agent tries again at once, because its lease is short. In a large one the waits grow, and they are random,
 /// so that agents which lost their server together do not come back together.
 #[derive(Debug, Clone, Default)]
-pub struct Pace {
+pub struct HeartbeatBackoff {
     /// The lease of the last answer.
     lease: Option<Duration>,
     /// True if heartbeats are as frequent as in a small fleet.
@@ -19,7 +19,7 @@ pub struct Pace {
     busy: u32,
 }
 
-impl Pace {
+impl HeartbeatBackoff {
     /// The shortest and the longest timeout of an answer.
     const ANSWER: (Duration, Duration) = (Duration::from_millis(300), Duration::from_secs(8));
     /// The longest pause, unless the fleet is known to be small.
@@ -106,8 +106,8 @@ mod tests {
     use super::*;
 
     /// Returns the pace after an answer with these times, in milliseconds.
-    fn answered(every: u64, lease: u64) -> Pace {
-        let mut pace = Pace::default();
+    fn answered(every: u64, lease: u64) -> HeartbeatBackoff {
+        let mut pace = HeartbeatBackoff::default();
         pace.answered(&HeartbeatReply {
             generation: GenerationNumber::NONE,
             every: Millis::new(every),
@@ -125,7 +125,7 @@ mod tests {
     }
 
     /// Returns the longest time from a due heartbeat until the agent asks another server, and the attempts until then.
-    fn until_it_leaves(mut pace: Pace) -> (Duration, u32) {
+    fn until_it_leaves(mut pace: HeartbeatBackoff) -> (Duration, u32) {
         let mut spent = Duration::ZERO;
         let mut attempts = 0;
         loop {
@@ -149,14 +149,14 @@ mod tests {
                 assert_eq!(made, attempts);
             }
         }
-        assert_eq!(until_it_leaves(Pace::default()).1, 1, "a new agent may be one of a small fleet");
+        assert_eq!(until_it_leaves(HeartbeatBackoff::default()).1, 1, "a new agent may be one of a small fleet");
     }
 
     #[test]
     fn only_a_large_fleet_puts_off_its_first_requests() {
         let longest = |delay: fn(Duration) -> Duration, every| (0..100).map(|_| delay(every)).max().unwrap().as_secs();
-        assert_eq!(longest(Pace::certificate_delay, Duration::from_millis(500)), 0);
-        assert!((60..120).contains(&longest(Pace::sample_delay, Duration::from_secs(30))));
-        assert!((150..=300).contains(&longest(Pace::long_poll, Duration::from_secs(30))));
+        assert_eq!(longest(HeartbeatBackoff::certificate_delay, Duration::from_millis(500)), 0);
+        assert!((60..120).contains(&longest(HeartbeatBackoff::sample_delay, Duration::from_secs(30))));
+        assert!((150..=300).contains(&longest(HeartbeatBackoff::long_poll, Duration::from_secs(30))));
     }
 }

@@ -21,10 +21,10 @@ pub use client::{
     Client, ClientError, HeartbeatStream, LogLine, LogLines, LogRequest, LogStream, MetricsOf, Session, SessionError,
     TracedGeneration,
 };
-pub use heartbeat_backoff::{Pace, jitter};
+pub use heartbeat_backoff::{HeartbeatBackoff, jitter};
 pub use http::{Http, HttpOptions};
 pub use keyring::{
-    Applicant, AskServers, IdentityError, IdentityFolder, JoinError, Keeper, Keyring, KeyringContent, ServerList,
+    JoiningMachine, ServerDiscovery, IdentityError, IdentityFolder, JoinError, CertRenewer, Keyring, KeyringContent, ServerList,
     SurveyResult, join,
 };
 pub use reach::reach;

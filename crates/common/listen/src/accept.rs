@@ -14,7 +14,7 @@ use crate::exchange::exchange;
 use crate::handshake::{Secured, Security, secure};
 use crate::limits::SlotLimits;
 use crate::pool::Pool;
-use crate::turns::HandshakeTurns;
+use crate::turns::HandshakeLimiter;
 use crate::{ConnectionSlot, Host, Limits, NewClient};
 
 /// The pause after a connection could not be accepted.
@@ -29,7 +29,7 @@ struct Listening<H> {
     security: Security,
     limits: Limits,
     host: Arc<H>,
-    turns: HandshakeTurns,
+    turns: HandshakeLimiter,
     /// The listener's own runtime.
     runtime: Handle,
 }
@@ -50,7 +50,7 @@ pub async fn serve<H: Host>(
     let (ending, ends) = watch::channel(false);
     let pool = Pool::new(SlotLimits::new(limits.connections, matches!(security, Security::Plain)));
     let listening =
-        Arc::new(Listening { security, limits, host, turns: HandshakeTurns::new(), runtime: Handle::current() });
+        Arc::new(Listening { security, limits, host, turns: HandshakeLimiter::new(), runtime: Handle::current() });
     let mut connections = JoinSet::new();
     let mut end = std::pin::pin!(end);
     loop {

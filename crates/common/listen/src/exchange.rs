@@ -12,7 +12,7 @@ use tokio::time::{Instant, Sleep, sleep_until, timeout};
 
 use crate::accept::ended;
 use crate::write_timeout::WriteTimeout;
-use crate::{Answers, ConnectionSlot, Limits};
+use crate::{HttpService, ConnectionSlot, Limits};
 
 /// The time that an unauthenticated client has to finish its open requests after its time for proving its identity is over.
 const CLOSING_TIME: Duration = Duration::from_secs(5);
@@ -27,7 +27,7 @@ pub(crate) async fn exchange<S, B>(
     until: Instant,
     mut ends: watch::Receiver<bool>,
 ) where
-    S: Answers<B>,
+    S: HttpService<B>,
     B: Body<Data: Send, Error: Into<Box<dyn Error + Send + Sync>>> + Send + 'static,
 {
     let stream = TokioIo::new(WriteTimeout::new(stream, limits.write_timeout));

@@ -19,7 +19,7 @@ pub trait Host: Send + Sync + 'static {
     ///
     /// If the client's certificate proves its identity, this method should call [`ConnectionSlot::authenticate`]. All other clients must
     /// prove their identity with a request.
-    fn accept(&self, client: NewClient) -> Option<impl Answers<Self::Body> + use<Self>>;
+    fn accept(&self, client: NewClient) -> Option<impl HttpService<Self::Body> + use<Self>>;
 
     /// Returns another runtime for the connections from `address`, so that a crowd of such clients cannot delay the listener's own.
     /// Their handshakes take turns, and those that would wait for long are refused. The listener asks again after
@@ -33,12 +33,12 @@ pub trait Host: Send + Sync + 'static {
 }
 
 /// A service that answers every request with a body of type `B`.
-pub trait Answers<B>:
+pub trait HttpService<B>:
     Service<Request<Incoming>, Response = Response<B>, Error = Infallible, Future: Send + 'static> + Send + 'static
 {
 }
 
-impl<B, S> Answers<B> for S where
+impl<B, S> HttpService<B> for S where
     S: Service<Request<Incoming>, Response = Response<B>, Error = Infallible, Future: Send + 'static> + Send + 'static
 {
 }

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 /// Thousands of handshakes at once would all take so long that their clients give up, and none would succeed. A client that is
 /// refused here has cost no cryptography, and tries again later.
 #[derive(Debug)]
-pub(crate) struct HandshakeTurns {
+pub(crate) struct HandshakeLimiter {
     turns: Semaphore,
     waiting: AtomicUsize,
 }
@@ -17,7 +17,7 @@ pub(crate) struct HandshakeTurns {
 /// Counts a connection as waiting until it is dropped.
 struct Waiting<'a>(&'a AtomicUsize);
 
-impl HandshakeTurns {
+impl HandshakeLimiter {
     /// The handshakes that begin in one round of the runtime's tasks.
     const AT_ONCE: usize = 2;
     /// The most connections that wait, and the longest wait. Clients give a connection two seconds.

@@ -10,7 +10,7 @@ use http::{Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
-use icefield_listen::{Answers, Host, Http2, Limits, NewClient, Security, serve};
+use icefield_listen::{HttpService, Host, Http2, Limits, NewClient, Security, serve};
 use icefield_pki::rustls::pki_types::ServerName;
 use icefield_pki::{Authority, Credential, ExpectedPeer, Identity, KeyPair, client_config};
 use icefield_spec::Timestamp;
@@ -35,7 +35,7 @@ struct Doorman;
 impl Host for Doorman {
     type Body = Full<Bytes>;
 
-    fn accept(&self, NewClient { chain, slot, .. }: NewClient) -> Option<impl Answers<Self::Body> + use<>> {
+    fn accept(&self, NewClient { chain, slot, .. }: NewClient) -> Option<impl HttpService<Self::Body> + use<>> {
         if let Some(chain) = chain {
             slot.authenticate(Some(&chain.identity().to_string())).ok()?;
         }

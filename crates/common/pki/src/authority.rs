@@ -11,7 +11,7 @@ use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 
-use crate::{AuthorityCertificate, Chain, Fingerprint, Identity, KeyPair, PkiError, SigningRequest};
+use crate::{CaCertificate, Chain, Fingerprint, Identity, KeyPair, PkiError, SigningRequest};
 
 /// A certificate authority of a cluster: its self-signed certificate, and the key that it issues others with.
 ///
@@ -20,7 +20,7 @@ use crate::{AuthorityCertificate, Chain, Fingerprint, Identity, KeyPair, PkiErro
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Record", into = "Record")]
 pub struct Authority {
-    certificate: AuthorityCertificate,
+    certificate: CaCertificate,
     /// PEM text.
     key: String,
 }
@@ -28,7 +28,7 @@ pub struct Authority {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Record {
-    certificate: AuthorityCertificate,
+    certificate: CaCertificate,
     key: String,
 }
 
@@ -51,14 +51,14 @@ impl Authority {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         let certificate = params.self_signed(key.inner()).map_err(unwritable)?.der().clone();
-        Self::new(AuthorityCertificate::from_pem(&crate::pem::write([&certificate]))?, key.to_pem())
+        Self::new(CaCertificate::from_pem(&crate::pem::write([&certificate]))?, key.to_pem())
     }
 
     /// Combines an authority's certificate with the PEM text of its private key.
     ///
     /// # Errors
     /// The text contains no key, or the key of another certificate.
-    pub fn new(certificate: AuthorityCertificate, key: String) -> Result<Self, PkiError> {
+    pub fn new(certificate: CaCertificate, key: String) -> Result<Self, PkiError> {
         if KeyPair::from_pem(&key)?.public() != certificate.public {
             return Err(PkiError::ForeignKey);
         }
@@ -111,7 +111,7 @@ impl Authority {
     }
 
     /// Returns its certificate.
-    pub fn certificate(&self) -> &AuthorityCertificate {
+    pub fn certificate(&self) -> &CaCertificate {
         &self.certificate
     }
 

@@ -12,7 +12,7 @@ use crate::{Fingerprint, PkiError};
 /// The public part of an [`Authority`](crate::Authority): its self-signed certificate. It is serialised as PEM text.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct AuthorityCertificate {
+pub struct CaCertificate {
     der: CertificateDer<'static>,
     /// The start and the end of its validity, in seconds since the Unix epoch.
     pub(crate) validity: [i64; 2],
@@ -20,7 +20,7 @@ pub struct AuthorityCertificate {
     pub(crate) public: Vec<u8>,
 }
 
-impl AuthorityCertificate {
+impl CaCertificate {
     /// Reads the PEM text of one certificate.
     ///
     /// # Errors
@@ -64,7 +64,7 @@ impl AuthorityCertificate {
     }
 }
 
-impl TryFrom<String> for AuthorityCertificate {
+impl TryFrom<String> for CaCertificate {
     type Error = PkiError;
 
     fn try_from(text: String) -> Result<Self, PkiError> {
@@ -72,14 +72,14 @@ impl TryFrom<String> for AuthorityCertificate {
     }
 }
 
-impl From<AuthorityCertificate> for String {
-    fn from(certificate: AuthorityCertificate) -> Self {
+impl From<CaCertificate> for String {
+    fn from(certificate: CaCertificate) -> Self {
         certificate.to_pem()
     }
 }
 
-impl fmt::Debug for AuthorityCertificate {
+impl fmt::Debug for CaCertificate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "AuthorityCertificate({})", self.fingerprint())
+        write!(f, "CaCertificate({})", self.fingerprint())
     }
 }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 
-use crate::{Authority, AuthorityCertificate, Fingerprint, PkiError};
+use crate::{Authority, CaCertificate, Fingerprint, PkiError};
 
 /// The certificates of the trusted authorities: one, or two while one replaces the other. They are serialised as PEM text.
 ///
@@ -87,8 +87,8 @@ impl Bundle {
     }
 }
 
-impl From<&AuthorityCertificate> for Bundle {
-    fn from(certificate: &AuthorityCertificate) -> Self {
+impl From<&CaCertificate> for Bundle {
+    fn from(certificate: &CaCertificate) -> Self {
         Self::new(vec![certificate.der().clone()]).expect("that was checked when the certificate was read")
     }
 }

@@ -87,7 +87,7 @@ mod tls;
 mod token;
 
 pub use authority::Authority;
-pub use authority_certificate::AuthorityCertificate;
+pub use authority_certificate::CaCertificate;
 pub use bundle::Bundle;
 pub use chain::Chain;
 pub use credential::Credential;

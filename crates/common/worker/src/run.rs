@@ -25,7 +25,7 @@ pub struct Limits {
 
 /// The result of a worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Answer {
+pub struct WorkerOutput {
     /// Everything that the worker wrote to its standard output.
     pub output: Vec<u8>,
     /// The reason why the worker did not finish, if it did not.
@@ -34,12 +34,12 @@ pub struct Answer {
 
 /// Starts `worker`, writes each of `questions` as a line of JSON to its standard input, and reads its standard output until the
 /// end. Returns soon after [`Limits::time`] at the latest, whatever the worker does. The process leaves no core dump.
-pub fn run_worker<Q: Serialize>(mut worker: Command, questions: impl Iterator<Item = Q>, limits: &Limits) -> Answer {
+pub fn run_worker<Q: Serialize>(mut worker: Command, questions: impl Iterator<Item = Q>, limits: &Limits) -> WorkerOutput {
     // Memory is limited by address space. By default, the worker's allocator would reserve a gigabyte of it in advance.
     worker.env("MIMALLOC_ARENA_RESERVE", "0");
     worker.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let not_started =
-        |error: io::Error| Answer { output: Vec::new(), result: Err(Failure::NotStarted(error.to_string())) };
+        |error: io::Error| WorkerOutput { output: Vec::new(), result: Err(Failure::NotStarted(error.to_string())) };
     let mut child = match worker.spawn() {
         Ok(child) => child,
         Err(error) => return not_started(error),
@@ -78,7 +78,7 @@ fn exchange<Q: Serialize>(
     child: &mut Child,
     questions: impl Iterator<Item = Q>,
     limits: &Limits,
-) -> io::Result<Answer> {
+) -> io::Result<WorkerOutput> {
     let deadline = Instant::now() + limits.time;
     let mut pipes = Pipes::of(child)?;
     let in_time = pipes.exchange(questions, limits.answer, deadline)?;
@@ -92,5 +92,5 @@ fn exchange<Q: Serialize>(
         let status = child.wait()?;
         Failure::of(status, &String::from_utf8_lossy(&stderr)).map_or(Ok(()), Err)
     };
-    Ok(Answer { output, result })
+    Ok(WorkerOutput { output, result })
 }

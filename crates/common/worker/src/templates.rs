@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use crate::{Answer, Failure, Limits, run_worker};
+use crate::{WorkerOutput, Failure, Limits, run_worker};
 
 /// The limits for rendering the templates of a replica. All results together may have 32 MiB.
 const RENDER: Limits = Limits { memory: 64 << 20, time: Duration::from_secs(5), answer: 32 << 20 };
@@ -93,7 +93,7 @@ impl TemplateWorker {
         let mut words = self.command.iter();
         let mut command = Command::new(words.next().cloned().unwrap_or_default());
         command.args(words).env_clear();
-        let Answer { output, result } = run_worker(command, questions, limits);
+        let WorkerOutput { output, result } = run_worker(command, questions, limits);
         let output = Zeroizing::new(output);
         // The last line may be incomplete.
         let replies = output.split(|byte| *byte == b'\n').map_while(|line| serde_json::from_slice(line).ok());

@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use icefield_api::{EndpointDifference, EndpointNews, EndpointWatch, Endpoints, NameChanges};
+use icefield_api::{EndpointDifference, EndpointUpdate, EndpointWatch, Endpoints, NameChanges};
 use icefield_spec::{Name, Revision, ServiceName};
 use imbl::OrdMap;
 use serde::Serialize;
@@ -26,11 +26,11 @@ pub struct EndpointTable {
     lists: OrdMap<ServiceName, Vec<Arc<Endpoints>>>,
 }
 
-/// An answer that is written as an [`EndpointNews`].
+/// An answer that is written as an [`EndpointUpdate`].
 #[derive(Debug, Serialize)]
-pub struct PreparedNews {
+pub struct EncodedEndpointUpdate {
     #[serde(flatten)]
-    without_names: EndpointNews,
+    without_names: EndpointUpdate,
     #[serde(skip_serializing_if = "Option::is_none")]
     names: Option<Arc<RawValue>>,
 }
@@ -137,7 +137,7 @@ impl EndpointTable {
     }
 
     /// Returns the answer to `watch`.
-    pub fn news(&self, watch: &EndpointWatch) -> PreparedNews {
+    pub fn news(&self, watch: &EndpointWatch) -> EncodedEndpointUpdate {
         let difference = |(service, versions): (&ServiceName, &Vec<Arc<Endpoints>>)| {
             let known = watch.services.get(service).copied().flatten();
             let before = versions.iter().find(|version| Some(version.revision) == known);
@@ -147,7 +147,7 @@ impl EndpointTable {
         let earlier = self.earlier.iter().find(|(revision, _)| watch.directory == Some(*revision));
         let name_changes = if is_known { None } else { earlier.map(|(_, changes)| changes.clone()) };
         let names = (!is_known && name_changes.is_none()).then(|| Arc::clone(&self.encoded_names));
-        let without_names = EndpointNews {
+        let without_names = EndpointUpdate {
             cluster: self.cluster.clone(),
             on_demand: self.on_demand,
             directory: self.directory,
@@ -155,7 +155,7 @@ impl EndpointTable {
             name_changes,
             services: self.outdated(watch).filter_map(difference).collect(),
         };
-        PreparedNews { without_names, names }
+        EncodedEndpointUpdate { without_names, names }
     }
 
     fn outdated<'a>(
@@ -182,7 +182,7 @@ impl EndpointTable {
     }
 
     /// Takes the answer to [`Self::watch`].
-    pub fn apply(&mut self, news: EndpointNews) {
+    pub fn apply(&mut self, news: EndpointUpdate) {
         self.cluster = news.cluster;
         let names = news.names.map_or_else(|| Arc::clone(&self.names), Arc::new);
         self.replace_directory(news.directory, news.on_demand, names);
@@ -202,7 +202,7 @@ mod tests {
 
     use super::*;
 
-    fn received(news: &PreparedNews) -> EndpointNews {
+    fn received(news: &EncodedEndpointUpdate) -> EndpointUpdate {
         serde_json::from_str(&serde_json::to_string(news).unwrap()).unwrap()
     }
 

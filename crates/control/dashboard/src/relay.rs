@@ -17,7 +17,7 @@ use axum::routing::any;
 use hyper_util::service::TowerToHyperService;
 use icefield_api::{ErrorBody, ErrorCode, admit_local};
 use icefield_client::Client;
-use icefield_listen::{Answers, ConnectionSlot, Host, Limits, NewClient, Security};
+use icefield_listen::{HttpService, ConnectionSlot, Host, Limits, NewClient, Security};
 use icefield_pki::LocalToken;
 use tokio::net::TcpListener;
 
@@ -49,7 +49,7 @@ struct RelayHost {
 impl Host for RelayHost {
     type Body = Body;
 
-    fn accept(&self, NewClient { slot, .. }: NewClient) -> Option<impl Answers<Body> + use<>> {
+    fn accept(&self, NewClient { slot, .. }: NewClient) -> Option<impl HttpService<Body> + use<>> {
         let connection = (self.client.clone(), self.token.clone(), slot);
         Some(TowerToHyperService::new(self.pages.clone().route("/v1/{*path}", any(relay).with_state(connection))))
     }

@@ -12,11 +12,11 @@ use super::types::Raft;
 /// Confirms that this server still leads and has applied everything that was committed before the call. All callers
 /// that arrive during one confirmation share the next one.
 #[derive(Debug, Clone)]
-pub(super) struct Confirmer {
+pub(super) struct ReadBarrier {
     queue: mpsc::UnboundedSender<oneshot::Sender<Result<(), ProposeError>>>,
 }
 
-impl Confirmer {
+impl ReadBarrier {
     /// The timeout for a majority to confirm the leader.
     const TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -56,8 +56,8 @@ async fn run(
 
 async fn confirm(raft: &Raft) -> Result<(), ProposeError> {
     // Only acknowledgements of heartbeats after this call count, so that the read depends on no clock.
-    let read_index = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(Confirmer::TIMEOUT);
-    match tokio::time::timeout(Confirmer::TIMEOUT, raft.ensure_linearizable(read_index)).await {
+    let read_index = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(ReadBarrier::TIMEOUT);
+    match tokio::time::timeout(ReadBarrier::TIMEOUT, raft.ensure_linearizable(read_index)).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_)))) => Err(ProposeError::NotLeader),
         Ok(Err(RaftError::Fatal(fatal))) => Err(ProposeError::Stopped(fatal.to_string())),

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    FolderDisk, Founders, Group, GroupConfig, Leader, Member, Message, ProposeError, Start, Timings, Transport,
+    FolderDisk, InitialMembers, Group, GroupConfig, Leader, Member, Message, ProposeError, Start, Timings, Transport,
     TransportError,
 };
 
@@ -68,7 +68,7 @@ impl Three {
         for name in NAMES {
             let config = GroupConfig {
                 name: name.into(),
-                start: Start::Form(Founders::new(NAMES.map(|name| Member::new(name, name)).into())),
+                start: Start::Form(InitialMembers::new(NAMES.map(|name| Member::new(name, name)).into())),
                 disk: Arc::new(FolderDisk::open(home.path().join(name)).unwrap()),
                 transport: Arc::new(Link(name, Arc::clone(&links))),
                 timings: Timings::default(),

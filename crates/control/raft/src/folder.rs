@@ -151,11 +151,11 @@ mod tests {
     use std::fs;
 
     use super::super::disk::FolderDisk;
-    use super::super::members::{Founders, Member};
+    use super::super::members::{InitialMembers, Member};
     use super::*;
 
     fn form(names: &[&str]) -> Start {
-        Start::Form(Founders::new(names.iter().map(|name| Member::new(*name, "")).collect()))
+        Start::Form(InitialMembers::new(names.iter().map(|name| Member::new(*name, "")).collect()))
     }
 
     fn disk(home: &tempfile::TempDir) -> FolderDisk {

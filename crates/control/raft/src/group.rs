@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::confirm::Confirmer;
+use super::confirm::ReadBarrier;
 use super::disk::Disk;
 use super::folder::{Label, is_used};
 use super::folder_error::FolderError;
@@ -82,7 +82,7 @@ pub struct Group {
     log: Mutex<Option<LogStore>>,
     shared: machine::Shared,
     proposer: Proposer,
-    confirmer: Confirmer,
+    confirmer: ReadBarrier,
     name: String,
     label: Label,
     pub(super) addresses: Arc<Addresses>,
@@ -138,7 +138,7 @@ impl Group {
         let mut tasks = JoinSet::new();
         let (proposer, propose) = Proposer::new(raft.clone(), shared.clone());
         tasks.spawn(propose);
-        let (confirmer, confirm) = Confirmer::new(raft.clone(), shared.clone());
+        let (confirmer, confirm) = ReadBarrier::new(raft.clone(), shared.clone());
         tasks.spawn(confirm);
         let (leader_sender, leader) = watch::channel(Leader::Nobody);
         let (members_sender, members) = watch::channel(LogIndex::default());

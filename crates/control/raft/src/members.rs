@@ -23,9 +23,9 @@ impl Member {
 
 /// The servers that form a group together, sorted by name. Each of them is started with the same list.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Founders(Vec<Member>);
+pub struct InitialMembers(Vec<Member>);
 
-impl Founders {
+impl InitialMembers {
     /// Creates the list from servers in any order.
     pub fn new(mut members: Vec<Member>) -> Self {
         members.sort_by(|a, b| a.name.cmp(&b.name));
@@ -92,19 +92,19 @@ mod tests {
 
     #[test]
     fn numbers_do_not_depend_on_the_order_given() {
-        let one = Founders::new(vec![member("b"), member("a"), member("c")]);
-        let other = Founders::new(vec![member("c"), member("b"), member("a")]);
+        let one = InitialMembers::new(vec![member("b"), member("a"), member("c")]);
+        let other = InitialMembers::new(vec![member("c"), member("b"), member("a")]);
         assert_eq!(one, other);
         assert_eq!(one.group(), other.group());
         assert_eq!(one.number("b"), Some(2));
         assert_eq!(one.numbered()[&2], member("b"));
         assert_eq!(one.number("d"), None);
-        assert_ne!(one.group(), Founders::new(vec![member("a"), member("b")]).group());
+        assert_ne!(one.group(), InitialMembers::new(vec![member("a"), member("b")]).group());
     }
 
     #[test]
     fn a_current_url_replaces_a_recorded_one() {
-        let addresses = Founders::new(vec![member("a")]).addresses();
+        let addresses = InitialMembers::new(vec![member("a")]).addresses();
         assert_eq!(addresses.of(&Member::new("a", "http://before")), member("a"));
         assert_eq!(addresses.of(&Member::new("b", "http://b")), member("b"));
     }

@@ -16,11 +16,11 @@ use super::transport::Message;
 const MAX_SERVERS: usize = 7;
 
 /// The timeout for a server to answer that it is running.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A member of the group.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Seat {
+pub struct MemberInfo {
     /// Raft's number for the server. It is never given to another server.
     pub number: u64,
     /// The server's name and URL.
@@ -72,7 +72,7 @@ pub enum MembershipError {
 
 impl Group {
     /// Returns the servers of the group with their current URLs, sorted by name.
-    pub fn seats(&self) -> Vec<Seat> {
+    pub fn seats(&self) -> Vec<MemberInfo> {
         let mut seats = self.recorded_seats();
         seats.iter_mut().for_each(|seat| seat.member = self.addresses.of(&seat.member));
         seats
@@ -86,18 +86,18 @@ impl Group {
 
     /// Returns the servers with the URLs in the group's membership, ignoring the URLs that this server was started
     /// with.
-    fn recorded_seats(&self) -> Vec<Seat> {
+    fn recorded_seats(&self) -> Vec<MemberInfo> {
         let metrics = self.raft.metrics();
         let membership = Arc::clone(&metrics.borrow_watched().membership_config);
         // During a change, both the old and the new voters must agree. Only a server that is in both sets counts as a
         // voter.
         let configs = membership.membership().get_joint_config();
-        let seat = |(number, member): (&u64, &Member)| Seat {
+        let seat = |(number, member): (&u64, &Member)| MemberInfo {
             number: *number,
             member: member.clone(),
             votes: configs.iter().all(|voters| voters.contains(number)),
         };
-        let mut seats: Vec<Seat> = membership.nodes().map(seat).collect();
+        let mut seats: Vec<MemberInfo> = membership.nodes().map(seat).collect();
         seats.sort_by(|a, b| a.member.name.cmp(&b.member.name));
         seats
     }
@@ -157,13 +157,13 @@ impl Group {
     }
 
     /// Fails as [`Self::remove`] would, and changes nothing. Returns the server's seat.
-    pub async fn check_removal(&self, name: &str, force: bool) -> Result<Seat, MembershipError> {
+    pub async fn check_removal(&self, name: &str, force: bool) -> Result<MemberInfo, MembershipError> {
         let seats = self.seats();
         let seat = find(&seats, name)?;
         if !seat.votes {
             return Ok(seat.clone());
         }
-        let left: Vec<&Seat> = seats.iter().filter(|other| other.votes && other.number != seat.number).collect();
+        let left: Vec<&MemberInfo> = seats.iter().filter(|other| other.votes && other.number != seat.number).collect();
         if left.is_empty() {
             return Err(MembershipError::Last(name.into()));
         }
@@ -194,30 +194,30 @@ impl Group {
                 rpc: Rpc::Removed,
                 body: Vec::new(),
             };
-            drop(self.transport.ask(message, ANSWER_TIMEOUT).await);
+            drop(self.transport.ask(message, RESPONSE_TIMEOUT).await);
         }
         Ok(())
     }
 
     /// Returns the names of the servers that answer.
-    pub async fn alive(&self, seats: &[&Seat]) -> Vec<String> {
+    pub async fn alive(&self, seats: &[&MemberInfo]) -> Vec<String> {
         let answers = self.ask_alive(seats).await;
         seats.iter().zip(answers).filter_map(|(seat, answer)| answer.map(|_| seat.member.name.clone())).collect()
     }
 
     /// Asks all servers of the group for their condition; `None` stands for a server that does not answer.
-    pub async fn ask_all(&self) -> Vec<(Seat, Option<ServerPresence>)> {
+    pub async fn ask_all(&self) -> Vec<(MemberInfo, Option<ServerPresence>)> {
         let seats = self.seats();
         let answers = self.ask_alive(&seats.iter().collect::<Vec<_>>()).await;
         seats.into_iter().zip(answers).collect()
     }
 
     /// Asks servers for their condition; `None` stands for a server that does not answer.
-    async fn ask_alive(&self, seats: &[&Seat]) -> Vec<Option<ServerPresence>> {
-        let ask = |seat: &&Seat| {
+    async fn ask_alive(&self, seats: &[&MemberInfo]) -> Vec<Option<ServerPresence>> {
+        let ask = |seat: &&MemberInfo| {
             let message =
                 Message { to: seat.member.clone(), group: self.group_name().into(), rpc: Rpc::Alive, body: Vec::new() };
-            let answer = (seat.number != self.number()).then(|| self.transport.ask(message, ANSWER_TIMEOUT));
+            let answer = (seat.number != self.number()).then(|| self.transport.ask(message, RESPONSE_TIMEOUT));
             async move {
                 match answer {
                     Some(answer) => serde_json::from_slice(&answer.await.ok()?).ok(),
@@ -244,7 +244,7 @@ impl Group {
     }
 }
 
-fn find<'a>(seats: &'a [Seat], name: &str) -> Result<&'a Seat, MembershipError> {
+fn find<'a>(seats: &'a [MemberInfo], name: &str) -> Result<&'a MemberInfo, MembershipError> {
     let unknown = || {
         let servers = seats.iter().map(|seat| seat.member.name.clone()).collect();
         MembershipError::Unknown { name: name.into(), servers }

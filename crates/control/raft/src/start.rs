@@ -1,4 +1,4 @@
-use super::members::Founders;
+use super::members::InitialMembers;
 use super::timings::Timings;
 use super::types::Raft;
 
@@ -7,7 +7,7 @@ use super::types::Raft;
 pub enum Start {
     /// The server forms a new group with these servers, of which it is one. Each of them is started with the same list.
     /// If the server already is in the group, the list says at which URLs the others are reached now.
-    Form(Founders),
+    Form(InitialMembers),
     /// The server joins a group, whose leader has given it a number.
     Join {
         /// The server's number in the group.
@@ -20,7 +20,7 @@ pub enum Start {
 }
 
 /// Forms the group. The first server does so at once, the others only if it has not done so after a while.
-pub(super) async fn form(raft: Raft, founders: Founders, number: u64, timings: Timings) {
+pub(super) async fn form(raft: Raft, founders: InitialMembers, number: u64, timings: Timings) {
     if number > 1 {
         tokio::time::sleep((timings.lease + timings.election) * 3).await;
         if !matches!(raft.is_initialized().await, Ok(false)) {

@@ -1,6 +1,6 @@
 use icefield_pki::{Authority, Fingerprint};
 
-use super::{AuthorityRecord, ClusterKey, Sealed, VaultError};
+use super::{CaRecord, ClusterKey, Sealed, VaultError};
 
 /// Returns the name under which an authority's key is sealed, so that it cannot be opened as anything else. It cannot
 /// clash with a secret's name, because those have no spaces.
@@ -13,17 +13,17 @@ impl ClusterKey {
     ///
     /// # Errors
     /// The system gives no random numbers.
-    pub fn seal_authority(&self, authority: &Authority) -> Result<AuthorityRecord, VaultError> {
+    pub fn seal_authority(&self, authority: &Authority) -> Result<CaRecord, VaultError> {
         let key = authority.key().as_bytes().to_vec().into();
         let sealed = self.seal(&name(authority.fingerprint()), &key)?;
-        Ok(AuthorityRecord { certificate: authority.certificate().clone(), key: sealed })
+        Ok(CaRecord { certificate: authority.certificate().clone(), key: sealed })
     }
 
     /// Opens an authority's private key.
     ///
     /// # Errors
     /// The key was sealed with another cluster key, or is damaged.
-    pub fn open_authority(&self, record: &AuthorityRecord) -> Result<Authority, VaultError> {
+    pub fn open_authority(&self, record: &CaRecord) -> Result<Authority, VaultError> {
         let opened = self.open(&name(record.fingerprint()), &record.key)?;
         let key = opened.text().ok_or(VaultError::Damaged)?.to_owned();
         Authority::new(record.certificate.clone(), key).map_err(|_| VaultError::Damaged)
@@ -33,7 +33,7 @@ impl ClusterKey {
     ///
     /// # Errors
     /// The same as for [`Self::open`].
-    pub fn rewrap_authority(&self, record: &AuthorityRecord, next: &Self) -> Result<Sealed, VaultError> {
+    pub fn rewrap_authority(&self, record: &CaRecord, next: &Self) -> Result<Sealed, VaultError> {
         self.rewrap(&name(record.fingerprint()), &record.key, next)
     }
 }

@@ -26,7 +26,7 @@ mod cluster_key;
 mod recovery;
 mod server_key;
 
-pub use authority_record::AuthorityRecord;
+pub use authority_record::CaRecord;
 pub use cluster_key::{ClusterKey, KeyId, Sealed};
 pub use recovery::{RecoveryError, RecoveryKey};
 pub use server_key::{PublicKey, SealedClusterKey, ServerKey};

@@ -8,12 +8,12 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::clock::Clock;
-use crate::leader_state::Leading;
+use crate::leader_state::LeaderState;
 
 /// Keeps the catalog of endpoints up to date while this server leads and clients watch it.
-pub(crate) struct Cataloguer {
+pub(crate) struct CatalogUpdater {
     group: Arc<Group>,
-    leading: Arc<Leading>,
+    leading: Arc<LeaderState>,
     config: Config,
     clock: Clock,
     /// `None` while another server leads, and until a client asks for it.
@@ -22,7 +22,7 @@ pub(crate) struct Cataloguer {
     asked: watch::Sender<Option<Instant>>,
 }
 
-impl Cataloguer {
+impl CatalogUpdater {
     /// The shortest time between two updates. Changes within it are sent together.
     const APART: Duration = Duration::from_millis(10);
     /// The share of the time that updates may take, as a divisor.
@@ -32,7 +32,7 @@ impl Cataloguer {
     /// The time for which the catalog is kept up to date after a client last asked for it.
     const WANTED: Duration = Duration::from_secs(120);
 
-    pub(crate) fn new(group: Arc<Group>, leading: Arc<Leading>, config: Config, clock: Clock) -> Self {
+    pub(crate) fn new(group: Arc<Group>, leading: Arc<LeaderState>, config: Config, clock: Clock) -> Self {
         let catalog = watch::Sender::new(None);
         let asked = watch::Sender::new(None);
         Self { group, leading, config, clock, catalog, asked }

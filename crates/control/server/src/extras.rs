@@ -1,11 +1,11 @@
 use std::path::PathBuf;
 
 use axum::Router;
-use icefield_api::{EvaluateAnswer, EvaluateRequest};
+use icefield_api::{EvaluateResponse, EvaluateRequest};
 use icefield_spec::Spec;
 
 /// Evaluates Starlark files, given the spec in force. It may block, and must be safe with any files.
-pub type Evaluator = fn(EvaluateRequest, Option<Spec>) -> EvaluateAnswer;
+pub type Evaluator = fn(EvaluateRequest, Option<Spec>) -> EvaluateResponse;
 
 /// The parts of a server that its program provides. A server works without any of them.
 #[derive(Debug, Clone, Default)]

@@ -15,7 +15,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 use crate::clock::Clock;
 
 /// The leader's part of a server: its observations of the nodes, and the loop that decides from them.
-pub struct Leading {
+pub struct LeaderState {
     group: Arc<Group>,
     config: Config,
     clock: Clock,
@@ -29,7 +29,7 @@ pub struct Leading {
 
 /// The times that a leader grants to a node with each heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Promise {
+pub struct LeaseTerms {
     /// The time until its next heartbeat.
     pub every: Millis,
     /// The silence after which it may be declared lost.
@@ -38,7 +38,7 @@ pub struct Promise {
     pub fence: Option<Millis>,
 }
 
-impl Leading {
+impl LeaderState {
     /// The interval at which the leader checks if anything has become due by time alone.
     const TICK: Duration = Duration::from_millis(100);
     /// The longest pause between two decisions.
@@ -83,7 +83,7 @@ impl Leading {
     }
 
     /// Returns what a node may rely on that has just sent a heartbeat.
-    pub async fn promise(&self, node: &Name) -> Result<Promise, ProposeError> {
+    pub async fn promise(&self, node: &Name) -> Result<LeaseTerms, ProposeError> {
         // Only a promise about singletons needs the other servers' confirmation, and most nodes have none.
         let state = self.group.state().await;
         let has_singletons = state.has_singletons(node.as_str());
@@ -97,7 +97,7 @@ impl Leading {
         let every = every(seen, &config);
         let every = if has_singletons { every.min(config.every_with_singletons()) } else { every };
         let lease = lease(seen, &config, node.as_str(), now);
-        Ok(Promise { every, lease, fence })
+        Ok(LeaseTerms { every, lease, fence })
     }
 
     /// Calls `look` with the observations.

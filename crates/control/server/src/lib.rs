@@ -3,7 +3,7 @@
 //! The state and the decisions are in `icefield-cluster`, the agreement in `icefield-raft`. This crate connects them
 //! with clients, agents and files. It knows no type of the Raft library, and decides nothing about replicas itself.
 //!
-//! - [`Leading`] does the leader's work: it receives heartbeats, and proposes what must happen next.
+//! - [`LeaderState`] does the leader's work: it receives heartbeats, and proposes what must happen next.
 //! - `cataloguer` keeps the list of all endpoints up to date on the leader, for clients that watch them.
 //! - `http` is the API, which every server serves.
 //! - `relay` stands between a server's agents and the leader: batches, vouching, waits for plans and endpoints.
@@ -41,7 +41,7 @@ mod server;
 pub use begin::Begin;
 pub use clock::Clock;
 pub use extras::{Evaluator, Extras};
-pub use leader_state::Leading;
+pub use leader_state::LeaderState;
 pub use monitoring::{HardwareReports, RiskWatch};
 pub use restore::{RestoreSecrets, restore};
 pub use security::{AuditSink, Security, SecurityError};

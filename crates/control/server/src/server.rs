@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use icefield_api::{JoinAnswer, JoinRequest, ServerMove};
-use icefield_client::{Client, ClientError, Http, HttpOptions, Keeper};
+use icefield_api::{JoinResponse, JoinRequest, ServerMove};
+use icefield_client::{Client, ClientError, Http, HttpOptions, CertRenewer};
 use icefield_cluster::RateLimits;
 use icefield_cluster::reconcile::Config;
 use icefield_pki::ExpectedPeer;
-use icefield_raft::{Disk, FolderDisk, FolderError, Founders, Group, GroupConfig, GroupError, Member, Start, Timings};
+use icefield_raft::{Disk, FolderDisk, FolderError, InitialMembers, Group, GroupConfig, GroupError, Member, Start, Timings};
 use icefield_worker::TemplateWorker;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
@@ -18,19 +18,19 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::begin::Begin;
-use crate::cataloguer::Cataloguer;
+use crate::cataloguer::CatalogUpdater;
 use crate::clock::Clock;
 use crate::extras::Extras;
 use crate::http::{self, Admission, App, ComputeLimit, HttpTransport, ParseMemory};
-use crate::leader_state::Leading;
+use crate::leader_state::LeaderState;
 use crate::monitoring::{self, Monitoring};
-use crate::packages::PackageKeeper;
+use crate::packages::PackageReplicator;
 use crate::relay::Relay;
 use crate::roster::{self, PeerReports, Search, stay_known};
 use crate::runtimes::Runtimes;
-use crate::secrets::{self, Vault};
+use crate::secrets::{self, SecretStore};
 use crate::security::{
-    AuditFeed, AuditSink, Founding, PendingIdentity, PreparedIdentity, Security, SecurityError, follow_trust, prepare,
+    AuditFeed, AuditSink, Bootstrap, PendingIdentity, PreparedIdentity, Security, SecurityError, follow_trust, prepare,
     show_key, write_audit, write_down,
 };
 
@@ -175,7 +175,7 @@ impl Server {
         if icefield_raft::was_removed(&*disk) {
             return Err(StartError::Removed(name));
         }
-        let vault = Vault::of(&data, &name).map_err(|source| SecurityError::Io { path: data.clone(), source })?;
+        let vault = SecretStore::of(&data, &name).map_err(|source| SecurityError::Io { path: data.clone(), source })?;
         let vault = Arc::new(vault);
         let named = match &begin {
             Begin::Join { servers, .. } => servers.clone(),
@@ -188,12 +188,12 @@ impl Server {
         let transport = Arc::new(HttpTransport::new(own_http()));
         let group = GroupConfig { name, start, disk: Arc::clone(&disk), transport, timings };
         let group = Arc::new(Group::start(group).await?);
-        let packages = PackageKeeper::open(&data, Arc::clone(&group), http.clone()).map_err(StartError::Packages)?;
+        let packages = PackageReplicator::open(&data, Arc::clone(&group), http.clone()).map_err(StartError::Packages)?;
         let packages = Arc::new(packages);
-        let leading = Arc::new(Leading::new(Arc::clone(&group), cluster, clock));
+        let leading = Arc::new(LeaderState::new(Arc::clone(&group), cluster, clock));
         let (ending, ends) = watch::channel(false);
         let mut tasks = JoinSet::new();
-        let cataloguer = Arc::new(Cataloguer::new(Arc::clone(&group), Arc::clone(&leading), cluster, clock));
+        let cataloguer = Arc::new(CatalogUpdater::new(Arc::clone(&group), Arc::clone(&leading), cluster, clock));
         let catalogs = Arc::clone(&cataloguer);
         let search_lock = Arc::default();
         let leads = Arc::clone(&leading);
@@ -285,9 +285,9 @@ impl Server {
             if let Some(credential) = keyring.content().credential {
                 tasks.spawn(show_key(Arc::clone(&group), credential.identity().clone(), client.clone()));
             }
-            tasks.spawn(Keeper { keyring, folder, client, mark }.run());
+            tasks.spawn(CertRenewer { keyring, folder, client, mark }.run());
             if let Some(unwritten) = unwritten {
-                admin_token = matches!(unwritten, PendingIdentity::Founding(_)).then(|| Founding::admin_token(&data));
+                admin_token = matches!(unwritten, PendingIdentity::Founding(_)).then(|| Bootstrap::admin_token(&data));
                 tasks.spawn(write_down(Arc::clone(&group), vault, clock, data, unwritten));
             }
         }
@@ -375,7 +375,7 @@ async fn start(begin: Begin, name: &str, api: &str, disk: &dyn Disk, http: &Http
         Begin::Join { .. } if icefield_raft::is_used(disk) => Ok(Start::Resume),
         Begin::Join { servers, replaces } => {
             let request = JoinRequest { name: name.to_owned(), api: api.to_owned(), replaces };
-            let JoinAnswer { number, group, .. } = join(http, servers, &request).await?;
+            let JoinResponse { number, group, .. } = join(http, servers, &request).await?;
             Ok(Start::Join { number, group })
         }
     }
@@ -383,11 +383,11 @@ async fn start(begin: Begin, name: &str, api: &str, disk: &dyn Disk, http: &Http
 
 /// Asks the group to accept this server. It repeats this while the group cannot decide, because it is electing a leader
 /// or adding another server.
-async fn join(http: &Http, servers: Vec<String>, request: &JoinRequest) -> Result<JoinAnswer, StartError> {
+async fn join(http: &Http, servers: Vec<String>, request: &JoinRequest) -> Result<JoinResponse, StartError> {
     const PAUSE: Duration = Duration::from_millis(200);
-    const PATIENCE: Duration = Duration::from_secs(30);
+    const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
     let client = Client::over(http.clone(), servers.clone());
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + WAIT_TIMEOUT;
     loop {
         match client.join(request).await {
             Err(error) if error.is_passing() && Instant::now() < until => tokio::time::sleep(PAUSE).await,
@@ -397,13 +397,13 @@ async fn join(http: &Http, servers: Vec<String>, request: &JoinRequest) -> Resul
 }
 
 /// Returns the servers that form the group.
-fn founders(peers: Vec<(String, String)>, name: &str, api: &str) -> Result<Founders, StartError> {
+fn founders(peers: Vec<(String, String)>, name: &str, api: &str) -> Result<InitialMembers, StartError> {
     if peers.is_empty() {
-        return Ok(Founders::new(vec![Member::new(name, api)]));
+        return Ok(InitialMembers::new(vec![Member::new(name, api)]));
     }
     let mut names = BTreeSet::new();
     if let Some((name, _)) = peers.iter().find(|(name, _)| !names.insert(name)) {
         return Err(StartError::SameName(name.clone()));
     }
-    Ok(Founders::new(peers.iter().map(|(name, api)| Member::new(name, url(api, "http"))).collect()))
+    Ok(InitialMembers::new(peers.iter().map(|(name, api)| Member::new(name, url(api, "http"))).collect()))
 }

@@ -42,4 +42,4 @@ pub use nix::{Nix, NixConfig};
 pub use scope::Scope;
 pub use source::{Copies, neighbours};
 pub use store::Sources;
-pub use target::{ImageOrder, Kind, Target, Targets, fill_in, image_target, is_needed, targets};
+pub use target::{ImageRequest, Kind, Target, Targets, fill_in, image_target, is_needed, targets};

@@ -113,7 +113,7 @@ pub fn targets(spec: &Spec, scope: &Scope, nix: &Nix) -> Result<Targets, NixErro
 
 /// The NixOS image of a pool that is to be built.
 #[derive(Debug, Clone, Copy)]
-pub struct ImageOrder<'a> {
+pub struct ImageRequest<'a> {
     /// The image's name, made of the pool and the format: `web-qcow2`.
     pub name: &'a ServiceName,
     /// The pool's base, with its name.
@@ -130,7 +130,7 @@ pub struct ImageOrder<'a> {
 ///
 /// # Errors
 /// As [`targets`].
-pub fn image_target(spec: &Spec, order: &ImageOrder<'_>, scope: &Scope, nix: &Nix) -> Result<Targets, NixError> {
+pub fn image_target(spec: &Spec, order: &ImageRequest<'_>, scope: &Scope, nix: &Nix) -> Result<Targets, NixError> {
     collect(scope, nix, |collector| {
         let what = title(Kind::Image, order.name.as_str(), order.system);
         let files = collector.writer.image(spec, &what, order)?;

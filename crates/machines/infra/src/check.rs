@@ -31,7 +31,7 @@ pub enum Subject {
 
 /// A mistake in the infrastructure.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Mistake {
+pub struct InfraError {
     /// The declaration that has it.
     pub subject: Subject,
     /// The setting at fault.
@@ -42,7 +42,7 @@ pub struct Mistake {
     pub help: Option<String>,
 }
 
-impl Mistake {
+impl InfraError {
     pub(crate) fn new(subject: Subject, message: impl Into<String>) -> Self {
         Self { subject, key: None, message: message.into(), help: None }
     }
@@ -60,7 +60,7 @@ struct Checker<'a> {
     spec: &'a Spec,
     infrastructure: &'a Infrastructure,
     graph: &'a Graph,
-    mistakes: Vec<Mistake>,
+    mistakes: Vec<InfraError>,
 }
 
 impl Infrastructure {
@@ -68,7 +68,7 @@ impl Infrastructure {
     const MOST_MISTAKES: usize = 100;
 
     /// Returns the mistakes. `spec` is that of the same file.
-    pub fn check(&self, spec: &Spec) -> Vec<Mistake> {
+    pub fn check(&self, spec: &Spec) -> Vec<InfraError> {
         let mut mistakes = Vec::new();
         let graph = Graph::new(&spec.cluster, self, &mut mistakes);
         self.check_kubernetes(spec, &mut mistakes);
@@ -80,7 +80,7 @@ impl Infrastructure {
             bytes += copies * (Value::from(block.settings.clone()).to_string().len() + 1_000);
             if bytes > MOST_BYTES {
                 let message = format!("with this, the files for Terraform have more than {} MiB", MOST_BYTES >> 20);
-                checker.mistakes.push(Mistake::new(block.subject.clone(), message));
+                checker.mistakes.push(InfraError::new(block.subject.clone(), message));
             }
             if bytes > MOST_BYTES || checker.mistakes.len() >= Self::MOST_MISTAKES {
                 break;
@@ -95,7 +95,7 @@ impl Infrastructure {
 
 impl Checker<'_> {
     fn block(&mut self, address: &Address, block: &Block) {
-        let mistake = |message: String| Mistake::new(block.subject.clone(), message);
+        let mistake = |message: String| InfraError::new(block.subject.clone(), message);
         let mut reserved = Role::ALL.map(Role::prefix).into_iter().chain([EACH]);
         if let Subject::Resource(_) = block.subject
             && let Some(word) = reserved.find(|word| address.name.starts_with(&format!("{word}_")))
@@ -135,7 +135,7 @@ impl Checker<'_> {
     fn kind(&mut self, address: &Address, block: &Block) {
         let name = address.provider();
         let kind = &address.kind;
-        let mistake = |message: String| Mistake::new(block.subject.clone(), message);
+        let mistake = |message: String| InfraError::new(block.subject.clone(), message);
         let mut declared = self.infrastructure.providers.iter().filter(|provider| provider.name == name).peekable();
         let Some(known) = KnownProvider::named(name) else {
             if declared.peek().is_none() && name != BUILT_IN {
@@ -173,8 +173,8 @@ impl Checker<'_> {
         }
     }
 
-    fn reference(&self, subject: &Subject, reference: &Reference) -> Option<Mistake> {
-        let mistake = |message: String| Mistake::new(subject.clone(), message);
+    fn reference(&self, subject: &Subject, reference: &Reference) -> Option<InfraError> {
+        let mistake = |message: String| InfraError::new(subject.clone(), message);
         match &reference.target {
             Target::Resource(address) if !self.graph.blocks.contains_key(address) => {
                 let all: Vec<String> = self.graph.blocks.keys().map(Address::to_string).collect();
@@ -202,14 +202,14 @@ impl Checker<'_> {
         for (at, provider) in self.infrastructure.providers.iter().enumerate() {
             let subject = Subject::Provider(at);
             if !seen.insert((&provider.name, provider.settings.get("alias").and_then(Value::as_str))) {
-                let mistake = Mistake::new(subject.clone(), format!("there is a provider {} already", provider.name));
+                let mistake = InfraError::new(subject.clone(), format!("there is a provider {} already", provider.name));
                 self.mistakes.push(mistake.help("a second one needs the setting \"alias\""));
             }
             self.credentials(&subject, &provider.settings);
             for (key, value) in &provider.settings {
                 if references(value).iter().any(|one| !matches!(one.target, Target::Secret(_))) {
                     let message = "a provider is set up before any resource exists, so it can only refer to secrets";
-                    self.mistakes.push(Mistake::new(subject.clone(), message).at(Some(key)));
+                    self.mistakes.push(InfraError::new(subject.clone(), message).at(Some(key)));
                 }
             }
         }
@@ -221,12 +221,12 @@ impl Checker<'_> {
             let subject = Subject::Output(at);
             if *values.entry(output.key()).or_insert(&output.value) != &output.value {
                 let message = format!("there is an output {} with another value already", output.name);
-                self.mistakes.push(Mistake::new(subject.clone(), message));
+                self.mistakes.push(InfraError::new(subject.clone(), message));
             }
             self.mistakes.extend(has_damaged_reference(&output.value).then(|| damaged(&subject)));
             for reference in references_in(&output.value) {
                 let found = match self.graph.pool_of(&reference).is_some() || reference.is_user_data() {
-                    true => Some(Mistake::new(
+                    true => Some(InfraError::new(
                         subject.clone(),
                         "an output has one value, and this has one for each machine",
                     )),
@@ -240,7 +240,7 @@ impl Checker<'_> {
     fn backend(&mut self, backend: &Backend) {
         self.credentials(&Subject::Backend, &backend.settings);
         if let Some((key, _)) = backend.settings.iter().find(|(_, value)| !references(value).is_empty()) {
-            let mistake = Mistake::new(Subject::Backend, "a backend cannot have references or secrets").at(Some(key));
+            let mistake = InfraError::new(Subject::Backend, "a backend cannot have references or secrets").at(Some(key));
             self.mistakes.push(mistake.help("it reads credentials from its own environment variables"));
         }
         // These tell states apart in the backends that there are.
@@ -251,7 +251,7 @@ impl Checker<'_> {
             .flat_map(texts)
             .any(|text| text.contains(Backend::STATE))
         {
-            let mistake = Mistake::new(Subject::Backend, "large pools have several states, which need a place each");
+            let mistake = InfraError::new(Subject::Backend, "large pools have several states, which need a place each");
             self.mistakes.push(mistake.help("write {state} where the name of each goes: \"key\": \"shop/{state}\""));
         }
     }
@@ -268,14 +268,14 @@ impl Checker<'_> {
                     key.replace('_', "-")
                 ),
             };
-            let mistake = Mistake::new(subject.clone(), format!("{key:?} has a credential in the file"));
+            let mistake = InfraError::new(subject.clone(), format!("{key:?} has a credential in the file"));
             self.mistakes.push(mistake.at(Some(key)).help(help));
         }
     }
 }
 
-fn damaged(subject: &Subject) -> Mistake {
-    Mistake::new(subject.clone(), "this has a part of a reference, or one of the signs ⟦ and ⟧ that mark references")
+fn damaged(subject: &Subject) -> InfraError {
+    InfraError::new(subject.clone(), "this has a part of a reference, or one of the signs ⟦ and ⟧ that mark references")
         .help("a reference has no value before the apply, so it can only be joined with other texts")
 }
 

@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use icefield_spec::{Name, Spec};
-use icefield_tsn::{Network, Refusal, Schedule};
+use icefield_tsn::{Network, Rejection, Schedule};
 use serde::{Deserialize, Serialize};
 
 use crate::{Address, CloudMachine, KubernetesPool, KubernetesRole, Wsl};
@@ -40,7 +40,7 @@ impl Infrastructure {
     ///
     /// # Errors
     /// The network has a mistake, or its flows do not fit.
-    pub fn schedule(&self, spec: &Spec) -> Result<Schedule, Refusal> {
+    pub fn schedule(&self, spec: &Spec) -> Result<Schedule, Rejection> {
         self.network.schedule(|name| spec.fleet_node(name.as_str()).is_some())
     }
 

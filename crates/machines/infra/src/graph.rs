@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use icefield_spec::Name;
 
 use crate::reference::references;
-use crate::{Address, Infrastructure, Mistake, Reference, Resource, Settings, Subject, Target};
+use crate::{Address, Infrastructure, InfraError, Reference, Resource, Settings, Subject, Target};
 
 /// A resource with the declaration that it comes from.
 #[derive(Debug)]
@@ -35,12 +35,12 @@ impl Block {
 
 impl Graph {
     /// Collects the resources, and adds duplicates, circles and mixed pools to `mistakes`.
-    pub(crate) fn new(cluster: &Name, infrastructure: &Infrastructure, mistakes: &mut Vec<Mistake>) -> Self {
+    pub(crate) fn new(cluster: &Name, infrastructure: &Infrastructure, mistakes: &mut Vec<InfraError>) -> Self {
         let mut graph = Self::default();
         for (at, Resource { address, settings }) in infrastructure.resources.iter().cloned().enumerate() {
             let block = Block { subject: Subject::Resource(at), settings, pool: None, is_part: false };
             if graph.blocks.insert(address.clone(), block).is_some() {
-                let mistake = Mistake::new(Subject::Resource(at), format!("there is a {address} already"));
+                let mistake = InfraError::new(Subject::Resource(at), format!("there is a {address} already"));
                 mistakes
                     .push(mistake.help("give one of them another name; without settings, the call only refers to it"));
             }
@@ -72,7 +72,7 @@ impl Graph {
     }
 
     /// Returns the resources so that each follows those that it refers to (Kahn's algorithm), and reports one circle.
-    fn order(&self, mistakes: &mut Vec<Mistake>) -> Vec<Address> {
+    fn order(&self, mistakes: &mut Vec<InfraError>) -> Vec<Address> {
         let mut waits_for: BTreeMap<&Address, BTreeSet<&Address>> = BTreeMap::new();
         let mut users: BTreeMap<&Address, Vec<&Address>> = BTreeMap::new();
         for (address, block) in &self.blocks {
@@ -106,7 +106,7 @@ impl Graph {
         order
     }
 
-    fn circle(&self, members: &[&Address]) -> Mistake {
+    fn circle(&self, members: &[&Address]) -> InfraError {
         const SHOWN: usize = 8;
         let name = |address: &&Address| match &self.blocks[*address].subject {
             Subject::Pool(pool) => format!("pool {pool}"),
@@ -118,13 +118,13 @@ impl Graph {
         let first = &self.blocks[members[0]];
         let second = members[1 % members.len()];
         let key = first.references().find(|(_, one)| self.needed(one) == Some(second)).map(|(key, _)| key);
-        Mistake::new(first.subject.clone(), format!("references go in a circle: {}", names.join(" → ")))
+        InfraError::new(first.subject.clone(), format!("references go in a circle: {}", names.join(" → ")))
             .at(key)
             .help("none of them can be made first; move one reference into a resource of its own, such as a rule or an attachment")
     }
 
     /// Gives a resource the pool of the single machines that it refers to.
-    fn find_pool(&mut self, address: &Address, mistakes: &mut Vec<Mistake>) {
+    fn find_pool(&mut self, address: &Address, mistakes: &mut Vec<InfraError>) {
         let block = &self.blocks[address];
         let mut found = block.pool.clone();
         for (key, reference) in block.references() {
@@ -133,7 +133,7 @@ impl Graph {
             if first != pool {
                 let message = format!("this refers to single machines of two pools, {first} and {pool}");
                 let help = format!("machines(\"{pool}\") is the list of all its machines");
-                mistakes.push(Mistake::new(block.subject.clone(), message).at(Some(key)).help(help));
+                mistakes.push(InfraError::new(block.subject.clone(), message).at(Some(key)).help(help));
             }
         }
         self.blocks.entry(address.clone()).and_modify(|block| block.pool = found);

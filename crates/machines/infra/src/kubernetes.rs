@@ -7,7 +7,7 @@ use std::str::FromStr;
 use icefield_spec::{Base, Bytes, Cpu, Host, Machine, Name, NixModule, Pool, Spec};
 use serde::{Deserialize, Serialize};
 
-use crate::{Infrastructure, Mistake, Subject};
+use crate::{Infrastructure, InfraError, Subject};
 
 /// A pool of Kubernetes machines.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -133,13 +133,13 @@ impl Infrastructure {
         Some(Spec { bases: [(name.clone(), base)].into(), pools, ..Spec::empty(spec.cluster.clone()) })
     }
 
-    pub(crate) fn check_kubernetes(&self, spec: &Spec, mistakes: &mut Vec<Mistake>) {
+    pub(crate) fn check_kubernetes(&self, spec: &Spec, mistakes: &mut Vec<InfraError>) {
         let is_plane = |pool: &&KubernetesPool| matches!(pool.role, KubernetesRole::ControlPlane(_));
         let plane = self.kubernetes.values().find(is_plane);
         let mut machines = spec.node_count();
         for (name, pool) in &self.kubernetes {
             let mut report = |key: &str, message: String, help: &str| {
-                let mistake = Mistake::new(Subject::Pool(name.clone()), message).at(Some(key));
+                let mistake = InfraError::new(Subject::Pool(name.clone()), message).at(Some(key));
                 mistakes.push(if help.is_empty() { mistake } else { mistake.help(help) });
             };
             machines += u64::from(pool.count);

@@ -38,7 +38,7 @@ mod terraform;
 mod wsl;
 
 pub use catalog::{MachineSize, UnknownMachineType};
-pub use check::{Mistake, Subject};
+pub use check::{InfraError, Subject};
 pub use cloud::{Cloud, CloudMachine};
 pub use declaration::{Backend, CloudPool, Infrastructure, Output, Provider, Resource, Role, Settings};
 pub use kubernetes::{ControlPlane, Endpoint, KubernetesPool, KubernetesRole, WorkerCredentials};

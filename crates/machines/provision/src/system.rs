@@ -13,13 +13,13 @@ use icefield_spec::Timestamp;
 const OUTPUT: u64 = 16 << 10;
 
 /// Adds the failed action to an error.
-pub(crate) trait Failing<T> {
+pub(crate) trait Context<T> {
     /// Turns an error into "cannot ACTION: ERROR".
-    fn failing_to(self, action: impl Display) -> io::Result<T>;
+    fn context(self, action: impl Display) -> io::Result<T>;
 }
 
-impl<T, E: Into<io::Error>> Failing<T> for Result<T, E> {
-    fn failing_to(self, action: impl Display) -> io::Result<T> {
+impl<T, E: Into<io::Error>> Context<T> for Result<T, E> {
+    fn context(self, action: impl Display) -> io::Result<T> {
         self.map_err(Into::into).map_err(|error| io::Error::new(error.kind(), format!("cannot {action}: {error}")))
     }
 }
@@ -31,7 +31,7 @@ pub(crate) fn read_small(path: &Path, most: usize) -> io::Result<Option<Vec<u8>>
         Ok(size) if size > most => Err(io::Error::other(format!("{} has more than {most} bytes", path.display()))),
         Ok(_) => Ok(Some(content)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error).failing_to(format_args!("read {}", path.display())),
+        Err(error) => Err(error).context(format_args!("read {}", path.display())),
     }
 }
 
@@ -47,7 +47,7 @@ pub(crate) fn tail(mut file: &File, most: u64) -> io::Result<String> {
 pub(crate) fn run_with(command: &mut Command, input: Stdio) -> io::Result<String> {
     let program = command.get_program().to_string_lossy().into_owned();
     let child = command.stdin(input).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-    let mut child = child.failing_to(format_args!("start {program}"))?;
+    let mut child = child.context(format_args!("start {program}"))?;
     let out = child.stdout.take().expect("it is piped");
     let messages = child.stderr.take().expect("it is piped");
     let (out, messages) = std::thread::scope(|scope| {

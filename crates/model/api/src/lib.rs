@@ -16,7 +16,7 @@ mod workloads;
 
 pub use auth::access::Access;
 pub use auth::audit::{AuditBreak, AuditEntry, AuditFacts, AuditLog};
-pub use auth::enroll::{EnrolAnswer, EnrolRequest, RenewAnswer, RenewRequest};
+pub use auth::enroll::{EnrollResponse, EnrollRequest, RenewResponse, RenewRequest};
 pub use auth::join_token::{JoinRole, JoinTokenRequest, JoinTokenStatus, JoinTokens, PoolLimit};
 pub use auth::local::{admit_local, is_local_url};
 pub use auth::login::{DeviceAuthorization, LoginGrant, LoginOptions, LoginRequest, LoginResponse, SessionToken};
@@ -24,13 +24,13 @@ pub use auth::mesh::{DeniedCalls, ServiceCertificate, ServiceCertificateRequest}
 pub use auth::registry_login::{RegistryLogin, RegistryLoginRequest};
 pub use auth::role::Role;
 pub use auth::secret::{
-    BackupKeyAnswer, BackupKeyRequest, Done, NodeSecrets, SecretAnswer, SecretList, SecretRequest, SecretStatus,
+    BackupKeyResponse, BackupKeyRequest, Done, NodeSecrets, SecretResponse, SecretList, SecretRequest, SecretStatus,
     SecretValue, ServerKeyRequest,
 };
 pub use auth::sso::{
     CiProvider, Rights, RoleBinding, SSO_USER_PREFIX, SsoConfig, TrustedIssuer, UserProvider, is_secure_url,
 };
-pub use auth::trust::{AuthorityStatus, CaStatus, RotateRequest, RotationPhase, TrustAnswer, TrustRevisions};
+pub use auth::trust::{CaCertificateStatus, CaStatus, RotateRequest, RotationPhase, TrustResponse, TrustRevisions};
 pub use auth::user_token::{
     AdminTokenRequest, SshKeys, TokenProof, UserTokenRequest, UserTokenRotation, UserTokenStatus, UserTokens,
 };
@@ -38,7 +38,7 @@ pub use auth::validity::Validity;
 pub use delivery::closure_manifest::{ClosureManifest, ClosureProgress, ManifestPath};
 pub use delivery::closure_peers::{ClosurePeer, ClosurePeers};
 pub use delivery::follow::{
-    Follow, FollowOutcome, FollowReport, FollowRequest, FollowStatus, Follows, RoundAnswer, RoundStep,
+    Follow, FollowOutcome, FollowReport, FollowRequest, FollowStatus, Follows, RoundResponse, RoundStep,
 };
 pub use delivery::package::{FilePart, PackageProgress};
 pub use delivery::repository::{
@@ -47,34 +47,34 @@ pub use delivery::repository::{
 };
 pub use fleet::agent_url::{AgentUrl, InvalidAgentUrl};
 pub use fleet::base::{
-    BaseHistory, BaseRolloutAnswer, BaseStatus, NodeHistory, SystemEntry, SystemReport, SystemState,
+    BaseHistory, BaseRolloutResponse, BaseStatus, NodeHistory, SystemEntry, SystemReport, SystemState,
 };
 pub use fleet::clock::{ClockBound, ClockReport, ClockState, ServerTime};
-pub use fleet::drain::{Bond, DrainFate, DrainReport, DrainWait, DrainedReplica, ReplicaMove};
+pub use fleet::drain::{PinReason, DrainOutcome, DrainReport, DrainWait, DrainedReplica, ReplicaMove};
 pub use fleet::driver::{Driver, InvalidDriver};
 pub use fleet::heartbeat::{Alive, Capacity, Endpoints, Exit, Heartbeat, HeartbeatReply, ReplicaReport};
 pub use fleet::heartbeat_lines::HeartbeatLines;
 pub use fleet::node::{NodeAction, NodeAddresses, NodeState};
-pub use fleet::node_condition::{FullDisk, Trouble, TroubleKind, runaway_words};
+pub use fleet::node_condition::{FullDisk, NodeCondition, NodeConditionKind, runaway_words};
 pub use fleet::past_generation::PastGeneration;
 pub use fleet::reachability::{Reach, Unreachable, WatchedNode};
-pub use fleet::relay::{NodeAnswer, NodeMessage, RelayAnswer, RelayBatch, Vouching};
-pub use fleet::risk::{FailureSign, Hardware, Risk, RiskLevel};
-pub use fleet::server::{JoinAnswer, JoinRequest, KnownServer, ServerEntry, ServerMove, ServerPresence, Servers};
-pub use observability::archived_log::{EndedLog, EndedLogs};
+pub use fleet::relay::{NodeResponse, NodeMessage, RelayResponse, RelayBatch, LivenessReport};
+pub use fleet::risk::{FailureSignal, Hardware, Risk, RiskLevel};
+pub use fleet::server::{JoinResponse, JoinRequest, KnownServer, ServerEntry, ServerMove, ServerPresence, Servers};
+pub use observability::archived_log::{ArchivedLog, ArchivedLogs};
 pub use observability::condition::{Alert, Condition, ConditionKind};
 pub use observability::counters::{
     LastExit, NetworkCounters, NodeCounters, ProcessCounters, ReplicaCounters, ScrapeTargets, TargetGroup,
     VolumeCounters,
 };
 pub use observability::dashboard::{
-    CallerStatus, EvaluateAnswer, EvaluateRequest, LiveNode, LiveService, LiveUpdate, NodeReplicas, ServiceDetail,
+    CallerStatus, EvaluateResponse, EvaluateRequest, LiveNode, LiveService, LiveUpdate, NodeReplicas, ServiceDetail,
 };
-pub use observability::event::{Event, EventKind, Events, NoteAnswer, NoteRequest};
+pub use observability::event::{Event, EventKind, Events, NoteResponse, NoteRequest};
 pub use observability::kpi::{Kpis, ObjectiveStatus, ServiceKpis, Severity};
 pub use observability::log_entry::{LogEntry, TIMED_LOG};
-pub use observability::log_sink::LogSinkTrouble;
-pub use observability::sample::{NodeSample, RoundTrips, SampleOrder, ServiceSample};
+pub use observability::log_sink::LogSinkFailure;
+pub use observability::sample::{NodeSample, RoundTrips, SampleResponse, ServiceSample};
 pub use observability::series::{BlockPage, HistoryBlocks, SeriesSource, TimeSeries};
 pub use observability::status::{
     HoldStatus, NodeStatus, ReplicaState, ReplicaStatus, RolloutState, RolloutStatus, ServerStatus, ServiceStatus,
@@ -96,11 +96,11 @@ pub use protocol::stale::Stale;
 pub use protocol::state_version::StateVersion;
 pub use protocol::trace_parent::{InvalidTraceParent, TraceParent};
 pub use scheduling::autoscaling::{
-    ExpectedLoad, Forecast, ForecastUse, Hindrance, PastLoad, Replay, RuleOutcome, ScaleReason, ScalingRule,
+    ExpectedLoad, Forecast, ForecastUse, ScalingBlocker, PastLoad, Replay, RuleOutcome, ScaleReason, ScalingRule,
 };
 pub use scheduling::explain::{ExplainedReplica, ServiceExplanation};
 pub use scheduling::rebalance::{
-    MeasuredInputs, ProblemBasis, RebalanceAnswer, RebalanceLayout, RebalanceProblem, RebalanceProblemRequest,
+    MeasuredInputs, ProblemBasis, RebalanceResponse, RebalanceLayout, RebalanceProblem, RebalanceProblemRequest,
     RebalanceProposal, RebalanceRequest, RebalanceStart, RebalanceStatus, RebalanceStop, Reservation, SolverOutcome,
 };
 pub use scheduling::sizes::{SizeReason, Sizing};
@@ -113,14 +113,14 @@ pub use storage::volume_inventory::{StatefulReplica, StoredVolume, VolumeFault, 
 pub use workloads::apply::{ApplyRequest, ApplyResponse, History, HistoryEntry, PlanBasis};
 pub use workloads::declaration::{Declaration, Release, Releases};
 pub use workloads::endpoints::{
-    EndpointChanges, EndpointDifference, EndpointMark, EndpointNews, EndpointWatch, NameChanges, ServiceEndpoints,
+    EndpointChanges, EndpointDifference, EndpointMark, EndpointUpdate, EndpointWatch, NameChanges, ServiceEndpoints,
 };
 pub use workloads::job::{
-    AttemptOutcome, JobAttempt, JobHistory, JobRun, JobRunAnswer, JobRunRequest, JobStatus, Jobs, RunCause, RunOutcome,
+    AttemptOutcome, JobAttempt, JobHistory, JobRun, JobRunResponse, JobRunRequest, JobStatus, Jobs, RunCause, RunOutcome,
 };
 pub use workloads::report::{FieldChange, PlanReport, PlannedChange, UnplacedReason, UnplacedReplica};
-pub use workloads::rollout::{RolloutAction, RolloutAnswer, RolloutEntry, RolloutHistory, RolloutPhase};
-pub use workloads::scale::{PlannedScale, Scale, ScaleAnswer, ScaleRequest};
+pub use workloads::rollout::{RolloutAction, RolloutResponse, RolloutEntry, RolloutHistory, RolloutPhase};
+pub use workloads::scale::{PlannedScale, Scale, ScaleResponse, ScaleRequest};
 pub use workloads::session::{SessionEnd, SessionRequest, TerminalRequest, WindowSize};
 
 /// The version of the answers' format.

@@ -18,20 +18,20 @@ use crate::BodySize::{self, Large};
 use crate::RequestKind::{Compute, Heartbeat as Report, NodePlan, Read, Session, Stream, Write};
 use crate::protocol::operation::{STALE, delete, get, post};
 use crate::{
-    AdminTokenRequest, Alive, ApplyRequest, ApplyResponse, AuditLog, BackupKeyAnswer, BackupKeyRequest, BaseHistory,
-    BaseRolloutAnswer, BlockPage, CaStatus, CallerStatus, ClosureManifest, ClosurePeers, ClosureProgress, DeniedCalls,
-    DeviceAuthorization, Done, DrainReport, EndedLogs, EndpointChanges, EndpointNews, EndpointWatch, EnrolAnswer,
-    EnrolRequest, EvaluateAnswer, EvaluateRequest, Events, FilePart, FollowRequest, Follows, Forecast, GitCredential,
-    GitUser, Heartbeat, HeartbeatReply, History, HistoryBlocks, HostKeySeed, JobHistory, JobRunAnswer, JobRunRequest,
-    Jobs, JoinAnswer, JoinRequest, JoinTokenRequest, JoinTokens, Kpis, LoginOptions, LoginRequest, LoginResponse,
-    NodeAction, NodeAddresses, NodeHistory, NodeReplicas, NodeSample, NodeSecrets, NodeStatus, NoteAnswer, NoteRequest,
-    Operation, PackageProgress, PastGeneration, PlanReport, Reach, RebalanceAnswer, RebalanceLayout, RebalanceProblem,
+    AdminTokenRequest, Alive, ApplyRequest, ApplyResponse, AuditLog, BackupKeyResponse, BackupKeyRequest, BaseHistory,
+    BaseRolloutResponse, BlockPage, CaStatus, CallerStatus, ClosureManifest, ClosurePeers, ClosureProgress, DeniedCalls,
+    DeviceAuthorization, Done, DrainReport, ArchivedLogs, EndpointChanges, EndpointUpdate, EndpointWatch, EnrollResponse,
+    EnrollRequest, EvaluateResponse, EvaluateRequest, Events, FilePart, FollowRequest, Follows, Forecast, GitCredential,
+    GitUser, Heartbeat, HeartbeatReply, History, HistoryBlocks, HostKeySeed, JobHistory, JobRunResponse, JobRunRequest,
+    Jobs, JoinResponse, JoinRequest, JoinTokenRequest, JoinTokens, Kpis, LoginOptions, LoginRequest, LoginResponse,
+    NodeAction, NodeAddresses, NodeHistory, NodeReplicas, NodeSample, NodeSecrets, NodeStatus, NoteResponse, NoteRequest,
+    Operation, PackageProgress, PastGeneration, PlanReport, Reach, RebalanceResponse, RebalanceLayout, RebalanceProblem,
     RebalanceProblemRequest, RebalanceProposal, RebalanceRequest, RebalanceStart, RebalanceStop, RegistryLogin,
-    RegistryLoginRequest, RelayAnswer, RelayBatch, Releases, RenewAnswer, RenewRequest, Replay, Repositories,
-    Repository, RepositoryChange, RolloutAction, RolloutAnswer, RolloutHistory, RotateRequest, RoundAnswer, RoundStep,
-    SampleOrder, ScaleAnswer, ScaleRequest, ScrapeTargets, SecretAnswer, SecretList, SecretRequest, ServerKeyRequest,
+    RegistryLoginRequest, RelayResponse, RelayBatch, Releases, RenewResponse, RenewRequest, Replay, Repositories,
+    Repository, RepositoryChange, RolloutAction, RolloutResponse, RolloutHistory, RotateRequest, RoundResponse, RoundStep,
+    SampleResponse, ScaleResponse, ScaleRequest, ScrapeTargets, SecretResponse, SecretList, SecretRequest, ServerKeyRequest,
     ServerMove, Servers, ServiceCertificate, ServiceCertificateRequest, ServiceDetail, ServiceEndpoints,
-    ServiceExplanation, SessionRequest, SshKeys, SsoConfig, Status, Text, TimeSeries, TrustAnswer, TypedOperation,
+    ServiceExplanation, SessionRequest, SshKeys, SsoConfig, Status, Text, TimeSeries, TrustResponse, TypedOperation,
     Unreachable, Usage, UserTokenRequest, UserTokenRotation, UserTokens, VolumeChoice, VolumeDetach, VolumeMovePreview,
     VolumeMoveRequest, VolumeRelease, VolumeRemoval, Volumes,
 };
@@ -105,10 +105,10 @@ operations! {
     ProposeLayout(RebalanceLayout) -> RebalanceProposal =
         post("rebalance-layout", "/v1/rebalance/layout", DeployerOfAll, Compute).body(Large).works_for(60).changes_nothing();
     /// Starts to carry out a proposal, a few moves at a time.
-    StartRebalance(RebalanceStart) -> RebalanceAnswer =
+    StartRebalance(RebalanceStart) -> RebalanceResponse =
         post("rebalance-start", "/v1/rebalance/start", DeployerOfAll, Write).body(Large);
     /// Stops the rebalancing.
-    StopRebalance(RebalanceStop) -> RebalanceAnswer =
+    StopRebalance(RebalanceStop) -> RebalanceResponse =
         post("rebalance-stop", "/v1/rebalance/stop", DeployerOfAll, Write);
     /// Lists the specs that were put in force, newest first.
     GetHistory() -> History = get("history", "/v1/history", Viewer, Read).query(READ);
@@ -123,26 +123,26 @@ operations! {
         STALE,
     ]);
     /// Adds a note to the events.
-    AddNote(NoteRequest) -> NoteAnswer = post("note", "/v1/events", DeployerOfAll, Write);
+    AddNote(NoteRequest) -> NoteResponse = post("note", "/v1/events", DeployerOfAll, Write);
 
     /// Lists the jobs and the outcomes of their last runs.
     ListJobs() -> Jobs = get("jobs", "/v1/jobs", Viewer, Read).query(READ);
     /// Returns a job and its past runs.
     GetJob() -> JobHistory = get("job", "/v1/jobs/{job}", Viewer, Read).query(READ);
     /// Runs a job now.
-    RunJob(JobRunRequest) -> JobRunAnswer = post("job-run", "/v1/jobs/{job}/run", Deployer, Write);
+    RunJob(JobRunRequest) -> JobRunResponse = post("job-run", "/v1/jobs/{job}/run", Deployer, Write);
     /// Cancels the current run of a job.
-    CancelJob() -> JobRunAnswer = post("job-cancel", "/v1/jobs/{job}/cancel", Deployer, Write);
+    CancelJob() -> JobRunResponse = post("job-cancel", "/v1/jobs/{job}/cancel", Deployer, Write);
     /// Explains each replica's place.
     ExplainService() -> ServiceExplanation =
         get("explain", "/v1/services/{service}/explain", Viewer, Compute).query(READ);
     /// Lists the last rollouts, newest first.
     ListRollouts() -> RolloutHistory = get("rollouts", "/v1/services/{service}/rollouts", Viewer, Read).query(READ);
     /// Pauses, resumes, confirms, undoes or retries a rollout, or restarts replicas.
-    SteerRollout(RolloutAction) -> RolloutAnswer =
+    SteerRollout(RolloutAction) -> RolloutResponse =
         post("rollout", "/v1/services/{service}/rollout", Deployer, Write);
     /// Sets the number of replicas without changing the file.
-    ScaleService(ScaleRequest) -> ScaleAnswer = post("scale", "/v1/services/{service}/scale", Deployer, Compute);
+    ScaleService(ScaleRequest) -> ScaleResponse = post("scale", "/v1/services/{service}/scale", Deployer, Compute);
     /// Returns the addresses of a service's healthy replicas.
     GetEndpoints() -> ServiceEndpoints =
         get("endpoints", "/v1/services/{service}/endpoints", Known, Read).query(WATCH);
@@ -167,7 +167,7 @@ operations! {
         STALE,
     ]);
     /// Lists the nodes that still have logs of a service's replicas which no longer run there.
-    ListEndedLogs() -> EndedLogs = get("ended-logs", "/v1/services/{service}/logs", Viewer, Read);
+    ListEndedLogs() -> ArchivedLogs = get("ended-logs", "/v1/services/{service}/logs", Viewer, Read);
 
     /// Opens a session with a running replica, which shows its secrets. The body's first line is JSON; see docs/reach.md.
     OpenSession(SessionRequest) -> Text =
@@ -180,7 +180,7 @@ operations! {
     /// Lists the servers, and shows which of them answer.
     ListServers() -> Servers = get("servers", "/v1/servers", Viewer, Read);
     /// Adds a server, which gets a vote once it has caught up.
-    AddServer(JoinRequest) -> JoinAnswer = post("join", "/v1/servers", Server, Write);
+    AddServer(JoinRequest) -> JoinResponse = post("join", "/v1/servers", Server, Write);
     /// Changes the URL of a server.
     MoveServer(ServerMove) -> Servers = post("move", "/v1/servers/{server}", Server, Write);
     /// Removes a server.
@@ -201,7 +201,7 @@ operations! {
     /// Lists a base's last rollouts, newest first.
     ListBaseRollouts() -> BaseHistory = get("base-rollouts", "/v1/bases/{base}/rollouts", ViewerOfAll, Read).query(READ);
     /// Pauses, resumes, confirms or undoes the rollout of a base.
-    SteerBaseRollout(RolloutAction) -> BaseRolloutAnswer =
+    SteerBaseRollout(RolloutAction) -> BaseRolloutResponse =
         post("base-rollout", "/v1/bases/{base}/rollout", DeployerOfAll, Write);
 
     /// Returns a node's generation; 404 if it has none. Units in `icefield-known-units` are left out; then 204 means no change.
@@ -235,11 +235,11 @@ operations! {
         post("volume-cancel", "/v1/volumes/move/cancel", DeployerOfAll, Write);
 
     /// Returns the trusted authorities, and the servers.
-    GetTrust() -> TrustAnswer = get("trust", "/v1/trust", Anyone, Read).query(READ);
+    GetTrust() -> TrustResponse = get("trust", "/v1/trust", Anyone, Read).query(READ);
     /// Issues a machine's first certificate, for a join token.
-    Enrol(EnrolRequest) -> EnrolAnswer = post("enrol", "/v1/join", Anyone, Write);
+    Enrol(EnrollRequest) -> EnrollResponse = post("enrol", "/v1/join", Anyone, Write);
     /// Issues a machine's next certificate.
-    RenewCertificate(RenewRequest) -> RenewAnswer = post("renew", "/v1/renew", Machine, Write);
+    RenewCertificate(RenewRequest) -> RenewResponse = post("renew", "/v1/renew", Machine, Write);
     /// Returns the certificate authorities, and the progress of a rotation.
     GetCa() -> CaStatus = get("ca", "/v1/ca", Viewer, Read);
     /// Starts a rotation of the certificate authority, or continues one.
@@ -269,7 +269,7 @@ operations! {
     /// Lists the secrets, without their values.
     ListSecrets() -> SecretList = get("secrets", "/v1/secrets", Viewer, Read).query(READ);
     /// Sets the value of a secret.
-    SetSecret(SecretRequest) -> SecretAnswer = post("secret-set", "/v1/secrets", Deployer, Write);
+    SetSecret(SecretRequest) -> SecretResponse = post("secret-set", "/v1/secrets", Deployer, Write);
     /// Removes a secret; refused while services use it.
     RemoveSecret() -> SecretList = delete("secret-remove", "/v1/secrets/{name}", Deployer, Write)
         .query(&[("namespace", "Its namespace, if it has one."), ("force", "`true` to remove a secret in use.")]);
@@ -291,7 +291,7 @@ operations! {
     /// Registers the public key with which the cluster key is sealed for a server.
     RegisterServerKey(ServerKeyRequest) -> Done = post("server-key", "/v1/servers/{server}/key", Server, Write);
     /// Returns the key that opens the secrets of a backup, sealed for the client.
-    GetBackupKey(BackupKeyRequest) -> BackupKeyAnswer = post("backup-key", "/v1/backup/key", Admin, Write);
+    GetBackupKey(BackupKeyRequest) -> BackupKeyResponse = post("backup-key", "/v1/backup/key", Admin, Write);
     /// Sends the next part of a package, a folder of files that a program comes with.
     SendPackage(FilePart) -> PackageProgress = post("package-send", "/v1/packages/{package}", Deployer, Write)
         .body(BodySize::Part)
@@ -335,7 +335,7 @@ operations! {
     /// Begins, changes or ends the following of a branch.
     SetFollow(FollowRequest) -> Follows = post("follow", "/v1/follows", Deployer, Write);
     /// Begins or ends a round of a followed branch, or makes one due.
-    StepRound(RoundStep) -> RoundAnswer = post("follow-round", "/v1/follows/rounds", Server, Write).changes_nothing();
+    StepRound(RoundStep) -> RoundResponse = post("follow-round", "/v1/follows/rounds", Server, Write).changes_nothing();
 
     /// Returns the metrics of this server as OpenMetrics. The leader adds those of the whole cluster.
     GetMetrics() -> Text = get("metrics", "/metrics", ViewerOfAll, Read).local().works_for(30);
@@ -348,7 +348,7 @@ operations! {
     ListScrapeTargets() -> ScrapeTargets = get("scrape-targets", "/v1/targets/{kind}", ViewerOfAll, Read)
         .query(&[("port", "The port of `icefield agent --metrics`, to scrape nodes there and not through the servers.")]);
     /// Reports the measurements of a node, and returns what to measure next.
-    SendSample(NodeSample) -> SampleOrder =
+    SendSample(NodeSample) -> SampleResponse =
         post("sample", "/v1/nodes/{node}/sample", Node, NodePlan).body(BodySize::Heartbeat).changes_nothing().relayed();
     /// Returns the measurements of a subject over time.
     GetSeries() -> TimeSeries = get("series", "/v1/series", Viewer, Read).local().works_for(5).query(&[
@@ -381,7 +381,7 @@ operations! {
     /// Follows the nodes and the services, as server-sent events with JSON.
     WatchFleet() -> Text = get("live", "/v1/live", Viewer, Stream);
     /// Evaluates Starlark files; changes nothing.
-    Evaluate(EvaluateRequest) -> EvaluateAnswer =
+    Evaluate(EvaluateRequest) -> EvaluateResponse =
         post("evaluate", "/v1/evaluate", Deployer, Compute).body(BodySize::Part).works_for(30).changes_nothing();
     /// Returns the caller's name and rights.
     GetCaller() -> CallerStatus = get("caller", "/v1/caller", Viewer, Read);
@@ -396,9 +396,9 @@ operations! {
     /// Replaces the single sign-on configuration, and ends the sessions of role bindings that it no longer has.
     SetSso(SsoConfig) -> Done = post("sso-set", "/v1/sso", Admin, Write).works_for(30);
     /// Passes on the messages of agents to the leader.
-    Relay(RelayBatch) -> RelayAnswer = post("relay", "/v1/relay", Server, Report).body(BodySize::Large).changes_nothing();
+    Relay(RelayBatch) -> RelayResponse = post("relay", "/v1/relay", Server, Report).body(BodySize::Large).changes_nothing();
     /// Waits for changes of the endpoints of some services, and returns them as differences.
-    WatchEndpoints(EndpointWatch) -> EndpointNews = post("watch-endpoints", "/v1/endpoints/watch", Machine, NodePlan)
+    WatchEndpoints(EndpointWatch) -> EndpointUpdate = post("watch-endpoints", "/v1/endpoints/watch", Machine, NodePlan)
         .body(BodySize::Heartbeat)
         .works_for(300)
         .changes_nothing()

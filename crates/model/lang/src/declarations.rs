@@ -5,8 +5,8 @@ use icefield_spec::{Base, Job, LogSink, Millis, Name, Node, Policy, Pool, Quota,
 
 use crate::call::Call;
 use crate::call_site::{CallSite, Location, Step};
-use crate::functions::mesh::LooseRule;
-use crate::functions::objective::LooseObjective;
+use crate::functions::mesh::UnresolvedRule;
+use crate::functions::objective::UnresolvedObjective;
 use crate::infrastructure::DeclaredInfrastructure;
 use crate::report::Report;
 
@@ -23,9 +23,9 @@ pub(crate) struct Declarations {
     /// The call that declared the telemetry.
     pub(crate) telemetry: Option<Origin>,
     /// The objectives that are not part of their services yet.
-    pub(crate) objectives: Vec<LooseObjective>,
+    pub(crate) objectives: Vec<UnresolvedObjective>,
     /// The rules of the mesh that are not part of their services yet.
-    pub(crate) rules: Vec<LooseRule>,
+    pub(crate) rules: Vec<UnresolvedRule>,
     /// The calls that declared the rules of each service, in their order.
     pub(crate) rule_origins: HashMap<ServiceName, Vec<Origin>>,
     /// The declarations that are not part of the spec.

@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::rc::Rc;
 
-use icefield_infra::{Infrastructure, Mistake, Subject, find_reference};
-use icefield_tsn::{Part, Refusal};
+use icefield_infra::{Infrastructure, InfraError, Subject, find_reference};
+use icefield_tsn::{Part, Rejection};
 
 use crate::Diagnostic;
 use crate::call::Call;
@@ -42,7 +42,7 @@ impl DeclaredInfrastructure {
     }
 
     /// Returns the report of a mistake, unless it may follow from one that was reported.
-    fn report(&self, mistake: Mistake) -> Option<Report> {
+    fn report(&self, mistake: InfraError) -> Option<Report> {
         let (origin, doc) = self.origins.get(&mistake.subject).filter(|(origin, _)| origin.broken.is_empty())?;
         let parameter = |name: &str| {
             let position = doc.parameters.iter().position(|parameter| parameter.name == name)?;
@@ -73,7 +73,7 @@ pub(crate) fn check_infrastructure(session: &Session<'_>) {
     if !declared.is_network_broken
         && !declarations.any_broken(Kind::Nodes, "name")
         && session.team.is_none()
-        && let Err(Refusal { part, reason }) = declared.all.schedule(&declarations.spec)
+        && let Err(Rejection { part, reason }) = declared.all.schedule(&declarations.spec)
         && let Some(place) = declared.network_origins.get(&part)
     {
         session.report(Report::new(place.clone(), reason.to_string()).help(reason.help().map(str::to_owned)));

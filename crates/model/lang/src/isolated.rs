@@ -3,7 +3,7 @@ use std::iter;
 use std::path::PathBuf;
 use std::process::Command;
 
-use icefield_worker::{Answer, Failure, run_worker};
+use icefield_worker::{WorkerOutput, Failure, run_worker};
 use serde::{Deserialize, Serialize};
 
 use crate::failure::out_of_memory;
@@ -37,7 +37,7 @@ const MAX_ANSWER: usize = 256 << 20;
 pub fn evaluate_isolated(worker: Command, request: &Request) -> Evaluation {
     let Limits { memory, time, .. } = request.limits;
     let limits = icefield_worker::Limits { memory: memory.saturating_add(STACK as u64), time, answer: MAX_ANSWER };
-    let Answer { output, result } = run_worker(worker, iter::once(request), &limits);
+    let WorkerOutput { output, result } = run_worker(worker, iter::once(request), &limits);
     let unreadable = || Failure::Crashed { status: "exit status: 0".into(), stderr: String::new() };
     let evaluation = result.and_then(|()| serde_json::from_slice(&output).map_err(|_| unreadable()));
     evaluation.unwrap_or_else(|failure| Evaluation::failed(&request.root, explain(&failure, &request.limits)))

@@ -96,7 +96,7 @@ impl Resolver {
         out: &mut Vec<u8>,
     ) {
         /// The longest wait. Clients repeat a query after five seconds.
-        const PATIENCE: std::time::Duration = std::time::Duration::from_secs(3);
+        const QUERY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
         let (lacking, loaded) = {
             let zone = self.zone.read();
             (zone.lacking(), Arc::clone(&zone.loaded))
@@ -112,7 +112,7 @@ impl Resolver {
                 next.await;
             }
         };
-        let _ = tokio::time::timeout(PATIENCE, answered).await;
+        let _ = tokio::time::timeout(QUERY_TIMEOUT, answered).await;
     }
 
     /// Forwards a query to other resolvers, and writes their answer to `out`.

@@ -23,5 +23,5 @@ mod yang;
 
 pub use linux::NodeSetup;
 pub use network::{Link, Network, NetworkSettings, PeriodicFlow, PortName, Shaper, Switch};
-pub use rejection::{Part, Reason, Refusal};
+pub use rejection::{Part, Reason, Rejection};
 pub use schedule::{GateEntry, Hop, PortSchedule, Schedule, ScheduledFlow};

@@ -5,7 +5,7 @@ use crate::PortName;
 /// The reason why a network has no schedule, with the declaration at fault.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}")]
-pub struct Refusal {
+pub struct Rejection {
     /// The declaration.
     pub part: Part,
     /// The reason.
@@ -28,8 +28,8 @@ pub enum Part {
 }
 
 impl Part {
-    pub(crate) fn refuse<T>(self, reason: Reason) -> Result<T, Refusal> {
-        Err(Refusal { part: self, reason: Box::new(reason) })
+    pub(crate) fn refuse<T>(self, reason: Reason) -> Result<T, Rejection> {
+        Err(Rejection { part: self, reason: Box::new(reason) })
     }
 }
 

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use crate::search::{Path, Window, search};
 use crate::topology::{Egress, Topology, lcm};
-use crate::{Link, Network, Part, PeriodicFlow, PortName, Reason, Refusal, Shaper, Switch};
+use crate::{Link, Network, Part, PeriodicFlow, PortName, Reason, Rejection, Shaper, Switch};
 
 /// The priority of the first flow of each station. Further ones get lower priorities.
 pub(crate) const TOP_PRIORITY: u8 = 7;
@@ -91,7 +91,7 @@ impl Network {
     ///
     /// # Errors
     /// The first mistake in the network, or a flow for which no windows were found.
-    pub fn schedule(&self, is_node: impl Fn(&Name) -> bool) -> Result<Schedule, Refusal> {
+    pub fn schedule(&self, is_node: impl Fn(&Name) -> bool) -> Result<Schedule, Rejection> {
         let topology = Topology::new(self, &is_node)?;
         let paths = search(&topology)?;
         let mut senders: BTreeMap<Egress, Vec<usize>> = BTreeMap::new();
@@ -123,7 +123,7 @@ impl Network {
 
 /// Describes flow number `at`. `place` is its place among the flows that leave by the same port of a node; `None` for a device,
 /// which sends on time by its own means.
-fn scheduled(topology: &Topology<'_>, at: usize, path: &Path, place: Option<usize>) -> Result<ScheduledFlow, Refusal> {
+fn scheduled(topology: &Topology<'_>, at: usize, path: &Path, place: Option<usize>) -> Result<ScheduledFlow, Rejection> {
     let Network { settings, flows, .. } = topology.network;
     let first = &path.windows[0];
     let link = topology.link(first.port);

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use icefield_spec::Nanos;
 
 use crate::topology::{Egress, Topology, gcd};
-use crate::{Part, PeriodicFlow, Reason, Refusal};
+use crate::{Part, PeriodicFlow, Reason, Rejection};
 
 /// The steps that a search may take. One is a look-up of a window; all of them take about a second.
 const STEPS: u64 = 20_000_000;
@@ -107,7 +107,7 @@ struct Search<'a> {
 }
 
 /// Returns the path of each flow.
-pub(crate) fn search(topology: &Topology<'_>) -> Result<Vec<Path>, Refusal> {
+pub(crate) fn search(topology: &Topology<'_>) -> Result<Vec<Path>, Rejection> {
     let flows = &topology.network.flows[..];
     let mut search = Search { topology, flows, fastest: Vec::new(), timelines: Vec::new(), steps: 0 };
     for at in 0..flows.len() {
@@ -139,7 +139,7 @@ pub(crate) fn search(topology: &Topology<'_>) -> Result<Vec<Path>, Refusal> {
 
 impl Search<'_> {
     /// Returns the fastest path of a flow, and refuses a flow that does not even fit an empty network.
-    fn fastest_path(&mut self, at: usize) -> Result<Path, Refusal> {
+    fn fastest_path(&mut self, at: usize) -> Result<Path, Rejection> {
         let topology = self.topology;
         let flow = &self.flows[at];
         let time = |port| topology.hop_time(port, flow.bytes);
@@ -237,8 +237,8 @@ impl Search<'_> {
     }
 
     /// Returns the reason why a flow does not fit beside the placed `paths`, on its fastest route.
-    fn explain(&self, at: usize, paths: &[Option<Path>]) -> Refusal {
-        let blame = |at: usize, reason| Refusal { part: Part::Flow(at), reason: Box::new(reason) };
+    fn explain(&self, at: usize, paths: &[Option<Path>]) -> Rejection {
+        let blame = |at: usize, reason| Rejection { part: Part::Flow(at), reason: Box::new(reason) };
         let name = |at: usize| self.flows[at].name.clone();
         let own = &self.fastest[at].windows;
         let period = self.flows[at].every.get();

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use icefield_spec::{Name, Nanos, is_interface};
 
-use crate::{Link, Network, Part, PeriodicFlow, PortName, Reason, Refusal, Switch};
+use crate::{Link, Network, Part, PeriodicFlow, PortName, Reason, Rejection, Switch};
 
 pub(crate) const SECOND: u64 = 1_000_000_000;
 /// The most periods of a flow in one cycle.
@@ -45,7 +45,7 @@ pub(crate) fn lcm(one: u64, other: u64) -> u64 {
 }
 
 /// Refuses the first setting that is not within its range.
-fn check<const N: usize>(part: Part, settings: [(bool, &'static str, &'static str); N]) -> Result<(), Refusal> {
+fn check<const N: usize>(part: Part, settings: [(bool, &'static str, &'static str); N]) -> Result<(), Rejection> {
     match settings.into_iter().find(|(is_within, ..)| !is_within) {
         Some((_, setting, range)) => part.refuse(Reason::OutOfRange { setting, range }),
         None => Ok(()),
@@ -58,7 +58,7 @@ fn at_most_a_second(time: Nanos, setting: &'static str) -> (bool, &'static str, 
 
 impl<'a> Topology<'a> {
     /// Checks a network. `is_node` tells the names of the cluster's nodes.
-    pub(crate) fn new(network: &'a Network, is_node: impl Fn(&Name) -> bool) -> Result<Self, Refusal> {
+    pub(crate) fn new(network: &'a Network, is_node: impl Fn(&Name) -> bool) -> Result<Self, Rejection> {
         let settings = &network.settings;
         let vlan = ((2..=LAST_VLAN).contains(&settings.first_vlan.into()), "first_vlan", "from 2 to 4094");
         let is_unicast = matches!(settings.subnet.network().octets()[0], 1..=126 | 128..=223);
@@ -141,7 +141,7 @@ impl<'a> Topology<'a> {
         Ok(())
     }
 
-    fn check_flows(&mut self) -> Result<(), Refusal> {
+    fn check_flows(&mut self) -> Result<(), Rejection> {
         let Network { settings, flows, .. } = self.network;
         let addresses = u32::from(settings.subnet.hostmask()) as usize + 1;
         let room = (LAST_VLAN + 1 - usize::from(settings.first_vlan)).min(addresses / 4);

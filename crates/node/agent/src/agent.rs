@@ -10,7 +10,7 @@ use std::time::Duration;
 use icefield_cgroup::Groups;
 use icefield_dns::DnsServer;
 use icefield_runtime::accounts::Accounts;
-use icefield_runtime::data::{Home, access};
+use icefield_runtime::data::{DataDir, access};
 use icefield_runtime::driver::{DriverHost, Drivers};
 use icefield_runtime::systemd::Systemd;
 use icefield_runtime::time::Alarm;
@@ -57,7 +57,7 @@ impl Agent {
         }
         format::check_format(&config.data)?;
         let data = prepare(&config.data).map_err(|source| folder(&config.data, source))?;
-        let home = Home::new(&data);
+        let home = DataDir::new(&data);
         format::mark(&home)?;
         let lock = lock(&home).await?;
         removal::delete_removed(&home);
@@ -134,7 +134,7 @@ impl Agent {
     /// Returns the names of the drivers that an agent would have on this machine. `path` is its `PATH`.
     pub fn drivers_here(path: &str, nix: NixConfig, guests: &GuestConfig) -> Vec<String> {
         let environment = [("PATH".to_owned(), path.to_owned())].into();
-        Drivers::new(DriverHost::new(Home::new("/"), environment, nix, guests)).names()
+        Drivers::new(DriverHost::new(DataDir::new("/"), environment, nix, guests)).names()
     }
 
     /// Returns the address of its API.
@@ -172,7 +172,7 @@ impl Drop for Agent {
     }
 }
 
-async fn bind(home: &Home, address: SocketAddr) -> Result<TcpListener, AgentError> {
+async fn bind(home: &DataDir, address: SocketAddr) -> Result<TcpListener, AgentError> {
     free_address(home, address, SocketType::STREAM).await;
     TcpListener::bind(address).await.map_err(|source| AgentError::Listen { address, source })
 }
@@ -197,7 +197,7 @@ fn prepare(data: &Path) -> io::Result<PathBuf> {
     }
 }
 
-async fn lock(home: &Home) -> Result<File, AgentError> {
+async fn lock(home: &DataDir) -> Result<File, AgentError> {
     // Anybody who can read the file could lock it.
     let open = File::options().create(true).truncate(false).write(true).mode(0o600).open(home.lock());
     let file = open.map_err(|source| folder(home.root(), source))?;

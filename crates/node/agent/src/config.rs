@@ -10,7 +10,7 @@ use icefield_spec::{Host, Name};
 use icefield_worker::TemplateWorker;
 
 use crate::{
-    EndedLogLimits, ExchangeConfig, GuestConfig, HostConfig, LogLimits, Security, ServiceUsers, SystemConfig,
+    LogRetention, ExchangeConfig, GuestConfig, HostConfig, LogLimits, Security, ServiceUsers, SystemConfig,
     SystemdConfig, Timings,
 };
 
@@ -57,7 +57,7 @@ pub struct AgentConfig {
     /// The limits for the logs that are kept of each replica.
     pub log: LogLimits,
     /// The limits for the logs of replicas that no longer run on the node.
-    pub ended_logs: EndedLogLimits,
+    pub ended_logs: LogRetention,
     /// The settings for changing the node's NixOS system; `None` turns that off.
     pub system: Option<SystemConfig>,
     /// The systemd instance that runs `nix(…)` services. Without one, supervisors run them.

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use icefield_runtime::data::Home;
+use icefield_runtime::data::DataDir;
 use icefield_runtime::data::record::{self, Durability, RecordError};
 use serde::{Deserialize, Serialize};
 
@@ -26,7 +26,7 @@ pub fn check_format(data: &Path) -> Result<(), AgentError> {
     if !data.is_dir() {
         return Ok(());
     }
-    let home = Home::new(data);
+    let home = DataDir::new(data);
     // Every agent leaves a lock file, but development builds wrote no marker. The lock is created last, so it is read first.
     let was_used = home.lock().exists();
     match record::read(&home.format()).map_err(|error| unusable(&home, error))? {
@@ -40,7 +40,7 @@ pub fn check_format(data: &Path) -> Result<(), AgentError> {
 
 /// Records the format in a directory that has passed [`check_format`]. Call it before creating the lock file: a crash in
 /// between must not leave what looks like a development build's directory.
-pub(crate) fn mark(home: &Home) -> Result<(), AgentError> {
+pub(crate) fn mark(home: &DataDir) -> Result<(), AgentError> {
     if home.format().exists() {
         return Ok(());
     }
@@ -48,7 +48,7 @@ pub(crate) fn mark(home: &Home) -> Result<(), AgentError> {
     record::write(&home.format(), &marker, Durability::PowerLoss).map_err(|error| unusable(home, error))
 }
 
-fn unusable(home: &Home, error: RecordError) -> AgentError {
+fn unusable(home: &DataDir, error: RecordError) -> AgentError {
     AgentError::Folder { folder: home.root().into(), source: io::Error::other(error) }
 }
 
@@ -61,7 +61,7 @@ mod tests {
     #[test]
     fn a_first_start_can_be_interrupted_at_any_step() {
         let parent = tempfile::tempdir().unwrap();
-        let home = Home::new(parent.path().join("agent"));
+        let home = DataDir::new(parent.path().join("agent"));
         check_format(home.root()).unwrap();
         fs::create_dir(home.root()).unwrap();
         for file in ["identity.pem", "format.new"] {
@@ -77,7 +77,7 @@ mod tests {
     #[test]
     fn other_formats_are_refused() {
         let data = tempfile::tempdir().unwrap();
-        let home = Home::new(data.path());
+        let home = DataDir::new(data.path());
         fs::write(home.lock(), "").unwrap();
         assert!(matches!(check_format(home.root()), Err(AgentError::UnreleasedFormat { .. })));
         fs::write(home.format(), r#"{"format_version": 2}"#).unwrap();

@@ -55,7 +55,7 @@ pub use icefield_runtime::launch::{SystemdConfig, SystemdManager};
 pub use icefield_runtime::log::LogLimits;
 pub use icefield_runtime::shim::shim_main;
 pub use icefield_runtime::time::Uptime;
-pub use replica::archived_logs::EndedLogLimits;
+pub use replica::archived_logs::LogRetention;
 pub use replica::kill_all;
 pub use servers::Security;
 pub use shutdown::Shutdown;

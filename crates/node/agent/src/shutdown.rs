@@ -16,9 +16,9 @@ pub enum Shutdown {
 /// Returns true if the machine is shutting down or restarting, according to systemd.
 pub(crate) async fn machine_stops() -> bool {
     // A machine that stops all its services at once is slow to answer.
-    const PATIENCE: Duration = Duration::from_secs(5);
+    const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
     let mut ask = Command::new("systemctl");
     ask.arg("is-system-running").stdin(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
-    let answer = timeout(PATIENCE, ask.output()).await;
+    let answer = timeout(SHUTDOWN_TIMEOUT, ask.output()).await;
     answer.is_ok_and(|answer| answer.is_ok_and(|answer| answer.stdout.trim_ascii() == b"stopping"))
 }

@@ -7,12 +7,12 @@ use super::{memory_kills, with_subgroups};
 
 /// The processes that a program leaves in its control groups when it has ended.
 #[derive(Debug)]
-pub struct Leftovers {
+pub struct OrphanProcesses {
     groups: Vec<PathBuf>,
     kills_before: u64,
 }
 
-impl Leftovers {
+impl OrphanProcesses {
     /// Creates this for a program that has not joined `groups` yet.
     pub fn new(groups: &[PathBuf]) -> Self {
         Self { groups: groups.to_vec(), kills_before: memory_kills(groups) }
@@ -48,7 +48,7 @@ mod tests {
             let set =
                 |count: u32| fs::write(group.path().join(file), format!("under_oom 0\noom_kill {count}\n")).unwrap();
             set(3);
-            let leftovers = Leftovers::new(&[group.path().to_owned()]);
+            let leftovers = OrphanProcesses::new(&[group.path().to_owned()]);
             assert!(!leftovers.ran_out_of_memory());
             set(4);
             assert!(leftovers.ran_out_of_memory());
@@ -57,7 +57,7 @@ mod tests {
 
     #[test]
     fn no_group_leaves_nothing() {
-        let leftovers = Leftovers::new(&["/nowhere".into()]);
+        let leftovers = OrphanProcesses::new(&["/nowhere".into()]);
         assert_eq!((leftovers.kill(), leftovers.ran_out_of_memory()), (0, false));
     }
 }

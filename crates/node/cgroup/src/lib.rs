@@ -14,7 +14,7 @@ mod tasks;
 
 pub use group::Groups;
 pub use hierarchy::groups_of;
-pub use leftovers::Leftovers;
+pub use leftovers::OrphanProcesses;
 pub use memory_kills::{killed_singly, last_killed, memory_kills};
 pub use runtime::{
     delegate_to_container, group_for_monitor, groups_of_container, has_version_1, path_for_runtime,

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 pub const CHRONY_ADDRESS: &str = "127.0.0.1:323";
 
 /// The time for one request. It is sent up to [`ATTEMPTS`] times.
-const PATIENCE: Duration = Duration::from_millis(400);
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(400);
 const ATTEMPTS: u32 = 3;
 /// The most sources that are asked about.
 const MAX_SOURCES: u32 = 32;
@@ -101,7 +101,7 @@ impl Session {
         for _ in 0..ATTEMPTS {
             self.socket.send(&request).await?;
             let mut reply = [0; LONGEST];
-            let Ok(length) = timeout(PATIENCE, self.socket.recv(&mut reply)).await else { continue };
+            let Ok(length) = timeout(REQUEST_TIMEOUT, self.socket.recv(&mut reply)).await else { continue };
             let length = length?;
             if length < HEADER || reply[..2] != [6, 2] || reply[16..20] != request[8..12] {
                 continue;

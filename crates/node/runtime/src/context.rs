@@ -4,13 +4,13 @@ use std::fmt::Display;
 use std::io;
 
 /// Adds to an error what was being done.
-pub(crate) trait Doing<T> {
+pub(crate) trait Context<T> {
     /// Turns an error into `cannot WHAT: ERROR`.
-    fn doing(self, what: impl Display) -> io::Result<T>;
+    fn context(self, what: impl Display) -> io::Result<T>;
 }
 
-impl<T, E: Display> Doing<T> for Result<T, E> {
-    fn doing(self, what: impl Display) -> io::Result<T> {
+impl<T, E: Display> Context<T> for Result<T, E> {
+    fn context(self, what: impl Display) -> io::Result<T> {
         self.map_err(|error| io::Error::other(format!("cannot {what}: {error}")))
     }
 }

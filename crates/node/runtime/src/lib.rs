@@ -25,4 +25,4 @@ pub mod systemd;
 pub mod time;
 
 pub use account::Account;
-pub use start_error::NotStarted;
+pub use start_error::StartError;

@@ -1,7 +1,7 @@
 /// The reason why a replica could not be started, in words for people.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
-pub struct NotStarted {
+pub struct StartError {
     /// The text for the replica's status.
     pub message: String,
     /// True if another attempt may work, though the plan stays the same.
@@ -10,14 +10,14 @@ pub struct NotStarted {
     pub used_port: Option<u16>,
 }
 
-impl NotStarted {
+impl StartError {
     /// Another attempt may work.
-    pub fn for_now(reason: impl ToString) -> Self {
+    pub fn retryable(reason: impl ToString) -> Self {
         Self { message: reason.to_string(), retry: true, used_port: None }
     }
 
     /// No other attempt works as long as the plan stays the same.
-    pub fn for_good(reason: impl ToString) -> Self {
+    pub fn permanent(reason: impl ToString) -> Self {
         Self { message: reason.to_string(), retry: false, used_port: None }
     }
 }

@@ -4,7 +4,7 @@ use crate::{Profile, Replayer, Trace, seconds};
 
 /// The results of learning from a service's past. The default is the plain rule without forecasts.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Lessons {
+pub struct LearnedPolicy {
     /// The seconds within which 99 % of its replicas have started.
     pub start: u32,
     /// True for the brisk rule: it adds replicas while the load rises, and so can let them go sooner.
@@ -13,7 +13,7 @@ pub struct Lessons {
     pub profile: Option<Profile>,
 }
 
-impl Lessons {
+impl LearnedPolicy {
     /// The number of a service's days that are learned from.
     pub const DAYS: u32 = crate::profile::DAYS;
 

@@ -35,7 +35,7 @@ mod trace;
 mod trust;
 mod vertical;
 
-pub use learned_policy::Lessons;
+pub use learned_policy::LearnedPolicy;
 pub use meter::{Meter, Need, Reading, Signal};
 pub use profile::Profile;
 pub use replay::{Replayer, propose};

@@ -6,7 +6,7 @@ use icefield_api::{RuleOutcome, ScalingRule};
 use icefield_spec::Autoscale;
 
 use crate::vertical::DecayingHistogram;
-use crate::{Lessons, Observation, Profile, Scaler, Trace, seconds};
+use crate::{LearnedPolicy, Observation, Profile, Scaler, Trace, seconds};
 
 /// A trace, and the service that all rules have to scale for it.
 #[derive(Debug, Clone, Copy)]
@@ -27,16 +27,16 @@ impl Replayer<'_> {
         let auto = &Autoscale { learn: true, ..self.auto.clone() };
         let day = seconds(self.auto.day);
         let mut scaler = Scaler::default();
-        let mut lessons = Lessons::default();
+        let mut lessons = LearnedPolicy::default();
         let mut due = 0;
         let mut is_due = |now: u32, pause: u32| (now >= due).then(|| due = now.saturating_add(pause)).is_some();
-        let past = |now: u32| self.trace.between(now.saturating_sub(Lessons::DAYS * day), now);
+        let past = |now: u32| self.trace.between(now.saturating_sub(LearnedPolicy::DAYS * day), now);
         match rule {
             ScalingRule::Fixed => self.simulate(rule, self.fixed.into(), |_, capacity| capacity),
             ScalingRule::Hpa => self.with_lessons(&lessons),
             ScalingRule::Icefield => self.simulate(rule, self.first(), |seen, _| {
-                if is_due(seen.now, Lessons::lifetime(auto)) {
-                    lessons = Lessons::learn(&past(seen.now), auto, self.start);
+                if is_due(seen.now, LearnedPolicy::lifetime(auto)) {
+                    lessons = LearnedPolicy::learn(&past(seen.now), auto, self.start);
                 }
                 scaler.decide(auto, &lessons, seen).0.into()
             }),
@@ -69,7 +69,7 @@ impl Replayer<'_> {
     }
 
     /// Returns the outcome of a scaler that learns nothing more.
-    pub(crate) fn with_lessons(&self, lessons: &Lessons) -> RuleOutcome {
+    pub(crate) fn with_lessons(&self, lessons: &LearnedPolicy) -> RuleOutcome {
         let mut scaler = Scaler::default();
         self.simulate(ScalingRule::Hpa, self.first(), |seen, _| scaler.decide(self.auto, lessons, seen).0.into())
     }

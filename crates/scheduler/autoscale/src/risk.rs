@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use icefield_api::{FailureSign, Risk, RiskLevel};
+use icefield_api::{FailureSignal, Risk, RiskLevel};
 use icefield_spec::Name;
 
 /// The scores from which a node has a raised and a high risk.
@@ -28,8 +28,8 @@ pub struct Member<'a> {
 }
 
 impl<'a> Member<'a> {
-    fn domains(self) -> impl Iterator<Item = (FailureSign, &'a str)> {
-        let domains = [(FailureSign::LossInRack, self.rack), (FailureSign::LossInZone, self.zone)];
+    fn domains(self) -> impl Iterator<Item = (FailureSignal, &'a str)> {
+        let domains = [(FailureSignal::LossInRack, self.rack), (FailureSignal::LossInZone, self.zone)];
         domains.into_iter().filter_map(|(sign, domain)| Some((sign, domain?)))
     }
 }
@@ -37,8 +37,8 @@ impl<'a> Member<'a> {
 /// The scores of all nodes, racks and zones that have shown signs lately.
 #[derive(Debug, Clone, Default)]
 pub struct Risks {
-    nodes: BTreeMap<Name, BTreeMap<FailureSign, Score>>,
-    domains: BTreeMap<FailureSign, BTreeMap<String, Score>>,
+    nodes: BTreeMap<Name, BTreeMap<FailureSignal, Score>>,
+    domains: BTreeMap<FailureSignal, BTreeMap<String, Score>>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -49,25 +49,25 @@ struct Score {
 
 /// Returns the score of one sighting, the highest score, and the seconds in which a score halves. Only errors of the hardware and
 /// losses reach a high risk by themselves.
-const fn weight(sign: FailureSign) -> (f32, f32, f32) {
+const fn weight(sign: FailureSignal) -> (f32, f32, f32) {
     match sign {
-        FailureSign::MemoryErrors => (0.2, 0.7, 21_600.0),
-        FailureSign::DiskErrors => (0.3, 0.8, 21_600.0),
-        FailureSign::LateHeartbeats => (0.08, 0.4, 3_600.0),
-        FailureSign::Restarts => (0.08, 0.3, 3_600.0),
-        FailureSign::BadClock => (0.1, 0.3, 3_600.0),
-        FailureSign::Lost => (0.3, 0.7, 21_600.0),
-        FailureSign::LossInRack => (0.2, 0.6, 3_600.0),
-        FailureSign::LossInZone => (0.1, 0.3, 3_600.0),
+        FailureSignal::MemoryErrors => (0.2, 0.7, 21_600.0),
+        FailureSignal::DiskErrors => (0.3, 0.8, 21_600.0),
+        FailureSignal::LateHeartbeats => (0.08, 0.4, 3_600.0),
+        FailureSignal::Restarts => (0.08, 0.3, 3_600.0),
+        FailureSignal::BadClock => (0.1, 0.3, 3_600.0),
+        FailureSignal::Lost => (0.3, 0.7, 21_600.0),
+        FailureSignal::LossInRack => (0.2, 0.6, 3_600.0),
+        FailureSignal::LossInZone => (0.1, 0.3, 3_600.0),
     }
 }
 
 impl Score {
-    fn at(self, sign: FailureSign, now: u32) -> f32 {
+    fn at(self, sign: FailureSignal, now: u32) -> f32 {
         self.value * (-(now.abs_diff(self.at) as f32) / weight(sign).2).exp2()
     }
 
-    fn raise(&mut self, sign: FailureSign, by: f32, now: u32) {
+    fn raise(&mut self, sign: FailureSignal, by: f32, now: u32) {
         *self = Self { value: (self.at(sign, now) + by).min(weight(sign).1), at: now };
     }
 }
@@ -83,9 +83,9 @@ impl Risks {
     }
 
     /// Notes the `signs` that members of the `fleet` show now, each with the position of its node.
-    pub fn note(&mut self, fleet: &[Member<'_>], signs: &[(usize, FailureSign)], now: u32) {
-        let mut sizes: BTreeMap<(FailureSign, &str), f32> = BTreeMap::new();
-        if signs.iter().any(|(_, sign)| *sign == FailureSign::Lost) {
+    pub fn note(&mut self, fleet: &[Member<'_>], signs: &[(usize, FailureSignal)], now: u32) {
+        let mut sizes: BTreeMap<(FailureSignal, &str), f32> = BTreeMap::new();
+        if signs.iter().any(|(_, sign)| *sign == FailureSignal::Lost) {
             fleet
                 .iter()
                 .flat_map(|member| member.domains())
@@ -97,7 +97,7 @@ impl Risks {
                 continue;
             }
             score.raise(sign, weight(sign).0, now);
-            if sign == FailureSign::Lost {
+            if sign == FailureSignal::Lost {
                 for (of_domain, domain) in member.domains() {
                     // In a large domain, some node is always lost.
                     let by = weight(of_domain).0.min(4.0 / sizes.get(&(of_domain, domain)).unwrap_or(&1.0));
@@ -110,7 +110,7 @@ impl Risks {
                 }
             }
         }
-        let counts = |sign: FailureSign, score: &Score| score.at(sign, now) > 0.01;
+        let counts = |sign: FailureSignal, score: &Score| score.at(sign, now) > 0.01;
         self.nodes.values_mut().for_each(|scores| scores.retain(|sign, score| counts(*sign, score)));
         self.nodes.retain(|_, scores| !scores.is_empty());
         self.domains.iter_mut().for_each(|(sign, scores)| scores.retain(|_, score| counts(*sign, score)));
@@ -122,7 +122,7 @@ impl Risks {
     /// show leaves nowhere to go.
     pub fn judge(&self, fleet: &[Member<'_>], known: &BTreeMap<Name, Risk>, now: u32) -> BTreeMap<Name, Risk> {
         let level_of = |member: &Member<'_>| known.get(member.name).map(|risk| risk.level);
-        let mut scored: Vec<(f32, FailureSign, &Member<'_>)> = Vec::new();
+        let mut scored: Vec<(f32, FailureSignal, &Member<'_>)> = Vec::new();
         for member in fleet {
             let own = self.nodes.get(member.name).into_iter().flatten().map(|(sign, score)| (*sign, score));
             let near =
@@ -135,7 +135,7 @@ impl Risks {
             scored.extend(combined.map(|(total, _, strongest)| (total, strongest, member)));
         }
         // Nodes keep their places among those with a risk, unless another one is clearly worse.
-        let rank = |(score, _, member): &(f32, FailureSign, &Member<'_>)| {
+        let rank = |(score, _, member): &(f32, FailureSignal, &Member<'_>)| {
             score * level_of(member).map_or(1.0, |level| 1.2 + 0.2 * f32::from(level as u8))
         };
         scored.sort_by(|a, b| rank(b).total_cmp(&rank(a)));
@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     /// Runs 40 nodes in racks of four through `hours`. Returns the numbers of nodes with a raised and a high risk, each time they change.
-    fn levels(hours: u32, signs: impl Fn(u32) -> Vec<(usize, FailureSign)>) -> Vec<(usize, usize)> {
+    fn levels(hours: u32, signs: impl Fn(u32) -> Vec<(usize, FailureSignal)>) -> Vec<(usize, usize)> {
         let names: Vec<(Name, String)> =
             (0..40).map(|at| (format!("n{at}").parse().unwrap(), (at / 4).to_string())).collect();
         let fleet: Vec<_> = names.iter().map(|(name, rack)| Member { name, rack: Some(rack), zone: None }).collect();
@@ -179,20 +179,20 @@ mod tests {
     #[test]
     fn errors_that_go_on_raise_the_risk_and_it_fades_after_them() {
         let errors =
-            |until| move |minute| if minute < until { vec![(3, FailureSign::MemoryErrors)] } else { Vec::new() };
+            |until| move |minute| if minute < until { vec![(3, FailureSignal::MemoryErrors)] } else { Vec::new() };
         assert_eq!(levels(24, errors(5)), [(0, 0)]);
         assert_eq!(levels(24, errors(30)), [(0, 0), (1, 0), (0, 1), (1, 0), (0, 0)]);
     }
 
     #[test]
     fn two_losses_are_a_risk_for_their_rack_alone() {
-        let losses = |minute| if minute < 2 { vec![(minute as usize, FailureSign::Lost)] } else { Vec::new() };
+        let losses = |minute| if minute < 2 { vec![(minute as usize, FailureSignal::Lost)] } else { Vec::new() };
         assert_eq!(levels(1, losses), [(1, 0), (2, 2)]);
     }
 
     #[test]
     fn a_sign_of_all_nodes_marks_only_a_few_and_always_the_same() {
-        let all = |_| (0..40).map(|node| (node, FailureSign::DiskErrors)).collect();
+        let all = |_| (0..40).map(|node| (node, FailureSignal::DiskErrors)).collect();
         assert_eq!(levels(5, all), [(14, 0), (10, 4)]);
     }
 }

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use icefield_api::ForecastUse;
 use icefield_spec::Autoscale;
 
-use crate::{Lessons, Trust};
+use crate::{LearnedPolicy, Trust};
 
 /// The share by which the load may be off its target.
 const TOLERANCE: f32 = 0.1;
@@ -58,7 +58,7 @@ pub struct Scaler {
 
 impl Scaler {
     /// Returns the use that is made of forecasts.
-    pub fn forecasts(&self, auto: &Autoscale, lessons: &Lessons, step: u32) -> ForecastUse {
+    pub fn forecasts(&self, auto: &Autoscale, lessons: &LearnedPolicy, step: u32) -> ForecastUse {
         match &lessons.profile {
             _ if !auto.learn => ForecastUse::Off,
             None => ForecastUse::NoPattern,
@@ -69,7 +69,7 @@ impl Scaler {
     }
 
     /// Returns the number of replicas after a step, which is within the bounds of `auto`.
-    pub fn decide(&mut self, auto: &Autoscale, lessons: &Lessons, seen: Observation) -> (u32, Cause) {
+    pub fn decide(&mut self, auto: &Autoscale, lessons: &LearnedPolicy, seen: Observation) -> (u32, Cause) {
         let Observation { now, step, replicas, .. } = seen;
         let Some(need) = seen.need.filter(|need| *need >= 0.0).map(|need| need.min(1e9)) else {
             self.recent = [None; 2];
@@ -110,7 +110,7 @@ impl Scaler {
     }
 
     /// Returns the replicas that the profile asks for; 0 if it expects no rise, or is not used.
-    fn forecast(&mut self, auto: &Autoscale, lessons: &Lessons, seen: Observation, need: f32) -> u32 {
+    fn forecast(&mut self, auto: &Autoscale, lessons: &LearnedPolicy, seen: Observation, need: f32) -> u32 {
         self.trust.observe(seen.now, need);
         let (Some(profile), lead) = (&lessons.profile, lessons.lead(seen.step)) else { return 0 };
         let peak = profile.moments(lead).map(|ahead| profile.expected((seen.now, need), ahead)).fold(0.0, f32::max);
@@ -123,7 +123,7 @@ impl Scaler {
     }
 
     /// Returns the replicas that a rise of the last two steps asks for, if it goes on until one has started; 0 under the plain rule.
-    fn trend(&mut self, lessons: &Lessons, step: u32, need: f32) -> u32 {
+    fn trend(&mut self, lessons: &LearnedPolicy, step: u32, need: f32) -> u32 {
         let before = std::mem::replace(&mut self.recent, [Some(need), None]);
         self.recent[1] = before[0];
         let ([Some(last), Some(earlier)], true) = (before, lessons.is_brisk) else { return 0 };
@@ -151,7 +151,7 @@ mod tests {
     /// Returns the number of replicas after each step.
     fn run(
         scaler: &mut Scaler,
-        lessons: &Lessons,
+        lessons: &LearnedPolicy,
         mut replicas: u32,
         needs: impl IntoIterator<Item = (u32, f32)>,
     ) -> Vec<u32> {
@@ -163,16 +163,16 @@ mod tests {
     }
 
     fn plain(replicas: u32, needs: &[f32]) -> Vec<u32> {
-        run(&mut Scaler::default(), &Lessons::default(), replicas, (0..).zip(needs.iter().copied()))
+        run(&mut Scaler::default(), &LearnedPolicy::default(), replicas, (0..).zip(needs.iter().copied()))
     }
 
     fn rush(time: u32) -> f32 {
         if (30..45).contains(&(time % 60)) { 12.0 } else { 2.0 }
     }
 
-    fn learned(start: u32) -> Lessons {
+    fn learned(start: u32) -> LearnedPolicy {
         let profile = Profile::fit(&Trace { start: 0, step: 1, needs: (0..120).map(rush).collect() }, &auto());
-        Lessons { start, is_brisk: false, profile }
+        LearnedPolicy { start, is_brisk: false, profile }
     }
 
     #[test]
@@ -194,14 +194,14 @@ mod tests {
         let unknown = [f32::NAN, -1.0, f32::NAN, f32::NAN];
         assert_eq!(plain(9, &[&[9.0][..], &unknown, &[2.0; 4]].concat()), [9, 9, 9, 9, 9, 9, 9, 9, 2]);
         let jumps = [500, 501, 90_000, 90_001, 20, 21, 22, 23].map(|now| (now, 2.0));
-        assert_eq!(run(&mut Scaler::default(), &Lessons::default(), 9, jumps), [9, 9, 9, 9, 9, 9, 9, 2]);
+        assert_eq!(run(&mut Scaler::default(), &LearnedPolicy::default(), 9, jumps), [9, 9, 9, 9, 9, 9, 9, 2]);
     }
 
     #[test]
     fn sick_replicas_and_rollouts_keep_others_from_going() {
         let last = |change: fn(Observation) -> Observation| {
             let mut scaler = Scaler::default();
-            (0..9).fold(0, |_, now| scaler.decide(&auto(), &Lessons::default(), change(seen(now, 9, 3.0))).0)
+            (0..9).fold(0, |_, now| scaler.decide(&auto(), &LearnedPolicy::default(), change(seen(now, 9, 3.0))).0)
         };
         assert_eq!(
             [last(|seen| Observation { unhealthy: 2, ..seen }), last(|seen| Observation { may_shrink: false, ..seen })],
@@ -214,7 +214,7 @@ mod tests {
         let day = |lessons| run(&mut Scaler::default(), &lessons, 2, (120..180).map(|now| (now, rush(now))));
         let ahead = day(learned(5));
         assert_eq!([20, 25, 40, 55].map(|at| ahead[at] >= 11), [false, true, true, false], "{ahead:?}");
-        assert_eq!(day(learned(0)), day(Lessons::default()));
+        assert_eq!(day(learned(0)), day(LearnedPolicy::default()));
     }
 
     #[test]
@@ -240,7 +240,7 @@ mod tests {
             start in prop_oneof![0..20_u32, any::<u32>()],
             is_brisk: bool,
         ) {
-            let (mut scaler, lessons) = (Scaler::default(), Lessons { is_brisk, ..learned(start) });
+            let (mut scaler, lessons) = (Scaler::default(), LearnedPolicy { is_brisk, ..learned(start) });
             let (mut now, mut replicas) = (0_u32, 2);
             for (passed, need) in steps {
                 now = now.wrapping_add(passed);

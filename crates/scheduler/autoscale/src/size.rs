@@ -30,7 +30,7 @@ pub struct FleetDay<'a>(pub &'a [Vec<f32>]);
 
 /// The use of one node in one interval.
 #[derive(Debug, Clone, Copy)]
-pub struct Fullness {
+pub struct Utilization {
     /// The use as a multiple of `size`.
     factor: f32,
     /// The sum of the shares of its replicas, in cores.
@@ -64,12 +64,12 @@ impl FleetDay<'_> {
     }
 
     /// Returns the use of each node in each interval, beside the `shares` of its replicas, which are those of an earlier day.
-    pub fn fullness(self, nodes: &[Vec<usize>], shares: &[Option<f32>]) -> Vec<Fullness> {
+    pub fn fullness(self, nodes: &[Vec<usize>], shares: &[Option<f32>]) -> Vec<Utilization> {
         let of_node = |node: &Vec<usize>| {
             let known = || node.iter().filter_map(|service| Some((&self.0[*service], shares[*service]?)));
             let size: f32 = known().map(|(_, share)| share).sum();
             let used = sum_up(known().map(|(values, _)| values.iter().map(|value| value.max(0.0))));
-            used.into_iter().map(move |used| Fullness { factor: used / size, size })
+            used.into_iter().map(move |used| Utilization { factor: used / size, size })
         };
         nodes.iter().flat_map(of_node).collect()
     }
@@ -84,7 +84,7 @@ impl FleetDay<'_> {
 /// Returns the factor by which shares would have been enough on the following days, from their [`FleetDay::fullness`].
 ///
 /// Each node counts by its size. One with a single small replica is often at a multiple of its share, and far from being overloaded.
-pub fn cpu_margin(mut fullness: Vec<Fullness>) -> f32 {
+pub fn cpu_margin(mut fullness: Vec<Utilization>) -> f32 {
     let [least, most, usual] = CPU_MARGINS;
     if fullness.is_empty() {
         return usual;
@@ -92,7 +92,7 @@ pub fn cpu_margin(mut fullness: Vec<Fullness>) -> f32 {
     let mut uncovered = fullness.iter().map(|one| f64::from(one.size)).sum::<f64>() * f64::from(1.0 - COVERED);
     fullness.retain(|one| one.factor > least);
     fullness.sort_unstable_by(|one, other| other.factor.total_cmp(&one.factor));
-    let is_covered = |one: &&Fullness| {
+    let is_covered = |one: &&Utilization| {
         uncovered -= f64::from(one.size);
         uncovered < 0.0
     };

@@ -30,7 +30,7 @@ mod traffic;
 use crate::engine::{Group, LabelId, NodeId, Side, State, World};
 pub(crate) use evenness::step_of;
 pub(crate) use layout::Fill;
-pub(crate) use pin::Tie;
+pub(crate) use pin::Pin;
 pub(crate) use service::ServiceRules;
 pub(crate) use traffic::Traffic;
 

@@ -17,7 +17,7 @@ const STEPS: [&str; 9] =
     ["fetch", "verify", "set-profile", "switch", "reboot", "confirm", "restore-profile", "switch-back", "reboot-back"];
 
 /// The longest time that one attempt may take.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The results of all kills.
 #[derive(Debug, Serialize)]
@@ -95,7 +95,7 @@ impl Attempt<'_> {
             let pause = Duration::from_micros(random.below(40_000) as u64);
             let mut agent = self.start()?;
             let ended = loop {
-                if began.elapsed() > PATIENCE {
+                if began.elapsed() > WAIT_TIMEOUT {
                     agent.kill()?;
                     return Err(format!("an attempt has no end; it is at {:?}", self.step()).into());
                 }

@@ -13,7 +13,7 @@ use crate::dev_cluster::{DevCluster, kill};
 use crate::{Common, Failure};
 
 /// The longest time that a measurement waits for one event. Emulated guests boot slowly.
-const PATIENCE: Duration = Duration::from_secs(600);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A container that only sleeps, on the network of its node.
 pub(super) const CONTAINER: &str = r#"container(archive("image.tar"), ["sleep", "100000"], network = "host")"#;
@@ -145,13 +145,13 @@ pub(super) fn now() -> Duration {
 /// Calls `find` after each `interval` until it returns a value.
 pub(super) fn wait_for<T>(event: &str, interval: Duration, mut find: impl FnMut() -> Option<T>) -> Result<T, Failure> {
     let began = Instant::now();
-    while began.elapsed() < PATIENCE {
+    while began.elapsed() < WAIT_TIMEOUT {
         if let Some(found) = find() {
             return Ok(found);
         }
         sleep(interval);
     }
-    Err(format!("waited {PATIENCE:?} in vain for {event}").into())
+    Err(format!("waited {WAIT_TIMEOUT:?} in vain for {event}").into())
 }
 
 /// Returns the nearest-rank median in milliseconds, or NaN if there are no times.

@@ -66,12 +66,12 @@ pub(crate) async fn measure(common: &Common, replicas: u32, nodes: u32) -> Resul
 
 /// Applies `spec` and waits until the rollout is done.
 async fn done(client: &Client, spec: Spec) -> Result<RolloutEntry, Failure> {
-    const PATIENCE: Duration = Duration::from_secs(600);
+    const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
     let web: ServiceName = "web".parse()?;
     let to = spec.services[&web].revision();
     client.apply(&ApplyRequest::whatever_is_there(spec)).await?;
     let began = Instant::now();
-    while began.elapsed() < PATIENCE {
+    while began.elapsed() < WAIT_TIMEOUT {
         let newest = client.rollouts(&web).await?.rollouts.into_iter().next().ok_or("there is no rollout")?;
         match newest.state {
             RolloutState::Done if newest.to == to => return Ok(newest),

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use icefield_api::{
     AgentUrl, Alive, Capacity, EndpointWatch, Heartbeat, HeartbeatReply, NodeSample, RenewRequest, ReplicaReport,
-    ReplicaState, RoundTrips, SampleOrder, TypedOperation as _,
+    ReplicaState, RoundTrips, SampleResponse, TypedOperation as _,
 };
-use icefield_client::{Pace, jitter};
+use icefield_client::{HeartbeatBackoff, jitter};
 use icefield_pki::{Credential, ExpectedPeer, client_config};
 use icefield_placement::ReplicaId;
 use icefield_plan::{Generation, GenerationNumber};
@@ -53,7 +53,7 @@ struct AgentMemory {
     certificate_due: Option<Instant>,
     /// The time between heartbeats.
     every: Duration,
-    pace: Pace,
+    pace: HeartbeatBackoff,
 }
 
 /// The parts of an answer about endpoints that the next request needs. Thousands of agents share a processor here, so they skip the rest.
@@ -232,7 +232,7 @@ impl Agent {
     async fn show_certificate(&self, line: &Line) -> io::Result<()> {
         let Some(bundle) = &self.fleet.bundle else { return Ok(()) };
         let request = RenewRequest { bundle: bundle.revision(), request: None };
-        let delay = Pace::certificate_delay(self.every());
+        let delay = HeartbeatBackoff::certificate_delay(self.every());
         let due = *self.memory.lock().certificate_due.get_or_insert(Instant::now() + delay);
         sleep_until(due).await;
         while !self.memory.lock().has_shown_certificate {
@@ -254,7 +254,7 @@ impl Agent {
         }
         // Without TLS, one more request that waits would be one more connection.
         while self.credential.is_some() {
-            let wait = jitter(Self::WAIT).max(Pace::long_poll(self.every())).into();
+            let wait = jitter(Self::WAIT).max(HeartbeatBackoff::long_poll(self.every())).into();
             let watch = EndpointWatch { wait, ..self.memory.lock().endpoints.clone() };
             let Some((news, bytes)) = self.post::<NewsOutline>(line, "/v1/endpoints/watch", &watch).await? else {
                 sleep(jitter(Self::RETRY)).await;
@@ -278,7 +278,7 @@ impl Agent {
         let _ = self.fleet.is_sampling.subscribe().wait_for(|is_sampling| *is_sampling).await;
         let mut random = Random::new(self.number.into());
         loop {
-            let delay = Self::RETRY + Pace::sample_delay(self.every());
+            let delay = Self::RETRY + HeartbeatBackoff::sample_delay(self.every());
             let due = *self.memory.lock().sample_due.get_or_insert(Instant::now() + delay);
             sleep_until(due).await;
             let mut share = || random.below(1_000) as f32 / 1e3;
@@ -287,7 +287,7 @@ impl Agent {
             let replicas = self.memory.lock().replicas.keys().map(used).collect();
             let path = Some(RoundTrips { time: share() / 1e3, jitter: share() / 1e4 });
             let sample = Box::new(NodeSample { replicas, disk: Some(share() / 2.0), path, ..NodeSample::default() });
-            let order = self.post::<SampleOrder>(line, "sample", &sample).await?;
+            let order = self.post::<SampleResponse>(line, "sample", &sample).await?;
             self.fleet.counts().samples += usize::from(order.is_some());
             let pause = order.map_or_else(|| jitter(Self::RETRY * 30), |(order, _)| order.next.duration());
             self.memory.lock().sample_due = Some(Instant::now() + pause);
@@ -329,7 +329,7 @@ impl Agent {
                 let memory = self.memory.lock();
                 (memory.generation, memory.known_units.clone())
             };
-            let wait = Self::WAIT.max(Pace::long_poll(self.every())).as_millis();
+            let wait = Self::WAIT.max(HeartbeatBackoff::long_poll(self.every())).as_millis();
             let path = format!("/v1/nodes/n-{}/plan?after={own}&wait={wait}", self.number);
             match Box::pin(line.ask(&path, Some((Generation::KNOWN_UNITS, &known)), None)).await? {
                 (200, body) => {

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::process::Stdio;
 use std::sync::Arc;
 
-use icefield_api::{EnrolRequest, JoinRole, JoinTokenRequest, PoolLimit};
+use icefield_api::{EnrollRequest, JoinRole, JoinTokenRequest, PoolLimit};
 use icefield_client::{Client, Http, HttpOptions};
 use icefield_pki::{Bundle, Credential, Identity, JoinToken, KeyPair, joining_config};
 use icefield_spec::{Millis, Name};
@@ -137,7 +137,7 @@ async fn enrol(
             let key = KeyPair::generate()?;
             let client = client.clone();
             let identity = Some(Identity::Node(Name::new(&format!("n-{number}"))?));
-            let request = EnrolRequest { token: token.reveal(), request: key.request()?, identity, facts: None };
+            let request = EnrollRequest { token: token.reveal(), request: key.request()?, identity, facts: None };
             requests.spawn(async move { (number, key, client.enrol(&request).await) });
         }
         let Some(joined) = requests.join_next().await else { return Ok((bundle, credentials)) };

@@ -87,7 +87,7 @@ struct SteadyLoad {
 /// The goal for each phase, in seconds.
 const GOAL: f64 = 60.0;
 /// The longest time that any step may take.
-const PATIENCE: Duration = Duration::from_secs(1_200);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(1_200);
 /// The pause between the last change and the measurement of the idle servers.
 const CALM: Duration = Duration::from_secs(5);
 /// The length of a clock tick in milliseconds, the unit of processor times in `/proc`. It is 10 on all usual
@@ -111,7 +111,7 @@ pub(crate) async fn measure(common: &Common, arguments: ScaleArguments) -> Resul
         return crowd::serve().await.map(|()| None);
     }
     let mut run = ScaleRun::start(common, nodes).await?;
-    let client = run.servers.client.clone().retry_for(PATIENCE);
+    let client = run.servers.client.clone().retry_for(WAIT_TIMEOUT);
     let apply = async |spec| apply(&client, spec).await;
     let all = nodes as usize;
     let placed = replicas as usize;
@@ -155,7 +155,7 @@ impl ScaleRun {
     /// Starts the servers, and registers `nodes` agents as the first phase.
     async fn start(common: &Common, nodes: u32) -> Result<Self, Failure> {
         let servers = SecureGroup::start(common).await?;
-        apply(&servers.client.clone().retry_for(PATIENCE), spec(nodes, 0)?).await?;
+        apply(&servers.client.clone().retry_for(WAIT_TIMEOUT), spec(nodes, 0)?).await?;
         let crowd = AgentProcesses::join(&servers, nodes).await?;
         let mut run = Self { servers, crowd, phases: Vec::new(), last_event: None };
         run.phase("register", CrowdOrder::Start, async { Ok(()) }, |counts| counts.served == nodes as usize).await?;
@@ -184,7 +184,7 @@ impl ScaleRun {
             let counts = self.crowd.order(CrowdOrder::Count).await?;
             if is_done(&counts) {
                 break counts;
-            } else if began.elapsed() > PATIENCE {
+            } else if began.elapsed() > WAIT_TIMEOUT {
                 return Err(format!("{name} takes too long: {counts:?}").into());
             } else if shown.elapsed() > CALM * 2 {
                 shown = Instant::now();
@@ -198,7 +198,7 @@ impl ScaleRun {
             seconds,
             cpu_seconds: cpu()?.into_iter().zip(cpu_before).map(|(after, before)| (after - before).as_secs()).collect(),
             elections: self.servers.leader().await?.1 - term,
-            nodes_lost: nodes_lost + self.newly_lost(PATIENCE).await?,
+            nodes_lost: nodes_lost + self.newly_lost(WAIT_TIMEOUT).await?,
             repeated: after.failures - before.failures,
             received_mib: (after.bytes - before.bytes) >> 20,
         };
@@ -307,7 +307,7 @@ async fn until_healthy(client: &Client, spec: &Spec) -> Result<(), Failure> {
         for service in services.by_ref().take(AT_ONCE - waits.len()) {
             let client = client.clone();
             waits.spawn(async move {
-                while began.elapsed() < PATIENCE {
+                while began.elapsed() < WAIT_TIMEOUT {
                     let status = client.call(GetService, [&service], &()).await?.status;
                     let is_over = status.rollout.is_none_or(|rollout| rollout.state != RolloutState::Progressing);
                     if status.healthy == status.desired && is_over {

@@ -84,7 +84,7 @@ impl SecureGroup {
 
     /// Returns the index of the leader, and its term.
     pub(super) async fn leader(&self) -> Result<(usize, u64), Failure> {
-        let client = self.client.clone().retry_for(super::PATIENCE);
+        let client = self.client.clone().retry_for(super::WAIT_TIMEOUT);
         let leader =
             client.members().await?.servers.into_iter().find(|server| server.leader).ok_or("no server leads")?;
         let at =

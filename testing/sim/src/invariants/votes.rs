@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use icefield_raft::Seat;
+use icefield_raft::MemberInfo;
 
 pub(crate) const NAME: &str = "every joined server votes in the end";
 
 /// Compares the seats that `server` knows with the expected servers, whose URLs `members` has by name.
-pub(crate) fn check(server: &str, seats: &[Seat], members: &BTreeMap<String, String>) -> Result<(), String> {
+pub(crate) fn check(server: &str, seats: &[MemberInfo], members: &BTreeMap<String, String>) -> Result<(), String> {
     for (name, url) in members {
         let seat = seats.iter().find(|seat| seat.member.name == *name);
         match seat {
@@ -33,7 +33,7 @@ mod tests {
 
     #[test]
     fn sees_who_has_no_vote_has_moved_or_is_gone() {
-        let seat = |name: &str, votes| Seat { number: 1, member: Member::new(name, format!("http://{name}")), votes };
+        let seat = |name: &str, votes| MemberInfo { number: 1, member: Member::new(name, format!("http://{name}")), votes };
         let members = |names: &[&str]| names.iter().map(|name| ((*name).into(), format!("http://{name}"))).collect();
         let both = [seat("s1", true), seat("s2", true)];
         assert_eq!(check("s1", &both, &members(&["s1", "s2"])), Ok(()));

@@ -13,7 +13,7 @@ use std::time::Duration;
 use icefield_api::{Hardware, NodeStatus, RiskLevel};
 use icefield_cluster::{Applied, Command, State, view};
 use icefield_placement::ReplicaId;
-use icefield_raft::{Founders, Member, Start, seed_elections};
+use icefield_raft::{InitialMembers, Member, Start, seed_elections};
 use icefield_server::{HardwareReports, RiskWatch};
 use icefield_spec::{Bytes, Cpu, Machine, Node, RiskPolicy, Spec, Timestamp};
 use tokio::runtime::Builder;
@@ -38,7 +38,7 @@ const STEP: u64 = 600;
 /// The time between two looks at the cluster.
 const LOOK: Duration = Duration::from_millis(250);
 /// The longest wait for replicas to leave a node with a high risk.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest wait for all replicas and machines. By the leader's clock the failures come within minutes, so it takes a machine with
 /// many for one that flaps, and delays its return.
 const GIVE_UP: Duration = Duration::from_secs(900);
@@ -125,7 +125,7 @@ struct FailingFleet {
 impl FailingFleet {
     async fn start(seed: u64, reaction: Reaction) -> Result<Self, RunError> {
         let world = World::new(seed, Setup::default(), [1, NODES, 0]);
-        let founders = Founders::new(vec![Member::new(server_name(0), world.hub.address(0))]);
+        let founders = InitialMembers::new(vec![Member::new(server_name(0), world.hub.address(0))]);
         world.start(0, world.disk(), 0, Start::Form(founders), Vec::new()).await;
         let server = world.hub.server(0).ok_or(RunError::Refused)?;
         for (number, agent) in world.agents.iter().enumerate() {
@@ -197,7 +197,7 @@ impl FailingFleet {
             };
             let is_whole = is_complete && self.world.agents.iter().zip(&self.failures).all(is_known);
             // Replicas may rightly stay at risk, if the others have no room for them.
-            let is_late = began.elapsed() > PATIENCE;
+            let is_late = began.elapsed() > WAIT_TIMEOUT;
             if is_whole && (is_late || !self.running.iter().any(is_at_risk)) {
                 let group = view::Group { api: String::new(), leader: None, servers: Vec::new() };
                 let nodes = self.server.leading.look(|seen| view::status(&state, seen, group).nodes).await;

@@ -20,7 +20,7 @@ use crate::render::LiveText;
 use crate::saved_plan::SavedPlan;
 use crate::status_follower::StatusFollower;
 use crate::system_changes::system_changes;
-use crate::wanted::WantedArgs;
+use crate::wanted::DesiredSpecArgs;
 use crate::{connect, output, packages, render};
 
 /// Changes the cluster to what a file declares
@@ -35,7 +35,7 @@ use crate::{connect, output, packages, render};
 #[derive(Debug, Args)]
 pub(crate) struct ApplyArgs {
     #[command(flatten)]
-    wanted: WantedArgs,
+    wanted: DesiredSpecArgs,
     /// Do not ask. The apply is then refused only if another spec was put in force since the plan was made, and not if nodes
     /// were lost or replicas were moved meanwhile
     #[arg(short, long)]

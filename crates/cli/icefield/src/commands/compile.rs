@@ -19,7 +19,7 @@ use crate::args::SourceArgs;
 use crate::building::BuildArguments;
 use crate::command_error::CommandError;
 use crate::output;
-use crate::output_folder::Artefacts;
+use crate::output_folder::OutputFolder;
 use crate::paint::style;
 use crate::platform::{CompileTask, Delegation, KubernetesArgs, Platform, SpecSource, Task};
 use crate::render::count;
@@ -178,7 +178,7 @@ fn write_nodes(
     let schedule = super::plan::schedule_of(&spec, &infrastructure, false)?;
     let emitter =
         Emitter::new(target, &spec, &plans, icefield_template::render).map_err(inexpressible)?.with_schedule(schedule);
-    let mut artefacts = Artefacts::open(&arguments.out)?;
+    let mut artefacts = OutputFolder::open(&arguments.out)?;
     let mut shared = emitter.shared().map_err(inexpressible)?;
     if target == Target::Nix {
         complete_flake(&spec, Source::find(&arguments.source)?.folder(), &mut shared, &mut artefacts)?;
@@ -206,7 +206,7 @@ fn write_nodes(
                     let mut paths = Vec::new();
                     for plan in plans {
                         let files = emitter.node(plan).map_err(inexpressible)?;
-                        paths.extend(Artefacts::write_files(folder, files, is_new)?);
+                        paths.extend(OutputFolder::write_files(folder, files, is_new)?);
                     }
                     Ok::<_, CommandError>(paths)
                 })
@@ -233,7 +233,7 @@ fn complete_flake(
     spec: &Spec,
     directory: &Path,
     files: &mut [File],
-    artefacts: &mut Artefacts,
+    artefacts: &mut OutputFolder,
 ) -> Result<(), CommandError> {
     let failed = |error| CommandError::caused_by("cannot compile", &error);
     if let Some(flake) = files.iter_mut().find(|file| file.path == "flake.nix") {
@@ -305,7 +305,7 @@ fn warn(text: &str) {
 
 /// Writes the files that the calls of `function` give.
 pub(crate) fn write_texts(files: Vec<NamedText>, folder: &Path, function: &str) -> Result<(), CommandError> {
-    let mut artefacts = Artefacts::open(folder)?;
+    let mut artefacts = OutputFolder::open(folder)?;
     artefacts.write(files.into_iter().map(|(path, text)| File { path, text }).collect())?;
     match artefacts.finish()? {
         0 => output::line(&format!("wrote no files: the file declares no {function}")),

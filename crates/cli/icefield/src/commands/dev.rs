@@ -63,9 +63,9 @@ pub(crate) struct DevArgs {
 #[derive(Debug, Subcommand)]
 enum DevCommand {
     /// Cuts a node's power: its agent and its replicas die at once
-    KillNode(NodeOfDev),
+    KillNode(DevNodeArgs),
     /// Gives a node its power back, and starts its agent
-    StartNode(NodeOfDev),
+    StartNode(DevNodeArgs),
     /// Prints the cluster's token, for other programs that use the API
     ///
     ///   curl -H "Authorization: Bearer $(icefield dev token)" http://127.0.0.1:PORT/v1/status
@@ -79,7 +79,7 @@ enum DevCommand {
 
 /// A node of a dev cluster.
 #[derive(Debug, Args)]
-struct NodeOfDev {
+struct DevNodeArgs {
     /// The node
     name: String,
     /// The cluster's data folder, if several clusters run

@@ -17,7 +17,7 @@ use crate::platform::{Delegation, Intent};
 use crate::saved_plan::SavedPlan;
 use crate::source::{Evaluated, Source};
 use crate::system_changes::{SystemChange, system_changes};
-use crate::wanted::{Wanted, WantedArgs};
+use crate::wanted::{DesiredSpec, DesiredSpecArgs};
 use crate::{connect, output, render};
 
 /// Shows what `apply` would change, without changing anything
@@ -28,7 +28,7 @@ use crate::{connect, output, render};
 #[derive(Debug, Args)]
 pub(crate) struct PlanArgs {
     #[command(flatten)]
-    wanted: WantedArgs,
+    wanted: DesiredSpecArgs,
     #[command(flatten)]
     json: JsonArgs,
     /// Do not count replicas that fit nowhere as an error
@@ -78,7 +78,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &PlanArgs) -> Result<u8, Com
     let (report, schedule) = match client {
         Some(client) => {
             let (request, infrastructure);
-            Wanted { request, selection, infrastructure } =
+            DesiredSpec { request, selection, infrastructure } =
                 wanted.request(cluster, (&arguments.build, &arguments.builders))?;
             let schedule = schedule_of(&request.spec, &infrastructure, true)?;
             let runtime = connect::runtime()?;

@@ -10,7 +10,7 @@ use crate::commands::following::{FollowArgs, FollowState, follow};
 use crate::commands::naming::{full_name, service_or_replica};
 use crate::commands::rollout_target::RolloutTarget;
 use crate::commands::status::{on_platform, unknown_service};
-use crate::platform::{Delegation, OnArgs, Steering, Task, unsupported};
+use crate::platform::{Delegation, OnArgs, RolloutRequest, Task, unsupported};
 use crate::{connect, output, render};
 
 /// Shows, pauses, confirms, undoes or retries updates
@@ -54,7 +54,7 @@ enum RolloutCommand {
     /// returns at once.
     Undo {
         #[command(flatten)]
-        of: OfService,
+        of: RolloutTargetArgs,
         #[command(flatten)]
         follow: FollowArgs,
         /// The revision to go back to, or its first characters, as `icefield rollout history` shows it
@@ -66,20 +66,20 @@ enum RolloutCommand {
     /// Follows a service until it is as declared, with the exit codes of `icefield apply`; with --json it returns at once.
     Retry {
         #[command(flatten)]
-        of: OfService,
+        of: RolloutTargetArgs,
         #[command(flatten)]
         follow: FollowArgs,
     },
     /// Pauses a rollout, whether it goes forward or back
-    Pause(OfService),
+    Pause(RolloutTargetArgs),
     /// Lets a paused rollout go on
-    Resume(OfService),
+    Resume(RolloutTargetArgs),
     /// Confirms that the new replicas are good: the others follow, or discovery switches to the new ones
-    Confirm(OfService),
+    Confirm(RolloutTargetArgs),
 }
 
 #[derive(Debug, Args)]
-struct OfService {
+struct RolloutTargetArgs {
     /// The service, or `base/NAME`
     #[arg(value_name = "SERVICE")]
     of: RolloutTarget,
@@ -96,9 +96,9 @@ impl RolloutArgs {
         let (of, steering, timeout) = match &self.command {
             RolloutCommand::Status { of, json, on, .. } => return on_platform(on, of.as_deref(), *json),
             RolloutCommand::History { .. } => return Ok(None),
-            RolloutCommand::Undo { of, to: None, follow } => (of, Some(Steering::Undo), follow.limit()),
-            RolloutCommand::Retry { of, follow } => (of, Some(Steering::Retry), follow.limit()),
-            RolloutCommand::Confirm(of) => (of, Some(Steering::Confirm), Some(CONFIRM_TIMEOUT)),
+            RolloutCommand::Undo { of, to: None, follow } => (of, Some(RolloutRequest::Undo), follow.limit()),
+            RolloutCommand::Retry { of, follow } => (of, Some(RolloutRequest::Retry), follow.limit()),
+            RolloutCommand::Confirm(of) => (of, Some(RolloutRequest::Confirm), Some(CONFIRM_TIMEOUT)),
             RolloutCommand::Undo { of, .. } | RolloutCommand::Pause(of) | RolloutCommand::Resume(of) => {
                 (of, None, None)
             }

@@ -14,7 +14,7 @@ use clap::Args;
 use hyper_util::service::TowerToHyperService;
 use icefield_client::{Client, ClientError};
 use icefield_emit::{EnvoyGateway, EnvoyResources};
-use icefield_listen::{Answers, Host, Limits, NewClient, Security, network};
+use icefield_listen::{HttpService, Host, Limits, NewClient, Security, network};
 use icefield_plan::Endpoint;
 use icefield_spec::{Revision, ServiceName, Spec};
 use parking_lot::Mutex;
@@ -111,7 +111,7 @@ struct XdsHost(Router);
 impl Host for XdsHost {
     type Body = Body;
 
-    fn accept(&self, client: NewClient) -> Option<impl Answers<Body> + use<>> {
+    fn accept(&self, client: NewClient) -> Option<impl HttpService<Body> + use<>> {
         // Envoy proves nothing, and its requests are held for longer than a stranger may stay.
         client.slot.authenticate(Some(&network(client.address).to_string())).ok()?;
         Some(TowerToHyperService::new(self.0.clone()))

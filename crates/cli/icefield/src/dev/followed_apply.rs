@@ -8,7 +8,7 @@ use crate::paint::{one_line, style};
 use crate::progress::{Progress, progress};
 
 /// The time after which an apply that has not ended yet is said to go on.
-const PATIENCE: Duration = Duration::from_secs(30);
+const PROGRESS_NOTICE_DELAY: Duration = Duration::from_secs(30);
 
 /// The latest apply of a dev cluster, until its end.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ impl FollowedApply {
 
     /// Returns true if it is time to say that the apply still goes on.
     pub(super) fn is_overdue(&self) -> bool {
-        self.printed.is_none() && self.start.elapsed() >= PATIENCE
+        self.printed.is_none() && self.start.elapsed() >= PROGRESS_NOTICE_DELAY
     }
 
     /// Returns what to tell about the apply: how it has ended, or that it still goes on. `None` if there is nothing new.
@@ -109,7 +109,7 @@ mod tests {
     fn one_that_takes_long_is_said_to_go_on() {
         let under_way = status([HEALTHY, (None, None)], RolloutState::Progressing);
         assert_eq!(followed(Duration::ZERO).news(&under_way), None);
-        let mut apply = followed(PATIENCE);
+        let mut apply = followed(PROGRESS_NOTICE_DELAY);
         assert!(apply.is_overdue());
         let news = apply.news(&under_way).unwrap();
         assert!(news.contains("still going on after") && news.contains("web: 1/2"), "{news}");

@@ -28,7 +28,7 @@ use crate::building::{BuildArguments, BuildFailure, BuildListener, Builds, Scope
 use crate::command_error::CommandError;
 use crate::paint::style;
 use crate::render::{self, LiveText};
-use crate::source::{Evaluated, Mistakes, Source};
+use crate::source::{Evaluated, SourceErrors, Source};
 
 /// The options of a dev cluster.
 #[derive(Debug, Clone)]
@@ -83,7 +83,7 @@ pub(crate) fn run(options: &Options) -> Result<u8, CommandError> {
         let file = options.source.path().to_path_buf();
         let cluster = DevCluster::new(layout.clone(), file, options.temporary, nix, notes)?;
         let mut session = Session { options, layout: &layout, cluster, noted, live: LiveText::new(Term::stdout()) };
-        let mut end = EndSignals::listen()?;
+        let mut end = ShutdownSignals::listen()?;
         let result = tokio::select! {
             result = session.run(evaluated, nodes) => result,
             () = end.received() => Ok(0),
@@ -118,11 +118,11 @@ pub(super) fn refuse_second(options: &Options) -> Result<(), CommandError> {
 }
 
 /// The signals that end a dev cluster: Ctrl-C, SIGTERM, and SIGHUP when the terminal is closed.
-struct EndSignals {
+struct ShutdownSignals {
     signals: [Signal; 3],
 }
 
-impl EndSignals {
+impl ShutdownSignals {
     fn listen() -> Result<Self, CommandError> {
         let [interrupt, terminate, hangup] = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
         Ok(Self { signals: [signal(interrupt)?, signal(terminate)?, signal(hangup)?] })
@@ -242,7 +242,7 @@ impl Session<'_> {
     }
 
     /// Evaluates the file and builds what it needs, and shows the progress of the builds.
-    async fn evaluate(&mut self) -> Result<Result<Evaluated, Mistakes>, CommandError> {
+    async fn evaluate(&mut self) -> Result<Result<Evaluated, SourceErrors>, CommandError> {
         let source = self.options.source.clone();
         let build = self.options.build.clone();
         let (lines, mut build_lines) = mpsc::unbounded_channel();
@@ -266,7 +266,7 @@ impl Session<'_> {
                 Ok(Builds { watched, .. }) => evaluated.files.extend(watched),
                 Err(BuildFailure { error, watched }) => {
                     let files = [evaluated.files, watched].concat();
-                    return Ok(Err(Mistakes { text: error.text(), count: 1, files }));
+                    return Ok(Err(SourceErrors { text: error.text(), count: 1, files }));
                 }
             }
             Ok::<_, CommandError>(Ok(evaluated))

@@ -175,7 +175,7 @@ pub async fn follow(
 
 /// A person's request about one rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Steering {
+pub enum RolloutRequest {
     /// Go back to the previous revision.
     Undo,
     /// Try a failed rollout again.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use icefield_spec::{Name, ReplicaIndex, ServiceName};
 
-use super::{Intent, KubernetesArgs, ManifestImport, OnArgs, Platform, SpecSource, Steering};
+use super::{Intent, KubernetesArgs, ManifestImport, OnArgs, Platform, SpecSource, RolloutRequest};
 use crate::cli::Cli;
 use crate::command_error::CommandError;
 
@@ -29,7 +29,7 @@ pub enum Task<'a> {
         /// The service whose rollout is changed.
         service: &'a ServiceName,
         /// The change.
-        steering: Steering,
+        steering: RolloutRequest,
         /// The timeout for following the rollout; `None` for `--no-wait`.
         timeout: Option<Duration>,
     },

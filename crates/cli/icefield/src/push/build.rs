@@ -13,7 +13,7 @@ use icefield_gitops::Sandbox;
 use icefield_nix::{Nix, NixConfig};
 use icefield_spec::{DeclarationName, Image, ImageReference, Run, Spec, StorePath};
 
-use super::worker::{BuildAnswer, BuildJob, BuildStep, CLOSURES, VARIABLES, units};
+use super::worker::{BuildResponse, BuildJob, BuildStep, CLOSURES, VARIABLES, units};
 use super::{Pipeline, open_packages};
 use crate::command_error::CommandError;
 use crate::connect::is_development;
@@ -64,7 +64,7 @@ impl Pipeline<'_> {
             scratch = session.new_path("scratch");
             answer = self.run(&job, commit.source.0, &session.folders.builds(team)?, &scratch)?;
         }
-        let BuildAnswer { spec, packages } = answer;
+        let BuildResponse { spec, packages } = answer;
         // This drops all bases, whose systems are taken over unchecked.
         let spec = if commit.declaration.is_some() { spec.into_workloads() } else { spec };
         // Otherwise the name of another team's package or closure would be enough to run it, and so to read it.
@@ -84,7 +84,7 @@ impl Pipeline<'_> {
         Ok(self.session.wait(send_from(&packages, self.client, paths, |_| {}))?)
     }
 
-    fn run(&self, job: &BuildJob, source: &Path, work: &Path, scratch: &Path) -> Result<BuildAnswer, CommandError> {
+    fn run(&self, job: &BuildJob, source: &Path, work: &Path, scratch: &Path) -> Result<BuildResponse, CommandError> {
         let (build, readable) = self.workshop.build.in_sandbox();
         let mut settings = self.workshop.sandbox.clone();
         settings.readable.extend(readable);
@@ -177,13 +177,13 @@ fn wanted_logins(spec: &mut Spec) -> Vec<RegistryLoginRequest> {
 }
 
 /// Reads the answer of a worker, and stores its packages, which may have `most` bytes together. Each is checked against its name.
-fn receive(output: &mut dyn Read, packages: &Packages, most: u64) -> io::Result<BuildAnswer> {
+fn receive(output: &mut dyn Read, packages: &Packages, most: u64) -> io::Result<BuildResponse> {
     let mut output = BufReader::new(output.take(most));
     let mut line = String::new();
     if output.by_ref().take(LARGEST_SPEC).read_line(&mut line)? == 0 {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
-    let answer: BuildAnswer = serde_json::from_str(&line).map_err(io::Error::other)?;
+    let answer: BuildResponse = serde_json::from_str(&line).map_err(io::Error::other)?;
     let mut part = vec![0; FilePart::LARGEST];
     for (path, size) in answer.packages.iter().flatten() {
         let name = path.base_name().parse().map_err(io::Error::other)?;

@@ -9,7 +9,7 @@ use icefield_gitops::{KeptRepository, Session};
 use icefield_spec::{DeclarationName, ServiceName};
 
 use super::rollout::{Waiting, addresses, withdrawal};
-use super::{Pipeline, Workshop};
+use super::{Pipeline, BuildSettings};
 use crate::command_error::CommandError;
 use crate::commands::logs::{self, LogsArgs};
 use crate::followed::Followed;
@@ -40,7 +40,7 @@ enum SshCommand {
 }
 
 /// Carries out a command, and returns the exit code.
-pub(super) fn run(session: &Session, workshop: &Workshop, words: &[String]) -> Result<u8, CommandError> {
+pub(super) fn run(session: &Session, workshop: &BuildSettings, words: &[String]) -> Result<u8, CommandError> {
     let command = match SshCommandLine::try_parse_from(words) {
         Ok(line) => line.command,
         Err(error) => {
@@ -93,7 +93,7 @@ fn status(session: &Session, only: Option<&DeclarationName>) -> Result<(), Comma
     }
 }
 
-fn rollback(session: &Session, workshop: &Workshop, name: &DeclarationName) -> Result<(), CommandError> {
+fn rollback(session: &Session, workshop: &BuildSettings, name: &DeclarationName) -> Result<(), CommandError> {
     // It goes on to its end without a reader.
     let say = |text: &str| drop(output::line(text.trim_end()));
     let mut kept =

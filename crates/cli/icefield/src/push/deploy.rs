@@ -7,7 +7,7 @@ use icefield_spec::{Bytes, Spec, StorePath};
 
 use super::build::Commit;
 use super::rollout::Waiting;
-use super::{Pipeline, Workshop, open_packages};
+use super::{Pipeline, BuildSettings, open_packages};
 use crate::command_error::CommandError;
 use crate::packages::send_from;
 use crate::paint::safe_for_terminal;
@@ -16,7 +16,7 @@ use crate::wanted::in_force;
 /// Deploys the branches of a push.
 pub(super) struct Deploys<'a> {
     pub(super) session: &'a Session,
-    pub(super) workshop: &'a Workshop,
+    pub(super) workshop: &'a BuildSettings,
 }
 
 impl Deployer for Deploys<'_> {

@@ -20,7 +20,7 @@ use crate::command_error::CommandError;
 
 /// The endpoint's settings for builds.
 #[derive(Debug)]
-pub(crate) struct Workshop {
+pub(crate) struct BuildSettings {
     /// The settings of sandboxes.
     pub(crate) sandbox: SandboxSettings,
     /// The store, the cache and the key for results.
@@ -31,7 +31,7 @@ pub(crate) struct Workshop {
 #[derive(Clone, Copy)]
 struct Pipeline<'a> {
     session: &'a Session,
-    workshop: &'a Workshop,
+    workshop: &'a BuildSettings,
     /// A client with the rights of the user who is responsible for it.
     client: &'a Client,
     /// The lease that keeps others from changing the declaration meanwhile.
@@ -41,7 +41,7 @@ struct Pipeline<'a> {
 }
 
 /// Carries out the task of a session, and returns the exit code.
-pub(crate) fn run(session: &Session, workshop: &Workshop) -> Result<u8, CommandError> {
+pub(crate) fn run(session: &Session, workshop: &BuildSettings) -> Result<u8, CommandError> {
     match &session.ticket.task {
         Task::Git(request) => Ok(serve_git(session, request, &deploy::Deploys { session, workshop })),
         Task::Command(words) => commands::run(session, workshop, words),

@@ -18,7 +18,7 @@ use super::build::Commit;
 use super::recommended::recommended;
 use super::rollout::Waiting;
 use super::worker::units;
-use super::{Pipeline, Workshop};
+use super::{Pipeline, BuildSettings};
 use crate::command_error::CommandError;
 use crate::connect;
 
@@ -28,7 +28,7 @@ const FOR_GOOD: u32 = u32::MAX;
 /// Carries out the round that the endpoint has claimed, and reports it.
 pub(super) fn run(
     session: &Session,
-    workshop: &Workshop,
+    workshop: &BuildSettings,
     declaration: Option<&DeclarationName>,
     turn: u64,
 ) -> Result<(), CommandError> {

@@ -1,4 +1,4 @@
-//! The part of a build that runs in the sandbox. It reads a [`BuildJob`], and writes a [`BuildAnswer`] as a line of JSON, followed
+//! The part of a build that runs in the sandbox. It reads a [`BuildJob`], and writes a [`BuildResponse`] as a line of JSON, followed
 //! by the packages that it names. Everything for people goes to standard error.
 
 use std::collections::BTreeMap;
@@ -43,7 +43,7 @@ pub(super) enum BuildStep {
 
 /// The result of a step. The endpoint trusts nothing in it.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct BuildAnswer {
+pub(super) struct BuildResponse {
     pub(super) spec: Spec,
     /// The packages that follow, each with its size in bytes; `None` if the spec needs the second step.
     pub(super) packages: Option<Vec<(StorePath, u64)>>,
@@ -85,7 +85,7 @@ fn answer(BuildJob { folder, policy, step }: BuildJob, mut build: BuildArguments
                 spec.bases.values_mut().for_each(|base| *base = Base { unmanaged: true, ..Base::default() });
             }
             if is_needed(&spec, true) || units(&mut spec).any(|(_, unit)| needs_network(&unit.run)) {
-                return write(&BuildAnswer { spec, packages: None });
+                return write(&BuildResponse { spec, packages: None });
             }
             spec
         }
@@ -108,13 +108,13 @@ fn answer(BuildJob { folder, policy, step }: BuildJob, mut build: BuildArguments
         let name = path.base_name().parse().map_err(io::Error::other)?;
         files.extend(packed.open_nar(&name)?.map(|(file, size)| (path.clone(), file, size)));
     }
-    write(&BuildAnswer { packages: Some(files.iter().map(|(path, _, size)| (path.clone(), *size)).collect()), spec })?;
+    write(&BuildResponse { packages: Some(files.iter().map(|(path, _, size)| (path.clone(), *size)).collect()), spec })?;
     let mut output = io::stdout().lock();
     files.into_iter().try_for_each(|(_, mut file, _)| io::copy(&mut file, &mut output).map(drop))?;
     Ok(output.flush()?)
 }
 
-fn write(answer: &BuildAnswer) -> Result<(), CommandError> {
+fn write(answer: &BuildResponse) -> Result<(), CommandError> {
     Ok(writeln!(io::stdout(), "{}", serde_json::to_string(answer).map_err(io::Error::other)?)?)
 }
 

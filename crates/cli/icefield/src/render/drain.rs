@@ -1,4 +1,4 @@
-use icefield_api::{Bond, DrainFate, DrainReport, DrainWait, DrainedReplica};
+use icefield_api::{PinReason, DrainOutcome, DrainReport, DrainWait, DrainedReplica};
 use icefield_placement::Exclusion;
 use icefield_spec::Name;
 
@@ -18,10 +18,10 @@ pub(crate) fn drain(report: &DrainReport) -> String {
     let mut table = Table::new(["", "REPLICA", "WHAT HAPPENS"]);
     for row in report.replicas.iter().take(LISTED) {
         let sign = match &row.fate {
-            DrainFate::Moves { .. } => style("~").yellow(),
-            DrainFate::Stops { .. } => style("-").red(),
-            DrainFate::Stays { .. } => style("✗").red(),
-            DrainFate::Ends => style("…").yellow(),
+            DrainOutcome::Moves { .. } => style("~").yellow(),
+            DrainOutcome::Stops { .. } => style("-").red(),
+            DrainOutcome::Stays { .. } => style("✗").red(),
+            DrainOutcome::Ends => style("…").yellow(),
         };
         table.row([sign.to_string(), row.replica.to_string(), fate(&report.node, row)]);
     }
@@ -34,7 +34,7 @@ pub(crate) fn drain(report: &DrainReport) -> String {
     if more > 0 {
         text.push_str(&format!("  … and {more} more\n"));
     }
-    if report.replicas.iter().any(|row| matches!(row.fate, DrainFate::Stays { .. })) {
+    if report.replicas.iter().any(|row| matches!(row.fate, DrainOutcome::Stays { .. })) {
         let node = &report.node;
         text.push_str(&format!("{node} will not be empty until all can leave; those to be stopped run until then.\n"));
     }
@@ -52,9 +52,9 @@ pub(crate) fn drain_left(report: &DrainReport) -> Vec<String> {
         names.push(format!("… {} more", replicas.len() - NAMED));
     }
     let kept = replicas.iter().filter(|row| match &row.fate {
-        DrainFate::Moves { waits_for, .. } => waits_for.is_some(),
-        DrainFate::Stops { .. } => false,
-        DrainFate::Stays { .. } | DrainFate::Ends => true,
+        DrainOutcome::Moves { waits_for, .. } => waits_for.is_some(),
+        DrainOutcome::Stops { .. } => false,
+        DrainOutcome::Stays { .. } | DrainOutcome::Ends => true,
     });
     let mut lines = vec![format!("{} left: {}", count(replicas.len() as u64, "replica"), names.join(", "))];
     lines.extend(kept.take(NAMED).map(|row| format!("{} {}", row.replica, fate(&report.node, row))));
@@ -65,7 +65,7 @@ pub(crate) fn drain_left(report: &DrainReport) -> Vec<String> {
 fn fate(node: &Name, row: &DrainedReplica) -> String {
     let service = &row.replica.service;
     match &row.fate {
-        DrainFate::Moves { to, stops_first, waits_for } => {
+        DrainOutcome::Moves { to, stops_first, waits_for } => {
             let first = if *stops_first { "; it is stopped first, because it must not run twice" } else { "" };
             let wait = match waits_for {
                 None => String::new(),
@@ -74,16 +74,16 @@ fn fate(node: &Name, row: &DrainedReplica) -> String {
             };
             format!("moves to {to}{wait}{first}")
         }
-        DrainFate::Stops { because: Bond::Volumes } => {
+        DrainOutcome::Stops { because: PinReason::Volumes } => {
             format!("will be down until `icefield node uncordon {node}`: its volumes are on {node}")
         }
-        DrainFate::Stops { because: Bond::Daemon } => "stops: it is a daemon's replica for this node".to_owned(),
-        DrainFate::Stays { obstacles } if obstacles.is_empty() => "cannot leave: there is no other node".to_owned(),
-        DrainFate::Stays { obstacles } => {
+        DrainOutcome::Stops { because: PinReason::Daemon } => "stops: it is a daemon's replica for this node".to_owned(),
+        DrainOutcome::Stays { obstacles } if obstacles.is_empty() => "cannot leave: there is no other node".to_owned(),
+        DrainOutcome::Stays { obstacles } => {
             let obstacles: Vec<String> = obstacles.iter().map(obstacle).collect();
             format!("cannot leave: {}", obstacles.join("; "))
         }
-        DrainFate::Ends => "runs to its end first".to_owned(),
+        DrainOutcome::Ends => "runs to its end first".to_owned(),
     }
 }
 
@@ -107,8 +107,8 @@ mod tests {
         text.parse().unwrap()
     }
 
-    fn report(replicas: Vec<(&str, DrainFate)>) -> DrainReport {
-        let row = |(replica, fate): (&str, DrainFate)| DrainedReplica { replica: replica.parse().unwrap(), fate };
+    fn report(replicas: Vec<(&str, DrainOutcome)>) -> DrainReport {
+        let row = |(replica, fate): (&str, DrainOutcome)| DrainedReplica { replica: replica.parse().unwrap(), fate };
         DrainReport {
             schema: 1,
             node: name("n1"),
@@ -120,7 +120,7 @@ mod tests {
     }
 
     fn all() -> DrainReport {
-        let moves = |to, stops_first, waits_for| DrainFate::Moves { to: name(to), stops_first, waits_for };
+        let moves = |to, stops_first, waits_for| DrainOutcome::Moves { to: name(to), stops_first, waits_for };
         let spread = Exclusion {
             rule: "spread node max 1".into(),
             nodes: 1,
@@ -129,11 +129,11 @@ mod tests {
         };
         let mut report = report(vec![
             ("biller/0", moves("n2", true, None)),
-            ("db/0", DrainFate::Stops { because: Bond::Volumes }),
-            ("log/2", DrainFate::Stops { because: Bond::Daemon }),
-            ("migrate/7", DrainFate::Ends),
-            ("one/0", DrainFate::Stays { obstacles: Vec::new() }),
-            ("web/0", DrainFate::Stays { obstacles: vec![spread] }),
+            ("db/0", DrainOutcome::Stops { because: PinReason::Volumes }),
+            ("log/2", DrainOutcome::Stops { because: PinReason::Daemon }),
+            ("migrate/7", DrainOutcome::Ends),
+            ("one/0", DrainOutcome::Stays { obstacles: Vec::new() }),
+            ("web/0", DrainOutcome::Stays { obstacles: vec![spread] }),
             ("web/1", moves("n3", false, Some(DrainWait::Health))),
         ]);
         report.others = vec![ReplicaMove { replica: "api/0".parse().unwrap(), from: name("n2"), to: name("n3") }];
@@ -150,7 +150,7 @@ mod tests {
     fn says_what_is_left_and_what_keeps_it() {
         assert_snapshot!(drain_left(&all()).join("\n"));
         assert_snapshot!(drain_left(&report(Vec::new())).join("\n"), @"nothing left, but the node is still stopping what it had");
-        let many = (0..50).map(|index| (format!("web/{index}"), DrainFate::Stays { obstacles: Vec::new() }));
+        let many = (0..50).map(|index| (format!("web/{index}"), DrainOutcome::Stays { obstacles: Vec::new() }));
         let many: Vec<_> = many.collect();
         let lines = drain_left(&report(many.iter().map(|(name, fate)| (name.as_str(), fate.clone())).collect()));
         assert_eq!(lines.len(), 1 + NAMED);

@@ -1,4 +1,4 @@
-use icefield_api::{Condition, ConditionKind, LogSinkTrouble, NodeState, NodeStatus, SystemState};
+use icefield_api::{Condition, ConditionKind, LogSinkFailure, NodeState, NodeStatus, SystemState};
 
 use crate::paint::style;
 use crate::render::{Table, amount, conditions, count};
@@ -28,8 +28,8 @@ fn without_limits(nodes: &[NodeStatus]) -> Option<&str> {
 }
 
 /// Describes the trouble of a node with a log sink.
-fn log_sink(trouble: &LogSinkTrouble) -> Vec<String> {
-    let LogSinkTrouble { sink, failure, refused, refusal, lost } = trouble;
+fn log_sink(trouble: &LogSinkFailure) -> Vec<String> {
+    let LogSinkFailure { sink, failure, refused, refusal, lost } = trouble;
     let mut notes = Vec::new();
     notes.extend(failure.iter().map(|reason| format!("log sink {sink} gets nothing: {reason}")));
     if *refused > 0 {

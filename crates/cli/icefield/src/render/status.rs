@@ -93,7 +93,7 @@ pub(crate) fn services(services: &[ServiceStatus]) -> String {
             _ => format!("?/{}", service.desired),
         };
         scales.extend(service.scale.as_ref().map(|scale| match service.auto {
-            Some(_) => format!("{}: {}\n", service.name, icefield_api::Hindrance::Pinned),
+            Some(_) => format!("{}: {}\n", service.name, icefield_api::ScalingBlocker::Pinned),
             None => format!("{}\n", scaled(&service.name, scale)),
         }));
         let healthy = match service.healthy {

@@ -12,11 +12,11 @@ use icefield_api::operations::{
     UseVolumes,
 };
 use icefield_api::{
-    Alive, ApplyRequest, ApplyResponse, BaseHistory, BaseRolloutAnswer, DrainReport, EndpointChanges, EndpointMark,
-    Endpoints, Events, Heartbeat, HeartbeatReply, History, JobHistory, JobRunAnswer, JobRunRequest, Jobs, JoinAnswer,
-    JoinRequest, NodeAction, NodeHistory, NodeStatus, NoteAnswer, NoteRequest, PastGeneration, PlanReport,
-    RebalanceAnswer, RebalanceProposal, RebalanceRequest, RebalanceStart, RebalanceStop, RolloutAction, RolloutAnswer,
-    RolloutHistory, ScaleAnswer, ScaleRequest, ServerMove, Servers, ServiceEndpoints, ServiceExplanation, Status,
+    Alive, ApplyRequest, ApplyResponse, BaseHistory, BaseRolloutResponse, DrainReport, EndpointChanges, EndpointMark,
+    Endpoints, Events, Heartbeat, HeartbeatReply, History, JobHistory, JobRunResponse, JobRunRequest, Jobs, JoinResponse,
+    JoinRequest, NodeAction, NodeHistory, NodeStatus, NoteResponse, NoteRequest, PastGeneration, PlanReport,
+    RebalanceResponse, RebalanceProposal, RebalanceRequest, RebalanceStart, RebalanceStop, RolloutAction, RolloutResponse,
+    RolloutHistory, ScaleResponse, ScaleRequest, ServerMove, Servers, ServiceEndpoints, ServiceExplanation, Status,
     Usage, VolumeChoice, VolumeMovePreview, VolumeMoveRequest, VolumeOwner, VolumeRelease, VolumeRemoval, Volumes,
 };
 use icefield_plan::{Generation, GenerationNumber};
@@ -52,12 +52,12 @@ impl Client {
     }
 
     /// Starts to carry out a proposal.
-    pub async fn rebalance_start(&self, start: &RebalanceStart) -> Result<RebalanceAnswer, ClientError> {
+    pub async fn rebalance_start(&self, start: &RebalanceStart) -> Result<RebalanceResponse, ClientError> {
         self.call(StartRebalance, [], start).await
     }
 
     /// Stops the rebalancing that is under way.
-    pub async fn rebalance_stop(&self) -> Result<RebalanceAnswer, ClientError> {
+    pub async fn rebalance_stop(&self) -> Result<RebalanceResponse, ClientError> {
         self.call(StopRebalance, [], &RebalanceStop {}).await
     }
 
@@ -72,7 +72,7 @@ impl Client {
     }
 
     /// Runs a job now.
-    pub async fn run_job(&self, job: &ServiceName) -> Result<JobRunAnswer, ClientError> {
+    pub async fn run_job(&self, job: &ServiceName) -> Result<JobRunResponse, ClientError> {
         self.call(RunJob, [job], &JobRunRequest {}).await
     }
 
@@ -92,7 +92,7 @@ impl Client {
     }
 
     /// Adds a note to the events.
-    pub async fn note(&self, text: &str) -> Result<NoteAnswer, ClientError> {
+    pub async fn note(&self, text: &str) -> Result<NoteResponse, ClientError> {
         self.call(AddNote, [], &NoteRequest { text: text.to_owned() }).await
     }
 
@@ -107,12 +107,12 @@ impl Client {
     }
 
     /// Carries out an action on the rollout of `service`.
-    pub async fn rollout(&self, service: &ServiceName, action: RolloutAction) -> Result<RolloutAnswer, ClientError> {
+    pub async fn rollout(&self, service: &ServiceName, action: RolloutAction) -> Result<RolloutResponse, ClientError> {
         self.call(SteerRollout, [service], &action).await
     }
 
     /// Sets the number of replicas of `service` without changing the file.
-    pub async fn scale(&self, service: &ServiceName, request: &ScaleRequest) -> Result<ScaleAnswer, ClientError> {
+    pub async fn scale(&self, service: &ServiceName, request: &ScaleRequest) -> Result<ScaleResponse, ClientError> {
         self.call(ScaleService, [service], request).await
     }
 
@@ -122,7 +122,7 @@ impl Client {
     }
 
     /// Carries out an action on the rollout of `base`.
-    pub async fn base_rollout(&self, base: &Name, action: RolloutAction) -> Result<BaseRolloutAnswer, ClientError> {
+    pub async fn base_rollout(&self, base: &Name, action: RolloutAction) -> Result<BaseRolloutResponse, ClientError> {
         self.call(SteerBaseRollout, [base], &action).await
     }
 
@@ -213,7 +213,7 @@ impl Client {
     }
 
     /// Asks the cluster to add a server.
-    pub async fn join(&self, request: &JoinRequest) -> Result<JoinAnswer, ClientError> {
+    pub async fn join(&self, request: &JoinRequest) -> Result<JoinResponse, ClientError> {
         self.call(AddServer, [], request).await
     }
 

@@ -4,7 +4,7 @@ use std::pin::Pin;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use icefield_api::operations::{GetLogs, ListEndedLogs};
-use icefield_api::{EndedLogs, LogEntry};
+use icefield_api::{ArchivedLogs, LogEntry};
 use icefield_spec::{Name, ReplicaIndex, ServiceName, Timestamp};
 
 use super::{Client, ClientError};
@@ -71,7 +71,7 @@ impl Client {
     }
 
     /// Returns the logs of replicas of `service` that no longer run where they were.
-    pub async fn ended_logs(&self, service: &ServiceName) -> Result<EndedLogs, ClientError> {
+    pub async fn ended_logs(&self, service: &ServiceName) -> Result<ArchivedLogs, ClientError> {
         self.call(ListEndedLogs, [service], &()).await
     }
 }

@@ -2,7 +2,7 @@ use icefield_api::operations::{
     GetBackupKey, GetNodeSecrets, GetRegistryLogin, ListSecrets, RegisterServerKey, RemoveSecret, SetSecret,
 };
 use icefield_api::{
-    BackupKeyAnswer, BackupKeyRequest, Done, NodeSecrets, RegistryLogin, RegistryLoginRequest, SecretAnswer,
+    BackupKeyResponse, BackupKeyRequest, Done, NodeSecrets, RegistryLogin, RegistryLoginRequest, SecretResponse,
     SecretList, SecretRequest, ServerKeyRequest,
 };
 use icefield_spec::Name;
@@ -12,7 +12,7 @@ use super::{Client, ClientError};
 /// Requests for secrets.
 impl Client {
     /// Sets the value of a secret.
-    pub async fn set_secret(&self, request: &SecretRequest) -> Result<SecretAnswer, ClientError> {
+    pub async fn set_secret(&self, request: &SecretRequest) -> Result<SecretResponse, ClientError> {
         self.call(SetSecret, [], request).await
     }
 
@@ -60,7 +60,7 @@ impl Client {
     }
 
     /// Returns the key that opens the secrets of a backup, sealed.
-    pub async fn backup_key(&self, request: &BackupKeyRequest) -> Result<BackupKeyAnswer, ClientError> {
+    pub async fn backup_key(&self, request: &BackupKeyRequest) -> Result<BackupKeyResponse, ClientError> {
         self.call(GetBackupKey, [], request).await
     }
 }

@@ -5,8 +5,8 @@ use icefield_api::operations::{
     RenewCertificate, RevokeJoinToken, RevokeTokens, RotateCa, RotateToken,
 };
 use icefield_api::{
-    AdminTokenRequest, AuditLog, CaStatus, Done, EnrolAnswer, EnrolRequest, JoinTokenRequest, JoinTokens, RenewAnswer,
-    RenewRequest, RotateRequest, TrustAnswer, TrustRevisions, TypedOperation, UserTokenRequest, UserTokenRotation,
+    AdminTokenRequest, AuditLog, CaStatus, Done, EnrollResponse, EnrollRequest, JoinTokenRequest, JoinTokens, RenewResponse,
+    RenewRequest, RotateRequest, TrustResponse, TrustRevisions, TypedOperation, UserTokenRequest, UserTokenRotation,
     UserTokenStatus, UserTokens,
 };
 use icefield_pki::TokenId;
@@ -18,17 +18,17 @@ use crate::body::{TRUST, read_body};
 /// Requests for certificates, tokens and the audit log.
 impl Client {
     /// Returns the trusted authorities, the revoked certificates, and the servers.
-    pub async fn trust(&self) -> Result<TrustAnswer, ClientError> {
+    pub async fn trust(&self) -> Result<TrustResponse, ClientError> {
         self.call(GetTrust, [], &()).await
     }
 
     /// Asks for this machine's first certificate.
-    pub async fn enrol(&self, request: &EnrolRequest) -> Result<EnrolAnswer, ClientError> {
+    pub async fn enrol(&self, request: &EnrollRequest) -> Result<EnrollResponse, ClientError> {
         self.call(Enrol, [], request).await
     }
 
     /// Reports which authorities this machine trusts, and asks for its next certificate.
-    pub async fn renew(&self, request: &RenewRequest) -> Result<RenewAnswer, ClientError> {
+    pub async fn renew(&self, request: &RenewRequest) -> Result<RenewResponse, ClientError> {
         self.call(RenewCertificate, [], request).await
     }
 
@@ -119,8 +119,8 @@ impl Client {
             Ok(answer) => read_body(answer, TRUST).await,
             Err(error) => Err(error),
         };
-        let answer: Option<TrustAnswer> = body.ok().and_then(|body| serde_json::from_slice(&body).ok());
-        if let Some(TrustAnswer { bundle, revoked, .. }) = answer {
+        let answer: Option<TrustResponse> = body.ok().and_then(|body| serde_json::from_slice(&body).ok());
+        if let Some(TrustResponse { bundle, revoked, .. }) = answer {
             keyring.update(|content| {
                 content.bundle = bundle;
                 content.policy.revoked = revoked;

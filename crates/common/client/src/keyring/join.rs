@@ -2,7 +2,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use icefield_api::{EnrolAnswer, EnrolRequest};
+use icefield_api::{EnrollResponse, EnrollRequest};
 use icefield_fs::write_private;
 use icefield_pki::{Credential, Identity, JoinToken, KeyPair, PkiError, SigningRequest, joining_config};
 use icefield_spec::MachineFacts;
@@ -47,14 +47,14 @@ pub enum JoinError {
 
 /// The statements of a machine that joins about itself.
 #[derive(Debug, Clone)]
-pub struct Applicant {
+pub struct JoiningMachine {
     /// The identity that it asks for; `None` for the next free name of its token's pool.
     pub identity: Option<Identity>,
     /// Its properties.
     pub facts: Option<MachineFacts>,
 }
 
-impl From<Identity> for Applicant {
+impl From<Identity> for JoiningMachine {
     fn from(identity: Identity) -> Self {
         Self { identity: Some(identity), facts: None }
     }
@@ -71,7 +71,7 @@ pub async fn join(
     folder: &IdentityFolder,
     servers: &[String],
     token: &JoinToken,
-    Applicant { identity, facts }: Applicant,
+    JoiningMachine { identity, facts }: JoiningMachine,
 ) -> Result<KeyringContent, JoinError> {
     // A damaged identity must not keep the machine from joining.
     let former = folder.load().ok().flatten().and_then(|content| content.credential);
@@ -88,10 +88,10 @@ pub async fn join(
         None => begin(&path)?,
     };
     let http = Http::new(HttpOptions::default(), Some(joining_config(token.authority())));
-    let request = EnrolRequest { token: token.reveal(), request, identity, facts };
+    let request = EnrollRequest { token: token.reveal(), request, identity, facts };
     let answer = Client::over(http, servers.to_vec()).enrol(&request).await;
     let refused = |source| JoinError::Refused { servers: servers.to_vec(), source: Box::new(source) };
-    let EnrolAnswer { chain, bundle, .. } = answer.map_err(refused)?;
+    let EnrollResponse { chain, bundle, .. } = answer.map_err(refused)?;
     if !bundle.contains(token.authority()) {
         return Err(JoinError::Unpinned);
     }

@@ -19,10 +19,10 @@ use icefield_pki::{
 use parking_lot::{Mutex, RwLock};
 
 pub use self::folder::{IdentityError, IdentityFolder};
-pub use self::join::{Applicant, JoinError, join};
-pub use self::renewer::Keeper;
+pub use self::join::{JoiningMachine, JoinError, join};
+pub use self::renewer::CertRenewer;
 pub(crate) use self::survey::without_removed;
-pub use self::survey_result::{AskServers, ServerList, SurveyResult};
+pub use self::survey_result::{ServerDiscovery, ServerList, SurveyResult};
 use crate::{Http, HttpOptions};
 
 /// The trust settings and the certificate of this process. Both can be replaced while it runs. Clones share them.

@@ -13,7 +13,7 @@ use crate::Client;
 /// Keeps a machine's certificate and bundle up to date: renews the certificate in time, follows rotations of the
 /// authority, and reports to the cluster which bundle the machine has.
 #[derive(Debug)]
-pub struct Keeper {
+pub struct CertRenewer {
     /// The keyring to keep up to date.
     pub keyring: Keyring,
     /// The folder where it is stored.
@@ -25,9 +25,9 @@ pub struct Keeper {
 }
 
 /// The error of a failed renewal.
-type Failure = Box<dyn std::error::Error + Send + Sync>;
+type RenewalError = Box<dyn std::error::Error + Send + Sync>;
 
-impl Keeper {
+impl CertRenewer {
     /// The interval at which the keeper checks if a renewal is due.
     const LOOK: Duration = Duration::from_secs(60);
     /// The pause after the first failure, and the longest pause.
@@ -84,7 +84,7 @@ impl Keeper {
 
     /// Reports this machine's bundle, and stores the bundle and certificate from the answer. Returns the bundle that
     /// was reported; `None` after a renewal, because a new report must then show that the new certificate works.
-    async fn ask(&self, renew: bool) -> Result<Option<Revision>, Failure> {
+    async fn ask(&self, renew: bool) -> Result<Option<Revision>, RenewalError> {
         let content = self.keyring.content();
         let next = if renew { NextKey::of(&content)? } else { None };
         let request = next.as_ref().map(NextKey::request).transpose()?;

@@ -3,19 +3,19 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use icefield_api::operations::GetTrust;
-use icefield_api::{TrustAnswer, TypedOperation};
+use icefield_api::{TrustResponse, TypedOperation};
 use icefield_pki::rustls::ClientConfig;
 use icefield_pki::{ExpectedPeer, Fingerprint, Identity, SharedPolicy, client_config_with, explain, joining_config};
 use reqwest::Response;
 use reqwest::tls::TlsInfo;
 
 use super::Keyring;
-use super::survey_result::{AskServers, ServerList, SurveyResult, member_urls};
+use super::survey_result::{ServerDiscovery, ServerList, SurveyResult, member_urls};
 use crate::body::{TRUST, read_body};
 use crate::{Http, HttpOptions};
 
 /// The timeout for servers to answer a survey.
-const PATIENCE: Duration = Duration::from_secs(1);
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Keyring {
     /// Asks all known servers which servers the cluster has and which were removed. Remembers the former, and refuses
@@ -45,7 +45,7 @@ impl Keyring {
     }
 }
 
-impl AskServers for Keyring {
+impl ServerDiscovery for Keyring {
     /// The error if most servers have certificates that are not trusted here.
     type Error = reqwest::Error;
 
@@ -78,15 +78,15 @@ async fn ask_all(
     most: usize,
     is_settled: impl Fn(&[ServerList]) -> bool,
 ) -> Result<Vec<ServerList>, reqwest::Error> {
-    let options = HttpOptions { connect: PATIENCE, certificates: true, ..HttpOptions::default() };
+    let options = HttpOptions { connect: SURVEY_TIMEOUT, certificates: true, ..HttpOptions::default() };
     let http = Http::new(options, Some(tls)).client();
     let ask = async |server: &String| {
         // Each server answers from its own state. Otherwise all would forward the question to the leader.
-        let request = http.get(format!("{server}{}?stale=true", GetTrust::OPERATION.path)).timeout(PATIENCE);
+        let request = http.get(format!("{server}{}?stale=true", GetTrust::OPERATION.path)).timeout(SURVEY_TIMEOUT);
         let answer = request.send().await?.error_for_status()?;
         let name = sender(&answer);
         let body = read_body(answer, TRUST).await?;
-        let list = |TrustAnswer { servers, servers_as_of: as_of, revoked, .. }| ServerList {
+        let list = |TrustResponse { servers, servers_as_of: as_of, revoked, .. }| ServerList {
             from: server.clone(),
             name,
             servers,

@@ -22,7 +22,7 @@ pub struct ServerList {
 }
 
 /// The means to ask servers for the list of the cluster's servers: over HTTP, or through a simulated network.
-pub trait AskServers: Sync {
+pub trait ServerDiscovery: Sync {
     /// The error if no answer can be trusted.
     type Error: Display;
 
@@ -58,7 +58,7 @@ impl SurveyResult {
     ///
     /// # Errors
     /// No answer can be trusted.
-    pub async fn of_all<A: AskServers>(asked: &A, known: &[KnownServer], named: &[String]) -> Result<Self, A::Error> {
+    pub async fn of_all<A: ServerDiscovery>(asked: &A, known: &[KnownServer], named: &[String]) -> Result<Self, A::Error> {
         let urls = if known.is_empty() { named.to_vec() } else { KnownServer::urls(known, &[]) };
         // A server may be known at several addresses.
         let names: BTreeSet<&str> = known.iter().map(|server| &*server.name).collect();
@@ -70,7 +70,7 @@ impl SurveyResult {
     ///
     /// # Errors
     /// No answer can be trusted.
-    pub async fn of<A: AskServers>(asked: &A, known: &[String], others: &[String]) -> Result<Self, A::Error> {
+    pub async fn of<A: ServerDiscovery>(asked: &A, known: &[String], others: &[String]) -> Result<Self, A::Error> {
         Self::of_some(asked, known, known.len(), others).await
     }
 
@@ -78,7 +78,7 @@ impl SurveyResult {
     ///
     /// # Errors
     /// No answer can be trusted.
-    pub async fn of_some<A: AskServers>(
+    pub async fn of_some<A: ServerDiscovery>(
         asked: &A,
         known: &[String],
         count: usize,
@@ -268,7 +268,7 @@ mod tests {
     /// A false server that answers at every URL.
     struct FalseServer(Vec<KnownServer>);
 
-    impl AskServers for FalseServer {
+    impl ServerDiscovery for FalseServer {
         type Error = Infallible;
 
         async fn ask(&self, servers: &[String], _: usize) -> Result<Vec<ServerList>, Infallible> {
@@ -298,7 +298,7 @@ mod tests {
     /// Servers that answer at the first address of their name. All others are down.
     struct Answering(Vec<ServerList>);
 
-    impl AskServers for Answering {
+    impl ServerDiscovery for Answering {
         type Error = Infallible;
 
         async fn ask(&self, servers: &[String], _: usize) -> Result<Vec<ServerList>, Infallible> {

@@ -20,4 +20,4 @@ pub use overreach::{check_overreach, check_rollback, check_session};
 pub use scope::Scope;
 pub(crate) use scope::namespace_in;
 pub use secret_reads::{NewSecretRead, SecretReads};
-pub use throttle::RefusalThrottle;
+pub use throttle::RejectionThrottle;

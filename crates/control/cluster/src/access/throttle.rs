@@ -11,7 +11,7 @@ use crate::rate_limit::{Rate, RateLimit};
 /// authority's key can make them for any number of names. Within an allowance, each operation is limited too, so that a
 /// program that keeps asking for one thing does not hide that its bearer tried another.
 #[derive(Debug, Default)]
-pub struct RefusalThrottle {
+pub struct RejectionThrottle {
     callers: BTreeMap<String, Refused>,
 }
 
@@ -24,7 +24,7 @@ struct Refused {
     held_back: u64,
 }
 
-impl RefusalThrottle {
+impl RejectionThrottle {
     /// The limit on logged refusals of one caller: at most 1,440 a day, of the ten thousand entries that are kept.
     const ALL: Rate = Rate { burst: 20, refill: Millis::new(60_000) };
     /// The limit on logged refusals of one caller for one operation.
@@ -63,7 +63,7 @@ mod tests {
 
     #[test]
     fn lets_a_few_of_each_kind_through_and_counts_the_rest() {
-        let mut throttle = RefusalThrottle::default();
+        let mut throttle = RejectionThrottle::default();
         for _ in 0..3 {
             assert_eq!(throttle.admit("user anna", "backup", time(1_000)), Some(0));
         }
@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn nobody_hides_the_refusals_of_others() {
-        let mut throttle = RefusalThrottle::default();
+        let mut throttle = RejectionThrottle::default();
         let through = (0..1_000).filter(|at| throttle.admit("nobody", &format!("o{}", at % 50), time(1_000)).is_some());
         assert_eq!(through.count(), 20);
         let through =
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn certificates_for_any_number_of_names_share_an_allowance() {
-        let mut throttle = RefusalThrottle::default();
+        let mut throttle = RejectionThrottle::default();
         let through = (0..5_000).filter(|at| {
             let who = format!("nobody (claims to be node/n{at})");
             throttle.admit(&who, &format!("o{}", at % 50), time(1_000)).is_some()
@@ -99,10 +99,10 @@ mod tests {
 
     #[test]
     fn forgets_callers_that_have_been_quiet() {
-        let mut throttle = RefusalThrottle::default();
+        let mut throttle = RejectionThrottle::default();
         for at in 0..5_000 {
             throttle.admit(&format!("node n{at}"), "spec", time(at * 60_000));
         }
-        assert!(throttle.callers.len() <= RefusalThrottle::MAX_CALLERS, "{}", throttle.callers.len());
+        assert!(throttle.callers.len() <= RejectionThrottle::MAX_CALLERS, "{}", throttle.callers.len());
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use icefield_api::{FullDisk, Heartbeat, LogSinkTrouble, ReplicaState, SystemReport};
+use icefield_api::{FullDisk, Heartbeat, LogSinkFailure, ReplicaState, SystemReport};
 use icefield_pki::Authority;
 use proptest::prelude::*;
 use serde_json::Value;
@@ -33,7 +33,7 @@ fn whole() -> Heartbeat {
         disk: Some(FullDisk::new(5 << 20, "/data".as_ref())),
         foreign_ports: vec![20_000],
         killed: Vec::new(),
-        log_sinks: vec![LogSinkTrouble::none("central".parse().unwrap())],
+        log_sinks: vec![LogSinkFailure::none("central".parse().unwrap())],
         ended_logs: vec!["web/1".parse().unwrap()],
         boot: Some("1b4e28ba".into()),
         folder: Some([2_049, 17]),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use icefield_api::LogSinkTrouble;
+use icefield_api::LogSinkFailure;
 use icefield_spec::{Bytes, Name, ServiceName};
 
 use super::node_observation::NodeObservation;
@@ -10,8 +10,8 @@ use super::node_observation::NodeObservation;
 /// Returns the events that follow from the new troubles of `node`, each with its sink. `others` are the other nodes.
 pub(super) fn events<'o>(
     node: &Name,
-    before: &[LogSinkTrouble],
-    after: &[LogSinkTrouble],
+    before: &[LogSinkFailure],
+    after: &[LogSinkFailure],
     others: impl Iterator<Item = &'o NodeObservation> + Clone,
 ) -> Vec<(ServiceName, String)> {
     let mut events = Vec::new();
@@ -20,11 +20,11 @@ pub(super) fn events<'o>(
     }
     let sinks: BTreeSet<&ServiceName> = before.iter().chain(after).map(|trouble| &trouble.sink).collect();
     for sink in sinks {
-        let of = |all: &[LogSinkTrouble]| all.iter().find(|trouble| trouble.sink == *sink).cloned();
-        let none = || LogSinkTrouble::none(sink.clone());
+        let of = |all: &[LogSinkFailure]| all.iter().find(|trouble| trouble.sink == *sink).cloned();
+        let none = || LogSinkFailure::none(sink.clone());
         let was = of(before).unwrap_or_else(none);
         let is = of(after).unwrap_or_else(none);
-        let known = |test: fn(&LogSinkTrouble) -> bool| {
+        let known = |test: fn(&LogSinkFailure) -> bool| {
             let mut others = others.clone().flat_map(|other| &other.log_sinks);
             others.any(|trouble| trouble.sink == *sink && test(trouble))
         };

@@ -2,7 +2,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use icefield_api::{
-    AgentUrl, ClockReport, CopyState, FullDisk, Heartbeat, Line, LogSinkTrouble, ReplicaReport, SystemReport,
+    AgentUrl, ClockReport, CopyState, FullDisk, Heartbeat, Line, LogSinkFailure, ReplicaReport, SystemReport,
     VolumeCopy, VolumeInventory,
 };
 use icefield_placement::ReplicaId;
@@ -57,7 +57,7 @@ pub(crate) struct NodeObservation {
     /// The volumes that it copies from other nodes.
     pub(crate) copies: Vec<VolumeCopy>,
     /// The log sinks that do not get all of its output.
-    pub(crate) log_sinks: Vec<LogSinkTrouble>,
+    pub(crate) log_sinks: Vec<LogSinkFailure>,
     /// The last measurement of its clock.
     pub(crate) clock: Option<Arc<ClockReport>>,
     /// The parts per million by which its clock gains on its server's, if that endangers leases.

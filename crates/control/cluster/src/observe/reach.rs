@@ -7,7 +7,7 @@ use crate::State;
 
 /// The reason why a node cannot be reached as it says.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ReachRefusal {
+pub enum ReachRejection {
     /// A URL is without TLS.
     #[error("{0} is not secured, and the agents of this cluster are reached over https")]
     Plain(AgentUrl),
@@ -31,19 +31,19 @@ pub enum ReachRefusal {
 ///
 /// # Errors
 /// A URL is without TLS, or the address is declared for another node.
-pub fn check_reach(state: &State, node: &Name, heartbeat: &mut Heartbeat, from: &str) -> Result<(), ReachRefusal> {
+pub fn check_reach(state: &State, node: &Name, heartbeat: &mut Heartbeat, from: &str) -> Result<(), ReachRejection> {
     if state.trust.is_empty() {
         return Ok(());
     }
     if let Some(plain) = heartbeat.api.iter().chain(&heartbeat.cache).find(|url| !url.is_secure()) {
-        return Err(ReachRefusal::Plain(plain.clone()));
+        return Err(ReachRejection::Plain(plain.clone()));
     }
     let is_new = state.nodes.get(node).is_none_or(|record| record.address != *heartbeat.address);
     if is_new && let Some(other) = declared_for(state, node, &heartbeat.address) {
         let node = node.clone();
         let address = heartbeat.address.clone();
         let other = other.clone();
-        return Err(ReachRefusal::ForeignAddress { node, address, other });
+        return Err(ReachRejection::ForeignAddress { node, address, other });
     }
     let from = from.parse().ok().map(|ip: IpAddr| Host::from(ip.to_canonical()));
     let address = heartbeat.address.clone();

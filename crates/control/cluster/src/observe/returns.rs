@@ -5,7 +5,7 @@ use icefield_spec::{Millis, Timestamp};
 /// After a power cut, servers take a large fleet back at the rate that they can bear. The nodes that wait for their turn are
 /// silent, but not dead.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Returns {
+pub(crate) struct ReconnectRate {
     /// The beginning of the present count, and the number of nodes that have returned since.
     counted: (Timestamp, usize),
     /// The first and the last time at which the count was reached without a break.
@@ -14,7 +14,7 @@ pub(crate) struct Returns {
     registered: Option<usize>,
 }
 
-impl Returns {
+impl ReconnectRate {
     /// The time within which nodes count as returning together. It is longer than an agent waits between attempts.
     const WINDOW: Millis = Millis::new(30_000);
     /// The longest time for which returning nodes keep others from being lost.
@@ -50,7 +50,7 @@ mod tests {
 
     #[test]
     fn a_rush_needs_many_nodes_and_ends_after_a_pause_or_five_minutes() {
-        let mut returns = Returns::default();
+        let mut returns = ReconnectRate::default();
         let at = |seconds: u64| Timestamp::from_millis(1_000_000 + seconds * 1_000);
         returns.add(499, 50_000, at(0));
         assert!(!returns.is_rush());

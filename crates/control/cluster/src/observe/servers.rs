@@ -8,13 +8,13 @@ use icefield_spec::{Name, Timestamp};
 
 use super::budget::Budget;
 use super::observations::Observations;
-use crate::state::Troubles;
+use crate::state::NodeConditions;
 
 /// The servers as the leader sees them, and the problems of all machines.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ServerObservations {
     servers: BTreeMap<Name, ServerObservation>,
-    troubles: Troubles,
+    troubles: NodeConditions,
     /// The budgets for recording troubles of servers; those of nodes are charged to the nodes.
     budgets: BTreeMap<Name, Budget>,
 }
@@ -35,11 +35,11 @@ pub(crate) struct ServerObservation {
 impl ServerObservation {
     /// The number of unanswered questions after which a server counts as silent. A restart takes less. They are counted
     /// and not timed, because the asking server may itself have been suspended.
-    const PATIENCE: u32 = 5;
+    const MAX_MISSED_PROBES: u32 = 5;
 
     /// Returns the time since when the server has been silent; `None` if it is not.
     pub(crate) fn silent_since(&self) -> Option<Timestamp> {
-        self.unanswered.filter(|(_, times)| *times >= Self::PATIENCE).map(|(since, _)| since)
+        self.unanswered.filter(|(_, times)| *times >= Self::MAX_MISSED_PROBES).map(|(since, _)| since)
     }
 
     /// Returns true if the server answered the last question.
@@ -82,12 +82,12 @@ impl Observations {
     }
 
     /// Returns the troubles of all machines, as last judged.
-    pub fn troubles(&self) -> &Troubles {
+    pub fn troubles(&self) -> &NodeConditions {
         &self.watch.troubles
     }
 
     /// Stores the current troubles of all machines.
-    pub(crate) fn set_troubles(&mut self, troubles: Troubles, now: Timestamp) {
+    pub(crate) fn set_troubles(&mut self, troubles: NodeConditions, now: Timestamp) {
         if self.watch.troubles != troubles {
             self.watch.troubles = troubles;
             self.bump_index(now);

@@ -4,14 +4,14 @@ use icefield_pki::Identity;
 use icefield_spec::Name;
 use imbl::OrdMap;
 
-use crate::state::{Enrolment, NodeRecord};
+use crate::state::{Enrollment, NodeRecord};
 use crate::{State, changed_keys};
 
 /// Finds the nodes that placement has to look at again, in time that follows the changes and not the size of the fleet.
 #[derive(Debug, Default)]
 pub(super) struct ChangedNodes {
     nodes: OrdMap<Name, NodeRecord>,
-    enrolled: OrdMap<Identity, Enrolment>,
+    enrolled: OrdMap<Identity, Enrollment>,
     /// The nodes that had a risk, a reservation or a trouble, or were named by the caller.
     unusual: BTreeSet<Name>,
 }

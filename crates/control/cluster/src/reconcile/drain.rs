@@ -1,6 +1,6 @@
 use std::collections::BTreeSet;
 
-use icefield_api::{Bond, StateVersion};
+use icefield_api::{PinReason, StateVersion};
 use icefield_placement::{Change, ChangeKind, ReplicaId};
 use icefield_spec::{Name, Timestamp};
 
@@ -45,9 +45,9 @@ pub(super) fn due(
 
 /// Returns the reason for which `replica` cannot leave its node. There is none if it can run elsewhere, or if it is an
 /// attempt of a job, which runs to its end.
-pub(super) fn bond(state: &State, replica: &ReplicaId) -> Option<Bond> {
+pub(super) fn bond(state: &State, replica: &ReplicaId) -> Option<PinReason> {
     let service = state.spec.as_deref()?.services.get(&replica.service)?;
-    if service.daemon { Some(Bond::Daemon) } else { state.pinned_to(replica).map(|_| Bond::Volumes) }
+    if service.daemon { Some(PinReason::Daemon) } else { state.pinned_to(replica).map(|_| PinReason::Volumes) }
 }
 
 /// Returns the removals of the replicas on `node` that cannot run elsewhere, when no others are left.
@@ -58,7 +58,7 @@ fn bound(state: &State, node: &Name) -> Vec<Change> {
     }
     let waits = |replica: &ReplicaId| {
         let rollout = state.services.get(&replica.service).map(|record| &record.rollout);
-        bond(state, replica) == Some(Bond::Volumes)
+        bond(state, replica) == Some(PinReason::Volumes)
             && rollout.is_some_and(|rollout| rollout.is_under_way() && !rollout.rests())
     };
     on_it()

@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use icefield_api::{DrainFate, DrainWait, DrainedReplica, ReplicaMove};
+use icefield_api::{DrainOutcome, DrainWait, DrainedReplica, ReplicaMove};
 use icefield_placement::{Acceptance, Change, ChangeKind, Engine, Host, ReplicaId};
 use icefield_spec::{Name, ServiceName, Timestamp};
 
@@ -42,20 +42,20 @@ pub(crate) fn preview_drain(
     }
     let mut fate = |replica: &ReplicaId| {
         if let Some(because) = bond(state, replica) {
-            return DrainFate::Stops { because };
+            return DrainOutcome::Stops { because };
         }
         let is_service = state.spec.as_deref().is_some_and(|spec| spec.services.contains_key(&replica.service));
         if !is_service {
-            return DrainFate::Ends;
+            return DrainOutcome::Ends;
         }
         match goals.remove(replica) {
             Some(to) => {
                 let waits_for = (!possible.has(replica)).then(|| wait(state, &replica.service));
-                DrainFate::Moves { to, stops_first: state.is_singleton(replica), waits_for }
+                DrainOutcome::Moves { to, stops_first: state.is_singleton(replica), waits_for }
             }
             None => {
                 let explained = engine.explain(replica);
-                DrainFate::Stays { obstacles: explained.map(|explained| explained.excluded).unwrap_or_default() }
+                DrainOutcome::Stays { obstacles: explained.map(|explained| explained.excluded).unwrap_or_default() }
             }
         }
     };

@@ -21,7 +21,7 @@ pub(super) fn judge(state: &State, seen: &mut Observations, config: &Config, now
     seen.follow_reachability(state);
     // Nodes that fail at the same moment were last heard of up to one interval apart.
     let config = &Config { together: config.together.max(seen.pace), ..*config };
-    let silent = SilentNodes::new(state, seen, config, now);
+    let silent = UnreachableNodes::new(state, seen, config, now);
     let is_silent = |node: &Name| silent.nodes.binary_search_by(|one| one.node.cmp(node)).is_ok();
     let is_back = |node: &&Name| !is_silent(node) && state.nodes.get(*node).is_some_and(|record| !record.lost);
     let returned = seen.health().suspects.iter().filter(is_back).count();
@@ -72,22 +72,22 @@ pub fn every(seen: &Observations, config: &Config) -> Millis {
 }
 
 /// A silent node that is not lost yet.
-struct SilentNode<'a> {
+struct UnreachableNode<'a> {
     node: &'a Name,
     silence: Millis,
     lease: Millis,
     leaving: bool,
 }
 
-impl SilentNode<'_> {
+impl UnreachableNode<'_> {
     fn is_expired(&self) -> bool {
         self.silence >= self.lease
     }
 }
 
 /// All silent nodes.
-struct SilentNodes<'a> {
-    nodes: Vec<SilentNode<'a>>,
+struct UnreachableNodes<'a> {
+    nodes: Vec<UnreachableNode<'a>>,
     /// The silences of these nodes, and of nodes that were lost together with them, in rising order.
     silences: Vec<Millis>,
     /// The number of nodes, without those that were lost earlier.
@@ -96,7 +96,7 @@ struct SilentNodes<'a> {
     flapping: BTreeMap<Name, Timestamp>,
 }
 
-impl<'a> SilentNodes<'a> {
+impl<'a> UnreachableNodes<'a> {
     fn new(state: &'a State, seen: &Observations, config: &Config, now: Timestamp) -> Self {
         let common = common(seen, config, now);
         let every = every(seen, config);
@@ -127,7 +127,7 @@ impl<'a> SilentNodes<'a> {
             let is_unreachable =
                 seen.reachability.is_unreachable(node) || observed.is_none() && state.unreachable.contains_key(node);
             if leaving || returning || is_unreachable || silence >= Config::suspect_after(lease) {
-                silent.nodes.push(SilentNode { node, silence, lease, leaving });
+                silent.nodes.push(UnreachableNode { node, silence, lease, leaving });
                 // A silence that was announced does not point to the network.
                 let is_announced = leaving || returning && silence < lease;
                 silent.silences.extend((!is_announced).then_some(silence));
@@ -144,7 +144,7 @@ impl<'a> SilentNodes<'a> {
     }
 
     /// Returns the number of nodes that went silent together with `one`, including itself.
-    fn together(&self, one: &SilentNode<'_>, config: &Config) -> usize {
+    fn together(&self, one: &UnreachableNode<'_>, config: &Config) -> usize {
         let within = config.together;
         let first = self.silences.partition_point(|silence| *silence + within < one.silence);
         let last = self.silences.partition_point(|silence| *silence <= one.silence + within);
@@ -154,7 +154,7 @@ impl<'a> SilentNodes<'a> {
 
 /// Declares the next batch of held nodes lost, if it is due. Batches have a limited size, and there is a pause between
 /// them.
-fn declare_lost(health: &mut Health, silent: &SilentNodes<'_>, config: &Config, now: Timestamp, is_rush: bool) {
+fn declare_lost(health: &mut Health, silent: &UnreachableNodes<'_>, config: &Config, now: Timestamp, is_rush: bool) {
     let hold_for = config.hold_for;
     let next = health.last_batch.map_or(Timestamp::EPOCH, |batch| batch + config.hold_step);
     if now >= next && !is_rush {

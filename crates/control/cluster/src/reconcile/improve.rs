@@ -11,7 +11,7 @@ use super::demands::Demands;
 use super::desired_replicas::DesiredReplicas;
 use super::fitting::{Displaced, fitting};
 use super::host::UnjoinedNodes;
-use super::outlook::{Outlook, Placeholders};
+use super::outlook::{Forecasts, Placeholders};
 use super::placing::engine;
 use crate::State;
 use crate::state::Reservations;
@@ -21,7 +21,7 @@ pub struct Search<'a> {
     /// The solvers, which run side by side.
     pub solvers: &'a [&'a dyn Solver],
     /// The measured use and the expected load.
-    pub outlook: &'a Outlook,
+    pub outlook: &'a Forecasts,
     /// The most replicas that may move. The default is a tenth of the placed replicas, and at least 10.
     pub moves: Option<u32>,
     /// The number of threads.
@@ -34,7 +34,7 @@ pub struct Search<'a> {
 
 /// The reason why no better layout can be searched for now.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum SearchRefusal {
+pub enum SearchRejection {
     /// Nothing is declared.
     #[error("no spec has been applied yet, so there is nothing to lay out better")]
     NoSpec,
@@ -64,7 +64,7 @@ pub enum SearchRefusal {
 ///
 /// # Errors
 /// The state does not allow a rebalancing now.
-pub fn propose(state: &State, search: &Search<'_>) -> Result<RebalanceProposal, SearchRefusal> {
+pub fn propose(state: &State, search: &Search<'_>) -> Result<RebalanceProposal, SearchRejection> {
     ensure_settled(state)?;
     let state = &without_reservations(state);
     let proposal = search_with(state, search, search.outlook, None);
@@ -72,7 +72,7 @@ pub fn propose(state: &State, search: &Search<'_>) -> Result<RebalanceProposal, 
         return Ok(proposal);
     }
     // The moves keep a rule only together with replicas that do not exist yet. The time is spent, so this search is short.
-    let outlook = Outlook { expected: BTreeMap::new(), ..search.outlook.clone() };
+    let outlook = Forecasts { expected: BTreeMap::new(), ..search.outlook.clone() };
     let unreserved = proposal.unreserved + proposal.reservations.len() as u32;
     Ok(RebalanceProposal {
         unreserved,
@@ -81,18 +81,18 @@ pub fn propose(state: &State, search: &Search<'_>) -> Result<RebalanceProposal, 
 }
 
 /// Checks that nothing else is about to move replicas.
-fn ensure_settled(state: &State) -> Result<(), SearchRefusal> {
+fn ensure_settled(state: &State) -> Result<(), SearchRejection> {
     if state.spec.is_none() {
-        return Err(SearchRefusal::NoSpec);
+        return Err(SearchRejection::NoSpec);
     }
     if let Some((name, _)) = state.services.iter().find(|(_, record)| record.rollout.is_under_way()) {
-        return Err(SearchRefusal::Rollout(name.clone()));
+        return Err(SearchRejection::Rollout(name.clone()));
     }
     if let Some(rebalance) = &state.rebalance {
-        return Err(SearchRefusal::Rebalancing { left: rebalance.left.len(), moves: rebalance.moves });
+        return Err(SearchRejection::Rebalancing { left: rebalance.left.len(), moves: rebalance.moves });
     }
     if !engine(state, UnjoinedNodes::Absent).solve().changes.is_empty() {
-        return Err(SearchRefusal::Placing);
+        return Err(SearchRejection::Placing);
     }
     Ok(())
 }
@@ -102,7 +102,7 @@ fn without_reservations(state: &State) -> State {
     State { reservations: Reservations::default(), ..state.clone() }
 }
 
-fn search_with(state: &State, search: &Search<'_>, outlook: &Outlook, steps: Option<u64>) -> RebalanceProposal {
+fn search_with(state: &State, search: &Search<'_>, outlook: &Forecasts, steps: Option<u64>) -> RebalanceProposal {
     let (mut engine, placeholders) = engine_with(state, outlook);
     let moves = search.moves.unwrap_or_else(|| default_moves(state));
     let effort = Effort {
@@ -126,7 +126,7 @@ fn search_with(state: &State, search: &Search<'_>, outlook: &Outlook, steps: Opt
 
 fn to_proposal(
     state: &State,
-    outlook: &Outlook,
+    outlook: &Forecasts,
     placeholders: &Placeholders,
     improvement: Improvement,
     solvers: Vec<SolverOutcome>,
@@ -169,7 +169,7 @@ fn credit(before: f64, solvers: &[SolverOutcome]) -> Option<String> {
 }
 
 /// Creates an engine that also knows the outlook.
-fn engine_with(state: &State, outlook: &Outlook) -> (Engine, Placeholders) {
+fn engine_with(state: &State, outlook: &Forecasts) -> (Engine, Placeholders) {
     let mut engine = engine(state, UnjoinedNodes::Absent);
     let mut placeholders = Placeholders::default();
     let Some(spec) = state.spec.as_deref() else { return (engine, placeholders) };

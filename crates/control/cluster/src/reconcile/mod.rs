@@ -55,9 +55,9 @@ pub use config::Config;
 pub use fitting::Displaced;
 pub use health::{every, lease};
 pub use holders::promise;
-pub use improve::{LayoutError, Search, SearchRefusal, check, export_problem, propose, propose_layout};
+pub use improve::{LayoutError, Search, SearchRejection, check, export_problem, propose, propose_layout};
 pub use offline::place_offline;
-pub use outlook::Outlook;
+pub use outlook::Forecasts;
 pub use reconciler::{PlacementInputs, Reconciler, reconcile};
 pub use recovery::{Difference, differences};
 

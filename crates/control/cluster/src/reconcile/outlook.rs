@@ -22,7 +22,7 @@ const OVERLOAD: Weight = Weight { factor: 100_000_000, shift: 0 };
 
 /// The facts that only the leader's history knows.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Outlook {
+pub struct Forecasts {
     /// The mean use of processors by one replica of each service.
     pub usage: BTreeMap<ServiceName, Cpu>,
     /// The number of further replicas that each service is expected to need before [`Self::until`].
@@ -35,7 +35,7 @@ pub struct Outlook {
 #[derive(Debug, Default)]
 pub(super) struct Placeholders(BTreeMap<ReplicaId, Size>);
 
-impl Outlook {
+impl Forecasts {
     /// Makes it a cost in `engine` that a node's replicas use nearly all of its processors, whatever they have declared.
     pub(super) fn price_usage(&self, engine: &mut Engine, state: &State, spec: &Spec) {
         if self.usage.is_empty() {

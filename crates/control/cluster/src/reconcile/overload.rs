@@ -13,14 +13,14 @@ use crate::observe::{ExpectedLoads, Observations};
 use crate::{Command, State};
 
 /// Alternative moves, decided from one basis of the state, its suspect nodes, the loads of one time, and the moves so far.
-pub(super) type ReliefMoves = PendingMoves<(StateVersion, BTreeSet<Name>, Timestamp, usize)>;
+pub(super) type OverloadMoves = PendingMoves<(StateVersion, BTreeSet<Name>, Timestamp, usize)>;
 
 /// Returns the command with the best move that the rules of a rollout allow now, unless the day's moves are used up.
 pub(super) fn due(
     state: &State,
     seen: &Observations,
     planner: &mut IncrementalPlanner,
-    moves: &mut ReliefMoves,
+    moves: &mut OverloadMoves,
     now: Timestamp,
 ) -> Option<Command> {
     let loads = Some(&seen.loads).filter(|loads| now < loads.until)?;

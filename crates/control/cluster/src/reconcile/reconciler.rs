@@ -67,7 +67,7 @@ pub struct Reconciler {
     /// The moves away from nodes with a high risk.
     escaping: DrainMoves,
     /// The moves away from nodes that may run short of CPU, and the one of them that the last decision has made.
-    relieving: overload::ReliefMoves,
+    relieving: overload::OverloadMoves,
     relief: Option<(ReplicaId, Name)>,
     /// The turns of interrupted pushes for which the way back was proposed.
     undone: BTreeSet<u64>,

@@ -1,4 +1,4 @@
-use icefield_api::{ReplicaState, TroubleKind};
+use icefield_api::{ReplicaState, NodeConditionKind};
 use icefield_pki::Identity;
 use icefield_placement::{Change, ChangeKind, ReplicaId};
 use icefield_spec::{Millis, Name, Timestamp};
@@ -7,7 +7,7 @@ use crate::observe::Observations;
 use crate::{Command, State};
 
 /// The time that a replica has to start on a node with a full disk before it goes elsewhere.
-const PATIENCE: Millis = Millis::new(5_000);
+const START_TIMEOUT: Millis = Millis::new(5_000);
 
 /// Takes replicas off nodes with a full disk if they do not run there. They were placed before the disk was known to be
 /// full, or have ended since, and cannot start without space.
@@ -15,7 +15,7 @@ const PATIENCE: Millis = Millis::new(5_000);
 /// Replicas that cannot run elsewhere stay: those with a volume on the node, and those of daemons. So do attempts of
 /// jobs, which would count as failed.
 pub(super) fn due(state: &State, seen: &Observations, now: Timestamp) -> Option<Command> {
-    let full = state.troubles.all().iter().filter(|trouble| matches!(trouble.kind, TroubleKind::FullDisk(_)));
+    let full = state.troubles.all().iter().filter(|trouble| matches!(trouble.kind, NodeConditionKind::FullDisk(_)));
     let full = full.filter_map(|trouble| match &trouble.machine {
         Identity::Node(node) => Some(node),
         Identity::Server(_) => None,
@@ -54,8 +54,8 @@ fn waits(state: &State, seen: &Observations, node: &Name, replica: &ReplicaId, n
         Some(report) => {
             let has_none =
                 matches!(report.state, ReplicaState::Pending | ReplicaState::Starting | ReplicaState::Failed);
-            has_none && report.pid.is_none() && seen.age(node.as_str(), report, now) >= PATIENCE
+            has_none && report.pid.is_none() && seen.age(node.as_str(), report, now) >= START_TIMEOUT
         }
     };
-    is_idle && now - placed >= PATIENCE
+    is_idle && now - placed >= START_TIMEOUT
 }

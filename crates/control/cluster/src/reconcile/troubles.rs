@@ -1,11 +1,11 @@
 //! The troubles of servers and nodes that need an operator's attention.
 
-use icefield_api::{Trouble, TroubleKind};
+use icefield_api::{NodeCondition, NodeConditionKind};
 use icefield_pki::Identity;
 use icefield_spec::{Millis, Timestamp};
 
 use crate::observe::Observations;
-use crate::state::{Enrolment, TroubleStep, Troubles};
+use crate::state::{Enrollment, NodeConditionStep, NodeConditions};
 use crate::{Command, State};
 
 /// A certificate that has less than this left should have been renewed a week ago.
@@ -13,17 +13,17 @@ const NEAR_END: Millis = Millis::new(7 * 24 * 3_600_000);
 
 /// Finds the present troubles of all machines, and stores them in `seen`.
 pub(super) fn judge(state: &State, seen: &mut Observations, now: Timestamp) {
-    let mut found: Vec<(Identity, Timestamp, TroubleKind)> = Vec::new();
+    let mut found: Vec<(Identity, Timestamp, NodeConditionKind)> = Vec::new();
     for (server, observed) in seen.servers() {
-        let silent = observed.silent_since().map(|since| (since, TroubleKind::Silent));
-        let full = observed.disk.clone().map(|disk| (now, TroubleKind::FullDisk(disk)));
+        let silent = observed.silent_since().map(|since| (since, NodeConditionKind::Silent));
+        let full = observed.disk.clone().map(|disk| (now, NodeConditionKind::FullDisk(disk)));
         found.extend(
             silent.into_iter().chain(full).map(|(since, kind)| (Identity::Server(server.clone()), since, kind)),
         );
     }
     for (node, observed) in seen.nodes() {
-        let runaway = observed.runaway_ppm.map(|ppm| TroubleKind::RunawayClock { ppm });
-        for kind in observed.disk.clone().map(TroubleKind::FullDisk).into_iter().chain(runaway) {
+        let runaway = observed.runaway_ppm.map(|ppm| NodeConditionKind::RunawayClock { ppm });
+        for kind in observed.disk.clone().map(NodeConditionKind::FullDisk).into_iter().chain(runaway) {
             if state.nodes.get(node).is_some_and(|record| !record.removed) {
                 found.push((Identity::Node(node.clone()), now, kind));
             }
@@ -32,14 +32,14 @@ pub(super) fn judge(state: &State, seen: &mut Observations, now: Timestamp) {
     for (machine, enrolment) in &state.trust.enrolled {
         let ends = enrolment.ends();
         if ends - now < NEAR_END && !is_renewed(state, seen, machine, ends, now) {
-            found.push((machine.clone(), ends - NEAR_END, TroubleKind::OldCertificate { ends }));
+            found.push((machine.clone(), ends - NEAR_END, NodeConditionKind::OldCertificate { ends }));
         }
     }
     let troubles = found.into_iter().map(|(machine, since, kind)| {
         let known = state.troubles.find(&machine, &kind).or_else(|| seen.troubles().find(&machine, &kind));
-        Trouble { since: known.map_or(since, |known| known.since), machine, kind }
+        NodeCondition { since: known.map_or(since, |known| known.since), machine, kind }
     });
-    let troubles = Troubles::new(troubles.collect());
+    let troubles = NodeConditions::new(troubles.collect());
     seen.set_troubles(troubles, now);
 }
 
@@ -68,31 +68,31 @@ pub(super) fn due(state: &State, seen: &Observations, now: Timestamp) -> Vec<Com
     }
     let begun =
         seen.troubles().all().iter().filter(|trouble| state.troubles.find(&trouble.machine, &trouble.kind).is_none());
-    let begun = begun.map(|trouble| (trouble, TroubleStep::Begin));
+    let begun = begun.map(|trouble| (trouble, NodeConditionStep::Begin));
     let over = state.troubles.all().iter().filter_map(|trouble| Some((trouble, over(state, seen, trouble)?)));
     let steps = begun.chain(over).filter(|(trouble, _)| seen.may_record_trouble(&trouble.machine, now));
     steps.map(|(trouble, step)| Command::Trouble { at: now, trouble: trouble.clone(), step }).collect()
 }
 
 /// Returns how a recorded trouble has ended, if it has.
-fn over(state: &State, seen: &Observations, trouble: &Trouble) -> Option<TroubleStep> {
+fn over(state: &State, seen: &Observations, trouble: &NodeCondition) -> Option<NodeConditionStep> {
     if seen.troubles().find(&trouble.machine, &trouble.kind).is_some() {
         return None;
     }
-    if let TroubleKind::OldCertificate { ends } = trouble.kind {
-        let newest = state.trust.enrolled.get(&trouble.machine).map_or(Timestamp::EPOCH, Enrolment::ends);
-        return Some(if newest > ends { TroubleStep::End } else { TroubleStep::Forget });
+    if let NodeConditionKind::OldCertificate { ends } = trouble.kind {
+        let newest = state.trust.enrolled.get(&trouble.machine).map_or(Timestamp::EPOCH, Enrollment::ends);
+        return Some(if newest > ends { NodeConditionStep::End } else { NodeConditionStep::Forget });
     }
     match &trouble.machine {
         Identity::Server(server) => match seen.servers().get(server) {
-            None => Some(TroubleStep::Forget),
+            None => Some(NodeConditionStep::Forget),
             // The disk of a silent server may still be full.
-            Some(observed) => observed.answers().then_some(TroubleStep::End),
+            Some(observed) => observed.answers().then_some(NodeConditionStep::End),
         },
         Identity::Node(node) => match state.nodes.get(node).filter(|record| !record.removed) {
-            None => Some(TroubleStep::Forget),
+            None => Some(NodeConditionStep::Forget),
             // A new leader knows nothing of the node before its first heartbeat.
-            Some(_) => seen.node(node.as_str()).map(|_| TroubleStep::End),
+            Some(_) => seen.node(node.as_str()).map(|_| NodeConditionStep::End),
         },
     }
 }
@@ -210,7 +210,7 @@ mod tests {
         let fingerprint =
             icefield_pki::Authority::create(&name("test"), time(1_700_000_000_000)).unwrap().fingerprint();
         let enrolment = serde_json::json!({ "since": 0, "starts": 0, "newest": 0, "authority": fingerprint });
-        let enrolment: Enrolment = serde_json::from_value(enrolment).unwrap();
+        let enrolment: Enrollment = serde_json::from_value(enrolment).unwrap();
         Arc::make_mut(&mut case.sample.state.trust).enrolled.insert("node/n1".parse().unwrap(), enrolment);
         case.now = time(20 * DAY);
         case.pass(true, true);

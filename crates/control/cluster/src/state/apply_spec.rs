@@ -6,7 +6,7 @@ use icefield_plan::PlannedUnit;
 use icefield_spec::{Name, ResolvedSpec, Revision, ServiceName, Spec, Timestamp};
 
 use super::event::{EventBatch, EventDetails, RolloutEvent, SpecEvent};
-use super::{Effect, Refusal, RolloutSubject, RolloutTarget, ServiceRecord, SpecRefusal, State};
+use super::{Effect, Rejection, RolloutSubject, RolloutTarget, ServiceRecord, SpecRejection, State};
 
 impl State {
     pub(super) fn apply_spec(
@@ -14,7 +14,7 @@ impl State {
         version: StateVersion,
         at: Timestamp,
         spec: Box<Spec>,
-    ) -> Result<Effect, Refusal> {
+    ) -> Result<Effect, Rejection> {
         if self.spec.as_deref() == Some(&*spec) {
             return Ok(Effect::Nothing);
         }
@@ -34,10 +34,10 @@ impl State {
     }
 
     /// Refuses a spec of another cluster, because most likely it is the wrong file.
-    pub fn check_cluster(&self, spec: &Spec) -> Result<(), SpecRefusal> {
+    pub fn check_cluster(&self, spec: &Spec) -> Result<(), SpecRejection> {
         match self.spec.as_ref().map(|known| &known.cluster) {
             Some(cluster) if *cluster != spec.cluster => {
-                Err(SpecRefusal::OtherCluster { cluster: cluster.clone(), declared: spec.cluster.clone() })
+                Err(SpecRejection::OtherCluster { cluster: cluster.clone(), declared: spec.cluster.clone() })
             }
             _ => Ok(()),
         }
@@ -175,7 +175,7 @@ mod tests {
     use icefield_spec::{ReplicaIndex, Spec, Update};
 
     use crate::state::sample::{Sample, name, replica, revision, spec, time};
-    use crate::state::{Applied, Command, RolloutStep, SpecRefusal};
+    use crate::state::{Applied, Command, RolloutStep, SpecRejection};
 
     const NODES: [&str; 2] = ["n1", "n2"];
 
@@ -379,7 +379,7 @@ mod tests {
             Applied::Refused(refusal) => {
                 let cluster = name("test");
                 let declared = name("other");
-                assert_eq!(refusal, SpecRefusal::OtherCluster { cluster, declared }.into());
+                assert_eq!(refusal, SpecRejection::OtherCluster { cluster, declared }.into());
             }
             applied => panic!("{applied:?}"),
         }

@@ -4,7 +4,7 @@ use icefield_api::AuditFacts;
 use icefield_spec::{Name, Revision, ServiceName, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{AccessRefusal, SecretId};
+use super::{AccessRejection, SecretId};
 
 /// The author of a command and the request that it came with: for the audit log, and for the checks that only the state
 /// can make.
@@ -44,10 +44,10 @@ impl Author {
     ///
     /// # Errors
     /// The author may not change the team's namespace.
-    pub fn check_team(&self, team: Option<&Name>) -> Result<(), AccessRefusal> {
+    pub fn check_team(&self, team: Option<&Name>) -> Result<(), AccessRejection> {
         match self.may_change(team) {
             true => Ok(()),
-            false => Err(AccessRefusal::Team {
+            false => Err(AccessRejection::Team {
                 author: self.who.clone(),
                 allowed: self.namespaces.clone(),
                 needed: team.cloned(),
@@ -59,10 +59,10 @@ impl Author {
     ///
     /// # Errors
     /// The namespaces that the author may change.
-    pub fn check_secret(&self, id: &SecretId) -> Result<(), AccessRefusal> {
+    pub fn check_secret(&self, id: &SecretId) -> Result<(), AccessRejection> {
         match self.may_change(id.namespace.as_ref()) {
             true => Ok(()),
-            false => Err(AccessRefusal::Secret { author: self.who.clone(), allowed: self.namespaces.clone() }),
+            false => Err(AccessRejection::Secret { author: self.who.clone(), allowed: self.namespaces.clone() }),
         }
     }
 }
@@ -72,24 +72,24 @@ impl super::State {
     ///
     /// # Errors
     /// `team` is not one of the author's teams.
-    pub fn check_team(&self, team: Option<&Name>, author: &Author) -> Result<(), AccessRefusal> {
+    pub fn check_team(&self, team: Option<&Name>, author: &Author) -> Result<(), AccessRejection> {
         author.check_team(team)?;
         let is_environment = |name: &Name| self.team_of(name).is_some_and(|owner| name.as_str() != owner);
         if author.namespaces.is_empty() || !team.is_some_and(is_environment) {
             return Ok(());
         }
         let allowed = author.namespaces.iter().filter(|name| !is_environment(name)).cloned().collect();
-        Err(AccessRefusal::Team { author: author.who.clone(), allowed, needed: team.cloned() })
+        Err(AccessRejection::Team { author: author.who.clone(), allowed, needed: team.cloned() })
     }
 
     /// Refuses a command about a service outside its author's namespaces.
-    pub(super) fn check_namespace_of(&self, service: &ServiceName, author: &Author) -> Result<(), AccessRefusal> {
+    pub(super) fn check_namespace_of(&self, service: &ServiceName, author: &Author) -> Result<(), AccessRejection> {
         let declared = self.spec.as_ref().and_then(|spec| spec.services.get(service));
         let namespace = declared.and_then(|service| service.namespace.as_ref());
         if author.may_change(namespace) {
             return Ok(());
         }
-        Err(AccessRefusal::Service {
+        Err(AccessRejection::Service {
             author: author.who.clone(),
             allowed: author.namespaces.clone(),
             service: service.clone(),
@@ -99,7 +99,7 @@ impl super::State {
 
     /// Refuses a session with a replica of a service, or an attempt of a job, outside its author's namespaces. Whoever may deploy
     /// there can see its secrets anyway.
-    pub fn check_reach(&self, name: &ServiceName, author: &Author) -> Result<(), AccessRefusal> {
+    pub fn check_reach(&self, name: &ServiceName, author: &Author) -> Result<(), AccessRejection> {
         match self.spec.as_ref().is_some_and(|spec| spec.jobs.contains_key(name)) {
             true => self.check_job(name, author),
             false => self.check_namespace_of(name, author),
@@ -107,17 +107,17 @@ impl super::State {
     }
 
     /// Refuses a command about a job outside its author's namespaces.
-    pub(super) fn check_job(&self, job: &ServiceName, author: &Author) -> Result<(), AccessRefusal> {
+    pub(super) fn check_job(&self, job: &ServiceName, author: &Author) -> Result<(), AccessRejection> {
         let declared = self.spec.as_ref().and_then(|spec| spec.jobs.get(job));
         let namespace = declared.and_then(|declared| declared.namespace.as_ref());
         match author.may_change(namespace) {
             true => Ok(()),
-            false => Err(AccessRefusal::Job { author: author.who.clone(), allowed: author.namespaces.clone() }),
+            false => Err(AccessRejection::Job { author: author.who.clone(), allowed: author.namespaces.clone() }),
         }
     }
 
     /// Refuses a spec that changes something outside its author's namespaces.
-    pub(super) fn check_namespaces(&self, spec: &icefield_spec::Spec, author: &Author) -> Result<(), AccessRefusal> {
+    pub(super) fn check_namespaces(&self, spec: &icefield_spec::Spec, author: &Author) -> Result<(), AccessRejection> {
         /// The number of changes that a refusal names.
         const SHOWN: usize = 5;
         if author.namespaces.is_empty() {
@@ -133,6 +133,6 @@ impl super::State {
         }
         let more = outside.len().saturating_sub(SHOWN) as u64;
         outside.truncate(SHOWN);
-        Err(AccessRefusal::Spec { author: author.who.clone(), allowed: author.namespaces.clone(), outside, more })
+        Err(AccessRejection::Spec { author: author.who.clone(), allowed: author.namespaces.clone(), outside, more })
     }
 }

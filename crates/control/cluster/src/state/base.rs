@@ -5,7 +5,7 @@ use icefield_spec::{Base, Millis, Name, Revision, Spec, StorePath, Timestamp, Wa
 use super::event::{EventBatch, EventDetails, RolloutEvent, SystemEvent};
 use super::rollout::check_step;
 use super::{
-    BaseNode, BaseRecord, BaseStep, Effect, NodeRefusal, Refusal, RolloutRefusal, RolloutSubject, RolloutTarget, State,
+    BaseNode, BaseRecord, BaseStep, Effect, NodeRejection, Rejection, RolloutRejection, RolloutSubject, RolloutTarget, State,
     SwitchProgress, Unknown,
 };
 
@@ -85,7 +85,7 @@ impl State {
     }
 
     /// Refuses a step that was decided before the base's declaration or its rollout changed.
-    pub(super) fn check_base_basis(&self, base: &Name, seen: Option<StateVersion>) -> Result<(), Refusal> {
+    pub(super) fn check_base_basis(&self, base: &Name, seen: Option<StateVersion>) -> Result<(), Rejection> {
         check_step(self.bases.get(base).map(|record| record.basis).unwrap_or_default(), seen)
     }
 
@@ -113,14 +113,14 @@ impl State {
         name: &Name,
         to: Option<Revision>,
         step: BaseStep,
-    ) -> Result<Effect, Refusal> {
+    ) -> Result<Effect, Rejection> {
         let spec = self.spec.clone().ok_or(Unknown::Spec)?;
         let (Some(base), Some(record)) = (spec.bases.get(name), self.bases.get_mut(name)) else {
             return Err(Unknown::Base(name.clone()).into());
         };
         let rolled = || RolloutSubject::Base(name.clone());
         if let Some(step) = to.filter(|to| *to != record.revision()) {
-            return Err(RolloutRefusal::OtherTarget { subject: rolled(), target: record.revision(), step }.into());
+            return Err(RolloutRejection::OtherTarget { subject: rolled(), target: record.revision(), step }.into());
         }
         let is_under_way = record.rollout.is_under_way();
         let event = match step {
@@ -148,9 +148,9 @@ impl State {
                 }
                 event
             }
-            _ if !is_under_way => return Err(RolloutRefusal::Over { subject: rolled() }.into()),
+            _ if !is_under_way => return Err(RolloutRejection::Over { subject: rolled() }.into()),
             BaseStep::Hold if record.rollout.phase == RolloutPhase::Held => {
-                return Err(RolloutRefusal::Held { subject: rolled() }.into());
+                return Err(RolloutRejection::Held { subject: rolled() }.into());
             }
             BaseStep::Hold => {
                 record.rollout.turn(RolloutPhase::Held, at);
@@ -171,17 +171,17 @@ impl State {
         Ok(Effect::Basis)
     }
 
-    fn advance_nodes(&mut self, at: Timestamp, name: &Name, nodes: Vec<Name>) -> Result<Effect, Refusal> {
+    fn advance_nodes(&mut self, at: Timestamp, name: &Name, nodes: Vec<Name>) -> Result<Effect, Rejection> {
         let spec = self.spec.clone().ok_or(Unknown::Spec)?;
         let declared = |node: &Name| {
             spec.fleet_node(node.as_str()).is_some_and(|declared| declared.machine.base.as_ref() == Some(name))
         };
         if let Some(node) = nodes.iter().find(|node| !declared(node) || !self.nodes.contains_key(*node)) {
-            return Err(NodeRefusal::OtherBase { node: node.clone(), base: name.clone() }.into());
+            return Err(NodeRejection::OtherBase { node: node.clone(), base: name.clone() }.into());
         }
         let record = self.bases.get_mut(name).ok_or_else(|| Unknown::Base(name.clone()))?;
         if record.rollout.state == RolloutState::Failed {
-            return Err(RolloutRefusal::Failed { subject: RolloutSubject::Base(name.clone()) }.into());
+            return Err(RolloutRejection::Failed { subject: RolloutSubject::Base(name.clone()) }.into());
         }
         for node in &nodes {
             let before = record.nodes.get(node);
@@ -206,7 +206,7 @@ impl State {
         Ok(Effect::Basis)
     }
 
-    fn drain_node(&mut self, at: Timestamp, name: &Name, node: Name) -> Result<Effect, Refusal> {
+    fn drain_node(&mut self, at: Timestamp, name: &Name, node: Name) -> Result<Effect, Rejection> {
         let known = self.nodes.get_mut(&node).ok_or_else(|| Unknown::Node(node.clone()))?;
         let record = self.bases.get_mut(name).ok_or_else(|| Unknown::Base(name.clone()))?;
         let asked = of(record, &node)?;
@@ -217,7 +217,7 @@ impl State {
         Ok(Effect::Basis)
     }
 
-    fn prove_node(&mut self, at: Timestamp, name: &Name, node: Name) -> Result<Effect, Refusal> {
+    fn prove_node(&mut self, at: Timestamp, name: &Name, node: Name) -> Result<Effect, Rejection> {
         let record = self.bases.get_mut(name).ok_or_else(|| Unknown::Base(name.clone()))?;
         let asked = of(record, &node)?;
         let proven = asked.system.clone();
@@ -233,7 +233,7 @@ impl State {
         Ok(Effect::Basis)
     }
 
-    fn leave_node(&mut self, at: Timestamp, name: &Name, node: Name, reason: &str) -> Result<Effect, Refusal> {
+    fn leave_node(&mut self, at: Timestamp, name: &Name, node: Name, reason: &str) -> Result<Effect, Rejection> {
         let record = self.bases.get_mut(name).ok_or_else(|| Unknown::Base(name.clone()))?;
         let asked = of(record, &node)?;
         let uncordon = asked.progress.uncordons();
@@ -250,10 +250,10 @@ impl State {
     }
 
     /// Sends a node back to the last other system that worked on it, where it stays until its base gets another system.
-    pub(super) fn return_system(&mut self, at: Timestamp, node: &Name) -> Result<Effect, Refusal> {
+    pub(super) fn return_system(&mut self, at: Timestamp, node: &Name) -> Result<Effect, Rejection> {
         let bases = self.bases.iter_mut();
         let Some((base, record)) = bases.into_iter().find(|(_, record)| record.nodes.contains_key(node)) else {
-            return Err(NodeRefusal::NoSystem { node: node.clone() }.into());
+            return Err(NodeRejection::NoSystem { node: node.clone() }.into());
         };
         let mut passed = record.given_up();
         let asked = of(record, node)?;
@@ -261,7 +261,7 @@ impl State {
         let past = self.systems.get(node).into_iter().flatten().rev();
         let mut well = past.filter(|entry| entry.outcome == icefield_api::SystemState::Active);
         let Some(entry) = well.find(|entry| !passed.contains(&Revision::of(&entry.system))) else {
-            return Err(NodeRefusal::NoGoodSystem { node: node.clone() }.into());
+            return Err(NodeRejection::NoGoodSystem { node: node.clone() }.into());
         };
         *asked = BaseNode {
             system: entry.system.clone(),
@@ -286,8 +286,8 @@ fn system(node: &Name, event: SystemEvent) -> EventDetails {
     EventDetails::System { node: node.clone(), event }
 }
 
-fn of<'a>(record: &'a mut BaseRecord, node: &Name) -> Result<&'a mut BaseNode, NodeRefusal> {
-    record.nodes.get_mut(node).ok_or_else(|| NodeRefusal::NoSystem { node: node.clone() })
+fn of<'a>(record: &'a mut BaseRecord, node: &Name) -> Result<&'a mut BaseNode, NodeRejection> {
+    record.nodes.get_mut(node).ok_or_else(|| NodeRejection::NoSystem { node: node.clone() })
 }
 
 fn finish(record: &mut BaseRecord, at: Timestamp) -> RolloutEvent {
@@ -341,10 +341,10 @@ fn steer(
     name: &Name,
     action: RolloutAction,
     at: Timestamp,
-) -> Result<Option<RolloutEvent>, RolloutRefusal> {
+) -> Result<Option<RolloutEvent>, RolloutRejection> {
     let subject = || RolloutSubject::Base(name.clone());
     if !record.rollout.is_under_way() && !action.may_begin() {
-        return Err(RolloutRefusal::NotUnderWay { subject: subject() });
+        return Err(RolloutRejection::NotUnderWay { subject: subject() });
     }
     let event = match action {
         RolloutAction::Pause if record.rollout.paused.is_some() => return Ok(None),
@@ -363,7 +363,7 @@ fn steer(
             RolloutEvent::Resumed
         }
         RolloutAction::Confirm if record.rollout.phase != RolloutPhase::Held => {
-            return Err(RolloutRefusal::NotHeld { subject: subject() });
+            return Err(RolloutRejection::NotHeld { subject: subject() });
         }
         RolloutAction::Confirm => {
             record.rollout.turn(RolloutPhase::Rolling, at);
@@ -371,40 +371,40 @@ fn steer(
         }
         RolloutAction::Retry => retry(record, base, name, at)?,
         RolloutAction::Undo => undo(record, name, at)?,
-        RolloutAction::UndoTo(_) => return Err(RolloutRefusal::ChosenSystem { base: name.clone() }),
+        RolloutAction::UndoTo(_) => return Err(RolloutRejection::ChosenSystem { base: name.clone() }),
         RolloutAction::Restart | RolloutAction::RestartReplica(_) => {
-            return Err(RolloutRefusal::RestartedBase { base: name.clone() });
+            return Err(RolloutRejection::RestartedBase { base: name.clone() });
         }
     };
     Ok(Some(event))
 }
 
 /// Starts another rollout to the declared system, which has failed or was undone.
-fn retry(record: &mut BaseRecord, base: &Base, name: &Name, at: Timestamp) -> Result<RolloutEvent, RolloutRefusal> {
+fn retry(record: &mut BaseRecord, base: &Base, name: &Name, at: Timestamp) -> Result<RolloutEvent, RolloutRejection> {
     if record.rollout.state == RolloutState::Progressing {
-        return Err(RolloutRefusal::UnderWay { subject: RolloutSubject::Base(name.clone()) });
+        return Err(RolloutRejection::UnderWay { subject: RolloutSubject::Base(name.clone()) });
     }
     // A declaration that is new is tried even if its system has failed before.
     match &base.system {
         Some(system) if record.declare(None, base, system, at) => {
             Ok(RolloutEvent::Retried { to: RolloutTarget::System(system.clone()) })
         }
-        _ => Err(RolloutRefusal::NothingToRetry { subject: RolloutSubject::Base(name.clone()) }),
+        _ => Err(RolloutRejection::NothingToRetry { subject: RolloutSubject::Base(name.clone()) }),
     }
 }
 
-fn undo(record: &mut BaseRecord, name: &Name, at: Timestamp) -> Result<RolloutEvent, RolloutRefusal> {
+fn undo(record: &mut BaseRecord, name: &Name, at: Timestamp) -> Result<RolloutEvent, RolloutRejection> {
     let subject = || RolloutSubject::Base(name.clone());
     let current = RolloutTarget::System(record.target.clone());
     let to = match record.rollout.state {
-        RolloutState::RollingBack => return Err(RolloutRefusal::GoingBack { subject: subject() }),
-        RolloutState::RolledBack => return Err(RolloutRefusal::AtLastGood { subject: subject(), current }),
+        RolloutState::RollingBack => return Err(RolloutRejection::GoingBack { subject: subject() }),
+        RolloutState::RolledBack => return Err(RolloutRejection::AtLastGood { subject: subject(), current }),
         RolloutState::Done => record.previous.take(),
         RolloutState::Progressing | RolloutState::Failed | RolloutState::Superseded => {
             record.good.clone().filter(|good| *good != record.target)
         }
     };
-    let Some(to) = to else { return Err(RolloutRefusal::NoWayBack { subject: subject(), current }) };
+    let Some(to) = to else { return Err(RolloutRejection::NoWayBack { subject: subject(), current }) };
     let back_to = RolloutTarget::System(to.clone());
     record.good = Some(to.clone());
     go_to(record, to, "it was undone".into(), at);

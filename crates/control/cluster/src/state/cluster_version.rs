@@ -5,7 +5,7 @@
 
 use icefield_api::ClusterVersion;
 
-use super::{Command, Effect, Refusal, State};
+use super::{Command, Effect, Rejection, State};
 
 /// The cluster has moved on to a version that this program does not support.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -63,10 +63,10 @@ impl State {
     ///
     /// # Errors
     /// The command needs a newer cluster version.
-    pub fn check_required_version(&self, command: &Command) -> Result<(), Refusal> {
+    pub fn check_required_version(&self, command: &Command) -> Result<(), Rejection> {
         let required = command.required_version();
         if required > self.cluster_version {
-            return Err(Refusal::NeedsUpgrade { required, current: self.cluster_version });
+            return Err(Rejection::NeedsUpgrade { required, current: self.cluster_version });
         }
         Ok(())
     }

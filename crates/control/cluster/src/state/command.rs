@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use icefield_api::{
     AuditFacts, Capacity, ClusterVersion, Condition, Declaration, EventKind, FollowRequest, NodeAction,
-    RepositoryChange, RolloutAction, RoundStep, StateVersion, SystemEntry, Trouble,
+    RepositoryChange, RolloutAction, RoundStep, StateVersion, SystemEntry, NodeCondition,
 };
 use icefield_placement::{Change, ReplicaId};
 use icefield_spec::{Name, ReplicaIndex, RepositoryName, Revision, ServiceName, Spec, Timestamp};
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::expected::{ExpectedState, Outdated};
 use super::{
-    BaseStep, JobStep, Refusal, ReplicaChange, SecretStep, SizeChange, SizeGrants, TroubleStep, TrustStep, VolumeStep,
+    BaseStep, JobStep, Rejection, ReplicaChange, SecretStep, SizeChange, SizeGrants, NodeConditionStep, TrustStep, VolumeStep,
 };
 
 /// A change of the state, as the log stores it. All times (`at`) are in milliseconds since 1970, by the clock of the
@@ -300,9 +300,9 @@ pub enum Command {
         /// The time.
         at: Timestamp,
         /// The trouble.
-        trouble: Trouble,
+        trouble: NodeCondition,
         /// The change.
-        step: TroubleStep,
+        step: NodeConditionStep,
     },
     /// Records that a receiver of alerts has got a notification.
     Notified {
@@ -407,7 +407,7 @@ pub enum Applied {
     /// state. A spec can still end a scale, if it now declares the same number itself.
     Unchanged(StateVersion),
     /// The command was refused.
-    Refused(Refusal),
+    Refused(Rejection),
     /// The command was refused, because the state that it was planned against has changed.
     Outdated(Outdated),
     /// The command was refused, because its request has the idempotency key of another request.

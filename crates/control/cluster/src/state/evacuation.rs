@@ -8,7 +8,7 @@ use icefield_spec::{Name, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::event::{EventDetails, NodeEvent};
-use super::{Effect, Refusal, State, Unknown};
+use super::{Effect, Rejection, State, Unknown};
 
 /// The replicas that were started elsewhere because their node is unreachable.
 ///
@@ -32,7 +32,7 @@ impl State {
         (at, seen): (Timestamp, StateVersion),
         node: Name,
         changes: Vec<Change>,
-    ) -> Result<Effect, Refusal> {
+    ) -> Result<Effect, Rejection> {
         self.nodes.get(&node).ok_or_else(|| Unknown::Node(node.clone()))?;
         self.check_basis(seen)?;
         self.check(&changes)?;
@@ -52,7 +52,7 @@ impl State {
         (at, seen): (Timestamp, StateVersion),
         node: Name,
         changes: Vec<Change>,
-    ) -> Result<Effect, Refusal> {
+    ) -> Result<Effect, Rejection> {
         self.check_basis(seen)?;
         self.check(&changes)?;
         if self.unreachable.remove(&node).is_none() {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use icefield_api::StateVersion;
 use icefield_spec::{DeclarationName, Spec};
 
-use super::{AccessRefusal, Applied, Author, Command, Effect, Proposal, SpecRefusal, State, register};
+use super::{AccessRejection, Applied, Author, Command, Effect, Proposal, SpecRejection, State, register};
 
 impl State {
     /// Applies the command that leads to `version`. Equal states and commands lead to equal states, and a refused
@@ -31,7 +31,7 @@ impl State {
         // The spec must be complete before it is compared with the one in force.
         if let Command::Apply { spec, .. } = &mut command {
             if let Err(same) = spec.with_namespaces() {
-                return Applied::Refused(SpecRefusal::DuplicateName(same.0).into());
+                return Applied::Refused(SpecRejection::DuplicateName(same.0).into());
             }
             lasting = Some(self.scales.lasting(spec));
             let everything = BTreeSet::new();
@@ -40,11 +40,11 @@ impl State {
             let declared = std::mem::replace(&mut **spec, empty);
             match self.complete(declared, namespaces, release.as_ref().map(|release| &release.declaration.name)) {
                 Ok(complete) => **spec = complete.into_spec(),
-                Err(missing) => return Applied::Refused(SpecRefusal::MissingSecrets(missing).into()),
+                Err(missing) => return Applied::Refused(SpecRejection::MissingSecrets(missing).into()),
             }
             let is_rollback = release.as_ref().is_some_and(|release| release.declaration.withdraws);
             if let Err(error) = self.check_volumes(spec, is_rollback) {
-                return Applied::Refused(SpecRefusal::Volumes(error).into());
+                return Applied::Refused(SpecRejection::Volumes(error).into());
             }
         }
         let last_event = self.last_event;
@@ -79,7 +79,7 @@ impl State {
     ///
     /// # Errors
     /// The change, and the namespaces that the author may change.
-    pub fn check_author(&self, command: &Command, author: &Author) -> Result<(), AccessRefusal> {
+    pub fn check_author(&self, command: &Command, author: &Author) -> Result<(), AccessRejection> {
         match command {
             // The fleet's spec comes without the declarations of teams, which it leaves alone.
             Command::Apply { spec, .. } if !author.namespaces.is_empty() => {

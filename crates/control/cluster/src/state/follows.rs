@@ -3,7 +3,7 @@
 use icefield_api::{Follow, FollowRequest, FollowStatus, RoundStep, Turn};
 use icefield_spec::{DeclarationName, Name, Timestamp};
 
-use super::{Effect, GitRefusal, State};
+use super::{Effect, GitRejection, State};
 
 impl State {
     /// Returns the branch that a declaration follows; `None` names the fleet's.
@@ -17,16 +17,16 @@ impl State {
         at: Timestamp,
         user: Option<Name>,
         FollowRequest { declaration, follow }: FollowRequest,
-    ) -> Result<Effect, GitRefusal> {
+    ) -> Result<Effect, GitRejection> {
         let before = self.follow_of(declaration.as_ref());
         if before.is_none() && follow.is_none() {
-            return Err(GitRefusal::NotFollowed(declaration));
+            return Err(GitRejection::NotFollowed(declaration));
         }
         let team = declaration.as_ref().map(DeclarationName::team);
         let of_team = self.follows.iter().filter(|other| other.declaration.as_ref().map(DeclarationName::team) == team);
         let limit = self.spec.as_ref().map(|spec| spec.push_policy()).unwrap_or_default().declarations;
         if before.is_none() && team.is_some() && of_team.count() >= limit as usize {
-            return Err(GitRefusal::Declarations { limit });
+            return Err(GitRejection::Declarations { limit });
         }
         self.follows.retain(|status| status.declaration != declaration);
         // A round that is under way loses its turn, and so applies nothing more.
@@ -43,14 +43,14 @@ impl State {
     }
 
     /// Takes a step of a round.
-    pub(super) fn step_round(&mut self, at: Timestamp, step: RoundStep) -> Result<Effect, GitRefusal> {
+    pub(super) fn step_round(&mut self, at: Timestamp, step: RoundStep) -> Result<Effect, GitRejection> {
         let status = self.follows.iter_mut().find(|status| match &step {
             RoundStep::Wake { hook } => status.follow.hook == *hook,
             RoundStep::Claim { declaration, .. } | RoundStep::Report { declaration, .. } => {
                 status.declaration == *declaration
             }
         });
-        let status = status.ok_or(GitRefusal::LostTurn)?;
+        let status = status.ok_or(GitRejection::LostTurn)?;
         let holder = status.turn.filter(|turn| turn.until > at).map(|turn| turn.id);
         match step {
             RoundStep::Wake { .. } if status.due <= at => return Ok(Effect::Nothing),
@@ -62,7 +62,7 @@ impl State {
                     None if status.due <= at || status.turn.is_some() => {
                         status.due = at + status.follow.every.max(Follow::OFTEN)
                     }
-                    _ => return Err(GitRefusal::LostTurn),
+                    _ => return Err(GitRejection::LostTurn),
                 }
                 status.turn = Some(Turn { id: turn, until: at + Turn::LEASE });
             }
@@ -70,7 +70,7 @@ impl State {
                 status.turn = None;
                 status.report = Some(report)
             }
-            RoundStep::Report { .. } => return Err(GitRefusal::LostTurn),
+            RoundStep::Report { .. } => return Err(GitRejection::LostTurn),
         }
         Ok(Effect::Noted)
     }

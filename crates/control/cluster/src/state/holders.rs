@@ -5,7 +5,7 @@ use icefield_spec::{Name, ReplicaIndex, Revision, ServiceName, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::event::{EventDetails, PlacementEvent};
-use super::{Effect, PlaceRefusal, Refusal, State};
+use super::{Effect, PlaceRejection, Rejection, State};
 
 /// The holder of each singleton: the node that may be running it.
 ///
@@ -98,12 +98,12 @@ impl State {
         replica: &ReplicaId,
         node: &Name,
         reason: &str,
-    ) -> Result<Effect, Refusal> {
+    ) -> Result<Effect, Rejection> {
         if self.holders.get(replica) != Some(node) {
             return Ok(Effect::Nothing);
         }
         if self.placed.get(replica).is_some_and(|assignment| assignment.node == *node) {
-            return Err(PlaceRefusal::StillPlaced { replica: replica.clone(), node: node.clone() }.into());
+            return Err(PlaceRejection::StillPlaced { replica: replica.clone(), node: node.clone() }.into());
         }
         self.holders.0.remove(replica);
         let event = PlacementEvent::Released { node: node.clone(), reason: reason.to_owned() };

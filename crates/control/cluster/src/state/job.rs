@@ -6,7 +6,7 @@ use icefield_plan::PlannedUnit;
 use icefield_spec::{DeclarationName, ReplicaIndex, Revision, ServiceName, Spec, Timestamp};
 
 use super::event::{EventDetails, JobEvent};
-use super::{Effect, JobRecord, JobRefusal, JobStep, Refusal, State, Unknown};
+use super::{Effect, JobRecord, JobRejection, JobStep, Rejection, State, Unknown};
 
 impl State {
     pub(super) fn job(
@@ -15,10 +15,10 @@ impl State {
         at: Timestamp,
         name: &ServiceName,
         step: JobStep,
-    ) -> Result<Effect, Refusal> {
+    ) -> Result<Effect, Rejection> {
         let Some(record) = self.jobs.get_mut(name) else { return Err(Unknown::Job(name.clone()).into()) };
         let declared = self.spec.as_ref().and_then(|spec| spec.jobs.get(name));
-        let Some(declared) = declared else { return Err(JobRefusal::Undeclared { job: name.clone() }.into()) };
+        let Some(declared) = declared else { return Err(JobRejection::Undeclared { job: name.clone() }.into()) };
         let same_run = |run: u64| record.run.as_ref().is_some_and(|own| own.number == run);
         match step {
             JobStep::Next { due, skips } => {
@@ -30,12 +30,12 @@ impl State {
             }
             JobStep::Start { cause, revision, next } => {
                 if let Some(run) = &record.run {
-                    return Err(JobRefusal::UnderWay { job: name.clone(), run: run.number }.into());
+                    return Err(JobRejection::UnderWay { job: name.clone(), run: run.number }.into());
                 }
                 if record.revision != revision {
                     let job = name.clone();
                     let declared = record.revision;
-                    return Err(JobRefusal::OtherRevision { job, declared, revision }.into());
+                    return Err(JobRejection::OtherRevision { job, declared, revision }.into());
                 }
                 record.next = next.or(record.next);
                 let run = record.begin(cause, at);
@@ -44,13 +44,13 @@ impl State {
             }
             JobStep::Attempt { run } => {
                 if !same_run(run) || record.open().is_some() {
-                    return Err(JobRefusal::NoAttempt { job: name.clone(), run }.into());
+                    return Err(JobRejection::NoAttempt { job: name.clone(), run }.into());
                 }
                 if let Some((replica, node)) = self.holders.of_service(name).next() {
-                    return Err(JobRefusal::Held { attempt: replica.clone(), node: node.clone() }.into());
+                    return Err(JobRejection::Held { attempt: replica.clone(), node: node.clone() }.into());
                 }
                 if self.placed.has_service(name.as_str()) {
-                    return Err(JobRefusal::StillPlaced { job: name.clone() }.into());
+                    return Err(JobRejection::StillPlaced { job: name.clone() }.into());
                 }
                 record.attempt(ReplicaIndex::new(self.attempts), at);
                 self.attempts += 1;
@@ -67,7 +67,7 @@ impl State {
                     Some(_) => false,
                 });
                 let Some(last) = open else {
-                    return Err(JobRefusal::AttemptEnded { attempt: ReplicaId::new(name.clone(), attempt) }.into());
+                    return Err(JobRejection::AttemptEnded { attempt: ReplicaId::new(name.clone(), attempt) }.into());
                 };
                 let was_lost = last.outcome.is_some();
                 let outcome = if succeeded { AttemptOutcome::Succeeded } else { AttemptOutcome::Failed };
@@ -87,7 +87,7 @@ impl State {
                 Ok(Effect::Basis)
             }
             JobStep::Fail { run, .. } | JobStep::Cancel { run } if !same_run(run) => {
-                Err(JobRefusal::RunEnded { job: name.clone(), run }.into())
+                Err(JobRejection::RunEnded { job: name.clone(), run }.into())
             }
             JobStep::Fail { reason, .. } => {
                 self.end_run(at, name, RunOutcome::Failed, reason);

@@ -2,7 +2,7 @@ use icefield_spec::{Millis, Name, Spec, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::event::{EventDetails, NodeEvent};
-use super::{Effect, Refusal, State, Unknown};
+use super::{Effect, Rejection, State, Unknown};
 
 /// A longer lease that was declared until recently. A leader may have promised it to nodes that run singletons.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,7 +27,7 @@ impl State {
         self.former_lease = Some(FormerLease { lease, until: at + CLOCKS });
     }
 
-    pub(super) fn lease(&mut self, at: Timestamp, node: &Name, lost: bool, reason: &str) -> Result<Effect, Refusal> {
+    pub(super) fn lease(&mut self, at: Timestamp, node: &Name, lost: bool, reason: &str) -> Result<Effect, Rejection> {
         let record = self.nodes.get_mut(node).ok_or_else(|| Unknown::Node(node.clone()))?;
         if record.lost == lost {
             return Ok(Effect::Nothing);

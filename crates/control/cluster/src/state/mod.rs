@@ -82,7 +82,7 @@ pub use command::{Applied, Command, RebalanceStep, RolloutStep};
 pub use evacuation::Evacuation;
 pub use event::{
     EventDetails, EventRecord, JobEvent, NodeEvent, PlacementEvent, RebalanceEvent, RolloutEvent, SecretEvent,
-    SpecEvent, SystemEvent, TroubleEvent, TrustEvent, VolumeEvent,
+    SpecEvent, SystemEvent, NodeConditionEvent, TrustEvent, VolumeEvent,
 };
 pub use expected::{ExpectedState, Outdated, ago};
 pub use fingerprint::Fingerprint;
@@ -90,18 +90,18 @@ pub use holders::Holders;
 pub use job_record::JobRecord;
 pub use job_step::JobStep;
 pub use lease::FormerLease;
-pub use node_conditions::{TroubleStep, Troubles};
+pub use node_conditions::{NodeConditionStep, NodeConditions};
 pub use node_record::NodeRecord;
 pub use notified::Notified;
 pub use packages::{package_uses, packages_of};
-pub use past_specs::KeptSpecs;
+pub use past_specs::RetainedSpecs;
 pub use placed::{Decision, Placed};
 pub use rebalance::Rebalance;
 pub use rejection::{
-    AccessRefusal, GitRefusal, JobRefusal, NodeRefusal, PlaceRefusal, Refusal, RestartRefusal, RolloutRefusal,
-    SecretRefusal, SpecRefusal, TrustRefusal, Unknown, VolumeRefusal,
+    AccessRejection, GitRejection, JobRejection, NodeRejection, PlaceRejection, Rejection, RestartRejection, RolloutRejection,
+    SecretRejection, SpecRejection, TrustRejection, Unknown, VolumeRejection,
 };
-pub use releases::KeptReleases;
+pub use releases::RetainedReleases;
 pub use request::{Proposal, Request};
 pub use requests::Requests;
 pub use reservations::{ReleaseCause, Reservations};
@@ -113,9 +113,9 @@ pub use secrets::{Grant, KeyRecord, MissingSecret, SecretId, SecretRecord, Secre
 pub use service_record::ServiceRecord;
 pub use sizes::{ChosenSizes, SizeChange, SizeGrants};
 pub use traffic::TrafficTable;
-pub use truncated_list::Shortlist;
+pub use truncated_list::TruncatedList;
 pub use trust::{
-    Enrolment, JoinRecord, JoinTokenUse, PoolGrant, Renewal, Secret, SsoSession, Trust, TrustStep, UserRecord, VALIDITY,
+    Enrollment, JoinRecord, JoinTokenUse, PoolGrant, Renewal, Secret, SsoSession, Trust, TrustStep, UserRecord, VALIDITY,
 };
 pub use volumes::{
     MoveAbort, Recovery, Usage, VolumeMove, VolumeMoves, VolumeProblem, VolumeRecord, VolumeSpecError, VolumeStep,
@@ -186,8 +186,8 @@ pub struct State {
     /// The newest version that all servers support. It only rises; see [`Command::required_version`].
     pub cluster_version: ClusterVersion,
     /// The troubles of machines that have been logged as events. So there is one event of each, whichever server leads.
-    #[serde(default, skip_serializing_if = "Troubles::is_empty")]
-    pub troubles: Troubles,
+    #[serde(default, skip_serializing_if = "NodeConditions::is_empty")]
+    pub troubles: NodeConditions,
     /// The alerts that each receiver knows as firing.
     #[serde(default, skip_serializing_if = "Notified::is_empty")]
     pub notified: Notified,
@@ -209,11 +209,11 @@ pub struct State {
     /// The specs that were put in force, newest last.
     pub history: VecDeque<HistoryEntry>,
     /// The newest past specs, without the one in force.
-    #[serde(default, skip_serializing_if = "KeptSpecs::is_empty")]
-    pub kept_specs: KeptSpecs,
+    #[serde(default, skip_serializing_if = "RetainedSpecs::is_empty")]
+    pub kept_specs: RetainedSpecs,
     /// The releases of the teams' declarations.
-    #[serde(default, skip_serializing_if = "KeptReleases::is_empty")]
-    pub releases: KeptReleases,
+    #[serde(default, skip_serializing_if = "RetainedReleases::is_empty")]
+    pub releases: RetainedReleases,
     /// The git repositories.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub repositories: BTreeMap<RepositoryName, Arc<Repository>>,

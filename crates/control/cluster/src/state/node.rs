@@ -5,7 +5,7 @@ use icefield_pki::Identity;
 use icefield_spec::{Name, Timestamp};
 
 use super::event::{EventDetails, NodeEvent};
-use super::{Effect, NodeRefusal, Refusal, State, Unknown};
+use super::{Effect, NodeRejection, Rejection, State, Unknown};
 
 impl State {
     /// Returns the nodes that have joined but whose agents have not registered since: they have a certificate, and no
@@ -24,7 +24,7 @@ impl State {
             && self.nodes.get(node).is_none_or(|record| record.removed)
     }
 
-    pub(super) fn node(&mut self, at: Timestamp, node: &Name, action: NodeAction) -> Result<Effect, Refusal> {
+    pub(super) fn node(&mut self, at: Timestamp, node: &Name, action: NodeAction) -> Result<Effect, Rejection> {
         let declared = self.declares(node.as_str());
         if matches!(action, NodeAction::Remove | NodeAction::ForceRemove) && self.has_unseen(node) {
             Arc::make_mut(&mut self.trust).expel(&Identity::Node(node.clone()), at);
@@ -33,7 +33,7 @@ impl State {
         }
         let Some(record) = self.nodes.get_mut(node) else {
             return Err(match declared {
-                true => NodeRefusal::NotJoined { node: node.clone() }.into(),
+                true => NodeRejection::NotJoined { node: node.clone() }.into(),
                 false => Unknown::Node(node.clone()).into(),
             });
         };
@@ -42,7 +42,7 @@ impl State {
             NodeAction::Remove | NodeAction::ForceRemove => {
                 return self.remove_node(at, node, action == NodeAction::ForceRemove);
             }
-            _ if record.removed => return Err(NodeRefusal::Removed { node: node.clone() }.into()),
+            _ if record.removed => return Err(NodeRejection::Removed { node: node.clone() }.into()),
             NodeAction::Rollback => return self.return_system(at, node),
             NodeAction::Cordon => {
                 record.cordoned = true;
@@ -68,7 +68,7 @@ impl State {
         Ok(Effect::Basis)
     }
 
-    fn remove_node(&mut self, at: Timestamp, node: &Name, force: bool) -> Result<Effect, Refusal> {
+    fn remove_node(&mut self, at: Timestamp, node: &Name, force: bool) -> Result<Effect, Rejection> {
         let on_it = self.placed.on_node(node.as_str()).count();
         let Some(record) = self.nodes.get_mut(node).filter(|record| !record.removed) else {
             return Ok(Effect::Nothing);
@@ -77,7 +77,7 @@ impl State {
         if !(force || record.lost || is_empty) {
             let draining = record.draining;
             let replicas = on_it as u64;
-            return Err(NodeRefusal::NotDrained { node: node.clone(), draining, replicas }.into());
+            return Err(NodeRejection::NotDrained { node: node.clone(), draining, replicas }.into());
         }
         record.removed = true;
         record.lost = true;

@@ -18,10 +18,10 @@ const BYTES: u64 = 4 << 20;
 /// file, between which services were only scaled, are kept once, under the first version.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct KeptSpecs(VecDeque<KeptSpec>);
+pub struct RetainedSpecs(VecDeque<RetainedSpec>);
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-struct KeptSpec {
+struct RetainedSpec {
     /// The version that put it in force.
     version: StateVersion,
     /// Its size as JSON, in bytes.
@@ -29,7 +29,7 @@ struct KeptSpec {
     spec: Arc<Spec>,
 }
 
-impl KeptSpecs {
+impl RetainedSpecs {
     /// Returns true if there are none.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -46,8 +46,8 @@ impl KeptSpecs {
             return;
         }
         let bytes = serde_json::to_string(&*spec).map_or(u64::MAX, |text| text.len() as u64);
-        self.0.push_back(KeptSpec { version, bytes, spec });
-        let size = |kept: &VecDeque<KeptSpec>| kept.iter().fold(0_u64, |sum, kept| sum.saturating_add(kept.bytes));
+        self.0.push_back(RetainedSpec { version, bytes, spec });
+        let size = |kept: &VecDeque<RetainedSpec>| kept.iter().fold(0_u64, |sum, kept| sum.saturating_add(kept.bytes));
         while self.0.len() > SPECS || size(&self.0) > BYTES {
             self.0.pop_front();
         }

@@ -5,7 +5,7 @@ use icefield_placement::{Assignment, Change, ChangeKind, ReplicaId};
 use icefield_spec::{Name, ServiceName, Timestamp};
 
 use super::event::{EventBatch, EventDetails};
-use super::{Decision, Effect, PlaceRefusal, Refusal, State};
+use super::{Decision, Effect, PlaceRejection, Rejection, State};
 
 impl State {
     pub(super) fn place(
@@ -14,7 +14,7 @@ impl State {
         at: Timestamp,
         seen: StateVersion,
         changes: Vec<Change>,
-    ) -> Result<Effect, Refusal> {
+    ) -> Result<Effect, Rejection> {
         self.check_basis(seen)?;
         self.check(&changes)?;
         if changes.is_empty() {
@@ -80,23 +80,23 @@ impl State {
     }
 
     /// Refuses changes that were decided before something that placement depends on changed.
-    pub(super) fn check_basis(&self, seen: StateVersion) -> Result<(), Refusal> {
-        if seen >= self.basis { Ok(()) } else { Err(Refusal::Stale { seen, basis: self.basis }) }
+    pub(super) fn check_basis(&self, seen: StateVersion) -> Result<(), Rejection> {
+        if seen >= self.basis { Ok(()) } else { Err(Rejection::Stale { seen, basis: self.basis }) }
     }
 
     /// Refuses changes that do not fit the state. Nothing can fail after this check.
-    pub(super) fn check(&self, changes: &[Change]) -> Result<(), PlaceRefusal> {
+    pub(super) fn check(&self, changes: &[Change]) -> Result<(), PlaceRejection> {
         let mut seen: BTreeSet<&ReplicaId> = BTreeSet::new();
         for change in changes {
             let replica = &change.replica;
             if !seen.insert(replica) {
-                return Err(PlaceRefusal::ChangedTwice { replica: replica.clone() });
+                return Err(PlaceRejection::ChangedTwice { replica: replica.clone() });
             }
             let current = self.placed.get(replica).map(|assignment| &assignment.node);
             match &change.kind {
                 ChangeKind::Place { to } => match current {
                     Some(node) => {
-                        return Err(PlaceRefusal::AlreadyPlaced { replica: replica.clone(), node: node.clone() });
+                        return Err(PlaceRejection::AlreadyPlaced { replica: replica.clone(), node: node.clone() });
                     }
                     None => self.check_target(replica, to)?,
                 },
@@ -114,33 +114,33 @@ impl State {
         Ok(())
     }
 
-    fn check_source(&self, replica: &ReplicaId, from: &Name, current: Option<&Name>) -> Result<(), PlaceRefusal> {
+    fn check_source(&self, replica: &ReplicaId, from: &Name, current: Option<&Name>) -> Result<(), PlaceRejection> {
         if current == Some(from) {
             return Ok(());
         }
         let replica = replica.clone();
         let node = current.cloned();
         let expected = from.clone();
-        Err(PlaceRefusal::Elsewhere { replica, node, expected })
+        Err(PlaceRejection::Elsewhere { replica, node, expected })
     }
 
-    fn check_target(&self, replica: &ReplicaId, to: &Assignment) -> Result<(), PlaceRefusal> {
+    fn check_target(&self, replica: &ReplicaId, to: &Assignment) -> Result<(), PlaceRejection> {
         let id = || replica.clone();
         let target = || to.node.clone();
         if !self.nodes.contains_key(&to.node) || !self.declares(to.node.as_str()) {
-            return Err(PlaceRefusal::NoSuchNode { replica: id(), node: target() });
+            return Err(PlaceRejection::NoSuchNode { replica: id(), node: target() });
         }
         if !self.declares_replica(replica) {
-            return Err(PlaceRefusal::Undeclared { replica: id() });
+            return Err(PlaceRejection::Undeclared { replica: id() });
         }
         if let Some(node) = self.pinned_to(replica).filter(|node| **node != to.node) {
-            return Err(PlaceRefusal::Tied { replica: id(), node: target(), tied: node.clone() });
+            return Err(PlaceRejection::Tied { replica: id(), node: target(), tied: node.clone() });
         }
         if let Some(node) = self.holder_before(replica, to) {
-            return Err(PlaceRefusal::Held { replica: id(), node: target(), holder: node.clone() });
+            return Err(PlaceRejection::Held { replica: id(), node: target(), holder: node.clone() });
         }
         if self.unit(&replica.service, to.revision).is_none() {
-            return Err(PlaceRefusal::NoSuchRevision { replica: id(), revision: to.revision });
+            return Err(PlaceRejection::NoSuchRevision { replica: id(), revision: to.revision });
         }
         Ok(())
     }

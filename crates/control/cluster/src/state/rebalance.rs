@@ -4,7 +4,7 @@ use icefield_spec::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::event::{EventBatch, EventDetails, RebalanceEvent};
-use super::{Effect, PlaceRefusal, RebalanceStep, Refusal, ReleaseCause, State};
+use super::{Effect, PlaceRejection, RebalanceStep, Rejection, ReleaseCause, State};
 
 /// A rebalancing that is under way: moves to a better layout, a few at a time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,7 +28,7 @@ impl Rebalance {
 }
 
 impl State {
-    pub(super) fn rebalance(&mut self, at: Timestamp, step: RebalanceStep) -> Result<Effect, Refusal> {
+    pub(super) fn rebalance(&mut self, at: Timestamp, step: RebalanceStep) -> Result<Effect, Rejection> {
         match step {
             RebalanceStep::Start { seen, changes, reservations } => {
                 self.start_rebalance(at, seen, changes, reservations)
@@ -54,14 +54,14 @@ impl State {
         seen: StateVersion,
         changes: Vec<Change>,
         reservations: Vec<Reservation>,
-    ) -> Result<Effect, Refusal> {
+    ) -> Result<Effect, Rejection> {
         if self.rebalance.is_some() {
-            return Err(PlaceRefusal::Rebalancing.into());
+            return Err(PlaceRejection::Rebalancing.into());
         }
         self.check_basis(seen)?;
         self.check(&changes)?;
         if let Some(change) = changes.iter().find(|change| !is_step(change)) {
-            return Err(PlaceRefusal::NotAMove { replica: change.replica.clone() }.into());
+            return Err(PlaceRejection::NotAMove { replica: change.replica.clone() }.into());
         }
         let released = self.reservations.clear();
         if changes.is_empty() && reservations.is_empty() {

@@ -7,7 +7,7 @@ use icefield_api::{Declaration, HistoryEntry, Release, StateVersion};
 use icefield_spec::{DeclarationName, Name, Spec, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{Applied, Author, Command, SpecRefusal, State};
+use super::{Applied, Author, Command, SpecRejection, State};
 
 /// The most releases that are kept of one declaration.
 const RELEASES: usize = 10;
@@ -17,9 +17,9 @@ const BYTES: usize = 256 << 10;
 /// The last releases of each declaration, the one in force first.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct KeptReleases(BTreeMap<DeclarationName, Arc<Vec<Release>>>);
+pub struct RetainedReleases(BTreeMap<DeclarationName, Arc<Vec<Release>>>);
 
-impl KeptReleases {
+impl RetainedReleases {
     /// Returns true if no team has a declaration.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -82,9 +82,9 @@ impl State {
     ///
     /// # Errors
     /// The part is a team's, and the fleet has not been declared yet.
-    pub fn with_part(&self, part: Option<&DeclarationName>, new: Spec) -> Result<Spec, SpecRefusal> {
+    pub fn with_part(&self, part: Option<&DeclarationName>, new: Spec) -> Result<Spec, SpecRejection> {
         match (&self.spec, part) {
-            (None, Some(_)) => Err(SpecRefusal::NoFleet),
+            (None, Some(_)) => Err(SpecRejection::NoFleet),
             (Some(spec), _) if part.is_some() || !spec.declared_by.is_empty() => {
                 Ok(Arc::unwrap_or_clone(self.scales.taken_out(spec)).with_part(part, new))
             }
@@ -93,7 +93,7 @@ impl State {
     }
 
     /// Turns a command with the spec of one declaration into an apply of the whole spec. Other commands stay as they are.
-    pub(super) fn with_whole_spec(&self, command: Command) -> Result<(Command, Option<NewRelease>), SpecRefusal> {
+    pub(super) fn with_whole_spec(&self, command: Command) -> Result<(Command, Option<NewRelease>), SpecRejection> {
         Ok(match command {
             Command::Apply { at, spec, expect } => {
                 (Command::Apply { at, spec: Box::new(self.with_part(None, *spec)?), expect }, None)

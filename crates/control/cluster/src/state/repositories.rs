@@ -9,7 +9,7 @@ use icefield_api::{
 };
 use icefield_spec::{Bytes, DeclarationName, PushPolicy, RepositoryName, Spec, Timestamp};
 
-use super::{Command, Effect, GitRefusal, State};
+use super::{Command, Effect, GitRejection, State};
 
 /// The most pushes that wait for one repository.
 const QUEUE: usize = 64;
@@ -24,7 +24,7 @@ impl State {
         name: RepositoryName,
         by: &str,
         RepositoryChange { turn, step }: RepositoryChange,
-    ) -> Result<Effect, GitRefusal> {
+    ) -> Result<Effect, GitRejection> {
         let before = self.repositories.get(&name).map(|repository| Repository::clone(repository));
         let mut repository = before.clone().unwrap_or_default();
         repository.queue.retain(|waiting| waiting.until > at);
@@ -33,7 +33,7 @@ impl State {
         let policy = self.spec.as_ref().map(|spec| spec.push_policy()).unwrap_or_default();
         match (step, place) {
             (RepositoryStep::Enter | RepositoryStep::Renew, Some(place)) => repository.queue[place] = lease,
-            (RepositoryStep::Enter, None) if repository.queue.len() >= QUEUE => return Err(GitRefusal::Crowded),
+            (RepositoryStep::Enter, None) if repository.queue.len() >= QUEUE => return Err(GitRejection::Crowded),
             (RepositoryStep::Enter, None) => {
                 if is_abandoned(&repository, at) {
                     self.check_repositories(at, by, &policy)?;
@@ -61,17 +61,17 @@ impl State {
                 repository.shallow = shallow;
                 let needed = self.stored_by(by, &name, &repository);
                 if needed > policy.storage.get() && needed > used {
-                    return Err(GitRefusal::Storage { needed: Bytes::new(needed), limit: policy.storage });
+                    return Err(GitRejection::Storage { needed: Bytes::new(needed), limit: policy.storage });
                 }
             }
             (RepositoryStep::Move { branch, to }, Some(0)) => {
                 repository.trial = None;
                 move_branch(&mut repository, branch, to);
                 if repository.branches.len() > BRANCHES {
-                    return Err(GitRefusal::Branches { limit: BRANCHES as u32 });
+                    return Err(GitRejection::Branches { limit: BRANCHES as u32 });
                 }
             }
-            _ => return Err(GitRefusal::LostTurn),
+            _ => return Err(GitRejection::LostTurn),
         }
         let after = Some(repository).filter(|repository| !is_abandoned(repository, at));
         if after == before {
@@ -113,11 +113,11 @@ impl State {
     }
 
     /// Refuses one more repository of the user `by`.
-    fn check_repositories(&self, at: Timestamp, by: &str, policy: &PushPolicy) -> Result<(), GitRefusal> {
+    fn check_repositories(&self, at: Timestamp, by: &str, policy: &PushPolicy) -> Result<(), GitRejection> {
         let own = self.repositories.values().filter(|other| other.creator == by && !is_abandoned(other, at));
         match own.count() < policy.repositories as usize {
             true => Ok(()),
-            false => Err(GitRefusal::Repositories { limit: policy.repositories }),
+            false => Err(GitRejection::Repositories { limit: policy.repositories }),
         }
     }
 

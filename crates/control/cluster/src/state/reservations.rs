@@ -10,7 +10,7 @@ use icefield_spec::{Bytes, Cpu, Name, ServiceName, Size, Spec, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::event::{EventDetails, RebalanceEvent};
-use super::{Effect, Refusal, State};
+use super::{Effect, Rejection, State};
 
 /// The reservations of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -97,7 +97,7 @@ impl State {
         at: Timestamp,
         seen: StateVersion,
         fitting: Vec<Reservation>,
-    ) -> Result<Effect, Refusal> {
+    ) -> Result<Effect, Rejection> {
         self.check_basis(seen)?;
         let planned = std::mem::take(&mut self.reservations.planned).len() as u32;
         if planned == 0 {

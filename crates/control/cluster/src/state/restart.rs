@@ -9,7 +9,7 @@ use icefield_spec::{ReplicaIndex, ServiceName, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::event::{EventDetails, PlacementEvent, RolloutEvent};
-use super::{Effect, Refusal, RestartRefusal, RolloutSubject, ServiceRecord, State, Unknown};
+use super::{Effect, Rejection, RestartRejection, RolloutSubject, ServiceRecord, State, Unknown};
 
 /// A restart of all replicas of a service. It proceeds like a rollout, and is kept in the record of the last rollout,
 /// which is over.
@@ -44,15 +44,15 @@ impl State {
     }
 
     /// Starts a restart of all replicas of a service.
-    pub(super) fn restart(&mut self, at: Timestamp, service: &ServiceName) -> Result<Effect, Refusal> {
+    pub(super) fn restart(&mut self, at: Timestamp, service: &ServiceName) -> Result<Effect, Rejection> {
         let placed = self.placed.placement().service(service.as_str()).count();
         self.check_restart(service)?;
         let declared = self.spec.as_ref().and_then(|spec| spec.services.get(service));
         if declared.is_some_and(|declared| !declared.daemon && declared.replicas == 0) {
-            return Err(RestartRefusal::NoReplicas { service: service.clone() }.into());
+            return Err(RestartRejection::NoReplicas { service: service.clone() }.into());
         }
         if placed == 0 {
-            return Err(RestartRefusal::NonePlaced { service: service.clone() }.into());
+            return Err(RestartRejection::NonePlaced { service: service.clone() }.into());
         }
         let record = self.services.get_mut(service).ok_or_else(|| Unknown::Service(service.clone()))?;
         check_rollout(service, record)?;
@@ -69,11 +69,11 @@ impl State {
         at: Timestamp,
         service: &ServiceName,
         index: ReplicaIndex,
-    ) -> Result<Effect, Refusal> {
+    ) -> Result<Effect, Rejection> {
         let replica = ReplicaId::new(service.clone(), index);
         self.check_restart(service)?;
         let Some(assignment) = self.placed.get(&replica) else {
-            return Err(RestartRefusal::NotPlaced { replica }.into());
+            return Err(RestartRejection::NotPlaced { replica }.into());
         };
         let event = PlacementEvent::Restarted { node: assignment.node.clone() };
         self.renew(version, at, service, &[index]);
@@ -103,25 +103,25 @@ impl State {
     }
 
     /// Refuses to restart a service that is no longer declared.
-    fn check_restart(&self, service: &ServiceName) -> Result<(), RestartRefusal> {
+    fn check_restart(&self, service: &ServiceName) -> Result<(), RestartRejection> {
         if !self.spec.as_ref().is_some_and(|spec| spec.services.contains_key(service)) {
-            return Err(RestartRefusal::Undeclared { service: service.clone() });
+            return Err(RestartRejection::Undeclared { service: service.clone() });
         }
         Ok(())
     }
 }
 
 /// Refuses to restart a service whose last rollout is not over.
-fn check_rollout(service: &ServiceName, record: &ServiceRecord) -> Result<(), RestartRefusal> {
+fn check_rollout(service: &ServiceName, record: &ServiceRecord) -> Result<(), RestartRejection> {
     let rollout = &record.rollout;
     let service = service.clone();
     Err(match rollout.state {
         RolloutState::Done | RolloutState::RolledBack => return Ok(()),
-        _ if rollout.restart.is_some() => RestartRefusal::UnderWay { service },
-        RolloutState::Failed | RolloutState::Superseded => RestartRefusal::RolloutFailed { service },
-        _ if rollout.paused.is_some() => RestartRefusal::RolloutPaused { service },
-        _ if rollout.phase == RolloutPhase::Held => RestartRefusal::RolloutHeld { service },
-        _ => RestartRefusal::RollingOut { service },
+        _ if rollout.restart.is_some() => RestartRejection::UnderWay { service },
+        RolloutState::Failed | RolloutState::Superseded => RestartRejection::RolloutFailed { service },
+        _ if rollout.paused.is_some() => RestartRejection::RolloutPaused { service },
+        _ if rollout.phase == RolloutPhase::Held => RestartRejection::RolloutHeld { service },
+        _ => RestartRejection::RollingOut { service },
     })
 }
 

@@ -6,7 +6,7 @@ use icefield_spec::{ReplicaIndex, Revision, ServiceName, Timestamp};
 
 use super::event::{EventBatch, EventDetails};
 use super::rollout_steps::RolledService;
-use super::{Effect, Refusal, RolloutRefusal, RolloutStep, RolloutSubject, State, Unknown};
+use super::{Effect, Rejection, RolloutRejection, RolloutStep, RolloutSubject, State, Unknown};
 
 impl State {
     /// Takes a step of a service's rollout to the revision `to`.
@@ -17,7 +17,7 @@ impl State {
         service: &ServiceName,
         to: Revision,
         step: RolloutStep,
-    ) -> Result<Effect, Refusal> {
+    ) -> Result<Effect, Rejection> {
         let declared = self.spec.as_ref().and_then(|spec| spec.services.get(service));
         let replicas = match declared {
             Some(declared) if !declared.daemon => declared.replicas as usize,
@@ -27,12 +27,12 @@ impl State {
         let record = self.services.get_mut(service).ok_or_else(|| Unknown::Service(service.clone()))?;
         let subject = || RolloutSubject::Service(service.clone());
         if record.target != to {
-            return Err(RolloutRefusal::OtherTarget { subject: subject(), target: record.target, step: to }.into());
+            return Err(RolloutRejection::OtherTarget { subject: subject(), target: record.target, step: to }.into());
         }
         // A rollout that failed because of its dependencies begins after all when they are ready.
         let may_begin = step == RolloutStep::Begin && record.is_held_back();
         if step != RolloutStep::Finish && !record.rollout.is_under_way() && !may_begin {
-            return Err(RolloutRefusal::Over { subject: subject() }.into());
+            return Err(RolloutRejection::Over { subject: subject() }.into());
         }
         let restarts = record.rollout.restart.is_some();
         let mut rolled = RolledService { service, record, declared, at };
@@ -66,16 +66,16 @@ impl State {
     }
 
     /// Refuses a step that was decided before the service's declaration or its rollout changed.
-    pub(super) fn check_rollout_basis(&self, service: &ServiceName, seen: StateVersion) -> Result<(), Refusal> {
+    pub(super) fn check_rollout_basis(&self, service: &ServiceName, seen: StateVersion) -> Result<(), Rejection> {
         check_step(self.services.get(service).map(|record| record.basis).unwrap_or_default(), Some(seen))
     }
 }
 
 /// Refuses a step that was decided from an earlier version than `basis`, which changed something that the step depends
 /// on.
-pub(super) fn check_step(basis: StateVersion, seen: Option<StateVersion>) -> Result<(), Refusal> {
+pub(super) fn check_step(basis: StateVersion, seen: Option<StateVersion>) -> Result<(), Rejection> {
     match seen {
-        Some(seen) if seen < basis => Err(Refusal::Stale { seen, basis }),
+        Some(seen) if seen < basis => Err(Rejection::Stale { seen, basis }),
         _ => Ok(()),
     }
 }
@@ -93,7 +93,7 @@ mod tests {
     use icefield_spec::{Millis, ReplicaIndex, Spec, Strategy, Wait};
 
     use crate::state::sample::{Sample, name, refusal, revision, spec, time};
-    use crate::state::{Applied, Command, Refusal, RolloutStep};
+    use crate::state::{Applied, Command, Rejection, RolloutStep};
 
     fn web(version: &str) -> Spec {
         spec(&["n1"], &[("web", version, 2)])
@@ -209,7 +209,7 @@ mod tests {
             Command::Rollout { at: time(50), service: name("web"), to: revision("b"), seen, step }
         };
         let basis = sample.state.services["web"].basis;
-        assert_eq!(sample.command(advance(seen)), Applied::Refused(Refusal::Stale { seen, basis }));
+        assert_eq!(sample.command(advance(seen)), Applied::Refused(Rejection::Stale { seen, basis }));
         let seen = sample.state.version;
         assert!(matches!(sample.command(advance(seen)), Applied::Done(_)));
         assert!(matches!(sample.command(advance(seen)), Applied::Refused(_)), "nor twice from the same");

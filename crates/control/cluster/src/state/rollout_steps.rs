@@ -7,7 +7,7 @@ use icefield_spec::{ReplicaIndex, Revision, Service, ServiceName, Strategy, Time
 use super::event::RolloutEvent;
 use super::service_record::begun_phase;
 use super::steer::switch_back;
-use super::{Effect, RolloutRefusal, RolloutSubject, RolloutTarget, ServiceRecord};
+use super::{Effect, RolloutRejection, RolloutSubject, RolloutTarget, ServiceRecord};
 
 /// A service whose rollout takes a step.
 pub(super) struct RolledService<'a> {
@@ -31,10 +31,10 @@ impl RolledService<'_> {
     }
 
     /// Starts the first replicas, because the service's dependencies are ready.
-    pub(super) fn begin(&mut self) -> Result<RolloutEvent, RolloutRefusal> {
+    pub(super) fn begin(&mut self) -> Result<RolloutEvent, RolloutRejection> {
         let rollout = &mut self.record.rollout;
         if rollout.phase != RolloutPhase::Waiting {
-            return Err(RolloutRefusal::Begun { service: self.service.clone() });
+            return Err(RolloutRejection::Begun { service: self.service.clone() });
         }
         if rollout.state == RolloutState::Failed {
             rollout.state = RolloutState::Progressing;
@@ -48,12 +48,12 @@ impl RolledService<'_> {
     }
 
     /// Gives replicas the new revision.
-    pub(super) fn advance(&mut self, indexes: &[ReplicaIndex]) -> Result<Effect, RolloutRefusal> {
+    pub(super) fn advance(&mut self, indexes: &[ReplicaIndex]) -> Result<Effect, RolloutRejection> {
         let is_declared = |index: &ReplicaIndex| {
             self.declared.is_some_and(|declared| declared.daemon || self.record.is_own(*index, declared.replicas))
         };
         if let Some(index) = indexes.iter().find(|index| !is_declared(index)) {
-            return Err(RolloutRefusal::Undeclared { replica: ReplicaId::new(self.service.clone(), *index) });
+            return Err(RolloutRejection::Undeclared { replica: ReplicaId::new(self.service.clone(), *index) });
         }
         let rollout = &mut self.record.rollout;
         let before = rollout.advanced.len();
@@ -66,9 +66,9 @@ impl RolledService<'_> {
     }
 
     /// Adds replicas beside the service's own; `hidden` ones are not listed by discovery.
-    pub(super) fn add(&mut self, indexes: &[ReplicaIndex], hidden: bool) -> Result<Effect, RolloutRefusal> {
+    pub(super) fn add(&mut self, indexes: &[ReplicaIndex], hidden: bool) -> Result<Effect, RolloutRejection> {
         let Some(declared) = self.declared.filter(|declared| !declared.daemon) else {
-            return Err(RolloutRefusal::Daemon { service: self.service.clone() });
+            return Err(RolloutRejection::Daemon { service: self.service.clone() });
         };
         let new: BTreeSet<ReplicaIndex> = indexes.iter().copied().collect();
         let most = declared.update.surge(declared.replicas) as usize;
@@ -76,10 +76,10 @@ impl RolledService<'_> {
         if before + new.len() > most {
             let most = most as u64;
             let present = before as u64;
-            return Err(RolloutRefusal::TooMany { service: self.service.clone(), most, present });
+            return Err(RolloutRejection::TooMany { service: self.service.clone(), most, present });
         }
         if let Some(index) = new.iter().find(|index| self.record.has(**index, declared.replicas)) {
-            return Err(RolloutRefusal::Exists { replica: ReplicaId::new(self.service.clone(), *index) });
+            return Err(RolloutRejection::Exists { replica: ReplicaId::new(self.service.clone(), *index) });
         }
         if new.is_empty() {
             return Ok(Effect::Nothing);
@@ -98,20 +98,20 @@ impl RolledService<'_> {
     }
 
     /// Ends additional replicas that are no longer needed.
-    pub(super) fn drop_additional(&mut self, indexes: &[ReplicaIndex]) -> Result<(), RolloutRefusal> {
+    pub(super) fn drop_additional(&mut self, indexes: &[ReplicaIndex]) -> Result<(), RolloutRejection> {
         let rollout = &mut self.record.rollout;
         let mut any = false;
         for index in indexes {
             let mut sets = [&mut rollout.surge, &mut rollout.green, &mut rollout.retired].into_iter();
             any |= sets.any(|set| set.remove(index));
         }
-        if any { Ok(()) } else { Err(RolloutRefusal::NotAdditional { service: self.service.clone() }) }
+        if any { Ok(()) } else { Err(RolloutRejection::NotAdditional { service: self.service.clone() }) }
     }
 
     /// Holds the rollout, because its trial succeeded.
-    pub(super) fn hold(&mut self) -> Result<RolloutEvent, RolloutRefusal> {
+    pub(super) fn hold(&mut self) -> Result<RolloutEvent, RolloutRejection> {
         if self.record.rollout.phase == RolloutPhase::Held {
-            return Err(RolloutRefusal::Held { subject: self.subject() });
+            return Err(RolloutRejection::Held { subject: self.subject() });
         }
         self.record.rollout.turn(RolloutPhase::Held, self.at);
         let wait = self.declared.and_then(|declared| match declared.update.kind {
@@ -130,12 +130,12 @@ impl RolledService<'_> {
     }
 
     /// Makes the new replicas of a blue/green rollout the service's own, all at once.
-    pub(super) fn switch(&mut self) -> Result<RolloutEvent, RolloutRefusal> {
+    pub(super) fn switch(&mut self) -> Result<RolloutEvent, RolloutRejection> {
         let replicas = self.replicas();
         let record = &mut *self.record;
         if record.rollout.green.len() != replicas as usize || replicas == 0 {
             let present = record.rollout.green.len() as u64;
-            return Err(RolloutRefusal::Incomplete { service: self.service.clone(), present, replicas });
+            return Err(RolloutRejection::Incomplete { service: self.service.clone(), present, replicas });
         }
         let before = record.own(replicas);
         let green = std::mem::take(&mut record.rollout.green);
@@ -148,9 +148,9 @@ impl RolledService<'_> {
     }
 
     /// Completes the rollout or the restart; `replicas` is the number of the service's replicas.
-    pub(super) fn finish(&mut self, replicas: u64) -> Result<RolloutEvent, RolloutRefusal> {
+    pub(super) fn finish(&mut self, replicas: u64) -> Result<RolloutEvent, RolloutRejection> {
         if self.record.rollout.is_over() {
-            return Err(RolloutRefusal::Over { subject: self.subject() });
+            return Err(RolloutRejection::Over { subject: self.subject() });
         }
         let record = &mut *self.record;
         let version = RolloutTarget::Revision(record.target);

@@ -11,7 +11,7 @@ use icefield_spec::{Service, ServiceName, Spec, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::event::{EventDetails, SpecEvent};
-use super::{Effect, Refusal, SpecRefusal, State, Unknown};
+use super::{Effect, Rejection, SpecRejection, State, Unknown};
 
 /// The services that are scaled. A scale lasts until a file is applied that declares another number than at the time of
 /// the scale.
@@ -78,11 +78,11 @@ impl State {
     ///
     /// # Errors
     /// The service does not exist, is a daemon, or is not scaled and so cannot go back to its file.
-    pub fn scaled_spec(&self, service: &ServiceName, replicas: Option<u32>) -> Result<Spec, Refusal> {
+    pub fn scaled_spec(&self, service: &ServiceName, replicas: Option<u32>) -> Result<Spec, Rejection> {
         let mut spec = self.spec.as_deref().cloned().ok_or(Unknown::Spec)?;
         let declared = spec.services.get_mut(service).ok_or_else(|| Unknown::Service(service.clone()))?;
         if declared.daemon {
-            return Err(SpecRefusal::ScaledDaemon { service: service.clone() }.into());
+            return Err(SpecRejection::ScaledDaemon { service: service.clone() }.into());
         }
         declared.replicas = match (replicas, self.scales.get(service)) {
             (Some(replicas), _) => replicas,
@@ -93,7 +93,7 @@ impl State {
             (None, None) => {
                 let service = service.clone();
                 let replicas = declared.replicas;
-                return Err(SpecRefusal::NotScaled { service, replicas }.into());
+                return Err(SpecRejection::NotScaled { service, replicas }.into());
             }
         };
         Ok(spec)
@@ -106,7 +106,7 @@ impl State {
         at: Timestamp,
         service: &ServiceName,
         replicas: Option<u32>,
-    ) -> Result<Effect, Refusal> {
+    ) -> Result<Effect, Rejection> {
         let spec = self.scaled_spec(service, replicas)?;
         let number = |spec: &Spec| spec.services.get(service).map_or(0, |service| service.replicas);
         let before = self.spec.as_deref().map_or(0, number);

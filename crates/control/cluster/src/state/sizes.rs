@@ -13,7 +13,7 @@ use icefield_spec::{Name, ReplicaIndex, ServiceName, Size, Spec, Timestamp, Unit
 use serde::{Deserialize, Serialize};
 
 use super::event::{EventBatch, EventDetails, SpecEvent};
-use super::{Effect, Refusal, ServiceRecord, State};
+use super::{Effect, Rejection, ServiceRecord, State};
 
 /// The sizes of a service's replicas. Each counts only as far as the unit of a replica allows; see [`Unit::nearest_size`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -160,7 +160,7 @@ impl State {
         at: Timestamp,
         seen: StateVersion,
         grants: SizeGrants,
-    ) -> Result<Effect, Refusal> {
+    ) -> Result<Effect, Rejection> {
         self.check_basis(seen)?;
         let mut nodes = BTreeSet::new();
         for (service, sizes) in grants {

@@ -5,7 +5,7 @@ use icefield_spec::{ReplicaIndex, Revision, Service, ServiceName, Timestamp};
 
 use super::event::{EventDetails, RolloutEvent};
 use super::rollout::revisions;
-use super::{Effect, Refusal, RolloutRefusal, RolloutSubject, RolloutTarget, ServiceRecord, State, Unknown};
+use super::{Effect, Rejection, RolloutRejection, RolloutSubject, RolloutTarget, ServiceRecord, State, Unknown};
 
 impl State {
     /// Carries out a user's action on a service's rollout.
@@ -15,7 +15,7 @@ impl State {
         at: Timestamp,
         service: &ServiceName,
         action: RolloutAction,
-    ) -> Result<Effect, Refusal> {
+    ) -> Result<Effect, Rejection> {
         let declared = self.spec.as_ref().and_then(|spec| spec.services.get(service));
         let replicas = declared.map_or(0, |declared| declared.replicas);
         let placed = revisions(self.placed.placement(), service);
@@ -28,7 +28,7 @@ impl State {
         };
         let subject = || RolloutSubject::Service(service.clone());
         if !record.rollout.is_under_way() && !action.may_begin() {
-            return Err(RolloutRefusal::NotUnderWay { subject: subject() }.into());
+            return Err(RolloutRejection::NotUnderWay { subject: subject() }.into());
         }
         let event = match action {
             RolloutAction::Pause if record.rollout.paused.is_some() => return Ok(Effect::Nothing),
@@ -44,7 +44,7 @@ impl State {
                 RolloutEvent::Resumed
             }
             RolloutAction::Confirm if record.rollout.phase != RolloutPhase::Held => {
-                return Err(RolloutRefusal::NotHeld { subject: subject() }.into());
+                return Err(RolloutRejection::NotHeld { subject: subject() }.into());
             }
             RolloutAction::Confirm => {
                 record.rollout.turn(RolloutPhase::Rolling, at);
@@ -83,15 +83,15 @@ fn retry(
     declared: &Service,
     placed: &BTreeMap<ReplicaIndex, Revision>,
     at: Timestamp,
-) -> Result<RolloutEvent, RolloutRefusal> {
+) -> Result<RolloutEvent, RolloutRejection> {
     let subject = || RolloutSubject::Service(service.clone());
     if record.rollout.outcome() == RolloutState::Progressing {
-        return Err(RolloutRefusal::UnderWay { subject: subject() });
+        return Err(RolloutRejection::UnderWay { subject: subject() });
     }
     // A declaration that is new is tried even if its revision has failed before.
     match record.declare(service, None, declared, placed, at) {
         true => Ok(RolloutEvent::Retried { to: RolloutTarget::Revision(record.target) }),
-        false => Err(RolloutRefusal::NothingToRetry { subject: subject() }),
+        false => Err(RolloutRejection::NothingToRetry { subject: subject() }),
     }
 }
 
@@ -103,27 +103,27 @@ fn undo(
     to: Option<Revision>,
     (replicas, placed): (u32, &BTreeMap<ReplicaIndex, Revision>),
     at: Timestamp,
-) -> Result<RolloutEvent, RolloutRefusal> {
+) -> Result<RolloutEvent, RolloutRejection> {
     let undone = record.target;
     let kept = record.ways_back();
     let subject = || RolloutSubject::Service(service.clone());
     let to = match (record.rollout.outcome(), to) {
-        (RolloutState::RollingBack, _) => return Err(RolloutRefusal::GoingBack { subject: subject() }),
+        (RolloutState::RollingBack, _) => return Err(RolloutRejection::GoingBack { subject: subject() }),
         (_, Some(revision)) if revision == undone => {
-            return Err(RolloutRefusal::AlreadyAt { service: service.clone(), revision });
+            return Err(RolloutRejection::AlreadyAt { service: service.clone(), revision });
         }
         (_, Some(revision)) if !kept.contains(&revision) => {
-            return Err(RolloutRefusal::NotKept { service: service.clone(), revision, kept });
+            return Err(RolloutRejection::NotKept { service: service.clone(), revision, kept });
         }
         (_, Some(revision)) => Some(revision),
         (RolloutState::RolledBack, None) => {
             let current = RolloutTarget::Revision(undone);
-            return Err(RolloutRefusal::AtLastGood { subject: subject(), current });
+            return Err(RolloutRejection::AtLastGood { subject: subject(), current });
         }
         (_, None) => record.undo_target(),
     };
     let Some(to) = to else {
-        return Err(RolloutRefusal::NoWayBack { subject: subject(), current: RolloutTarget::Revision(undone) });
+        return Err(RolloutRejection::NoWayBack { subject: subject(), current: RolloutTarget::Revision(undone) });
     };
     switch_back(record, replicas, placed, to);
     record.go_back(to);

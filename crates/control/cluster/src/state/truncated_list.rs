@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// The first items of a list, and the number of the others: enough for a message, and small enough for the state to
 /// keep.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Shortlist<T> {
+pub struct TruncatedList<T> {
     /// The first items.
     pub first: Vec<T>,
     /// The number of the others.
@@ -13,7 +13,7 @@ pub struct Shortlist<T> {
     pub more: u64,
 }
 
-impl<T> Shortlist<T> {
+impl<T> TruncatedList<T> {
     /// The most items that are kept.
     const MOST: usize = 10;
 
@@ -23,7 +23,7 @@ impl<T> Shortlist<T> {
     }
 }
 
-impl<T> From<Vec<T>> for Shortlist<T> {
+impl<T> From<Vec<T>> for TruncatedList<T> {
     fn from(mut all: Vec<T>) -> Self {
         let more = all.len().saturating_sub(Self::MOST) as u64;
         all.truncate(Self::MOST);
@@ -31,7 +31,7 @@ impl<T> From<Vec<T>> for Shortlist<T> {
     }
 }
 
-impl<T: Display> Display for Shortlist<T> {
+impl<T: Display> Display for TruncatedList<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (position, item) in self.first.iter().enumerate() {
             if position > 0 {
@@ -56,9 +56,9 @@ mod tests {
 
     #[test]
     fn keeps_ten_items_at_most() {
-        assert_eq!(Shortlist::from(vec!["a", "b"]).to_string(), "a, b");
-        let list = Shortlist::from(vec![7; 12]);
+        assert_eq!(TruncatedList::from(vec!["a", "b"]).to_string(), "a, b");
+        let list = TruncatedList::from(vec![7; 12]);
         assert_eq!(list.to_string(), "7, 7, 7, 7, 7, 7, 7, 7, 7, 7 and 2 more");
-        assert_eq!(serde_json::from_str::<Shortlist<u8>>(&serde_json::to_string(&list).unwrap()).unwrap(), list);
+        assert_eq!(serde_json::from_str::<TruncatedList<u8>>(&serde_json::to_string(&list).unwrap()).unwrap(), list);
     }
 }

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use icefield_api::Severity::{Page, Ticket};
 use icefield_api::{
     Condition, ConditionKind, JobStatus, NodeState, NodeStatus, ReplicaState, ReplicaStatus, RolloutState, RunOutcome,
-    ServiceStatus, Status, Trouble, TroubleKind, runaway_words,
+    ServiceStatus, Status, NodeCondition, NodeConditionKind, runaway_words,
 };
 use icefield_pki::Identity;
 use icefield_spec::{Millis, Spec, Timestamp};
@@ -33,7 +33,7 @@ pub(super) fn conditions(state: &State, seen: &Observations, status: &Status) ->
 /// Returns the conditions that any server knows of, because they are in the replicated state.
 pub(super) fn recorded_conditions(
     state: &State,
-    troubles: &[Trouble],
+    troubles: &[NodeCondition],
     now: Timestamp,
     status: &Status,
 ) -> Vec<Condition> {
@@ -72,7 +72,7 @@ pub fn quorum_lost(server: &str) -> Condition {
 }
 
 /// Returns the condition for a problem that the leader has found with a machine.
-pub fn machine_condition(Trouble { machine, since, kind }: &Trouble, now: Timestamp) -> Condition {
+pub fn machine_condition(NodeCondition { machine, since, kind }: &NodeCondition, now: Timestamp) -> Condition {
     let name = machine.name();
     let (role, effect) = match machine {
         Identity::Server(_) => ("server", "accepts no changes"),
@@ -82,18 +82,18 @@ pub fn machine_condition(Trouble { machine, since, kind }: &Trouble, now: Timest
         Condition::new(kind, severity, machine.to_string(), format!("{role} {name} {what}")).since(*since)
     };
     match kind {
-        TroubleKind::Silent => new(ConditionKind::ServerLost, Ticket, "does not respond".into())
+        NodeConditionKind::Silent => new(ConditionKind::ServerLost, Ticket, "does not respond".into())
             .hint(format!("bring it back, or `icefield member remove {name}` if it is gone for good")),
-        TroubleKind::FullDisk(disk) => {
+        NodeConditionKind::FullDisk(disk) => {
             new(ConditionKind::DiskPressure, Page, format!("has a full disk ({disk}) and {effect}"))
                 .hint("free some space there")
         }
-        TroubleKind::RunawayClock { ppm } => {
+        NodeConditionKind::RunawayClock { ppm } => {
             let what = format!("has a clock that {}, and leases allow for 2%", runaway_words(*ppm));
             new(ConditionKind::ClockSkew, Ticket, what)
                 .hint("check its time daemon and hypervisor, or the leader's if many nodes report this")
         }
-        TroubleKind::OldCertificate { ends } => {
+        NodeConditionKind::OldCertificate { ends } => {
             let what = format!("has not renewed its certificate, which {}", expiry(*ends, now));
             let has_expired = *ends <= now;
             let hint = match machine {

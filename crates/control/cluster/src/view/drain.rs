@@ -23,7 +23,7 @@ pub fn drain_report(state: &State, seen: &Observations, node: &Name, now: Timest
 
 #[cfg(test)]
 mod tests {
-    use icefield_api::{Bond, DrainFate, DrainWait, NodeAction, NodeState, ReplicaState, RunCause};
+    use icefield_api::{PinReason, DrainOutcome, DrainWait, NodeAction, NodeState, ReplicaState, RunCause};
     use icefield_placement::{Assignment, Change, ChangeKind};
     use icefield_spec::{Job, Service, Spec, Spread, Volume};
 
@@ -35,12 +35,12 @@ mod tests {
 
     const NODES: [&str; 2] = ["n1", "n2"];
 
-    fn fates(sample: &Sample, seen: &Observations) -> Vec<(String, DrainFate)> {
+    fn fates(sample: &Sample, seen: &Observations) -> Vec<(String, DrainOutcome)> {
         let report = drain_report(&sample.state, seen, &name("n1"), time(10_000)).unwrap();
         report.replicas.into_iter().map(|row| (row.replica.to_string(), row.fate)).collect()
     }
 
-    fn unseen(sample: &Sample) -> Vec<(String, DrainFate)> {
+    fn unseen(sample: &Sample) -> Vec<(String, DrainOutcome)> {
         fates(sample, &Observations::new(time(0)))
     }
 
@@ -69,15 +69,15 @@ mod tests {
             sample.place(text, node);
         }
         let to: Name = name("n2");
-        let moves = |stops_first| DrainFate::Moves { to: to.clone(), stops_first, waits_for: Some(DrainWait::Rollout) };
+        let moves = |stops_first| DrainOutcome::Moves { to: to.clone(), stops_first, waits_for: Some(DrainWait::Rollout) };
         let fates = unseen(&sample);
         let names: Vec<&str> = fates.iter().map(|(replica, _)| replica.as_str()).collect();
         assert_eq!(names, ["api/0", "db/0", "log/0", "one/0", "web/0"]);
         assert_eq!(fates[0].1, moves(false));
-        assert_eq!(fates[1].1, DrainFate::Stops { because: Bond::Volumes });
-        assert_eq!(fates[2].1, DrainFate::Stops { because: Bond::Daemon });
+        assert_eq!(fates[1].1, DrainOutcome::Stops { because: PinReason::Volumes });
+        assert_eq!(fates[2].1, DrainOutcome::Stops { because: PinReason::Daemon });
         assert_eq!(fates[3].1, moves(true));
-        let DrainFate::Stays { obstacles } = &fates[4].1 else { panic!("{fates:?}") };
+        let DrainOutcome::Stays { obstacles } = &fates[4].1 else { panic!("{fates:?}") };
         assert_eq!(obstacles.len(), 1, "{obstacles:?}");
         assert_eq!((obstacles[0].rule.as_str(), &obstacles[0].examples), ("spread node max 1", &vec![to]));
         assert!(drain_report(&sample.state, &Observations::new(time(0)), &name("n9"), time(0)).is_none());
@@ -95,7 +95,7 @@ mod tests {
         sample.place("web/0", "n1");
         sample.place("api/0", "n2");
         let fates = unseen(&sample);
-        let DrainFate::Stays { obstacles } = &fates[0].1 else { panic!("{fates:?}") };
+        let DrainOutcome::Stays { obstacles } = &fates[0].1 else { panic!("{fates:?}") };
         assert_eq!(obstacles[0].rule, "cpu");
     }
 
@@ -115,7 +115,7 @@ mod tests {
                 seen.heartbeat(&name("n2"), one("web/1", other), time(at));
             }
             match fates(&sample, &seen).pop().unwrap().1 {
-                DrainFate::Moves { waits_for, .. } => waits_for,
+                DrainOutcome::Moves { waits_for, .. } => waits_for,
                 other => panic!("{other:?}"),
             }
         };
@@ -139,7 +139,7 @@ mod tests {
         let to = Assignment { node: name("n1"), revision, ports: Default::default() };
         let change = Change { replica: replica("move/0"), kind: ChangeKind::Place { to }, reason: "new".into() };
         sample.done(Command::Place { at: time(5), seen: sample.state.version, changes: vec![change] });
-        assert_eq!(unseen(&sample), [("move/0".to_owned(), DrainFate::Ends)]);
+        assert_eq!(unseen(&sample), [("move/0".to_owned(), DrainOutcome::Ends)]);
         sample.done(Command::Node { at: time(6), node: name("n1"), action: NodeAction::Drain });
         let commands =
             crate::reconcile::reconcile(&sample.state, &Observations::new(time(0)), &Default::default(), time(7));

@@ -7,11 +7,11 @@ use crate::State;
 use crate::observe::Observations;
 
 /// Replicas that a node still runs although they are not placed on it, by service.
-pub(super) type Leftovers<'a> = BTreeMap<&'a ServiceName, Vec<(&'a Name, &'a ReplicaReport)>>;
+pub(super) type OrphanReplicas<'a> = BTreeMap<&'a ServiceName, Vec<(&'a Name, &'a ReplicaReport)>>;
 
 /// Returns the leftover replicas of all nodes that are not lost.
-pub(super) fn leftovers<'a>(state: &State, seen: &'a Observations) -> Leftovers<'a> {
-    let mut leftovers: Leftovers<'a> = BTreeMap::new();
+pub(super) fn leftovers<'a>(state: &State, seen: &'a Observations) -> OrphanReplicas<'a> {
+    let mut leftovers: OrphanReplicas<'a> = BTreeMap::new();
     for (node, observed) in seen.nodes() {
         if state.nodes.get(node).is_none_or(|record| record.lost) {
             continue;

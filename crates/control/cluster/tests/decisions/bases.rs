@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use icefield_api::{NodeAction, NodeState, RolloutAction, RolloutPhase, RolloutState, StateVersion, SystemState};
-use icefield_cluster::state::{BaseStep, NodeRefusal, Refusal};
+use icefield_cluster::state::{BaseStep, NodeRejection, Rejection};
 use icefield_cluster::{Applied, Command};
 use icefield_plan::GenerationNumber;
 use icefield_spec::{Base, Millis, Name, Share, Spec, StorePath, Strategy, Update, Wait};
@@ -281,7 +281,7 @@ fn one_node_goes_back_alone_and_stays_there() {
     let back = |world: &mut World| {
         world.propose(Command::Node { at: world.time(), node: name("n1"), action: NodeAction::Rollback })
     };
-    assert_eq!(back(&mut world), Applied::Refused(NodeRefusal::NoGoodSystem { node: name("n1") }.into()));
+    assert_eq!(back(&mut world), Applied::Refused(NodeRejection::NoGoodSystem { node: name("n1") }.into()));
     world.apply(&fleet(2, "v2", update()));
     follow(&mut world, 1);
     assert!(matches!(back(&mut world), Applied::Done(_)));
@@ -402,6 +402,6 @@ fn a_step_that_was_decided_before_the_base_changed_is_refused() {
         world.propose(Command::Base { at: world.time(), base: name("std"), to: None, seen: Some(seen), step })
     };
     let refused = proceed(before);
-    assert!(matches!(refused, Applied::Refused(Refusal::Stale { seen, .. }) if seen == before), "{refused:?}");
+    assert!(matches!(refused, Applied::Refused(Rejection::Stale { seen, .. }) if seen == before), "{refused:?}");
     assert!(matches!(proceed(StateVersion::new(u64::MAX)), Applied::Done(_)));
 }

@@ -2,7 +2,7 @@
 
 use icefield_api::{NodeAction, RebalanceLayout, RebalanceProblem, RebalanceProposal, Reservation, StateVersion};
 use icefield_cluster::Command;
-use icefield_cluster::reconcile::{LayoutError, Outlook, check, export_problem, propose_layout};
+use icefield_cluster::reconcile::{LayoutError, Forecasts, check, export_problem, propose_layout};
 use icefield_optimizer::{Effort, Random, improve};
 use icefield_spec::{Affinity, Millis, Spread};
 
@@ -18,7 +18,7 @@ fn uneven() -> World {
 }
 
 /// Fetches the problem as JSON and solves it, as a client does.
-fn solve(world: &World, outlook: &Outlook) -> RebalanceLayout {
+fn solve(world: &World, outlook: &Forecasts) -> RebalanceLayout {
     let json = serde_json::to_vec(&export_problem(&world.state, outlook, Millis::default()).unwrap()).unwrap();
     let RebalanceProblem { basis, problem, layout, .. } = serde_json::from_slice(&json).unwrap();
     let effort = Effort { seed: 1, threads: 1, steps: Some(20_000), stop: &|| false, spent: None };
@@ -27,13 +27,13 @@ fn solve(world: &World, outlook: &Outlook) -> RebalanceLayout {
 }
 
 fn submit(world: &World, request: RebalanceLayout) -> Result<RebalanceProposal, LayoutError> {
-    propose_layout(&world.state, Outlook::default(), request)
+    propose_layout(&world.state, Forecasts::default(), request)
 }
 
 #[test]
 fn a_better_layout_becomes_a_proposal_within_the_limit_of_moves() {
     let world = uneven();
-    let request = solve(&world, &Outlook::default());
+    let request = solve(&world, &Forecasts::default());
     let proposal = submit(&world, request.clone()).unwrap();
     assert!(proposal.after < proposal.before && proposal.changes.len() > 1, "{proposal:?}");
     assert!(proposal.changes[0].reason.contains("mine found the layout"), "{proposal:?}");
@@ -44,7 +44,7 @@ fn a_better_layout_becomes_a_proposal_within_the_limit_of_moves() {
 #[test]
 fn a_layout_keeps_the_forecast_of_its_problem() {
     let world = uneven();
-    let mut request = solve(&world, &Outlook { expected: [(name("web"), 2)].into(), ..Outlook::default() });
+    let mut request = solve(&world, &Forecasts { expected: [(name("web"), 2)].into(), ..Forecasts::default() });
     assert_eq!(submit(&world, request.clone()).unwrap().reservations.len(), 2);
 
     request.basis.expected = [(name("web"), u32::MAX), (name("unknown"), u32::MAX)].into();
@@ -55,7 +55,7 @@ fn a_layout_keeps_the_forecast_of_its_problem() {
 #[test]
 fn a_stale_layout_is_rejected() {
     let mut world = uneven();
-    let mut request = solve(&world, &Outlook::default());
+    let mut request = solve(&world, &Forecasts::default());
     world.propose(Command::Node { at: world.time(), node: name("n1"), action: NodeAction::Cordon });
     for version in [request.basis.version, StateVersion::new(u64::MAX)] {
         request.basis.version = version;
@@ -66,7 +66,7 @@ fn a_stale_layout_is_rejected() {
 #[test]
 fn malformed_and_invalid_layouts_are_rejected() {
     let world = uneven();
-    let request = solve(&world, &Outlook::default());
+    let request = solve(&world, &Forecasts::default());
     let error = |layout| submit(&world, RebalanceLayout { layout, ..request.clone() }).unwrap_err();
     for layout in [Vec::new(), vec![Some(0); 13], vec![Some(3); 12], vec![Some(u32::MAX); 12]] {
         assert!(matches!(error(layout), LayoutError::Malformed(_)));
@@ -78,7 +78,7 @@ fn malformed_and_invalid_layouts_are_rejected() {
 #[test]
 fn a_random_layout_is_rejected_or_can_be_carried_out() {
     let world = uneven();
-    let mut request = solve(&world, &Outlook::default());
+    let mut request = solve(&world, &Forecasts::default());
     let mut random = Random::new(1);
     for _ in 0..200 {
         request.layout.fill_with(|| Some(random.below(3) as u32));

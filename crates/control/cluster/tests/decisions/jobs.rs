@@ -1,7 +1,7 @@
 //! Jobs: each runs to its end and never twice at once. The model checks the latter at every step.
 
 use icefield_api::{AttemptOutcome, JobRun, RolloutState, RunCause, RunOutcome};
-use icefield_cluster::state::{JobRefusal, JobStep};
+use icefield_cluster::state::{JobRejection, JobStep};
 use icefield_cluster::{Applied, Command};
 use icefield_spec::{Dependency, Job, ReplicaIndex, Schedule, Spec};
 
@@ -193,7 +193,7 @@ fn someone_may_ask_for_a_run_but_not_for_two_at_once() {
     let step = JobStep::Start { cause: RunCause::Asked, revision, next: None };
     let ask = Command::Job { at: world.time(), job: name("move"), step };
     assert!(matches!(world.propose(ask.clone()), Applied::Done(_)));
-    let refused = Applied::Refused(JobRefusal::UnderWay { job: name("move"), run: 2 }.into());
+    let refused = Applied::Refused(JobRejection::UnderWay { job: name("move"), run: 2 }.into());
     assert_eq!(world.propose(ask), refused);
     let runs = until_over(&mut world, 2);
     assert_eq!((runs[1].outcome, runs[1].cause), (Some(RunOutcome::Succeeded), RunCause::Asked));

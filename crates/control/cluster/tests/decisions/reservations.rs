@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use icefield_api::RebalanceProposal;
-use icefield_cluster::reconcile::{Outlook, Search, check, propose};
+use icefield_cluster::reconcile::{Forecasts, Search, check, propose};
 use icefield_cluster::state::RebalanceStep;
 use icefield_cluster::{Applied, Command};
 use icefield_placement::Annealing;
@@ -26,7 +26,7 @@ fn fragmented(web: u32, others: u32) -> Spec {
     spec(3, &[("web", tenths(web, 8)), ("small", tenths(2, 3)), ("other", tenths(others, 8))])
 }
 
-fn plan(world: &World, outlook: &Outlook) -> RebalanceProposal {
+fn plan(world: &World, outlook: &Forecasts) -> RebalanceProposal {
     let calls = AtomicU32::new(0);
     let stop = || calls.fetch_add(1, Ordering::Relaxed) > 50;
     let spent = || f64::from(calls.load(Ordering::Relaxed)) / 50.0;
@@ -46,8 +46,8 @@ fn accept(world: &mut World, proposal: RebalanceProposal) {
     world.run(1_000);
 }
 
-fn expecting(world: &World, more: u32) -> Outlook {
-    Outlook { expected: [(name("web"), more)].into(), until: world.time() + Millis::new(300_000), ..Outlook::default() }
+fn expecting(world: &World, more: u32) -> Forecasts {
+    Forecasts { expected: [(name("web"), more)].into(), until: world.time() + Millis::new(300_000), ..Forecasts::default() }
 }
 
 /// Returns the world of [`fragmented`] after a plan has made room for one more replica of `web`.
@@ -119,10 +119,10 @@ fn room_that_is_taken_meanwhile_is_not_reserved() {
 fn replicas_that_use_more_than_they_declare_are_taken_apart() {
     let mut world = World::settled(&spec(2, &[("a", tenths(1, 1)), ("b", tenths(1, 1)), ("idle", tenths(1, 5))]));
     assert_eq!(world.node_of("a/0"), world.node_of("b/0"));
-    assert_eq!(plan(&world, &Outlook::default()).changes, []);
+    assert_eq!(plan(&world, &Forecasts::default()).changes, []);
     let busy = tenths(1, 6).unit.cpu;
     let proposal =
-        plan(&world, &Outlook { usage: [(name("a"), busy), (name("b"), busy)].into(), ..Outlook::default() });
+        plan(&world, &Forecasts { usage: [(name("a"), busy), (name("b"), busy)].into(), ..Forecasts::default() });
     assert!(proposal.changes[0].reason.contains("; search found the layout, which saves "), "{proposal:?}");
     accept(&mut world, proposal);
     assert_ne!(world.node_of("a/0"), world.node_of("b/0"));

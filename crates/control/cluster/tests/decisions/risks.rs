@@ -1,6 +1,6 @@
 //! Nodes that show signs of failing.
 
-use icefield_api::{FailureSign, Risk, RiskLevel};
+use icefield_api::{FailureSignal, Risk, RiskLevel};
 use icefield_cluster::Command;
 use icefield_cluster::view::endpoints;
 use icefield_spec::{RiskPolicy, Service, Spec};
@@ -14,7 +14,7 @@ fn with_policy(mut spec: Spec, policy: RiskPolicy) -> Spec {
 }
 
 fn mark(world: &mut World, node: &str, level: Option<RiskLevel>) {
-    let risk = level.map(|level| Risk { level, sign: FailureSign::DiskErrors });
+    let risk = level.map(|level| Risk { level, sign: FailureSignal::DiskErrors });
     world.propose(Command::Risks { at: world.time(), changes: [(name(node), risk)].into() });
 }
 

@@ -14,7 +14,7 @@ use instant_acme::{Account, BodyWrapper, BytesResponse, HttpClient, NewAccount};
 
 use super::{AcmeError, load, store};
 use crate::http::App;
-use crate::monitoring::OutsideError;
+use crate::monitoring::ExternalError;
 
 /// The largest answer of an authority, in bytes. A chain of certificates has about 4 KiB.
 const MAX_ANSWER: usize = 16 << 10;
@@ -49,9 +49,9 @@ impl HttpClient for Transport {
     }
 }
 
-async fn send(app: &App, request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, OutsideError> {
+async fn send(app: &App, request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, ExternalError> {
     let (head, body) = request.into_parts();
-    let body = body.collect().await.map_err(OutsideError::other)?.to_bytes();
+    let body = body.collect().await.map_err(ExternalError::other)?.to_bytes();
     let request = app.monitoring.outside.request(head.method, &head.uri.to_string()).await?;
     let answer = send_untrusted(request.header(USER_AGENT, "icefield").headers(head.headers).body(body)).await?;
     let (mut parts, ()) = hyper::Response::new(()).into_parts();

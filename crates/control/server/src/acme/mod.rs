@@ -20,8 +20,8 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
 use self::order::HostOrder;
-use crate::http::{App, Failure, set_own_secret};
-use crate::monitoring::{OutsideError, add_event, secret, set_findings};
+use crate::http::{App, ApiError, set_own_secret};
+use crate::monitoring::{ExternalError, add_event, secret, set_findings};
 
 /// The pause after the first failure for a host name. Each further one is four times as long, which stays within the five failures an
 /// hour that Let's Encrypt allows.
@@ -36,7 +36,7 @@ enum AcmeError {
     #[error("{0}")]
     Protocol(#[from] instant_acme::Error),
     #[error("{0}")]
-    Outside(#[from] OutsideError),
+    Outside(#[from] ExternalError),
     #[error("the authority says: {0}")]
     Refused(String),
     #[error("the authority {0}")]
@@ -45,8 +45,8 @@ enum AcmeError {
     Cluster,
 }
 
-impl From<Failure> for AcmeError {
-    fn from(_: Failure) -> Self {
+impl From<ApiError> for AcmeError {
+    fn from(_: ApiError) -> Self {
         Self::Cluster
     }
 }

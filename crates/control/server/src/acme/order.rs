@@ -9,10 +9,10 @@ use instant_acme::{
 
 use super::AcmeError;
 use crate::http::App;
-use crate::monitoring::{OutsideError, run_program};
+use crate::monitoring::{ExternalError, run_program};
 
 /// The longest time for the program that sets a DNS record. It waits until the record can be seen.
-const DNS_PATIENCE: Duration = Duration::from_secs(300);
+const DNS_HOOK_TIMEOUT: Duration = Duration::from_secs(300);
 /// The longest wait for each of an authority's decisions.
 const POLLING: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(90));
 
@@ -98,11 +98,11 @@ impl HostOrder {
     }
 
     /// Runs the command for DNS-01 with the arguments that lego's provider `exec` uses: the action, the name and the value.
-    async fn change_record(&self, app: &App, acme: &Acme, action: &str) -> Result<(), OutsideError> {
+    async fn change_record(&self, app: &App, acme: &Acme, action: &str) -> Result<(), ExternalError> {
         let (AcmeChallenge::Dns(command), Some(record)) = (&acme.challenge, &self.record) else { return Ok(()) };
         let command = [command.as_slice(), &[action.to_owned()], record].concat();
-        let ran = tokio::time::timeout(DNS_PATIENCE, run_program(&app.extras.dns_programs, &command, &[])).await;
-        ran.unwrap_or(Err(OutsideError::Slow))
+        let ran = tokio::time::timeout(DNS_HOOK_TIMEOUT, run_program(&app.extras.dns_programs, &command, &[])).await;
+        ran.unwrap_or(Err(ExternalError::Slow))
     }
 }
 

@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 
 use super::app::App;
 use super::body;
-use super::error::Failure;
+use super::error::ApiError;
 use super::response::Streaming;
 
 /// The client for a node's agent, which is asked on behalf of people.
@@ -38,23 +38,23 @@ impl AgentClient {
     ///
     /// # Errors
     /// The agent has not been seen yet, or has not registered a URL at which it can be asked.
-    pub(crate) fn of(app: &App, state: &State, node: &Name) -> Result<Self, Failure> {
+    pub(crate) fn of(app: &App, state: &State, node: &Name) -> Result<Self, ApiError> {
         let Some(record) = state.nodes.get(node) else {
-            return Err(Failure::not_found(format!("there is no node {node}, or its agent has not been seen yet")));
+            return Err(ApiError::not_found(format!("there is no node {node}, or its agent has not been seen yet")));
         };
         let url = record.api.parse::<AgentUrl>().ok().filter(|url| url.is_secure() == app.keyring.is_some());
         let url = url.ok_or_else(|| {
             let message = format!(
                 "the agent of node {node} has no URL at which this server can reach it; `icefield node list` says more"
             );
-            Failure::new(ErrorCode::Conflict, message)
+            ApiError::new(ErrorCode::Conflict, message)
         })?;
         Ok(Self { node: node.clone(), url, http: app.agent(node) })
     }
 
     /// Returns a replica's log. The agent must start to answer within `patience`. After that, it may only make long
     /// pauses if the log is followed.
-    pub(crate) async fn log(&self, path: &str, patience: Duration, follow: bool) -> Result<Response, Failure> {
+    pub(crate) async fn log(&self, path: &str, patience: Duration, follow: bool) -> Result<Response, ApiError> {
         let answer = self.get(path, patience).await?;
         let has_times = answer.headers().get(CONTENT_TYPE).is_some_and(|kind| kind == TIMED_LOG);
         let kind = if has_times { TIMED_LOG } else { "text/plain; charset=utf-8" };
@@ -82,7 +82,7 @@ impl AgentClient {
 
     /// Returns another value that the agent knows. The answer must start within `patience`, be complete after the same
     /// time again, and have at most `most` bytes.
-    pub(crate) async fn json<T>(&self, path: &str, patience: Duration, most: usize) -> Result<T, Failure>
+    pub(crate) async fn json<T>(&self, path: &str, patience: Duration, most: usize) -> Result<T, ApiError>
     where
         T: DeserializeOwned + Send + 'static,
     {
@@ -90,19 +90,19 @@ impl AgentClient {
     }
 
     /// Does the same for an answer that is not JSON.
-    pub(crate) async fn bytes(&self, path: &str, patience: Duration, most: usize) -> Result<Bytes, Failure> {
+    pub(crate) async fn bytes(&self, path: &str, patience: Duration, most: usize) -> Result<Bytes, ApiError> {
         read(self.get(path, patience).await?, most, patience).await.ok_or_else(|| self.unreadable())
     }
 
-    fn unreadable(&self) -> Failure {
-        Failure::new(
+    fn unreadable(&self) -> ApiError {
+        ApiError::new(
             ErrorCode::Conflict,
             format!("the agent of node {} gave no answer that this server understands", self.node),
         )
     }
 
     /// Makes the agent remove something. `patience` is the timeout.
-    pub(crate) async fn delete(&self, path: &str, patience: Duration) -> Result<(), Failure> {
+    pub(crate) async fn delete(&self, path: &str, patience: Duration) -> Result<(), ApiError> {
         self.ask(Method::DELETE, path, patience).await.map(drop)
     }
 
@@ -112,7 +112,7 @@ impl AgentClient {
         path: &str,
         body: reqwest::Body,
         patience: Duration,
-    ) -> Result<Response, Failure> {
+    ) -> Result<Response, ApiError> {
         let answer = self.send(Method::POST, path, body, patience).await?;
         let kind = [(CONTENT_TYPE, "application/octet-stream"), (X_CONTENT_TYPE_OPTIONS, "nosniff")];
         let mut response = (kind, Body::from_stream(answer.bytes_stream())).into_response();
@@ -120,11 +120,11 @@ impl AgentClient {
         Ok(response)
     }
 
-    async fn get(&self, path: &str, patience: Duration) -> Result<reqwest::Response, Failure> {
+    async fn get(&self, path: &str, patience: Duration) -> Result<reqwest::Response, ApiError> {
         self.ask(Method::GET, path, patience).await
     }
 
-    async fn ask(&self, method: Method, path: &str, patience: Duration) -> Result<reqwest::Response, Failure> {
+    async fn ask(&self, method: Method, path: &str, patience: Duration) -> Result<reqwest::Response, ApiError> {
         self.send(method, path, reqwest::Body::default(), patience).await
     }
 
@@ -134,29 +134,29 @@ impl AgentClient {
         path: &str,
         body: reqwest::Body,
         patience: Duration,
-    ) -> Result<reqwest::Response, Failure> {
+    ) -> Result<reqwest::Response, ApiError> {
         let asked = send_untrusted(self.http.request(method, format!("{}{path}", self.url)).body(body));
         match tokio::time::timeout(patience, asked).await {
             Ok(Ok(answer)) if answer.status().is_success() => Ok(answer),
             Ok(Ok(answer)) => Err(self.refusal(answer, patience).await),
             Ok(Err(_)) | Err(_) => {
                 let message = format!("the agent of node {} does not answer", self.node);
-                Err(Failure::new(ErrorCode::Conflict, message))
+                Err(ApiError::new(ErrorCode::Conflict, message))
             }
         }
     }
 
     /// Converts the agent's error answer into this server's own.
-    async fn refusal(&self, answer: reqwest::Response, patience: Duration) -> Failure {
+    async fn refusal(&self, answer: reqwest::Response, patience: Duration) -> ApiError {
         let status = answer.status();
         let node = &self.node;
         let body = read(answer, MAX_ERROR, patience).await;
         match body.and_then(|body| serde_json::from_slice::<ErrorBody>(&body).ok()) {
             Some(ErrorBody { code, message, .. }) => {
                 let code = if code == ErrorCode::NotFound { code } else { ErrorCode::Conflict };
-                Failure::new(code, format!("the agent of node {node} says: {}", Line::from(message)))
+                ApiError::new(code, format!("the agent of node {node} says: {}", Line::from(message)))
             }
-            None => Failure::new(ErrorCode::Conflict, format!("the agent of node {node} answers with status {status}")),
+            None => ApiError::new(ErrorCode::Conflict, format!("the agent of node {node} answers with status {status}")),
         }
     }
 }

@@ -1,44 +1,44 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use icefield_api::{AuditFacts, ErrorBody, ErrorCode, ServerStatus, Stale, StateVersion, Status, Trouble};
+use icefield_api::{AuditFacts, ErrorBody, ErrorCode, ServerStatus, Stale, StateVersion, Status, NodeCondition};
 use icefield_client::{Http, HttpOptions, Keyring};
-use icefield_cluster::access::{RefusalThrottle, SecretReads};
+use icefield_cluster::access::{RejectionThrottle, SecretReads};
 use icefield_cluster::observe::Observations;
-use icefield_cluster::state::{Outdated, Proposal, Refusal};
+use icefield_cluster::state::{Outdated, Proposal, Rejection};
 use icefield_cluster::{Applied, Command, Rate, RateLimits, State, view};
 use icefield_pki::{ExpectedPeer, Identity, LocalToken};
-use icefield_raft::{Group, Leader, ProposeError, Seat, Timings};
+use icefield_raft::{Group, Leader, ProposeError, MemberInfo, Timings};
 use icefield_spec::{Millis, Name, Timestamp};
 use icefield_worker::TemplateWorker;
 use tokio::sync::{Mutex, watch};
 
-use super::error::Failure;
+use super::error::ApiError;
 use super::fairness::admission::Admission;
 use super::fairness::compute_limit::ComputeLimit;
 use super::fairness::open_streams::OpenStreams;
 use super::fairness::parse_memory::ParseMemory;
-use super::handlers::distribution_orders::Lineups;
+use super::handlers::distribution_orders::DistributionOrders;
 use super::handlers::joining_names::JoiningNames;
 use super::handlers::live::LiveView;
 use super::handlers::login::Logins;
 use super::request_clock::RequestClock;
 use super::write::Write;
 use crate::Extras;
-use crate::cataloguer::Cataloguer;
+use crate::cataloguer::CatalogUpdater;
 use crate::clock::Clock;
-use crate::leader_state::Leading;
+use crate::leader_state::LeaderState;
 use crate::monitoring::Monitoring;
-use crate::packages::PackageKeeper;
+use crate::packages::PackageReplicator;
 use crate::relay::Relay;
-use crate::roster::{PeerReports, Roster};
-use crate::secrets::Vault;
+use crate::roster::{PeerReports, Members};
+use crate::secrets::SecretStore;
 
 /// The data that all request handlers share.
 pub(crate) struct App {
     pub(crate) group: Arc<Group>,
-    pub(crate) leading: Arc<Leading>,
-    pub(crate) cataloguer: Arc<Cataloguer>,
+    pub(crate) leading: Arc<LeaderState>,
+    pub(crate) cataloguer: Arc<CatalogUpdater>,
     pub(crate) relay: Relay,
     pub(crate) clock: Clock,
     pub(crate) timings: Timings,
@@ -49,17 +49,17 @@ pub(crate) struct App {
     /// The token that every request must have without TLS; `None` with TLS.
     pub(crate) local: Option<LocalToken>,
     /// The list of the servers; `None` without TLS, and for a moment at the start.
-    pub(crate) roster: watch::Receiver<Option<Arc<Roster>>>,
+    pub(crate) roster: watch::Receiver<Option<Arc<Members>>>,
     /// The servers that this one only knows from other servers.
     pub(crate) peer_reports: Arc<PeerReports>,
     /// The vault, which opens secrets.
-    pub(crate) vault: Arc<Vault>,
+    pub(crate) vault: Arc<SecretStore>,
     /// The packages of programs.
-    pub(crate) packages: Arc<PackageKeeper>,
+    pub(crate) packages: Arc<PackageReplicator>,
     /// The HTTP client for the other servers.
     pub(crate) http: Http,
     /// Limits the entries about refused requests in the audit log.
-    pub(crate) throttle: parking_lot::Mutex<RefusalThrottle>,
+    pub(crate) throttle: parking_lot::Mutex<RejectionThrottle>,
     /// Limits the entries in the Raft log that each machine causes by reporting its certificate.
     pub(crate) renewal_limits: parking_lot::Mutex<RateLimits<Identity>>,
     /// Limits the events about calls that the mesh does not allow.
@@ -87,7 +87,7 @@ pub(crate) struct App {
     /// Locked while [`App::look_at_copy`] has a copy of the observations.
     pub(crate) copy_turn: Arc<Mutex<()>>,
     /// The orders in which nodes get recently requested closures from each other.
-    pub(crate) lineups: parking_lot::Mutex<Lineups>,
+    pub(crate) lineups: parking_lot::Mutex<DistributionOrders>,
     /// Decides which requests are let in.
     pub(crate) admission: Admission,
     /// Limits the memory for parsed request bodies.
@@ -121,7 +121,7 @@ impl App {
 
     /// Returns the current state: this server confirms that it leads, and has applied everything that was committed
     /// before.
-    pub(crate) async fn state(&self) -> Result<Arc<State>, Failure> {
+    pub(crate) async fn state(&self) -> Result<Arc<State>, ApiError> {
         Ok(self.group.current_state().await?)
     }
 
@@ -143,12 +143,12 @@ impl App {
     }
 
     /// Writes an entry into the audit log for a request that changes nothing else in the state.
-    pub(crate) async fn audit(&self, facts: AuditFacts) -> Result<(), Failure> {
+    pub(crate) async fn audit(&self, facts: AuditFacts) -> Result<(), ApiError> {
         settle(self.group.propose(Command::Audit { facts }).await?).map(drop)
     }
 
     /// Replicates the command of a request, and returns the version of the state that includes it.
-    pub(crate) async fn change(&self, write: &Write, command: Command) -> Result<StateVersion, Failure> {
+    pub(crate) async fn change(&self, write: &Write, command: Command) -> Result<StateVersion, ApiError> {
         settle(self.offer(write, command).await?)
     }
 
@@ -158,9 +158,9 @@ impl App {
         &self,
         write: &Write,
         prepare: impl FnOnce(Arc<State>) -> F,
-    ) -> Result<StateVersion, Failure>
+    ) -> Result<StateVersion, ApiError>
     where
-        F: Future<Output = Result<Command, Failure>>,
+        F: Future<Output = Result<Command, ApiError>>,
     {
         let state = self.state().await?;
         match self.previous_outcome(write, &state) {
@@ -170,7 +170,7 @@ impl App {
     }
 
     /// Replicates the command of a request, and returns its outcome.
-    pub(crate) async fn offer(&self, write: &Write, command: Command) -> Result<Applied, Failure> {
+    pub(crate) async fn offer(&self, write: &Write, command: Command) -> Result<Applied, ApiError> {
         let request = write.request(self.date().await);
         let mut author = write.author();
         if let Some(author) = &mut author {
@@ -181,20 +181,20 @@ impl App {
             if let Err(refusal) = state.check_author(&command, author)
                 && state.requests.outcome(&request).is_none()
             {
-                return Err(Refusal::from(refusal).into());
+                return Err(Rejection::from(refusal).into());
             }
             if let Some(subject) = command.subject() {
                 author.subject = subject;
             }
         }
         match self.group.try_propose(Proposal { command, request: Some(request), author, clock_error: None }).await {
-            Err(ProposeError::Unknown) => Err(Failure::unknown(&self.troubled_servers().await)),
+            Err(ProposeError::Unknown) => Err(ApiError::unknown(&self.troubled_servers().await)),
             applied => Ok(applied?),
         }
     }
 
     /// Returns the troubles of servers; none if this one does not lead.
-    pub(crate) async fn troubled_servers(&self) -> Vec<Trouble> {
+    pub(crate) async fn troubled_servers(&self) -> Vec<NodeCondition> {
         let of_servers = |seen: &Observations| {
             let troubles = seen.troubles().all().iter();
             troubles.filter(|trouble| matches!(trouble.machine, Identity::Server(_))).cloned().collect()
@@ -237,7 +237,7 @@ impl App {
             Leader::Other(member) => Some(member.name.clone()),
             Leader::Me(_) => Some(self.group.name().to_owned()),
         };
-        let status = |seat: Seat| ServerStatus {
+        let status = |seat: MemberInfo| ServerStatus {
             leader: leader.as_ref() == Some(&seat.member.name),
             voter: seat.votes,
             name: seat.member.name,
@@ -248,11 +248,11 @@ impl App {
     }
 
     /// Returns the status of the cluster. Only the leader can.
-    pub(crate) async fn status(&self, state: Arc<State>) -> Result<Status, Failure> {
+    pub(crate) async fn status(&self, state: Arc<State>) -> Result<Status, ApiError> {
         let servers = self.servers();
         self.look_at_copy(state, move |state, seen| Some(view::status(state, seen?, servers)))
             .await?
-            .ok_or_else(Failure::not_leader)
+            .ok_or_else(ApiError::not_leader)
     }
 
     /// Computes something from the state and the observations of the nodes, which are `None` if this server does not
@@ -261,7 +261,7 @@ impl App {
         &self,
         state: Arc<State>,
         look: impl FnOnce(&State, Option<&Observations>) -> T + Send + 'static,
-    ) -> Result<T, Failure> {
+    ) -> Result<T, ApiError> {
         // Heartbeats need the same lock, and get it in the order of arrival. They must not wait behind hundreds of readers.
         let _turn = self.look_turn.lock().await;
         let seen = self.leading.hold().await;
@@ -274,7 +274,7 @@ impl App {
         &self,
         state: Arc<State>,
         look: impl FnOnce(&State, Option<&Observations>) -> T + Send + 'static,
-    ) -> Result<T, Failure> {
+    ) -> Result<T, ApiError> {
         let turn = Arc::clone(&self.copy_turn).lock_owned().await;
         let seen = self.look(Arc::clone(&state), |_, seen| seen.cloned()).await?;
         super::blocking::blocking(move || {
@@ -286,13 +286,13 @@ impl App {
 }
 
 /// Converts the outcome of a command into the state's version, or into the failure that the client gets.
-pub(crate) fn settle(applied: Applied) -> Result<StateVersion, Failure> {
+pub(crate) fn settle(applied: Applied) -> Result<StateVersion, ApiError> {
     match applied {
         Applied::Done(version) | Applied::Unchanged(version) => Ok(version),
         Applied::Refused(refusal) => Err(refusal.into()),
         Applied::Outdated(Outdated::Spec(details)) => Err(outdated("another spec was put in force", details)),
         Applied::Outdated(Outdated::Basis) => Err(outdated("the nodes or the placement have changed", Vec::new())),
-        Applied::KeyReused => Err(Failure::new(
+        Applied::KeyReused => Err(ApiError::new(
             ErrorCode::KeyReused,
             "this idempotency key was another request's; give each request a key of its own",
         )),
@@ -300,12 +300,12 @@ pub(crate) fn settle(applied: Applied) -> Result<StateVersion, Failure> {
 }
 
 /// Refuses a plan that no longer matches what would happen.
-pub(crate) fn outdated(what: &str, details: Vec<String>) -> Failure {
+pub(crate) fn outdated(what: &str, details: Vec<String>) -> ApiError {
     let message = format!("the plan is out of date: {what} since it was made; nothing was changed, plan again");
     ErrorBody { code: ErrorCode::PlanOutdated, message, details }.into()
 }
 
 /// Parses a name in a request's path.
-pub(crate) fn name(text: &str) -> Result<Name, Failure> {
-    Name::new(text).map_err(|error| Failure::invalid(error.to_string()))
+pub(crate) fn name(text: &str) -> Result<Name, ApiError> {
+    Name::new(text).map_err(|error| ApiError::invalid(error.to_string()))
 }

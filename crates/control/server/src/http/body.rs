@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::blocking::blocking;
-use super::error::Failure;
+use super::error::ApiError;
 use super::fairness::compute_limit::ComputeLimit;
 use super::limits::{BODY_PAUSE, BODY_TIME};
 
@@ -21,9 +21,9 @@ const LARGE: usize = 256 << 10;
 pub(crate) async fn read(
     body: Body,
     limit: usize,
-    mut hold: impl FnMut(usize) -> Result<(), Failure>,
-) -> Result<Bytes, Failure> {
-    let too_large = || Failure::new(ErrorCode::TooLarge, format!("the body is larger than {}", size(limit)));
+    mut hold: impl FnMut(usize) -> Result<(), ApiError>,
+) -> Result<Bytes, ApiError> {
+    let too_large = || ApiError::new(ErrorCode::TooLarge, format!("the body is larger than {}", size(limit)));
     if usize::try_from(least(&body)).map_or(true, |size| size > limit) {
         return Err(too_large());
     }
@@ -34,13 +34,13 @@ pub(crate) async fn read(
         let pause = Instant::now() + BODY_PAUSE;
         let chunk = match tokio::time::timeout_at(pause.min(end), chunks.next()).await {
             Ok(Some(Ok(chunk))) => chunk,
-            Ok(Some(Err(error))) => return Err(Failure::invalid(format!("the body ended early: {error}"))),
+            Ok(Some(Err(error))) => return Err(ApiError::invalid(format!("the body ended early: {error}"))),
             Ok(None) => return Ok(whole.freeze()),
             Err(_) if pause < end => {
-                return Err(Failure::invalid(format!("the body did not go on for {} seconds", BODY_PAUSE.as_secs())));
+                return Err(ApiError::invalid(format!("the body did not go on for {} seconds", BODY_PAUSE.as_secs())));
             }
             Err(_) => {
-                return Err(Failure::invalid(format!("the body was not there after {} seconds", BODY_TIME.as_secs())));
+                return Err(ApiError::invalid(format!("the body was not there after {} seconds", BODY_TIME.as_secs())));
             }
         };
         if whole.len() + chunk.len() > limit {
@@ -79,37 +79,37 @@ impl<T> JsonBody<T> {
 
 impl<T: DeserializeOwned + Send + 'static> JsonBody<T> {
     /// Parses the body.
-    pub(crate) async fn parse(self) -> Result<T, Failure> {
+    pub(crate) async fn parse(self) -> Result<T, ApiError> {
         json(self.content).await
     }
 
     /// Parses a body that all nodes may send at once. Large bodies need no turn, because they are parsed on other
     /// threads.
-    pub(crate) async fn parse_in_turn(self, compute_limit: &ComputeLimit) -> Result<T, Failure> {
+    pub(crate) async fn parse_in_turn(self, compute_limit: &ComputeLimit) -> Result<T, ApiError> {
         let content = self.content;
         if content.len() > LARGE { json(content).await } else { compute_limit.run(|| parse(&content)).await }
     }
 }
 
 impl<T, S: Send + Sync> FromRequest<S> for JsonBody<T> {
-    type Rejection = Failure;
+    type Rejection = ApiError;
 
-    async fn from_request(request: Request, app: &S) -> Result<Self, Failure> {
+    async fn from_request(request: Request, app: &S) -> Result<Self, ApiError> {
         let content = Bytes::from_request(request, app).await;
-        content.map(Self::new).map_err(|rejection| Failure::invalid(rejection.body_text()))
+        content.map(Self::new).map_err(|rejection| ApiError::invalid(rejection.body_text()))
     }
 }
 
 /// Parses a body as JSON.
-pub(crate) async fn json<T: DeserializeOwned + Send + 'static>(body: Bytes) -> Result<T, Failure> {
+pub(crate) async fn json<T: DeserializeOwned + Send + 'static>(body: Bytes) -> Result<T, ApiError> {
     if body.len() > LARGE { blocking(move || parse(&body)).await? } else { parse(&body) }
 }
 
-fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
+fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
     // The library would take a list for the fields of an object, in their order, and an empty one for all their defaults.
     if body.trim_ascii_start().starts_with(b"[") {
-        return Err(Failure::invalid("the body is a list, and no operation takes one"));
+        return Err(ApiError::invalid("the body is a list, and no operation takes one"));
     }
     serde_json::from_slice(body)
-        .map_err(|error| Failure::invalid(format!("the body is not what this operation takes: {error}")))
+        .map_err(|error| ApiError::invalid(format!("the body is not what this operation takes: {error}")))
 }

@@ -2,8 +2,8 @@ use axum::Json;
 use axum::http::header::RETRY_AFTER;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
-use icefield_api::{ErrorBody, ErrorCode, Trouble, TroubleKind};
-use icefield_cluster::state::Refusal;
+use icefield_api::{ErrorBody, ErrorCode, NodeCondition, NodeConditionKind};
+use icefield_cluster::state::Rejection;
 use icefield_raft::ProposeError;
 
 use super::limits;
@@ -17,12 +17,12 @@ const MAYBE_DONE: HeaderValue = HeaderValue::from_static("perhaps-done");
 
 /// The reason why a request failed, as its sender gets it.
 #[derive(Debug)]
-pub(crate) struct Failure {
+pub(crate) struct ApiError {
     body: ErrorBody,
     retry: Option<HeaderValue>,
 }
 
-impl Failure {
+impl ApiError {
     pub(crate) fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         ErrorBody::new(code, message).into()
     }
@@ -77,7 +77,7 @@ impl Failure {
     }
 
     /// Reports that the request may or may not have been carried out. `troubles` are the known problems of servers.
-    pub(crate) fn unknown(troubles: &[Trouble]) -> Self {
+    pub(crate) fn unknown(troubles: &[NodeCondition]) -> Self {
         let why = match troubles {
             [] => "most of them may be down".to_owned(),
             troubles => troubles.iter().filter_map(reason).collect::<Vec<_>>().join(", "),
@@ -91,12 +91,12 @@ impl Failure {
 }
 
 /// Describes how a server's trouble keeps the servers from agreeing. Returns `None` if it does not.
-fn reason(trouble: &Trouble) -> Option<String> {
+fn reason(trouble: &NodeCondition) -> Option<String> {
     let server = trouble.machine.name();
     match &trouble.kind {
-        TroubleKind::Silent => Some(format!("server {server} does not answer")),
-        TroubleKind::FullDisk(disk) => Some(format!("the disk of server {server} is nearly full ({disk})")),
-        TroubleKind::OldCertificate { .. } | TroubleKind::RunawayClock { .. } => None,
+        NodeConditionKind::Silent => Some(format!("server {server} does not answer")),
+        NodeConditionKind::FullDisk(disk) => Some(format!("the disk of server {server} is nearly full ({disk})")),
+        NodeConditionKind::OldCertificate { .. } | NodeConditionKind::RunawayClock { .. } => None,
     }
 }
 
@@ -110,19 +110,19 @@ pub(crate) fn is_maybe_done(headers: &HeaderMap) -> bool {
     headers.get(RETRY) == Some(&MAYBE_DONE)
 }
 
-impl From<ErrorBody> for Failure {
+impl From<ErrorBody> for ApiError {
     fn from(body: ErrorBody) -> Self {
         Self { body, retry: None }
     }
 }
 
-impl From<Refusal> for Failure {
-    fn from(refusal: Refusal) -> Self {
+impl From<Rejection> for ApiError {
+    fn from(refusal: Rejection) -> Self {
         Self::new(refusal.code(), refusal.to_string())
     }
 }
 
-impl From<ProposeError> for Failure {
+impl From<ProposeError> for ApiError {
     fn from(error: ProposeError) -> Self {
         match error {
             ProposeError::NotLeader => Self::not_leader(),
@@ -150,20 +150,20 @@ pub(crate) fn repeat_mark(from: &HeaderMap, answer: &mut HeaderMap) {
 
 /// Marks a response for the audit log, with the reason.
 #[derive(Debug, Clone)]
-pub(crate) enum Rejection {
+pub(crate) enum AuditedDenial {
     /// The sender may not make the request.
     Forbidden(String),
     /// The request's content is invalid.
     Invalid(String),
 }
 
-impl IntoResponse for Failure {
+impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let rejection = match self.body.code {
-            ErrorCode::Forbidden => Some(Rejection::Forbidden(self.body.message.clone())),
-            ErrorCode::InvalidSpec | ErrorCode::TooLarge => Some(Rejection::Invalid(self.body.message.clone())),
+            ErrorCode::Forbidden => Some(AuditedDenial::Forbidden(self.body.message.clone())),
+            ErrorCode::InvalidSpec | ErrorCode::TooLarge => Some(AuditedDenial::Invalid(self.body.message.clone())),
             // The message may quote the body, and that may be a secret.
-            ErrorCode::Invalid => Some(Rejection::Invalid("the request is malformed".into())),
+            ErrorCode::Invalid => Some(AuditedDenial::Invalid("the request is malformed".into())),
             _ => None,
         };
         let status = StatusCode::from_u16(self.body.code.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);

@@ -8,14 +8,14 @@ use axum::http::Uri;
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use icefield_api::{Alive, EndpointNews, FilePart, Operation, SessionRequest, Text, TypedOperation};
-use icefield_cluster::PreparedNews;
+use icefield_api::{Alive, EndpointUpdate, FilePart, Operation, SessionRequest, Text, TypedOperation};
+use icefield_cluster::EncodedEndpointUpdate;
 
 use super::app::App;
 use super::auth::sender::Sender;
 use super::body::JsonBody;
-use super::error::Failure;
-use super::reading::{Answer, Encoded};
+use super::error::ApiError;
+use super::reading::{ReadResponse, Encoded};
 use super::write::{JsonWrite, Write};
 
 /// An operation of the API, and the handler that serves it.
@@ -70,9 +70,9 @@ impl<T> Reads<T> for JsonBody<T> {}
 pub(super) trait Returns<T> {}
 
 impl<T> Returns<T> for Json<T> {}
-impl<T> Returns<T> for Answer<T> {}
+impl<T> Returns<T> for ReadResponse<T> {}
 impl<T> Returns<T> for Encoded<T> {}
-impl Returns<EndpointNews> for Json<PreparedNews> {}
+impl Returns<EndpointUpdate> for Json<EncodedEndpointUpdate> {}
 impl Returns<Text> for Response {}
 impl Returns<Text> for Bytes {}
 
@@ -83,7 +83,7 @@ macro_rules! handler_of {
         where
             O: TypedOperation,
             F: Fn($($argument,)* $last) -> Answering,
-            Answering: Future<Output = Result<Answered, Failure>>,
+            Answering: Future<Output = Result<Answered, ApiError>>,
             Answered: Returns<O::Response>,
             $last: Reads<O::Request>,
         {

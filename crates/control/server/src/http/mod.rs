@@ -30,7 +30,7 @@ pub(crate) use self::watch::LONGEST_OF_AGENTS;
 pub(crate) use agents::AgentClient;
 pub(crate) use app::{App, settle};
 pub(crate) use blocking::blocking;
-pub(crate) use error::Failure;
+pub(crate) use error::ApiError;
 pub(crate) use fairness::admission::Admission;
 pub(crate) use fairness::compute_limit::ComputeLimit;
 pub(crate) use fairness::parse_memory::ParseMemory;

@@ -7,24 +7,24 @@ use icefield_cluster::State;
 use icefield_spec::{Name, NotFound, ServiceName, ServiceRef};
 
 use super::auth::sender::Sender;
-use super::error::Failure;
+use super::error::ApiError;
 
 /// Returns the service or job that a path names: `shop.web`, `shop%2Fweb` or just `web`. Someone who may change only
 /// `namespaces` means those first. A name that nothing has is returned as it is, for the answer to name it.
 ///
 /// # Errors
 /// The text is not a name, or several namespaces have it.
-pub(super) fn named(state: &State, text: &str, namespaces: &BTreeSet<Name>) -> Result<ServiceName, Failure> {
+pub(super) fn named(state: &State, text: &str, namespaces: &BTreeSet<Name>) -> Result<ServiceName, ApiError> {
     let written: ServiceRef = text
         .replacen('.', "/", 1)
         .parse()
-        .map_err(|error: icefield_spec::InvalidName| Failure::invalid(error.to_string()))?;
+        .map_err(|error: icefield_spec::InvalidName| ApiError::invalid(error.to_string()))?;
     match state.find_name(&written, namespaces) {
         Ok(found) => Ok(found),
         Err(NotFound::Unknown) => Ok(written.literal().clone()),
         Err(several) => {
             let message = format!("{written} can be any of {}; say which", several.candidates());
-            Err(Failure::new(ErrorCode::Conflict, message))
+            Err(ApiError::new(ErrorCode::Conflict, message))
         }
     }
 }
@@ -33,13 +33,13 @@ pub(super) fn named(state: &State, text: &str, namespaces: &BTreeSet<Name>) -> R
 ///
 /// # Errors
 /// Also if it is outside the sender's namespaces.
-pub(super) fn readable(state: &State, text: &str, sender: &Sender) -> Result<ServiceName, Failure> {
+pub(super) fn readable(state: &State, text: &str, sender: &Sender) -> Result<ServiceName, ApiError> {
     let name = named(state, text, &sender.author.namespaces)?;
     if sender.scope(state).has(&name) {
         Ok(name)
     } else if state.services.contains_key(&name) || state.jobs.contains_key(&name) {
-        Err(Failure::new(ErrorCode::Forbidden, format!("{name} is outside the namespaces of {}", sender.caller)))
+        Err(ApiError::new(ErrorCode::Forbidden, format!("{name} is outside the namespaces of {}", sender.caller)))
     } else {
-        Err(Failure::not_found(format!("there is no service or job {name}")))
+        Err(ApiError::not_found(format!("there is no service or job {name}")))
     }
 }

@@ -11,7 +11,7 @@ use icefield_cluster::State;
 use serde::{Deserialize, Serialize};
 
 use super::app::App;
-use super::error::Failure;
+use super::error::ApiError;
 use super::watch::query;
 
 /// The query of a request that reads something and does not wait.
@@ -31,14 +31,14 @@ pub(crate) struct Read {
 }
 
 /// An answer that may be out of date. If so, it also has a header that says so.
-pub(crate) struct Answer<T> {
+pub(crate) struct ReadResponse<T> {
     pub(crate) body: T,
     pub(crate) stale: Option<Stale>,
 }
 
 impl Read {
     /// Returns the confirmed current state, or this server's own state if `stale` is true.
-    pub(crate) async fn new(app: &App, stale: bool) -> Result<Self, Failure> {
+    pub(crate) async fn new(app: &App, stale: bool) -> Result<Self, ApiError> {
         if stale {
             return Ok(Self::after_wait(app, stale).await);
         }
@@ -53,14 +53,14 @@ impl Read {
     }
 
     /// Does the same as [`Self::new`] for a request with this query.
-    pub(crate) async fn of(app: &App, uri: &Uri) -> Result<Self, Failure> {
+    pub(crate) async fn of(app: &App, uri: &Uri) -> Result<Self, ApiError> {
         let ReadQuery { stale } = query(uri)?;
         Self::new(app, stale).await
     }
 
     /// Creates an answer that was made from this state.
-    pub(crate) fn answer<T>(&self, body: T) -> Answer<T> {
-        Answer { body, stale: self.stale }
+    pub(crate) fn answer<T>(&self, body: T) -> ReadResponse<T> {
+        ReadResponse { body, stale: self.stale }
     }
 }
 
@@ -70,7 +70,7 @@ pub(crate) struct Encoded<T> {
     value: PhantomData<fn() -> T>,
 }
 
-impl<T: Serialize> Answer<T> {
+impl<T: Serialize> ReadResponse<T> {
     /// Writes the answer as JSON now, instead of when the handler has returned.
     pub(crate) fn encode(self) -> Encoded<T> {
         Encoded { response: self.into_response(), value: PhantomData }
@@ -96,7 +96,7 @@ impl<T> IntoResponse for Encoded<T> {
     }
 }
 
-impl<T: Serialize> IntoResponse for Answer<T> {
+impl<T: Serialize> IntoResponse for ReadResponse<T> {
     fn into_response(self) -> Response {
         add_age_header(self.stale, Json(self.body).into_response())
     }

@@ -10,7 +10,7 @@ use icefield_raft::Rpc;
 
 use super::app::App;
 use super::auth::guard::front;
-use super::error::Failure;
+use super::error::ApiError;
 use super::handler::{Route, route};
 use super::handlers::{
     autoscale, bases, closure_cache, closures, cluster, declarations, endpoints, enroll, git, heartbeats, jobs, live,
@@ -170,13 +170,13 @@ pub(crate) fn router(app: Arc<App>) -> Router {
     router.with_state(app).merge(pages).fallback(unknown).method_not_allowed_fallback(wrong_method)
 }
 
-async fn unknown(uri: Uri) -> Failure {
-    Failure::not_found(format!("there is nothing at {}; /v1/openapi.json describes what there is", uri.path()))
+async fn unknown(uri: Uri) -> ApiError {
+    ApiError::not_found(format!("there is nothing at {}; /v1/openapi.json describes what there is", uri.path()))
 }
 
-async fn wrong_method(method: Method, uri: Uri) -> Failure {
+async fn wrong_method(method: Method, uri: Uri) -> ApiError {
     let message = format!("{} does not take {method}; /v1/openapi.json describes what it takes", uri.path());
-    Failure::new(ErrorCode::MethodNotAllowed, message)
+    ApiError::new(ErrorCode::MethodNotAllowed, message)
 }
 
 #[cfg(test)]

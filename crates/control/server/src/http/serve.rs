@@ -17,7 +17,7 @@ use hyper_util::service::TowerToHyperService;
 use icefield_api::{ErrorCode, admit_local};
 use icefield_client::Keyring;
 use icefield_cluster::access::{Credentials, Peer};
-use icefield_listen::{Answers, ConnectionSlot, Host, Http2, Limits, NewClient, Security};
+use icefield_listen::{HttpService, ConnectionSlot, Host, Http2, Limits, NewClient, Security};
 use icefield_pki::{Identity, LocalToken};
 use icefield_raft::Rpc;
 use parking_lot::Mutex;
@@ -26,7 +26,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::error::Failure;
+use super::error::ApiError;
 use super::limits::{ANSWER_PAUSE, CONNECTIONS, HEAD, HEAD_BYTES, HEADERS, PROOF};
 use crate::Extras;
 
@@ -102,7 +102,7 @@ impl Host for RouterService {
         if !self.servers.lock().contains(&address) { self.crowd.as_ref() } else { None }
     }
 
-    fn accept(&self, NewClient { address, chain, slot }: NewClient) -> Option<impl Answers<Body> + use<>> {
+    fn accept(&self, NewClient { address, chain, slot }: NewClient) -> Option<impl HttpService<Body> + use<>> {
         let presented = match &chain {
             Some(chain) => Credentials::from(chain),
             None if self.keyring.is_none() => Credentials::Plain,
@@ -157,7 +157,7 @@ impl Service<Request<Incoming>> for Requests {
             // A browser has no token before it has the page.
             && !(refusal.code == ErrorCode::Unauthenticated && Extras::is_page(request.uri().path()))
         {
-            return Box::pin(std::future::ready(Ok(Failure::from(refusal).into_response())));
+            return Box::pin(std::future::ready(Ok(ApiError::from(refusal).into_response())));
         }
         let extensions = request.extensions_mut();
         extensions.insert(Arc::clone(&self.peer));
@@ -173,7 +173,7 @@ impl Service<Request<Incoming>> for Requests {
         let mut handler = JoinSet::new();
         handler.spawn_on(answer, control);
         Box::pin(async move {
-            handler.join_next().await.and_then(Result::ok).unwrap_or_else(|| Ok(Failure::ending().into_response()))
+            handler.join_next().await.and_then(Result::ok).unwrap_or_else(|| Ok(ApiError::ending().into_response()))
         })
     }
 }
@@ -181,7 +181,7 @@ impl Service<Request<Incoming>> for Requests {
 /// Returns the answer to a request whose handler has panicked.
 fn panicked(path: &str) -> Response<Body> {
     tracing::error!(path, "a request could not be handled; this is a mistake in icefield");
-    Failure::new(ErrorCode::Internal, "this server made a mistake; its log says more").into_response()
+    ApiError::new(ErrorCode::Internal, "this server made a mistake; its log says more").into_response()
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::app::App;
-use super::error::Failure;
+use super::error::ApiError;
 
 /// The maximum time that a watch may wait.
 pub(crate) const LONGEST: Duration = Duration::from_secs(60);
@@ -37,8 +37,8 @@ pub(crate) enum IndexSource {
 }
 
 /// Parses the query of a request.
-pub(crate) fn query<T: DeserializeOwned>(uri: &Uri) -> Result<T, Failure> {
-    let query = Query::<T>::try_from_uri(uri).map_err(|error| Failure::invalid(error.body_text()))?;
+pub(crate) fn query<T: DeserializeOwned>(uri: &Uri) -> Result<T, ApiError> {
+    let query = Query::<T>::try_from_uri(uri).map_err(|error| ApiError::invalid(error.body_text()))?;
     Ok(query.0)
 }
 
@@ -59,9 +59,9 @@ impl Watch {
 
     /// Waits until `index` returns more than `after`, but no longer than the client wants. `index` is called again
     /// after every change that can make it rise.
-    pub(crate) async fn until<F>(&self, app: &App, source: IndexSource, index: impl Fn() -> F) -> Result<(), Failure>
+    pub(crate) async fn until<F>(&self, app: &App, source: IndexSource, index: impl Fn() -> F) -> Result<(), ApiError>
     where
-        F: Future<Output = Result<u64, Failure>>,
+        F: Future<Output = Result<u64, ApiError>>,
     {
         let Some(after) = self.after else { return Ok(()) };
         let until = Instant::now() + self.longest();
@@ -79,9 +79,9 @@ impl Watch {
                 _ = changes.changed() => {}
                 _ = observation_changes.changed(), if source == IndexSource::StateAndObservations => {}
                 _ = leader.wait_for(|leader| !matches!(leader, Leader::Me(_))), if !self.stale => {
-                    return Err(Failure::not_leader());
+                    return Err(ApiError::not_leader());
                 }
-                _ = ends.wait_for(|ends| *ends) => return Err(Failure::ending()),
+                _ = ends.wait_for(|ends| *ends) => return Err(ApiError::ending()),
                 () = tokio::time::sleep_until(until) => return Ok(()),
             }
         }

@@ -9,7 +9,7 @@ use icefield_spec::{Name, Timestamp};
 
 use super::auth::sender::Sender;
 use super::body::JsonBody;
-use super::error::Failure;
+use super::error::ApiError;
 use super::headers::KEY;
 
 /// A request that changes something, and its body.
@@ -50,27 +50,27 @@ impl Write {
 }
 
 impl<S: Send + Sync> FromRequest<S> for Write {
-    type Rejection = Failure;
+    type Rejection = ApiError;
 
-    async fn from_request(request: Request, app: &S) -> Result<Self, Failure> {
+    async fn from_request(request: Request, app: &S) -> Result<Self, ApiError> {
         let method = request.method().clone();
         let uri = request.uri().clone();
         let author = request.extensions().get::<Sender>().map(|sender| sender.author.clone());
         let key = request.headers().get(KEY).cloned();
-        let key = key.ok_or_else(|| Failure::invalid("a request that changes something needs an idempotency key"))?;
+        let key = key.ok_or_else(|| ApiError::invalid("a request that changes something needs an idempotency key"))?;
         // Another user with the same key must not get an answer that is not theirs.
         let user = author.as_ref().map(|author: &Author| author.who.as_bytes());
         let key = Fingerprint::of(iter::once(key.as_bytes()).chain(user));
         let body = Bytes::from_request(request, app).await;
-        let body = body.map_err(|rejection| Failure::invalid(rejection.body_text()))?;
+        let body = body.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
         Ok(Self { key, content: content(&method, &uri, &body), body, author })
     }
 }
 
 impl<T, S: Send + Sync> FromRequest<S> for JsonWrite<T> {
-    type Rejection = Failure;
+    type Rejection = ApiError;
 
-    async fn from_request(request: Request, app: &S) -> Result<Self, Failure> {
+    async fn from_request(request: Request, app: &S) -> Result<Self, ApiError> {
         let write = Write::from_request(request, app).await?;
         let body = JsonBody::new(write.body.clone());
         Ok(Self(write, body))

@@ -17,7 +17,7 @@ use icefield_spec::{HttpEndpoint, Name, Spec};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::external::{OutsideError, collector_url};
+use super::external::{ExternalError, collector_url};
 use super::{ServerMetrics, add_event, node_metrics, replica_metrics};
 use crate::http::App;
 
@@ -57,7 +57,7 @@ struct Export<'a> {
 }
 
 impl Export<'_> {
-    async fn all(&self) -> Result<(), OutsideError> {
+    async fn all(&self) -> Result<(), ExternalError> {
         let own = ServerMetrics::read(self.app).await;
         let resource = [("service.name", "icefield-server"), ("service.instance.id", self.app.group.name())];
         self.send(&resource, usize::MAX, move |out| own.write(out)).await?;
@@ -75,7 +75,7 @@ impl Export<'_> {
     }
 
     /// Exports the metrics of a node, or those of one of its replicas. One that does not answer is left out.
-    async fn one(&self, node: Name, replica: Option<ReplicaId>) -> Result<(), OutsideError> {
+    async fn one(&self, node: Name, replica: Option<ReplicaId>) -> Result<(), ExternalError> {
         let id = replica.as_ref().map_or_else(|| node.to_string(), ToString::to_string);
         let mut resource = vec![("service.instance.id", id.as_str()), ("host.name", node.as_str())];
         let (text, most) = match &replica {
@@ -94,13 +94,13 @@ impl Export<'_> {
         let Ok(text) = text else { return Ok(()) };
         match self.send(&resource, most, move |out| fmt::Write::write_str(out, &String::from_utf8_lossy(&text))).await {
             // Metrics that the collector refuses must not keep it from getting those of other services.
-            Err(OutsideError::Status(status)) if replica.is_some() && status.is_client_error() => Ok(()),
+            Err(ExternalError::Status(status)) if replica.is_some() && status.is_client_error() => Ok(()),
             sent => sent,
         }
     }
 
     /// Sends the text that `write` gives on another thread, in batches.
-    async fn send<F>(&self, resource: &[(&str, &str)], most_series: usize, write: F) -> Result<(), OutsideError>
+    async fn send<F>(&self, resource: &[(&str, &str)], most_series: usize, write: F) -> Result<(), ExternalError>
     where
         F: FnOnce(&mut Batches) -> fmt::Result + Send + 'static,
     {

@@ -17,12 +17,12 @@ use tokio::sync::OnceCell;
 use crate::http::App;
 
 /// The time for a whole request.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The reason why a request has failed. It has nothing of the answer's body, which may repeat a secret, or come from a port that
 /// only this machine should reach.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum OutsideError {
+pub(crate) enum ExternalError {
     #[error("the answer has the status {0}")]
     Status(StatusCode),
     #[error("no answer has come in time")]
@@ -35,13 +35,13 @@ pub(crate) enum OutsideError {
     Other(String),
 }
 
-impl OutsideError {
+impl ExternalError {
     pub(crate) fn other(cause: impl ToString) -> Self {
         Self::Other(cause.to_string())
     }
 }
 
-impl From<reqwest::Error> for OutsideError {
+impl From<reqwest::Error> for ExternalError {
     fn from(error: reqwest::Error) -> Self {
         let cause = std::iter::successors(error.source(), |cause| (*cause).source()).last().map(ToString::to_string);
         if error.is_timeout() {
@@ -53,23 +53,23 @@ impl From<reqwest::Error> for OutsideError {
 }
 
 /// The HTTP clients for such servers. They follow no redirects, because headers may hold secrets.
-pub(crate) struct Outside {
+pub(crate) struct ExternalClients {
     authorities: PathBuf,
     /// The clients without and with TLS, which are made when they are first needed.
     clients: [OnceCell<Http>; 2],
 }
 
-impl Outside {
+impl ExternalClients {
     pub(super) fn new(authorities: &Path) -> Self {
         Self { authorities: authorities.into(), clients: Default::default() }
     }
 
     /// Begins a request.
-    pub(crate) async fn request(&self, method: Method, url: &str) -> Result<RequestBuilder, OutsideError> {
+    pub(crate) async fn request(&self, method: Method, url: &str) -> Result<RequestBuilder, ExternalError> {
         let is_secure = url.starts_with("https:");
         let http = self.clients[usize::from(is_secure)].get_or_try_init(async || {
             let failed = |error: String| {
-                OutsideError::Other(format!("no authority is known ({}: {error})", self.authorities.display()))
+                ExternalError::Other(format!("no authority is known ({}: {error})", self.authorities.display()))
             };
             let mut tls = None;
             if is_secure {
@@ -77,9 +77,9 @@ impl Outside {
                     tokio::fs::read_to_string(&self.authorities).await.map_err(|error| failed(error.to_string()))?;
                 tls = Some(public_config(&text).map_err(|error| failed(error.to_string()))?);
             }
-            Ok::<_, OutsideError>(Http::new(HttpOptions { connect: PATIENCE / 2, ..HttpOptions::default() }, tls))
+            Ok::<_, ExternalError>(Http::new(HttpOptions { connect: REQUEST_TIMEOUT / 2, ..HttpOptions::default() }, tls))
         });
-        Ok(http.await?.client().request(method, url).timeout(PATIENCE))
+        Ok(http.await?.client().request(method, url).timeout(REQUEST_TIMEOUT))
     }
 
     /// Begins a request with the headers of `endpoint`.
@@ -89,12 +89,12 @@ impl Outside {
         endpoint: &HttpEndpoint,
         method: Method,
         url: &str,
-    ) -> Result<RequestBuilder, OutsideError> {
+    ) -> Result<RequestBuilder, ExternalError> {
         let request = self.request(method, url).await?;
         let mut request = endpoint.headers.iter().fold(request, |request, (name, value)| request.header(name, value));
         for (header, name) in &endpoint.secret_headers {
             let value = HeaderValue::from_bytes(secret(app, name).await?.reveal().trim_ascii());
-            let mut value = value.map_err(|_| OutsideError::Secret(name.clone()))?;
+            let mut value = value.map_err(|_| ExternalError::Secret(name.clone()))?;
             value.set_sensitive(true);
             request = request.header(header, value);
         }
@@ -108,31 +108,31 @@ impl Outside {
         endpoint: &HttpEndpoint,
         url: &str,
         json: Vec<u8>,
-    ) -> Result<(), OutsideError> {
+    ) -> Result<(), ExternalError> {
         let request = self.request_to(app, endpoint, Method::POST, url).await?;
         let answer = send_untrusted(request.header(CONTENT_TYPE, "application/json").body(json)).await?;
         let status = answer.status();
         // With its body read, the connection can be used again.
         let _ = read_body(answer, 4 << 10).await;
-        if status.is_success() { Ok(()) } else { Err(OutsideError::Status(status)) }
+        if status.is_success() { Ok(()) } else { Err(ExternalError::Status(status)) }
     }
 }
 
 /// Sends a request, and reads an answer of at most a megabyte.
-pub(crate) async fn read_json<T: DeserializeOwned>(request: RequestBuilder) -> Result<T, OutsideError> {
+pub(crate) async fn read_json<T: DeserializeOwned>(request: RequestBuilder) -> Result<T, ExternalError> {
     let answer = send_untrusted(request).await?;
     if !answer.status().is_success() {
-        return Err(OutsideError::Status(answer.status()));
+        return Err(ExternalError::Status(answer.status()));
     }
-    serde_json::from_slice(&read_body(answer, 1 << 20).await?).map_err(|_| OutsideError::Unexpected)
+    serde_json::from_slice(&read_body(answer, 1 << 20).await?).map_err(|_| ExternalError::Unexpected)
 }
 
 /// Returns the newest value of a secret without a namespace.
-pub(crate) async fn secret(app: &App, name: &Name) -> Result<SecretValue, OutsideError> {
+pub(crate) async fn secret(app: &App, name: &Name) -> Result<SecretValue, ExternalError> {
     let state = app.group.state().await;
     let id = SecretId { namespace: None, name: name.clone() };
     let open = || app.vault.cluster_key(&state).ok()??.open(&id.to_string(), &state.secrets.newest(&id)?.1.sealed).ok();
-    open().ok_or_else(|| OutsideError::Secret(name.clone()))
+    open().ok_or_else(|| ExternalError::Secret(name.clone()))
 }
 
 /// Returns the URL at which a collector takes a `signal`: `metrics` or `traces`.

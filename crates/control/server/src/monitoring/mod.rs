@@ -36,7 +36,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
 pub(crate) use self::alerts::run_program;
-pub(crate) use self::external::{Outside, OutsideError, read_json, secret};
+pub(crate) use self::external::{ExternalClients, ExternalError, read_json, secret};
 pub(crate) use self::own_metrics::{ServerMetrics, node_metrics, replica_metrics};
 pub(crate) use self::prometheus::read_charts;
 pub(crate) use self::rebalance::outlook;
@@ -51,7 +51,7 @@ pub(crate) struct Monitoring {
     data: PathBuf,
     pub(crate) history: HistoryStore,
     pub(crate) traces: Traces,
-    pub(crate) outside: Outside,
+    pub(crate) outside: ExternalClients,
     /// The seconds between two measurements.
     pub(crate) step: AtomicU32,
     /// Limits the scrapes of this server at a time. Each holds a status and a thread.
@@ -100,7 +100,7 @@ impl Monitoring {
             data: data.to_owned(),
             history: HistoryStore::new(data.join("history.redb")),
             traces: Traces::default(),
-            outside: Outside::new(authorities),
+            outside: ExternalClients::new(authorities),
             step: AtomicU32::new(10),
             scrapes: Arc::new(Semaphore::new(4)),
             recorder: Mutex::default(),

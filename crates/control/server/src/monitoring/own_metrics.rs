@@ -14,10 +14,10 @@ use icefield_openmetrics::text::TextReader;
 use icefield_placement::ReplicaId;
 use icefield_spec::Name;
 
-use crate::http::{AgentClient, App, Failure, blocking};
+use crate::http::{AgentClient, App, ApiError, blocking};
 
 /// The time for an agent's answer.
-const PATIENCE: Duration = Duration::from_secs(5);
+const SCRAPE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Everything that the metrics of a server are computed from.
 pub(crate) struct ServerMetrics {
@@ -87,8 +87,8 @@ impl ServerMetrics {
 }
 
 /// Returns the metrics of a node as OpenMetrics. The text is written here, so that a node can speak only for its own replicas.
-pub(crate) async fn node_metrics(app: &App, state: &State, node: &Name) -> Result<Bytes, Failure> {
-    let mut counters: NodeCounters = AgentClient::of(app, state, node)?.json("/v1/counters", PATIENCE, 8 << 20).await?;
+pub(crate) async fn node_metrics(app: &App, state: &State, node: &Name) -> Result<Bytes, ApiError> {
+    let mut counters: NodeCounters = AgentClient::of(app, state, node)?.json("/v1/counters", SCRAPE_TIMEOUT, 8 << 20).await?;
     counters.replicas.retain(|own| state.placed.get(&own.replica).is_some_and(|assignment| assignment.node == *node));
     counters.replicas.sort_by(|one, other| one.replica.cmp(&other.replica));
     counters.replicas.dedup_by(|one, other| one.replica == other.replica);
@@ -105,19 +105,19 @@ pub(crate) async fn node_metrics(app: &App, state: &State, node: &Name) -> Resul
 }
 
 /// Returns the own metrics of a replica, as it serves them.
-pub(crate) async fn replica_metrics(app: &App, state: &State, replica: &ReplicaId) -> Result<Bytes, Failure> {
+pub(crate) async fn replica_metrics(app: &App, state: &State, replica: &ReplicaId) -> Result<Bytes, ApiError> {
     let ReplicaId { service, index } = replica;
     let declared = state.spec.as_ref().and_then(|spec| spec.services.get(service));
     let endpoint = declared.and_then(|service| service.metrics.as_ref());
     let endpoint =
-        endpoint.ok_or_else(|| Failure::not_found(format!("there is no service {service} that declares metrics")))?;
+        endpoint.ok_or_else(|| ApiError::not_found(format!("there is no service {service} that declares metrics")))?;
     let placed =
-        state.placed.get(replica).ok_or_else(|| Failure::not_found(format!("replica {replica} is on no node")))?;
+        state.placed.get(replica).ok_or_else(|| ApiError::not_found(format!("replica {replica} is on no node")))?;
     let path = format!(
         "/v1/replicas/{}/{index}/metrics?port={}&path={}",
         service.file_name(),
         endpoint.port,
         percent_encode(&endpoint.path)
     );
-    AgentClient::of(app, state, &placed.node)?.bytes(&path, PATIENCE, TextReader::BYTES_OF_REPLICA).await
+    AgentClient::of(app, state, &placed.node)?.bytes(&path, SCRAPE_TIMEOUT, TextReader::BYTES_OF_REPLICA).await
 }

@@ -9,15 +9,15 @@ use icefield_spec::{HttpEndpoint, Timestamp};
 use reqwest::Method;
 use serde::Deserialize;
 
-use super::external::{OutsideError, read_json};
+use super::external::{ExternalError, read_json};
 use crate::http::App;
 
 /// The time after which the cluster's own history is shown instead.
-const PATIENCE: Duration = Duration::from_secs(3);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The answer of `/api/v1/query_range`.
 #[derive(Deserialize)]
-struct RangeAnswer {
+struct RangeResponse {
     data: Matrix,
 }
 
@@ -37,13 +37,13 @@ pub(crate) async fn read_charts(
     prometheus: &HttpEndpoint,
     queries: Vec<(&'static str, String)>,
     (end, step, count): (u32, u32, u32),
-) -> Result<TimeSeries, OutsideError> {
+) -> Result<TimeSeries, ExternalError> {
     let start = end.saturating_sub(step * (count - 1));
     let read = async |(name, query): (&'static str, String)| {
         let url = format!("{}/api/v1/query_range", prometheus.url.trim_end_matches('/'));
         let url = format!("{url}?start={start}&end={end}&step={step}&query={}", percent_encode(&query));
         let request = app.monitoring.outside.request_to(app, prometheus, Method::GET, &url).await?;
-        let answer: RangeAnswer = read_json(request.timeout(PATIENCE)).await?;
+        let answer: RangeResponse = read_json(request.timeout(QUERY_TIMEOUT)).await?;
         let mut column = vec![None; count as usize];
         for (time, value) in answer.data.result.iter().take(1).flat_map(|series| &series.values) {
             if let Some(place) =
@@ -52,7 +52,7 @@ pub(crate) async fn read_charts(
                 *place = value.parse().ok().filter(|value: &f32| value.is_finite());
             }
         }
-        Ok::<_, OutsideError>((name.to_owned(), column))
+        Ok::<_, ExternalError>((name.to_owned(), column))
     };
     let mut values: BTreeMap<_, _> = try_join_all(queries.into_iter().map(read)).await?.into_iter().collect();
     values.retain(|_, column| column.iter().any(Option::is_some));

@@ -8,16 +8,16 @@ use std::time::{Duration, Instant};
 use icefield_api::{RebalanceProposal, RebalanceRequest, RebalanceStart};
 use icefield_autoscale::seconds;
 use icefield_cluster::State;
-use icefield_cluster::reconcile::Outlook;
+use icefield_cluster::reconcile::Forecasts;
 use icefield_spec::{Millis, RebalanceRule, ServiceName};
 
 use super::autoscale::most_replicas;
 use super::now;
 use crate::http::handlers::rebalance;
-use crate::http::{App, Failure, blocking};
+use crate::http::{App, ApiError, blocking};
 
 /// Returns the measured use of the services, and the further replicas that they are expected to need within `ahead`.
-pub(crate) async fn outlook(app: &App, state: &State, ahead: Millis) -> Result<Outlook, Failure> {
+pub(crate) async fn outlook(app: &App, state: &State, ahead: Millis) -> Result<Forecasts, ApiError> {
     let service = |name: &ServiceName| state.spec.as_ref()?.services.get(name);
     let usage = {
         let uses = app.monitoring.uses.lock();
@@ -39,7 +39,7 @@ pub(crate) async fn outlook(app: &App, state: &State, ahead: Millis) -> Result<O
         });
         more.filter(|(_, more)| *more > 0).collect::<BTreeMap<_, _>>()
     });
-    Ok(Outlook { usage, expected: expected.await?, until: app.clock.now() + ahead })
+    Ok(Forecasts { usage, expected: expected.await?, until: app.clock.now() + ahead })
 }
 
 /// Makes and accepts plans by the spec's rule, during one term.
@@ -57,7 +57,7 @@ pub(super) async fn run(app: &Arc<App>) {
     }
 }
 
-async fn round(app: &App, rule: RebalanceRule) -> Result<(), Failure> {
+async fn round(app: &App, rule: RebalanceRule) -> Result<(), ApiError> {
     let request = RebalanceRequest {
         // A tenth of the period, from one to five seconds.
         seconds: Some((rule.every.get() / 10_000).clamp(1, 5)),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use icefield_api::{FailureSign, Hardware, NodeState, NodeStatus, Risk};
+use icefield_api::{FailureSignal, Hardware, NodeState, NodeStatus, Risk};
 use icefield_autoscale::{Member, Risks};
 use icefield_cluster::State;
 use icefield_spec::{Name, Timestamp};
@@ -87,17 +87,17 @@ impl RiskWatch {
                 before.hardware.zip(hardware).is_some_and(|(then, now)| count(now) > count(then))
             };
             let found = [
-                (FailureSign::MemoryErrors, has_more(|hardware| hardware.memory_errors)),
-                (FailureSign::DiskErrors, has_more(|hardware| hardware.disk_errors)),
+                (FailureSignal::MemoryErrors, has_more(|hardware| hardware.memory_errors)),
+                (FailureSignal::DiskErrors, has_more(|hardware| hardware.disk_errors)),
                 (
-                    FailureSign::LateHeartbeats,
+                    FailureSignal::LateHeartbeats,
                     node.state == NodeState::Suspect || late.binary_search(&node.name).is_ok(),
                 ),
-                (FailureSign::Restarts, seen.started != before.started),
-                (FailureSign::BadClock, report.is_some_and(|(_, ahead)| ahead.abs_diff(usual) > CLOCK_TOLERANCE)),
+                (FailureSignal::Restarts, seen.started != before.started),
+                (FailureSignal::BadClock, report.is_some_and(|(_, ahead)| ahead.abs_diff(usual) > CLOCK_TOLERANCE)),
                 // A node that was emptied has been switched off on purpose.
                 (
-                    FailureSign::Lost,
+                    FailureSignal::Lost,
                     seen.is_lost
                         && !before.is_lost
                         && state.nodes.get(&node.name).is_some_and(|record| !record.draining),

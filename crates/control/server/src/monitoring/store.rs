@@ -7,7 +7,7 @@ use icefield_raft::blocking;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use crate::http::Failure;
+use crate::http::ApiError;
 
 /// The history in a server's folder. It is opened when it is needed, and opened again after a failure. A damaged one is removed,
 /// and so comes back from the other servers.
@@ -27,9 +27,9 @@ impl HistoryStore {
     pub(crate) async fn read<T: Send + 'static>(
         &self,
         work: impl FnOnce(&History) -> Result<T, HistoryError> + Send + 'static,
-    ) -> Result<T, Failure> {
+    ) -> Result<T, ApiError> {
         let _turn = self.readers.acquire().await;
-        let failure = || Failure::new(ErrorCode::Unavailable, "this server cannot read its history; its log says why");
+        let failure = || ApiError::new(ErrorCode::Unavailable, "this server cannot read its history; its log says why");
         self.with(work).await.ok_or_else(failure)
     }
 

@@ -14,7 +14,7 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::OidcError;
-use crate::monitoring::{Outside, read_json};
+use crate::monitoring::{ExternalClients, read_json};
 
 /// A key that the provider has withdrawn is accepted for this long.
 const MAX_AGE: Duration = Duration::from_secs(300);
@@ -50,16 +50,16 @@ struct Cached {
 
 impl Discovery {
     /// Returns the metadata of an issuer. An admin must have chosen the URL.
-    pub(crate) async fn get(&self, http: &Outside, issuer: &str) -> Result<Arc<Metadata>, OidcError> {
+    pub(crate) async fn get(&self, http: &ExternalClients, issuer: &str) -> Result<Arc<Metadata>, OidcError> {
         self.not_older_than(MAX_AGE, http, issuer).await
     }
 
     /// Like [`Self::get`], for when the provider may have rotated its keys.
-    pub(super) async fn refresh(&self, http: &Outside, issuer: &str) -> Result<Arc<Metadata>, OidcError> {
+    pub(super) async fn refresh(&self, http: &ExternalClients, issuer: &str) -> Result<Arc<Metadata>, OidcError> {
         self.not_older_than(MIN_INTERVAL, http, issuer).await
     }
 
-    async fn not_older_than(&self, age: Duration, http: &Outside, issuer: &str) -> Result<Arc<Metadata>, OidcError> {
+    async fn not_older_than(&self, age: Duration, http: &ExternalClients, issuer: &str) -> Result<Arc<Metadata>, OidcError> {
         let entry = Arc::clone(self.0.lock().entry(issuer.into()).or_default());
         let mut cached = entry.lock().await;
         if let Some((_, metadata)) = cached.metadata.as_ref().filter(|(at, _)| at.elapsed() < age) {
@@ -77,7 +77,7 @@ impl Discovery {
     }
 }
 
-async fn discover(http: &Outside, issuer: &str) -> Result<Metadata, OidcError> {
+async fn discover(http: &ExternalClients, issuer: &str) -> Result<Metadata, OidcError> {
     let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
     let mut metadata: Metadata = fetch(http, &url).await?;
     if metadata.issuer.as_str() != issuer {
@@ -97,7 +97,7 @@ async fn discover(http: &Outside, issuer: &str) -> Result<Metadata, OidcError> {
     Ok(metadata)
 }
 
-async fn fetch<T: DeserializeOwned>(http: &Outside, url: &str) -> Result<T, OidcError> {
+async fn fetch<T: DeserializeOwned>(http: &ExternalClients, url: &str) -> Result<T, OidcError> {
     let failed = |error| OidcError::Provider(format!("GET {url}: {error}"));
     read_json(http.request(Method::GET, url).await.map_err(failed)?).await.map_err(failed)
 }

@@ -20,7 +20,7 @@ use super::discovery::Metadata;
 use super::id_token::{OtherClaims, verify};
 use super::{OidcError, describe};
 use crate::http::App;
-use crate::monitoring::{Outside, OutsideError};
+use crate::monitoring::{ExternalClients, ExternalError};
 
 const MAX_RESPONSE_SIZE: usize = 1 << 20;
 
@@ -157,7 +157,7 @@ impl<'a> UserLogin<'a> {
         scopes.into_iter().filter(|scope| scope != "openid").map(Scope::new).collect()
     }
 
-    fn http(&self) -> &Outside {
+    fn http(&self) -> &ExternalClients {
         &self.app.monitoring.outside
     }
 }
@@ -184,8 +184,8 @@ fn seconds(duration: Duration) -> u16 {
     duration.as_secs().try_into().unwrap_or(u16::MAX)
 }
 
-impl<T: ErrorResponse + 'static> From<RequestTokenError<OutsideError, T>> for OidcError {
-    fn from(error: RequestTokenError<OutsideError, T>) -> Self {
+impl<T: ErrorResponse + 'static> From<RequestTokenError<ExternalError, T>> for OidcError {
+    fn from(error: RequestTokenError<ExternalError, T>) -> Self {
         match error {
             RequestTokenError::ServerResponse(response) => {
                 let mut message = response.to_string();
@@ -199,9 +199,9 @@ impl<T: ErrorResponse + 'static> From<RequestTokenError<OutsideError, T>> for Oi
     }
 }
 
-impl<'c> AsyncHttpClient<'c> for Outside {
-    type Error = OutsideError;
-    type Future = BoxFuture<'c, Result<HttpResponse, OutsideError>>;
+impl<'c> AsyncHttpClient<'c> for ExternalClients {
+    type Error = ExternalError;
+    type Future = BoxFuture<'c, Result<HttpResponse, ExternalError>>;
 
     fn call(&'c self, request: HttpRequest) -> Self::Future {
         Box::pin(async move {

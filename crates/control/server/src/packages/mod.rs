@@ -6,4 +6,4 @@
 mod replicator;
 mod uploads;
 
-pub(crate) use replicator::PackageKeeper;
+pub(crate) use replicator::PackageReplicator;

@@ -9,7 +9,7 @@ use futures_util::stream::FuturesUnordered;
 use icefield_api::ClosureManifest;
 use icefield_cache::{FolderError, Packages, PathHash, Source, StoreDir, StorePath, manifest_narinfos};
 use icefield_client::Http;
-use icefield_raft::{Group, Seat, blocking};
+use icefield_raft::{Group, MemberInfo, blocking};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::uploads::Uploads;
 
 /// Keeps the packages that the state names on this server's disk, and removes others.
-pub(crate) struct PackageKeeper {
+pub(crate) struct PackageReplicator {
     packages: Packages,
     uploads: Mutex<Uploads>,
     group: Arc<Group>,
@@ -28,7 +28,7 @@ pub(crate) struct PackageKeeper {
     arrived: watch::Sender<()>,
 }
 
-impl PackageKeeper {
+impl PackageReplicator {
     /// The shortest time between two looks at the state.
     const APART: Duration = Duration::from_millis(500);
     /// The time after which a package that no server has is looked for again.
@@ -38,7 +38,7 @@ impl PackageKeeper {
     /// The time for which a package is kept that no spec names. An apply sends the packages first, and then the spec.
     const GRACE: Duration = Duration::from_secs(3600);
     /// The time for which a request waits until this server and others have a package.
-    const PATIENCE: Duration = Duration::from_secs(3);
+    const REPLICATION_TIMEOUT: Duration = Duration::from_secs(3);
 
     /// Opens the store in the server's folder `data`.
     pub(crate) fn open(data: &Path, group: Arc<Group>, http: Http) -> Result<Self, FolderError> {
@@ -154,7 +154,7 @@ impl PackageKeeper {
         if self.packages.has(hash) {
             return true;
         }
-        let url = |seat: Seat| format!("{}/v1/packages", seat.member.api);
+        let url = |seat: MemberInfo| format!("{}/v1/packages", seat.member.api);
         let sources = self.others().map(|seat| Source::new(url(seat), self.http.clone()).with_query("stale=true"));
         match self.packages.fetch(hash, sources.collect()).await {
             Ok(true) => {
@@ -183,7 +183,7 @@ impl PackageKeeper {
         }
     }
 
-    fn others(&self) -> impl Iterator<Item = Seat> {
+    fn others(&self) -> impl Iterator<Item = MemberInfo> {
         self.group.seats().into_iter().filter(|seat| seat.member.name != self.group.name())
     }
 
@@ -199,7 +199,7 @@ impl PackageKeeper {
             requested.insert(hash);
         });
         let has_come = async { while !self.packages.has(hash) && arrived.changed().await.is_ok() {} };
-        let _ = timeout(Self::PATIENCE, has_come).await;
+        let _ = timeout(Self::REPLICATION_TIMEOUT, has_come).await;
         self.packages.has(hash)
     }
 
@@ -222,9 +222,9 @@ impl PackageKeeper {
     }
 
     /// Asks another server to get a package, and returns true if it has it.
-    async fn ask(&self, seat: Seat, hash: PathHash) -> bool {
+    async fn ask(&self, seat: MemberInfo, hash: PathHash) -> bool {
         let url = format!("{}/v1/packages/{hash}.narinfo?stale=true&fetch=true", seat.member.api);
-        let answer = self.http.client().get(url).timeout(Self::PATIENCE * 2).send().await;
+        let answer = self.http.client().get(url).timeout(Self::REPLICATION_TIMEOUT * 2).send().await;
         answer.is_ok_and(|answer| answer.status().is_success())
     }
 }

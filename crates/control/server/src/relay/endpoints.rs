@@ -7,7 +7,7 @@ use std::time::Duration;
 use icefield_api::EndpointWatch;
 use icefield_api::operations::WatchEndpoints;
 use icefield_client::Client;
-use icefield_cluster::{EndpointTable, PreparedNews, State, view};
+use icefield_cluster::{EndpointTable, EncodedEndpointUpdate, State, view};
 use icefield_raft::{Leader, Member, blocking};
 use icefield_spec::{Millis, ServiceName};
 use parking_lot::Mutex;
@@ -15,7 +15,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::waiters::Waiters;
-use crate::http::{App, Failure, LONGEST_OF_AGENTS};
+use crate::http::{App, ApiError, LONGEST_OF_AGENTS};
 
 /// The table, and the requests that wait for its changes.
 #[derive(Default)]
@@ -38,7 +38,7 @@ const APART: Duration = Duration::from_millis(10);
 
 impl EndpointFeed {
     /// Waits until the table has news for `watch`, but no longer than that says.
-    pub(crate) async fn watch(&self, app: &App, mut watch: EndpointWatch) -> Result<PreparedNews, Failure> {
+    pub(crate) async fn watch(&self, app: &App, mut watch: EndpointWatch) -> Result<EncodedEndpointUpdate, ApiError> {
         self.want(&*app.group.state().await, &mut watch);
         let watch = Arc::new(watch);
         let own = Arc::clone(&watch);
@@ -47,10 +47,10 @@ impl EndpointFeed {
             let mut ends = app.ends.clone();
             tokio::select! {
                 _ = timeout(watch.wait.duration().min(LONGEST_OF_AGENTS), waiter.woken()) => {}
-                () = async { drop(ends.wait_for(|ends| *ends).await) } => return Err(Failure::ending()),
+                () = async { drop(ends.wait_for(|ends| *ends).await) } => return Err(ApiError::ending()),
             }
         }
-        let table = self.table.borrow().clone().ok_or_else(|| Failure::leaderless(&app.peer_reports.silent()))?;
+        let table = self.table.borrow().clone().ok_or_else(|| ApiError::leaderless(&app.peer_reports.silent()))?;
         Ok(app.compute_limit.run(|| table.news(&watch)).await)
     }
 

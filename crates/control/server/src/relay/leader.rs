@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use icefield_api::{Alive, ErrorCode, HeartbeatReply, NodeAnswer, NodeMessage, NodeSample, RelayAnswer, RelayBatch};
+use icefield_api::{Alive, ErrorCode, HeartbeatReply, NodeResponse, NodeMessage, NodeSample, RelayResponse, RelayBatch};
 use icefield_cluster::observe::{Observations, is_removed};
 use icefield_cluster::reconcile::{Config, every, lease};
 use icefield_cluster::{Command, State, view};
@@ -11,8 +11,8 @@ use icefield_plan::GenerationNumber;
 use icefield_raft::Leader;
 use icefield_spec::{Name, Revision, Timestamp};
 
-use crate::http::{App, Failure, blocking, settle, take_sample};
-use crate::leader_state::Promise;
+use crate::http::{App, ApiError, blocking, settle, take_sample};
+use crate::leader_state::LeaseTerms;
 
 /// The largest batch that is handled without another thread.
 const SMALL: usize = 8;
@@ -22,10 +22,10 @@ const SMALL: usize = 8;
 ///
 /// # Errors
 /// This server does not lead.
-pub(crate) async fn answer(app: &Arc<App>, batch: RelayBatch) -> Result<RelayAnswer, Failure> {
+pub(crate) async fn answer(app: &Arc<App>, batch: RelayBatch) -> Result<RelayResponse, ApiError> {
     let RelayBatch { vouching, messages } = batch;
     let mut seen = app.leading.hold().await;
-    let intake = Intake::new(app, vouching.as_ref().map(|vouching| vouching.session)).await;
+    let intake = BatchContext::new(app, vouching.as_ref().map(|vouching| vouching.session)).await;
     let is_small = messages.len() <= SMALL;
     let leading = Arc::clone(&app.leading);
     let take = move || {
@@ -36,12 +36,12 @@ pub(crate) async fn answer(app: &Arc<App>, batch: RelayBatch) -> Result<RelayAns
         leading.publish(seen);
         Some((continues, taken))
     };
-    let (continues, taken) = if is_small { take() } else { blocking(take).await? }.ok_or_else(Failure::not_leader)?;
+    let (continues, taken) = if is_small { take() } else { blocking(take).await? }.ok_or_else(ApiError::not_leader)?;
     let answers = taken.into_iter().map(|(taken, node)| async move {
         let answer = async { complete(app, &node, taken?).await };
-        answer.await.unwrap_or_else(|failure| NodeAnswer::Refused(failure.into_body()))
+        answer.await.unwrap_or_else(|failure| NodeResponse::Refused(failure.into_body()))
     });
-    Ok(RelayAnswer { answers: join_all(answers).await, continues })
+    Ok(RelayResponse { answers: join_all(answers).await, continues })
 }
 
 /// Answers a confirmation without a batch, if this server leads a small fleet and has to wait for nothing.
@@ -53,20 +53,20 @@ pub(crate) async fn leaders_reply(app: &App, node: &Name, alive: Alive) -> Optio
     }
     let mut seen = app.leading.try_hold()?;
     let seen = seen.as_mut()?;
-    let intake = Intake::new(app, None).await;
+    let intake = BatchContext::new(app, None).await;
     if every(seen, &intake.config) > intake.config.heartbeat || intake.state.has_singletons(node.as_str()) {
         return None;
     }
     let taken = intake.take(seen, node, NodeMessage::Alive(alive));
     app.leading.publish(seen);
     match taken {
-        Ok(Remainder::Nothing(NodeAnswer::Heard(reply))) => Some(*reply),
+        Ok(Remainder::Nothing(NodeResponse::Heard(reply))) => Some(*reply),
         _ => None,
     }
 }
 
 /// The facts that all messages of a batch are judged by.
-struct Intake {
+struct BatchContext {
     state: Arc<State>,
     config: Config,
     session: Option<u64>,
@@ -76,20 +76,20 @@ struct Intake {
 
 /// The work that is left for a message once the observations have it.
 enum Remainder {
-    Nothing(NodeAnswer),
+    Nothing(NodeResponse),
     /// A heartbeat whose node has to be registered, or needs a promise for its singletons.
     Agreement(Box<HeartbeatReply>, Option<Box<Command>>),
     Sample(Box<NodeSample>),
 }
 
-impl Intake {
+impl BatchContext {
     async fn new(app: &App, session: Option<u64>) -> Self {
         let state = app.group.state().await;
         let servers = app.roster.borrow().as_ref().map(|roster| roster.revision);
         Self { config: app.leading.config(&state), state, session, servers, now: app.clock.now() }
     }
 
-    fn take(&self, seen: &mut Observations, node: &Name, message: NodeMessage) -> Result<Remainder, Failure> {
+    fn take(&self, seen: &mut Observations, node: &Name, message: NodeMessage) -> Result<Remainder, ApiError> {
         let Self { state, config, now, .. } = self;
         let (is_known, is_quiet, registration) = match message {
             NodeMessage::Sample(sample) => return Ok(Remainder::Sample(sample)),
@@ -126,14 +126,14 @@ impl Intake {
         Ok(Remainder::Nothing(match self.session {
             Some(session) if is_large && is_calm && seen.is_settled(node) => {
                 seen.vouch(node, session);
-                NodeAnswer::Vouched(reply)
+                NodeResponse::Vouched(reply)
             }
-            _ => NodeAnswer::Heard(reply),
+            _ => NodeResponse::Heard(reply),
         }))
     }
 
     /// Refuses the agent of a removed node, and one that another has replaced.
-    fn admit(&self, seen: &mut Observations, node: &Name, started: Timestamp) -> Result<(), Failure> {
+    fn admit(&self, seen: &mut Observations, node: &Name, started: Timestamp) -> Result<(), ApiError> {
         let message = if is_removed(&self.state, node, started) {
             format!("node {node} was removed; start its agent anew to have it join again")
         } else if seen.is_replaced(node, started, self.now) {
@@ -143,24 +143,24 @@ impl Intake {
         } else {
             return Ok(());
         };
-        Err(Failure::new(ErrorCode::Conflict, message))
+        Err(ApiError::new(ErrorCode::Conflict, message))
     }
 }
 
-async fn complete(app: &App, node: &Name, remainder: Remainder) -> Result<NodeAnswer, Failure> {
+async fn complete(app: &App, node: &Name, remainder: Remainder) -> Result<NodeResponse, ApiError> {
     let (mut reply, registration) = match remainder {
         Remainder::Nothing(answer) => return Ok(answer),
-        Remainder::Sample(sample) => return Ok(NodeAnswer::Sampled(take_sample(app, node, *sample).await)),
+        Remainder::Sample(sample) => return Ok(NodeResponse::Sampled(take_sample(app, node, *sample).await)),
         Remainder::Agreement(reply, registration) => (reply, registration),
     };
     if let Some(command) = registration {
         settle(app.group.propose(*command).await?)?;
     }
     if app.group.state().await.has_singletons(node.as_str()) {
-        Promise { every: reply.every, lease: reply.lease, fence: reply.fence } = app.leading.promise(node).await?;
+        LeaseTerms { every: reply.every, lease: reply.lease, fence: reply.fence } = app.leading.promise(node).await?;
     }
     // A promise counts only for the generation that is the newest after it.
     reply.generation =
         app.group.state().await.nodes.get(node).map_or(GenerationNumber::NONE, |record| record.generation);
-    Ok(NodeAnswer::Heard(reply))
+    Ok(NodeResponse::Heard(reply))
 }

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use crate::runtimes::Runtimes;
 use icefield_api::operations::Relay as PassOn;
-use icefield_api::{Alive, HeartbeatReply, NodeAnswer, NodeMessage, RelayAnswer, RelayBatch};
+use icefield_api::{Alive, HeartbeatReply, NodeResponse, NodeMessage, RelayResponse, RelayBatch};
 use icefield_client::{Client, Http};
 use icefield_cluster::{State, changed_keys};
 use icefield_raft::Leader;
@@ -28,9 +28,9 @@ use tokio::time::{Instant, sleep, timeout};
 pub(crate) use self::endpoints::EndpointFeed;
 pub(crate) use self::leader::{answer, leaders_reply};
 use self::queue::{MessageQueue, Pending};
-use self::vouched::VouchedNodes;
+use self::vouched::DelegatedNodes;
 use self::waiters::Waiters;
-use crate::http::{App, Failure};
+use crate::http::{App, ApiError};
 
 /// The requests of this server's agents that wait for the leader or for a change.
 #[derive(Default)]
@@ -39,7 +39,7 @@ pub(crate) struct Relay {
     leases: MessageQueue,
     /// The reports and the samples.
     reports: MessageQueue,
-    vouched: Mutex<VouchedNodes>,
+    vouched: Mutex<DelegatedNodes>,
     /// The requests for plans, by node.
     pub(crate) plans: Waiters<Name, State>,
     pub(crate) endpoints: EndpointFeed,
@@ -69,19 +69,19 @@ impl Relay {
         node: Name,
         message: NodeMessage,
         bytes: usize,
-    ) -> Result<NodeAnswer, Failure> {
+    ) -> Result<NodeResponse, ApiError> {
         let queue = if matches!(message, NodeMessage::Alive(_)) { &self.leases } else { &self.reports };
         let answer = queue.push(node, message, bytes)?;
         // An agent without an answer takes its server for dead and connects to another one, which only adds to the load.
         let answer = match longest_wait(app).await {
             Some(longest) => timeout(longest, answer).await.map_err(|_| match *app.group.leader().borrow() {
-                Leader::Nobody => Failure::leaderless(&app.peer_reports.silent()),
-                Leader::Me(_) | Leader::Other(_) => Failure::overloaded("the leader is busy".to_owned()),
+                Leader::Nobody => ApiError::leaderless(&app.peer_reports.silent()),
+                Leader::Me(_) | Leader::Other(_) => ApiError::overloaded("the leader is busy".to_owned()),
             })?,
             None => answer.await,
         };
-        match answer.map_err(|_| Failure::ending())?? {
-            NodeAnswer::Refused(refusal) => Err(refusal.into()),
+        match answer.map_err(|_| ApiError::ending())?? {
+            NodeResponse::Refused(refusal) => Err(refusal.into()),
             answer => Ok(answer),
         }
     }
@@ -130,7 +130,7 @@ async fn pass_on_leases(app: Arc<App>, http: Http) {
         let answer = send(&app, &http, &leader, &mut batch).await;
         match &answer {
             Ok(answer) => vouched.lock().accept(leader, confirmed, answer, Instant::now()),
-            Err(_) => *vouched.lock() = VouchedNodes::default(),
+            Err(_) => *vouched.lock() = DelegatedNodes::default(),
         }
         finish(&app, leases, batch, pending, answer).await;
     }
@@ -154,10 +154,10 @@ async fn finish(
     queue: &MessageQueue,
     batch: RelayBatch,
     pending: Vec<Pending>,
-    answer: Result<RelayAnswer, Failure>,
+    answer: Result<RelayResponse, ApiError>,
 ) {
     match answer {
-        Ok(RelayAnswer { answers, .. }) => {
+        Ok(RelayResponse { answers, .. }) => {
             let is_busy = pending.len() >= BUSY;
             pending.into_iter().zip(answers).for_each(|(one, answer)| one.answer(Ok(answer)));
             if is_busy && !queue.has_whole_batch() {
@@ -165,7 +165,7 @@ async fn finish(
             }
         }
         Err(_) => {
-            let failure = || Failure::leaderless(&app.peer_reports.silent());
+            let failure = || ApiError::leaderless(&app.peer_reports.silent());
             queue.put_back(batch.messages, pending, app.timings.leader_timeout, failure);
             sleep(PAUSE).await;
         }
@@ -173,7 +173,7 @@ async fn finish(
 }
 
 /// Has the leader answer a batch. If that is this server, the messages are taken out of the batch.
-async fn send(app: &Arc<App>, http: &Http, leader: &Leader, batch: &mut RelayBatch) -> Result<RelayAnswer, Failure> {
+async fn send(app: &Arc<App>, http: &Http, leader: &Leader, batch: &mut RelayBatch) -> Result<RelayResponse, ApiError> {
     let mut leaders = app.group.leader();
     let answer = async {
         match leader {
@@ -182,16 +182,16 @@ async fn send(app: &Arc<App>, http: &Http, leader: &Leader, batch: &mut RelayBat
                 let client = Client::over(http.clone(), [member.api.clone()]);
                 client.call(PassOn, [], batch).await.map_err(|error| {
                     tracing::debug!(%error, "the leader has not taken the messages of agents");
-                    Failure::not_leader()
+                    ApiError::not_leader()
                 })
             }
-            Leader::Nobody => Err(Failure::not_leader()),
+            Leader::Nobody => Err(ApiError::not_leader()),
         }
     };
     tokio::select! {
         answer = answer => answer,
         // A leader that was replaced may be stuck.
-        () = async { drop(leaders.wait_for(|now| now != leader).await) } => Err(Failure::not_leader()),
+        () = async { drop(leaders.wait_for(|now| now != leader).await) } => Err(ApiError::not_leader()),
     }
 }
 

@@ -1,13 +1,13 @@
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
-use icefield_api::{NodeAnswer, NodeMessage};
+use icefield_api::{NodeResponse, NodeMessage};
 use icefield_spec::Name;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
-use crate::http::Failure;
+use crate::http::ApiError;
 
 /// Messages that wait for the next batch. Those that come while one is under way share the next, so the leader's speed sets the rate.
 #[derive(Default)]
@@ -28,11 +28,11 @@ struct QueueContent {
 pub(super) struct Pending {
     pub(super) since: Instant,
     bytes: usize,
-    answer: oneshot::Sender<Result<NodeAnswer, Failure>>,
+    answer: oneshot::Sender<Result<NodeResponse, ApiError>>,
 }
 
 impl Pending {
-    pub(super) fn answer(self, answer: Result<NodeAnswer, Failure>) {
+    pub(super) fn answer(self, answer: Result<NodeResponse, ApiError>) {
         // The agent may have given up.
         drop(self.answer.send(answer));
     }
@@ -70,13 +70,13 @@ impl MessageQueue {
         node: Name,
         message: NodeMessage,
         bytes: usize,
-    ) -> Result<oneshot::Receiver<Result<NodeAnswer, Failure>>, Failure> {
+    ) -> Result<oneshot::Receiver<Result<NodeResponse, ApiError>>, ApiError> {
         let mut content = self.content.lock();
         let longest = if matches!(message, NodeMessage::Sample(_)) { Self::LONGEST / 4 } else { Self::LONGEST };
         let is_long = content.messages.len() >= Self::BATCH.0 / 4
             && content.messages.front().is_some_and(|(_, oldest)| oldest.since.elapsed() > longest);
         if is_long || content.bytes + bytes > Self::BYTES || content.counts.get(&node) >= Some(&Self::OF_NODE) {
-            return Err(Failure::overloaded(format!(
+            return Err(ApiError::overloaded(format!(
                 "{} messages of agents wait for the leader",
                 content.messages.len()
             )));
@@ -128,7 +128,7 @@ impl MessageQueue {
         mut messages: Vec<(Name, NodeMessage)>,
         all: Vec<Pending>,
         patience: Duration,
-        failure: impl Fn() -> Failure,
+        failure: impl Fn() -> ApiError,
     ) {
         let mut content = self.content.lock();
         for pending in all.into_iter().rev() {

@@ -2,7 +2,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
-use icefield_api::{Alive, HeartbeatReply, NodeAnswer, NodeMessage, RelayAnswer, Vouching, WatchedNode};
+use icefield_api::{Alive, HeartbeatReply, NodeResponse, NodeMessage, RelayResponse, LivenessReport, WatchedNode};
 use icefield_client::jitter;
 use icefield_plan::GenerationNumber;
 use icefield_raft::Leader;
@@ -12,19 +12,19 @@ use tokio::time::Instant;
 /// The nodes whose heartbeats this server answers by itself, as long as they only confirm their last report.
 ///
 /// The leader counts them as alive with every batch. So a node stays here until a batch has named it as overdue.
-pub(super) struct VouchedNodes {
+pub(super) struct DelegatedNodes {
     session: u64,
     /// The leader that has answered the last batch, and the time of that.
     accepted: Option<(Leader, Instant)>,
     /// The time between heartbeats and the lease, from the leader's last answer.
     every: Millis,
     lease: Millis,
-    nodes: HashMap<Name, VouchedNode>,
+    nodes: HashMap<Name, DelegatedNode>,
     /// The time of the last search for overdue nodes.
     checked: Option<Instant>,
 }
 
-struct VouchedNode {
+struct DelegatedNode {
     alive: Alive,
     heard: Instant,
     /// The time from which the leader is asked again.
@@ -33,7 +33,7 @@ struct VouchedNode {
     watch: Option<WatchedNode>,
 }
 
-impl Default for VouchedNodes {
+impl Default for DelegatedNodes {
     fn default() -> Self {
         let session = RandomState::new().hash_one(0);
         Self {
@@ -47,7 +47,7 @@ impl Default for VouchedNodes {
     }
 }
 
-impl VouchedNodes {
+impl DelegatedNodes {
     /// The delay after which a heartbeat is overdue.
     const LATE: Duration = Duration::from_millis(300);
     /// The longest time for which the leader's answer is used.
@@ -79,7 +79,7 @@ impl VouchedNodes {
     }
 
     /// Returns the statement for the next batch, and stops vouching for the nodes that it names.
-    pub(super) fn statement(&mut self, now: Instant) -> Vouching {
+    pub(super) fn statement(&mut self, now: Instant) -> LivenessReport {
         let allowed = self.every.duration() + Self::LATE;
         let mut overdue = Vec::new();
         if self.checked.is_none_or(|checked| now - checked >= super::VOUCH_EVERY) {
@@ -87,7 +87,7 @@ impl VouchedNodes {
             let late = self.nodes.extract_if(|_, vouched| now - vouched.heard > allowed);
             overdue.extend(late.map(|(node, vouched)| (node, Millis::from(now - vouched.heard))));
         }
-        Vouching { session: self.session, heard_within: (allowed + super::VOUCH_EVERY).into(), overdue }
+        LivenessReport { session: self.session, heard_within: (allowed + super::VOUCH_EVERY).into(), overdue }
     }
 
     /// Takes the answer of `leader` to a batch with these messages, each with the time of its arrival.
@@ -95,7 +95,7 @@ impl VouchedNodes {
         &mut self,
         leader: Leader,
         sent: Vec<((Name, NodeMessage), Instant)>,
-        answer: &RelayAnswer,
+        answer: &RelayResponse,
         now: Instant,
     ) {
         if !answer.continues {
@@ -104,12 +104,12 @@ impl VouchedNodes {
         self.accepted = Some((leader, now));
         for (((node, message), heard), answer) in sent.into_iter().zip(&answer.answers) {
             match (message, answer) {
-                (NodeMessage::Alive(alive), NodeAnswer::Vouched(reply)) => {
+                (NodeMessage::Alive(alive), NodeResponse::Vouched(reply)) => {
                     self.every = self.every.max(reply.every);
                     self.lease = reply.lease;
                     let until = now + jitter(Self::REFRESH);
                     let watch = reply.watch.clone();
-                    self.nodes.insert(node, VouchedNode { alive, heard, until, generation: reply.generation, watch });
+                    self.nodes.insert(node, DelegatedNode { alive, heard, until, generation: reply.generation, watch });
                 }
                 _ => self.nodes.get_mut(&node).into_iter().for_each(|vouched| vouched.until = now),
             }
@@ -129,8 +129,8 @@ mod tests {
         let alive = Alive::new(Timestamp::from_millis(1), 3);
         let reply = r#"{"generation":4,"every":"10s","lease":"21s","endpoints":{}}"#;
         let answer =
-            RelayAnswer { answers: vec![NodeAnswer::Vouched(serde_json::from_str(reply).unwrap())], continues: true };
-        let mut vouched = VouchedNodes::default();
+            RelayResponse { answers: vec![NodeResponse::Vouched(serde_json::from_str(reply).unwrap())], continues: true };
+        let mut vouched = DelegatedNodes::default();
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         vouched.accept(Leader::Me(1), vec![((node.clone(), NodeMessage::Alive(alive)), start)], &answer, start);

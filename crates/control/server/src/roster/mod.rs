@@ -20,7 +20,7 @@ pub use self::search::Search;
 
 /// The cluster's servers, as this server knows them.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Roster {
+pub struct Members {
     /// The servers, by name.
     pub servers: Vec<KnownServer>,
     /// The revision of `servers`.
@@ -29,13 +29,13 @@ pub struct Roster {
     pub as_of: LogIndex,
 }
 
-impl Roster {
+impl Members {
     /// Returns the current list from `group`.
     pub async fn of(group: &Group) -> Self {
         let as_of = *group.members().borrow();
         let state = group.state().await;
         let seats = group.seats().into_iter();
-        let server = |seat: icefield_raft::Seat| KnownServer {
+        let server = |seat: icefield_raft::MemberInfo| KnownServer {
             key: key(&state, &seat.member.name),
             name: seat.member.name,
             url: seat.member.api,
@@ -52,14 +52,14 @@ fn key(state: &State, server: &str) -> Option<KeyPin> {
 }
 
 /// Keeps the roster up to date. Returns when the group has ended.
-pub(crate) async fn keep(group: Arc<Group>, roster: watch::Sender<Option<Arc<Roster>>>) {
+pub(crate) async fn keep(group: Arc<Group>, roster: watch::Sender<Option<Arc<Members>>>) {
     let mut members = group.members();
     let mut state = group.changes();
     loop {
         members.borrow_and_update();
         // Servers' keys are part of the state.
         state.borrow_and_update();
-        let now = Roster::of(&group).await;
+        let now = Members::of(&group).await;
         roster.send_if_modified(|before| {
             let changed = before.as_deref() != Some(&now);
             if changed {
@@ -79,10 +79,10 @@ pub(crate) async fn keep(group: Arc<Group>, roster: watch::Sender<Option<Arc<Ros
 
 /// The answers that a server without a leader got from the other servers.
 #[derive(Debug, Default)]
-pub struct PeerReports(Mutex<PeerAnswers>);
+pub struct PeerReports(Mutex<PeerResponses>);
 
 #[derive(Debug, Default)]
-struct PeerAnswers {
+struct PeerResponses {
     /// The log index of the last change of members that `servers` includes.
     as_of: LogIndex,
     /// Servers that this one was told of and does not have in its own state yet, because it was away or has just joined.
@@ -92,7 +92,7 @@ struct PeerAnswers {
 }
 
 impl PeerReports {
-    fn heard(&self) -> MutexGuard<'_, PeerAnswers> {
+    fn heard(&self) -> MutexGuard<'_, PeerResponses> {
         self.0.lock()
     }
 

@@ -1,8 +1,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use icefield_client::{AskServers, ServerList, SurveyResult};
-use icefield_raft::{Group, Leader, Seat};
+use icefield_client::{ServerDiscovery, ServerList, SurveyResult};
+use icefield_raft::{Group, Leader, MemberInfo};
 use tokio::time::timeout;
 
 use super::{PeerReports, key};
@@ -24,23 +24,23 @@ pub struct Search<A> {
     pub peer_reports: Arc<PeerReports>,
 }
 
-impl<A: AskServers> Search<A> {
+impl<A: ServerDiscovery> Search<A> {
     /// The time without a leader after which the others are asked. A normal election takes less.
-    const PATIENCE: Duration = Duration::from_secs(1);
+    const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(1);
     /// The longest pause between two rounds of questions.
     const LONGEST: Duration = Duration::from_secs(30);
 
     /// Searches whenever it is needed, for as long as the future is awaited.
     pub async fn run(self) {
         let mut leader = self.group.leader();
-        let mut pause = Self::PATIENCE;
+        let mut pause = Self::LEADERLESS_TIMEOUT;
         let mut had_seat = false;
         loop {
             had_seat |= self.group.has_seat();
             match timeout(pause, leader.changed()).await {
                 Ok(Ok(())) => {
                     self.peer_reports.miss(Vec::new());
-                    pause = Self::PATIENCE;
+                    pause = Self::LEADERLESS_TIMEOUT;
                 }
                 Ok(Err(_)) => return,
                 Err(_) if self.is_alone() => {
@@ -50,7 +50,7 @@ impl<A: AskServers> Search<A> {
                     }
                     pause = (pause * 2).min(Self::LONGEST);
                 }
-                Err(_) => pause = Self::PATIENCE,
+                Err(_) => pause = Self::LEADERLESS_TIMEOUT,
             }
         }
     }
@@ -59,7 +59,7 @@ impl<A: AskServers> Search<A> {
     fn is_alone(&self) -> bool {
         match *self.group.leader().borrow() {
             Leader::Nobody => true,
-            Leader::Me(_) => self.group.since_quorum_ack().is_none_or(|ago| ago >= Self::PATIENCE),
+            Leader::Me(_) => self.group.since_quorum_ack().is_none_or(|ago| ago >= Self::LEADERLESS_TIMEOUT),
             Leader::Other(_) => false,
         }
     }
@@ -79,7 +79,7 @@ impl<A: AskServers> Search<A> {
                 return;
             }
         };
-        let is_missed = |seat: &&Seat| !by_majority && !answered.contains(&seat.member.api);
+        let is_missed = |seat: &&MemberInfo| !by_majority && !answered.contains(&seat.member.api);
         self.peer_reports.miss(others.filter(is_missed).map(|seat| seat.member.name.clone()).collect());
         if servers.is_empty() {
             return;
@@ -132,7 +132,7 @@ impl<A: AskServers> Search<A> {
     }
 }
 
-impl<A: AskServers> AskServers for Search<A> {
+impl<A: ServerDiscovery> ServerDiscovery for Search<A> {
     type Error = A::Error;
 
     /// Leaves out this server's own answer. It gets its own question if it has taken the address of a server that it knows.

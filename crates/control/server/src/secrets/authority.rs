@@ -4,7 +4,7 @@ use icefield_cluster::State;
 use icefield_pki::{Authority, Fingerprint};
 use icefield_secrets::{ClusterKey, Sealed, VaultError};
 
-use super::Vault;
+use super::SecretStore;
 
 /// Wraps the data keys of the authorities' private keys in `state` with `next` instead of `key`.
 pub(super) fn rewrap_authorities(
@@ -19,7 +19,7 @@ pub(super) fn rewrap_authorities(
     Ok(all)
 }
 
-impl Vault {
+impl SecretStore {
     /// Opens the authority that issues certificates; `None` in a cluster without certificates.
     ///
     /// # Errors

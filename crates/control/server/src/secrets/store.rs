@@ -17,7 +17,7 @@ use super::authority::rewrap_authorities;
 use crate::clock::Clock;
 
 /// This server's access to the cluster key, and by that to the secrets.
-pub(crate) struct Vault {
+pub(crate) struct SecretStore {
     /// The server's name.
     server: String,
     key: ServerKey,
@@ -32,7 +32,7 @@ enum KeyTask {
     Change,
 }
 
-impl Vault {
+impl SecretStore {
     /// Opens the vault of the server `server`, whose folder is `data`.
     pub(crate) fn of(data: &Path, server: &str) -> io::Result<Self> {
         Ok(Self { server: server.to_owned(), key: KeyFile::of(data).open()? })
@@ -125,7 +125,7 @@ fn due(state: &State, seats: &BTreeSet<String>) -> Option<KeyTask> {
 
 /// Ensures, for as long as the future is awaited, that this server has the cluster key. While this server leads, it
 /// also ensures that every other server of the group has the key and nobody else does.
-pub(crate) async fn keep(group: Arc<Group>, vault: Arc<Vault>, http: Http, clock: Clock) {
+pub(crate) async fn keep(group: Arc<Group>, vault: Arc<SecretStore>, http: Http, clock: Clock) {
     /// The pause after each round: changes within it are handled together.
     const APART: Duration = Duration::from_millis(200);
     let mut changes = group.changes();
@@ -145,7 +145,7 @@ pub(crate) async fn keep(group: Arc<Group>, vault: Arc<Vault>, http: Http, clock
 }
 
 /// Does what is due now. Returns true if it did anything.
-async fn act(group: &Group, vault: &Vault, http: &Http, clock: Clock) -> Result<bool, String> {
+async fn act(group: &Group, vault: &SecretStore, http: &Http, clock: Clock) -> Result<bool, String> {
     let leader = group.leader().borrow().clone();
     let (step, public) = {
         let state = group.state().await;
@@ -193,8 +193,8 @@ mod tests {
 
     use super::*;
 
-    fn vault(server: &str) -> Vault {
-        Vault { server: server.to_owned(), key: ServerKey::generate() }
+    fn vault(server: &str) -> SecretStore {
+        SecretStore { server: server.to_owned(), key: ServerKey::generate() }
     }
 
     fn names(names: &[&str]) -> BTreeSet<String> {

@@ -18,19 +18,19 @@ use serde::{Deserialize, Serialize};
 
 use super::SecurityError;
 use crate::clock::Clock;
-use crate::secrets::{Vault, seats};
+use crate::secrets::{SecretStore, seats};
 
 /// The authority and the identities that the first server makes before there is a state to store them in. They stay in
 /// a file until the state has them, so that a crash in between loses nothing.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Founding {
+pub(crate) struct Bootstrap {
     authority: Authority,
     server: Chain,
     admin: Name,
     token: Secret,
 }
 
-impl Founding {
+impl Bootstrap {
     fn path(data: &Path) -> PathBuf {
         data.join("founding.json")
     }
@@ -84,7 +84,7 @@ impl Founding {
 /// The part of this server's identity that the state does not have yet.
 pub(crate) enum PendingIdentity {
     /// The authority and the identities that the first server has made.
-    Founding(Box<Founding>),
+    Founding(Box<Bootstrap>),
     /// The certificate that a restored server has issued to itself.
     Adoption(Chain),
 }
@@ -94,7 +94,7 @@ impl PendingIdentity {
     fn command(
         &self,
         state: &State,
-        vault: &Vault,
+        vault: &SecretStore,
         seats: &BTreeSet<String>,
         at: Timestamp,
     ) -> Result<Command, VaultError> {
@@ -105,7 +105,7 @@ impl PendingIdentity {
                     return Ok(Command::Secret { at, step });
                 }
                 let key = vault.cluster_key(state)?.ok_or(VaultError::Closed)?;
-                let Founding { authority, server, admin, token } = &**founding;
+                let Bootstrap { authority, server, admin, token } = &**founding;
                 TrustStep::Found {
                     authority: key.seal_authority(authority)?.into(),
                     server: server.clone(),
@@ -121,7 +121,7 @@ impl PendingIdentity {
 /// Stores in the state the authority that the first server has made, or the certificate that a restored server has issued to itself.
 pub(crate) async fn write_down(
     group: Arc<Group>,
-    vault: Arc<Vault>,
+    vault: Arc<SecretStore>,
     clock: Clock,
     data: PathBuf,
     unwritten: PendingIdentity,
@@ -155,9 +155,9 @@ pub(crate) async fn write_down(
         }
         tokio::time::sleep(PAUSE).await;
     }
-    if let Err(error) = fs::remove_file(Founding::path(&data))
+    if let Err(error) = fs::remove_file(Bootstrap::path(&data))
         && error.kind() != io::ErrorKind::NotFound
     {
-        tracing::warn!(%error, "{} holds the authority's key and is not needed any more; remove it", Founding::path(&data).display());
+        tracing::warn!(%error, "{} holds the authority's key and is not needed any more; remove it", Bootstrap::path(&data).display());
     }
 }

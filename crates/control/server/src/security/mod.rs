@@ -22,7 +22,7 @@ use tokio::sync::watch;
 pub(crate) use self::audit_feed::AuditFeed;
 pub(crate) use self::audit_file::write_audit;
 pub use self::audit_sink::AuditSink;
-pub(crate) use self::founding::{Founding, PendingIdentity, write_down};
+pub(crate) use self::founding::{Bootstrap, PendingIdentity, write_down};
 pub(crate) use self::prepare::{PreparedIdentity, prepare};
 pub(crate) use self::show_key::show_key;
 use crate::secrets::seats;

@@ -7,11 +7,11 @@ use icefield_raft::{Disk, FolderContents, FolderDisk};
 use icefield_spec::{Name, Timestamp};
 
 use super::SecurityError;
-use crate::secrets::Vault;
+use crate::secrets::SecretStore;
 
 /// The cluster's certificate authority, opened from the server's own folder. The server issues its own certificate with
 /// it when no other server can or would.
-pub(super) struct OwnAuthority {
+pub(super) struct LocalCa {
     signer: Authority,
     identity: Identity,
     /// The trusted authorities.
@@ -25,7 +25,7 @@ pub(super) fn known(data: &Path) -> Result<FolderContents, SecurityError> {
     icefield_raft::read_folder(&disk).map_err(|error| none(error.to_string()))
 }
 
-impl OwnAuthority {
+impl LocalCa {
     /// Opens the authority with the cluster key that was granted to this server. Its private key is in the folder, too.
     pub(super) fn open(known: &FolderContents, data: &Path, name: &Name) -> Result<Self, SecurityError> {
         if known.server != name.as_str() {
@@ -33,7 +33,7 @@ impl OwnAuthority {
             return Err(SecurityError::Other { path: data.to_owned(), found, name: name.to_string() });
         }
         let trust = &known.state().trust;
-        let vault = Vault::of(data, name.as_str());
+        let vault = SecretStore::of(data, name.as_str());
         let vault = vault.map_err(|source| SecurityError::Io { path: data.to_owned(), source })?;
         let signer = vault.signer(known.state());
         let signer = signer.map_err(|source| SecurityError::Sealed { data: data.to_owned(), source })?;

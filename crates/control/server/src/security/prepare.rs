@@ -5,8 +5,8 @@ use icefield_pki::{Credential, Identity, JoinToken, KeyPair};
 use icefield_raft::FolderDisk;
 use icefield_spec::{Name, Timestamp};
 
-use super::own_authority::{OwnAuthority, known};
-use super::{Founding, PendingIdentity, SecurityError};
+use super::own_authority::{LocalCa, known};
+use super::{Bootstrap, PendingIdentity, SecurityError};
 use crate::begin::Begin;
 
 /// A server's identity, ready to use.
@@ -40,7 +40,7 @@ pub(crate) async fn prepare(
         if is_invalid(&content, now) && is_used(data) {
             // The server was off for long, or its clock was ahead, so nobody would accept its certificate. But it can open the
             // CA's key and issue itself a new one. It keeps its own key, because the others know it by that.
-            let authority = OwnAuthority::open(&known(data)?, data, &name)?;
+            let authority = LocalCa::open(&known(data)?, data, &name)?;
             let renew =
                 |own: Credential| own.renewed(authority.issue(&own.request()?, now)?).map_err(SecurityError::from);
             let credential = content.credential.clone().map(renew).transpose()?;
@@ -48,14 +48,14 @@ pub(crate) async fn prepare(
             folder.save(&content)?;
             return Ok(PreparedIdentity { keyring: Keyring::new(content), folder, unwritten: None });
         }
-        let unwritten = Founding::begun(data)?.map(|founding| PendingIdentity::Founding(founding.into()));
+        let unwritten = Bootstrap::begun(data)?.map(|founding| PendingIdentity::Founding(founding.into()));
         return Ok(PreparedIdentity { keyring: Keyring::new(content), folder, unwritten });
     }
     let found = || {
-        let content = Founding::begin(data, &folder, &name, now)?;
+        let content = Bootstrap::begin(data, &folder, &name, now)?;
         Ok::<_, SecurityError>((
             content,
-            Founding::begun(data)?.map(|founding| PendingIdentity::Founding(founding.into())),
+            Bootstrap::begun(data)?.map(|founding| PendingIdentity::Founding(founding.into())),
         ))
     };
     let (content, unwritten) = match begin {
@@ -64,7 +64,7 @@ pub(crate) async fn prepare(
             if known.state().trust.left_authority() {
                 found()?
             } else if known.is_alone() {
-                let authority = OwnAuthority::open(&known, data, &name)?;
+                let authority = LocalCa::open(&known, data, &name)?;
                 let key = KeyPair::generate()?;
                 let chain = authority.issue(&key.request()?, now)?;
                 let content = KeyringContent::new(authority.bundle, Some(Credential::new(chain.clone(), key)?));

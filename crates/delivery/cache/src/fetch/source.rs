@@ -10,7 +10,7 @@ use crate::narinfo::{LARGEST_NARINFO, NarInfo};
 use crate::store_path::PathHash;
 
 /// The longest time that a source may take to answer with a narinfo.
-const PATIENCE: Duration = Duration::from_secs(20);
+const NARINFO_TIMEOUT: Duration = Duration::from_secs(20);
 /// The longest pause of a source while it sends a NAR.
 const PAUSE: Duration = Duration::from_secs(30);
 /// The time for which a source that could not be reached is not asked again.
@@ -19,7 +19,7 @@ const DOWN: Duration = Duration::from_secs(5);
 /// can replace it.
 const BACK_OFF: Duration = Duration::from_secs(120);
 /// The timeout of a peer, for each further peer that it may be waiting for.
-const PEERS_PATIENCE: Duration = Duration::from_millis(1500);
+const PEER_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The largest number of peers that may wait for each other.
 const MAX_WAITING: usize = 6;
 
@@ -88,7 +88,7 @@ impl Source {
         }
         // The list has every peer that waits, including this node.
         let waiting = via.map_or(0, |via| via.split(',').count()).min(MAX_WAITING);
-        PEERS_PATIENCE * u32::try_from(MAX_WAITING + 1 - waiting).unwrap_or(1)
+        PEER_TIMEOUT * u32::try_from(MAX_WAITING + 1 - waiting).unwrap_or(1)
     }
 
     /// Stops asking a peer for a while after it has failed. Other sources stay in use.
@@ -153,7 +153,7 @@ impl Source {
             let text = String::from_utf8(text).map_err(|_| "its narinfo is no text".to_owned())?;
             text.parse().map(Some).map_err(|error| format!("its narinfo cannot be read: {error}"))
         };
-        tokio::time::timeout(self.patience(PATIENCE, via), ask).await.unwrap_or_else(|_| Err(self.not_answering()))
+        tokio::time::timeout(self.patience(NARINFO_TIMEOUT, via), ask).await.unwrap_or_else(|_| Err(self.not_answering()))
     }
 
     fn not_answering(&self) -> String {
@@ -170,7 +170,7 @@ impl Source {
             StatusCode::OK => Ok((answer, 0)),
             StatusCode::SERVICE_UNAVAILABLE if self.peer => {
                 let after = answer.headers().get(RETRY_AFTER).and_then(|after| after.to_str().ok()?.parse().ok());
-                Err(Refused::Busy(Duration::from_secs(after.unwrap_or(1)).min(PATIENCE)))
+                Err(Refused::Busy(Duration::from_secs(after.unwrap_or(1)).min(NARINFO_TIMEOUT)))
             }
             StatusCode::PARTIAL_CONTENT => {
                 let range = answer.headers().get(CONTENT_RANGE).and_then(|range| range.to_str().ok());

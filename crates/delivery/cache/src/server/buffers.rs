@@ -11,7 +11,7 @@ pub(super) const PIECE: usize = 256 << 10;
 pub(super) struct Buffers(Arc<Mutex<Vec<Vec<u8>>>>);
 
 /// A buffer that can be reused once it has been sent.
-struct Piece {
+struct Chunk {
     buffer: Vec<u8>,
     length: usize,
     home: Buffers,
@@ -26,17 +26,17 @@ impl Buffers {
 
     /// Returns the first `length` bytes of a buffer, ready to be sent.
     pub(super) fn piece(&self, buffer: Vec<u8>, length: usize) -> Bytes {
-        Bytes::from_owner(Piece { buffer, length, home: self.clone() })
+        Bytes::from_owner(Chunk { buffer, length, home: self.clone() })
     }
 }
 
-impl AsRef<[u8]> for Piece {
+impl AsRef<[u8]> for Chunk {
     fn as_ref(&self) -> &[u8] {
         &self.buffer[..self.length]
     }
 }
 
-impl Drop for Piece {
+impl Drop for Chunk {
     fn drop(&mut self) {
         let buffer = std::mem::take(&mut self.buffer);
         self.home.0.lock().push(buffer);

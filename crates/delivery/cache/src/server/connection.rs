@@ -6,13 +6,13 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use icefield_api::admit_local;
 use icefield_client::Keyring;
-use icefield_listen::{Answers, Host, Http2, NewClient, network};
+use icefield_listen::{HttpService, Host, Http2, NewClient, network};
 use icefield_pki::LocalToken;
 use tokio::net::TcpListener;
 
 use super::client_limits::ClientLimitTable;
 use super::limits::{AHEAD, BUFFER, FIRST_REQUEST_TIMEOUT, HEAD, HEAD_BYTES, HEADERS, PARTS, STREAMS};
-use super::response::Refusal;
+use super::response::Rejection;
 use super::route::Service;
 use super::{Body, Cache, Security};
 
@@ -56,7 +56,7 @@ struct Authenticator {
 impl Host for Authenticator {
     type Body = Body;
 
-    fn accept(&self, NewClient { address, chain, slot }: NewClient) -> Option<impl Answers<Body> + use<>> {
+    fn accept(&self, NewClient { address, chain, slot }: NewClient) -> Option<impl HttpService<Body> + use<>> {
         let (owner, shown) = match (&self.members, chain) {
             (Some(members), shown) => {
                 let Some((member, chain)) = shown.and_then(|chain| Some((members.member(&chain)?, chain))) else {
@@ -75,15 +75,15 @@ impl Host for Authenticator {
             let service = Arc::clone(&service);
             let client = Arc::clone(&client);
             let refusal = match (&token, &shown) {
-                (Some(token), _) => admit_local(token, request.headers()).err().map(Refusal::from),
+                (Some(token), _) => admit_local(token, request.headers()).err().map(Rejection::from),
                 // The machine may have been removed after it connected.
-                (None, Some((members, chain))) if members.member(chain).is_none() => Some(Refusal::removed()),
+                (None, Some((members, chain))) if members.member(chain).is_none() => Some(Rejection::removed()),
                 (None, _) => None,
             };
             // A connection may stay once its client has proved itself. Anyone may read from this cache, so any accepted
             // request is enough.
             let kept = refusal.is_some() || slot.is_authenticated() || slot.authenticate(Some(&owner)).is_ok();
-            let refusal = refusal.or_else(|| (!kept).then(Refusal::busy));
+            let refusal = refusal.or_else(|| (!kept).then(Rejection::busy));
             async move {
                 Ok::<_, Infallible>(match refusal {
                     Some(refusal) => refusal.answer(),

@@ -13,7 +13,7 @@ use super::Body;
 use super::client_limits::ClientLimits;
 use super::etag::{continues, etag, is_known, quoted};
 use super::range::{RequestedRange, part};
-use super::response::{Answer, Refusal, answer, text};
+use super::response::{HttpResponse, Rejection, answer, text};
 use super::route::{Service, Target};
 use crate::blocking_permit::BlockingPermit;
 use crate::fetch::{CLOSURE, FetchError, Fetcher, VIA};
@@ -37,7 +37,7 @@ impl Service {
         target: &Target<'_>,
         headers: &HeaderMap,
         client: &ClientLimits,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<HttpResponse, Rejection> {
         match *target {
             Target::Home => {
                 let home = "a Nix binary cache of Icefield; `nix copy --from` this address gets paths from it\n";
@@ -50,7 +50,7 @@ impl Service {
             }
             Target::NarInfo(hash) => {
                 let sent = self.narinfo(hash, headers).await?;
-                let sent = sent.ok_or_else(|| Refusal::not_found("no such path"))?;
+                let sent = sent.ok_or_else(|| Rejection::not_found("no such path"))?;
                 let known = is_known(headers, &sent.etag);
                 let status = if known { StatusCode::NOT_MODIFIED } else { StatusCode::OK };
                 let body = if known { Bytes::new() } else { sent.text };
@@ -61,7 +61,7 @@ impl Service {
             Target::Listing(hash) => self.listing(hash).await,
             Target::Nar(name, hash) => {
                 let permits = [&client.sending, &self.sending].map(|places| Arc::clone(places).try_acquire_owned());
-                let [Ok(own), Ok(permit)] = permits else { return Err(Refusal::busy()) };
+                let [Ok(own), Ok(permit)] = permits else { return Err(Rejection::busy()) };
                 let ahead = self.sending.available_permits() > self.idle_above;
                 let answer = self.nar(name, hash, headers, ahead, client).await?;
                 Ok(answer.map(|body| match body {
@@ -71,7 +71,7 @@ impl Service {
             }
             Target::Extra(name) => {
                 let found = self.cache.folder.as_ref().map_or(Ok(None), |folder| folder.extra(name))?;
-                let found = found.ok_or_else(|| Refusal::not_found("no such thing"))?;
+                let found = found.ok_or_else(|| Rejection::not_found("no such thing"))?;
                 let kind = if name.starts_with("log/") { "text/plain; charset=utf-8" } else { "application/json" };
                 Ok(answer(StatusCode::OK, kind, Body::Whole(found.into())))
             }
@@ -79,7 +79,7 @@ impl Service {
     }
 
     /// Returns the narinfo to send: from the folder, else from the store, else from other caches.
-    async fn narinfo(&self, hash: PathHash, headers: &HeaderMap) -> Result<Option<NarInfoResponse>, Refusal> {
+    async fn narinfo(&self, hash: PathHash, headers: &HeaderMap) -> Result<Option<NarInfoResponse>, Rejection> {
         let cache = &self.cache;
         if let Some(folder) = &cache.folder
             && let Some(kept) = folder.narinfo(hash)?
@@ -121,7 +121,7 @@ impl Service {
         NarInfoResponse { etag: etag(&text), text }
     }
 
-    async fn listing(&self, hash: PathHash) -> Result<Answer, Refusal> {
+    async fn listing(&self, hash: PathHash) -> Result<HttpResponse, Rejection> {
         let cache = &self.cache;
         let mut found = cache.folder.as_ref().map_or(Ok(None), |folder| folder.extra(&format!("{hash}.ls")))?;
         if let (None, Some(store)) = (&found, &cache.store)
@@ -130,7 +130,7 @@ impl Service {
             let store = Arc::clone(store);
             found = Some(blocking(move || store.listing(&path.info)).await?);
         }
-        let found = found.ok_or_else(|| Refusal::not_found("no such path, or it came without a listing"))?;
+        let found = found.ok_or_else(|| Rejection::not_found("no such path, or it came without a listing"))?;
         Ok(answer(StatusCode::OK, "application/json", Body::Whole(found.into())))
     }
 
@@ -143,14 +143,14 @@ impl Service {
         headers: &HeaderMap,
         ahead: bool,
         client: &ClientLimits,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<HttpResponse, Rejection> {
         let cache = &self.cache;
         if let Some(folder) = &cache.folder
             && let Some(nar) = folder.nar(name)?
         {
             return self.nar_file(folder, name, nar, headers, ahead, client).await;
         }
-        let not_found = || Refusal::not_found("no such NAR");
+        let not_found = || Rejection::not_found("no such NAR");
         let hash = hash.ok_or_else(not_found)?;
         if let Some(store) = &cache.store
             && let Some(found) = store.narinfo(hash).await.map_err(unavailable)?
@@ -191,7 +191,7 @@ impl Service {
         headers: &HeaderMap,
         ahead: bool,
         client: &ClientLimits,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<HttpResponse, Rejection> {
         let folder = Arc::clone(folder);
         if folder.is_verified(name, nar.stamp) {
             if !ahead {
@@ -201,7 +201,7 @@ impl Service {
             return Ok(send(name, nar.size, headers, |from, to| read_ahead(nar.file, from..to, permit)));
         }
         let hash = name.split_once('.').and_then(|(hash, _)| Hash::from_base32(hash));
-        let hash = hash.ok_or_else(|| Refusal::not_found("NARs that are not called by their hash are not served"))?;
+        let hash = hash.ok_or_else(|| Rejection::not_found("NARs that are not called by their hash are not served"))?;
         let owned = name.to_owned();
         let stamp = nar.stamp;
         let size = nar.size;
@@ -250,7 +250,7 @@ impl Service {
 }
 
 /// Sends a whole NAR, or the part of it that the client asks for.
-fn send(name: &str, size: u64, headers: &HeaderMap, body: impl FnOnce(u64, u64) -> Body) -> Answer {
+fn send(name: &str, size: u64, headers: &HeaderMap, body: impl FnOnce(u64, u64) -> Body) -> HttpResponse {
     // The name of a NAR contains its hash, so the contents for a name never change.
     let tag = quoted(name);
     if is_known(headers, &tag) {
@@ -333,17 +333,17 @@ fn via(headers: &HeaderMap) -> Option<&str> {
     headers.get(VIA).and_then(|via| via.to_str().ok())
 }
 
-pub(super) fn unavailable(error: crate::store::QueryError) -> Refusal {
+pub(super) fn unavailable(error: crate::store::QueryError) -> Rejection {
     tracing::warn!("{error}");
-    Refusal::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
+    Rejection::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
 }
 
-fn bad_gateway(error: FetchError) -> Refusal {
+fn bad_gateway(error: FetchError) -> Rejection {
     match error {
-        FetchError::Busy => Refusal::busy(),
+        FetchError::Busy => Rejection::busy(),
         FetchError::Store { ref source, .. } => {
-            Refusal::new(Refusal::from(io::Error::from(source.kind())).status, error.to_string())
+            Rejection::new(Rejection::from(io::Error::from(source.kind())).status, error.to_string())
         }
-        _ => Refusal::new(StatusCode::BAD_GATEWAY, error.to_string()),
+        _ => Rejection::new(StatusCode::BAD_GATEWAY, error.to_string()),
     }
 }

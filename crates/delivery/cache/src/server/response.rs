@@ -7,16 +7,16 @@ use icefield_api::ErrorBody;
 
 use super::Body;
 
-pub(super) type Answer = Response<Body>;
+pub(super) type HttpResponse = Response<Body>;
 
 /// The reason why a request is refused: a status, and a message for people.
 #[derive(Debug)]
-pub(super) struct Refusal {
+pub(super) struct Rejection {
     pub(super) status: StatusCode,
     pub(super) message: String,
 }
 
-impl Refusal {
+impl Rejection {
     pub(super) fn new(status: StatusCode, message: impl Into<String>) -> Self {
         Self { status, message: message.into() }
     }
@@ -51,7 +51,7 @@ impl Refusal {
         Self::new(status, error.to_string())
     }
 
-    pub(super) fn answer(self) -> Answer {
+    pub(super) fn answer(self) -> HttpResponse {
         let mut answer = text(self.status, format!("{}\n", self.message));
         let headers = answer.headers_mut();
         if self.status == StatusCode::UNAUTHORIZED {
@@ -65,7 +65,7 @@ impl Refusal {
 }
 
 /// The reason why a request is not authorized.
-impl From<ErrorBody> for Refusal {
+impl From<ErrorBody> for Rejection {
     fn from(body: ErrorBody) -> Self {
         let status = StatusCode::from_u16(body.code.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         Self::new(status, body.message)
@@ -73,7 +73,7 @@ impl From<ErrorBody> for Refusal {
 }
 
 /// Any error of this server, including damaged files.
-impl From<io::Error> for Refusal {
+impl From<io::Error> for Rejection {
     fn from(error: io::Error) -> Self {
         use io::ErrorKind::{QuotaExceeded, StorageFull};
         let status = match error.kind() {
@@ -85,11 +85,11 @@ impl From<io::Error> for Refusal {
 }
 
 /// Returns an answer with a message for people.
-pub(super) fn text(status: StatusCode, text: impl Into<Bytes>) -> Answer {
+pub(super) fn text(status: StatusCode, text: impl Into<Bytes>) -> HttpResponse {
     answer(status, "text/plain; charset=utf-8", Body::Whole(text.into()))
 }
 
-pub(super) fn answer(status: StatusCode, kind: &'static str, body: Body) -> Answer {
+pub(super) fn answer(status: StatusCode, kind: &'static str, body: Body) -> HttpResponse {
     let mut answer = Response::new(body);
     *answer.status_mut() = status;
     answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));

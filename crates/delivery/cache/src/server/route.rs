@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use super::client_limits::{ClientLimitTable, ClientLimits};
 use super::counts::RequestCounts;
 use super::limits::PERMIT_TIMEOUT;
-use super::response::{Answer, Refusal, text};
+use super::response::{HttpResponse, Rejection, text};
 use super::{Body, Cache, Limits};
 use crate::blocking_permit::BlockingPermit;
 use crate::narinfo::is_file_name;
@@ -105,23 +105,23 @@ impl Service {
     }
 
     /// Waits for the permission to let a thread wait for a client.
-    pub(super) async fn blocking_permit(&self, client: &ClientLimits) -> Result<BlockingPermit, Refusal> {
+    pub(super) async fn blocking_permit(&self, client: &ClientLimits) -> Result<BlockingPermit, Rejection> {
         let permits = async {
             let own = Arc::clone(&client.reading).acquire_owned().await?;
             Ok::<_, AcquireError>([own, Arc::clone(&self.reading).acquire_owned().await?])
         };
         match timeout(PERMIT_TIMEOUT, permits).await {
             Ok(Ok(permits)) => Ok(BlockingPermit::new(permits, self.limits().stall_timeout)),
-            _ => Err(Refusal::busy()),
+            _ => Err(Rejection::busy()),
         }
     }
 
     /// Answers a request. Errors become answers as well.
-    pub(super) async fn answer(&self, request: Request<Incoming>, client: &ClientLimits) -> Answer {
+    pub(super) async fn answer(&self, request: Request<Incoming>, client: &ClientLimits) -> HttpResponse {
         let (head, body) = request.into_parts();
         let target = Target::of(head.uri.path(), head.uri.query());
         let result = match &target {
-            None => Err(Refusal::not_found("there is nothing of that name in a Nix binary cache")),
+            None => Err(Rejection::not_found("there is nothing of that name in a Nix binary cache")),
             // A client that repeats an interrupted upload learns by this which NARs it need not send again.
             Some(Target::Nar(name, _)) if head.method == Method::HEAD && self.waits(name, &head.headers) => {
                 Ok(text(StatusCode::OK, ""))

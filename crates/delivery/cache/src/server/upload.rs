@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use super::limits::{EXTRA, SPARE};
 use super::read::{blocking, unavailable};
 use super::republish::republish;
-use super::response::{Answer, Refusal, text};
+use super::response::{HttpResponse, Rejection, text};
 use super::route::{Service, Target};
 use crate::checker::{Checker, FileHashes};
 use crate::compression::Compression;
@@ -36,7 +36,7 @@ impl Service {
         target: &Target<'_>,
         headers: &HeaderMap,
         mut body: Incoming,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<HttpResponse, Rejection> {
         let taken = self.take_body(target, headers, &mut body).await;
         if taken.is_err() && !headers.contains_key(EXPECT) {
             // Many clients send the whole body before they read the answer. They would not see the reason if the
@@ -51,17 +51,17 @@ impl Service {
         target: &Target<'_>,
         headers: &HeaderMap,
         body: &mut Incoming,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<HttpResponse, Rejection> {
         let cache = &self.cache;
         let folder = match cache.folder.clone() {
             Some(folder) if !cache.tokens.is_empty() => folder,
             _ => {
-                return Err(Refusal::new(StatusCode::FORBIDDEN, "this cache takes no uploads"));
+                return Err(Rejection::new(StatusCode::FORBIDDEN, "this cache takes no uploads"));
             }
         };
         if !cache.tokens.admits(headers) {
             let hint = "uploads need a token: a Bearer token, or the password of this host in Nix's netrc-file";
-            return Err(Refusal::new(StatusCode::UNAUTHORIZED, hint));
+            return Err(Rejection::new(StatusCode::UNAUTHORIZED, hint));
         }
         // This is only what the client claims. The real size is checked while the body arrives.
         let announced = body.size_hint().exact().unwrap_or_default();
@@ -72,10 +72,10 @@ impl Service {
         };
         if announced > largest {
             let message = format!("the body is larger than {largest} bytes");
-            return Err(Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, message));
+            return Err(Rejection::new(StatusCode::PAYLOAD_TOO_LARGE, message));
         }
         if folder.free()? < announced.saturating_add(SPARE) {
-            return Err(Refusal::new(StatusCode::INSUFFICIENT_STORAGE, "the cache's disk has no room for it"));
+            return Err(Rejection::new(StatusCode::INSUFFICIENT_STORAGE, "the cache's disk has no room for it"));
         }
         match *target {
             Target::Nar(name, _) => self.take_nar(folder, name, body).await?,
@@ -92,7 +92,7 @@ impl Service {
                 let name = name.to_owned();
                 let write = move || {
                     if folder.conflicts_with_record(&name, &body)? {
-                        return Ok(Err(Refusal::new(
+                        return Ok(Err(Rejection::new(
                             StatusCode::CONFLICT,
                             format!("{name} is here with another path"),
                         )));
@@ -101,7 +101,7 @@ impl Service {
                 };
                 blocking(write).await??;
             }
-            Target::Home | Target::Health | Target::Metrics => return Err(Refusal::bad("that is not for upload")),
+            Target::Home | Target::Health | Target::Metrics => return Err(Rejection::bad("that is not for upload")),
         }
         Ok(text(StatusCode::OK, Bytes::new()))
     }
@@ -113,16 +113,16 @@ impl Service {
     }
 
     /// Receives a NAR. It stays invisible until its narinfo arrives.
-    async fn take_nar(&self, folder: Arc<Folder>, name: &str, body: &mut Incoming) -> Result<(), Refusal> {
+    async fn take_nar(&self, folder: Arc<Folder>, name: &str, body: &mut Incoming) -> Result<(), Rejection> {
         let compression = Compression::of_file(name).ok_or_else(|| {
-            Refusal::new(
+            Rejection::new(
                 StatusCode::UNSUPPORTED_MEDIA_TYPE,
                 "NARs are taken as .nar, .nar.zst and .nar.xz; \
                  add ?compression=zstd to the cache's address",
             )
         })?;
         let hash = name.split_once('.').and_then(|(hash, _)| Hash::from_base32(hash));
-        let hash = hash.ok_or_else(|| Refusal::bad("a NAR's file is called by its hash: nar/HASH.nar.zst"))?;
+        let hash = hash.ok_or_else(|| Rejection::bad("a NAR's file is called by its hash: nar/HASH.nar.zst"))?;
         let Ok(_permit) = self.uploads.acquire().await else { return Err(ended().into()) };
         let (pieces, receiver) = mpsc::channel(AHEAD);
         let owned = name.to_owned();
@@ -140,7 +140,7 @@ impl Service {
                     }
                 }
                 Ok(Some(Err(error))) => {
-                    came = Err(Refusal::bad(format!("the upload was cut off: {error}")));
+                    came = Err(Rejection::bad(format!("the upload was cut off: {error}")));
                     break;
                 }
                 Ok(None) => {
@@ -149,7 +149,7 @@ impl Service {
                     break;
                 }
                 Err(_) => {
-                    came = Err(Refusal::new(StatusCode::REQUEST_TIMEOUT, "the upload did not go on"));
+                    came = Err(Rejection::new(StatusCode::REQUEST_TIMEOUT, "the upload did not go on"));
                     break;
                 }
             }
@@ -157,13 +157,13 @@ impl Service {
         drop(pieces);
         let received = receiving.await.unwrap_or_else(|_| Err(ended()));
         came?;
-        received.map_err(Refusal::of_upload)
+        received.map_err(Rejection::of_upload)
     }
 
     /// Receives a narinfo. If it matches the uploaded NAR, its path becomes visible.
-    async fn take_narinfo(&self, folder: Arc<Folder>, hash: PathHash, body: &[u8]) -> Result<(), Refusal> {
+    async fn take_narinfo(&self, folder: Arc<Folder>, hash: PathHash, body: &[u8]) -> Result<(), Rejection> {
         let cache = &self.cache;
-        let invalid = |message: String| Refusal::new(StatusCode::UNPROCESSABLE_ENTITY, message);
+        let invalid = |message: String| Rejection::new(StatusCode::UNPROCESSABLE_ENTITY, message);
         let text = std::str::from_utf8(body).map_err(|_| invalid("a narinfo is text".into()))?;
         let mut info: NarInfo = text.parse().map_err(|error| invalid(format!("{error}")))?;
         if info.path.hash() != hash {
@@ -176,7 +176,7 @@ impl Service {
         }
         if !cache.trusted.is_empty() && !info.is_signed_by(&cache.trusted) {
             let keys: Vec<&str> = cache.trusted.iter().map(crate::PublicKey::name).collect();
-            return Err(Refusal::new(
+            return Err(Rejection::new(
                 StatusCode::FORBIDDEN,
                 format!("it must be signed by one of {}", keys.join(", ")),
             ));
@@ -229,10 +229,10 @@ impl Service {
             Ok(published.map_err(|missing| invalid(missing.to_string())))
         })
         .await
-        .map_err(Refusal::of_upload)?
+        .map_err(Rejection::of_upload)?
     }
 
-    async fn small(&self, body: &mut Incoming, most: usize) -> Result<Bytes, Refusal> {
+    async fn small(&self, body: &mut Incoming, most: usize) -> Result<Bytes, Rejection> {
         let mut limited = http_body_util::Limited::new(body, most);
         let mut came = BytesMut::new();
         loop {
@@ -243,22 +243,22 @@ impl Service {
                 }
                 Ok(None) => return Ok(came.freeze()),
                 Ok(Some(Err(error))) => {
-                    return Err(Refusal::bad(format!("the upload was cut off, or is too large: {error}")));
+                    return Err(Rejection::bad(format!("the upload was cut off, or is too large: {error}")));
                 }
-                Err(_) => return Err(Refusal::new(StatusCode::REQUEST_TIMEOUT, "the upload did not go on")),
+                Err(_) => return Err(Rejection::new(StatusCode::REQUEST_TIMEOUT, "the upload did not go on")),
             }
         }
     }
 }
 
 /// Refuses the upload of a path that is already published with other contents.
-fn another(info: &NarInfo) -> Refusal {
+fn another(info: &NarInfo) -> Rejection {
     let message = format!(
         "{} is here already with other contents or references, and is not replaced; if it is wrong, remove it first with \
          `icefield cache gc`",
         info.path
     );
-    Refusal::new(StatusCode::CONFLICT, message)
+    Rejection::new(StatusCode::CONFLICT, message)
 }
 
 /// Reads and discards the rest of a body, up to a limit.

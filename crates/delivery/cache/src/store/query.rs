@@ -15,7 +15,7 @@ use crate::narinfo::NarInfo;
 use crate::store_path::{StoreDir, StorePath};
 
 /// The longest time that `nix` may take to answer.
-const PATIENCE: Duration = Duration::from_secs(60);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The largest number of paths in one query.
 const AT_ONCE: usize = 500;
 
@@ -39,7 +39,7 @@ pub enum QueryError {
     #[error("the store cannot be asked: {0}; is Nix installed, and may this user read the store?")]
     Io(Arc<io::Error>),
     /// The program takes too long.
-    #[error("nix has not answered within {} seconds", PATIENCE.as_secs())]
+    #[error("nix has not answered within {} seconds", QUERY_TIMEOUT.as_secs())]
     Slow,
     /// The program fails.
     #[error("nix path-info has failed: {0}")]
@@ -141,7 +141,7 @@ impl Nix {
         }
         command.args(paths.iter().map(|path| dir.join(path)));
         command.stdin(Stdio::null()).kill_on_drop(true);
-        let output = tokio::time::timeout(PATIENCE, command.output()).await.map_err(|_| QueryError::Slow)??;
+        let output = tokio::time::timeout(QUERY_TIMEOUT, command.output()).await.map_err(|_| QueryError::Slow)??;
         if !output.status.success() {
             let stderr = String::from_utf8_lossy(&output.stderr);
             return Err(QueryError::Failed(stderr.trim().chars().take(2000).collect()));
@@ -154,14 +154,14 @@ impl Nix {
 fn read(dir: &StoreDir, json: &[u8]) -> Result<HashMap<StorePath, NarInfo>, QueryError> {
     #[derive(Deserialize)]
     #[serde(untagged)]
-    enum Answer {
+    enum HttpResponse {
         List(Vec<PathInfo>),
         ByPath(HashMap<String, Option<PathInfo>>),
     }
-    let answer: Answer = serde_json::from_slice(json).map_err(|error| QueryError::Strange(error.to_string()))?;
+    let answer: HttpResponse = serde_json::from_slice(json).map_err(|error| QueryError::Strange(error.to_string()))?;
     let named: Vec<(Option<String>, PathInfo)> = match answer {
-        Answer::List(list) => list.into_iter().map(|info| (info.path.clone(), info)).collect(),
-        Answer::ByPath(all) => all.into_iter().filter_map(|(path, info)| Some((Some(path), info?))).collect(),
+        HttpResponse::List(list) => list.into_iter().map(|info| (info.path.clone(), info)).collect(),
+        HttpResponse::ByPath(all) => all.into_iter().filter_map(|(path, info)| Some((Some(path), info?))).collect(),
     };
     let valid = named.into_iter().filter(|(_, info)| info.valid != Some(false) && info.nar_hash.is_some());
     valid
@@ -213,7 +213,7 @@ mod tests {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, waiting).await.unwrap();
+        tokio::time::timeout(QUERY_TIMEOUT, waiting).await.unwrap();
     }
 
     /// Creates a replacement for `nix` that knows every path. It answers query N once the file `answer-N` exists.

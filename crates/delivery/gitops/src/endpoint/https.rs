@@ -18,7 +18,7 @@ use icefield_api::operations::StepRound;
 use icefield_api::{GitCredential, RoundStep};
 use icefield_cache::LARGEST_PACKAGE;
 use icefield_client::ClientError;
-use icefield_listen::{Answers, ConnectionSlot, Host, Limits, NewClient, Security};
+use icefield_listen::{HttpService, ConnectionSlot, Host, Limits, NewClient, Security};
 use icefield_spec::Revision;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
@@ -27,7 +27,7 @@ use tokio::process::ChildStdin;
 use super::Endpoint;
 use crate::{GitPhase, GitRequest, GitService, Task};
 
-type Answer = Response<UnsyncBoxBody<Bytes, io::Error>>;
+type HttpResponse = Response<UnsyncBoxBody<Bytes, io::Error>>;
 
 /// The longest pause of a client that sends a body or reads an answer.
 const PAUSE: Duration = Duration::from_secs(60);
@@ -53,9 +53,9 @@ struct GitHost(Arc<Endpoint>);
 impl Host for GitHost {
     type Body = UnsyncBoxBody<Bytes, io::Error>;
 
-    fn accept(&self, NewClient { slot, .. }: NewClient) -> Option<impl Answers<Self::Body> + use<>> {
+    fn accept(&self, NewClient { slot, .. }: NewClient) -> Option<impl HttpService<Self::Body> + use<>> {
         let endpoint = Arc::clone(&self.0);
-        Some(hyper::service::service_fn(move |request| -> BoxFuture<'static, Result<Answer, Infallible>> {
+        Some(hyper::service::service_fn(move |request| -> BoxFuture<'static, Result<HttpResponse, Infallible>> {
             let endpoint = Arc::clone(&endpoint);
             let slot = Arc::clone(&slot);
             Box::pin(async move { Ok(answer(&endpoint, &slot, request).await) })
@@ -63,7 +63,7 @@ impl Host for GitHost {
     }
 }
 
-async fn answer(endpoint: &Endpoint, slot: &ConnectionSlot, request: Request<Incoming>) -> Answer {
+async fn answer(endpoint: &Endpoint, slot: &ConnectionSlot, request: Request<Incoming>) -> HttpResponse {
     let (head, body) = request.into_parts();
     let hook = head
         .uri
@@ -162,7 +162,7 @@ fn token(headers: &HeaderMap) -> Option<Vec<u8>> {
     }
 }
 
-fn text(status: StatusCode, text: &str) -> Answer {
+fn text(status: StatusCode, text: &str) -> HttpResponse {
     let mut answer = Response::new(Full::from(format!("{text}\n")).map_err(|never| match never {}).boxed_unsync());
     *answer.status_mut() = status;
     answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));

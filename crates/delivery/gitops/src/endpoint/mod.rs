@@ -43,9 +43,9 @@ pub struct Developer {
 
 /// Someone who has proven an identity: a user, or else the [`Developer`].
 #[derive(Debug, Clone)]
-struct Visitor(Option<GitUser>);
+struct Principal(Option<GitUser>);
 
-impl Visitor {
+impl Principal {
     fn name(&self) -> Option<Name> {
         self.0.as_ref().map(|user| user.name.clone())
     }
@@ -97,7 +97,7 @@ impl Endpoint {
     }
 
     /// Returns the owner of a key or a token; `None` if the cluster does not know it.
-    async fn identify(&self, credential: GitCredential) -> Result<Option<Visitor>, ClientError> {
+    async fn identify(&self, credential: GitCredential) -> Result<Option<Principal>, ClientError> {
         if let Some(developer) = &self.developer {
             let is_own = match &credential {
                 GitCredential::SshKey(key) => developer.keys.contains(key),
@@ -106,17 +106,17 @@ impl Endpoint {
                     .and_then(|text| text.parse().ok())
                     .is_some_and(|token: LocalToken| token == developer.token),
             };
-            return Ok(is_own.then_some(Visitor(None)));
+            return Ok(is_own.then_some(Principal(None)));
         }
         match self.client.call(IdentifyGitUser, [], &credential).await {
-            Ok(user) => Ok(Some(Visitor(Some(user)))),
+            Ok(user) => Ok(Some(Principal(Some(user)))),
             Err(ClientError::Refused(body)) if body.code == ErrorCode::NotFound => Ok(None),
             Err(error) => Err(error),
         }
     }
 
     /// Starts a session with these standard input, output and error.
-    fn start(&self, visitor: &Visitor, task: Task, [input, output, errors]: [Stdio; 3]) -> io::Result<Started> {
+    fn start(&self, visitor: &Principal, task: Task, [input, output, errors]: [Stdio; 3]) -> io::Result<Started> {
         let busy = || io::Error::other("this server has too many sessions, of yours or in all; try again in a moment");
         let share = self.sessions.take(visitor.name()).ok_or_else(busy)?;
         let folder = SessionFolder(self.folders.sessions().join(random_hex()?));

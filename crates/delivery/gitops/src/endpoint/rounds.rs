@@ -9,7 +9,7 @@ use icefield_api::operations::{ListFollows, StepRound};
 use icefield_api::{Follows, RoundStep};
 use icefield_spec::{DeclarationName, Name};
 
-use super::{Endpoint, Shares, Visitor};
+use super::{Endpoint, Shares, Principal};
 use crate::Task;
 use crate::folders::random;
 
@@ -52,7 +52,7 @@ async fn start_due(endpoint: &Endpoint, rounds: &Shares<Option<Name>>, Follows {
             continue;
         }
         match endpoint.start(
-            &Visitor(None),
+            &Principal(None),
             Task::Round { declaration, turn },
             [Stdio::null(), Stdio::null(), Stdio::inherit()],
         ) {

@@ -20,7 +20,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::process::ChildStdin;
 
-use super::{Endpoint, Share, Shares, Visitor};
+use super::{Endpoint, Share, Shares, Principal};
 use crate::Task;
 
 /// The time that a client has to log in, and after which a connection without a command is closed.
@@ -147,7 +147,7 @@ struct Connection {
 }
 
 impl Connection {
-    async fn owner(&self, key: &PublicKey) -> Option<(SshKey, Visitor)> {
+    async fn owner(&self, key: &PublicKey) -> Option<(SshKey, Principal)> {
         let key: SshKey = PublicKey::from(key.key_data().clone()).to_openssh().ok()?.trim().parse().ok()?;
         match self.endpoint.identify(GitCredential::SshKey(key.clone())).await {
             Ok(visitor) => Some((key, visitor?)),

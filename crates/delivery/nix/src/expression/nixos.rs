@@ -9,7 +9,7 @@ use icefield_spec::{Base, Microvm, Name, NixModule, NixosContainer, Port, Spec, 
 
 use super::{FLAKE, Files, Writer, absolute, head, names};
 use crate::reference::Reference;
-use crate::{ImageOrder, NixError};
+use crate::{ImageRequest, NixError};
 
 macro_rules! shipped {
     ($($name:literal),*) => { [$(($name, include_str!(concat!("../../../../../nix/", $name)))),*] };
@@ -71,7 +71,7 @@ impl Writer<'_> {
     }
 
     /// Returns the files for the image of a pool.
-    pub(crate) fn image(&mut self, spec: &Spec, what: &str, order: &ImageOrder<'_>) -> Result<Files, NixError> {
+    pub(crate) fn image(&mut self, spec: &Spec, what: &str, order: &ImageRequest<'_>) -> Result<Files, NixError> {
         let (files, arguments) = self.base_arguments(spec, what, order.base, Some(order.format))?;
         let name = nix_string(&format!("image-{}", order.name));
         let body = format!("icefield.image {arguments} {{ name = {name}; disk = {}; }}", or_null(order.disk));

@@ -11,7 +11,7 @@ use icefield_spec::Timestamp;
 use rustix::time::{ClockId, Timespec, clock_settime};
 use serde::{Deserialize, Serialize};
 
-use crate::system::{Failing as _, now};
+use crate::system::{Context as _, now};
 
 /// The time that a server has to answer.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -40,7 +40,7 @@ impl ClockCheck {
         let error = Duration::from_millis(time.millis().abs_diff(now().millis()));
         if error > MAX_ERROR {
             let tv_sec = i64::try_from(time.millis() / 1_000).map_err(io::Error::other)?;
-            clock_settime(ClockId::Realtime, Timespec { tv_sec, tv_nsec: 0 }).failing_to("set the clock")?;
+            clock_settime(ClockId::Realtime, Timespec { tv_sec, tv_nsec: 0 }).context("set the clock")?;
             tracing::warn!("the clock was wrong by {} hours; it has the servers' time now", error.as_secs() / 3_600);
         }
         Ok(())

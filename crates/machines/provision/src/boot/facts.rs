@@ -8,15 +8,15 @@ use procfs::{Current as _, Meminfo};
 use serde_json::Value;
 
 use crate::seed::Seed;
-use crate::system::{Failing as _, read_small};
+use crate::system::{Context as _, read_small};
 
 /// The file in which cloud-init keeps the metadata of every cloud in one format.
 const INSTANCE_DATA: &str = "/run/cloud-init/instance-data.json";
 
 /// Measures the machine. `data` is the agent's folder.
 pub(super) fn measure(data: &Path, seed: &Seed) -> io::Result<MachineFacts> {
-    let memory = Meminfo::current().map_err(io::Error::other).failing_to("measure the memory")?.mem_total;
-    let disk = rustix::fs::statvfs(data).failing_to("measure the disk")?;
+    let memory = Meminfo::current().map_err(io::Error::other).context("measure the memory")?.mem_total;
+    let disk = rustix::fs::statvfs(data).context("measure the disk")?;
     let number = |wide: u64| u32::try_from(wide).unwrap_or(u32::MAX);
     let metadata = read_small(Path::new(INSTANCE_DATA), 4 << 20).ok().flatten();
     Ok(MachineFacts {

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::kubernetes::BootstrapToken;
 use crate::seed::{ControlPlaneSeed, KubernetesSeed, Seed};
-use crate::system::{Failing as _, run};
+use crate::system::{Context as _, run};
 
 /// The version of kubeadm's configuration, from Kubernetes 1.31 on.
 const API: &str = "kubeadm.k8s.io/v1beta4";
@@ -88,7 +88,7 @@ impl KubeadmRun<'_> {
 
     /// Puts the authority in place, and returns the configuration.
     fn prepare_init(&self, plane: &ControlPlaneSeed) -> io::Result<Vec<Value>> {
-        fs::create_dir_all(PKI).failing_to(format_args!("create {PKI}"))?;
+        fs::create_dir_all(PKI).context(format_args!("create {PKI}"))?;
         write_private(&Path::new(PKI).join("ca.key"), plane.key.as_bytes())?;
         write_private(&Path::new(PKI).join("ca.crt"), plane.certificate.as_bytes())?;
         // Otherwise kubeadm asks the internet for the newest one.

@@ -15,7 +15,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use icefield_client::{Applicant, IdentityError, IdentityFolder, JoinError};
+use icefield_client::{JoiningMachine, IdentityError, IdentityFolder, JoinError};
 use icefield_fs::write_private;
 use icefield_pki::{Identity, JoinToken};
 use icefield_spec::Name;
@@ -24,9 +24,9 @@ use serde::{Deserialize, Serialize};
 pub use self::clock::ClockCheck;
 use self::kubeadm::KubeadmRun;
 use self::source::SeedSources;
-use self::step::{Course, Membership};
+use self::step::{BootStep, Membership};
 use crate::seed::Seed;
-use crate::system::{Failing as _, now, read_small};
+use crate::system::{Context as _, now, read_small};
 
 /// The settings of a machine that joins by its seed.
 #[derive(Debug, Clone)]
@@ -60,14 +60,14 @@ pub struct Booted {
 
 /// The cluster that a machine belongs to after its boot.
 #[derive(Debug, Clone)]
-pub enum Belonging {
+pub enum JoinedCluster {
     /// It is a node, and its agent must be started.
     Icefield(Booted),
     /// It serves Kubernetes under this name, and needs nothing more of Icefield.
     Kubernetes(Name),
 }
 
-impl Belonging {
+impl JoinedCluster {
     /// The exit code with which the unit of an image ends for good on a Kubernetes machine.
     pub const NO_AGENT: u8 = 6;
 }
@@ -117,11 +117,11 @@ impl Boot {
     ///
     /// # Errors
     /// One of them is not possible yet.
-    pub async fn attempt(&self) -> Result<Belonging, BootError> {
+    pub async fn attempt(&self) -> Result<JoinedCluster, BootError> {
         let sources = SeedSources::of(self);
         let seed = sources.find().await?;
         let Some((kubernetes, node)) = seed.kubernetes.as_ref().zip(seed.node.as_ref()) else {
-            return self.become_node(&sources, seed).await.map(Belonging::Icefield);
+            return self.become_node(&sources, seed).await.map(JoinedCluster::Icefield);
         };
         if self.sets_up {
             setup::before_joining(&seed)?;
@@ -130,7 +130,7 @@ impl Boot {
         if (KubeadmRun { seed: &seed, kubernetes, node, address }).once(&self.data)? {
             sources.spend(&seed).await?;
         }
-        Ok(Belonging::Kubernetes(node.clone()))
+        Ok(JoinedCluster::Kubernetes(node.clone()))
     }
 
     async fn become_node(&self, sources: &SeedSources, seed: Seed) -> Result<Booted, BootError> {
@@ -145,15 +145,15 @@ impl Boot {
         record.address = Some(address);
 
         let membership = Membership::read(&self.data, &token)?;
-        let course = Course::of(&seed, membership.as_ref(), (&before, &record));
+        let course = BootStep::of(&seed, membership.as_ref(), (&before, &record));
         let name = match membership {
-            Some(member) if course == Course::Rejoin => Some(member.node),
+            Some(member) if course == BootStep::Rejoin => Some(member.node),
             _ => seed.node.clone(),
         };
         let is_new = match self.follow(course, &Seed { node: name, ..seed.clone() }, &token).await {
             Ok(is_new) => is_new,
             // The machine must come up without servers, so the new token waits for its next start.
-            Err(_) if course == Course::Rejoin => {
+            Err(_) if course == BootStep::Rejoin => {
                 record.seed.clone_from(&before.seed);
                 false
             }
@@ -167,7 +167,7 @@ impl Boot {
         }
         if is_new || record != before {
             let json = serde_json::to_vec(&record).map_err(io::Error::other)?;
-            write_private(&self.record_file(), &json).failing_to("record this boot")?;
+            write_private(&self.record_file(), &json).context("record this boot")?;
         }
         let mut clock = None;
         if self.sets_up {
@@ -185,15 +185,15 @@ impl Boot {
     }
 
     /// Carries out a course. Returns true if the machine has a new identity.
-    async fn follow(&self, course: Course, seed: &Seed, token: &JoinToken) -> Result<bool, BootError> {
+    async fn follow(&self, course: BootStep, seed: &Seed, token: &JoinToken) -> Result<bool, BootError> {
         let outcome = match course {
-            Course::Stay => return Ok(false),
-            Course::Join | Course::Rejoin => self.join(&self.data, seed, token).await,
-            Course::Replace | Course::ReplaceIfAdmitted => self.join(&self.beside("joining"), seed, token).await,
+            BootStep::Stay => return Ok(false),
+            BootStep::Join | BootStep::Rejoin => self.join(&self.data, seed, token).await,
+            BootStep::Replace | BootStep::ReplaceIfAdmitted => self.join(&self.beside("joining"), seed, token).await,
         };
         match (outcome, course) {
             (Ok(()), _) => self.finish_replacing().map(|()| true).map_err(Into::into),
-            (Err(error), Course::Rejoin | Course::ReplaceIfAdmitted) if error.is_refusal() => {
+            (Err(error), BootStep::Rejoin | BootStep::ReplaceIfAdmitted) if error.is_refusal() => {
                 tracing::info!(
                     "the seed's token does not let this machine join again, so it stays the node that it was"
                 );
@@ -209,16 +209,16 @@ impl Boot {
             // If no server answers, joining fails as well, and says why.
             let _ = check.correct().await;
         }
-        fs::create_dir_all(folder).failing_to(format_args!("create {}", folder.display()))?;
+        fs::create_dir_all(folder).context(format_args!("create {}", folder.display()))?;
         // A repeated request gets the same name. So the copies of a disk that was about to join must each make their own.
         let mark = folder.join("joining-on");
         let hardware = facts::hardware(&self.dmi).unwrap_or_default();
         if !fs::read_to_string(&mark).is_ok_and(|known| known == hardware) {
             IdentityFolder::new(folder).forget_request()?;
-            write_private(&mark, hardware.as_bytes()).failing_to("begin to join")?;
+            write_private(&mark, hardware.as_bytes()).context("begin to join")?;
         }
         let facts = Some(facts::measure(folder, seed)?);
-        let applicant = Applicant { identity: seed.node.clone().map(Identity::Node), facts };
+        let applicant = JoiningMachine { identity: seed.node.clone().map(Identity::Node), facts };
         icefield_client::join(&IdentityFolder::new(folder), &seed.servers, token, applicant).await?;
         Ok(())
     }
@@ -231,10 +231,10 @@ impl Boot {
         }
         if self.data.exists() {
             let old = self.beside(&format!("before-{}", now().millis() / 1_000));
-            fs::rename(&self.data, &old).failing_to(format_args!("move {} aside", self.data.display()))?;
+            fs::rename(&self.data, &old).context(format_args!("move {} aside", self.data.display()))?;
             tracing::warn!("this machine is another node now; the folder of the earlier one is {}", old.display());
         }
-        fs::rename(&new, &self.data).failing_to(format_args!("create {}", self.data.display()))
+        fs::rename(&new, &self.data).context(format_args!("create {}", self.data.display()))
     }
 
     fn beside(&self, ending: &str) -> PathBuf {

@@ -11,7 +11,7 @@ use icefield_fs::write_private;
 use icefield_spec::Name;
 
 use crate::seed::{HostKey, Network, Seed};
-use crate::system::{Failing as _, run};
+use crate::system::{Context as _, run};
 
 /// The file for systemd-networkd. Its name sorts before that of the images' file for DHCP.
 const NETWORK_FILE: &str = "/run/systemd/network/05-icefield.network";
@@ -26,18 +26,18 @@ pub(super) fn before_joining(seed: &Seed) -> io::Result<()> {
         set_host_name(node)?;
     }
     if !fs::read_to_string(KEYS_OF).is_ok_and(|known| known == seed.instance_id()) {
-        seed.host_key.as_ref().map_or(Ok(()), write_host_key).failing_to("write the host key")?;
-        authorize(&seed.authorized_keys).failing_to("let the seed's SSH keys log in")?;
-        put(KEYS_OF, &seed.instance_id()).failing_to("note that the keys are written")?;
+        seed.host_key.as_ref().map_or(Ok(()), write_host_key).context("write the host key")?;
+        authorize(&seed.authorized_keys).context("let the seed's SSH keys log in")?;
+        put(KEYS_OF, &seed.instance_id()).context("note that the keys are written")?;
     }
     if seed.console_shell {
-        open_console().failing_to("open the console")?;
+        open_console().context("open the console")?;
     }
-    seed.network.as_ref().map_or(Ok(()), configure).failing_to("give the machine its address")
+    seed.network.as_ref().map_or(Ok(()), configure).context("give the machine its address")
 }
 
 pub(super) fn set_host_name(node: &Name) -> io::Result<()> {
-    rustix::system::sethostname(node.as_str().as_bytes()).failing_to("set the host name")?;
+    rustix::system::sethostname(node.as_str().as_bytes()).context("set the host name")?;
     // The file keeps DHCP from changing the name. NixOS may have it read-only.
     let line = format!("{node}\n");
     if !fs::read_to_string("/etc/hostname").is_ok_and(|text| text == line) {

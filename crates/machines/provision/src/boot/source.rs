@@ -9,7 +9,7 @@ use icefield_fs::write_private;
 
 use super::{Boot, BootError};
 use crate::seed::{CREDENTIAL, SEED_FILE, Seed, SeedFolder};
-use crate::system::{Failing as _, read_small};
+use crate::system::{Context as _, read_small};
 
 /// The time that the seed's server has to answer.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -54,14 +54,14 @@ impl SeedSources {
         };
         match [&self.file, &self.copy].into_iter().find_map(|path| read(path).ok()?.filter(|seed| seed.id == *id)) {
             Some(seed) => Ok(seed),
-            None => Ok(fetch(url).await.failing_to("fetch the seed")?),
+            None => Ok(fetch(url).await.context("fetch the seed")?),
         }
     }
 
     /// Keeps a copy of the seed that the machine has joined with, and then tells its server that it need not hand it out any more.
     /// That server may be gone, so a failure to reach it is only logged.
     pub(super) async fn spend(&self, seed: &Seed) -> io::Result<()> {
-        write_private(&self.copy, seed.to_json().as_bytes()).failing_to("keep the seed")?;
+        write_private(&self.copy, seed.to_json().as_bytes()).context("keep the seed")?;
         let Some((url, _)) = &self.url else { return Ok(()) };
         if let Err(error) = Http::new(HttpOptions::default(), None).client().delete(url).timeout(TIMEOUT).send().await {
             tracing::warn!("the seed's server was not told that this machine has joined: {}", error.without_url());
@@ -72,7 +72,7 @@ impl SeedSources {
 
 fn read(path: &Path) -> io::Result<Option<Seed>> {
     let seed = read_small(path, Seed::LARGEST)?.map(|json| Seed::parse(&json).map_err(io::Error::other));
-    seed.transpose().failing_to(format_args!("use the seed {}", path.display()))
+    seed.transpose().context(format_args!("use the seed {}", path.display()))
 }
 
 async fn fetch(url: &str) -> io::Result<Seed> {

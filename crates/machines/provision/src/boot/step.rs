@@ -35,7 +35,7 @@ impl Membership {
 
 /// The next step of a machine towards its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Course {
+pub(super) enum BootStep {
     /// It stays the node that it is, without asking a server.
     Stay,
     /// It joins for the first time.
@@ -48,7 +48,7 @@ pub(super) enum Course {
     ReplaceIfAdmitted,
 }
 
-impl Course {
+impl BootStep {
     /// Decides by the seed, the identity on the disk, and the records of the last boot and of this one. cloud-init's instance id
     /// does not matter: providers change it for machines that stay the same.
     pub(super) fn of(seed: &Seed, membership: Option<&Membership>, (before, now): (&BootRecord, &BootRecord)) -> Self {
@@ -79,20 +79,20 @@ mod tests {
         };
         let course = |node, now: BootRecord, has_used_token, knows_cluster| {
             let member = Membership { node: Name::new("web-1").unwrap(), has_used_token, knows_cluster };
-            Course::of(&sample(node, b"a"), Some(&member), (&record("first", Some("a")), &now))
+            BootStep::of(&sample(node, b"a"), Some(&member), (&record("first", Some("a")), &now))
         };
         let same = record("first", Some("a"));
         let moved = record("first", Some("b"));
         let reseeded = record("second", Some("a"));
-        assert_eq!(Course::of(&sample(None, b"a"), None, (&same, &same)), Course::Join);
-        assert_eq!(course(Some("web-1"), same.clone(), true, true), Course::Stay);
-        assert_eq!(course(Some("web-1"), same, false, false), Course::Stay, "the authority was rotated since");
-        assert_eq!(course(Some("web-1"), moved.clone(), true, true), Course::Stay);
-        assert_eq!(course(Some("web-1"), reseeded.clone(), false, true), Course::Rejoin);
-        assert_eq!(course(Some("web-1"), reseeded.clone(), false, false), Course::Replace);
-        assert_eq!(course(Some("web-2"), reseeded.clone(), true, true), Course::Replace);
-        assert_eq!(course(None, reseeded, false, true), Course::Rejoin);
-        assert_eq!(course(None, moved, true, true), Course::ReplaceIfAdmitted);
-        assert_eq!(course(None, record("first", None), true, true), Course::Stay);
+        assert_eq!(BootStep::of(&sample(None, b"a"), None, (&same, &same)), BootStep::Join);
+        assert_eq!(course(Some("web-1"), same.clone(), true, true), BootStep::Stay);
+        assert_eq!(course(Some("web-1"), same, false, false), BootStep::Stay, "the authority was rotated since");
+        assert_eq!(course(Some("web-1"), moved.clone(), true, true), BootStep::Stay);
+        assert_eq!(course(Some("web-1"), reseeded.clone(), false, true), BootStep::Rejoin);
+        assert_eq!(course(Some("web-1"), reseeded.clone(), false, false), BootStep::Replace);
+        assert_eq!(course(Some("web-2"), reseeded.clone(), true, true), BootStep::Replace);
+        assert_eq!(course(None, reseeded, false, true), BootStep::Rejoin);
+        assert_eq!(course(None, moved, true, true), BootStep::ReplaceIfAdmitted);
+        assert_eq!(course(None, record("first", None), true, true), BootStep::Stay);
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::Format;
 use crate::install::Unit;
-use crate::system::{Failing as _, run};
+use crate::system::{Context as _, run};
 
 /// The script that turns the inputs into an image.
 const ASSEMBLE: &str = include_str!("assemble.sh");
@@ -30,9 +30,9 @@ impl RootImage<'_> {
     /// # Errors
     /// An input cannot be read.
     pub fn derivation(&self) -> io::Result<[u8; 32]> {
-        let root = hash_of_root(self.root).failing_to(format_args!("read {}", self.root.display()))?;
+        let root = hash_of_root(self.root).context(format_args!("read {}", self.root.display()))?;
         let program =
-            File::open(self.program).and_then(hash_of).failing_to(format_args!("read {}", self.program.display()))?;
+            File::open(self.program).and_then(hash_of).context(format_args!("read {}", self.program.display()))?;
         let mut all = blake3::Hasher::new();
         all.update(root.as_bytes()).update(program.as_bytes());
         all.update(format!("{}\0{ASSEMBLE}\0{}", self.format, Unit::of_image().text).as_bytes());

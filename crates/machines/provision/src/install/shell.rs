@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use rustix::fs::{MemfdFlags, memfd_create};
 
-use crate::system::{Failing as _, run_with};
+use crate::system::{Context as _, run_with};
 
 /// The longest time for one script, in seconds. Copying the program over a slow line takes longest.
 const TIMEOUT: &str = "900";
@@ -75,7 +75,7 @@ impl Shell {
 
     /// Runs a script with a file of this machine as its input.
     pub(super) fn send(&self, script: &str, file: &Path) -> io::Result<String> {
-        self.run_on(script, File::open(file).failing_to(format_args!("read {}", file.display()))?.into())
+        self.run_on(script, File::open(file).context(format_args!("read {}", file.display()))?.into())
     }
 
     fn run_on(&self, script: &str, input: Stdio) -> io::Result<String> {

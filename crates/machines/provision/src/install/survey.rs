@@ -11,7 +11,7 @@ use ring::digest::{Context, SHA256, digest};
 
 use super::replace::TIMER;
 use super::{AGENT_DATA, PACKAGED, PROGRAM, SERVER_DATA, Shell, Unit, nixos};
-use crate::system::Failing as _;
+use crate::system::Context as _;
 
 /// The program that is to be installed.
 #[derive(Debug, Clone)]
@@ -42,7 +42,7 @@ impl Program {
                 }
             }
         };
-        Ok(Self { path: path.to_owned(), sha256: hash().failing_to(format_args!("read {}", path.display()))? })
+        Ok(Self { path: path.to_owned(), sha256: hash().context(format_args!("read {}", path.display()))? })
     }
 
     /// Copies the program beside [`PROGRAM`] with the ending `.new`, and checks that it is whole and runs there.

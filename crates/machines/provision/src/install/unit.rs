@@ -125,7 +125,7 @@ impl Unit {
             &format!("{PROGRAM} machine join"),
             &format!(
                 "{AGENT_SETTINGS}# A machine of Kubernetes runs no agent.\nSuccessExitStatus={code}\nRestartPreventExitStatus={code}\n",
-                code = crate::boot::Belonging::NO_AGENT
+                code = crate::boot::JoinedCluster::NO_AGENT
             ),
         )
     }

@@ -17,7 +17,7 @@ use time::{Duration, OffsetDateTime};
 
 use super::Kubectl;
 use crate::seed::random;
-use crate::system::{Failing as _, now};
+use crate::system::{Context as _, now};
 
 /// The certificate authority of a Kubernetes cluster whose control plane a file declares.
 ///
@@ -29,7 +29,7 @@ use crate::system::{Failing as _, now};
 /// admin.conf      a kubeconfig with all rights
 /// ```
 #[derive(Serialize, Deserialize)]
-pub struct KubernetesAuthority {
+pub struct KubernetesCa {
     #[serde(skip)]
     folder: PathBuf,
     /// The certificate, in PEM.
@@ -67,7 +67,7 @@ impl BootstrapToken {
     }
 }
 
-impl KubernetesAuthority {
+impl KubernetesCa {
     /// The name of the kubeconfig in the authority's folder.
     pub const KUBECONFIG: &str = "admin.conf";
 
@@ -81,7 +81,7 @@ impl KubernetesAuthority {
             return Ok(None);
         }
         let read = fs::read(&path).and_then(|json| Ok(serde_json::from_slice::<Self>(&json)?));
-        Ok(Some(Self { folder: folder.into(), ..read.failing_to(format_args!("read {}", path.display()))? }))
+        Ok(Some(Self { folder: folder.into(), ..read.context(format_args!("read {}", path.display()))? }))
     }
 
     /// Makes an authority for ten years in `folder`.
@@ -159,7 +159,7 @@ impl KubernetesAuthority {
             let name = json!({"name": format!("bootstrap-token-{id}"), "namespace": "kube-system"});
             let object = json!({"apiVersion": "v1", "kind": "Secret", "type": "bootstrap.kubernetes.io/token", "metadata": name,
                 "stringData": data});
-            kubectl.create(&object).failing_to("register a bootstrap token")?;
+            kubectl.create(&object).context("register a bootstrap token")?;
         }
         write_private(&path, &serde_json::to_vec(&token)?).map(|()| token)
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use icefield_spec::Name;
 use serde_json::Value;
 
-use crate::system::{Failing as _, run, run_with};
+use crate::system::{Context as _, run, run_with};
 
 /// The program `kubectl` with the kubeconfig of one cluster. The user's present context is never used: it may be another cluster.
 #[derive(Debug, Clone)]
@@ -31,7 +31,7 @@ impl Kubectl {
         const COLUMNS: &str =
             r#"jsonpath={range .items[*]}{.metadata.name} {.status.conditions[?(@.type=="Ready")].status}{"\n"}{end}"#;
         let output = self.command(&["get", "nodes", "--output", COLUMNS]).stdin(Stdio::null()).output();
-        let output = output.failing_to("start kubectl")?;
+        let output = output.context("start kubectl")?;
         if !output.status.success() {
             return Err(io::Error::other(
                 String::from_utf8_lossy(&output.stderr).lines().last().unwrap_or_default().to_owned(),

@@ -3,5 +3,5 @@
 mod authority;
 mod kubectl;
 
-pub use self::authority::{BootstrapToken, KubernetesAuthority};
+pub use self::authority::{BootstrapToken, KubernetesCa};
 pub use self::kubectl::Kubectl;

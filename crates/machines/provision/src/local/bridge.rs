@@ -5,7 +5,7 @@ use std::process::Command;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
-use crate::system::{Failing as _, run};
+use crate::system::{Context as _, run};
 
 /// The network of this computer's machines: the bridge `icefieldN` with the addresses 10.77.N.0/24.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,5 +104,5 @@ fn delete(link: &str) -> io::Result<()> {
 }
 
 fn ip(arguments: &[&str]) -> io::Result<String> {
-    run(Command::new("ip").args(arguments)).failing_to(format_args!("run `ip {}`", arguments.join(" ")))
+    run(Command::new("ip").args(arguments)).context(format_args!("run `ip {}`", arguments.join(" ")))
 }

@@ -9,7 +9,7 @@ use procfs::process::Process;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
 
-use crate::system::{Failing as _, read_small, tail};
+use crate::system::{Context as _, read_small, tail};
 
 /// A process that outlives the command that started it. Its files are `NAME.process` and `NAME.log` in a folder.
 #[derive(Debug, Clone)]
@@ -57,7 +57,7 @@ impl Detached {
         let log = File::create(self.files.with_added_extension("log"))?;
         // In a process group of its own, it does not get the Ctrl-C and the hangup of this terminal.
         let child = command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0).spawn();
-        let child = child.failing_to(format_args!("start {}", command.get_program().display()))?;
+        let child = child.context(format_args!("start {}", command.get_program().display()))?;
         let identity = ProcessIdentity::of_living(Pid::from_child(&child).as_raw_nonzero().get());
         let identity = identity.ok_or_else(|| io::Error::other(self.last_words()))?;
         icefield_fs::write_public(&self.files.with_added_extension("process"), &serde_json::to_vec(&identity)?)
@@ -69,7 +69,7 @@ impl Detached {
     /// It may not be killed, or does not end.
     pub fn kill(&self) -> io::Result<()> {
         let Some(pid) = self.pid().and_then(Pid::from_raw) else { return Ok(()) };
-        kill_process(pid, Signal::KILL).failing_to(format_args!("end process {}", pid.as_raw_nonzero()))?;
+        kill_process(pid, Signal::KILL).context(format_args!("end process {}", pid.as_raw_nonzero()))?;
         let began = Instant::now();
         while self.pid().is_some() {
             if began.elapsed() > Duration::from_secs(30) {

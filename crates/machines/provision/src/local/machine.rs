@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::qemu::{self, CONSOLE, CONSOLE_LOG, DISK};
 use super::{Bridge, Detached};
 use crate::seed::SeedFolder;
-use crate::system::{Failing as _, read_small, run, tail};
+use crate::system::{Context as _, read_small, run, tail};
 
 /// The file with a machine's settings. It is written last, so a folder without it is no machine.
 const SETTINGS: &str = "machine.json";
@@ -84,7 +84,7 @@ impl LocalMachine {
         fs::create_dir_all(&folder)?;
         let mut command = Command::new("qemu-img");
         command.args(["create", "-q", "-f", "qcow2", "-F", "qcow2", "-b"]).arg(settings.image.join("disk.qcow2"));
-        run(command.arg(DISK).current_dir(&folder)).failing_to("create a disk")?;
+        run(command.arg(DISK).current_dir(&folder)).context("create a disk")?;
         let mut command = Command::new("qemu-img");
         command.args(["resize", "-q", DISK, &settings.disk.get().next_multiple_of(1 << 20).to_string()]);
         let too_small = |_| {
@@ -105,7 +105,7 @@ impl LocalMachine {
             let name = folder.file_name().and_then(|name| Name::new(name.to_str()?).ok());
             if let Some((name, json)) = name.zip(read_small(&folder.join(SETTINGS), 1 << 20)?) {
                 let settings = serde_json::from_slice(&json)
-                    .failing_to(format_args!("read the settings in {}", folder.display()))?;
+                    .context(format_args!("read the settings in {}", folder.display()))?;
                 machines.push(Self { name, settings, folder });
             }
         }
@@ -137,7 +137,7 @@ impl LocalMachine {
     pub fn destroy(&self) -> io::Result<()> {
         self.process().kill()?;
         self.settings.bridge.unplug(self.settings.slot)?;
-        fs::remove_dir_all(&self.folder).failing_to(format_args!("delete {}", self.folder.display()))
+        fs::remove_dir_all(&self.folder).context(format_args!("delete {}", self.folder.display()))
     }
 
     /// Returns the last `most` bytes that it has written to its serial console since it was switched on.

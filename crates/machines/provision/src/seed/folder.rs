@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::OFlags;
 
 use super::Seed;
-use crate::system::{Failing as _, read_small};
+use crate::system::{Context as _, read_small};
 
 /// A folder with seeds, which only its owner can read.
 ///
@@ -47,7 +47,7 @@ impl SeedFolder {
     pub fn lock(&self) -> io::Result<File> {
         let folder =
             DirBuilder::new().recursive(true).mode(0o700).create(&self.path).and_then(|()| File::open(&self.path));
-        folder.and_then(|folder| folder.lock().map(|()| folder)).failing_to(format_args!("use {}", self.path.display()))
+        folder.and_then(|folder| folder.lock().map(|()| folder)).context(format_args!("use {}", self.path.display()))
     }
 
     /// Returns true if there is a seed of this name.
@@ -85,7 +85,7 @@ impl SeedFolder {
             let _ = draft.keep();
             self.note_host_key(name, seed)
         };
-        write().failing_to(format_args!("write the seed {}", self.path.join(name).display()))
+        write().context(format_args!("write the seed {}", self.path.join(name).display()))
     }
 
     fn note_host_key(&self, name: &str, seed: &Seed) -> io::Result<()> {
@@ -119,7 +119,7 @@ impl SeedFolder {
     pub fn read(&self, name: &str) -> io::Result<Option<Seed>> {
         let path = self.path.join(name).join(Self::JSON);
         let seed = read_small(&path, Seed::LARGEST)?.map(|json| Seed::parse(&json).map_err(io::Error::other));
-        seed.transpose().failing_to(format_args!("use {}", path.display()))
+        seed.transpose().context(format_args!("use {}", path.display()))
     }
 
     /// Returns the names of all seeds.
@@ -127,7 +127,7 @@ impl SeedFolder {
     /// # Errors
     /// The folder cannot be read.
     pub fn names(&self) -> io::Result<Vec<String>> {
-        let entries = fs::read_dir(&self.path).failing_to(format_args!("read {}", self.path.display()))?;
+        let entries = fs::read_dir(&self.path).context(format_args!("read {}", self.path.display()))?;
         let folders = entries.flatten().filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
         Ok(folders
             .filter_map(|entry| entry.file_name().into_string().ok())

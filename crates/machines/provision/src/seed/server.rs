@@ -15,7 +15,7 @@ use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
-use icefield_listen::{Answers, Host, Limits, NewClient, Security};
+use icefield_listen::{HttpService, Host, Limits, NewClient, Security};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpListener;
 
@@ -118,7 +118,7 @@ struct SeedHost(Arc<SeedServer>);
 impl Host for SeedHost {
     type Body = Full<Bytes>;
 
-    fn accept(&self, _: NewClient) -> Option<impl Answers<Self::Body> + use<>> {
+    fn accept(&self, _: NewClient) -> Option<impl HttpService<Self::Body> + use<>> {
         let server = Arc::clone(&self.0);
         Some(service_fn(move |request: Request<Incoming>| {
             let (status, text) = match server.answer(request.method(), request.uri().path()) {

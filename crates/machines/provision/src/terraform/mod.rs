@@ -21,7 +21,7 @@ use serde_json::Value;
 pub use self::messages::Completed;
 use self::messages::Messages;
 pub use self::plan::{Action, Change, Plan};
-use crate::system::{Failing as _, tail};
+use crate::system::{Context as _, tail};
 
 /// The file with the last plan of a state.
 const PLAN: &str = "plan";
@@ -78,7 +78,7 @@ impl Terraform {
         let folder = std::path::absolute(folder)?;
         let made = DirBuilder::new().recursive(true).mode(0o700).create(folder.join("providers"));
         let lock = made.and_then(|()| File::options().append(true).create(true).read(true).open(folder.join(".lock")));
-        let lock = lock.failing_to(format_args!("use {}", folder.display()))?;
+        let lock = lock.context(format_args!("use {}", folder.display()))?;
         lock.try_lock().map_err(|_| TerraformError::Busy(folder.clone()))?;
         let variables = variables.into_iter().map(|(name, value)| (format!("TF_VAR_{name}"), value)).collect();
         Ok(Self { program, folder, variables, lock })
@@ -158,7 +158,7 @@ impl Terraform {
         let path = self.run(state, arguments, &mut |_| {})?;
         let answer = fs::read(&path)?;
         fs::remove_file(path)?;
-        Ok(serde_json::from_slice(&answer).failing_to("read Terraform's answer")?)
+        Ok(serde_json::from_slice(&answer).context("read Terraform's answer")?)
     }
 
     /// Runs a subcommand to its end, and returns the file with its output.
@@ -182,7 +182,7 @@ impl Terraform {
         command.env("GOGC", "400").env("GOMEMLIMIT", "2GiB");
         // With the lock as its input, the folder stays taken until it has ended, even after this process.
         command.stdin(self.lock.try_clone()?).stdout(File::create(&log)?).stderr(File::create(&errors)?);
-        let mut child = command.spawn().failing_to(format_args!("start {}", self.program.display()))?;
+        let mut child = command.spawn().context(format_args!("start {}", self.program.display()))?;
         let secrets =
             self.variables.iter().filter(|(name, value)| name.starts_with("TF_VAR_secret_") && !value.is_empty());
         let mut messages = Messages::hiding(secrets.map(|(_, value)| value.clone()).collect());

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// Asks for a machine's first certificate.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct EnrolRequest {
+pub struct EnrollRequest {
     /// The join token.
     pub token: String,
     /// The signing request, which proves that the machine has its key. The same request again gets the same answer.
@@ -21,15 +21,15 @@ pub struct EnrolRequest {
     pub facts: Option<MachineFacts>,
 }
 
-impl fmt::Debug for EnrolRequest {
+impl fmt::Debug for EnrollRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("EnrolRequest").field("identity", &self.identity).finish_non_exhaustive()
+        f.debug_struct("EnrollRequest").field("identity", &self.identity).finish_non_exhaustive()
     }
 }
 
 /// A machine's certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct EnrolAnswer {
+pub struct EnrollResponse {
     /// The version of the answer's format.
     pub schema: u32,
     /// The machine's identity.
@@ -53,7 +53,7 @@ pub struct RenewRequest {
 
 /// A machine's next certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct RenewAnswer {
+pub struct RenewResponse {
     /// The version of the answer's format.
     pub schema: u32,
     /// The certificate, if the machine asked for one.

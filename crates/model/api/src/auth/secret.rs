@@ -85,7 +85,7 @@ pub struct SecretRequest {
 
 /// The answer to a [`SecretRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct SecretAnswer {
+pub struct SecretResponse {
     /// The version of the answer's format.
     pub schema: u32,
     /// The number of the version with this value. All secrets share one sequence of numbers.
@@ -152,7 +152,7 @@ pub struct BackupKeyRequest {
 
 /// The key that opens secrets, sealed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct BackupKeyAnswer {
+pub struct BackupKeyResponse {
     /// The version of the answer's format.
     pub schema: u32,
     /// The key in base64, sealed for the public key in the request; none if there are no secrets yet.

@@ -27,7 +27,7 @@ impl TrustRevisions {
 
 /// The cluster's trusted authorities, revoked certificates, and servers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct TrustAnswer {
+pub struct TrustResponse {
     /// The version of the answer's format.
     pub schema: u32,
     /// The certificates of the authorities.
@@ -56,7 +56,7 @@ pub enum RotationPhase {
 
 /// An authority of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct AuthorityStatus {
+pub struct CaCertificateStatus {
     /// The authority's fingerprint.
     pub fingerprint: Fingerprint,
     /// The time when it expires, in milliseconds since 1970 (UTC).
@@ -71,7 +71,7 @@ pub struct CaStatus {
     /// The version of the answer's format.
     pub schema: u32,
     /// The authorities.
-    pub authorities: Vec<AuthorityStatus>,
+    pub authorities: Vec<CaCertificateStatus>,
     /// The phase of the rotation; absent if none is under way.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<RotationPhase>,

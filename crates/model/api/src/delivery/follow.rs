@@ -166,7 +166,7 @@ pub enum RoundStep {
 
 /// The answer to a [`RoundStep`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct RoundAnswer {
+pub struct RoundResponse {
     /// The branch, after a claim.
     pub status: Option<FollowStatus>,
     /// The value of the secret in [`Follow::credentials`], after a claim.

@@ -153,7 +153,7 @@ impl BaseStatus {
 
 /// The answer to a [`crate::RolloutAction`] on a base.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct BaseRolloutAnswer {
+pub struct BaseRolloutResponse {
     /// The version of the answer's format.
     pub schema: u32,
     /// The base.

@@ -30,7 +30,7 @@ impl DrainReport {
 
     /// Returns the replicas whose data is on the node. They are down until the node takes replicas again.
     pub fn down(&self) -> impl Iterator<Item = &ReplicaId> {
-        let down = |row: &&DrainedReplica| row.fate == DrainFate::Stops { because: Bond::Volumes };
+        let down = |row: &&DrainedReplica| row.fate == DrainOutcome::Stops { because: PinReason::Volumes };
         self.replicas.iter().filter(down).map(|row| &row.replica)
     }
 }
@@ -42,13 +42,13 @@ pub struct DrainedReplica {
     pub replica: ReplicaId,
     /// Its fate.
     #[serde(flatten)]
-    pub fate: DrainFate,
+    pub fate: DrainOutcome,
 }
 
 /// The fate of a replica whose node is drained.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "fate", rename_all = "kebab-case")]
-pub enum DrainFate {
+pub enum DrainOutcome {
     /// It goes to another node.
     Moves {
         /// The node.
@@ -62,7 +62,7 @@ pub enum DrainFate {
     /// It is stopped once all others have left, and started again when the node takes replicas.
     Stops {
         /// The bond that ties it to the node.
-        because: Bond,
+        because: PinReason,
     },
     /// It stays, because no other node can take it. So the drain does not end.
     Stays {
@@ -76,7 +76,7 @@ pub enum DrainFate {
 /// A bond that ties a replica to its node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum Bond {
+pub enum PinReason {
     /// Its service has one replica on each node.
     Daemon,
     /// Its volumes are on the node.

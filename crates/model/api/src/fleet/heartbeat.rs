@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::protocol::bounded;
 use crate::{
-    AgentUrl, Driver, FullDisk, Line, LogSinkTrouble, ReplicaState, SystemReport, TrustRevisions, VolumeCopy,
+    AgentUrl, Driver, FullDisk, Line, LogSinkFailure, ReplicaState, SystemReport, TrustRevisions, VolumeCopy,
     VolumeInventory,
 };
 
@@ -105,7 +105,7 @@ pub struct Heartbeat {
         skip_serializing_if = "Vec::is_empty",
         deserialize_with = "bounded::first::<_, _, { Heartbeat::LOG_SINKS }>"
     )]
-    pub log_sinks: Vec<LogSinkTrouble>,
+    pub log_sinks: Vec<LogSinkFailure>,
     /// The time by the machine's clock, with its error; absent if the machine has neither chrony nor a receiver.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock: Option<crate::ClockReport>,
@@ -276,7 +276,7 @@ pub struct HeartbeatReply {
     /// The revisions of the cluster's trusted and revoked certificates; absent in a cluster without certificates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trust: Option<TrustRevisions>,
-    /// The revision of the list of servers in [`crate::TrustAnswer`]; absent in a cluster without certificates.
+    /// The revision of the list of servers in [`crate::TrustResponse`]; absent in a cluster without certificates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub servers: Option<Revision>,
     /// The node that the agent is to watch.

@@ -9,20 +9,20 @@ use crate::Line;
 
 /// A problem of a machine that needs an operator's attention.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Trouble {
+pub struct NodeCondition {
     /// The machine.
     pub machine: Identity,
     /// The time when it began, in milliseconds since 1970 (UTC).
     pub since: Timestamp,
     /// The kind, with its details.
     #[serde(flatten)]
-    pub kind: TroubleKind,
+    pub kind: NodeConditionKind,
 }
 
 /// The kind of a problem.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
-pub enum TroubleKind {
+pub enum NodeConditionKind {
     /// The server does not answer. For nodes, [`crate::NodeState`] shows this.
     Silent,
     /// The disk is nearly full. A server then takes no changes, and a node gets no new replicas.
@@ -68,7 +68,7 @@ pub fn runaway_words(ppm: i32) -> String {
     format!("runs {:.1}% {direction} than its server's", f64::from(ppm).abs() / 1e4)
 }
 
-impl TroubleKind {
+impl NodeConditionKind {
     /// Returns true if both are of the same kind, whatever the details.
     pub fn is_like(&self, other: &Self) -> bool {
         std::mem::discriminant(self) == std::mem::discriminant(other)

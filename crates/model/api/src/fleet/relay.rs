@@ -4,21 +4,21 @@ use icefield_spec::{Millis, Name};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Alive, ErrorBody, Heartbeat, HeartbeatReply, NodeSample, SampleOrder};
+use crate::{Alive, ErrorBody, Heartbeat, HeartbeatReply, NodeSample, SampleResponse};
 
 /// Messages of agents, whose senders a server has checked.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct RelayBatch {
     /// The server's statement about the nodes whose heartbeats it answers itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub vouching: Option<Vouching>,
+    pub vouching: Option<LivenessReport>,
     /// The messages, each with its node.
     pub messages: Vec<(Name, NodeMessage)>,
 }
 
 /// A server's statement that the nodes which it vouches for are alive, and have reported no change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Vouching {
+pub struct LivenessReport {
     /// A random number for an unbroken series of batches. After a lost one, the server begins another, and vouches for no node.
     pub session: u64,
     /// The longest time since the server has heard of any of these nodes.
@@ -42,9 +42,9 @@ pub enum NodeMessage {
 
 /// The leader's answer to a [`RelayBatch`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct RelayAnswer {
+pub struct RelayResponse {
     /// The answers, in the order of the messages.
-    pub answers: Vec<NodeAnswer>,
+    pub answers: Vec<NodeResponse>,
     /// False if the leader has forgotten the nodes of the batch's session, so that the server must begin another.
     pub continues: bool,
 }
@@ -52,13 +52,13 @@ pub struct RelayAnswer {
 /// The leader's answer to a [`NodeMessage`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum NodeAnswer {
+pub enum NodeResponse {
     /// The answer to a heartbeat.
     Heard(Box<HeartbeatReply>),
     /// The same, for a node that the server vouches for from now on. It may give this answer again.
     Vouched(Box<HeartbeatReply>),
     /// The answer to measurements.
-    Sampled(SampleOrder),
+    Sampled(SampleResponse),
     /// A refusal.
     Refused(ErrorBody),
 }

@@ -12,7 +12,7 @@ pub struct Risk {
     /// The level.
     pub level: RiskLevel,
     /// The sign that counted most when it reached that level.
-    pub sign: FailureSign,
+    pub sign: FailureSignal,
 }
 
 /// A level of risk. Nodes are avoided only under `placement(risks = "avoid")`.
@@ -28,7 +28,7 @@ pub enum RiskLevel {
 /// An observation that often comes before a failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum FailureSign {
+pub enum FailureSignal {
     /// The kernel has counted errors of the memory.
     MemoryErrors,
     /// The kernel has counted errors of a file system.
@@ -70,14 +70,14 @@ impl fmt::Display for RiskLevel {
 impl fmt::Display for Risk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let sign = match self.sign {
-            FailureSign::MemoryErrors => "errors of its memory",
-            FailureSign::DiskErrors => "errors of a disk",
-            FailureSign::LateHeartbeats => "late heartbeats",
-            FailureSign::Restarts => "restarts",
-            FailureSign::BadClock => "a wrong clock",
-            FailureSign::Lost => "it was lost lately",
-            FailureSign::LossInRack => "losses in its rack",
-            FailureSign::LossInZone => "losses in its zone",
+            FailureSignal::MemoryErrors => "errors of its memory",
+            FailureSignal::DiskErrors => "errors of a disk",
+            FailureSignal::LateHeartbeats => "late heartbeats",
+            FailureSignal::Restarts => "restarts",
+            FailureSignal::BadClock => "a wrong clock",
+            FailureSignal::Lost => "it was lost lately",
+            FailureSignal::LossInRack => "losses in its rack",
+            FailureSignal::LossInZone => "losses in its zone",
         };
         write!(f, "{} risk of failing: {sign}", self.level)
     }

@@ -56,7 +56,7 @@ pub struct JoinRequest {
 
 /// The answer to a [`JoinRequest`]. The new server then receives the state, and gets its vote when it has caught up.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct JoinAnswer {
+pub struct JoinResponse {
     /// The version of the answer's format.
     pub schema: u32,
     /// The new server's number in the group.

@@ -116,7 +116,7 @@ pub struct EvaluateRequest {
 
 /// The result of an evaluation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct EvaluateAnswer {
+pub struct EvaluateResponse {
     /// The spec; absent if the files have mistakes.
     pub spec: Option<Spec>,
     /// The mistakes and the warnings, as the command line shows them.

@@ -115,7 +115,7 @@ impl NoteRequest {
 
 /// The answer to a note.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct NoteAnswer {
+pub struct NoteResponse {
     /// The version of the answer's format.
     pub schema: u32,
     /// The first version of the state that contains the note.

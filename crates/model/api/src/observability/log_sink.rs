@@ -6,7 +6,7 @@ use crate::Line;
 
 /// The trouble of one node with a log sink.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct LogSinkTrouble {
+pub struct LogSinkFailure {
     /// The log sink.
     pub sink: ServiceName,
     /// The reason why it gets nothing at the moment; absent if it does.
@@ -23,7 +23,7 @@ pub struct LogSinkTrouble {
     pub lost: Bytes,
 }
 
-impl LogSinkTrouble {
+impl LogSinkFailure {
     /// Creates the entry of a log sink that works.
     pub const fn none(sink: ServiceName) -> Self {
         Self { sink, failure: None, refused: 0, refusal: None, lost: Bytes::new(0) }

@@ -85,7 +85,7 @@ pub struct RoundTrips {
 
 /// The leader's answer to a [`NodeSample`].
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct SampleOrder {
+pub struct SampleResponse {
     /// The time until the next sample is due.
     pub next: Millis,
     /// The services on the node that have their own metrics.

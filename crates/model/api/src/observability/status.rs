@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    BaseStatus, Condition, JobStatus, LogSinkTrouble, NodeState, RebalanceStatus, RolloutPhase, Scale, Stale,
+    BaseStatus, Condition, JobStatus, LogSinkFailure, NodeState, RebalanceStatus, RolloutPhase, Scale, Stale,
     SystemReport,
 };
 
@@ -294,7 +294,7 @@ pub struct NodeStatus {
     pub clock: Option<crate::ClockReport>,
     /// The log sinks that do not get all output of the node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub log_sinks: Vec<LogSinkTrouble>,
+    pub log_sinks: Vec<LogSinkFailure>,
     /// The agent's message about the node: `"no cgroup: limits are not enforced"`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,

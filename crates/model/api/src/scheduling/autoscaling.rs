@@ -45,7 +45,7 @@ impl fmt::Display for ScaleReason {
 /// The reason why a service has another number of replicas than its load needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum Hindrance {
+pub enum ScalingBlocker {
     /// A part of its target is not measured.
     Unmeasured,
     /// Its `max` is too low.
@@ -56,7 +56,7 @@ pub enum Hindrance {
     Pinned,
 }
 
-impl fmt::Display for Hindrance {
+impl fmt::Display for ScalingBlocker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Unmeasured => "there are no measurements for its target, so no replica is taken away",
@@ -125,7 +125,7 @@ pub struct Forecast {
     /// The replicas that its load needs now; absent if that is not measured.
     pub need: Option<f32>,
     /// The reason why it has another number.
-    pub hindrance: Option<Hindrance>,
+    pub hindrance: Option<ScalingBlocker>,
     /// The time for which its rule keeps replicas after they were last needed.
     pub hold: Millis,
     /// True if its rule adds replicas while the load rises.

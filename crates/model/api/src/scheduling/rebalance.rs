@@ -174,7 +174,7 @@ pub struct RebalanceStop {}
 
 /// The answer to a start or a stop.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct RebalanceAnswer {
+pub struct RebalanceResponse {
     /// The version of the answer's format.
     pub schema: u32,
     /// The rebalancing that is under way now, if there is one.

@@ -50,7 +50,7 @@ pub struct EndpointMark {
 /// A request for changes of the endpoints of some services. It names what its sender has by hashes, so any server can answer it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EndpointWatch {
-    /// The known [`EndpointNews::directory`].
+    /// The known [`EndpointUpdate::directory`].
     pub directory: Option<Revision>,
     /// The services to follow, each with the hash of its known endpoints.
     #[serde(deserialize_with = "bounded::map::<_, _, _, { EndpointWatch::SERVICES }>")]
@@ -66,7 +66,7 @@ impl EndpointWatch {
 
 /// The answer to an [`EndpointWatch`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct EndpointNews {
+pub struct EndpointUpdate {
     /// The cluster's name; absent before the first apply.
     pub cluster: Option<Name>,
     /// True if the cluster is so large that only the requested services are sent. Otherwise all are.

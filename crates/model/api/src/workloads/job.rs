@@ -165,7 +165,7 @@ pub struct JobRunRequest {}
 
 /// The answer to a [`JobRunRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct JobRunAnswer {
+pub struct JobRunResponse {
     /// The version of the answer's format.
     pub schema: u32,
     /// The number of the run.

@@ -52,7 +52,7 @@ impl RolloutAction {
 
 /// The answer to a [`RolloutAction`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct RolloutAnswer {
+pub struct RolloutResponse {
     /// The version of the answer's format.
     pub schema: u32,
     /// The service.

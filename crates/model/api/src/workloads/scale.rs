@@ -29,7 +29,7 @@ pub struct Scale {
 
 /// The number of replicas of a service after a [`ScaleRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct ScaleAnswer {
+pub struct ScaleResponse {
     /// The version of the answer's format.
     pub schema: u32,
     /// The service.

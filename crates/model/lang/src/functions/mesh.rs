@@ -124,14 +124,14 @@ pub(crate) static ALLOW: Function = Function {
             && declarations.count(call)
         {
             let rule = Allow { caller, port, methods, paths };
-            declarations.rules.push(LooseRule { service, place, rule, origin: Origin::take(call) });
+            declarations.rules.push(UnresolvedRule { service, place, rule, origin: Origin::take(call) });
         }
         Outcome::Nothing
     },
 };
 
 /// A rule whose service may not be declared yet.
-pub(crate) struct LooseRule {
+pub(crate) struct UnresolvedRule {
     service: ServiceName,
     /// The place where its service is named.
     place: Location,
@@ -145,7 +145,7 @@ pub(crate) fn complete_mesh(session: &Session<'_>) {
     const SEARCHES: usize = 2_000;
     let declarations = &mut *session.declarations.borrow_mut();
     let mut searches = 0;
-    for LooseRule { service, place, rule, origin } in std::mem::take(&mut declarations.rules) {
+    for UnresolvedRule { service, place, rule, origin } in std::mem::take(&mut declarations.rules) {
         searches += usize::from(!declarations.spec.services.contains_key(&service));
         if searches > SEARCHES {
             let report = Report::new(place, format!("more than {SEARCHES} rules name a service without its namespace"));

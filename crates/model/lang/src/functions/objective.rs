@@ -69,14 +69,14 @@ pub(crate) static SLO: Function = Function {
             && declarations.count(call)
         {
             let objective = Objective { objective, latency, window };
-            declarations.objectives.push(LooseObjective { name, service, place, objective });
+            declarations.objectives.push(UnresolvedObjective { name, service, place, objective });
         }
         Outcome::Nothing
     },
 };
 
 /// An objective whose service may not be declared yet.
-pub(crate) struct LooseObjective {
+pub(crate) struct UnresolvedObjective {
     name: Name,
     service: ServiceName,
     /// The place where its service is named.
@@ -88,7 +88,7 @@ pub(crate) struct LooseObjective {
 pub(crate) fn attach_objectives(session: &Session<'_>) {
     let declarations = &mut *session.declarations.borrow_mut();
     // More than the limit is refused anyway, and each one takes a look at all services.
-    for LooseObjective { name, service, place, objective } in
+    for UnresolvedObjective { name, service, place, objective } in
         std::mem::take(&mut declarations.objectives).into_iter().take(Objective::MOST + 1)
     {
         let Some(full) = find_in_file(session, declarations, &service, &place) else { continue };

@@ -10,7 +10,7 @@ use hyper::{HeaderMap, Request, Response};
 use super::body::{Content, Upload};
 use super::headers::{self, FORWARDED_METHOD, FORWARDED_URI, FORWARDED_USER};
 use super::inflow::Inflow;
-use super::rejection::Refusal;
+use super::rejection::Rejection;
 use super::upstream::{self, Upstream};
 use crate::table::Auth;
 
@@ -48,10 +48,10 @@ pub(super) async fn check(
     auth: &Auth,
     request: &mut Request<Inflow>,
     timeout: Duration,
-) -> Result<Option<Response<Content>>, Refusal> {
+) -> Result<Option<Response<Content>>, Rejection> {
     match auth {
         Auth::Basic(users) => {
-            let user = users.find(request.headers()).ok_or(Refusal::Unauthorized)?;
+            let user = users.find(request.headers()).ok_or(Rejection::Unauthorized)?;
             request.headers_mut().remove(AUTHORIZATION);
             request.headers_mut().insert(FORWARDED_USER, user);
         }
@@ -68,11 +68,11 @@ pub(super) async fn check(
                 FORWARDED_URI,
                 request.uri().path_and_query().map_or("/", |target| target.as_str()),
             );
-            let target = path.parse().map_err(|_| Refusal::BadAnswer)?;
+            let target = path.parse().map_err(|_| Rejection::BadResponse)?;
             let question = upstream::request_for(question, target, Upload::default(), false)?;
             let answer = Upstream { balancer, caller: None, timeout: Some(timeout) }.exchange(question).await?;
             if answer.status().is_informational() {
-                return Err(Refusal::BadAnswer);
+                return Err(Rejection::BadResponse);
             } else if !answer.status().is_success() {
                 return Ok(Some(answer));
             }

@@ -10,7 +10,7 @@ use super::body::{Content, Upload};
 use super::connection::{Connection, Role};
 use super::http1::close_after;
 use super::inflow::Inflow;
-use super::rejection::Refusal;
+use super::rejection::Rejection;
 use super::upstream::{self, FAILURE, Upstream};
 use super::{headers, target};
 use crate::mesh::LAG;
@@ -21,7 +21,7 @@ pub(super) async fn answer(
     connection: &Arc<Connection>,
     mut table: Arc<Table>,
     mut request: Box<Request<Inflow>>,
-) -> Result<Response<Content>, Refusal> {
+) -> Result<Response<Content>, Rejection> {
     if let Role::Outbound { target, .. } = connection.role
         && table.mesh.replicas_at(target).is_none()
     {
@@ -33,7 +33,7 @@ pub(super) async fn answer(
     let mesh = &table.mesh;
     let (balancer, caller) = match &connection.role {
         Role::Outbound { caller, target } => {
-            let caller = caller.as_ref().and_then(|caller| mesh.identity(caller)).ok_or(Refusal::UnknownCaller)?;
+            let caller = caller.as_ref().and_then(|caller| mesh.identity(caller)).ok_or(Rejection::UnknownCaller)?;
             (mesh.replicas_at(*target), Some(Arc::clone(caller)))
         }
         Role::Inbound(call) => {
@@ -43,7 +43,7 @@ pub(super) async fn answer(
             if replica.is_some()
                 && !call.admits(&connection.proxy, mesh, (method, path), target::lenient_path(path).as_deref())
             {
-                return Err(Refusal::Denied);
+                return Err(Rejection::Denied);
             }
             (replica, None)
         }
@@ -63,10 +63,10 @@ pub(super) async fn answer(
     let upstream = Upstream { balancer: &balancer, caller: caller.as_deref(), timeout: None };
     match upstream.forward(connection, request, websocket).await {
         // The caller's proxy decides if another replica gets the request.
-        Err(refusal @ (Refusal::Unreachable | Refusal::BadAnswer)) if caller.is_none() => {
+        Err(refusal @ (Rejection::Unreachable | Rejection::BadResponse)) if caller.is_none() => {
             // A replica that takes connections is there, even if it does not speak the caller's protocol.
             let is_there = balancer.replicas().any(|replica| !replica.is_ejected());
-            let mut response = if is_there { Refusal::BadAnswer } else { refusal }.into_response();
+            let mut response = if is_there { Rejection::BadResponse } else { refusal }.into_response();
             response.headers_mut().insert(FAILURE, HeaderValue::from_static("true"));
             Ok(response)
         }
@@ -75,12 +75,12 @@ pub(super) async fn answer(
 }
 
 /// Makes the request for the next hop. With `keeps_copy`, a short body can be sent again.
-fn rewrite(request: Request<Inflow>, keeps_copy: bool) -> Result<Box<Request<Upload>>, Refusal> {
+fn rewrite(request: Request<Inflow>, keeps_copy: bool) -> Result<Box<Request<Upload>>, Rejection> {
     let (mut head, body) = request.into_parts();
     if head.method == Method::CONNECT {
-        return Err(Refusal::Malformed);
+        return Err(Rejection::Malformed);
     }
-    let target = head.uri.path_and_query().cloned().ok_or(Refusal::Malformed)?;
+    let target = head.uri.path_and_query().cloned().ok_or(Rejection::Malformed)?;
     headers::remove_hop_by_hop_of_request(&mut head.headers);
     if let Some(authority) = head.uri.authority() {
         headers::set(&mut head.headers, HOST, authority.as_str());

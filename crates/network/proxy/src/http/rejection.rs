@@ -10,7 +10,7 @@ use super::headers::set;
 
 /// The reason why a request gets no answer from a replica. Strangers read its text, so that names nothing inside the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Refusal {
+pub(super) enum Rejection {
     #[error("the request's host, path or body is malformed or ambiguous")]
     Malformed,
     #[error("a name and a password are needed")]
@@ -29,14 +29,14 @@ pub(super) enum Refusal {
     #[error("too many requests")]
     TooMany(Duration),
     #[error("the service has given no valid answer")]
-    BadAnswer,
+    BadResponse,
     #[error("the service cannot be reached")]
     Unreachable,
     #[error("the service has not answered in time")]
     Timeout,
 }
 
-impl Refusal {
+impl Rejection {
     pub(super) fn into_response(self) -> Response<Content> {
         let status = match self {
             Self::Malformed => 400,
@@ -45,7 +45,7 @@ impl Refusal {
             Self::NoRoute => 404,
             Self::TooLarge => 413,
             Self::TooMany(_) => 429,
-            Self::BadAnswer => 502,
+            Self::BadResponse => 502,
             Self::Unreachable => 503,
             Self::Timeout => 504,
         };

@@ -17,7 +17,7 @@ use super::connection::{Connection, Role};
 use super::headers::{self, Client, FORWARDED_PREFIX};
 use super::http1::close_after;
 use super::inflow::Inflow;
-use super::rejection::{Refusal, page, redirect};
+use super::rejection::{Rejection, page, redirect};
 use super::upstream::{self, Upstream};
 use super::{auth, compress, deadline, mesh, target};
 use crate::limits::Slot;
@@ -57,7 +57,7 @@ pub(super) async fn handle(
     let is_head = request.method() == Method::HEAD;
     let mut exchange = Exchange::new(connection, &table, &request);
     exchange.set_waiting(true);
-    let mut response = exchange.answer(table, request).await.unwrap_or_else(Refusal::into_response);
+    let mut response = exchange.answer(table, request).await.unwrap_or_else(Rejection::into_response);
     exchange.set_waiting(false);
     exchange.set_unread(true);
     exchange.status = Some(response.status());
@@ -136,27 +136,27 @@ impl Exchange {
         };
     }
 
-    async fn answer(&mut self, table: Arc<Table>, request: Box<Request<Inflow>>) -> Result<Response<Content>, Refusal> {
+    async fn answer(&mut self, table: Arc<Table>, request: Box<Request<Inflow>>) -> Result<Response<Content>, Rejection> {
         if request.version() == Version::HTTP_2 {
             // Each stream can hold a connection of the mesh. With a quarter, one visitor could take all that a service has there.
             let parts = if matches!(self.connection.role, Role::Gateway) { 8 } else { 4 };
             let stream =
                 self.connection.proxy.streams.take_of_part(self.connection.slot.address, &table.gateway, parts);
             if stream.is_none() || self.connection.is_abusive() {
-                return Err(Refusal::TooMany(Duration::ZERO));
+                return Err(Rejection::TooMany(Duration::ZERO));
             }
             self.stream = stream;
         }
         if headers::has_unknown_coding(request.headers()) {
-            return Err(Refusal::Malformed);
+            return Err(Rejection::Malformed);
         }
         if !matches!(self.connection.role, Role::Gateway) {
             return mesh::answer(&self.connection, table, request).await;
         }
         if request.method() == Method::CONNECT {
-            return Err(Refusal::Malformed);
+            return Err(Rejection::Malformed);
         }
-        let authority = self.authority.as_ref().ok_or(Refusal::Malformed)?;
+        let authority = self.authority.as_ref().ok_or(Rejection::Malformed)?;
         let host = target::host(authority);
         let path = request.uri().path();
         if let Some(answer) =
@@ -164,10 +164,10 @@ impl Exchange {
         {
             return Ok(page(200, answer.clone()));
         }
-        let lenient = target::lenient_path(path).ok_or(Refusal::Malformed)?;
-        let rule = Arc::clone(table.find(&host, path).ok_or(Refusal::NoRoute)?);
+        let lenient = target::lenient_path(path).ok_or(Rejection::Malformed)?;
+        let rule = Arc::clone(table.find(&host, path).ok_or(Rejection::NoRoute)?);
         if lenient != path && !table.find(&host, &lenient).is_some_and(|other| Arc::ptr_eq(other, &rule)) {
-            return Err(Refusal::Malformed);
+            return Err(Rejection::Malformed);
         }
         if let Some(port) = self.connection.proxy.https_port
             && !self.client.is_secure
@@ -185,10 +185,10 @@ impl Exchange {
             Ok(()) => self.follow(&rule, request).await,
             Err(refusal) => Err(refusal),
         };
-        let is_unreachable = matches!(answer, Err(Refusal::Unreachable));
+        let is_unreachable = matches!(answer, Err(Rejection::Unreachable));
         let mut response = match (answer, &rule.route.fallback) {
-            (Err(Refusal::Unreachable), Some(fallback)) => page(fallback.status, fallback.text.clone()),
-            (answer, _) => answer.unwrap_or_else(Refusal::into_response),
+            (Err(Rejection::Unreachable), Some(fallback)) => page(fallback.status, fallback.text.clone()),
+            (answer, _) => answer.unwrap_or_else(Rejection::into_response),
         };
         // A fallback page may have any status, and its client is not served all the same.
         let status = if is_unreachable { StatusCode::SERVICE_UNAVAILABLE } else { response.status() };
@@ -198,26 +198,26 @@ impl Exchange {
     }
 
     /// Applies the rules that need nothing but the head. They come before the login, so that the rate also limits guesses of passwords.
-    fn admit(&self, table: &Table, rule: &Rule, request: &Request<Inflow>) -> Result<(), Refusal> {
+    fn admit(&self, table: &Table, rule: &Rule, request: &Request<Inflow>) -> Result<(), Rejection> {
         if !rule.route.clients.admit(self.client.address) {
-            return Err(Refusal::Forbidden);
+            return Err(Rejection::Forbidden);
         }
         if let Some(limit) = rule.route.rate_limit {
-            table.rates.count(rule.key, limit, self.client.address, self.start).map_err(Refusal::TooMany)?;
+            table.rates.count(rule.key, limit, self.client.address, self.start).map_err(Rejection::TooMany)?;
         }
         match rule.route.max_body {
-            Some(most) if request.body().size_hint().lower() > most.get() => Err(Refusal::TooLarge),
+            Some(most) if request.body().size_hint().lower() > most.get() => Err(Rejection::TooLarge),
             _ => Ok(()),
         }
     }
 
     /// Checks the login, and gets the answer from where the route leads.
-    async fn follow(&mut self, rule: &Rule, mut request: Box<Request<Inflow>>) -> Result<Response<Content>, Refusal> {
+    async fn follow(&mut self, rule: &Rule, mut request: Box<Request<Inflow>>) -> Result<Response<Content>, Rejection> {
         let route = &rule.route;
         let timeout = rule.route.timeout.unwrap_or(Route::TIMEOUT).duration();
         let websocket = upstream::websocket(&mut request);
         let host = self.authority.as_ref().and_then(|authority| authority.as_str().parse().ok());
-        headers::forward(request.headers_mut(), self.client, host.ok_or(Refusal::Malformed)?);
+        headers::forward(request.headers_mut(), self.client, host.ok_or(Rejection::Malformed)?);
         if let Some(auth) = &rule.auth
             && let Some(mut refused) = Box::pin(auth::check(auth, &mut request, timeout)).await?
         {
@@ -241,8 +241,8 @@ impl Exchange {
 }
 
 /// Returns the answer of a route that leads to no service.
-fn own_answer(route: &Route, uri: &Uri) -> Result<Option<Response<Content>>, Refusal> {
-    let target = || stripped(uri, route.strip.as_deref()).ok_or(Refusal::Malformed);
+fn own_answer(route: &Route, uri: &Uri) -> Result<Option<Response<Content>>, Rejection> {
+    let target = || stripped(uri, route.strip.as_deref()).ok_or(Rejection::Malformed);
     Ok(match &route.to {
         RouteAction::Page(own) => Some(page(own.status, own.text.clone())),
         RouteAction::Redirect { url, status } => {
@@ -254,10 +254,10 @@ fn own_answer(route: &Route, uri: &Uri) -> Result<Option<Response<Content>>, Ref
 }
 
 /// Makes the request for a replica from that of a client.
-fn rewrite(rule: &Rule, request: Request<Inflow>, is_websocket: bool) -> Result<Box<Request<Upload>>, Refusal> {
+fn rewrite(rule: &Rule, request: Request<Inflow>, is_websocket: bool) -> Result<Box<Request<Upload>>, Rejection> {
     let route = &rule.route;
     let (mut head, body) = request.into_parts();
-    let target = stripped(&head.uri, route.strip.as_deref()).ok_or(Refusal::Malformed)?;
+    let target = stripped(&head.uri, route.strip.as_deref()).ok_or(Rejection::Malformed)?;
     if let Some(prefix) = &route.strip {
         headers::set(&mut head.headers, FORWARDED_PREFIX, prefix);
     }

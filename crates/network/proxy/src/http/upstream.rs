@@ -16,7 +16,7 @@ use super::body::{Content, Upload, UploadProgress};
 use super::connection::Connection;
 use super::inflow::Inflow;
 use super::pool::{Lease, SendError};
-use super::rejection::Refusal;
+use super::rejection::Rejection;
 use super::{deadline, headers};
 use crate::balancer::{ATTEMPTS, Balancer};
 use crate::mesh::Identity;
@@ -49,7 +49,7 @@ pub(super) fn request_for(
     target: Uri,
     body: Upload,
     is_http2: bool,
-) -> Result<Box<Request<Upload>>, Refusal> {
+) -> Result<Box<Request<Upload>>, Rejection> {
     head.extensions.clear();
     head.version = Version::HTTP_11;
     head.uri = target;
@@ -64,9 +64,9 @@ pub(super) fn request_for(
         }
     }
     if is_http2 {
-        let host = head.headers.remove(HOST).ok_or(Refusal::Malformed)?;
+        let host = head.headers.remove(HOST).ok_or(Rejection::Malformed)?;
         let uri = hyper::http::uri::Builder::from(head.uri).scheme("http").authority(host.as_bytes());
-        head.uri = uri.build().map_err(|_| Refusal::Malformed)?;
+        head.uri = uri.build().map_err(|_| Rejection::Malformed)?;
         head.version = Version::HTTP_2;
     } else {
         head.headers.remove(TE);
@@ -81,7 +81,7 @@ impl Upstream<'_> {
         connection: &Arc<Connection>,
         mut request: Box<Request<Upload>>,
         websocket: Option<OnUpgrade>,
-    ) -> Result<Response<Content>, Refusal> {
+    ) -> Result<Response<Content>, Rejection> {
         let websocket = websocket.map(|client| Box::new((client, request.method().clone(), request.uri().clone())));
         if websocket.is_some() {
             headers::mark_websocket(request.headers_mut());
@@ -92,16 +92,16 @@ impl Upstream<'_> {
         headers::remove_hop_by_hop(response.headers_mut());
         if response.status().is_informational() {
             if !is_granted {
-                return Err(Refusal::BadAnswer);
+                return Err(Rejection::BadResponse);
             }
-            open_websocket(Arc::clone(connection), *websocket.ok_or(Refusal::BadAnswer)?, &mut response);
+            open_websocket(Arc::clone(connection), *websocket.ok_or(Rejection::BadResponse)?, &mut response);
             headers::mark_websocket(response.headers_mut());
         }
         Ok(response)
     }
 
     /// Gets the head of an answer from one of the replicas. The timeout starts anew for as long as the request's body keeps arriving.
-    pub(super) async fn exchange(self, request: Box<Request<Upload>>) -> Result<Response<Content>, Refusal> {
+    pub(super) async fn exchange(self, request: Box<Request<Upload>>) -> Result<Response<Content>, Rejection> {
         let upload = request.body().progress();
         let timeout = [self.timeout, deadline::of(request.headers())].into_iter().flatten().min();
         let mut answer = pin!(self.attempts(request, upload.as_deref()));
@@ -117,7 +117,7 @@ impl Upstream<'_> {
             silent = if bytes == uploaded { silent + 1 } else { 0 };
             uploaded = bytes;
             if silent == steps {
-                break Err(Refusal::Timeout);
+                break Err(Rejection::Timeout);
             }
         };
         result.map_err(|refusal| upload.as_deref().and_then(fault_of_client).unwrap_or(refusal))
@@ -129,12 +129,12 @@ impl Upstream<'_> {
         self,
         mut request: Box<Request<Upload>>,
         upload: Option<&UploadProgress>,
-    ) -> Result<Response<Content>, Refusal> {
+    ) -> Result<Response<Content>, Rejection> {
         let is_safe = request.method().is_safe() && upload.is_none();
         let mut tried = Vec::new();
         loop {
             let start = Instant::now();
-            let load = self.balancer.pick(&tried, start).ok_or(Refusal::Unreachable)?;
+            let load = self.balancer.pick(&tried, start).ok_or(Rejection::Unreachable)?;
             let is_repeated = tried.contains(&load.0.address);
             let mut lease = Lease::new(load, start, is_repeated);
             let result = lease.send(&mut request, self.caller).await;
@@ -153,10 +153,10 @@ impl Upstream<'_> {
                 }
                 Ok(response) if response.status() == StatusCode::SERVICE_UNAVAILABLE => {
                     replica.eject(&"the proxy on its node cannot reach it");
-                    (copy(), Refusal::Unreachable)
+                    (copy(), Rejection::Unreachable)
                 }
-                Err(SendError::NotSent) => (Some(std::mem::take(request.body_mut())), Refusal::Unreachable),
-                Err(SendError::Denied) => return Err(Refusal::Denied),
+                Err(SendError::NotSent) => (Some(std::mem::take(request.body_mut())), Rejection::Unreachable),
+                Err(SendError::Denied) => return Err(Rejection::Denied),
                 Ok(_) | Err(SendError::Failed) => {
                     if upload.and_then(fault_of_client).is_none() {
                         self.balancer.add_failure(replica, now - start, now);
@@ -165,7 +165,7 @@ impl Upstream<'_> {
                         Some(body) if is_safe && replica.record.lock().take_retry(now) => Some(body),
                         _ => None,
                     };
-                    (again, Refusal::BadAnswer)
+                    (again, Rejection::BadResponse)
                 }
             };
             tried.push(replica.address);
@@ -179,9 +179,9 @@ impl Upstream<'_> {
 }
 
 /// Returns the refusal for a body that has failed by the client's fault.
-fn fault_of_client(upload: &UploadProgress) -> Option<Refusal> {
-    let malformed = upload.has_failed.load(Relaxed).then_some(Refusal::Malformed);
-    upload.is_too_large().then_some(Refusal::TooLarge).or(malformed)
+fn fault_of_client(upload: &UploadProgress) -> Option<Rejection> {
+    let malformed = upload.has_failed.load(Relaxed).then_some(Rejection::Malformed);
+    upload.is_too_large().then_some(Rejection::TooLarge).or(malformed)
 }
 
 /// Connects the client with the replica that has granted it a WebSocket by `response`.

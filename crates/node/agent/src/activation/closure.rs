@@ -8,7 +8,7 @@ use tokio::process::Command;
 use super::host::SystemConfig;
 
 /// The time that one query of the store may take.
-const PATIENCE: Duration = Duration::from_secs(5);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns all store paths that `system` consists of, with their sizes in bytes; `None` if it is not in the store.
 pub(crate) async fn closure(config: &SystemConfig, system: &StorePath) -> Option<BTreeMap<String, u64>> {
@@ -27,6 +27,6 @@ async fn query(config: &SystemConfig, arguments: &[&str]) -> Option<String> {
         .stdin(Stdio::null())
         .kill_on_drop(true)
         .output();
-    let output = tokio::time::timeout(PATIENCE, output).await.ok()?.ok()?;
+    let output = tokio::time::timeout(QUERY_TIMEOUT, output).await.ok()?.ok()?;
     if output.status.success() { String::from_utf8(output.stdout).ok() } else { None }
 }

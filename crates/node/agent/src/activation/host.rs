@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use icefield_nix::{Sources, boot_settings};
-use icefield_runtime::time::{Uptime, since_1970};
+use icefield_runtime::time::{Uptime, unix_time};
 use icefield_spec::{BootSettings, StorePath};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::Command;
@@ -88,7 +88,7 @@ impl Host {
 
     pub(super) fn clock(&self) -> Clock {
         let boot = fs::read_to_string(&self.config.boot_id).unwrap_or_default();
-        Clock { wall: since_1970(), boot: boot.trim().to_owned(), uptime: Uptime::now() }
+        Clock { wall: unix_time(), boot: boot.trim().to_owned(), uptime: Uptime::now() }
     }
 
     /// Returns the current state. `wanted` is the system that may need a restart. The health of replicas is not known here.

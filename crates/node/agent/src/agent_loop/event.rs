@@ -14,7 +14,7 @@ use crate::host::FirewallState;
 use crate::log_sinks::SinkReport;
 use crate::mesh::MeshState;
 use crate::replica::NumberedRunEvent;
-use crate::servers::AnsweredHeartbeat;
+use crate::servers::AckedHeartbeat;
 use crate::volumes::{Oversized, Scan};
 
 /// An event that one of the agent's tasks reports to its loop.
@@ -26,7 +26,7 @@ pub(crate) enum AgentEvent {
     /// The templates of a replica's files were rendered.
     FilesRendered(RenderedFiles),
     /// A server has answered a heartbeat with news.
-    HeartbeatAnswered(AnsweredHeartbeat),
+    HeartbeatAnswered(AckedHeartbeat),
     /// A server has sent another generation than the agent's.
     GenerationOffered(Box<TracedGeneration>),
     /// A server has sent secrets.

@@ -3,8 +3,8 @@
 use std::fmt::Display;
 
 use icefield_plan::{NodePlan, ReplicaId};
-use icefield_runtime::NotStarted;
-use icefield_runtime::launch::RunOrder;
+use icefield_runtime::StartError;
+use icefield_runtime::launch::LaunchSpec;
 use icefield_runtime::log::make_room;
 use icefield_spec::Reload;
 
@@ -49,7 +49,7 @@ impl AgentLoop {
                 continue;
             }
             let drafts = {
-                let RunOrder { replica: started_as, incarnation, .. } = &*run.order;
+                let LaunchSpec { replica: started_as, incarnation, .. } = &*run.order;
                 self.launcher.draft_files(plan, id, started_as, incarnation, &self.requirements.secrets)
             };
             drafted.push((id.clone(), run.order.run, run.rendered_from, drafts));
@@ -105,8 +105,8 @@ impl AgentLoop {
         match purpose {
             RenderPurpose::Start(incarnation) => {
                 let files = match self.stopping {
-                    true => Err(NotStarted::for_now("the agent ends")),
-                    false => files.map_err(NotStarted::for_now),
+                    true => Err(StartError::retryable("the agent ends")),
+                    false => files.map_err(StartError::retryable),
                 };
                 let launched = files.and_then(|files| self.launch(&id, incarnation, &files, Some(rendered_from)));
                 if let Err(error) = launched {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use icefield_fs::untrusted::remove_tree;
 use icefield_plan::{NodePlan, PlannedMesh, PlannedReplica, ReplicaId};
-use icefield_runtime::data::{Home, access, record};
+use icefield_runtime::data::{DataDir, access, record};
 use icefield_runtime::driver::bridge_address;
 use icefield_spec::{LocalService, Mesh, MeshConfig, Name, Run, ServiceName, Unit};
 use tokio::sync::watch;
@@ -30,7 +30,7 @@ pub(super) struct NodeMesh {
 }
 
 impl NodeMesh {
-    pub(super) fn open(home: &Home) -> Self {
+    pub(super) fn open(home: &DataDir) -> Self {
         let book = AddressBook::read(&home.mesh_addresses());
         let published = watch::Sender::new(published(book.as_ref()));
         Self { book, planned: None, input: watch::Sender::new(None), published, state: MeshState::default() }

@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 use icefield_clock::ClockMonitor;
 use icefield_plan::Generation;
-use icefield_runtime::time::{Alarm, Moment, Uptime, since_1970};
+use icefield_runtime::time::{Alarm, Moment, Uptime, unix_time};
 use icefield_spec::Timestamp;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -53,9 +53,9 @@ use crate::files::ReloadSchedule;
 use crate::generation::GenerationChoice;
 use crate::log_sinks::LogSinks;
 use crate::metrics::Meter;
-use crate::replica::archived_logs::EndedLogs;
+use crate::replica::archived_logs::ArchivedLogs;
 use crate::replica::{Adopted, Launcher, Run, Teams, adopt};
-use crate::servers::AnsweredHeartbeat;
+use crate::servers::AckedHeartbeat;
 use crate::shutdown::{Shutdown, machine_stops};
 use crate::systemd::Drift;
 use crate::volumes::{Copies, VolumeHolds, VolumeStore};
@@ -76,7 +76,7 @@ pub(crate) struct AgentLoop {
     memory_checks: MemoryChecks,
     foreign_ports: ForeignPorts,
     sizes: sizes::Sizes,
-    ended_logs: EndedLogs,
+    ended_logs: ArchivedLogs,
     log_sinks: LogSinks,
     system: NodeSystem,
     mesh: NodeMesh,
@@ -131,7 +131,7 @@ impl AgentLoop {
             memory_checks: MemoryChecks::default(),
             foreign_ports: ForeignPorts::default(),
             sizes: sizes::Sizes::default(),
-            ended_logs: EndedLogs::open(&launcher.home, config.ended_logs),
+            ended_logs: ArchivedLogs::open(&launcher.home, config.ended_logs),
             log_sinks: LogSinks::new(launcher.home.clone(), context, sender.clone()),
             system: NodeSystem::new(activation),
             mesh: NodeMesh::open(&launcher.home),
@@ -148,7 +148,7 @@ impl AgentLoop {
             events,
             stopping: false,
             beginning: Instant::now(),
-            started: since_1970(),
+            started: unix_time(),
             config,
             launcher,
         }
@@ -242,14 +242,14 @@ impl AgentLoop {
             self.update_sizes();
             self.check_units();
             self.check_memory();
-            self.ended_logs.check(since_1970(), self.now());
+            self.ended_logs.check(unix_time(), self.now());
             next = self.act();
             self.publish_state(link);
         }
         Some(Shutdown::Stop)
     }
 
-    fn on_heartbeat_answered(&mut self, AnsweredHeartbeat { reply, sent }: AnsweredHeartbeat, link: &ServerLink) {
+    fn on_heartbeat_answered(&mut self, AckedHeartbeat { reply, sent }: AckedHeartbeat, link: &ServerLink) {
         if let Some(fence) = reply.fence {
             self.extend_deadline(sent + fence);
         }
@@ -356,7 +356,7 @@ impl AgentLoop {
                 // The folder of a job's attempt stays.
                 if !run.as_ref().is_some_and(|run| run.order.once) {
                     let home = self.launcher.home.replica(&id);
-                    self.ended_logs.keep(&id, &home, (since_1970(), self.now()));
+                    self.ended_logs.keep(&id, &home, (unix_time(), self.now()));
                 }
                 self.launcher.remove(&id, run.as_ref().map(|run| &*run.order));
                 self.release_closures();

@@ -2,7 +2,7 @@
 
 use icefield_api::Heartbeat;
 use icefield_plan::ReplicaId;
-use icefield_runtime::NotStarted;
+use icefield_runtime::StartError;
 use icefield_runtime::launch::{Incarnation, Outcome};
 use icefield_spec::{Port, Revision};
 use tokio::time::Instant;
@@ -15,14 +15,14 @@ use crate::replica::{NumberedRunEvent, RunEvent, used_ports_from};
 
 impl AgentLoop {
     /// Begins to start a replica: at once, or after its templates are rendered.
-    pub(super) fn start(&mut self, id: &ReplicaId, incarnation: Incarnation) -> Result<(), NotStarted> {
-        let plan = self.generation.plan().ok_or_else(|| NotStarted::for_now("there is no plan"))?;
+    pub(super) fn start(&mut self, id: &ReplicaId, incarnation: Incarnation) -> Result<(), StartError> {
+        let plan = self.generation.plan().ok_or_else(|| StartError::retryable("there is no plan"))?;
         let drafts = self.launcher.draft_files(plan, id, id, &incarnation, &self.requirements.secrets)?;
         if drafts.have_templates() {
             self.renderer.render(id, drafts, RenderPurpose::Start(incarnation), &mut self.tasks);
             return Ok(());
         }
-        let files = drafts.finish(|_, _| Ok(Vec::new())).map_err(NotStarted::for_now)?;
+        let files = drafts.finish(|_, _| Ok(Vec::new())).map_err(StartError::retryable)?;
         self.launch(id, incarnation, &files, None)
     }
 
@@ -34,10 +34,10 @@ impl AgentLoop {
         incarnation: Incarnation,
         files: &[RenderedFile],
         rendered_from: Option<Revision>,
-    ) -> Result<(), NotStarted> {
-        let plan = self.generation.plan().ok_or_else(|| NotStarted::for_now("there is no plan"))?;
+    ) -> Result<(), StartError> {
+        let plan = self.generation.plan().ok_or_else(|| StartError::retryable("there is no plan"))?;
         if !plan.replicas.get(id).is_some_and(|wanted| incarnation.is_of(plan, wanted)) {
-            return Err(NotStarted::for_now("the plan has changed while its files were made"));
+            return Err(StartError::retryable("the plan has changed while its files were made"));
         }
         if let Some((replica, planned)) = plan.replicas.get(id).zip(plan.unit(id)) {
             self.check_volumes(&planned.unit, replica)?;
@@ -49,8 +49,8 @@ impl AgentLoop {
         Ok(())
     }
 
-    pub(super) fn on_not_started(&mut self, id: &ReplicaId, error: NotStarted) {
-        let NotStarted { message, retry, used_port } = error;
+    pub(super) fn on_not_started(&mut self, id: &ReplicaId, error: StartError) {
+        let StartError { message, retry, used_port } = error;
         tracing::warn!(replica = %id, "not started: {message}");
         if let Some(port) = used_port.filter(|port| self.is_foreign(id, *port)) {
             // The servers would choose the next port. If that is in use as well, the replica would fail once for each.

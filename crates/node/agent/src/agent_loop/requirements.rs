@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use icefield_nix::Nix;
 use icefield_plan::{NodePlan, ReplicaId};
-use icefield_runtime::data::{Home, is_under_pressure};
+use icefield_runtime::data::{DataDir, is_under_pressure};
 use icefield_runtime::time::Moment;
 use icefield_spec::{SecretVersion, ServiceName, StorePath, Unit};
 use tokio::sync::watch;
@@ -29,14 +29,14 @@ pub(super) struct Requirements {
     pub(super) preparations: Preparations,
     /// The time of the next check for disk pressure.
     pub(super) next_collection: Option<Moment>,
-    home: Home,
+    home: DataDir,
     /// The versions of secrets that are missing.
     pub(super) missing_secrets: watch::Sender<BTreeSet<SecretVersion>>,
     pub(super) missing_closures: watch::Sender<BTreeSet<StorePath>>,
 }
 
 impl Requirements {
-    pub(super) fn new(home: &Home) -> Self {
+    pub(super) fn new(home: &DataDir) -> Self {
         Self {
             secrets: SecretStore::default(),
             closures: Closures::new(home.closures(), home.packages()),

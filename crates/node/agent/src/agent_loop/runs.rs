@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use icefield_api::TraceParent;
 use icefield_plan::{NodePlan, ReplicaId};
-use icefield_runtime::NotStarted;
-use icefield_runtime::data::ReplicaHome;
+use icefield_runtime::StartError;
+use icefield_runtime::data::ReplicaDir;
 use icefield_runtime::driver::driver_of;
-use icefield_runtime::launch::{RunOrder, renew_private_tmp};
+use icefield_runtime::launch::{LaunchSpec, renew_private_tmp};
 use icefield_runtime::process::Process;
-use icefield_runtime::time::{Uptime, since_1970};
+use icefield_runtime::time::{Uptime, unix_time};
 use icefield_spec::{Health, Millis, NixosContainer, Probe, Revision};
 use tokio::task::spawn_blocking;
 
@@ -163,15 +163,15 @@ impl Runs {
     /// Returns the parameters of a new run.
     pub(super) fn next_parameters(&mut self, restarts: u32, failures: u32, span: Option<TraceParent>) -> RunParameters {
         // The clock gives the number, so it differs from those of earlier agents even if their records are lost.
-        self.last_number = since_1970().millis().max(self.last_number + 1);
+        self.last_number = unix_time().millis().max(self.last_number + 1);
         RunParameters { run: self.last_number, restarts, failures, deadline: self.deadline, span }
     }
 
     /// Starts a run that was prepared. `rendered_from` is the revision of the templates and data that its files were rendered from.
     pub(super) fn start(
         &mut self,
-        order: RunOrder,
-        home: ReplicaHome,
+        order: LaunchSpec,
+        home: ReplicaDir,
         rendered_from: Option<Revision>,
         tasks: &mut Tasks,
     ) {
@@ -186,15 +186,15 @@ impl Runs {
         let shim = self.shim.clone();
         let id = order.replica.clone();
         let started = async move {
-            mounter.mount(&order.mounts).await.map_err(NotStarted::for_now)?;
-            change_owner_of_folders(&order).await.map_err(NotStarted::for_now)?;
+            mounter.mount(&order.mounts).await.map_err(StartError::retryable)?;
+            change_owner_of_folders(&order).await.map_err(StartError::retryable)?;
             let folder = home.clone();
             let has_tmp = order.surroundings.private_tmp;
             let renewed = spawn_blocking(move || renew_private_tmp(&folder, has_tmp)).await;
             renewed
                 .map_err(io::Error::other)
                 .flatten()
-                .map_err(|error| NotStarted::for_now(format!("cannot empty its private /tmp: {error}")))?;
+                .map_err(|error| StartError::retryable(format!("cannot empty its private /tmp: {error}")))?;
             launch(&home, &order, before.as_ref(), &shim).await
         };
         self.follow(&run, started, tasks);
@@ -205,7 +205,7 @@ impl Runs {
     fn follow(
         &self,
         run: &Run,
-        started: impl Future<Output = Result<(Process, RunWatch), NotStarted>> + Send + 'static,
+        started: impl Future<Output = Result<(Process, RunWatch), StartError>> + Send + 'static,
         tasks: &mut Tasks,
     ) {
         let order = Arc::clone(&run.order);
@@ -300,13 +300,13 @@ pub(super) fn authorities(config: &AgentConfig) -> &Path {
     config.exchange.as_ref().map_or(usual, |exchange| &exchange.authorities)
 }
 
-fn event(order: &RunOrder, event: RunEvent) -> AgentEvent {
+fn event(order: &LaunchSpec, event: RunEvent) -> AgentEvent {
     AgentEvent::Run(NumberedRunEvent { id: order.replica.clone(), run: order.run, event })
 }
 
 /// Has the driver clean up after a run, and unmounts its volumes. A failure is only logged: the replica has ended all the same, and
 /// its next run uses the mount that is left.
-async fn release(mounter: &Mounter, order: &Arc<RunOrder>, home: ReplicaHome) {
+async fn release(mounter: &Mounter, order: &Arc<LaunchSpec>, home: ReplicaDir) {
     if order.sandbox.is_some() {
         let order = Arc::clone(order);
         let _ = spawn_blocking(move || driver_of(&order).clean_up(&order, &home)).await;

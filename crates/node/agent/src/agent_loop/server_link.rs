@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use icefield_api::{AgentUrl, Heartbeat, HeartbeatReply, Line, TrustRevisions};
-use icefield_client::{IdentityFolder, Keeper, Keyring};
+use icefield_client::{IdentityFolder, CertRenewer, Keyring};
 use icefield_plan::GenerationNumber;
 use icefield_runtime::process::boot_id;
 use icefield_runtime::time::{Alarm, Uptime};
@@ -20,8 +20,8 @@ use super::AgentLoop;
 use crate::api::{self, serve};
 use crate::closures::ClosureFetcher;
 use crate::exchange::Exchange;
-use crate::host::{FirewallKeeper, guard_metadata, keep_registered};
-use crate::mesh::MeshKeeper;
+use crate::host::{FirewallReconciler, guard_metadata, keep_registered};
+use crate::mesh::MeshCertManager;
 use crate::metrics::{send_samples, serve_metrics};
 use crate::secrets::SecretFetcher;
 use crate::servers::{GenerationFollower, Heartbeats, NodeWatcher, Report, Servers, keep_servers_current};
@@ -95,14 +95,14 @@ impl ServerLink {
     /// Starts to keep the agent's certificate and the list of servers up to date.
     fn follow_trust(&mut self, keyring: Keyring, folder: IdentityFolder, configured: Vec<String>, servers: &Servers) {
         let keeper =
-            Keeper { keyring: keyring.clone(), folder, client: servers.client(), mark: self.trust.subscribe() };
+            CertRenewer { keyring: keyring.clone(), folder, client: servers.client(), mark: self.trust.subscribe() };
         let list = self.server_list.subscribe();
         self.tasks.spawn(keep_servers_current(keyring, configured, servers.clone(), list));
         let servers = servers.clone();
         self.tasks.spawn(keeper.run_after(async move {
             // A certificate must be renewed in time even if heartbeats do not get through.
             let _ = tokio::time::timeout(std::time::Duration::from_secs(60), servers.connected()).await;
-            tokio::time::sleep(icefield_client::Pace::certificate_delay(servers.every())).await;
+            tokio::time::sleep(icefield_client::HeartbeatBackoff::certificate_delay(servers.every())).await;
         }));
     }
 }
@@ -197,7 +197,7 @@ impl AgentLoop {
             tasks.spawn(guard_metadata(Arc::clone(&self.launcher.drivers), is_blocked));
         }
         if let Some(firewall) = &self.firewall {
-            let keeper = FirewallKeeper {
+            let keeper = FirewallReconciler {
                 servers: servers.clone(),
                 node: self.config.node.clone(),
                 drivers: Arc::clone(&self.launcher.drivers),
@@ -271,8 +271,8 @@ impl AgentLoop {
         }
     }
 
-    fn mesh_keeper(&self, servers: &Servers) -> MeshKeeper {
-        MeshKeeper {
+    fn mesh_keeper(&self, servers: &Servers) -> MeshCertManager {
+        MeshCertManager {
             servers: servers.clone(),
             node: self.config.node.clone(),
             keyring: self.config.security.keyring().cloned(),

@@ -8,7 +8,7 @@ use icefield_api::Heartbeat;
 use icefield_cgroup::Groups;
 use icefield_plan::ReplicaId;
 use icefield_runtime::data::record::{self, Durability};
-use icefield_runtime::launch::RunOrder;
+use icefield_runtime::launch::LaunchSpec;
 use icefield_runtime::time::Moment;
 use icefield_spec::{Bytes, Size};
 
@@ -79,7 +79,7 @@ impl AgentLoop {
 
 /// Changes the limits of a run, and then its record. An agent that ends in between leaves the next one to do both again.
 fn resize(run: &mut Run, groups: &Groups, from: Size, to: Size) -> std::io::Result<()> {
-    let mut order = RunOrder { memory: to.memory, size: Some(to), ..RunOrder::clone(&run.order) };
+    let mut order = LaunchSpec { memory: to.memory, size: Some(to), ..LaunchSpec::clone(&run.order) };
     let overhead = order.sandbox.as_ref().map_or(0, |sandbox| sandbox.overhead.get());
     groups.resize(&order.groups, to.cpu, Bytes::new(to.memory.get().saturating_add(overhead)))?;
     if let Some(units) = &mut order.units {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use icefield_api::{VolumeFault, VolumeInventory, VolumeOwner};
 use icefield_plan::{NodePlan, PlannedReplica, PlannedVolume, ReplicaId};
-use icefield_runtime::NotStarted;
+use icefield_runtime::StartError;
 use icefield_runtime::time::Moment;
 use icefield_spec::{Name, Unit};
 use tokio::sync::watch;
@@ -14,7 +14,7 @@ use tokio::task::spawn_blocking;
 
 use super::{AgentEvent, AgentLoop};
 use crate::volumes::{
-    NodeVolumes, Oversized, ReplicaVolumes, Scan, SentVolume, VolumeLimit, VolumeStore, WantedVolume,
+    NodeVolumes, Oversized, ReplicaVolumes, Scan, SentVolume, VolumeLimit, VolumeStore, DesiredVolume,
 };
 
 /// The time between two scans of a node with volumes. A replica whose disk is mounted late starts after at most this.
@@ -151,24 +151,24 @@ impl AgentLoop {
     ///
     /// # Errors
     /// The disk does not have the planned copy of one.
-    pub(super) fn check_volumes(&self, unit: &Unit, replica: &PlannedReplica) -> Result<(), NotStarted> {
+    pub(super) fn check_volumes(&self, unit: &Unit, replica: &PlannedReplica) -> Result<(), StartError> {
         for key in unit.local_volumes() {
             let ready = replica.volumes.get(key).filter(|planned| planned.preparation.is_none());
-            let planned = ready.ok_or_else(|| NotStarted::for_now(format!("its volume {key:?} is not ready")))?;
+            let planned = ready.ok_or_else(|| StartError::retryable(format!("its volume {key:?} is not ready")))?;
             if let Some(fault) = VolumeFault::of(planned, self.holds.store().inspect(planned.id).as_ref()) {
-                return Err(NotStarted::for_now(format!("its volume {key:?} is unavailable: {fault}")));
+                return Err(StartError::retryable(format!("its volume {key:?} is unavailable: {fault}")));
             }
         }
         Ok(())
     }
 }
 
-fn wanted_volumes(plan: &NodePlan) -> Vec<WantedVolume> {
+fn wanted_volumes(plan: &NodePlan) -> Vec<DesiredVolume> {
     let mut wanted = Vec::new();
     for (id, replica) in &plan.replicas {
         for (key, planned) in &replica.volumes {
             let owner = VolumeOwner::of(id, plan.unit(id).is_some_and(|planned| planned.unit.once));
-            wanted.push(WantedVolume { planned: planned.clone(), owner, key: key.clone() });
+            wanted.push(DesiredVolume { planned: planned.clone(), owner, key: key.clone() });
         }
     }
     wanted

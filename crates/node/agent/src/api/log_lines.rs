@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use icefield_api::LogEntry;
 use icefield_runtime::log::LineTimes;
-use icefield_runtime::time::since_1970;
+use icefield_runtime::time::unix_time;
 use icefield_spec::Timestamp;
 use regex::bytes::{Regex, RegexBuilder};
 
-use super::logs::{LogReader, Piece};
+use super::logs::{LogReader, Chunk};
 
 /// The conditions for the lines of a log.
 #[derive(Debug, Clone, Default)]
@@ -99,7 +99,7 @@ impl LineFilter {
 
 impl LogLines {
     /// The number of pieces that one step reads at most.
-    const PIECES: usize = 16;
+    const CHUNKS: usize = 16;
     /// The size of the found lines in bytes at which a step ends.
     const ENOUGH: usize = 64 << 10;
     /// The most lines that can be asked for from the end of a filtered log.
@@ -120,7 +120,7 @@ impl LogLines {
             return Ok(Self::begin(LogReader::open(path.clone(), Some(lines))?, VecDeque::new(), filter));
         }
         let lines = usize::try_from(lines).unwrap_or(Self::TAIL).min(Self::TAIL);
-        let begun = since_1970();
+        let begun = unix_time();
         let mut last: VecDeque<LineStart> = VecDeque::new();
         let mut scan = Self::open(paths.clone(), filter.clone())?;
         let mut note = |begin: &LineStart, _: &[u8]| {
@@ -150,7 +150,7 @@ impl LogLines {
     /// Returns the next lines, each with its time if `timed` is true.
     pub(super) fn next(&mut self, timed: bool) -> io::Result<FoundLines> {
         let mut batch = FoundLines::default();
-        for _ in 0..Self::PIECES {
+        for _ in 0..Self::CHUNKS {
             if !self.step(|begin, line| write(&mut batch.text, begin, line, timed))? {
                 batch.is_end = true;
                 break;
@@ -182,7 +182,7 @@ impl LogLines {
         let piece = self.reader.next()?;
         if piece.bytes.is_empty() {
             let Some(next) = self.later.pop_front() else {
-                self.caught_up = Some(since_1970());
+                self.caught_up = Some(unix_time());
                 return Ok(false);
             };
             self.end_line(found);
@@ -220,7 +220,7 @@ impl LogLines {
     }
 
     /// Reads the times of a piece.
-    fn find_times(&mut self, piece: &Piece) {
+    fn find_times(&mut self, piece: &Chunk) {
         // A log that systemd writes is truncated when it is full.
         if piece.inode != self.inode || piece.start < self.end {
             self.times = LineTimes::find(self.reader.path(), piece.inode);
@@ -338,10 +338,10 @@ mod tests {
         let (first, second) = text.split_once('\n').unwrap();
         assert_eq!(first, "- unfinished");
         let (time, line) = second.split_once(' ').unwrap();
-        assert!(since_1970() - Timestamp::from_millis(time.parse().unwrap()) < icefield_spec::Millis::new(60_000));
+        assert!(unix_time() - Timestamp::from_millis(time.parse().unwrap()) < icefield_spec::Millis::new(60_000));
         assert_eq!(line, "new\n");
         let future =
-            LineFilter { since: Some(since_1970() + icefield_spec::Millis::new(60_000)), ..Default::default() };
+            LineFilter { since: Some(unix_time() + icefield_spec::Millis::new(60_000)), ..Default::default() };
         assert_eq!(all(&mut LogLines::open([path], future).unwrap(), false), "", "the file has not changed since then");
     }
 

@@ -12,7 +12,7 @@ use futures_util::stream::unfold;
 use futures_util::{Stream, TryStreamExt as _};
 use icefield_api::{ErrorCode, LogEntry, TIMED_LOG};
 use icefield_plan::ReplicaId;
-use icefield_runtime::data::Home;
+use icefield_runtime::data::DataDir;
 use icefield_spec::{ServiceName, Timestamp};
 use serde::Deserialize;
 use tokio::sync::Semaphore;
@@ -45,7 +45,7 @@ pub(super) struct LogQuery {
 
 /// Returns the log of a replica.
 pub(super) async fn logs(
-    State(home): State<Home>,
+    State(home): State<DataDir>,
     Path((service, index)): Path<(String, String)>,
     query: Result<Query<LogQuery>, QueryRejection>,
 ) -> Response {

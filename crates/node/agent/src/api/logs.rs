@@ -10,7 +10,7 @@ use icefield_spec::Timestamp;
 
 /// A piece of a log file.
 #[derive(Debug, Default)]
-pub(super) struct Piece {
+pub(super) struct Chunk {
     /// The inode of the file.
     pub(super) inode: u64,
     /// The position of the piece in the file, in bytes.
@@ -28,7 +28,7 @@ pub(super) struct LogReader {
     file: Option<File>,
 }
 
-const PIECE: usize = 64 << 10;
+const CHUNK_SIZE: usize = 64 << 10;
 
 impl LogReader {
     /// Begins with the oldest output that is kept, or with the last `tail` lines.
@@ -58,12 +58,12 @@ impl LogReader {
     }
 
     /// Returns the next piece of output; empty if there is none yet.
-    pub(super) fn next(&mut self) -> io::Result<Piece> {
+    pub(super) fn next(&mut self) -> io::Result<Chunk> {
         loop {
             let Some(file) = &mut self.file else {
                 self.file = self.files()?.pop();
                 if self.file.is_none() {
-                    return Ok(Piece::default());
+                    return Ok(Chunk::default());
                 }
                 continue;
             };
@@ -79,10 +79,10 @@ impl LogReader {
             let mut files = self.files()?;
             let position = position(&files, inode)?;
             if position == Some(0) {
-                return Ok(Piece::default());
+                return Ok(Chunk::default());
             }
             // The writer has moved on to another file. What it wrote here after the read above comes first.
-            let last = self.file.as_mut().map_or(Ok(Piece::default()), read)?;
+            let last = self.file.as_mut().map_or(Ok(Chunk::default()), read)?;
             if !last.bytes.is_empty() {
                 return Ok(last);
             }
@@ -91,7 +91,7 @@ impl LogReader {
                 None => files.pop(),
             };
             if self.file.is_none() {
-                return Ok(Piece::default());
+                return Ok(Chunk::default());
             }
         }
     }
@@ -124,9 +124,9 @@ impl LogReader {
                 return Ok(Some(file));
             }
             while end > 0 {
-                let start = end.saturating_sub(PIECE as u64);
+                let start = end.saturating_sub(CHUNK_SIZE as u64);
                 file.seek(SeekFrom::Start(start))?;
-                let mut piece = vec![0; usize::try_from(end - start).unwrap_or(PIECE)];
+                let mut piece = vec![0; usize::try_from(end - start).unwrap_or(CHUNK_SIZE)];
                 file.read_exact(&mut piece)?;
                 for (at, _) in piece.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n') {
                     let after = start + at as u64 + 1;
@@ -158,14 +158,14 @@ fn position(files: &[File], inode: u64) -> io::Result<Option<usize>> {
     Ok(None)
 }
 
-fn read(file: &mut File) -> io::Result<Piece> {
+fn read(file: &mut File) -> io::Result<Chunk> {
     let start = file.stream_position()?;
-    let mut bytes = vec![0; PIECE];
+    let mut bytes = vec![0; CHUNK_SIZE];
     let length = file.read(&mut bytes)?;
     bytes.truncate(length);
     let data = file.metadata()?;
     let changed = data.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
-    Ok(Piece { inode: data.ino(), start, bytes, changed: Timestamp::EPOCH + changed.into() })
+    Ok(Chunk { inode: data.ino(), start, bytes, changed: Timestamp::EPOCH + changed.into() })
 }
 
 #[cfg(test)]

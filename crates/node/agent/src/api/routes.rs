@@ -7,7 +7,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::get;
 use icefield_api::{ErrorBody, ErrorCode, PastGeneration};
-use icefield_runtime::data::Home;
+use icefield_runtime::data::DataDir;
 
 use super::log_route::logs;
 use crate::SystemConfig;
@@ -15,7 +15,7 @@ use crate::activation::closure;
 use crate::generation::past;
 
 /// Returns the routes of the agent's own API.
-pub(crate) fn router(home: Home, system: Option<SystemConfig>) -> Router {
+pub(crate) fn router(home: DataDir, system: Option<SystemConfig>) -> Router {
     let source = Arc::new((home.generations(), system));
     Router::new()
         .route("/healthz", get(async || "ok\n"))

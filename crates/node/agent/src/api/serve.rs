@@ -15,7 +15,7 @@ use hyper::{Request, Response};
 use hyper_util::service::TowerToHyperService;
 use icefield_api::{ErrorCode, admit_local};
 use icefield_client::Keyring;
-use icefield_listen::{Answers, ConnectionSlot, Host, Limits, NewClient, network};
+use icefield_listen::{HttpService, ConnectionSlot, Host, Limits, NewClient, network};
 use icefield_pki::{Chain, Identity, LocalToken};
 use icefield_spec::Name;
 use tokio::net::TcpListener;
@@ -132,7 +132,7 @@ struct Requests {
 impl Host for ApiHost {
     type Body = Body;
 
-    fn accept(&self, NewClient { address, chain, slot }: NewClient) -> Option<impl Answers<Body> + use<>> {
+    fn accept(&self, NewClient { address, chain, slot }: NewClient) -> Option<impl HttpService<Body> + use<>> {
         let owner = match &self.keyring {
             None => network(address).to_string(),
             Some(keyring) => {

@@ -173,7 +173,7 @@ mod tests {
     use crate::Security;
     use crate::exchange::ExchangeConfig;
     use crate::servers::Servers;
-    use icefield_runtime::data::Home;
+    use icefield_runtime::data::DataDir;
 
     fn path() -> StorePath {
         "/nix/store/d8saylrbwdk1qrhr29965vdb9ahx5y0d-web".parse().unwrap()
@@ -198,7 +198,7 @@ mod tests {
         let node = "n1".parse().unwrap();
         let servers = Servers::new(&["http://127.0.0.1:1".into()], &security, &"n1".parse().unwrap());
         let config = ExchangeConfig { listen: ([127, 0, 0, 1], 0).into(), authorities: "/nowhere".into() };
-        let folders = Home::new(home.path());
+        let folders = DataDir::new(home.path());
         let parts = folders.fetching();
         let exchange = Exchange::new(node, servers, sources.clone(), security, Some(&config), &folders);
         drop(exchange.open(&path()).await.unwrap());

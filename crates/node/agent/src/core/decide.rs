@@ -9,9 +9,9 @@ use super::{CheckKind, NodeState, Timings};
 /// A step that the agent must carry out.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Start a process; [`super::Event::Started`] or `NotStarted` must follow.
+    /// Start a process; [`super::Event::Started`] or `StartError` must follow.
     Start { id: ReplicaId, incarnation: Incarnation },
-    /// Ask a process to end, or cancel a start that is under way. [`super::Event::Ended`], `Started` or `NotStarted` must follow
+    /// Ask a process to end, or cancel a start that is under way. [`super::Event::Ended`], `Started` or `StartError` must follow
     /// sooner or later.
     Stop { id: ReplicaId },
     /// Kill a process.
@@ -125,7 +125,7 @@ fn step(
     }
     match (&mut replica.phase, target) {
         (Phase::Starting { again }, _) => {
-            // A cancelled start stays cancelled, whatever the plan says now. Only `Started` or `NotStarted` tells if it came too late.
+            // A cancelled start stays cancelled, whatever the plan says now. Only `Started` or `StartError` tells if it came too late.
             let due = again.map_or(other, |again| again <= now);
             if !due {
                 return None;

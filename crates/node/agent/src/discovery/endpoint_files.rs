@@ -5,7 +5,7 @@ use std::sync::Arc;
 use icefield_api::Endpoints;
 use icefield_plan::{Endpoint, NodePlan};
 use icefield_runtime::data::record::{self, RecordError};
-use icefield_runtime::data::{Home, access};
+use icefield_runtime::data::{DataDir, access};
 use icefield_spec::{Revision, ServiceName};
 
 use crate::mesh::{MeshTargets, through_mesh};
@@ -13,7 +13,7 @@ use crate::mesh::{MeshTargets, through_mesh};
 /// The files that tell replicas the endpoints of the services they use.
 #[derive(Debug)]
 pub(crate) struct EndpointFiles {
-    home: Home,
+    home: DataDir,
     /// The files, each with its service.
     files: BTreeMap<PathBuf, ServiceName>,
     /// The services in use, each with the revision of the endpoints in its files. `None` until a server has sent them.
@@ -23,7 +23,7 @@ pub(crate) struct EndpointFiles {
 }
 
 /// Returns the files with endpoints that replicas of `plan` need, each with its service.
-pub(crate) fn used_services(home: &Home, plan: &NodePlan) -> BTreeMap<PathBuf, ServiceName> {
+pub(crate) fn used_services(home: &DataDir, plan: &NodePlan) -> BTreeMap<PathBuf, ServiceName> {
     let mut files = BTreeMap::new();
     let mut seen = BTreeSet::new();
     for (id, replica) in &plan.replicas {
@@ -44,7 +44,7 @@ pub(crate) fn used_services(home: &Home, plan: &NodePlan) -> BTreeMap<PathBuf, S
 }
 
 impl EndpointFiles {
-    pub(crate) fn new(home: Home) -> Self {
+    pub(crate) fn new(home: DataDir) -> Self {
         Self { home, files: BTreeMap::new(), revisions: BTreeMap::new(), mesh: Arc::default() }
     }
 
@@ -155,7 +155,7 @@ mod tests {
     #[test]
     fn files_follow_what_servers_send() {
         let folder = tempfile::tempdir().unwrap();
-        let home = Home::new(folder.path());
+        let home = DataDir::new(folder.path());
         let api = service("api");
         let path = home.endpoints_of(&service("web"), &api.clone().into());
         let text = || std::fs::read_to_string(&path);
@@ -201,7 +201,7 @@ mod tests {
     #[test]
     fn junk_is_replaced() {
         let folder = tempfile::tempdir().unwrap();
-        let home = Home::new(folder.path());
+        let home = DataDir::new(folder.path());
         let api = service("api");
         let path = home.endpoints_of(&api, &api.clone().into());
         std::fs::create_dir_all(home.endpoints()).unwrap();

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use icefield_api::operations::WatchEndpoints;
-use icefield_api::{EndpointNews, EndpointWatch, Endpoints};
+use icefield_api::{EndpointUpdate, EndpointWatch, Endpoints};
 use icefield_client::jitter;
 use icefield_dns::Zone;
 use icefield_plan::Endpoint;
-use icefield_runtime::data::Home;
+use icefield_runtime::data::DataDir;
 use icefield_runtime::data::record::{self, Durability};
 use icefield_spec::{Name, Revision, ServiceName};
 use parking_lot::RwLock;
@@ -26,7 +26,7 @@ use crate::servers::{Servers, retry_pause};
 /// Follows the endpoints of services, and updates the DNS zone with them. In a large cluster it follows only those that are asked for.
 #[derive(Debug)]
 pub(crate) struct Discovery {
-    home: Home,
+    home: DataDir,
     timings: Timings,
     zone: Arc<RwLock<Zone>>,
     known: KnownEndpoints,
@@ -58,7 +58,7 @@ impl Discovery {
     const WRITE_APART: Duration = Duration::from_secs(5);
 
     /// Begins with the endpoints that an earlier agent knew.
-    pub(crate) fn open(home: &Home, timings: Timings) -> Self {
+    pub(crate) fn open(home: &DataDir, timings: Timings) -> Self {
         let known = record::read::<KnownEndpoints>(&home.services()).unwrap_or_else(|error| {
             tracing::warn!(%error, "the saved endpoints of services are ignored; a server sends new ones");
             None
@@ -109,7 +109,7 @@ impl Discovery {
         let mut is_written = true;
         'request: loop {
             let sent = Instant::now();
-            let long = jitter(Self::WAIT).max(icefield_client::Pace::long_poll(servers.every()));
+            let long = jitter(Self::WAIT).max(icefield_client::HeartbeatBackoff::long_poll(servers.every()));
             let wait = if is_written { long } else { Self::WRITE_APART };
             let watch = self.watch(&used.borrow_and_update(), wait);
             let followed: BTreeSet<ServiceName> = watch.services.keys().cloned().collect();
@@ -186,7 +186,7 @@ impl Discovery {
     }
 
     /// Applies differences. Returns true if they change anything.
-    fn apply_news(&mut self, news: EndpointNews) -> bool {
+    fn apply_news(&mut self, news: EndpointUpdate) -> bool {
         let mut changed = self.set_cluster(news.cluster);
         self.directory = Some(news.directory);
         if let Some(names) = news.names.or_else(|| Some(news.name_changes?.apply(&self.known.listed))) {
@@ -318,7 +318,7 @@ mod tests {
     #[test]
     fn changes_are_applied_and_the_next_agent_knows_them() {
         let folder = tempfile::tempdir().unwrap();
-        let home = Home::new(folder.path());
+        let home = DataDir::new(folder.path());
         let mut discovery = Discovery::open(&home, Timings::default());
         let parsed = |news| serde_json::from_value(news).unwrap();
         let both = news(&["api", "web"], &[("api", 1), ("web", 2)]);
@@ -339,7 +339,7 @@ mod tests {
     #[test]
     fn changes_of_the_directory_list_and_unlist_services() {
         let folder = tempfile::tempdir().unwrap();
-        let mut discovery = Discovery::open(&Home::new(folder.path()), Timings::default());
+        let mut discovery = Discovery::open(&DataDir::new(folder.path()), Timings::default());
         let mut apply = |mut news: serde_json::Value| {
             news["directory"] = json!(Revision::of(&news));
             news["on_demand"] = true.into();
@@ -354,7 +354,7 @@ mod tests {
     #[tokio::test]
     async fn a_silent_server_is_left_once_it_is_skipped() {
         let folder = tempfile::tempdir().unwrap();
-        let home = Home::new(folder.path());
+        let home = DataDir::new(folder.path());
         let listen = || TcpListener::bind(("127.0.0.1", 0));
         let mut silent = listen().await.unwrap();
         let mut talking = listen().await.unwrap();

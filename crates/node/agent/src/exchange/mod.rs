@@ -23,7 +23,7 @@ use icefield_cache::{
 };
 use icefield_fs::untrusted::remove_tree;
 use icefield_nix::{NixConfig, Sources};
-use icefield_runtime::data::Home;
+use icefield_runtime::data::DataDir;
 use icefield_spec::{Name, StorePath};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpListener;
@@ -99,7 +99,7 @@ impl Exchange {
         sources: Sources,
         security: Security,
         config: Option<&ExchangeConfig>,
-        home: &Home,
+        home: &DataDir,
     ) -> Arc<Self> {
         let folder = home.fetching();
         let packages = home.packages();

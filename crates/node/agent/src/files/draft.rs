@@ -3,8 +3,8 @@ use std::path::Path;
 
 use icefield_api::SecretValue;
 use icefield_plan::Endpoint;
-use icefield_runtime::NotStarted;
-use icefield_runtime::data::{Home, record};
+use icefield_runtime::StartError;
+use icefield_runtime::data::{DataDir, record};
 use icefield_spec::template::{Peer, TemplateData, TemplateError};
 use icefield_spec::{
     Bytes, FileContent, FileMode, Name, ReplicaContext, Revision, Run, ServiceName, ServiceRef, Unit, replica_variables,
@@ -50,8 +50,8 @@ pub(crate) fn draft(
     context: &ReplicaContext<'_>,
     folder: &Path,
     data: &FileData<'_>,
-) -> Result<Drafts, NotStarted> {
-    let variables = replica_variables(unit, context).map_err(NotStarted::for_good)?;
+) -> Result<Drafts, StartError> {
+    let variables = replica_variables(unit, context).map_err(StartError::permanent)?;
     let is_container = matches!(unit.run, Run::Container(_) | Run::Nixos(_));
     let mut files = Vec::new();
     let mut templates = Vec::new();
@@ -64,7 +64,7 @@ pub(crate) fn draft(
             }
             FileContent::Secret { secret } => {
                 let value = data.secrets.get(secret);
-                value.ok_or_else(|| NotStarted::for_now(format!("the secret {secret} is not there")))?.reveal().to_vec()
+                value.ok_or_else(|| StartError::retryable(format!("the secret {secret} is not there")))?.reveal().to_vec()
             }
         };
         let is_roots = matches!(unit.run, icefield_spec::Run::Nixos(_));
@@ -84,7 +84,7 @@ pub(crate) fn draft(
     }
     let data = match templates.is_empty() {
         true => TemplateData::default(),
-        false => template_data(unit, context, data, &variables).map_err(NotStarted::for_now)?,
+        false => template_data(unit, context, data, &variables).map_err(StartError::retryable)?,
     };
     Ok(Drafts { files, templates, data, size_limit: None })
 }
@@ -162,7 +162,7 @@ fn is_template(content: &FileContent) -> bool {
 
 /// Returns the endpoints of the services that the templates of `unit` refer to, as a server last sent them. `user` is the
 /// unit's service.
-pub(crate) fn endpoints(home: &Home, user: &ServiceName, unit: &Unit) -> BTreeMap<ServiceRef, Vec<Peer>> {
+pub(crate) fn endpoints(home: &DataDir, user: &ServiceName, unit: &Unit) -> BTreeMap<ServiceRef, Vec<Peer>> {
     let services = unit.files.values().flat_map(|file| file.peers());
     let read = |service: ServiceRef| {
         // An unreadable file counts as empty here. `EndpointFiles` replaces it.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use icefield_api::SecretValue;
 use icefield_plan::PlannedGateway;
-use icefield_runtime::NotStarted;
+use icefield_runtime::StartError;
 use icefield_runtime::driver::DriverHost;
 use icefield_spec::{FileMode, Name, ProxyConfig, ServiceName};
 use zeroize::Zeroizing;
@@ -18,7 +18,7 @@ pub(crate) fn proxy_config(
     zone: Option<String>,
     host: &DriverHost,
     folder: &Path,
-) -> Result<RenderedFile, NotStarted> {
+) -> Result<RenderedFile, StartError> {
     let text = |secret: Name| values.get(&secret)?.text().map(|text| (secret, text.to_owned()));
     let issued = planned.gateway.acme(name).and_then(|(_, secret)| values.get(&secret));
     let config = ProxyConfig {
@@ -36,12 +36,12 @@ pub(crate) fn proxy_file(
     mut config: ProxyConfig,
     host: &DriverHost,
     folder: &Path,
-) -> Result<RenderedFile, NotStarted> {
+) -> Result<RenderedFile, StartError> {
     config.program = host.shim.first().map(|path| path.to_string_lossy().into_owned()).unwrap_or_default();
     config.version = host.program.as_ref().map(|program| program.version.clone()).unwrap_or_default();
     Ok(RenderedFile {
         path: folder.join(ProxyConfig::FILE),
-        content: Zeroizing::new(serde_json::to_vec(&config).map_err(NotStarted::for_good)?),
+        content: Zeroizing::new(serde_json::to_vec(&config).map_err(StartError::permanent)?),
         mode: FileMode::SECRET.bits(),
         is_roots: false,
         is_mounted: false,

@@ -1,5 +1,5 @@
 use icefield_plan::{Generation, GenerationNumber, NodePlan};
-use icefield_runtime::data::Home;
+use icefield_runtime::data::DataDir;
 use icefield_runtime::time::Moment;
 use icefield_spec::{Name, StorePath};
 
@@ -24,7 +24,7 @@ pub(crate) struct GenerationChoice {
 
 impl GenerationChoice {
     /// Reads what an earlier agent has left in its data folder.
-    pub(crate) fn open(home: &Home, node: Name, timings: Timings) -> Self {
+    pub(crate) fn open(home: &DataDir, node: Name, timings: Timings) -> Self {
         let (store, problem) = GenerationStore::open(home.generation(), node);
         if let Some(problem) = &problem {
             tracing::warn!("{problem}; a server is asked for the generation");

@@ -4,15 +4,15 @@ use icefield_spec::Name;
 /// The refusal of a generation that a server offered.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("generation {number} is refused: {reason}")]
-pub(crate) struct GenerationRefusal {
+pub(crate) struct GenerationRejection {
     pub(super) number: GenerationNumber,
     #[source]
-    pub(super) reason: RefusalReason,
+    pub(super) reason: RejectionReason,
 }
 
 /// The reason for which a generation must not be applied.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum RefusalReason {
+pub(crate) enum RejectionReason {
     #[error("its schema is {0}, and this agent knows {PLAN_SCHEMA}")]
     UnknownSchema(u32),
     #[error("it is for the node {offered}, and this is {own}")]

@@ -3,11 +3,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use icefield_plan::{Generation, GenerationNumber, PLAN_SCHEMA};
-use icefield_runtime::data::Home;
+use icefield_runtime::data::DataDir;
 use icefield_runtime::data::record::{self, Durability, RecordError};
 use icefield_spec::Name;
 
-use super::refusal::{GenerationRefusal, RefusalReason};
+use super::refusal::{GenerationRejection, RejectionReason};
 
 /// The newest generation that the node has accepted, kept on disk.
 #[derive(Debug)]
@@ -25,7 +25,7 @@ pub(super) struct GenerationStore {
 /// # Errors
 /// The newest generation cannot be read or written.
 pub fn accept_any_generation(data: &Path) -> io::Result<()> {
-    let path = Home::new(data).generation();
+    let path = DataDir::new(data).generation();
     // A damaged file counts as no generation anyway.
     let Ok(Some(newest)) = record::read::<Generation>(&path) else { return Ok(()) };
     record::write(&path, &Generation { number: GenerationNumber::NONE, ..newest }, Durability::PowerLoss)
@@ -40,7 +40,7 @@ pub(super) enum Offer {
     /// The node already has it.
     Known,
     /// The generation must not be applied.
-    Refused(GenerationRefusal),
+    Refused(GenerationRejection),
 }
 
 impl GenerationStore {
@@ -90,7 +90,7 @@ impl GenerationStore {
         match self.is_newer(&offered) {
             Ok(true) => {}
             Ok(false) => return Ok(Offer::Known),
-            Err(reason) => return Ok(Offer::Refused(GenerationRefusal { number: offered.number, reason })),
+            Err(reason) => return Ok(Offer::Refused(GenerationRejection { number: offered.number, reason })),
         }
         record::write(&self.path, &offered, Durability::PowerLoss)?;
         self.newest = Some(offered);
@@ -102,31 +102,31 @@ impl GenerationStore {
     ///
     /// # Errors
     /// The generation must not be applied.
-    fn is_newer(&self, offered: &Generation) -> Result<bool, RefusalReason> {
+    fn is_newer(&self, offered: &Generation) -> Result<bool, RejectionReason> {
         let plan = &offered.plan;
         if plan.schema != PLAN_SCHEMA {
-            return Err(RefusalReason::UnknownSchema(plan.schema));
+            return Err(RejectionReason::UnknownSchema(plan.schema));
         }
         if plan.node != self.node {
-            return Err(RefusalReason::OtherNode { offered: plan.node.clone(), own: self.node.clone() });
+            return Err(RejectionReason::OtherNode { offered: plan.node.clone(), own: self.node.clone() });
         }
         if offered.hash != plan.hash() {
-            return Err(RefusalReason::WrongHash);
+            return Err(RejectionReason::WrongHash);
         }
         if let Some(id) = plan.replicas.keys().find(|id| plan.unit(id).is_none()) {
-            return Err(RefusalReason::NoUnit(id.clone()));
+            return Err(RejectionReason::NoUnit(id.clone()));
         }
         let Some(own) = &self.newest else { return Ok(true) };
         if plan.cluster != own.plan.cluster {
             let offered = plan.cluster.clone();
             let own = own.plan.cluster.clone();
-            return Err(RefusalReason::OtherCluster { offered, own });
+            return Err(RejectionReason::OtherCluster { offered, own });
         }
         match offered.number.cmp(&own.number) {
             Ordering::Greater => Ok(true),
             Ordering::Equal if offered.hash == own.hash => Ok(false),
-            Ordering::Equal => Err(RefusalReason::SameNumber),
-            Ordering::Less => Err(RefusalReason::Outdated(own.number)),
+            Ordering::Equal => Err(RejectionReason::SameNumber),
+            Ordering::Less => Err(RejectionReason::Outdated(own.number)),
         }
     }
 }
@@ -172,7 +172,7 @@ mod tests {
     fn a_node_that_joins_again_accepts_any_number() {
         let folder = tempfile::tempdir().unwrap();
         accept_any_generation(folder.path()).unwrap();
-        let path = Home::new(folder.path()).generation();
+        let path = DataDir::new(folder.path()).generation();
         let (mut store, _) = GenerationStore::open(path.clone(), name("n1"));
         assert_eq!(store.offer(generation(1_000, "a")).unwrap(), Offer::Accepted);
         assert!(refused(store.offer(generation(3, "b")).unwrap()).contains("already taken up generation 1000"));

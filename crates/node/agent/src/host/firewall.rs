@@ -152,7 +152,7 @@ impl FirewallState {
 }
 
 /// The task that keeps the table up to date.
-pub(crate) struct FirewallKeeper {
+pub(crate) struct FirewallReconciler {
     pub(crate) servers: Servers,
     pub(crate) node: Name,
     pub(crate) drivers: Arc<Drivers>,
@@ -162,7 +162,7 @@ pub(crate) struct FirewallKeeper {
     pub(crate) ports: watch::Receiver<Option<NodePorts>>,
 }
 
-impl FirewallKeeper {
+impl FirewallReconciler {
     /// Runs until the agent's loop ends, and reports each change of the table's state to it.
     pub(crate) async fn run(self, events: mpsc::UnboundedSender<AgentEvent>) {
         let saved = record::read(&self.peers_file).ok().flatten().unwrap_or_default();

@@ -6,7 +6,7 @@ mod resolv_conf;
 mod sshd;
 
 pub use firewall::{FIREWALL_TABLE, is_public};
-pub(crate) use firewall::{FirewallKeeper, FirewallState, NodePorts};
+pub(crate) use firewall::{FirewallReconciler, FirewallState, NodePorts};
 pub(crate) use metadata::guard_metadata;
 pub(crate) use resolv_conf::keep_registered;
 

@@ -1,27 +1,27 @@
 use std::time::{Duration, Instant};
 
-use icefield_api::{Line, LogSinkTrouble};
+use icefield_api::{Line, LogSinkFailure};
 use icefield_spec::{Bytes, ServiceName};
 
-use super::destination::Refusals;
+use super::destination::Rejections;
 
 /// The recent trouble with a log sink, and what the servers know of it.
 #[derive(Debug)]
-pub(super) struct RecentTrouble {
-    current: LogSinkTrouble,
+pub(super) struct RecentFailures {
+    current: LogSinkFailure,
     /// The time of the last refused or lost output.
     last: Option<Instant>,
-    reported: Option<(LogSinkTrouble, Instant)>,
+    reported: Option<(LogSinkFailure, Instant)>,
 }
 
-impl RecentTrouble {
+impl RecentFailures {
     /// The time after which refused and lost output is forgotten.
     const KEPT: Duration = Duration::from_secs(3600);
     /// The minimum time between two reports of which only the numbers differ.
     const APART: Duration = Duration::from_secs(30);
 
     pub(super) const fn new(sink: ServiceName) -> Self {
-        Self { current: LogSinkTrouble::none(sink), last: None, reported: None }
+        Self { current: LogSinkFailure::none(sink), last: None, reported: None }
     }
 
     /// Sets the reason why the sink gets nothing, if so.
@@ -29,7 +29,7 @@ impl RecentTrouble {
         self.current.failure = reason.map(Line::from);
     }
 
-    pub(super) fn add_refusals(&mut self, refusals: Refusals, now: Instant) {
+    pub(super) fn add_refusals(&mut self, refusals: Rejections, now: Instant) {
         if refusals.lines > 0 {
             self.last = Some(now);
             self.current.refused += refusals.lines;
@@ -46,18 +46,18 @@ impl RecentTrouble {
     }
 
     /// Returns the trouble if it is news for the servers.
-    pub(super) fn news(&mut self, now: Instant) -> Option<LogSinkTrouble> {
+    pub(super) fn news(&mut self, now: Instant) -> Option<LogSinkFailure> {
         if self.last.is_some_and(|last| now - last > Self::KEPT) {
             let failure = self.current.failure.take();
-            self.current = LogSinkTrouble::none(self.current.sink.clone());
+            self.current = LogSinkFailure::none(self.current.sink.clone());
             self.last = None;
             self.current.failure = failure;
         }
         let is_new = match &self.reported {
-            None => self.current != LogSinkTrouble::none(self.current.sink.clone()),
+            None => self.current != LogSinkFailure::none(self.current.sink.clone()),
             Some((before, _)) if *before == self.current => false,
             Some((before, at)) => {
-                let kinds = |one: &LogSinkTrouble| (one.failure.is_some(), one.refused > 0, one.lost.get() > 0);
+                let kinds = |one: &LogSinkFailure| (one.failure.is_some(), one.refused > 0, one.lost.get() > 0);
                 kinds(before) != kinds(&self.current) || now - *at >= Self::APART
             }
         };
@@ -68,7 +68,7 @@ impl RecentTrouble {
     }
 
     /// Returns the trouble, whether it is news or not.
-    pub(super) fn current(&self) -> LogSinkTrouble {
+    pub(super) fn current(&self) -> LogSinkFailure {
         self.current.clone()
     }
 }
@@ -79,7 +79,7 @@ mod tests {
 
     #[test]
     fn only_news_is_reported_and_growing_numbers_now_and_then() {
-        let mut trouble = RecentTrouble::new("central".parse().unwrap());
+        let mut trouble = RecentFailures::new("central".parse().unwrap());
         let start = Instant::now();
         assert_eq!(trouble.news(start), None);
         trouble.set_failure(Some("connection refused".into()));
@@ -90,8 +90,8 @@ mod tests {
         assert_eq!(trouble.news(start).unwrap().lost.get(), 5);
         trouble.add_lost(5, start);
         assert_eq!(trouble.news(start), None);
-        assert_eq!(trouble.news(start + RecentTrouble::APART).unwrap().lost.get(), 10);
-        let later = start + RecentTrouble::KEPT * 2;
-        assert_eq!(trouble.news(later), Some(LogSinkTrouble::none("central".parse().unwrap())));
+        assert_eq!(trouble.news(start + RecentFailures::APART).unwrap().lost.get(), 10);
+        let later = start + RecentFailures::KEPT * 2;
+        assert_eq!(trouble.news(later), Some(LogSinkFailure::none("central".parse().unwrap())));
     }
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use icefield_fs::untrusted::nonblocking;
 use icefield_plan::ReplicaId;
-use icefield_runtime::data::Home;
+use icefield_runtime::data::DataDir;
 use icefield_runtime::log::{LineTimes, rotated};
 use icefield_spec::Timestamp;
 
@@ -26,7 +26,7 @@ pub(super) struct LogFile {
 }
 
 /// Opens the files of a replica's log, the oldest first. Logs of earlier runs that the node still keeps are part of it.
-pub(super) fn open_log(home: &Home, id: &ReplicaId) -> Vec<LogFile> {
+pub(super) fn open_log(home: &DataDir, id: &ReplicaId) -> Vec<LogFile> {
     // The log of a replica that ends moves to the others. So it is opened first: no file is missing from both places.
     let mut present = open_files(&home.replica(id).log());
     let ended = archived_logs::of_replica(home, id, Timestamp::EPOCH);

@@ -20,9 +20,9 @@ mod worker;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use icefield_api::LogSinkTrouble;
+use icefield_api::LogSinkFailure;
 use icefield_plan::NodePlan;
-use icefield_runtime::data::Home;
+use icefield_runtime::data::DataDir;
 use icefield_spec::{LogSink, ServiceName};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
@@ -31,14 +31,14 @@ pub(crate) use self::destination::NodeContext;
 use self::progress::Progress;
 use self::reader::Reader;
 pub(crate) use self::worker::SinkReport;
-use self::worker::{Order, Worker};
+use self::worker::{WorkerConfig, Worker};
 use crate::agent_loop::AgentEvent;
 use crate::replica::Teams;
 use crate::secrets::SecretStore;
 
 /// The tasks that send output to log sinks.
 pub(crate) struct LogSinks {
-    home: Home,
+    home: DataDir,
     context: Arc<NodeContext>,
     events: mpsc::UnboundedSender<AgentEvent>,
     sinks: BTreeMap<ServiceName, RunningSink>,
@@ -47,8 +47,8 @@ pub(crate) struct LogSinks {
 }
 
 struct RunningSink {
-    order: watch::Sender<Order>,
-    trouble: LogSinkTrouble,
+    order: watch::Sender<WorkerConfig>,
+    trouble: LogSinkFailure,
     task: JoinHandle<()>,
 }
 
@@ -60,7 +60,7 @@ impl Drop for RunningSink {
 
 impl LogSinks {
     /// Creates this without any task. They report to `events`.
-    pub(crate) fn new(home: Home, context: NodeContext, events: mpsc::UnboundedSender<AgentEvent>) -> Self {
+    pub(crate) fn new(home: DataDir, context: NodeContext, events: mpsc::UnboundedSender<AgentEvent>) -> Self {
         Self { home, context: Arc::new(context), events, sinks: BTreeMap::new(), has_plan: false }
     }
 
@@ -77,7 +77,7 @@ impl LogSinks {
         }
         for (name, sink) in &plan.log_sinks {
             let secrets = secrets.values_for_sink(sink).map_err(|error| error.to_string());
-            let order = Order { sink: sink.clone(), secrets, is_last: false };
+            let order = WorkerConfig { sink: sink.clone(), secrets, is_last: false };
             match self.sinks.get(name) {
                 Some(running) => set(&running.order, order),
                 None => {
@@ -102,7 +102,7 @@ impl LogSinks {
                 return false;
             }
             let is_last = !is_used(&order.sink);
-            set(&running.order, Order { is_last, ..order });
+            set(&running.order, WorkerConfig { is_last, ..order });
             true
         });
     }
@@ -112,7 +112,7 @@ impl LogSinks {
     fn resume_others(&mut self, plan: &NodePlan) {
         for (name, sink) in progress::others(&self.home, plan) {
             if sink.secret_names().is_empty() {
-                let order = Order { sink, secrets: Ok(BTreeMap::new()), is_last: false };
+                let order = WorkerConfig { sink, secrets: Ok(BTreeMap::new()), is_last: false };
                 self.sinks.insert(name.clone(), self.start(&name, order));
             } else {
                 progress::delete(&self.home, &name);
@@ -120,7 +120,7 @@ impl LogSinks {
         }
     }
 
-    fn start(&self, name: &ServiceName, order: Order) -> RunningSink {
+    fn start(&self, name: &ServiceName, order: WorkerConfig) -> RunningSink {
         let progress = Progress::open(&self.home, name, &order.sink);
         let (order, orders) = watch::channel(order);
         let worker = Worker {
@@ -130,7 +130,7 @@ impl LogSinks {
             context: Arc::clone(&self.context),
             events: self.events.clone(),
         };
-        RunningSink { order, trouble: LogSinkTrouble::none(name.clone()), task: tokio::spawn(worker.run()) }
+        RunningSink { order, trouble: LogSinkFailure::none(name.clone()), task: tokio::spawn(worker.run()) }
     }
 
     /// Takes a report of a task, and ends the task if it has sent everything.
@@ -146,13 +146,13 @@ impl LogSinks {
     }
 
     /// Returns the sinks that do not get everything.
-    pub(crate) fn troubles(&self) -> Vec<LogSinkTrouble> {
+    pub(crate) fn troubles(&self) -> Vec<LogSinkFailure> {
         let troubles = self.sinks.values().map(|running| &running.trouble);
-        troubles.filter(|trouble| **trouble != LogSinkTrouble::none(trouble.sink.clone())).cloned().collect()
+        troubles.filter(|trouble| **trouble != LogSinkFailure::none(trouble.sink.clone())).cloned().collect()
     }
 }
 
-fn set(sender: &watch::Sender<Order>, order: Order) {
+fn set(sender: &watch::Sender<WorkerConfig>, order: WorkerConfig) {
     sender.send_if_modified(|old| {
         let is_changed = *old != order;
         *old = order;

@@ -4,9 +4,9 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 
 use icefield_plan::{NodePlan, ReplicaId};
-use icefield_runtime::data::Home;
+use icefield_runtime::data::DataDir;
 use icefield_runtime::data::record::{self, Durability};
-use icefield_runtime::time::since_1970;
+use icefield_runtime::time::unix_time;
 use icefield_spec::{LogSink, ServiceName, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -36,12 +36,12 @@ pub(super) struct Position {
 
 impl Progress {
     /// Reads the progress of a log sink. A new one begins now.
-    pub(super) fn open(home: &Home, name: &ServiceName, sink: &LogSink) -> Self {
+    pub(super) fn open(home: &DataDir, name: &ServiceName, sink: &LogSink) -> Self {
         let begin = |since| Self { since, sink: sink.clone(), replicas: BTreeMap::new() };
         match record::read(&path(home, name)) {
             Ok(Some(progress)) => progress,
             Ok(None) => {
-                let progress = begin(since_1970());
+                let progress = begin(unix_time());
                 progress.save(home, name);
                 progress
             }
@@ -52,7 +52,7 @@ impl Progress {
         }
     }
 
-    pub(super) fn save(&self, home: &Home, sink: &ServiceName) {
+    pub(super) fn save(&self, home: &DataDir, sink: &ServiceName) {
         let folder = DirBuilder::new().recursive(true).mode(0o700).create(home.log_sinks());
         let written = folder.map_err(|error| error.to_string()).and_then(|()| {
             record::write(&path(home, sink), self, Durability::ThisBoot).map_err(|error| error.to_string())
@@ -98,14 +98,14 @@ impl Position {
 }
 
 /// Deletes the progress of a log sink.
-pub(super) fn delete(home: &Home, sink: &ServiceName) {
+pub(super) fn delete(home: &DataDir, sink: &ServiceName) {
     if let Err(error) = record::delete(&path(home, sink)) {
         tracing::warn!(%sink, %error, "its progress stays on disk");
     }
 }
 
 /// Returns the log sinks that an earlier agent had and `plan` does not have.
-pub(super) fn others(home: &Home, plan: &NodePlan) -> Vec<(ServiceName, LogSink)> {
+pub(super) fn others(home: &DataDir, plan: &NodePlan) -> Vec<(ServiceName, LogSink)> {
     let mut others = Vec::new();
     for entry in fs::read_dir(home.log_sinks()).into_iter().flatten().flatten() {
         let name = entry.file_name();
@@ -119,6 +119,6 @@ pub(super) fn others(home: &Home, plan: &NodePlan) -> Vec<(ServiceName, LogSink)
     others
 }
 
-fn path(home: &Home, sink: &ServiceName) -> PathBuf {
+fn path(home: &DataDir, sink: &ServiceName) -> PathBuf {
     home.log_sinks().join(format!("{}.json", sink.file_name()))
 }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use icefield_plan::ReplicaId;
-use icefield_runtime::data::Home;
+use icefield_runtime::data::DataDir;
 use icefield_spec::{LogSink, ServiceName};
 
 use super::line::LogLine;
@@ -15,7 +15,7 @@ use crate::replica::archived_logs;
 /// Reads the output that a log sink has not accepted yet.
 #[derive(Debug, Clone)]
 pub(super) struct Reader {
-    home: Home,
+    home: DataDir,
     sink: ServiceName,
     progress: Progress,
     /// The progress on disk.
@@ -52,11 +52,11 @@ impl Batch {
 impl Reader {
     /// The size of the output that is read at once, and the most that a batch has of one replica. Others shall not wait for one that
     /// writes a lot.
-    const PIECE: usize = 64 << 10;
+    const CHUNK_SIZE: usize = 64 << 10;
     /// The time after which the beginning of a line is sent without its end.
     const UNFINISHED: Duration = Duration::from_secs(5);
 
-    pub(super) const fn new(home: Home, sink: ServiceName, progress: Progress) -> Self {
+    pub(super) const fn new(home: DataDir, sink: ServiceName, progress: Progress) -> Self {
         Self { home, sink, progress, saved: None, settled: BTreeMap::new(), last: None, lost: 0 }
     }
 
@@ -129,7 +129,7 @@ impl Reader {
         };
         self.progress.replicas.insert(id.clone(), Position::new(&files, at, offset));
         let before = batch.lines.len();
-        let mut left = Self::PIECE;
+        let mut left = Self::CHUNK_SIZE;
         while left > 0 && !batch.is_full() {
             let is_newest = at + 1 == files.len();
             let read = read_lines(&mut files[at], id, (offset, left), (is_newest, longest), batch);
@@ -186,7 +186,7 @@ fn read_lines(
     let end = match bytes.iter().rposition(|byte| *byte == b'\n') {
         Some(last) => last + 1,
         // The end of the line is still to come, or the line began in what is left of this batch and has to wait for the next one.
-        None if is_unfinished || (length == left && left < Reader::PIECE) => 0,
+        None if is_unfinished || (length == left && left < Reader::CHUNK_SIZE) => 0,
         None => length,
     };
     let mut read = 0;

@@ -3,20 +3,20 @@ use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use icefield_api::{LogSinkTrouble, SecretValue};
+use icefield_api::{LogSinkFailure, SecretValue};
 use icefield_spec::{LogSink, Name, ServiceName};
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::destination::{Destination, Failure, NodeContext, deliver};
-use super::failures::RecentTrouble;
+use super::failures::RecentFailures;
 use super::reader::{Batch, Reader};
 use crate::agent_loop::AgentEvent;
 
 /// The instructions for a [`Worker`].
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Order {
+pub(super) struct WorkerConfig {
     pub(super) sink: LogSink,
     /// The secrets that the sink uses, or the reason why they are not there.
     pub(super) secrets: Result<BTreeMap<Name, SecretValue>, String>,
@@ -26,7 +26,7 @@ pub(super) struct Order {
 
 /// The news from a [`Worker`].
 pub(crate) struct SinkReport {
-    pub(super) trouble: LogSinkTrouble,
+    pub(super) trouble: LogSinkFailure,
     /// True if everything was sent after an order that was the last.
     pub(super) has_ended: bool,
 }
@@ -34,7 +34,7 @@ pub(crate) struct SinkReport {
 /// Sends output to one log sink.
 pub(super) struct Worker {
     pub(super) name: ServiceName,
-    pub(super) orders: watch::Receiver<Order>,
+    pub(super) orders: watch::Receiver<WorkerConfig>,
     pub(super) reader: Reader,
     pub(super) context: Arc<NodeContext>,
     pub(super) events: mpsc::UnboundedSender<AgentEvent>,
@@ -50,7 +50,7 @@ impl Worker {
 
     /// Sends output until the agent drops the task.
     pub(super) async fn run(mut self) {
-        let mut trouble = RecentTrouble::new(self.name.clone());
+        let mut trouble = RecentFailures::new(self.name.clone());
         let mut failures = 0;
         let mut destination = None;
         loop {
@@ -99,9 +99,9 @@ impl Worker {
     /// Sends what is new. Returns the time until it should be called again.
     async fn send(
         &mut self,
-        order: &Order,
+        order: &WorkerConfig,
         target: &mut Destination,
-        trouble: &mut RecentTrouble,
+        trouble: &mut RecentFailures,
     ) -> Result<Duration, Failure> {
         let batch = self.read(&order.sink, target.longest_line()).await;
         trouble.add_lost(self.reader.take_lost(), Instant::now());
@@ -131,7 +131,7 @@ impl Worker {
         }
     }
 
-    fn report(&self, trouble: LogSinkTrouble, has_ended: bool) {
+    fn report(&self, trouble: LogSinkFailure, has_ended: bool) {
         // Sending fails only if the agent has ended.
         let _ = self.events.send(AgentEvent::LogSinkReported(SinkReport { trouble, has_ended }));
     }

@@ -10,9 +10,9 @@ use icefield_api::{DeniedCalls, Line, ServiceCertificateRequest};
 use icefield_client::Keyring;
 use icefield_pki::{Fingerprint, KeyPair, ServiceCredential};
 use icefield_plan::ReplicaId;
-use icefield_runtime::data::{Access, Home, private};
+use icefield_runtime::data::{Access, DataDir, private};
 use icefield_runtime::driver::Drivers;
-use icefield_runtime::time::since_1970;
+use icefield_runtime::time::unix_time;
 use icefield_spec::{Bytes, DeniedCall, Gateway, MeshConfig, MeshReport, Name, ProxyConfig, Revision, ServiceName};
 use rustix::fs::{Mode, OFlags};
 use tokio::sync::{mpsc, watch};
@@ -62,7 +62,7 @@ pub(crate) struct MeshState {
 }
 
 /// The task that makes the proxy and the firewall follow the [`MeshInput`].
-pub(crate) struct MeshKeeper {
+pub(crate) struct MeshCertManager {
     pub(crate) servers: Servers,
     pub(crate) node: Name,
     pub(crate) keyring: Option<Keyring>,
@@ -73,8 +73,8 @@ pub(crate) struct MeshKeeper {
 
 /// The things that the keeper has done so far.
 #[derive(Default)]
-struct KeeperProgress {
-    /// The certificate and key of each service, with the [`MeshKeeper::trust`] that the node had when it was issued.
+struct MeshProgress {
+    /// The certificate and key of each service, with the [`MeshCertManager::trust`] that the node had when it was issued.
     credentials: BTreeMap<ServiceName, (String, Option<Revision>)>,
     authorities: String,
     /// The input that the firewall has, and since when.
@@ -85,9 +85,9 @@ struct KeeperProgress {
     state: MeshState,
 }
 
-impl MeshKeeper {
+impl MeshCertManager {
     pub(crate) async fn run(mut self, events: mpsc::UnboundedSender<AgentEvent>) {
-        let mut progress = KeeperProgress::resumed(&self.drivers.host.home, self.trust());
+        let mut progress = MeshProgress::resumed(&self.drivers.host.home, self.trust());
         let mut changed = Instant::now();
         loop {
             let input = self.input.borrow_and_update().clone();
@@ -133,7 +133,7 @@ impl MeshKeeper {
     }
 
     /// Updates the proxy's file and the firewall. Returns the hash that the proxy will report.
-    async fn configure(&self, input: &MeshInput, progress: &mut KeeperProgress) -> Result<Revision, String> {
+    async fn configure(&self, input: &MeshInput, progress: &mut MeshProgress) -> Result<Revision, String> {
         let (_, user) = input.proxy.as_ref().ok_or("the proxy of the mesh has no replica on this node")?;
         progress.credentials.retain(|service, _| input.config.local.contains_key(service));
         let mut mesh = MeshConfig { authorities: progress.authorities.clone(), ..input.config.clone() };
@@ -174,14 +174,14 @@ impl MeshKeeper {
     }
 
     /// Gets the certificates that are missing or due. Returns true if there are new ones.
-    async fn renew(&self, input: &MeshInput, progress: &mut KeeperProgress) -> bool {
+    async fn renew(&self, input: &MeshInput, progress: &mut MeshProgress) -> bool {
         if progress.refused.as_ref().is_some_and(|(_, next)| Instant::now() < *next) {
             return false;
         }
         let trust = self.trust();
         let mut has_news = false;
         let is_fresh = |(pem, issued_with): &(String, _)| {
-            *issued_with == trust && ServiceCredential::from_pem(pem).is_ok_and(|own| own.renew_at() > since_1970())
+            *issued_with == trust && ServiceCredential::from_pem(pem).is_ok_and(|own| own.renew_at() > unix_time())
         };
         progress.refused = None;
         // A service that has left the plan keeps its certificate while its last replica ends, and gets no other one.
@@ -220,7 +220,7 @@ impl MeshKeeper {
     }
 
     /// Tells the servers of the calls that they have not heard of.
-    async fn report(&self, denied: Vec<DeniedCall>, progress: &mut KeeperProgress) {
+    async fn report(&self, denied: Vec<DeniedCall>, progress: &mut MeshProgress) {
         progress.reported.retain(|call| denied.contains(call));
         let new = denied.into_iter().filter(|call| !progress.reported.contains(call));
         let request = DeniedCalls { calls: new.take(DeniedCalls::MOST).collect() };
@@ -233,9 +233,9 @@ impl MeshKeeper {
     }
 }
 
-impl KeeperProgress {
+impl MeshProgress {
     /// Takes over the certificates of an earlier agent, so that its successor needs no server.
-    fn resumed(home: &Home, trust: Option<Revision>) -> Self {
+    fn resumed(home: &DataDir, trust: Option<Revision>) -> Self {
         let text = fs::read(home.mesh().join(ProxyConfig::FILE)).ok().map(zeroize::Zeroizing::new);
         let Some(mesh) = text.and_then(|text| serde_json::from_slice::<ProxyConfig>(&text).ok()?.mesh) else {
             return Self::default();

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use icefield_api::Hardware;
-use icefield_runtime::time::since_1970;
+use icefield_runtime::time::unix_time;
 
 /// Reads the counters below `sys`, where sysfs is mounted. Those that the kernel does not have count as 0.
 ///
@@ -13,7 +13,7 @@ pub(super) fn read(sys: &Path) -> Hardware {
     Hardware {
         memory_errors: sum(&sys.join("devices/system/edac/mc"), &["ce_count", "ue_count"]),
         disk_errors: sum(&sys.join("fs/ext4"), &["errors_count"]),
-        clock: since_1970(),
+        clock: unix_time(),
     }
 }
 

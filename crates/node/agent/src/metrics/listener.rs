@@ -9,7 +9,7 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::routing::get;
 use hyper_util::service::TowerToHyperService;
-use icefield_listen::{Answers, Host, Limits, NewClient, Security};
+use icefield_listen::{HttpService, Host, Limits, NewClient, Security};
 use icefield_openmetrics::exposition::{OPENMETRICS, expose_node, write};
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
@@ -64,7 +64,7 @@ struct MetricsHost(Router);
 impl Host for MetricsHost {
     type Body = Body;
 
-    fn accept(&self, _: NewClient) -> Option<impl Answers<Body> + use<>> {
+    fn accept(&self, _: NewClient) -> Option<impl HttpService<Body> + use<>> {
         Some(TowerToHyperService::new(self.0.clone()))
     }
 }

@@ -19,7 +19,7 @@ use axum::routing::get;
 use icefield_api::ErrorCode;
 use icefield_dns::QueryCounts;
 use icefield_plan::ReplicaId;
-use icefield_runtime::data::Home;
+use icefield_runtime::data::DataDir;
 use icefield_spec::{MetricsEndpoint, Name, ReplicaIndex, ServiceName};
 use parking_lot::{Mutex, MutexGuard};
 
@@ -34,7 +34,7 @@ use crate::usage::{KnownRuns, running};
 #[derive(Debug)]
 pub(crate) struct Meter {
     node: Name,
-    home: Home,
+    home: DataDir,
     facts: Mutex<Facts>,
     dns_queries: Arc<QueryCounts>,
     volumes: Arc<VolumeUse>,
@@ -42,7 +42,7 @@ pub(crate) struct Meter {
 }
 
 impl Meter {
-    pub(crate) fn new(node: Name, home: Home, dns_queries: Arc<QueryCounts>) -> Self {
+    pub(crate) fn new(node: Name, home: DataDir, dns_queries: Arc<QueryCounts>) -> Self {
         Self { node, home, facts: Mutex::default(), dns_queries, volumes: Arc::default(), runs: KnownRuns::default() }
     }
 

@@ -8,7 +8,7 @@ use icefield_api::RoundTrips;
 /// The number of round trips, and the pause between them.
 const TRIPS: usize = 5;
 const PAUSE: Duration = Duration::from_millis(10);
-const PATIENCE: Duration = Duration::from_millis(500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Times some TCP handshakes with the agent at `peer`. Its kernel answers them, so a busy agent does not count, and no further port
 /// has to be open. It blocks.
@@ -17,7 +17,7 @@ pub(super) fn measure(peer: &str) -> Option<RoundTrips> {
     let trip = |_| {
         std::thread::sleep(PAUSE);
         let start = Instant::now();
-        let connection = TcpStream::connect_timeout(&address, PATIENCE).ok()?;
+        let connection = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).ok()?;
         let took = start.elapsed().as_secs_f32();
         // A reset leaves no socket waiting on either side.
         rustix::net::sockopt::set_socket_linger(&connection, Some(Duration::ZERO)).ok()?;

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use icefield_api::operations::SendSample;
-use icefield_api::{NodeSample, SampleOrder, ServiceSample};
+use icefield_api::{NodeSample, SampleResponse, ServiceSample};
 use icefield_openmetrics::summary::{Totals, add_sample};
 use icefield_plan::ReplicaId;
-use icefield_runtime::launch::RunOrder;
-use icefield_runtime::time::since_1970;
+use icefield_runtime::launch::LaunchSpec;
+use icefield_runtime::time::unix_time;
 use icefield_spec::{Flow, GatewayReport, Mesh, MetricsEndpoint};
 use rustix::fs::statvfs;
 use tokio::task::JoinSet;
@@ -61,14 +61,14 @@ struct Scraped {
 
 /// Sends samples for as long as the future is awaited.
 pub(crate) async fn send_samples(meter: Arc<Meter>, servers: Servers) {
-    let began = since_1970().millis();
-    let mut order = SampleOrder::default();
+    let began = unix_time().millis();
+    let mut order = SampleResponse::default();
     let mut sample = NodeSample::default();
     let mut pause = FIRST;
     let mut baselines = BTreeMap::new();
     let mut scrapes = JoinSet::new();
     servers.connected().await;
-    pause += icefield_client::Pace::sample_delay(servers.every());
+    pause += icefield_client::HeartbeatBackoff::sample_delay(servers.every());
     loop {
         tokio::time::sleep(pause).await;
         let own = Arc::clone(&meter);
@@ -136,7 +136,7 @@ async fn scrape_all(
     scrapes: &mut JoinSet<Scraped>,
     baselines: &mut BTreeMap<ReplicaId, Baseline>,
     running: &BTreeMap<ReplicaId, Measured>,
-    order: &SampleOrder,
+    order: &SampleResponse,
 ) -> BTreeMap<ReplicaId, ServiceSample> {
     let mut samples: BTreeMap<ReplicaId, ServiceSample> = BTreeMap::new();
     let mut take = |baselines: &mut BTreeMap<ReplicaId, Baseline>, Scraped { id, run, scraper, result }| {
@@ -178,7 +178,7 @@ fn follow_runs(baselines: &mut BTreeMap<ReplicaId, Baseline>, running: &BTreeMap
     for (id, now) in running {
         baselines.entry(id.clone()).or_insert_with(|| {
             // A run is numbered by the time of its start. An earlier agent has reported the requests of one that it started.
-            let age = Duration::from_millis(since_1970().millis().saturating_sub(now.order.run));
+            let age = Duration::from_millis(unix_time().millis().saturating_sub(now.order.run));
             let start = if now.order.run >= began && age < REST { Instant::now().checked_sub(age) } else { None };
             let cpu_time = start.map(|start| (0, start));
             let totals = start.map(|start| (Totals::default(), start));
@@ -217,7 +217,7 @@ impl Baseline {
 
 impl Scraper {
     /// Returns the replica's own metrics since the last time.
-    async fn scrape(&mut self, replica: &RunOrder, endpoint: &MetricsEndpoint) -> Result<ServiceSample, ScrapeError> {
+    async fn scrape(&mut self, replica: &LaunchSpec, endpoint: &MetricsEndpoint) -> Result<ServiceSample, ScrapeError> {
         let start = Instant::now();
         let mut totals = Totals::default();
         let histograms = endpoint.request_metrics();

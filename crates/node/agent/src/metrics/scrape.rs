@@ -9,7 +9,7 @@ use hyper::header::{ACCEPT, CONNECTION, HOST, USER_AGENT};
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use icefield_openmetrics::text::{Reading, TextError, TextReader};
-use icefield_runtime::launch::RunOrder;
+use icefield_runtime::launch::LaunchSpec;
 use icefield_spec::MetricsEndpoint;
 use tokio::io::AsyncReadExt as _;
 use tokio::task::JoinSet;
@@ -17,9 +17,9 @@ use tokio::task::JoinSet;
 use crate::probe::Target;
 
 /// The time for a whole scrape.
-const PATIENCE: Duration = Duration::from_secs(3);
+const SCRAPE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The most bytes that are read at once, and so parsed without a pause for the agent's other work.
-const PIECE: usize = 16 << 10;
+const CHUNK_SIZE: usize = 16 << 10;
 
 /// The reason why a replica's metrics were not read.
 #[derive(Debug, thiserror::Error)]
@@ -28,7 +28,7 @@ pub(super) enum ScrapeError {
     NoAnswer(String),
     #[error("the request for its metrics has the status {0}")]
     Status(StatusCode),
-    #[error("its metrics are not complete after {} s", PATIENCE.as_secs())]
+    #[error("its metrics are not complete after {} s", SCRAPE_TIMEOUT.as_secs())]
     Slow,
     #[error("its metrics have more than {} MiB", TextReader::BYTES_OF_REPLICA >> 20)]
     Large,
@@ -38,7 +38,7 @@ pub(super) enum ScrapeError {
 
 /// Scrapes a replica. `on_piece` gets the text, and `visit` each value in it.
 pub(super) async fn scrape(
-    replica: &RunOrder,
+    replica: &LaunchSpec,
     endpoint: &MetricsEndpoint,
     mut on_piece: impl FnMut(&[u8]),
     mut visit: impl FnMut(&Reading<'_>),
@@ -52,7 +52,7 @@ pub(super) async fn scrape(
         // The library reads provisional answers for as long as they come.
         let limited = tokio::io::join(reader.take(2 * TextReader::BYTES_OF_REPLICA as u64), writer);
         let (mut sender, connection) =
-            Builder::new().max_buf_size(PIECE).handshake(TokioIo::new(limited)).await.map_err(failed)?;
+            Builder::new().max_buf_size(CHUNK_SIZE).handshake(TokioIo::new(limited)).await.map_err(failed)?;
         // A set aborts its tasks when it is dropped.
         let mut running = JoinSet::new();
         running.spawn(connection);
@@ -76,5 +76,5 @@ pub(super) async fn scrape(
         }
         Ok(text.finish(&mut visit)?)
     };
-    tokio::time::timeout(PATIENCE, scraping).await.unwrap_or(Err(ScrapeError::Slow))
+    tokio::time::timeout(SCRAPE_TIMEOUT, scraping).await.unwrap_or(Err(ScrapeError::Slow))
 }

@@ -3,7 +3,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use icefield_runtime::driver::find_program;
-use icefield_runtime::launch::{HELD_BACK, ProgramOrder};
+use icefield_runtime::launch::{DEFERRED_ENV_PREFIX, ProgramSpec};
 use icefield_spec::expand_all;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::AsyncReadExt as _;
@@ -21,7 +21,7 @@ const CLEANUP: Duration = Duration::from_secs(5);
 /// and everything it has started. `enter` runs a program in the replica's sandbox, if it has one.
 pub(super) async fn run(
     command: &[String],
-    program: &ProgramOrder,
+    program: &ProgramSpec,
     (shim, enter): (&[OsString], Option<&[OsString]>),
     timeout: Duration,
 ) -> Result<(), CheckFailure> {
@@ -38,7 +38,7 @@ pub(super) async fn run(
         shim.iter().cloned().chain([limit]).chain(found).chain(rest.iter().map(Into::into)).collect();
     // A sandbox has its variables already. Outside of it, they would reach programs with the agent's privileges.
     let variables = if enter.is_none() { program.environment.iter() } else { Default::default() };
-    let variables = variables.map(|(name, value)| (format!("{HELD_BACK}{name}"), value));
+    let variables = variables.map(|(name, value)| (format!("{DEFERRED_ENV_PREFIX}{name}"), value));
     let not_run = |source| CheckFailure::NotRun { program: name.clone(), source };
     let begun = Instant::now();
     // It is not killed with this task: if the agent ends, the shim still has to kill what the command has started.

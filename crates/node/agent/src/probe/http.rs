@@ -23,7 +23,7 @@ struct HttpRequest<'a> {
 }
 
 /// The parts of an answer that a check looks at.
-struct Answer {
+struct ProbeResponse {
     status: u16,
     location: Option<String>,
     /// The first 64 KiB of the body.
@@ -58,7 +58,7 @@ pub(super) async fn ask(
     }
 }
 
-async fn request(target: &Target, asked: &HttpRequest<'_>, authorities: &Path) -> Result<Answer, CheckFailure> {
+async fn request(target: &Target, asked: &HttpRequest<'_>, authorities: &Path) -> Result<ProbeResponse, CheckFailure> {
     let stream = target.connect().await?;
     if let Some(tls) = asked.check.tls {
         let stream = tls::secure(stream, tls, asked.host, authorities, "http/1.1").await?;
@@ -78,7 +78,7 @@ async fn request(target: &Target, asked: &HttpRequest<'_>, authorities: &Path) -
 pub(super) const LONGEST_ANSWER: u64 = 256 << 10;
 
 /// Sends the request and reads the answer. Returns the connection, too.
-async fn exchange<S>(stream: S, asked: &HttpRequest<'_>) -> Result<(Answer, S), CheckFailure>
+async fn exchange<S>(stream: S, asked: &HttpRequest<'_>) -> Result<(ProbeResponse, S), CheckFailure>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -101,14 +101,14 @@ where
     Ok((answer.map_err(failed)?, reader.into_inner().unsplit(writer)))
 }
 
-async fn answer(mut sender: SendRequest<Empty<Bytes>>, request: Request<Empty<Bytes>>) -> Result<Answer, hyper::Error> {
+async fn answer(mut sender: SendRequest<Empty<Bytes>>, request: Request<Empty<Bytes>>) -> Result<ProbeResponse, hyper::Error> {
     let response = sender.send_request(request).await?;
     let status = response.status().as_u16();
     let location = response.headers().get(LOCATION).and_then(|value| value.to_str().ok()).map(str::to_owned);
     // The body is read because a server may log an error if the connection closes in the middle of its answer. Whether
     // it ends as announced does not matter.
     let body = body::read(response.into_body()).await.map_or(Vec::new(), |(bytes, _)| bytes);
-    Ok(Answer { status, location, body })
+    Ok(ProbeResponse { status, location, body })
 }
 
 impl HttpRequest<'_> {
@@ -153,8 +153,8 @@ impl HttpRequest<'_> {
         is_same.then(|| target.path_and_query().map_or_else(|| "/".to_owned(), ToString::to_string))
     }
 
-    fn judge(&self, answer: &Answer) -> Result<(), CheckFailure> {
-        let Answer { status, body, .. } = answer;
+    fn judge(&self, answer: &ProbeResponse) -> Result<(), CheckFailure> {
+        let ProbeResponse { status, body, .. } = answer;
         if !self.check.accepts(*status) {
             return Err(CheckFailure::Status { request: self.words(), status: *status });
         }

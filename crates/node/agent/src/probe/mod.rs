@@ -12,7 +12,7 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::sync::Arc;
 
-use icefield_runtime::launch::RunOrder;
+use icefield_runtime::launch::LaunchSpec;
 use icefield_spec::{Health, Probe};
 use tokio::time::timeout;
 
@@ -24,7 +24,7 @@ use crate::core::CheckResult;
 /// The replica that is checked.
 #[derive(Debug)]
 pub(crate) struct CheckedReplica {
-    pub(crate) order: Arc<RunOrder>,
+    pub(crate) order: Arc<LaunchSpec>,
     /// Its secret variables, which are not in its order.
     pub(crate) secrets: Vec<(String, String)>,
     /// The command through which a check runs as a part of the replica. The time limit in milliseconds and the check's own command
@@ -38,7 +38,7 @@ pub(crate) struct CheckedReplica {
 
 impl CheckedReplica {
     /// Creates one without the parts that only a command needs.
-    pub(crate) const fn new(order: Arc<RunOrder>, authorities: Arc<Path>) -> Self {
+    pub(crate) const fn new(order: Arc<LaunchSpec>, authorities: Arc<Path>) -> Self {
         Self { order, secrets: Vec::new(), shim: Vec::new(), enter: None, authorities }
     }
 }

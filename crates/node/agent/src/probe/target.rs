@@ -2,7 +2,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use icefield_runtime::launch::RunOrder;
+use icefield_runtime::launch::LaunchSpec;
 use icefield_spec::Name;
 use tokio::net::{TcpStream, lookup_host};
 
@@ -19,7 +19,7 @@ impl Target {
     /// Looks up a port of a replica: at its node's address, or on this machine if that is an unknown host name.
     ///
     /// The agent's connections pass the firewall of the mesh, so this accepts only the replica's own TCP ports.
-    pub(crate) async fn new(replica: &RunOrder, port: &Name) -> Result<Self, CheckFailure> {
+    pub(crate) async fn new(replica: &LaunchSpec, port: &Name) -> Result<Self, CheckFailure> {
         let found = replica.tcp_ports().find(|(name, _)| *name == port);
         let (_, number) = found.ok_or_else(|| CheckFailure::NoPort(port.clone()))?;
         Ok(Self::at(&replica.incarnation.address, number).await)

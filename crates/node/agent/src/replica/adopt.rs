@@ -1,13 +1,13 @@
 use std::time::Duration;
 
 use icefield_api::Exit;
-use icefield_cgroup::Leftovers;
+use icefield_cgroup::OrphanProcesses;
 use icefield_plan::ReplicaId;
-use icefield_runtime::data::{ReplicaHome, record};
+use icefield_runtime::data::{ReplicaDir, record};
 use icefield_runtime::driver::sandbox::RunProgress;
-use icefield_runtime::launch::{ProcessRecord, RunOrder};
+use icefield_runtime::launch::{ProcessRecord, LaunchSpec};
 use icefield_runtime::process::{Process, lock_holder};
-use icefield_runtime::time::since_1970;
+use icefield_runtime::time::unix_time;
 use icefield_spec::Millis;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -20,7 +20,7 @@ use crate::systemd;
 pub(crate) struct Adopted {
     pub(crate) found: InitialState,
     /// Its last run, if there is a usable record.
-    pub(crate) order: Option<RunOrder>,
+    pub(crate) order: Option<LaunchSpec>,
     /// Its process, if that still runs.
     pub(crate) running: Option<(Process, RunWatch)>,
 }
@@ -35,8 +35,8 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 ///
 /// The supervisor's lock tells if it runs, because the kernel knows who holds that. Missing or damaged records never make a replica
 /// run twice: its supervisor is killed first, and the program with it.
-pub(crate) async fn adopt(id: &ReplicaId, home: &ReplicaHome) -> Adopted {
-    let order = read::<RunOrder>(id, &home.run());
+pub(crate) async fn adopt(id: &ReplicaId, home: &ReplicaDir) -> Adopted {
+    let order = read::<LaunchSpec>(id, &home.run());
     if let Some(order) = &order
         && let Some(units) = &order.units
     {
@@ -60,7 +60,7 @@ pub(crate) async fn adopt(id: &ReplicaId, home: &ReplicaHome) -> Adopted {
     ended(id, home, order).await
 }
 
-fn running(id: &ReplicaId, home: &ReplicaHome, order: &RunOrder, record: ProcessRecord, shim: u32) -> Option<Adopted> {
+fn running(id: &ReplicaId, home: &ReplicaDir, order: &LaunchSpec, record: ProcessRecord, shim: u32) -> Option<Adopted> {
     if record.run != order.run || !record.process.is_alive() {
         return None;
     }
@@ -78,7 +78,7 @@ fn running(id: &ReplicaId, home: &ReplicaHome, order: &RunOrder, record: Process
     }
     // A job counts as begun from the start of its supervisor.
     if order.sandbox.is_some() && !order.once && !RunProgress::is_ready(home) {
-        let RunOrder { incarnation, stop_grace: grace, drain, restarts, failures, .. } = order.clone();
+        let LaunchSpec { incarnation, stop_grace: grace, drain, restarts, failures, .. } = order.clone();
         let found = InitialState::Starting { incarnation, grace, drain, restarts, failures };
         return Some(Adopted { found, order: Some(order.clone()), running: Some((record.process, watch)) });
     }
@@ -89,18 +89,18 @@ fn running(id: &ReplicaId, home: &ReplicaHome, order: &RunOrder, record: Process
         restarts: order.restarts,
         failures: order.failures,
         pid: record.process.pid(),
-        ran_for: (since_1970() - record.started_at).duration(),
+        ran_for: (unix_time() - record.started_at).duration(),
         was_healthy: read::<u64>(id, &home.healthy()) == Some(order.run),
         once: order.once,
     };
     Some(Adopted { found, order: Some(order.clone()), running: Some((record.process, watch)) })
 }
 
-async fn ended(id: &ReplicaId, home: &ReplicaHome, order: Option<RunOrder>) -> Adopted {
+async fn ended(id: &ReplicaId, home: &ReplicaDir, order: Option<LaunchSpec>) -> Adopted {
     let record = read::<ProcessRecord>(id, &home.process());
     if let (Some(order), None) = (&order, &record) {
         // The session of its processes is not known, but they may still write to its volumes.
-        Leftovers::new(&order.groups).kill();
+        OrphanProcesses::new(&order.groups).kill();
     }
     let found = match (&order, record) {
         (Some(order), Some(record)) if record.run == order.run => {
@@ -119,13 +119,13 @@ async fn ended(id: &ReplicaId, home: &ReplicaHome, order: Option<RunOrder>) -> A
     Adopted { found, order, running: None }
 }
 
-fn ended_as(order: &RunOrder, how: String, exit: Exit) -> InitialState {
-    let RunOrder { incarnation, restarts, failures, once, .. } = order.clone();
+fn ended_as(order: &LaunchSpec, how: String, exit: Exit) -> InitialState {
+    let LaunchSpec { incarnation, restarts, failures, once, .. } = order.clone();
     InitialState::Ended { incarnation, restarts, failures, how, exit, once }
 }
 
 /// Kills a replica of which only the supervisor is known.
-async fn end(id: &ReplicaId, home: &ReplicaHome, shim: u32) {
+async fn end(id: &ReplicaId, home: &ReplicaDir, shim: u32) {
     if let Some(pid) = i32::try_from(shim).ok().and_then(Pid::from_raw) {
         let _ = kill_process(pid, Signal::KILL);
     }
@@ -135,7 +135,7 @@ async fn end(id: &ReplicaId, home: &ReplicaHome, shim: u32) {
     }
 }
 
-fn supervisor(id: &ReplicaId, home: &ReplicaHome) -> Option<u32> {
+fn supervisor(id: &ReplicaId, home: &ReplicaDir) -> Option<u32> {
     lock_holder(&home.lock()).unwrap_or_else(|error| {
         tracing::warn!(replica = %id, %error, "cannot tell whether it runs");
         None

@@ -13,29 +13,29 @@ use std::time::Duration;
 use icefield_api::Heartbeat;
 use icefield_fs::untrusted::remove_tree;
 use icefield_plan::ReplicaId;
-use icefield_runtime::data::{Home, ReplicaHome, replica_of};
+use icefield_runtime::data::{DataDir, ReplicaDir, replica_of};
 use icefield_runtime::time::Moment;
 use icefield_spec::{Bytes, Millis, Timestamp};
 
 /// The limits for the output of replicas that no longer run on the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct EndedLogLimits {
+pub struct LogRetention {
     /// The time for which a log is kept after the end of its replica.
     pub keep_for: Millis,
     /// The maximum size of all these logs. The oldest files are deleted first.
     pub bytes: Bytes,
 }
 
-impl Default for EndedLogLimits {
+impl Default for LogRetention {
     fn default() -> Self {
         Self { keep_for: Millis::new(24 * 3_600_000), bytes: Bytes::new(64 << 20) }
     }
 }
 
 /// Keeps the output of replicas that no longer run on this node.
-pub(crate) struct EndedLogs {
+pub(crate) struct ArchivedLogs {
     folder: PathBuf,
-    limits: EndedLogLimits,
+    limits: LogRetention,
     /// The replicas that have such a log, as heartbeats report them.
     replicas: Vec<ReplicaId>,
     /// The time of the next check, if there are any logs.
@@ -44,20 +44,20 @@ pub(crate) struct EndedLogs {
 
 /// The log of one replica, up to its end on this node.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct EndedLog {
+struct ArchivedLog {
     ended: Timestamp,
     replica: ReplicaId,
     folder: PathBuf,
 }
 
-impl EndedLogs {
+impl ArchivedLogs {
     /// The interval at which old logs are deleted.
     const CHECK: Duration = Duration::from_secs(600);
     /// The most logs that are kept, whatever their size.
     const MOST: usize = 1000;
 
     /// Finds the logs that an earlier agent has kept.
-    pub(crate) fn open(home: &Home, limits: EndedLogLimits) -> Self {
+    pub(crate) fn open(home: &DataDir, limits: LogRetention) -> Self {
         Self { folder: home.ended_logs(), limits, replicas: Vec::new(), next: Some(Duration::ZERO) }
     }
 
@@ -67,7 +67,7 @@ impl EndedLogs {
     }
 
     /// Keeps the log of a replica whose folder is about to be deleted.
-    pub(crate) fn keep(&mut self, id: &ReplicaId, home: &ReplicaHome, (now, at): (Timestamp, Moment)) {
+    pub(crate) fn keep(&mut self, id: &ReplicaId, home: &ReplicaDir, (now, at): (Timestamp, Moment)) {
         let log = home.log();
         if fs::metadata(&log).map_or(0, |data| data.len()) == 0 {
             return;
@@ -122,19 +122,19 @@ impl EndedLogs {
 }
 
 /// Returns the logs that were kept of a replica, oldest first, if it ended after `since`.
-pub(crate) fn of_replica(home: &Home, id: &ReplicaId, since: Timestamp) -> Vec<PathBuf> {
+pub(crate) fn of_replica(home: &DataDir, id: &ReplicaId, since: Timestamp) -> Vec<PathBuf> {
     let logs = all(&home.ended_logs()).into_iter().filter(|log| log.replica == *id && log.ended >= since);
     logs.map(|log| log.folder.join("log")).collect()
 }
 
 /// Returns the path of each kept log with its replica, oldest first.
-pub(crate) fn kept(home: &Home) -> impl Iterator<Item = (ReplicaId, PathBuf)> {
+pub(crate) fn kept(home: &DataDir) -> impl Iterator<Item = (ReplicaId, PathBuf)> {
     all(&home.ended_logs()).into_iter().map(|log| (log.replica, log.folder.join("log")))
 }
 
 /// Returns all kept logs, oldest first.
-fn all(folder: &Path) -> Vec<EndedLog> {
-    let mut logs: Vec<EndedLog> = Vec::new();
+fn all(folder: &Path) -> Vec<ArchivedLog> {
+    let mut logs: Vec<ArchivedLog> = Vec::new();
     for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
         let name = entry.file_name();
         let parsed = name.to_str().and_then(|name| {
@@ -142,7 +142,7 @@ fn all(folder: &Path) -> Vec<EndedLog> {
             Some((replica_of(replica)?, Timestamp::from_millis(ended.parse().ok()?)))
         });
         if let Some((replica, ended)) = parsed {
-            logs.push(EndedLog { ended, replica, folder: entry.path() });
+            logs.push(ArchivedLog { ended, replica, folder: entry.path() });
         }
     }
     logs.sort();
@@ -186,16 +186,16 @@ mod tests {
 
     struct Node {
         _folder: tempfile::TempDir,
-        home: Home,
-        logs: EndedLogs,
+        home: DataDir,
+        logs: ArchivedLogs,
     }
 
     impl Node {
         fn new(bytes: u64) -> Self {
             let folder = tempfile::tempdir().unwrap();
-            let home = Home::new(folder.path());
-            let limits = EndedLogLimits { bytes: Bytes::new(bytes), ..EndedLogLimits::default() };
-            Self { logs: EndedLogs::open(&home, limits), home, _folder: folder }
+            let home = DataDir::new(folder.path());
+            let limits = LogRetention { bytes: Bytes::new(bytes), ..LogRetention::default() };
+            Self { logs: ArchivedLogs::open(&home, limits), home, _folder: folder }
         }
 
         /// Ends a replica that has written `sizes` bytes, each in a file of its own, the newest first.
@@ -232,7 +232,7 @@ mod tests {
         let (now, moment) = at(25 * HOUR + 1);
         node.logs.check(now, moment);
         assert_eq!((node.kept(), node.paths("web/0", 0)), (vec!["web/0".into()], 1));
-        let mut next = EndedLogs::open(&node.home, EndedLogLimits::default());
+        let mut next = ArchivedLogs::open(&node.home, LogRetention::default());
         next.check(now, Duration::ZERO);
         assert_eq!(next.replicas(), node.logs.replicas(), "the next agent finds them");
         let (now, moment) = at(30 * HOUR);

@@ -1,14 +1,14 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use icefield_cgroup::{Groups, Leftovers};
+use icefield_cgroup::{Groups, OrphanProcesses};
 use icefield_plan::ReplicaId;
 use icefield_runtime::data::record::{self, Durability};
-use icefield_runtime::data::{Home, ReplicaHome, private};
+use icefield_runtime::data::{DataDir, ReplicaDir, private};
 use icefield_runtime::driver::shut_down_drivers;
-use icefield_runtime::launch::{ExitRecord, Outcome, ProcessRecord, RunOrder};
+use icefield_runtime::launch::{ExitRecord, Outcome, ProcessRecord, LaunchSpec};
 use icefield_runtime::process::{Process, RunLock, kill_session, lock_holder, signal_group};
-use icefield_runtime::time::since_1970;
+use icefield_runtime::time::unix_time;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::AgentError;
@@ -25,7 +25,7 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 pub fn kill_all(data: &Path) -> Result<usize, AgentError> {
     let folder = |source| AgentError::Folder { folder: data.into(), source };
     let mut left = Vec::new();
-    for (id, home) in Home::new(data).known_replicas().map_err(folder)? {
+    for (id, home) in DataDir::new(data).known_replicas().map_err(folder)? {
         left.push(KilledReplica::open(id, home));
     }
     let deadline = Instant::now() + KILL_TIMEOUT;
@@ -43,8 +43,8 @@ pub fn kill_all(data: &Path) -> Result<usize, AgentError> {
             None => true,
         });
         if left.is_empty() {
-            private::clear(&Home::new(data));
-            shut_down_drivers(&Home::new(data));
+            private::clear(&DataDir::new(data));
+            shut_down_drivers(&DataDir::new(data));
             return Ok(killed);
         }
         if Instant::now() > deadline {
@@ -60,12 +60,12 @@ pub fn kill_all(data: &Path) -> Result<usize, AgentError> {
 /// A replica that is being killed.
 pub(super) struct KilledReplica {
     pub(super) id: ReplicaId,
-    home: ReplicaHome,
-    pub(super) order: Option<RunOrder>,
+    home: ReplicaDir,
+    pub(super) order: Option<LaunchSpec>,
 }
 
 impl KilledReplica {
-    pub(super) fn open(id: ReplicaId, home: ReplicaHome) -> Self {
+    pub(super) fn open(id: ReplicaId, home: ReplicaDir) -> Self {
         let order = record::read(&home.run()).unwrap_or_else(|error| {
             tracing::warn!(replica = %id, %error, "this record is ignored");
             None
@@ -90,7 +90,7 @@ impl KilledReplica {
             self.kill();
             return;
         };
-        let end = ExitRecord { run: order.run, outcome: Outcome::TookPort { port, owner }, at: since_1970() };
+        let end = ExitRecord { run: order.run, outcome: Outcome::TookPort { port, owner }, at: unix_time() };
         if let Err(error) = record::write(&self.home.exit(), &end, Durability::ThisBoot) {
             tracing::warn!(replica = %self.id, %error, "the reason for its end is not on record");
         }
@@ -123,7 +123,7 @@ impl KilledReplica {
     fn lock_if_gone(&self) -> Option<RunLock> {
         let lock = RunLock::take(&self.home.lock()).ok()??;
         let groups = self.order.as_ref().map_or(&[] as &[_], |order| &order.groups);
-        let left = Leftovers::new(groups).kill() + self.process().map_or(0, |process| kill_session(&process));
+        let left = OrphanProcesses::new(groups).kill() + self.process().map_or(0, |process| kill_session(&process));
         if left > 0 {
             return None;
         }

@@ -12,14 +12,14 @@ use icefield_plan::{NodePlan, PlannedReplica, ReplicaId};
 use icefield_runtime::accounts::Accounts;
 use icefield_runtime::data::access::{self, Access};
 use icefield_runtime::data::record::{self, Durability};
-use icefield_runtime::data::{Home, ReplicaHome, private, trash};
-use icefield_runtime::driver::{DriverOrder, Drivers, Launch};
-use icefield_runtime::launch::{HELD_BACK, Incarnation, ProgramOrder, RunOrder, SandboxOrder, Surroundings, UnitOrder};
+use icefield_runtime::data::{DataDir, ReplicaDir, private, trash};
+use icefield_runtime::driver::{DriverSpec, Drivers, Launch};
+use icefield_runtime::launch::{DEFERRED_ENV_PREFIX, Incarnation, ProgramSpec, LaunchSpec, SandboxSpec, ExecContext, SystemdUnits};
 use icefield_runtime::log::record_time;
 use icefield_runtime::shim::extend_deadline;
 use icefield_runtime::systemd::{Systemd, SystemdError, UnitReplica};
-use icefield_runtime::time::{Uptime, since_1970};
-use icefield_runtime::{Account, NotStarted};
+use icefield_runtime::time::{Uptime, unix_time};
+use icefield_runtime::{Account, StartError};
 use icefield_spec::{Bytes, Run, Size, Stop, StopSignal, StopTarget, Unit, replica_variables};
 
 use super::paths::ReplicaPaths;
@@ -51,7 +51,7 @@ pub(crate) struct RunParameters {
 
 /// Prepares runs: it writes everything that a supervisor needs into the replica's folder.
 pub(crate) struct Launcher {
-    pub(crate) home: Home,
+    pub(crate) home: DataDir,
     pub(crate) drivers: Arc<Drivers>,
     pub(crate) groups: Groups,
     pub(crate) accounts: Accounts,
@@ -71,7 +71,7 @@ impl Launcher {
         incarnation: Incarnation,
         (secrets, files): (&SecretStore, &[RenderedFile]),
         parameters: RunParameters,
-    ) -> Result<RunOrder, NotStarted> {
+    ) -> Result<LaunchSpec, StartError> {
         let (planned, unit) = planned(plan, id)?;
         let sized = planned.size.map(|Size { cpu, memory }| Unit { cpu, memory, ..unit.clone() });
         let unit = sized.as_ref().unwrap_or(unit);
@@ -79,11 +79,11 @@ impl Launcher {
         let driver = self.drivers.of(unit)?;
         let paths = ReplicaPaths::of(&self.home, id, unit, &incarnation);
         let variables = replica_variables(unit, &paths.context(plan, id, &planned.uses, &incarnation));
-        let mut variables = variables.map_err(NotStarted::for_good)?;
+        let mut variables = variables.map_err(StartError::permanent)?;
         if let Some(span) = parameters.span {
             variables.entry(TraceParent::VARIABLE.into()).or_insert_with(|| span.to_string());
         }
-        let values = secrets.values_for(unit).map_err(NotStarted::for_now)?;
+        let values = secrets.values_for(unit).map_err(StartError::retryable)?;
         let account = self.accounts.of(&id.service, unit, &home.work(), &home.names())?;
         let account = driver.account(&self.drivers.host, account);
         let (access, folders) = self.open_folders(id, unit, &paths.volumes, account.as_ref())?;
@@ -101,13 +101,13 @@ impl Launcher {
             files: &paths.files,
             endpoints: &paths.endpoints,
         };
-        let DriverOrder { mut program, sandbox } = driver.order(&self.drivers.host, &launch)?;
+        let DriverSpec { mut program, sandbox } = driver.order(&self.drivers.host, &launch)?;
         let surroundings = self.surroundings(&launch, &mut program)?;
         if let Some((port, kind)) = first_port_in_use(claimed_address(plan, id), &incarnation.ports, &unit.ports) {
-            let error = NotStarted::for_now(port_theft::reclaim(&self.home, id, port, kind));
-            return Err(NotStarted { used_port: Some(port), ..error });
+            let error = StartError::retryable(port_theft::reclaim(&self.home, id, port, kind));
+            return Err(StartError { used_port: Some(port), ..error });
         }
-        let secret = secret_variables(&self.home, id, unit, &values).map_err(NotStarted::for_now)?;
+        let secret = secret_variables(&self.home, id, unit, &values).map_err(StartError::retryable)?;
         let units = self.units(&UnitReplica {
             plan,
             id,
@@ -119,7 +119,7 @@ impl Launcher {
             secrets: secret.as_ref().map(|_| self.home.private_of(id).join("variables.env")).as_deref(),
         });
         let (secret, secret_values) = secret.unzip();
-        let order = RunOrder {
+        let order = LaunchSpec {
             run: parameters.run,
             replica: id.clone(),
             restarts: parameters.restarts,
@@ -158,10 +158,10 @@ impl Launcher {
         unit: &Unit,
         volumes: &VolumeDirectories,
         owner: Option<&Account>,
-    ) -> Result<(Access, Vec<PathBuf>), NotStarted> {
+    ) -> Result<(Access, Vec<PathBuf>), StartError> {
         let access = if unit.run.is_sandboxed() { Access::of_sandbox(owner) } else { Access::of(owner) };
-        access::open_paths(&self.home, id, access).map_err(NotStarted::for_now)?;
-        volumes.open(access).map_err(NotStarted::for_now)?;
+        access::open_paths(&self.home, id, access).map_err(StartError::retryable)?;
+        volumes.open(access).map_err(StartError::retryable)?;
         if owner.is_none() {
             return Ok((access, Vec::new()));
         }
@@ -170,9 +170,9 @@ impl Launcher {
     }
 
     /// Returns the surroundings of a program on the node, and gives it the variables of its user. A sandbox provides both itself.
-    fn surroundings(&self, launch: &Launch<'_>, program: &mut ProgramOrder) -> Result<Surroundings, NotStarted> {
+    fn surroundings(&self, launch: &Launch<'_>, program: &mut ProgramSpec) -> Result<ExecContext, StartError> {
         if launch.unit.run.is_sandboxed() {
-            return Ok(Surroundings::default());
+            return Ok(ExecContext::default());
         }
         for (variable, value) in launch.account.into_iter().flat_map(Account::variables) {
             if !launch.variables.contains_key(&variable) {
@@ -180,12 +180,12 @@ impl Launcher {
             }
         }
         let mut surroundings =
-            Surroundings::new(launch.unit, launch.variables, launch.volumes, self.accounts.have_rights())
-                .map_err(NotStarted::for_good)?;
+            ExecContext::new(launch.unit, launch.variables, launch.volumes, self.accounts.have_rights())
+                .map_err(StartError::permanent)?;
         if self.drivers.host.separates_users && launch.account.is_some_and(|account| !account.is_root()) {
             // Permissions cannot protect these: Podman opens the way to each container's root to all users, and packages are shared.
             for directory in [self.home.containers(), self.home.machines(), self.home.packages().folder().to_owned()] {
-                access::open_to_services(&directory).map_err(NotStarted::for_now)?;
+                access::open_to_services(&directory).map_err(StartError::retryable)?;
                 surroundings.hidden.push(directory);
             }
             surroundings.secret_files = files::contain_secrets(launch.unit).then(|| launch.files.to_owned());
@@ -194,13 +194,13 @@ impl Launcher {
     }
 
     /// Returns the units that make up a replica, if systemd runs it here.
-    fn units(&self, replica: &UnitReplica<'_>) -> Option<UnitOrder> {
+    fn units(&self, replica: &UnitReplica<'_>) -> Option<SystemdUnits> {
         let systemd = self.systemd.as_ref().ok().and_then(Option::as_ref);
         systemd.filter(|systemd| systemd.runs(replica.unit)).map(|systemd| systemd.order(replica))
     }
 
     /// Creates the control groups of a replica. If that fails, the replica runs without limits.
-    fn create_groups(&self, id: &ReplicaId, unit: &Unit, sandbox: Option<&SandboxOrder>) -> Vec<PathBuf> {
+    fn create_groups(&self, id: &ReplicaId, unit: &Unit, sandbox: Option<&SandboxSpec>) -> Vec<PathBuf> {
         let memory = Bytes::new(unit.memory.get().saturating_add(sandbox.map_or(0, |sandbox| sandbox.overhead.get())));
         let groups = self.groups.create(&id.file_name(), unit.cpu, memory);
         groups.unwrap_or_else(|error| {
@@ -212,11 +212,11 @@ impl Launcher {
     /// Writes the order of a run, its files and the values of its secret variables.
     fn write(
         &self,
-        order: &RunOrder,
+        order: &LaunchSpec,
         unit: &Unit,
         (files, secrets): (&[RenderedFile], Option<&SecretTexts>),
         access: Access,
-    ) -> Result<(), NotStarted> {
+    ) -> Result<(), StartError> {
         let id = &order.replica;
         let home = self.home.replica(id);
         write_order(&home, order)?;
@@ -224,24 +224,24 @@ impl Launcher {
             // systemd lets the program write there directly, and programs may open /dev/stderr again, so the user needs access.
             access
                 .ensure_writable(&home.log())
-                .map_err(|error| NotStarted::for_now(format!("its log cannot be kept: {error}")))?;
-            record_time(&home.log(), since_1970());
+                .map_err(|error| StartError::retryable(format!("its log cannot be kept: {error}")))?;
+            record_time(&home.log(), unix_time());
         }
         if order.secret.is_some() || files::contain_secrets(unit) {
-            private::open(&self.home, self.secrets_on_disk).map_err(NotStarted::for_now)?;
+            private::open(&self.home, self.secrets_on_disk).map_err(StartError::retryable)?;
         }
-        self.replace_files(id, files, access).map_err(NotStarted::for_now)?;
+        self.replace_files(id, files, access).map_err(StartError::retryable)?;
         let (Some(secret), Some(values)) = (&order.secret, secrets) else { return Ok(()) };
         let folder = DirBuilder::new().recursive(true).mode(0o700).create(self.home.private_of(id));
-        folder.map_err(|error| NotStarted::for_now(format!("its secret variables cannot be kept: {error}")))?;
+        folder.map_err(|error| StartError::retryable(format!("its secret variables cannot be kept: {error}")))?;
         match order.units.as_ref().and_then(|units| units.secrets.as_ref()) {
             Some(file) => {
                 // Under systemd, a process of root starts first and then becomes the service's user, so the variables are held back
                 // from it.
-                let prefix = if order.account.is_some() { HELD_BACK } else { "" };
-                write_environment(file, prefix, values).map_err(NotStarted::for_now)
+                let prefix = if order.account.is_some() { DEFERRED_ENV_PREFIX } else { "" };
+                write_environment(file, prefix, values).map_err(StartError::retryable)
             }
-            None => record::write(&secret.file, values, Durability::ThisBoot).map_err(NotStarted::for_now),
+            None => record::write(&secret.file, values, Durability::ThisBoot).map_err(StartError::retryable),
         }
     }
 
@@ -254,13 +254,13 @@ impl Launcher {
         started_as: &ReplicaId,
         incarnation: &Incarnation,
         secrets: &SecretStore,
-    ) -> Result<Drafts, NotStarted> {
+    ) -> Result<Drafts, StartError> {
         let (planned, unit) = planned(plan, id)?;
         let paths = ReplicaPaths::of(&self.home, started_as, unit, incarnation);
         let none = BTreeMap::new();
         let is_renamed = started_as != id;
         let uses = if is_renamed { &none } else { &planned.uses };
-        let values = secrets.values_for(unit).map_err(NotStarted::for_now)?;
+        let values = secrets.values_for(unit).map_err(StartError::retryable)?;
         let data = FileData { secrets: &values, endpoints: files::endpoints(&self.home, &id.service, unit) };
         let mut drafts = files::draft(unit, &paths.context(plan, started_as, uses, incarnation), &paths.files, &data)?;
         if id.service.namespace().is_some() && files::contain_secrets(unit) {
@@ -269,8 +269,8 @@ impl Launcher {
         }
         if matches!(unit.run, Run::Gateway {}) {
             let gateway = plan.gateways.get_key_value(&id.service);
-            let gateway = gateway.ok_or_else(|| NotStarted::for_now("its routes are no longer declared"))?;
-            let values = secrets.values_for_gateway(gateway.1).map_err(NotStarted::for_now)?;
+            let gateway = gateway.ok_or_else(|| StartError::retryable("its routes are no longer declared"))?;
+            let values = secrets.values_for_gateway(gateway.1).map_err(StartError::retryable)?;
             drafts.add(files::proxy_config(gateway, &values, plan.zone.clone(), &self.drivers.host, &paths.files)?);
         }
         Ok(drafts)
@@ -285,7 +285,7 @@ impl Launcher {
     }
 
     /// Deletes everything that a replica leaves, except its volumes and the output of a job's last attempts.
-    pub(crate) fn remove(&self, id: &ReplicaId, order: Option<&RunOrder>) {
+    pub(crate) fn remove(&self, id: &ReplicaId, order: Option<&LaunchSpec>) {
         if let Some(order) = order {
             Groups::remove(&order.groups);
             if let Some(units) = &order.units {
@@ -321,18 +321,18 @@ fn claimed_address<'a>(plan: &'a NodePlan, id: &ReplicaId) -> &'a str {
 }
 
 /// Returns the settings and the unit of a replica of `plan`.
-fn planned<'a>(plan: &'a NodePlan, id: &ReplicaId) -> Result<(&'a PlannedReplica, &'a Unit), NotStarted> {
+fn planned<'a>(plan: &'a NodePlan, id: &ReplicaId) -> Result<(&'a PlannedReplica, &'a Unit), StartError> {
     let planned = plan.replicas.get(id).zip(plan.unit(id));
-    let (replica, unit) = planned.ok_or_else(|| NotStarted::for_good("the plan has no unit for it"))?;
+    let (replica, unit) = planned.ok_or_else(|| StartError::permanent("the plan has no unit for it"))?;
     Ok((replica, &unit.unit))
 }
 
 /// Writes the order of a run, and deletes the records of the previous run.
-fn write_order(home: &ReplicaHome, order: &RunOrder) -> Result<(), NotStarted> {
+fn write_order(home: &ReplicaDir, order: &LaunchSpec) -> Result<(), StartError> {
     let work = home.work();
     // Records contain environments, and those may contain secrets.
     let created = DirBuilder::new().recursive(true).mode(0o700).create(&work);
-    created.map_err(|error| NotStarted::for_now(format!("cannot make {}: {error}", work.display())))?;
+    created.map_err(|error| StartError::retryable(format!("cannot make {}: {error}", work.display())))?;
     for record in [
         home.process(),
         home.stop(),
@@ -343,14 +343,14 @@ fn write_order(home: &ReplicaHome, order: &RunOrder) -> Result<(), NotStarted> {
         home.ready(),
         home.outcome(),
     ] {
-        record::delete(&record).map_err(NotStarted::for_now)?;
+        record::delete(&record).map_err(StartError::retryable)?;
     }
     // A job must not run again because the machine lost the record of it.
     let durability = if order.once { Durability::PowerLoss } else { Durability::ThisBoot };
-    record::write(&home.run(), order, durability).map_err(NotStarted::for_now)?;
+    record::write(&home.run(), order, durability).map_err(StartError::retryable)?;
     match order.fence {
         Some(until) => extend_deadline(&home.fence(), until)
-            .map_err(|error| NotStarted::for_now(format!("cannot fence it: {error}"))),
+            .map_err(|error| StartError::retryable(format!("cannot fence it: {error}"))),
         None => Ok(()),
     }
 }

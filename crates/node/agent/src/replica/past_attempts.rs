@@ -2,13 +2,13 @@
 
 use icefield_fs::untrusted::remove_tree;
 use icefield_plan::ReplicaId;
-use icefield_runtime::data::{Home, trash};
+use icefield_runtime::data::{DataDir, trash};
 
 /// The number of attempts that are kept of each job.
 const LIMIT: usize = 10;
 
 /// Keeps the output of `id`, but not its working directory. Deletes the directories of the job's oldest attempts.
-pub(super) fn keep_output(home: &Home, id: &ReplicaId) {
+pub(super) fn keep_output(home: &DataDir, id: &ReplicaId) {
     trash::discard_writable(home, id);
     let known = home.known_replicas().unwrap_or_default();
     let same: Vec<_> = known.into_iter().filter(|(other, _)| other.service == id.service).collect();
@@ -33,7 +33,7 @@ mod tests {
     #[test]
     fn the_last_ten_are_kept_and_other_jobs_are_left_alone() {
         let root = tempfile::tempdir().unwrap();
-        let home = Home::new(root.path());
+        let home = DataDir::new(root.path());
         let id = |text: &str| text.parse::<ReplicaId>().unwrap();
         for index in 0..15 {
             fs::create_dir_all(home.replica(&id(&format!("migrate/{index}"))).work()).unwrap();

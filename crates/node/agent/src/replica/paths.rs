@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use icefield_plan::{NodePlan, ReplicaId};
-use icefield_runtime::data::Home;
+use icefield_runtime::data::DataDir;
 use icefield_runtime::driver::sandbox;
 use icefield_runtime::launch::Incarnation;
 use icefield_spec::{Name, ReplicaContext, Run, ServiceName, ServiceRef, Unit};
@@ -24,7 +24,7 @@ pub(super) struct ReplicaPaths {
 }
 
 impl ReplicaPaths {
-    pub(super) fn of(home: &Home, id: &ReplicaId, unit: &Unit, incarnation: &Incarnation) -> Self {
+    pub(super) fn of(home: &DataDir, id: &ReplicaId, unit: &Unit, incarnation: &Incarnation) -> Self {
         let files = match files::contain_secrets(unit) {
             true => home.private_of(id).join("files"),
             false => home.replica(id).files(),

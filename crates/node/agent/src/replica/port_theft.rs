@@ -8,8 +8,8 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use icefield_plan::ReplicaId;
-use icefield_runtime::data::{Home, record};
-use icefield_runtime::launch::RunOrder;
+use icefield_runtime::data::{DataDir, record};
+use icefield_runtime::launch::LaunchSpec;
 use icefield_runtime::process::{Process, lineage};
 use rustix::io::Errno;
 use rustix::net::SocketType;
@@ -24,7 +24,7 @@ const PAUSE: Duration = Duration::from_millis(10);
 
 /// Makes sure that no replica of this node uses an address of the agent itself with sockets of type `kind`. One that does is
 /// killed. Other programs are left alone.
-pub(crate) async fn free_address(home: &Home, address: SocketAddr, kind: SocketType) {
+pub(crate) async fn free_address(home: &DataDir, address: SocketAddr, kind: SocketType) {
     let started = Instant::now();
     while address.port() != 0 && try_bind(address, kind) == Err(Errno::ADDRINUSE) && started.elapsed() < TIMEOUT {
         let Some(thief) = User::find(home, address.port(), kind).and_then(|user| user.replica) else { return };
@@ -36,10 +36,10 @@ pub(crate) async fn free_address(home: &Home, address: SocketAddr, kind: SocketT
 
 /// Describes the process that uses a port of `id`. If it belongs to a replica that has taken the port since the last run of `id`,
 /// that replica is killed.
-pub(super) fn reclaim(home: &Home, id: &ReplicaId, port: u16, kind: SocketType) -> String {
+pub(super) fn reclaim(home: &DataDir, id: &ReplicaId, port: u16, kind: SocketType) -> String {
     let Some(user) = User::find(home, port, kind) else { return format!("port {port} is in use by another process") };
-    let has_port = |order: &RunOrder| order.incarnation.ports.values().any(|used| *used == port);
-    let last_run = record::read::<RunOrder>(&home.replica(id).run()).ok().flatten();
+    let has_port = |order: &LaunchSpec| order.incarnation.ports.values().any(|used| *used == port);
+    let last_run = record::read::<LaunchSpec>(&home.replica(id).run()).ok().flatten();
     match &user.replica {
         Some(thief) if last_run.as_ref().is_some_and(has_port) && !thief.order.as_ref().is_some_and(has_port) => {
             tracing::warn!(replica = %thief.id, port, owner = %id, "killed, because it had taken a port of another replica");
@@ -58,7 +58,7 @@ struct User {
 
 impl User {
     /// Finds the process that receives on `port` with sockets of type `kind`.
-    fn find(home: &Home, port: u16, kind: SocketType) -> Option<Self> {
+    fn find(home: &DataDir, port: u16, kind: SocketType) -> Option<Self> {
         let process = PortUser::find(port, kind)?;
         let lineage = lineage(process.pid);
         let known = home.known_replicas().unwrap_or_default();

@@ -2,12 +2,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use icefield_api::Exit;
-use icefield_cgroup::Leftovers;
+use icefield_cgroup::OrphanProcesses;
 use icefield_plan::ReplicaId;
-use icefield_runtime::NotStarted;
-use icefield_runtime::data::ReplicaHome;
+use icefield_runtime::StartError;
+use icefield_runtime::data::ReplicaDir;
 use icefield_runtime::data::record::{self, Durability};
-use icefield_runtime::launch::{Outcome, RunOrder, StopRequest};
+use icefield_runtime::launch::{Outcome, LaunchSpec, StopRequest};
 use icefield_runtime::process::{Process, lock_holder, signal_group, signal_number};
 use icefield_runtime::shim::extend_deadline;
 use icefield_runtime::time::Uptime;
@@ -17,8 +17,8 @@ use rustix::process::{Pid, Signal, kill_process};
 /// A run of a replica that this agent manages.
 #[derive(Debug)]
 pub(crate) struct Run {
-    pub(crate) order: Arc<RunOrder>,
-    pub(crate) home: ReplicaHome,
+    pub(crate) order: Arc<LaunchSpec>,
+    pub(crate) home: ReplicaDir,
     /// The run's process, once it has one.
     pub(crate) process: Option<Process>,
     /// True if the file that marks the replica as healthy exists.
@@ -44,7 +44,7 @@ pub(crate) struct MemoryKills {
 #[derive(Debug)]
 pub(crate) enum RunEvent {
     Started(Process),
-    NotStarted(NotStarted),
+    NotStarted(StartError),
     Ended(Outcome, Exit),
 }
 
@@ -57,7 +57,7 @@ pub(crate) struct NumberedRunEvent {
 }
 
 impl Run {
-    pub(crate) const fn new(order: Arc<RunOrder>, home: ReplicaHome) -> Self {
+    pub(crate) const fn new(order: Arc<LaunchSpec>, home: ReplicaDir) -> Self {
         let memory_kills = MemoryKills { groups: Vec::new(), count: 0, message: None };
         Self { order, home, process: None, marked: false, rendered_from: None, kills: 0, memory_kills }
     }
@@ -106,7 +106,7 @@ impl Run {
             signal_group(process, Signal::KILL);
         }
         if self.kills > 0 {
-            Leftovers::new(&self.order.groups).kill();
+            OrphanProcesses::new(&self.order.groups).kill();
             self.signal_supervisor(Signal::KILL);
         }
         self.kills += 1;

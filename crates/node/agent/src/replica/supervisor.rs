@@ -3,11 +3,11 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use icefield_api::Exit;
-use icefield_cgroup::Leftovers;
-use icefield_runtime::NotStarted;
-use icefield_runtime::data::{ReplicaHome, record};
+use icefield_cgroup::OrphanProcesses;
+use icefield_runtime::StartError;
+use icefield_runtime::data::{ReplicaDir, record};
 use icefield_runtime::driver::sandbox::RunProgress;
-use icefield_runtime::launch::{ExitRecord, Outcome, ProcessRecord, RunOrder, UnitOrder};
+use icefield_runtime::launch::{ExitRecord, Outcome, ProcessRecord, LaunchSpec, SystemdUnits};
 use icefield_runtime::process::{Process, kill_session};
 use icefield_runtime::shim::STARTED;
 use icefield_spec::Millis;
@@ -25,11 +25,11 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Starts a prepared run: either its supervisor, or its units, which replace those of the run `before`.
 pub(crate) async fn launch(
-    home: &ReplicaHome,
-    order: &RunOrder,
-    before: Option<&UnitOrder>,
+    home: &ReplicaDir,
+    order: &LaunchSpec,
+    before: Option<&SystemdUnits>,
     shim: &[OsString],
-) -> Result<(Process, RunWatch), NotStarted> {
+) -> Result<(Process, RunWatch), StartError> {
     match &order.units {
         Some(units) => systemd::launch(home, order, units, before).await,
         None => {
@@ -41,25 +41,25 @@ pub(crate) async fn launch(
 
 /// Waits until the container of a run has started, or its virtual machine has booted. The monitor limits that time.
 pub(crate) async fn await_ready(
-    home: &ReplicaHome,
-    order: &RunOrder,
+    home: &ReplicaDir,
+    order: &LaunchSpec,
     process: Process,
     mut watch: RunWatch,
-) -> Result<(Process, RunWatch), NotStarted> {
+) -> Result<(Process, RunWatch), StartError> {
     let started = tokio::time::Instant::now();
     let is_waiting = || order.sandbox.is_some() && !RunProgress::is_ready(home);
     while is_waiting() {
         // A slow start costs few looks, and a fast one is noticed quickly.
         let pause = (started.elapsed() / 32).clamp(Duration::from_millis(5), Duration::from_millis(200));
         if tokio::time::timeout(pause, watch.ended()).await.is_ok() && is_waiting() {
-            return Err(NotStarted::for_now(await_end(home, order, &process, &mut watch).await.0));
+            return Err(StartError::retryable(await_end(home, order, &process, &mut watch).await.0));
         }
     }
     Ok((process, watch))
 }
 
-async fn launch_supervisor(home: &ReplicaHome, run: u64, shim: &[OsString]) -> Result<(Process, RunWatch), NotStarted> {
-    let fail = |message: String| NotStarted::for_now(format!("cannot start a supervisor: {message}"));
+async fn launch_supervisor(home: &ReplicaDir, run: u64, shim: &[OsString]) -> Result<(Process, RunWatch), StartError> {
+    let fail = |message: String| StartError::retryable(format!("cannot start a supervisor: {message}"));
     let (program, arguments) = shim.split_first().ok_or_else(|| fail("its command is empty".into()))?;
     let mut child = Command::new(program)
         .args(arguments)
@@ -105,8 +105,8 @@ async fn first_line(output: impl tokio::io::AsyncRead + Unpin) -> String {
 
 /// Waits until a run has ended and all of its processes are gone.
 pub(crate) async fn await_end(
-    home: &ReplicaHome,
-    order: &RunOrder,
+    home: &ReplicaDir,
+    order: &LaunchSpec,
     process: &Process,
     watch: &mut RunWatch,
 ) -> (Outcome, Exit) {
@@ -125,7 +125,7 @@ pub(crate) async fn await_end(
 }
 
 /// Returns how a run ended, once its supervisor has.
-pub(super) fn outcome(home: &ReplicaHome, order: &RunOrder, process: &Process) -> (Outcome, Exit) {
+pub(super) fn outcome(home: &ReplicaDir, order: &LaunchSpec, process: &Process) -> (Outcome, Exit) {
     let started = record::read::<ProcessRecord>(&home.process()).ok().flatten().map(|record| record.started_at);
     match record::read::<ExitRecord>(&home.exit()) {
         Ok(Some(record)) if record.run == order.run => {
@@ -145,8 +145,8 @@ pub(super) fn outcome(home: &ReplicaHome, order: &RunOrder, process: &Process) -
 }
 
 /// Kills the processes that are left because their supervisor was killed itself.
-pub(super) async fn kill_leftovers(order: &RunOrder, process: &Process) {
-    let leftovers = Leftovers::new(&order.groups);
+pub(super) async fn kill_leftovers(order: &LaunchSpec, process: &Process) {
+    let leftovers = OrphanProcesses::new(&order.groups);
     let started = tokio::time::Instant::now();
     while process.is_of_this_boot() && kill_session(process) + leftovers.kill() > 0 {
         if started.elapsed() > KILL_TIMEOUT {

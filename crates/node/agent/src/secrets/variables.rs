@@ -6,7 +6,7 @@ use std::path::Path;
 
 use icefield_api::SecretValue;
 use icefield_plan::ReplicaId;
-use icefield_runtime::data::Home;
+use icefield_runtime::data::DataDir;
 use icefield_runtime::launch::{SecretVariables, environment_text};
 use icefield_spec::{Bytes, Name, Unit};
 use serde::Serialize;
@@ -22,7 +22,7 @@ pub(crate) type SecretTexts = BTreeMap<String, SecretText>;
 /// # Errors
 /// A secret is no text, or the values are too large together.
 pub(crate) fn secret_variables(
-    home: &Home,
+    home: &DataDir,
     id: &ReplicaId,
     unit: &Unit,
     values: &BTreeMap<Name, SecretValue>,

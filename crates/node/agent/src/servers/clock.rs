@@ -12,7 +12,7 @@ const REFRESH_HEARTBEATS: u32 = 20;
 
 /// The part of heartbeats that is about the machine's clock.
 #[derive(Debug)]
-pub(super) struct ClockNews {
+pub(super) struct ClockReporter {
     measured: watch::Receiver<Option<ClockReport>>,
     rate: RateWatch,
     beginning: Instant,
@@ -21,7 +21,7 @@ pub(super) struct ClockNews {
     reported_at: Instant,
 }
 
-impl ClockNews {
+impl ClockReporter {
     pub(super) fn new(measured: watch::Receiver<Option<ClockReport>>) -> Self {
         let now = Instant::now();
         Self { measured, rate: RateWatch::default(), beginning: now, reported: (None, None), reported_at: now }

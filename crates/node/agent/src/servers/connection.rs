@@ -121,7 +121,7 @@ impl Servers {
     /// is lost to one that this node cannot reach.
     pub(crate) async fn move_to_leaders(self) {
         const PAUSE: (Duration, Duration) = (Duration::from_secs(8), Duration::from_secs(300));
-        const PATIENCE: Duration = Duration::from_secs(1);
+        const WAIT_TIMEOUT: Duration = Duration::from_secs(1);
         let mut named = self.leader.subscribe();
         let mut pause = PAUSE.0;
         loop {
@@ -132,7 +132,7 @@ impl Servers {
                 let client = self.client();
                 let urls = self.client().servers();
                 let at = urls.iter().position(|url| *url == leader)?;
-                (client.is_reachable(at, PATIENCE).await && client.servers() == urls).then_some(())?;
+                (client.is_reachable(at, WAIT_TIMEOUT).await && client.servers() == urls).then_some(())?;
                 self.current.send_replace(client.beginning_with(at));
                 Some(())
             };

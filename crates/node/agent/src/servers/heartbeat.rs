@@ -3,10 +3,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use icefield_api::{
-    AgentUrl, Alive, Capacity, ClockReport, Driver, FullDisk, Heartbeat, HeartbeatReply, Line, LogSinkTrouble,
+    AgentUrl, Alive, Capacity, ClockReport, Driver, FullDisk, Heartbeat, HeartbeatReply, Line, LogSinkFailure,
     ReplicaReport, SystemReport, TrustRevisions, VolumeCopy, VolumeInventory, WatchedNode,
 };
-use icefield_client::{ClientError, HeartbeatStream, Pace};
+use icefield_client::{ClientError, HeartbeatStream, HeartbeatBackoff};
 use icefield_plan::{GenerationNumber, ReplicaId};
 use icefield_runtime::data::DiskWatch;
 use icefield_runtime::time::{Alarm, Moment, Uptime, align_down};
@@ -15,7 +15,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 
 use super::Servers;
-use super::clock::ClockNews;
+use super::clock::ClockReporter;
 use crate::Timings;
 use crate::agent_loop::AgentEvent;
 
@@ -34,12 +34,12 @@ pub(crate) struct Report {
     pub(crate) ended_logs: Vec<ReplicaId>,
     pub(crate) inventory: Option<VolumeInventory>,
     pub(crate) copies: Vec<VolumeCopy>,
-    pub(crate) log_sinks: Vec<LogSinkTrouble>,
+    pub(crate) log_sinks: Vec<LogSinkFailure>,
 }
 
 /// A heartbeat that a server has answered.
 #[derive(Debug)]
-pub(crate) struct AnsweredHeartbeat {
+pub(crate) struct AckedHeartbeat {
     pub(crate) reply: HeartbeatReply,
     /// The time at which the heartbeat was sent.
     pub(crate) sent: Uptime,
@@ -87,14 +87,14 @@ impl Heartbeats {
         events: mpsc::UnboundedSender<AgentEvent>,
     ) {
         let mut every = self.timings.heartbeat;
-        let mut pace = Pace::default();
+        let mut pace = HeartbeatBackoff::default();
         let mut answered = true;
         // The number of the newest report, and whether a server has it already.
         let mut number = 1;
         let mut known = false;
         let mut announced = None;
         let mut disk = DiskWatch::start(self.data.clone());
-        let mut clock = ClockNews::new(self.clock.clone());
+        let mut clock = ClockReporter::new(self.clock.clone());
         let mut news = self.servers.news();
         let mut stream = HeartbeatStream::default();
         report.mark_unchanged();
@@ -138,7 +138,7 @@ impl Heartbeats {
                         clock.note_answer(sent, time);
                     }
                     self.servers.follow_client(server);
-                    self.take(AnsweredHeartbeat { reply, sent: boot }, &mut announced, &events);
+                    self.take(AckedHeartbeat { reply, sent: boot }, &mut announced, &events);
                     if known { self.next_after(sent, every) } else { sent + Self::APART }
                 }
                 Err(error) => {
@@ -172,7 +172,7 @@ impl Heartbeats {
     /// Passes on an answer. The agent's loop is woken only for what differs from `announced`, the content of the last one.
     fn take(
         &self,
-        heartbeat: AnsweredHeartbeat,
+        heartbeat: AckedHeartbeat,
         announced: &mut Option<(GenerationNumber, Option<TrustRevisions>, Option<Revision>)>,
         events: &mpsc::UnboundedSender<AgentEvent>,
     ) {
@@ -217,7 +217,7 @@ impl Heartbeats {
         every: Duration,
     ) -> Result<HeartbeatReply, ClientError> {
         let client = self.servers.client();
-        if Pace::is_frequent(every) {
+        if HeartbeatBackoff::is_frequent(every) {
             return stream.send(&client, &self.node, alive).await;
         }
         // The heartbeats of a large fleet are rare, and a stream for each of its agents would cost the servers much memory.
@@ -230,7 +230,7 @@ impl Heartbeats {
         &self,
         report: &mut watch::Receiver<Report>,
         disk: &mut DiskWatch,
-        clock: &mut ClockNews,
+        clock: &mut ClockReporter,
         number: u64,
     ) -> Result<HeartbeatReply, ClientError> {
         let (clock, runaway_ppm) = clock.take();

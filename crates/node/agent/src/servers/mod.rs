@@ -10,7 +10,7 @@ mod watcher;
 
 pub(crate) use connection::{Servers, retry_pause};
 pub(crate) use follow::GenerationFollower;
-pub(crate) use heartbeat::{AnsweredHeartbeat, Heartbeats, Report};
+pub(crate) use heartbeat::{AckedHeartbeat, Heartbeats, Report};
 pub use security::Security;
 pub(crate) use server_list::keep_servers_current;
 pub(crate) use watcher::NodeWatcher;

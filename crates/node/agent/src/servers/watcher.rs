@@ -21,7 +21,7 @@ pub(crate) struct NodeWatcher {
 impl NodeWatcher {
     /// The time between two handshakes, and the bounds of their timeout. In between, it is four times the last round trip.
     const EVERY: Duration = Duration::from_millis(200);
-    const PATIENCE: (Duration, Duration) = (Duration::from_millis(150), Duration::from_secs(1));
+    const PROBE_TIMEOUT: (Duration, Duration) = (Duration::from_millis(150), Duration::from_secs(1));
     /// The most reports of one silence, and the pause between two.
     const REPORTS: (u32, Duration) = (3, Duration::from_millis(300));
     /// The time between two handshakes with a node that does not answer.
@@ -54,14 +54,14 @@ impl NodeWatcher {
         let url = target.api.to_string();
         let address = url.split_once("://").map_or(url.as_str(), |(_, address)| address);
         // A node that has never answered may be behind a firewall, so it is not reported.
-        let mut patience = Self::PATIENCE.1;
+        let mut patience = Self::PROBE_TIMEOUT.1;
         let mut reports = 0;
         let mut asked = Instant::now();
         loop {
             let began = Instant::now();
             match reach(address, patience).await {
                 Reach::Answers => {
-                    patience = (began.elapsed() * 4).clamp(Self::PATIENCE.0, Self::PATIENCE.1);
+                    patience = (began.elapsed() * 4).clamp(Self::PROBE_TIMEOUT.0, Self::PROBE_TIMEOUT.1);
                     reports = Self::REPORTS.0;
                     sleep_until(began + Self::EVERY).await;
                 }
@@ -71,7 +71,7 @@ impl NodeWatcher {
                     sleep(Self::REPORTS.1).await;
                 }
                 Reach::Silent | Reach::Unknown => {
-                    patience = Self::PATIENCE.1;
+                    patience = Self::PROBE_TIMEOUT.1;
                     // Once the node is lost, the leader names another one.
                     if asked.elapsed() > self.servers.paced(Self::WHILE_SILENT) {
                         asked = Instant::now();

@@ -7,7 +7,7 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 /// The most bytes that are read at once.
-const PIECE: usize = 32 << 10;
+const CHUNK_SIZE: usize = 32 << 10;
 
 /// The agent's end of a pipe or of a terminal.
 #[derive(Debug)]
@@ -28,7 +28,7 @@ impl Channel {
 
     /// Returns the next output; empty at its end.
     pub(super) async fn read(&self) -> io::Result<Bytes> {
-        let mut buffer = vec![0; PIECE];
+        let mut buffer = vec![0; CHUNK_SIZE];
         let read = self.0.async_io(Interest::READABLE, |end| Ok(rustix::io::read(end, &mut buffer[..])?)).await;
         let length = match read {
             // This is how a terminal says that no program has it open any more.

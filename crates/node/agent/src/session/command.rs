@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use icefield_api::{SessionEnd, SessionRequest, TerminalRequest};
-use icefield_runtime::launch::{HELD_BACK, RunOrder};
+use icefield_runtime::launch::{DEFERRED_ENV_PREFIX, LaunchSpec};
 use icefield_runtime::process::Process;
 use parking_lot::Mutex;
 use rustix::fs::{Gid, Mode, OFlags, Uid, fchmod, fchown};
@@ -68,7 +68,7 @@ impl Command {
         let shim = tokio::process::Command::new(&words[0])
             .args(&words[1..])
             .env_clear()
-            .envs(variables.into_iter().map(|(name, value)| (format!("{HELD_BACK}{name}"), value)))
+            .envs(variables.into_iter().map(|(name, value)| (format!("{DEFERRED_ENV_PREFIX}{name}"), value)))
             .current_dir(&replica.order.program.folder)
             .stdin(stdin)
             .stdout(stdout)
@@ -109,10 +109,10 @@ fn code(status: ExitStatus) -> u8 {
 }
 
 /// The command's ends of its standard streams.
-type Ends = [Stdio; 3];
+type ChildStdio = [Stdio; 3];
 
 /// Creates a pipe for each standard stream.
-fn open_pipes(has_input: bool) -> io::Result<(Streams, Ends)> {
+fn open_pipes(has_input: bool) -> io::Result<(Streams, ChildStdio)> {
     let pipe = || {
         let (reader, writer) = io::pipe()?;
         // Programs may open /dev/stderr again after they have changed their user. Nobody else has a path to the pipe.
@@ -139,7 +139,7 @@ fn open_pipes(has_input: bool) -> io::Result<(Streams, Ends)> {
 }
 
 /// Creates a terminal that belongs to the replica's user.
-fn open_terminal(request: &TerminalRequest, order: &RunOrder) -> io::Result<(Streams, Ends)> {
+fn open_terminal(request: &TerminalRequest, order: &LaunchSpec) -> io::Result<(Streams, ChildStdio)> {
     let own = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC)?;
     grantpt(&own)?;
     unlockpt(&own)?;

@@ -34,7 +34,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use icefield_api::{ErrorCode, SessionRequest};
 use icefield_plan::ReplicaId;
-use icefield_runtime::data::Home;
+use icefield_runtime::data::DataDir;
 use icefield_spec::ServiceName;
 use parking_lot::Mutex;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite};
@@ -68,7 +68,7 @@ const REST: Duration = Duration::from_secs(600);
 
 /// The data that all sessions of a node share.
 struct Sessions {
-    home: Home,
+    home: DataDir,
     /// See [`crate::AgentConfig::shim_command`].
     shim: Vec<OsString>,
     /// The service of each open session, which holds the other reference.
@@ -99,7 +99,7 @@ impl Sessions {
 }
 
 /// Returns the route that opens sessions.
-pub(crate) fn router(home: Home, shim: Vec<OsString>, holds: VolumeHolds, teams: Teams) -> Router {
+pub(crate) fn router(home: DataDir, shim: Vec<OsString>, holds: VolumeHolds, teams: Teams) -> Router {
     let sessions = Arc::new(Sessions { home, shim, places: Mutex::default(), holds, teams });
     Router::new().route("/v1/replicas/{service}/{index}/session", post(open)).with_state(sessions)
 }

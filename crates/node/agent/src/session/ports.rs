@@ -8,7 +8,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::post;
 use futures_util::StreamExt as _;
-use icefield_runtime::launch::RunOrder;
+use icefield_runtime::launch::LaunchSpec;
 use icefield_runtime::process::Process;
 use icefield_spec::Name;
 use tokio::io::AsyncWriteExt as _;
@@ -25,7 +25,7 @@ const CONNECT: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(super) struct ForwardedPort {
     process: Process,
-    order: Box<RunOrder>,
+    order: Box<LaunchSpec>,
     name: Name,
 }
 

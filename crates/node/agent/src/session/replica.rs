@@ -1,14 +1,14 @@
 use icefield_plan::ReplicaId;
-use icefield_runtime::data::{Home, ReplicaHome, record};
-use icefield_runtime::launch::{ProcessRecord, RunOrder, read_spec};
+use icefield_runtime::data::{DataDir, ReplicaDir, record};
+use icefield_runtime::launch::{ProcessRecord, LaunchSpec, read_spec};
 use icefield_runtime::process::Process;
 
 /// A replica that runs on this node.
 #[derive(Debug)]
 pub(super) struct RunningReplica {
-    pub(super) home: ReplicaHome,
+    pub(super) home: ReplicaDir,
     /// The order of its run, with the user that commands beside it get.
-    pub(super) order: RunOrder,
+    pub(super) order: LaunchSpec,
     pub(super) process: Process,
 }
 
@@ -30,7 +30,7 @@ pub(super) enum SessionError {
 
 impl RunningReplica {
     /// Finds a replica by the records in its folder.
-    pub(super) fn find(home: &Home, id: ReplicaId) -> Result<Self, SessionError> {
+    pub(super) fn find(home: &DataDir, id: ReplicaId) -> Result<Self, SessionError> {
         let home = home.replica(&id);
         let record = record::read::<ProcessRecord>(&home.process()).ok().flatten();
         // Some replicas consist only of units that wait for an event, and have no process.

@@ -17,7 +17,7 @@ use futures_util::TryStreamExt as _;
 use icefield_api::SessionEnd;
 use icefield_archive::{ExactUnpackError, pack_exactly, unpack_exactly};
 use icefield_plan::ReplicaId;
-use icefield_runtime::data::Home;
+use icefield_runtime::data::DataDir;
 use icefield_runtime::process::lock_holder;
 use icefield_spec::Millis;
 use parking_lot::Mutex;
@@ -27,7 +27,7 @@ use tokio::task::spawn_blocking;
 use tokio_util::io::{ReaderStream, StreamReader, SyncIoBridge};
 
 use crate::volumes::removal::{delete_removed, set_aside};
-use crate::volumes::{HoldError, ReplicaVolumes, VolumeHolds, WhileSpace};
+use crate::volumes::{HoldError, ReplicaVolumes, VolumeHolds, SpaceLimitedReader};
 
 /// The bytes that may wait between the client and the files.
 const BUFFER: usize = 256 << 10;
@@ -47,7 +47,7 @@ pub(super) enum VolumeAction {
 
 /// A transfer of all volumes of a replica from or to a client.
 pub(super) struct VolumeTransfer {
-    home: Home,
+    home: DataDir,
     holds: VolumeHolds,
     id: ReplicaId,
     action: VolumeAction,
@@ -81,7 +81,7 @@ enum TransferError {
 }
 
 impl VolumeTransfer {
-    pub(super) fn new(home: Home, holds: VolumeHolds, id: ReplicaId, action: VolumeAction) -> Self {
+    pub(super) fn new(home: DataDir, holds: VolumeHolds, id: ReplicaId, action: VolumeAction) -> Self {
         let (archive, far) = tokio::io::duplex(BUFFER);
         let client = ClientSide { archive: Mutex::new(Some(far)), outcome: watch::Sender::new(None) };
         Self { home, holds, id, action, archive, client: Arc::new(client) }
@@ -116,7 +116,7 @@ impl VolumeTransfer {
 
 /// Writes the volumes of a replica to `archive`. Returns the time for which the replica was stopped.
 async fn export(
-    home: &Home,
+    home: &DataDir,
     holds: &VolumeHolds,
     id: &ReplicaId,
     mut archive: DuplexStream,
@@ -149,7 +149,7 @@ async fn export(
 
 /// Replaces the volumes of a replica by those in `archive`, once that is complete. Returns the time for which the replica was stopped.
 async fn import(
-    home: &Home,
+    home: &DataDir,
     holds: &VolumeHolds,
     id: &ReplicaId,
     archive: DuplexStream,
@@ -162,7 +162,7 @@ async fn import(
     let to = staged.folder.clone();
     let names: Vec<String> = own.ids.keys().map(ToString::to_string).collect();
     let unpacked = spawn_blocking(move || {
-        unpack_exactly(WhileSpace::new(archive, &to), &to, Some(&names)).map_err(|error| match error {
+        unpack_exactly(SpaceLimitedReader::new(archive, &to), &to, Some(&names)).map_err(|error| match error {
             ExactUnpackError::Read(source) if source.kind() == io::ErrorKind::StorageFull => source.into(),
             error => TransferError::from(error),
         })?;
@@ -192,7 +192,7 @@ fn still_volumes(holds: &VolumeHolds, id: &ReplicaId) -> Result<ReplicaVolumes, 
     Ok(own)
 }
 
-fn check_empty(home: &Home, id: &ReplicaId, own: &ReplicaVolumes, replace: bool) -> Result<(), TransferError> {
+fn check_empty(home: &DataDir, id: &ReplicaId, own: &ReplicaVolumes, replace: bool) -> Result<(), TransferError> {
     let has_files = |volume| fs::read_dir(home.volume(volume).data()).is_ok_and(|mut files| files.next().is_some());
     match !replace && own.ids.values().copied().any(has_files) {
         true => Err(TransferError::NotEmpty(id.clone())),
@@ -202,12 +202,12 @@ fn check_empty(home: &Home, id: &ReplicaId, own: &ReplicaVolumes, replace: bool)
 
 /// A folder for volumes that are not complete yet. It is deleted in the end, with whatever is in it then.
 struct Staged {
-    home: Home,
+    home: DataDir,
     folder: PathBuf,
 }
 
 impl Staged {
-    fn create(home: &Home, id: &ReplicaId) -> io::Result<Self> {
+    fn create(home: &DataDir, id: &ReplicaId) -> io::Result<Self> {
         let folder = home.incomplete_volumes().join(format!("import-{}", id.file_name()));
         DirBuilder::new().recursive(true).mode(0o700).create(home.incomplete_volumes())?;
         match DirBuilder::new().mode(0o700).create(&folder) {

@@ -2,7 +2,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use icefield_plan::ReplicaId;
-use icefield_runtime::launch::UnitOrder;
+use icefield_runtime::launch::SystemdUnits;
 use icefield_runtime::time::Moment;
 
 /// The changes that somebody else made to units on this node, and that the agent has reverted.
@@ -44,7 +44,7 @@ impl Drift {
     }
 
     /// Restores the unit files of `id` if somebody has changed them.
-    pub(crate) fn restore(&mut self, id: &ReplicaId, units: &UnitOrder, now: Moment) {
+    pub(crate) fn restore(&mut self, id: &ReplicaId, units: &SystemdUnits, now: Moment) {
         let folder = units.manager.unit_dir.display();
         match units.install(None) {
             Ok(changed) if changed.is_empty() => {}

@@ -1,13 +1,13 @@
 use std::time::Duration;
 
 use icefield_api::Exit;
-use icefield_runtime::NotStarted;
-use icefield_runtime::data::ReplicaHome;
+use icefield_runtime::StartError;
+use icefield_runtime::data::ReplicaDir;
 use icefield_runtime::data::record::{self, Durability};
-use icefield_runtime::launch::{Outcome, ProcessRecord, RunOrder, UnitOrder};
+use icefield_runtime::launch::{Outcome, ProcessRecord, LaunchSpec, SystemdUnits};
 use icefield_runtime::process::{Process, pidfd};
 use icefield_runtime::systemd::UnitState;
-use icefield_runtime::time::since_1970;
+use icefield_runtime::time::unix_time;
 use icefield_spec::Millis;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -28,40 +28,40 @@ const SELDOM: Duration = Duration::from_secs(10);
 
 /// Notices when the service has ended.
 pub(crate) struct UnitWatch {
-    units: UnitOrder,
+    units: SystemdUnits,
     /// The invocation id of the main unit, once it is known.
     invocation: Option<String>,
 }
 
 /// Installs and starts the units of a run, and removes the files of the run `before`.
 pub(crate) async fn launch(
-    home: &ReplicaHome,
-    order: &RunOrder,
-    units: &UnitOrder,
-    before: Option<&UnitOrder>,
-) -> Result<(Process, RunWatch), NotStarted> {
+    home: &ReplicaDir,
+    order: &LaunchSpec,
+    units: &SystemdUnits,
+    before: Option<&SystemdUnits>,
+) -> Result<(Process, RunWatch), StartError> {
     let manager = &units.manager;
     units.install(before).map_err(|error| {
-        NotStarted::for_now(format!("cannot put its units into {}: {error}", manager.unit_dir.display()))
+        StartError::retryable(format!("cannot put its units into {}: {error}", manager.unit_dir.display()))
     })?;
-    manager.reload().await.map_err(NotStarted::for_now)?;
+    manager.reload().await.map_err(StartError::retryable)?;
     manager.reset_failed(&units.all()).await;
     if let Err(error) = manager.start(&units.target).await {
         end(order, units).await;
-        return Err(NotStarted::for_now(error));
+        return Err(StartError::retryable(error));
     }
     await_start(home, order, units).await
 }
 
 /// Waits until the units of a run have started. This agent or an earlier one has begun to start them.
 pub(crate) async fn await_start(
-    home: &ReplicaHome,
-    order: &RunOrder,
-    units: &UnitOrder,
-) -> Result<(Process, RunWatch), NotStarted> {
+    home: &ReplicaDir,
+    order: &LaunchSpec,
+    units: &SystemdUnits,
+) -> Result<(Process, RunWatch), StartError> {
     let started = first_process(order, units).await.and_then(|(process, invocation)| {
-        let record = ProcessRecord { run: order.run, process: process.clone(), started_at: since_1970() };
-        record::write(&home.process(), &record, Durability::ThisBoot).map_err(NotStarted::for_now)?;
+        let record = ProcessRecord { run: order.run, process: process.clone(), started_at: unix_time() };
+        record::write(&home.process(), &record, Durability::ThisBoot).map_err(StartError::retryable)?;
         Ok((process, invocation))
     });
     match started {
@@ -78,16 +78,16 @@ pub(crate) async fn await_start(
 }
 
 /// Waits until the service is active or has failed; systemd limits the time. Returns its main process and its invocation id.
-async fn first_process(order: &RunOrder, units: &UnitOrder) -> Result<(Process, Option<String>), NotStarted> {
+async fn first_process(order: &LaunchSpec, units: &SystemdUnits) -> Result<(Process, Option<String>), StartError> {
     let begun = Instant::now();
     loop {
         let state = show(units).await;
         if state.has_ended() {
             return match state.outcome(order.memory) {
-                Outcome::NotStarted { message } => Err(NotStarted::for_now(message)),
+                Outcome::NotStarted { message } => Err(StartError::retryable(message)),
                 // The program has already ended. This is reported as its end, and not as a failed start.
                 _ if state.last_pid > 0 => Ok((Process::of_ended(state.last_pid), None)),
-                outcome => Err(NotStarted::for_now(outcome)),
+                outcome => Err(StartError::retryable(outcome)),
             };
         }
         if let Some(process) = up(&state) {
@@ -109,7 +109,7 @@ fn invocation(state: &UnitState) -> Option<String> {
 }
 
 /// Returns the state of the service. If systemd does not answer, it is asked again until it does.
-async fn show(units: &UnitOrder) -> UnitState {
+async fn show(units: &SystemdUnits) -> UnitState {
     let mut pause = SOON.0;
     loop {
         match units.manager.show(&[&units.service]).await {
@@ -122,7 +122,7 @@ async fn show(units: &UnitOrder) -> UnitState {
 }
 
 impl UnitWatch {
-    fn of(units: &UnitOrder, invocation: Option<String>) -> Self {
+    fn of(units: &SystemdUnits, invocation: Option<String>) -> Self {
         Self { units: units.clone(), invocation }
     }
 
@@ -152,9 +152,9 @@ impl UnitWatch {
 
 /// Waits until a run has ended and all of its units have stopped.
 pub(crate) async fn await_end(
-    home: &ReplicaHome,
-    order: &RunOrder,
-    units: &UnitOrder,
+    home: &ReplicaDir,
+    order: &LaunchSpec,
+    units: &SystemdUnits,
     watch: &mut RunWatch,
 ) -> (Outcome, Exit) {
     if let Err(error) = watch.ended().await {
@@ -163,13 +163,13 @@ pub(crate) async fn await_end(
     let outcome = outcome(order, &show(units).await);
     end(order, units).await;
     let started = record::read::<ProcessRecord>(&home.process()).ok().flatten().map(|record| record.started_at);
-    let took = started.map_or(Millis::default(), |started| since_1970() - started);
+    let took = started.map_or(Millis::default(), |started| unix_time() - started);
     let exit = Exit { code: outcome.code(), took: took.min(Millis::MAX) };
     (outcome, exit)
 }
 
 /// Returns how the run ended.
-fn outcome(order: &RunOrder, state: &UnitState) -> Outcome {
+fn outcome(order: &LaunchSpec, state: &UnitState) -> Outcome {
     if !state.has_ended() {
         Outcome::Unknown { message: "it has ended, and runs again: someone else started it".into() }
     } else if state.was_tried {
@@ -181,7 +181,7 @@ fn outcome(order: &RunOrder, state: &UnitState) -> Outcome {
 }
 
 /// Stops all units that are left of a run, and kills those that do not stop.
-async fn end(order: &RunOrder, units: &UnitOrder) {
+async fn end(order: &LaunchSpec, units: &SystemdUnits) {
     let all = units.all();
     let patience = order.stop_grace.duration() + STOP_TIMEOUT;
     let begun = Instant::now();
@@ -202,7 +202,7 @@ async fn end(order: &RunOrder, units: &UnitOrder) {
 }
 
 /// Adopts a replica that runs as units.
-pub(crate) async fn adopt(home: &ReplicaHome, order: &RunOrder, units: &UnitOrder) -> Adopted {
+pub(crate) async fn adopt(home: &ReplicaDir, order: &LaunchSpec, units: &SystemdUnits) -> Adopted {
     let record = record::read::<ProcessRecord>(&home.process()).ok().flatten();
     let record = record.filter(|record| record.run == order.run);
     let state = timeout(SHOW_TIMEOUT, show(units)).await.ok();
@@ -228,7 +228,7 @@ pub(crate) async fn adopt(home: &ReplicaHome, order: &RunOrder, units: &UnitOrde
         };
         return Adopted { found, order: Some(order.clone()), running: None };
     };
-    let ran_for = record.map_or(Duration::ZERO, |record| (since_1970() - record.started_at).duration());
+    let ran_for = record.map_or(Duration::ZERO, |record| (unix_time() - record.started_at).duration());
     let found = InitialState::Running {
         incarnation: order.incarnation.clone(),
         grace: order.stop_grace,
@@ -246,7 +246,7 @@ pub(crate) async fn adopt(home: &ReplicaHome, order: &RunOrder, units: &UnitOrde
 }
 
 /// Adopts a replica whose units have ended.
-async fn ended(order: &RunOrder, units: &UnitOrder, record: Option<ProcessRecord>, state: &UnitState) -> Adopted {
+async fn ended(order: &LaunchSpec, units: &SystemdUnits, record: Option<ProcessRecord>, state: &UnitState) -> Adopted {
     let how = match &record {
         Some(record) if !record.process.is_of_this_boot() => "the machine was restarted".to_owned(),
         _ => outcome(order, state).to_string(),

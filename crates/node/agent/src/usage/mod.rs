@@ -17,8 +17,8 @@ use axum::routing::get;
 use icefield_api::{NodeUsage, ReplicaUsage};
 use icefield_cgroup::{groups_of, groups_of_container};
 use icefield_plan::ReplicaId;
-use icefield_runtime::data::{Home, ReplicaHome, record};
-use icefield_runtime::launch::{ProcessRecord, RunOrder};
+use icefield_runtime::data::{DataDir, ReplicaDir, record};
+use icefield_runtime::launch::{ProcessRecord, LaunchSpec};
 use icefield_runtime::process::{Process, lock_holder};
 use icefield_runtime::time::Uptime;
 use icefield_spec::{Bytes, Millis, Name};
@@ -34,7 +34,7 @@ struct Resources {
 }
 
 /// Returns the route that measures all running replicas.
-pub(crate) fn router(home: Home, node: Name) -> Router {
+pub(crate) fn router(home: DataDir, node: Name) -> Router {
     let measured = async move || {
         let measuring = tokio::task::spawn_blocking(move || measure(&home, node));
         measuring.await.map(Json).map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)
@@ -46,7 +46,7 @@ pub(crate) fn router(home: Home, node: Name) -> Router {
 #[derive(Debug, Clone)]
 pub(crate) struct Measured {
     pub(crate) at: Instant,
-    pub(crate) order: Arc<RunOrder>,
+    pub(crate) order: Arc<LaunchSpec>,
     /// The control groups that were read.
     pub(crate) groups: Vec<PathBuf>,
     /// The processor time since its start, in microseconds.
@@ -65,7 +65,7 @@ impl Measured {
     }
 }
 
-fn measure(home: &Home, node: Name) -> NodeUsage {
+fn measure(home: &DataDir, node: Name) -> NodeUsage {
     let replicas = KnownRuns::default().measure(home, Duration::ZERO).into_iter().map(
         |(replica, Measured { order, cpu_time, memory, memory_limit, .. })| ReplicaUsage {
             replica,
@@ -85,7 +85,7 @@ pub(crate) struct KnownRuns(Mutex<BTreeMap<ReplicaId, KnownRun>>);
 
 #[derive(Debug)]
 struct KnownRun {
-    order: Arc<RunOrder>,
+    order: Arc<LaunchSpec>,
     process: Process,
     /// The process that all others of the replica descend from.
     root: Option<u32>,
@@ -94,7 +94,7 @@ struct KnownRun {
 
 impl KnownRuns {
     /// Measures all running replicas of this node, unless their last measurement is younger than `max_age`. It blocks.
-    pub(crate) fn measure(&self, home: &Home, max_age: Duration) -> BTreeMap<ReplicaId, Measured> {
+    pub(crate) fn measure(&self, home: &DataDir, max_age: Duration) -> BTreeMap<ReplicaId, Measured> {
         let mut runs = self.0.lock();
         let mut before = std::mem::take(&mut *runs);
         for (replica, home) in home.known_replicas().unwrap_or_default() {
@@ -145,7 +145,7 @@ impl KnownRun {
 }
 
 /// Returns the control groups that are measured for a replica, and their limit.
-fn limited_part(order: &RunOrder, process: &Process) -> (Vec<PathBuf>, Bytes) {
+fn limited_part(order: &LaunchSpec, process: &Process) -> (Vec<PathBuf>, Bytes) {
     match (&order.units, &order.sandbox, process.pid()) {
         (Some(_), _, Some(pid)) => (groups_of(pid), order.memory),
         (_, Some(sandbox), _) => match groups_of_container(&order.groups) {
@@ -160,8 +160,8 @@ fn limited_part(order: &RunOrder, process: &Process) -> (Vec<PathBuf>, Bytes) {
 }
 
 /// Returns the run and the process of a replica that runs.
-pub(crate) fn running(home: &ReplicaHome) -> Option<(RunOrder, Process)> {
+pub(crate) fn running(home: &ReplicaDir) -> Option<(LaunchSpec, Process)> {
     let process = record::read::<ProcessRecord>(&home.process()).ok()??.process;
-    let order = record::read::<RunOrder>(&home.run()).ok()??;
+    let order = record::read::<LaunchSpec>(&home.run()).ok()??;
     process.is_alive().then_some((order, process))
 }

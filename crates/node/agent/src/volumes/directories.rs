@@ -5,7 +5,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 
 use icefield_plan::{ReplicaId, VolumeId};
-use icefield_runtime::data::Home;
+use icefield_runtime::data::DataDir;
 use icefield_runtime::data::access::{Access, open_to_services};
 use icefield_runtime::launch::Mount;
 use icefield_spec::{Name, Unit};
@@ -23,7 +23,7 @@ pub(crate) struct VolumeDirectories {
 
 impl VolumeDirectories {
     /// Returns the directories of the volumes of `unit`. Those on the node's disk are left out unless `ids` has them.
-    pub(crate) fn of(home: &Home, replica: &ReplicaId, unit: &Unit, ids: &BTreeMap<Name, VolumeId>) -> Self {
+    pub(crate) fn of(home: &DataDir, replica: &ReplicaId, unit: &Unit, ids: &BTreeMap<Name, VolumeId>) -> Self {
         let mut all = Self::default();
         for (key, volume) in &unit.volumes {
             if !volume.source.is_host() {

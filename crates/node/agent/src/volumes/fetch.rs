@@ -13,7 +13,7 @@ use icefield_client::{Http, HttpOptions, send_untrusted};
 use icefield_fs::untrusted::remove_tree;
 use icefield_pki::ExpectedPeer;
 use icefield_plan::{Epoch, VolumeFetch, VolumeId};
-use icefield_runtime::data::{Home, VolumeHome};
+use icefield_runtime::data::{DataDir, VolumeDir};
 use icefield_spec::Bytes;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::spawn_blocking;
@@ -22,7 +22,7 @@ use tokio_util::io::{StreamReader, SyncIoBridge};
 
 use super::VolumeStore;
 use super::routes::SIZE;
-use super::space::{WhileSpace, free_for_copies};
+use super::space::{SpaceLimitedReader, free_for_copies};
 use crate::Security;
 
 /// The time in which the other node must send something. After that, the replica goes on there.
@@ -53,7 +53,7 @@ enum FailedAttempt {
 }
 
 /// Returns the directory that a copy is in until it is complete.
-pub(super) fn staging_directory(home: &Home, id: VolumeId, epoch: Epoch) -> PathBuf {
+pub(super) fn staging_directory(home: &DataDir, id: VolumeId, epoch: Epoch) -> PathBuf {
     home.incomplete_volumes().join(format!("{id}-{epoch}"))
 }
 
@@ -199,8 +199,8 @@ fn unpack(
     };
     remove_tree(staged).map_err(failed)?;
     DirBuilder::new().recursive(true).mode(0o700).create(staged).map_err(failed)?;
-    let archive = WhileSpace::new(archive, staged);
-    let names = [VolumeHome::DATA.to_owned()];
+    let archive = SpaceLimitedReader::new(archive, staged);
+    let names = [VolumeDir::DATA.to_owned()];
     let unpacked = icefield_archive::unpack_exactly(archive, staged, Some(&names)).map_err(|error| match error {
         ExactUnpackError::Read(source) if source.kind() == io::ErrorKind::StorageFull => failed(source),
         ExactUnpackError::Write { path, source } => failed(io::Error::new(source.kind(), format!("{path}: {source}"))),

@@ -19,8 +19,8 @@ pub(crate) use holds::{HoldError, NodeVolumes, ReplicaVolumes, SentVolume, Volum
 pub(crate) use limits::{Oversized, VolumeLimit, watch_limits};
 pub(crate) use mounts::Mounter;
 pub(crate) use owner::change_owner_of_folders;
-pub(crate) use space::WhileSpace;
-pub(crate) use store::{Scan, VolumeStore, WantedVolume};
+pub(crate) use space::SpaceLimitedReader;
+pub(crate) use store::{Scan, VolumeStore, DesiredVolume};
 
 /// The time for adding up the sizes of files. If there are so many that it takes longer, the result is too small.
 pub(crate) const MEASURING: std::time::Duration = std::time::Duration::from_secs(20);

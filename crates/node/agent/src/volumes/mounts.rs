@@ -12,7 +12,7 @@ use icefield_spec::VolumeSource;
 use tokio::process::Command;
 
 /// The time that one command may take; an unreachable file server must not block a replica for ever.
-const PATIENCE: Duration = Duration::from_secs(60);
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The folders that are searched for mount programs in addition to `PATH`.
 const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// The folder in which the kernel lists the mapped images of Ceph: `0/pool` and `0/name` say which one is `/dev/rbd0`.
@@ -166,7 +166,7 @@ fn mounted_within(folder: &Path) -> impl Iterator<Item = String> {
 async fn run(program: &Path, arguments: &[String]) -> Result<(), ProgramError> {
     let command = format!("{} {}", program.display(), arguments.join(" "));
     let output = Command::new(program).args(arguments).stdin(Stdio::null()).kill_on_drop(true).output();
-    match tokio::time::timeout(PATIENCE, output).await {
+    match tokio::time::timeout(MOUNT_TIMEOUT, output).await {
         Ok(Ok(output)) if output.status.success() => Ok(()),
         Ok(Ok(output)) => {
             Err(ProgramError::Failed { command, message: String::from_utf8_lossy(&output.stderr).trim().to_owned() })

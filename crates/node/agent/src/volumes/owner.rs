@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use icefield_fs::untrusted::Handle;
 use icefield_runtime::Account;
 use icefield_runtime::accounts::{ContainerIds, is_own};
-use icefield_runtime::launch::RunOrder;
+use icefield_runtime::launch::LaunchSpec;
 use icefield_spec::VolumeSource;
 
 /// Makes a run's folders belong to its user. That can take long for a volume with many files.
@@ -19,7 +19,7 @@ use icefield_spec::VolumeSource;
 ///
 /// # Errors
 /// The owner of a path cannot be changed.
-pub(crate) async fn change_owner_of_folders(order: &RunOrder) -> Result<(), OwnerError> {
+pub(crate) async fn change_owner_of_folders(order: &LaunchSpec) -> Result<(), OwnerError> {
     let Some(account) = order.account.clone() else { return Ok(()) };
     if order.folders.is_empty() {
         return Ok(());

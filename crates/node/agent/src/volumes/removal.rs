@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use icefield_plan::VolumeId;
-use icefield_runtime::data::{Home, trash};
+use icefield_runtime::data::{DataDir, trash};
 use icefield_runtime::process::RunLock;
 
 use super::mounts::has_mounts;
@@ -16,7 +16,7 @@ use super::mounts::has_mounts;
 ///
 /// # Errors
 /// A process still uses it, or something is mounted there: those files may be on another machine, and in use by others.
-pub(crate) fn remove(home: &Home, id: VolumeId) -> Result<(), RemovalError> {
+pub(crate) fn remove(home: &DataDir, id: VolumeId) -> Result<(), RemovalError> {
     let volume = home.volume(id);
     let folder = volume.root().to_owned();
     let failed = |source: io::Error| RemovalError::Failed { folder: folder.clone(), source };
@@ -36,7 +36,7 @@ pub(crate) fn remove(home: &Home, id: VolumeId) -> Result<(), RemovalError> {
 }
 
 /// Moves a folder to those that [`delete_removed`] deletes.
-pub(crate) fn set_aside(home: &Home, folder: &Path) -> io::Result<()> {
+pub(crate) fn set_aside(home: &DataDir, folder: &Path) -> io::Result<()> {
     let removed = home.removed_volumes();
     fs::create_dir_all(&removed)?;
     let name = folder.file_name().unwrap_or_default().to_string_lossy();
@@ -56,7 +56,7 @@ pub(crate) enum RemovalError {
 }
 
 /// Deletes the files of removed volumes in a separate thread, including those that an earlier agent did not finish.
-pub(crate) fn delete_removed(home: &Home) {
+pub(crate) fn delete_removed(home: &DataDir) {
     let Ok(removed) = fs::read_dir(home.removed_volumes()) else { return };
     trash::delete_in_background(removed.flatten().map(|entry| entry.path()).collect());
 }
@@ -70,7 +70,7 @@ mod tests {
     #[test]
     fn what_is_removed_is_gone_at_once_and_then_deleted() {
         let root = tempfile::tempdir().unwrap();
-        let home = Home::new(root.path());
+        let home = DataDir::new(root.path());
         let [removed, kept] = [0, 1].map(|number| VolumeId::derive(&number));
         remove(&home, removed).unwrap();
         for id in [removed, kept] {

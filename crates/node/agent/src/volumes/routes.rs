@@ -13,7 +13,7 @@ use icefield_api::{ErrorCode, VolumeSize};
 use icefield_archive::pack_exactly;
 use icefield_fs::untrusted::disk_usage;
 use icefield_plan::{Epoch, VolumeId};
-use icefield_runtime::data::VolumeHome;
+use icefield_runtime::data::VolumeDir;
 use icefield_runtime::process::lock_holder;
 use icefield_spec::{Bytes, Name};
 use rustix::fs::statvfs;
@@ -104,7 +104,7 @@ fn archive(data: PathBuf) -> Body {
     let (near, far) = tokio::io::duplex(BUFFER);
     let near = SyncIoBridge::new(near);
     spawn_blocking(move || {
-        if let Err(error) = pack_exactly(&[(VolumeHome::DATA, &data)], near) {
+        if let Err(error) = pack_exactly(&[(VolumeDir::DATA, &data)], near) {
             tracing::warn!(directory = %data.display(), %error, "a volume was not copied to another node");
         }
     });

@@ -19,19 +19,19 @@ pub(super) fn free_for_copies(folder: &Path) -> io::Result<u64> {
 }
 
 /// Reads an archive whose files go to the disk of `folder`, as long as that has space. An archive may be larger than its sender says.
-pub(crate) struct WhileSpace<R> {
+pub(crate) struct SpaceLimitedReader<R> {
     from: R,
     folder: PathBuf,
     unchecked: u64,
 }
 
-impl<R> WhileSpace<R> {
+impl<R> SpaceLimitedReader<R> {
     pub(crate) fn new(from: R, folder: &Path) -> Self {
         Self { from, folder: folder.to_owned(), unchecked: STEP }
     }
 }
 
-impl<R: Read> Read for WhileSpace<R> {
+impl<R: Read> Read for SpaceLimitedReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.unchecked >= STEP {
             self.unchecked = 0;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use icefield_api::{StoredVolume, VolumeInventory, VolumeMetadata, VolumeOwner};
 use icefield_plan::{PlannedVolume, VolumeId, VolumeSend};
 use icefield_runtime::data::record::{self, Durability};
-use icefield_runtime::data::{Home, VolumeHome};
+use icefield_runtime::data::{DataDir, VolumeDir};
 use icefield_spec::Name;
 use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx, syncfs};
@@ -20,14 +20,14 @@ use super::removal::{delete_removed, set_aside};
 /// The volumes on the node's disk. All methods block.
 #[derive(Debug, Clone)]
 pub(crate) struct VolumeStore {
-    home: Home,
+    home: DataDir,
     /// Held while metadata is read in order to change it.
     changes: Arc<Mutex<()>>,
 }
 
 /// A volume of the node's plan.
 #[derive(Debug, Clone)]
-pub(crate) struct WantedVolume {
+pub(crate) struct DesiredVolume {
     pub(crate) planned: PlannedVolume,
     pub(crate) owner: VolumeOwner,
     pub(crate) key: Name,
@@ -43,11 +43,11 @@ pub(crate) struct Scan {
 }
 
 impl VolumeStore {
-    pub(crate) fn new(home: Home) -> Self {
+    pub(crate) fn new(home: DataDir) -> Self {
         Self { home, changes: Arc::default() }
     }
 
-    pub(crate) const fn home(&self) -> &Home {
+    pub(crate) const fn home(&self) -> &DataDir {
         &self.home
     }
 
@@ -55,11 +55,11 @@ impl VolumeStore {
     ///
     /// # Errors
     /// The volumes cannot be listed, or an import cannot be finished.
-    pub(crate) fn sync(&self, wanted: &[WantedVolume]) -> io::Result<Scan> {
+    pub(crate) fn sync(&self, wanted: &[DesiredVolume]) -> io::Result<Scan> {
         let _changes = self.lock();
         self.finish_imports()?;
         let mut scan = Scan::default();
-        for WantedVolume { planned, owner, key } in wanted {
+        for DesiredVolume { planned, owner, key } in wanted {
             let stored = self.inspect(planned.id);
             if let Some(metadata) = VolumeMetadata::update(planned, owner, key, stored.as_ref())
                 && let Err(error) = self.write(&metadata, stored.is_none())
@@ -102,7 +102,7 @@ impl VolumeStore {
     /// # Errors
     /// The disk cannot be written, or has a copy of the volume already.
     pub(crate) fn add_copy(&self, staged: &Path, metadata: &VolumeMetadata) -> io::Result<()> {
-        write_metadata(&VolumeHome::new(staged), metadata)?;
+        write_metadata(&VolumeDir::new(staged), metadata)?;
         syncfs(File::open(staged)?)?;
         fs::rename(staged, self.home.volume(metadata.id).root())?;
         sync_directory(&self.home.volumes())
@@ -173,7 +173,7 @@ fn volume_ids(directory: &Path) -> io::Result<Vec<VolumeId>> {
     Ok(entries.iter().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect())
 }
 
-fn write_metadata(volume: &VolumeHome, metadata: &VolumeMetadata) -> io::Result<()> {
+fn write_metadata(volume: &VolumeDir, metadata: &VolumeMetadata) -> io::Result<()> {
     record::write(&volume.metadata(), metadata, Durability::PowerLoss).map_err(io::Error::other)
 }
 
@@ -198,15 +198,15 @@ mod tests {
 
     use super::*;
 
-    fn wanted(key: &str, preparation: Option<Preparation>) -> WantedVolume {
+    fn wanted(key: &str, preparation: Option<Preparation>) -> DesiredVolume {
         let planned = PlannedVolume { id: VolumeId::derive(&key), epoch: Epoch::FIRST, preparation };
-        WantedVolume { planned, owner: "db/0".parse().unwrap(), key: key.parse().unwrap() }
+        DesiredVolume { planned, owner: "db/0".parse().unwrap(), key: key.parse().unwrap() }
     }
 
     /// Returns a store with these volumes. Each has a file `rows` that contains its key.
     fn store_with(keys: &[&str]) -> (TempDir, VolumeStore) {
         let root = TempDir::new().unwrap();
-        let store = VolumeStore::new(Home::new(root.path()));
+        let store = VolumeStore::new(DataDir::new(root.path()));
         for key in keys {
             store.sync(&[wanted(key, Some(Preparation::Create))]).unwrap();
             fs::write(data(&store, key).join("rows"), key).unwrap();

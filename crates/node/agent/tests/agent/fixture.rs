@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use icefield_agent::{
-    Agent, AgentConfig, AgentError, EndedLogLimits, LogLimits, NixConfig, Security, ServiceUsers, Shutdown, Sources,
+    Agent, AgentConfig, AgentError, LogRetention, LogLimits, NixConfig, Security, ServiceUsers, Shutdown, Sources,
     Timings, kill_all,
 };
 use icefield_api::{Capacity, Heartbeat, ReplicaReport, ReplicaState, VolumeMetadata, VolumeOwner};
@@ -250,7 +250,7 @@ fn config(data: &Path, server: &str, log: LogLimits) -> AgentConfig {
         secrets_on_disk: true,
         timings: Timings::default(),
         log,
-        ended_logs: EndedLogLimits::default(),
+        ended_logs: LogRetention::default(),
         system: None,
         systemd: None,
         guests: Default::default(),

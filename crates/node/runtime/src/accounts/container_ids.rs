@@ -5,7 +5,7 @@ use icefield_spec::Revision;
 use serde::{Deserialize, Serialize};
 
 use super::numbers::{NumberError, owners};
-use crate::data::Home;
+use crate::data::DataDir;
 use crate::data::record::{self, Durability};
 
 /// The range of a node's user and group IDs to which the containers of one namespace are mapped.
@@ -43,7 +43,7 @@ impl ContainerIds {
     ///
     /// # Errors
     /// All ranges are in use, or the allocation cannot be saved.
-    pub(super) fn of(home: &Home, namespace: Option<&str>) -> Result<Self, NumberError> {
+    pub(super) fn of(home: &DataDir, namespace: Option<&str>) -> Result<Self, NumberError> {
         let namespace = namespace.unwrap_or_default();
         let file = home.container_ids();
         let mut known: BTreeMap<String, Self> = match record::read(&file) {

@@ -15,9 +15,9 @@ use numbers::Numbers;
 pub use numbers::SERVICE_UIDS;
 use passwd::Passwd;
 
-use crate::data::Home;
+use crate::data::DataDir;
 use crate::data::access::closed_ancestor;
-use crate::{Account, NotStarted};
+use crate::{Account, StartError};
 
 /// The user that owns the sockets of requests which the agent makes for a tenant.
 pub const TENANT_REQUESTS_UID: u32 = *SERVICE_UIDS.start() - 1;
@@ -43,14 +43,14 @@ pub struct Accounts {
     users: ServiceUsers,
     numbers: Mutex<Numbers>,
     /// The agent's data folder.
-    home: Home,
+    home: DataDir,
     /// The error that [`Accounts::check_access`] found at the start.
-    closed: Option<ClosedFolder>,
+    closed: Option<InaccessibleFolder>,
 }
 
 impl Accounts {
     /// Loads the user IDs that earlier agents have allocated in `home`.
-    pub fn open(users: ServiceUsers, home: &Home) -> Self {
+    pub fn open(users: ServiceUsers, home: &DataDir) -> Self {
         let mut accounts = Self { users, numbers: Mutex::new(Numbers::open(home)), home: home.clone(), closed: None };
         accounts.closed = accounts.check_access().err();
         accounts
@@ -60,15 +60,15 @@ impl Accounts {
     ///
     /// # Errors
     /// They cannot.
-    fn check_access(&self) -> Result<(), ClosedFolder> {
+    fn check_access(&self) -> Result<(), InaccessibleFolder> {
         match closed_ancestor(self.home.root()) {
-            Some(folder) if matches!(self.users, ServiceUsers::Own { .. }) => Err(ClosedFolder(folder.to_owned())),
+            Some(folder) if matches!(self.users, ServiceUsers::Own { .. }) => Err(InaccessibleFolder(folder.to_owned())),
             _ => Ok(()),
         }
     }
 
     /// Returns why services cannot reach their folders, if so.
-    pub const fn closed(&self) -> Option<&ClosedFolder> {
+    pub const fn closed(&self) -> Option<&InaccessibleFolder> {
         self.closed.as_ref()
     }
 
@@ -84,7 +84,7 @@ impl Accounts {
         unit: &Unit,
         work: &Path,
         names: &Path,
-    ) -> Result<Option<Account>, NotStarted> {
+    ) -> Result<Option<Account>, StartError> {
         let root = SystemUser::root();
         let is_nixos = matches!(unit.run, Run::Nixos(_));
         let (allowed, user) = match (&self.users, &unit.user) {
@@ -108,21 +108,21 @@ impl Accounts {
         let mut account = match user {
             // Images expect to start as root, and to have other users.
             None if is_nixos || matches!(&unit.run, Run::Container(container) if container.vm.is_none()) => {
-                let ids = ContainerIds::of(&self.home, service.namespace()).map_err(NotStarted::for_now)?;
+                let ids = ContainerIds::of(&self.home, service.namespace()).map_err(StartError::retryable)?;
                 Account { names: None, ..unlisted(ids.first) }
             }
             None => {
                 let mut numbers = self.numbers.lock();
                 let number = numbers.of(service, &passwd);
-                unlisted(number.map_err(NotStarted::for_now)?)
+                unlisted(number.map_err(StartError::retryable)?)
             }
             Some(user) => {
                 let account = passwd.find(user).or_else(|| user.number().map(unlisted));
                 let account = account.ok_or_else(|| {
-                    NotStarted::for_now(format!("this node has no user {user}; its base can declare one"))
+                    StartError::retryable(format!("this node has no user {user}; its base can declare one"))
                 })?;
                 if allowed.is_some_and(|allowed| !allowed.iter().any(|one| is_user_of(one, &account, &passwd))) {
-                    return Err(NotStarted::for_good(format!(
+                    return Err(StartError::permanent(format!(
                         "this node lets no service run as {user}: leave out user = \"{user}\", or start its agent with \
                          --allow-user {user}"
                     )));
@@ -132,11 +132,11 @@ impl Accounts {
         };
         rights::give(&mut account, &unit.process, &passwd, allowed)?;
         if !account.is_root() {
-            self.check_access().map_err(NotStarted::for_now)?;
+            self.check_access().map_err(StartError::retryable)?;
         }
         if account.names.is_some() {
             let written = passwd.write_with(&account, names);
-            written.map_err(|error| NotStarted::for_now(format!("cannot write {}: {error}", names.display())))?;
+            written.map_err(|error| StartError::retryable(format!("cannot write {}: {error}", names.display())))?;
         }
         Ok(Some(account))
     }
@@ -205,7 +205,7 @@ impl Accounts {
     "services cannot come to their folders, because {folder} is closed to their users: open it (chmod o+x {folder}), or start \
      the agent with another --data", folder = .0.display()
 )]
-pub struct ClosedFolder(PathBuf);
+pub struct InaccessibleFolder(PathBuf);
 
 /// True if `number` is in the range for services' own users.
 pub fn is_own(number: u32) -> bool {
@@ -235,18 +235,18 @@ mod tests {
 
     use super::*;
 
-    fn account(users: ServiceUsers, user: Option<&str>) -> Result<Option<Account>, NotStarted> {
+    fn account(users: ServiceUsers, user: Option<&str>) -> Result<Option<Account>, StartError> {
         account_below(0o711, users, user)
     }
 
     /// Returns the account if the agent's folder has this mode.
-    fn account_below(mode: u32, users: ServiceUsers, user: Option<&str>) -> Result<Option<Account>, NotStarted> {
+    fn account_below(mode: u32, users: ServiceUsers, user: Option<&str>) -> Result<Option<Account>, StartError> {
         let folder = tempfile::tempdir().unwrap();
         fs::set_permissions(folder.path(), fs::Permissions::from_mode(mode)).unwrap();
         let run = Run::Exec { command: vec!["true".into()] };
         let mut unit = Unit::new(run, Cpu::from_millis(1), Bytes::new(1));
         unit.user = user.map(|user| user.parse().unwrap());
-        let accounts = Accounts::open(users, &Home::new(folder.path()));
+        let accounts = Accounts::open(users, &DataDir::new(folder.path()));
         accounts.of(&"web".parse().unwrap(), &unit, Path::new("/work"), &folder.path().join("names"))
     }
 
@@ -278,7 +278,7 @@ mod tests {
     fn services_of_one_name_in_two_namespaces_have_different_users() {
         let directory = tempfile::tempdir().unwrap();
         std::fs::set_permissions(directory.path(), std::os::unix::fs::PermissionsExt::from_mode(0o711)).unwrap();
-        let accounts = Accounts::open(own(&[]), &Home::new(directory.path()));
+        let accounts = Accounts::open(own(&[]), &DataDir::new(directory.path()));
         let unit = Unit::new(Run::Exec { command: vec!["run".into()] }, Cpu::from_millis(1), Bytes::new(1));
         let user = |service: &str| accounts.user_of(&service.parse().unwrap(), &unit).unwrap();
         let users = ["bank/db", "shop/db", "db"].map(user);
@@ -295,7 +295,7 @@ mod tests {
 
     #[test]
     fn an_agent_tells_names_and_numbers_of_whom_it_allows() {
-        let drivers = |users| Accounts::open(users, &Home::new("/nowhere")).drivers();
+        let drivers = |users| Accounts::open(users, &DataDir::new("/nowhere")).drivers();
         let of_root = drivers(own(&["root", "1234567"]));
         let users: Vec<&String> = of_root.iter().filter(|driver| driver.starts_with("user:")).collect();
         assert_eq!(users, ["user:1234567", "user:root"]);

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use icefield_spec::{Revision, ServiceName};
 
 use super::passwd::Passwd;
-use crate::data::Home;
+use crate::data::DataDir;
 use crate::data::record::{self, Durability, RecordError};
 
 /// The range for the user and group numbers of services.
@@ -22,7 +22,7 @@ pub const SERVICE_UIDS: RangeInclusive<u32> = 70_000..=79_999;
 /// A service keeps its number as long as the agent's folder exists, so no other service can access the files that it leaves behind.
 #[derive(Debug)]
 pub(super) struct Numbers {
-    home: Home,
+    home: DataDir,
     known: BTreeMap<ServiceName, u32>,
     /// Numbers that own files in the agent's folder, but belong to no known service.
     unknown: BTreeSet<u32>,
@@ -30,7 +30,7 @@ pub(super) struct Numbers {
 
 impl Numbers {
     /// Reads the numbers that the previous agent recorded.
-    pub(super) fn open(home: &Home) -> Self {
+    pub(super) fn open(home: &DataDir) -> Self {
         let read = record::read::<BTreeMap<ServiceName, u32>>(&home.users()).unwrap_or_else(|error| {
             tracing::warn!(%error, "services may get new users; their folders are handed over to these");
             None
@@ -97,7 +97,7 @@ pub(super) enum NumberError {
 
 /// Returns the users that own the directories of replicas and volumes, or their direct entries. These are all paths that a
 /// service's user can own for long.
-pub(super) fn owners(home: &Home) -> BTreeSet<u32> {
+pub(super) fn owners(home: &DataDir) -> BTreeSet<u32> {
     let within = |folder: PathBuf| fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
     let own: Vec<PathBuf> = [home.replicas(), home.volumes()].into_iter().flat_map(within).collect();
     let inner: Vec<PathBuf> = own.iter().cloned().flat_map(within).collect();
@@ -116,7 +116,7 @@ mod tests {
     #[test]
     fn a_service_keeps_its_number_and_no_other_gets_it() {
         let folder = tempfile::tempdir().unwrap();
-        let home = Home::new(folder.path());
+        let home = DataDir::new(folder.path());
         let mut numbers = Numbers::open(&home);
         let all: Vec<u32> = (0..300).map(|index| of(&mut numbers, &format!("s{index}")).unwrap()).collect();
         assert_eq!(all.iter().collect::<BTreeSet<_>>().len(), all.len());
@@ -124,13 +124,13 @@ mod tests {
         let mut next = Numbers::open(&home);
         assert_eq!(of(&mut next, "s299"), Ok(all[299]));
         let elsewhere = tempfile::tempdir().unwrap();
-        assert_eq!(of(&mut Numbers::open(&Home::new(elsewhere.path())), "s0"), Ok(all[0]));
+        assert_eq!(of(&mut Numbers::open(&DataDir::new(elsewhere.path())), "s0"), Ok(all[0]));
     }
 
     #[test]
     fn numbers_are_used_again_only_when_nothing_is_left_of_a_service() {
         let folder = tempfile::tempdir().unwrap();
-        let home = Home::new(folder.path());
+        let home = DataDir::new(folder.path());
         let mut numbers = Numbers::open(&home);
         numbers.known = SERVICE_UIDS.map(|number| (format!("bank/s{number}").parse().unwrap(), number)).collect();
         for kept in SERVICE_UIDS.skip(2) {
@@ -151,7 +151,7 @@ mod tests {
         fn without_the_record_numbers_that_own_something_are_left_alone() {
             icefield_lab::require::root();
             let folder = tempfile::tempdir().unwrap();
-            let home = Home::new(folder.path());
+            let home = DataDir::new(folder.path());
             let number = of(&mut Numbers::open(&home), "db").unwrap();
             let volume = home.volume(icefield_plan::VolumeId::derive(&0)).data();
             fs::create_dir_all(&volume).unwrap();

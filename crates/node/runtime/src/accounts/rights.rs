@@ -6,7 +6,7 @@ use icefield_spec::{Privilege, ProcessSettings, SystemGroup};
 
 use super::numbers::SERVICE_UIDS;
 use super::passwd::Passwd;
-use crate::{Account, NotStarted};
+use crate::{Account, StartError};
 
 /// Gives `account` the groups that its service declares. `allowed` is what services may have on this node; `None` stands for
 /// everything. Root may have all groups and capabilities anyway.
@@ -18,13 +18,13 @@ pub(super) fn give(
     process: &ProcessSettings,
     passwd: &Passwd,
     allowed: Option<&[Privilege]>,
-) -> Result<(), NotStarted> {
+) -> Result<(), StartError> {
     let allowed = if account.is_root() { None } else { allowed };
     let allowed_groups = allowed.map(|allowed| groups(allowed, passwd));
     let number = |group: &SystemGroup| {
         let number = passwd
             .group(group)
-            .ok_or_else(|| NotStarted::for_now(format!("this node has no group {group}; its base can declare one")))?;
+            .ok_or_else(|| StartError::retryable(format!("this node has no group {group}; its base can declare one")))?;
         match &allowed_groups {
             Some(allowed) if !allowed.contains(&number) => Err(refusal(&Privilege::Group(group.clone()))),
             _ => Ok(number),
@@ -57,9 +57,9 @@ pub(super) fn groups(allowed: &[Privilege], passwd: &Passwd) -> BTreeSet<u32> {
     allowed.iter().flat_map(of).filter(|number| !SERVICE_UIDS.contains(number)).collect()
 }
 
-fn refusal(privilege: &Privilege) -> NotStarted {
+fn refusal(privilege: &Privilege) -> StartError {
     let option = privilege.option();
-    NotStarted::for_good(format!(
+    StartError::permanent(format!(
         "this node gives no service the {privilege}: leave it out of process(), or start its agent with {option}"
     ))
 }

@@ -9,7 +9,7 @@ use icefield_fs::untrusted::nonblocking;
 use icefield_plan::ReplicaId;
 use rustix::process::geteuid;
 
-use super::Home;
+use super::DataDir;
 use crate::Account;
 
 /// The users that may access the folders and files of a replica.
@@ -99,7 +99,7 @@ fn access_of_services() -> Access {
 }
 
 /// Lets the users with `access` reach the replica's own directory and its files.
-pub fn open_paths(home: &Home, id: &ReplicaId, access: Access) -> Result<(), AccessError> {
+pub fn open_paths(home: &DataDir, id: &ReplicaId, access: Access) -> Result<(), AccessError> {
     let folder = home.replica(id).root().to_owned();
     let opened = open_to_services(&home.replicas()).and_then(|()| access.ensure_passable(&folder));
     opened.map_err(|source| AccessError { folder, source })?;

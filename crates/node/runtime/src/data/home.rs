@@ -41,7 +41,7 @@ use icefield_spec::{ServiceName, ServiceRef};
 /// private/web-3/         the files of web/3 with secrets, and its secret variables until it has read them
 /// ```
 #[derive(Debug, Clone)]
-pub struct Home {
+pub struct DataDir {
     root: PathBuf,
 }
 
@@ -63,7 +63,7 @@ pub struct Home {
 /// names/                 copies of the machine's passwd and group files that also list the service's own user
 /// ```
 #[derive(Debug, Clone)]
-pub struct ReplicaHome {
+pub struct ReplicaDir {
     root: PathBuf,
 }
 
@@ -75,12 +75,12 @@ pub struct ReplicaHome {
 /// data/                  the directory that the replica gets
 /// ```
 #[derive(Debug, Clone)]
-pub struct VolumeHome {
+pub struct VolumeDir {
     root: PathBuf,
 }
 
-#[expect(missing_docs, reason = "the documentation of `Home` shows the layout")]
-impl Home {
+#[expect(missing_docs, reason = "the documentation of `DataDir` shows the layout")]
+impl DataDir {
     pub fn new(root: impl Into<PathBuf>) -> Self {
         Self { root: root.into() }
     }
@@ -188,8 +188,8 @@ impl Home {
         self.root.join("volumes")
     }
 
-    pub fn volume(&self, id: VolumeId) -> VolumeHome {
-        VolumeHome::new(self.volumes().join(id.to_string()))
+    pub fn volume(&self, id: VolumeId) -> VolumeDir {
+        VolumeDir::new(self.volumes().join(id.to_string()))
     }
 
     /// Returns the directory with the mount points of a replica's network volumes. All attempts of a job share one.
@@ -238,12 +238,12 @@ impl Home {
         self.root.join("replicas")
     }
 
-    pub fn replica(&self, id: &ReplicaId) -> ReplicaHome {
-        ReplicaHome::new(self.replicas().join(id.file_name()))
+    pub fn replica(&self, id: &ReplicaId) -> ReplicaDir {
+        ReplicaDir::new(self.replicas().join(id.file_name()))
     }
 
     /// Returns the replicas that have a folder. Everything else there is ignored.
-    pub fn known_replicas(&self) -> io::Result<Vec<(ReplicaId, ReplicaHome)>> {
+    pub fn known_replicas(&self) -> io::Result<Vec<(ReplicaId, ReplicaDir)>> {
         let folder = match std::fs::read_dir(self.replicas()) {
             Ok(folder) => folder,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -266,7 +266,8 @@ impl Home {
     }
 }
 
-impl VolumeHome {
+#[expect(missing_docs, reason = "the documentation of `DataDir` shows the layout")]
+impl VolumeDir {
     /// The name of the directory with the data.
     pub const DATA: &str = "data";
 
@@ -298,8 +299,8 @@ pub fn replica_of(folder: &str) -> Option<ReplicaId> {
     (id.file_name() == folder).then_some(id)
 }
 
-#[expect(missing_docs, reason = "the documentation of `Home` shows the layout")]
-impl ReplicaHome {
+#[expect(missing_docs, reason = "the documentation of `DataDir` shows the layout")]
+impl ReplicaDir {
     pub fn new(root: impl Into<PathBuf>) -> Self {
         Self { root: root.into() }
     }
@@ -375,7 +376,7 @@ mod tests {
 
     #[test]
     fn a_folder_names_its_replica() {
-        let home = Home::new("/data");
+        let home = DataDir::new("/data");
         for text in ["web/0", "web-3/12", "0/7", "shop/web/0"] {
             let id: ReplicaId = text.parse().unwrap();
             let folder = home.replica(&id).root().file_name().unwrap().to_str().unwrap().to_owned();

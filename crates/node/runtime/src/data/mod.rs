@@ -9,4 +9,4 @@ pub mod trash;
 
 pub use access::Access;
 pub use disk::{DiskWatch, free_under_pressure, is_under_pressure};
-pub use home::{Home, ReplicaHome, VolumeHome, replica_of};
+pub use home::{DataDir, ReplicaDir, VolumeDir, replica_of};

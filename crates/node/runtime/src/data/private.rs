@@ -10,7 +10,7 @@ use icefield_spec::Revision;
 use rustix::fs::statfs;
 use rustix::process::geteuid;
 
-use crate::data::{Home, access};
+use crate::data::{DataDir, access};
 
 /// The usual places of file systems in memory.
 pub(crate) const IN_MEMORY: [&str; 2] = ["/run", "/dev/shm"];
@@ -19,19 +19,19 @@ pub(crate) const IN_MEMORY: [&str; 2] = ["/run", "/dev/shm"];
 const TMPFS: u64 = 0x0102_1994;
 const RAMFS: u64 = 0x8584_58f6;
 
-/// Ensures that [`Home::private`] is a folder in memory that nobody else can list. Secrets are kept there as files. The users of
+/// Ensures that [`DataDir::private`] is a folder in memory that nobody else can list. Secrets are kept there as files. The users of
 /// services pass through it to their own files.
 ///
 /// It is a real folder if that is in memory: somebody has mounted a tmpfs there, or the agent's whole folder is on one. Otherwise
 /// it is a link to a folder on one of the machine's tmpfs. `on_disk` allows a folder on disk if there is none.
-pub fn open(home: &Home, on_disk: bool) -> Result<(), PrivateFolderError> {
+pub fn open(home: &DataDir, on_disk: bool) -> Result<(), PrivateFolderError> {
     open_within(home, &IN_MEMORY, on_disk)?;
     let path = home.private();
     let opened = fs::canonicalize(&path).and_then(|folder| access::open_to_services(&folder));
     opened.map_err(|source| PrivateFolderError::Open { path, source })
 }
 
-fn open_within(home: &Home, in_memory: &[&str], on_disk: bool) -> Result<(), PrivateFolderError> {
+fn open_within(home: &DataDir, in_memory: &[&str], on_disk: bool) -> Result<(), PrivateFolderError> {
     let path = home.private();
     let fail = |source: io::Error| PrivateFolderError::Create { path: path.clone(), source };
     if let Some(target) = linked(&path).map_err(fail)? {
@@ -81,7 +81,7 @@ pub enum PrivateFolderError {
 }
 
 /// Deletes the folder and everything in it.
-pub fn clear(home: &Home) {
+pub fn clear(home: &DataDir) {
     let path = home.private();
     let cleared = match linked(&path) {
         Ok(Some(target)) => remove_tree(&target).and_then(|()| fs::remove_file(&path)),
@@ -147,7 +147,7 @@ mod tests {
     #[test]
     fn is_in_memory_and_for_the_agent_alone() {
         let root = tempfile::tempdir().unwrap();
-        let home = Home::new(root.path());
+        let home = DataDir::new(root.path());
         open(&home, false).unwrap();
         let target = fs::canonicalize(home.private()).unwrap();
         assert!(is_in_memory(&target), "{}", target.display());
@@ -162,7 +162,7 @@ mod tests {
     #[test]
     fn a_link_from_before_the_machine_was_restarted_is_made_anew() {
         let root = tempfile::tempdir().unwrap();
-        let home = Home::new(root.path());
+        let home = DataDir::new(root.path());
         symlink("/dev/shm/icefield-that-is-gone", home.private()).unwrap();
         open(&home, false).unwrap();
         assert!(fs::canonicalize(home.private()).is_ok());
@@ -172,7 +172,7 @@ mod tests {
     #[test]
     fn nothing_is_written_to_a_disk_unless_that_is_allowed() {
         let root = tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).unwrap();
-        let home = Home::new(root.path());
+        let home = DataDir::new(root.path());
         assert!(!is_in_memory(root.path()), "the sources are on a disk");
         let refused = open_within(&home, &["/proc"], false).unwrap_err().to_string();
         assert!(refused.starts_with("no secret is written to a disk"), "{refused}");

@@ -8,10 +8,10 @@ use std::{fs, io, thread};
 use icefield_fs::untrusted::remove_tree;
 use icefield_plan::ReplicaId;
 
-use super::Home;
+use super::DataDir;
 
 /// Discards the directories that a replica's program could write to.
-pub fn discard_writable(home: &Home, id: &ReplicaId) {
+pub fn discard_writable(home: &DataDir, id: &ReplicaId) {
     let replica = home.replica(id);
     for directory in [replica.work(), replica.tmp()] {
         if let Err(error) = discard(home, &directory) {
@@ -21,7 +21,7 @@ pub fn discard_writable(home: &Home, id: &ReplicaId) {
 }
 
 /// Removes a directory from its place at once. One that does not exist is no error.
-fn discard(home: &Home, directory: &Path) -> io::Result<()> {
+fn discard(home: &DataDir, directory: &Path) -> io::Result<()> {
     match fs::remove_dir(directory) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {}
         _ => return Ok(()),
@@ -37,7 +37,7 @@ fn discard(home: &Home, directory: &Path) -> io::Result<()> {
 }
 
 /// Deletes what an earlier agent has discarded.
-pub fn empty(home: &Home) {
+pub fn empty(home: &DataDir) {
     delete_in_background(
         fs::read_dir(home.trash()).into_iter().flatten().flatten().map(|entry| entry.path()).collect(),
     );

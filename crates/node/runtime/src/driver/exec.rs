@@ -2,9 +2,9 @@ use std::path::PathBuf;
 
 use icefield_spec::expand_all;
 
-use super::{Driver, DriverHost, DriverOrder, Launch, find_program};
-use crate::NotStarted;
-use crate::launch::ProgramOrder;
+use super::{Driver, DriverHost, DriverSpec, Launch, find_program};
+use crate::StartError;
+use crate::launch::ProgramSpec;
 
 /// Runs programs that are installed on the node.
 pub(super) struct ExecDriver;
@@ -14,9 +14,9 @@ impl Driver for ExecDriver {
         "exec"
     }
 
-    fn order(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverOrder, NotStarted> {
+    fn order(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
         let folder = host.exec_dir.clone().unwrap_or_else(|| launch.home.work());
-        program(host, launch, None, folder).map(DriverOrder::from)
+        program(host, launch, None, folder).map(DriverSpec::from)
     }
 }
 
@@ -27,7 +27,7 @@ pub(super) fn program(
     launch: &Launch<'_>,
     own_path: Option<String>,
     folder: PathBuf,
-) -> Result<ProgramOrder, NotStarted> {
+) -> Result<ProgramSpec, StartError> {
     let arguments = expanded(launch, launch.unit.run.command())?;
     let mut environment = host.environment(launch.variables);
     if let Some(own) = own_path {
@@ -37,14 +37,14 @@ pub(super) fn program(
         };
         environment.insert("PATH".into(), path);
     }
-    let name = arguments.first().ok_or_else(|| NotStarted::for_good("the command is empty"))?;
+    let name = arguments.first().ok_or_else(|| StartError::permanent("the command is empty"))?;
     let path = environment.get("PATH").map_or("", String::as_str);
-    let program = find_program(name, path, &folder).map_err(NotStarted::for_now)?;
-    Ok(ProgramOrder { program, arguments, environment, folder })
+    let program = find_program(name, path, &folder).map_err(StartError::retryable)?;
+    Ok(ProgramSpec { program, arguments, environment, folder })
 }
 
 /// Returns the words of a command with the values of the replica's variables.
-pub(super) fn expanded(launch: &Launch<'_>, words: &[String]) -> Result<Vec<String>, NotStarted> {
+pub(super) fn expanded(launch: &Launch<'_>, words: &[String]) -> Result<Vec<String>, StartError> {
     let lookup = |name: &str| launch.variables.get(name).cloned();
-    expand_all(words, &lookup).map_err(|error| NotStarted::for_good(format!("its command: {error}")))
+    expand_all(words, &lookup).map_err(|error| StartError::permanent(format!("its command: {error}")))
 }

@@ -10,7 +10,7 @@ use icefield_nix::NixConfig;
 use icefield_spec::Revision;
 
 use super::find_program;
-use crate::data::Home;
+use crate::data::DataDir;
 
 /// The settings of a node for virtual machines.
 #[derive(Debug, Clone, Default)]
@@ -26,8 +26,8 @@ pub struct GuestConfig {
 /// The facts about a machine and its agent that drivers need.
 #[derive(Debug)]
 pub struct DriverHost {
-    /// The agent's data folder.
-    pub home: Home,
+    /// The agent's data directory.
+    pub home: DataDir,
     /// The variables that every program without a sandbox gets. The agent's own environment is not passed on.
     pub base_env: BTreeMap<String, String>,
     /// The folders in which programs such as Podman are searched, like `PATH`.
@@ -71,7 +71,7 @@ impl HostFile {
 
 impl DriverHost {
     /// Inspects the machine for KVM and for the kernel of guests.
-    pub fn new(home: Home, base_env: BTreeMap<String, String>, nix: NixConfig, guests: &GuestConfig) -> Self {
+    pub fn new(home: DataDir, base_env: BTreeMap<String, String>, nix: NixConfig, guests: &GuestConfig) -> Self {
         // Users other than root often lack the folders with mke2fs and ip.
         let tool_path = format!("{}:/usr/sbin:/sbin", base_env.get("PATH").map_or("", String::as_str));
         let (kernel, initrd) = match &guests.kernel {

@@ -25,11 +25,11 @@ pub use host::DriverHost;
 pub use host::GuestConfig;
 pub use search::{NoProgram, find_program};
 
-use crate::data::{Home, ReplicaHome};
+use crate::data::{DataDir, ReplicaDir};
 use crate::launch::{
-    ExecError, Incarnation, ProgramOrder, RunOrder, SandboxOrder, Task, become_program, do_as_replica,
+    ExecError, Incarnation, ProgramSpec, LaunchSpec, SandboxSpec, Task, exec_program, run_task,
 };
-use crate::{Account, NotStarted};
+use crate::{Account, StartError};
 
 /// All drivers, in the order in which an agent reports them.
 const DRIVERS: &[&dyn Driver] = &[
@@ -82,26 +82,26 @@ pub trait Driver: Sync {
     }
 
     /// Returns everything that [`Self::start`] needs for one run.
-    fn order(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverOrder, NotStarted>;
+    fn order(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError>;
 
     /// Becomes the program, or stands for it until it has ended. `supervisor` is the id of the parent process.
-    fn start(&self, order: &RunOrder, home: &ReplicaHome, supervisor: &str) -> Result<(), ExecError> {
-        Err(become_program(order, home, supervisor))
+    fn start(&self, order: &LaunchSpec, home: &ReplicaDir, supervisor: &str) -> Result<(), ExecError> {
+        Err(exec_program(order, home, supervisor))
     }
 
     /// Does a task in the surroundings of a running replica, with the streams of this process. Returns the exit status.
-    fn exec(&self, order: &RunOrder, home: &ReplicaHome, task: &Task) -> i32 {
-        do_as_replica(order, home, task)
+    fn exec(&self, order: &LaunchSpec, home: &ReplicaDir, task: &Task) -> i32 {
+        run_task(order, home, task)
     }
 
     /// Removes what a run has left besides processes, however it has ended. It blocks, and may be called again.
-    fn clean_up(&self, _order: &RunOrder, _home: &ReplicaHome) {}
+    fn clean_up(&self, _order: &LaunchSpec, _home: &ReplicaDir) {}
 
     /// Removes the results of [`Self::prepare`] whose packages are gone. It blocks, and is never called beside that.
     fn tidy(&self, _host: &DriverHost) {}
 
     /// Removes everything that the driver has on the machine, when no replica runs any more. It blocks.
-    fn shut_down(&self, _home: &Home) {}
+    fn shut_down(&self, _home: &DataDir) {}
 }
 
 /// The properties of a replica that a driver needs.
@@ -123,7 +123,8 @@ pub struct Launch<'a> {
     pub variables: &'a BTreeMap<String, String>,
     /// The user that it runs as; `None` for the agent's.
     pub account: Option<&'a Account>,
-    pub home: &'a ReplicaHome,
+    /// The replica's directory.
+    pub home: &'a ReplicaDir,
     /// The directory of each of its volumes, by key.
     pub volumes: &'a BTreeMap<Name, PathBuf>,
     /// The directory with its rendered configuration files.
@@ -137,44 +138,44 @@ impl Launch<'_> {
     ///
     /// # Errors
     /// The replica has no such volume.
-    pub fn volume(&self, key: &Name) -> Result<&Path, NotStarted> {
+    pub fn volume(&self, key: &Name) -> Result<&Path, StartError> {
         let directory = self.volumes.get(key).map(PathBuf::as_path);
-        directory.ok_or_else(|| NotStarted::for_now(format!("its volume {key:?} is not ready")))
+        directory.ok_or_else(|| StartError::retryable(format!("its volume {key:?} is not ready")))
     }
 }
 
 /// A driver's part of the order for a run.
 #[derive(Debug)]
-pub struct DriverOrder {
+pub struct DriverSpec {
     /// The process to execute. For a sandbox, only its environment counts.
-    pub program: ProgramOrder,
+    pub program: ProgramSpec,
     /// The container or virtual machine, if there is one.
-    pub sandbox: Option<SandboxOrder>,
+    pub sandbox: Option<SandboxSpec>,
 }
 
-impl From<ProgramOrder> for DriverOrder {
-    fn from(program: ProgramOrder) -> Self {
+impl From<ProgramSpec> for DriverSpec {
+    fn from(program: ProgramSpec) -> Self {
         Self { program, sandbox: None }
     }
 }
 
 /// Returns the closure or the package that a unit runs from on nodes of `system`.
-pub(crate) fn built_closure<'a>(unit: &'a Unit, system: &str) -> Result<&'a StorePath, NotStarted> {
+pub(crate) fn built_closure<'a>(unit: &'a Unit, system: &str) -> Result<&'a StorePath, StartError> {
     unit.run.path_on(system).ok_or_else(|| not_built(system))
 }
 
-fn not_built(system: &str) -> NotStarted {
-    NotStarted::for_good(format!("it was not built for {system}; `icefield apply FILE` builds it"))
+fn not_built(system: &str) -> StartError {
+    StartError::permanent(format!("it was not built for {system}; `icefield apply FILE` builds it"))
 }
 
 /// Returns the driver of a run. Programs without a sandbox are all started and entered in the same way.
-pub fn driver_of(order: &RunOrder) -> &'static dyn Driver {
+pub fn driver_of(order: &LaunchSpec) -> &'static dyn Driver {
     let name = order.sandbox.as_ref().map(|sandbox| sandbox.driver.as_str());
     DRIVERS.iter().copied().find(|driver| Some(driver.name()) == name).unwrap_or(&exec::ExecDriver)
 }
 
 /// Calls [`Driver::shut_down`] of all drivers.
-pub fn shut_down_drivers(home: &Home) {
+pub fn shut_down_drivers(home: &DataDir) {
     DRIVERS.iter().for_each(|driver| driver.shut_down(home));
 }
 
@@ -198,11 +199,11 @@ impl Drivers {
     }
 
     /// Returns the driver for a unit, or says what the machine needs for it.
-    pub fn of(&self, unit: &Unit) -> Result<&'static dyn Driver, NotStarted> {
+    pub fn of(&self, unit: &Unit) -> Result<&'static dyn Driver, StartError> {
         let name = unit.run.driver();
         self.available.iter().copied().find(|driver| driver.name() == name).ok_or_else(|| {
             let needs = Run::needs_of_driver(name).unwrap_or("a newer version");
-            NotStarted::for_good(format!("this agent has no {name} driver; for that it needs {needs}"))
+            StartError::permanent(format!("this agent has no {name} driver; for that it needs {needs}"))
         })
     }
 

@@ -1,7 +1,7 @@
 use super::exec::program;
-use super::{Driver, DriverHost, DriverOrder, Launch, built_closure};
-use crate::NotStarted;
-use crate::launch::ProgramOrder;
+use super::{Driver, DriverHost, DriverSpec, Launch, built_closure};
+use crate::StartError;
+use crate::launch::ProgramSpec;
 
 /// Runs programs that Nix has built, from their closures.
 pub(super) struct NixDriver;
@@ -15,9 +15,9 @@ impl Driver for NixDriver {
         host.has_nix()
     }
 
-    fn order(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverOrder, NotStarted> {
+    fn order(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
         let closure = host.nix.physical(built_closure(launch.unit, launch.system)?.as_str());
         let found = program(host, launch, Some(format!("{closure}/bin")), closure.into())?;
-        Ok(ProgramOrder { folder: launch.home.work(), ..found }.into())
+        Ok(ProgramSpec { folder: launch.home.work(), ..found }.into())
     }
 }

@@ -1,6 +1,6 @@
 use super::exec::program;
-use super::{Driver, DriverHost, DriverOrder, Launch, built_closure};
-use crate::NotStarted;
+use super::{Driver, DriverHost, DriverSpec, Launch, built_closure};
+use crate::StartError;
 
 /// Runs programs that come with their own files. They start in the folder with these files, which is read-only.
 pub(super) struct PackageDriver;
@@ -10,9 +10,9 @@ impl Driver for PackageDriver {
         "package"
     }
 
-    fn order(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverOrder, NotStarted> {
+    fn order(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
         let folder = host.home.packages().path(built_closure(launch.unit, launch.system)?.base_name());
         let path = format!("{0}/bin:{0}", folder.display());
-        program(host, launch, Some(path), folder).map(DriverOrder::from)
+        program(host, launch, Some(path), folder).map(DriverSpec::from)
     }
 }

@@ -1,8 +1,8 @@
 use icefield_spec::{Port, ProxyConfig};
 
-use super::{Driver, DriverHost, DriverOrder, Launch};
-use crate::NotStarted;
-use crate::launch::ProgramOrder;
+use super::{Driver, DriverHost, DriverSpec, Launch};
+use crate::StartError;
+use crate::launch::ProgramSpec;
 
 /// Runs a proxy, which is a part of the agent's own program.
 pub(super) enum ProxyDriver {
@@ -18,7 +18,7 @@ impl Driver for ProxyDriver {
         }
     }
 
-    fn order(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverOrder, NotStarted> {
+    fn order(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
         let (config, endpoints) = match self {
             Self::Gateway => (launch.files.join(ProxyConfig::FILE), launch.endpoints.to_owned()),
             Self::Mesh => (host.home.mesh().join(ProxyConfig::FILE), host.home.mesh_endpoints()),
@@ -37,6 +37,6 @@ impl Driver for ProxyDriver {
         // A shim starts it, which is the same program. The service's user may have no access to the folder that this is in.
         let program = "/proc/self/exe".into();
         let environment = host.environment(launch.variables);
-        Ok(ProgramOrder { program, arguments, environment, folder: launch.home.work() }.into())
+        Ok(ProgramSpec { program, arguments, environment, folder: launch.home.work() }.into())
     }
 }

@@ -12,10 +12,10 @@ const CLOSURE: &str = "/nix/store/d8saylrbwdk1qrhr29965vdb9ahx5y0d-icefield-web"
 fn host(root: &Path) -> DriverHost {
     let environment = BTreeMap::from([("PATH".to_owned(), "/bin".to_owned())]);
     let nix = NixConfig { program: "sh".into(), store: Some(root.to_str().unwrap().to_owned()) };
-    DriverHost::new(Home::new(root), environment, nix, &GuestConfig::default())
+    DriverHost::new(DataDir::new(root), environment, nix, &GuestConfig::default())
 }
 
-fn order(host: DriverHost, run: Run, system: &str) -> Result<ProgramOrder, NotStarted> {
+fn order(host: DriverHost, run: Run, system: &str) -> Result<ProgramSpec, StartError> {
     let unit = Unit::new(run, Cpu::from_millis(100), Bytes::new(1 << 20));
     let incarnation = Incarnation {
         revision: unit.revision(),
@@ -33,7 +33,7 @@ fn order(host: DriverHost, run: Run, system: &str) -> Result<ProgramOrder, NotSt
         system,
         variables: &BTreeMap::from([("PORT_HTTP".to_owned(), "8080".to_owned())]),
         account: None,
-        home: &ReplicaHome::new("/r"),
+        home: &ReplicaDir::new("/r"),
         volumes: &unit.volume_paths("/v").into_iter().map(|(key, path)| (key, path.into())).collect(),
         files: Path::new("/f"),
         endpoints: Path::new("/e"),
@@ -46,7 +46,7 @@ fn words(command: &[&str]) -> Vec<String> {
     command.iter().map(|word| (*word).to_owned()).collect()
 }
 
-fn exec(command: &[&str]) -> Result<ProgramOrder, NotStarted> {
+fn exec(command: &[&str]) -> Result<ProgramSpec, StartError> {
     order(host(Path::new("/nowhere")), Run::Exec { command: words(command) }, "x86_64-linux")
 }
 
@@ -68,8 +68,8 @@ fn a_command_is_expanded_and_found() {
 
 #[test]
 fn what_cannot_run_is_said() {
-    assert_eq!(exec(&["python4"]).unwrap_err(), NotStarted::for_now("python4: no such program in PATH (/bin)"));
-    assert_eq!(exec(&["sh", "$NOPE"]).unwrap_err(), NotStarted::for_good("its command: unknown variable $NOPE"));
+    assert_eq!(exec(&["python4"]).unwrap_err(), StartError::retryable("python4: no such program in PATH (/bin)"));
+    assert_eq!(exec(&["sh", "$NOPE"]).unwrap_err(), StartError::permanent("its command: unknown variable $NOPE"));
     let mut bare = host(Path::new("/nowhere"));
     bare.tool_path = "/nowhere".into();
     let container = Run::Container(Box::new(Container::new(Image::Registry("nginx".into()))));
@@ -103,7 +103,7 @@ fn a_program_comes_from_its_closure_first() {
 fn a_program_comes_from_its_package_first() {
     let root = tempfile::tempdir().unwrap();
     let name = "0123456789abcdfghijklmnpqrsvwxyz-0123456789abcdfghijk";
-    let folder = Home::new(root.path()).packages().path(name);
+    let folder = DataDir::new(root.path()).packages().path(name);
     write_program(&folder.join("bin/sh"));
     write_program(&folder.join("tool"));
     let order = |program: &str| {

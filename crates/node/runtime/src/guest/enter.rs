@@ -9,8 +9,8 @@ use rustix::fs::{Gid, Uid};
 use rustix::process::{Pid, Signal, chroot, ioctl_tiocsctty, kill_process_group, setsid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
-use super::{GuestOrder, GuestProgram, GuestTask, ROOT, read_order};
-use crate::context::Doing as _;
+use super::{GuestSpec, GuestProgram, GuestTask, ROOT, read_order};
+use crate::context::Context as _;
 use crate::launch::{pack, unpack};
 
 /// The search path of an image that has none.
@@ -30,11 +30,11 @@ pub(super) fn enter(task: GuestTask) -> io::Result<i32> {
             // The copy closes when the program runs; see `init::start`.
             let mut errors = File::from(io::stdin().as_fd().try_clone_to_owned()?);
             let arguments = order.program.as_ref().map_or(&[][..], |program| &program.arguments);
-            let Err(error) = join().and_then(|user| become_program(&order, user, arguments, Stdio::null()));
+            let Err(error) = join().and_then(|user| exec_program(&order, user, arguments, Stdio::null()));
             write!(errors, "{error}").map(|()| 1)
         }
         GuestTask::Command(words) => {
-            become_program(&order, join()?, &words, Stdio::inherit()).map(|never| match never {})
+            exec_program(&order, join()?, &words, Stdio::inherit()).map(|never| match never {})
         }
         GuestTask::Pack(path) => join().map(|_| pack(path.as_ref())),
         GuestTask::Unpack(path) => join().map(|_| unpack(path.as_ref())),
@@ -50,7 +50,7 @@ pub(super) fn signal_all(signal: Signal) {
 fn join_image(program: &GuestProgram) -> io::Result<ImageUser> {
     chroot(ROOT)?;
     let folder = Path::new("/").join(program.surroundings.workdir().unwrap_or(program.workdir.as_ref()));
-    std::env::set_current_dir(&folder).doing(format_args!("enter {}", folder.display()))?;
+    std::env::set_current_dir(&folder).context(format_args!("enter {}", folder.display()))?;
     // The limits of the guest's kernel are not the operator's, so the declared ones can be higher.
     program.surroundings.apply_without_ceiling().map_err(io::Error::other)?;
     let user = ImageUser::find(&program.user)?;
@@ -65,8 +65,8 @@ fn join_image(program: &GuestProgram) -> io::Result<ImageUser> {
     Ok(user)
 }
 
-fn become_program(
-    order: &GuestOrder,
+fn exec_program(
+    order: &GuestSpec,
     user: Option<ImageUser>,
     words: &[String],
     input: Stdio,
@@ -83,7 +83,7 @@ fn become_program(
         command.envs(program.image_env.iter().filter_map(|line| line.split_once('=')));
     }
     command.envs(order.variables.iter().map(|(name, value)| (name, value.as_str())));
-    Err(command.args(arguments).stdin(input).exec()).doing(format_args!("execute {name}"))
+    Err(command.args(arguments).stdin(input).exec()).context(format_args!("execute {name}"))
 }
 
 /// A user of an image.

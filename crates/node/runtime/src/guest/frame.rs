@@ -1,7 +1,7 @@
 use std::io::{self, Read, Write};
 
 /// The most bytes of a stream in one frame.
-pub(crate) const PIECE: usize = 32 << 10;
+pub(crate) const CHUNK_SIZE: usize = 32 << 10;
 /// The most bytes in any frame. Linux passes no longer argument to a program.
 const LARGEST: usize = 128 << 10;
 

@@ -18,9 +18,9 @@ use rustix::time::{ClockId, Timespec, clock_settime};
 use super::enter::{ImageUser, signal_all};
 use super::serve::Server;
 use super::setup::{PAUSE, identity_disk, make_folder, mount_disk, mount_new, set_up_identity};
-use super::{GuestMessage, GuestOrder, GuestProgram, GuestTask, IDENTITY, ROOT, enter_command, own_command};
+use super::{GuestMessage, GuestSpec, GuestProgram, GuestTask, IDENTITY, ROOT, enter_command, own_command};
 use crate::console::Console;
-use crate::context::Doing as _;
+use crate::context::Context as _;
 
 /// Runs as process 1: mounts the kernel's file systems, starts `guest main`, and reaps orphans.
 pub(super) fn first_process() -> io::Result<i32> {
@@ -129,16 +129,16 @@ fn part_from_snapshot(seed: &[u8], now: Timestamp) -> io::Result<()> {
     let mut random = File::options().write(true).open("/dev/urandom")?;
     random.write_all(seed)?;
     // SAFETY: random(4) defines this request for this device, without an argument.
-    unsafe { ioctl(&random, NoArg::<RNDRESEEDCRNG>::new()) }.doing("seed random numbers")?;
+    unsafe { ioctl(&random, NoArg::<RNDRESEEDCRNG>::new()) }.context("seed random numbers")?;
     let now = Timespec::try_from(Duration::from_millis(now.millis())).map_err(io::Error::other)?;
-    clock_settime(ClockId::Realtime, now).doing("set the clock")
+    clock_settime(ClockId::Realtime, now).context("set the clock")
 }
 
 /// Mounts the image at [`ROOT`], with everything that a program expects in it.
-fn mount_root(order: &GuestOrder, program: &GuestProgram) -> io::Result<()> {
+fn mount_root(order: &GuestSpec, program: &GuestProgram) -> io::Result<()> {
     let root = Path::new(ROOT);
     make_folder(root)?;
-    mount("/dev/vda", root, "ext4", MountFlags::NOATIME, c"noinit_itable").doing("mount its image")?;
+    mount("/dev/vda", root, "ext4", MountFlags::NOATIME, c"noinit_itable").context("mount its image")?;
     let _ = fs::remove_dir(root.join("lost+found"));
     // An initrd may have mounted the first.
     let _ = mount_new("devpts", "/dev/pts".as_ref(), c"mode=620,ptmxmode=666");
@@ -160,7 +160,7 @@ fn mount_root(order: &GuestOrder, program: &GuestProgram) -> io::Result<()> {
     mounted
 }
 
-fn mount_within(order: &GuestOrder, program: &GuestProgram) -> io::Result<()> {
+fn mount_within(order: &GuestSpec, program: &GuestProgram) -> io::Result<()> {
     let user = ImageUser::find(&program.user)?;
     let usual: &[&str] = if program.read_only_root { &["/tmp", "/var/tmp"] } else { &[] };
     let usual = usual.iter().copied();
@@ -180,7 +180,7 @@ fn mount_within(order: &GuestOrder, program: &GuestProgram) -> io::Result<()> {
     program.binds.iter().try_for_each(|(from, to)| bind(from.as_ref(), to.as_ref()))?;
     make_folder(&Path::new("/").join(program.surroundings.workdir().unwrap_or(program.workdir.as_ref())))?;
     if program.read_only_root {
-        mount_remount("/", MountFlags::BIND | MountFlags::RDONLY, c"").doing("make its root read-only")?;
+        mount_remount("/", MountFlags::BIND | MountFlags::RDONLY, c"").context("make its root read-only")?;
     }
     Ok(())
 }
@@ -193,9 +193,9 @@ fn bind(from: &Path, to: &Path) -> io::Result<()> {
     } else {
         to.parent().map_or(Ok(()), make_folder)?;
         if !to.exists() {
-            File::create(to).doing(format_args!("make {}", to.display()))?;
+            File::create(to).context(format_args!("make {}", to.display()))?;
         }
         mount_bind(from, to)
     };
-    bound.doing(format_args!("mount {}", to.display()))
+    bound.context(format_args!("mount {}", to.display()))
 }

@@ -23,17 +23,17 @@ use icefield_spec::{Bytes, Stop, Timestamp};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-pub(crate) use self::frame::{Frame, PIECE};
-use crate::context::Doing as _;
-use crate::launch::{Outcome, Surroundings, fail};
+pub(crate) use self::frame::{Frame, CHUNK_SIZE};
+use crate::context::Context as _;
+use crate::launch::{Outcome, ExecContext, fail};
 use crate::network::resolver::Resolver;
 
 /// The port in the guest on which `guest serve` listens. It is below those that a node gives to replicas.
 pub(crate) const CHANNEL_PORT: u16 = 19_999;
 /// The size of the disk with the identity, in bytes.
 pub(crate) const LARGEST_IDENTITY: usize = 16 << 20;
-/// The name of the [`GuestOrder`] on that disk.
-pub(crate) const ORDER_FILE: &str = "machine.json";
+/// The name of the [`GuestSpec`] on that disk.
+pub(crate) const SPEC_FILE: &str = "machine.json";
 
 /// The folder to which that disk is unpacked.
 const IDENTITY: &str = "/run/icefield";
@@ -42,7 +42,7 @@ const ROOT: &str = "/run/root";
 
 /// The settings of a guest.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct GuestOrder {
+pub(crate) struct GuestSpec {
     pub(crate) host_name: String,
     /// The secret that requests of the node must have.
     pub(crate) token: String,
@@ -56,9 +56,9 @@ pub(crate) struct GuestOrder {
     pub(crate) resumed: Option<([u8; 32], Timestamp)>,
 }
 
-impl std::fmt::Debug for GuestOrder {
+impl std::fmt::Debug for GuestSpec {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("GuestOrder").field("host_name", &self.host_name).finish_non_exhaustive()
+        f.debug_struct("GuestSpec").field("host_name", &self.host_name).finish_non_exhaustive()
     }
 }
 
@@ -82,7 +82,7 @@ pub(crate) struct GuestProgram {
     pub(crate) user: String,
     /// The image's working folder; empty for the root.
     pub(crate) workdir: String,
-    pub(crate) surroundings: Surroundings,
+    pub(crate) surroundings: ExecContext,
     pub(crate) read_only_root: bool,
     pub(crate) tmpfs: Vec<String>,
     /// The files and folders that also appear at another path.
@@ -159,9 +159,9 @@ pub(crate) fn guest_main(arguments: &[OsString]) -> i32 {
     done.unwrap_or_else(|error| fail(&error))
 }
 
-fn read_order() -> io::Result<GuestOrder> {
+fn read_order() -> io::Result<GuestSpec> {
     let text =
-        std::fs::read(format!("{IDENTITY}/{ORDER_FILE}")).doing("read the identity; `guest setup` unpacks it")?;
+        std::fs::read(format!("{IDENTITY}/{SPEC_FILE}")).context("read the identity; `guest setup` unpacks it")?;
     Ok(serde_json::from_slice(&Zeroizing::new(text))?)
 }
 

@@ -19,9 +19,9 @@ use rustix::termios::{Winsize, tcsetwinsize};
 use super::enter::signal_all;
 use super::setup::unpack_files;
 use super::{
-    CHANNEL_PORT, Frame, GuestAction, GuestOrder, GuestRequest, GuestTask, LARGEST_IDENTITY, PIECE, enter_command,
+    CHANNEL_PORT, Frame, GuestAction, GuestSpec, GuestRequest, GuestTask, LARGEST_IDENTITY, CHUNK_SIZE, enter_command,
 };
-use crate::context::Doing as _;
+use crate::context::Context as _;
 use crate::network::GUEST_ADDRESS;
 use crate::network::resolver::Resolver;
 use crate::process::signal_number;
@@ -39,21 +39,21 @@ pub(super) struct Server {
 }
 
 struct Shared {
-    order: GuestOrder,
+    order: GuestSpec,
     /// The process of the image's program.
     program: OnceLock<Pid>,
 }
 
 impl Server {
     /// Listens for the node, and starts the name server.
-    pub(super) fn start(order: GuestOrder) -> io::Result<Self> {
+    pub(super) fn start(order: GuestSpec) -> io::Result<Self> {
         if let Some(resolver) = order.resolver.clone() {
-            let (udp, tcp) = Resolver::bind().doing("answer DNS")?;
+            let (udp, tcp) = Resolver::bind().context("answer DNS")?;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             runtime.block_on(async { resolver.serve(udp, tcp) })?;
             thread::spawn(move || runtime.block_on(std::future::pending::<()>()));
         }
-        let listener = TcpListener::bind((GUEST_ADDRESS, CHANNEL_PORT)).doing("listen for the node")?;
+        let listener = TcpListener::bind((GUEST_ADDRESS, CHANNEL_PORT)).context("listen for the node")?;
         Ok(Self { listener, shared: Arc::new(Shared { order, program: OnceLock::new() }) })
     }
 
@@ -142,7 +142,7 @@ fn run(stream: TcpStream, task: &GuestTask, terminal: Option<([u16; 2], Option<S
         let send = send.clone();
         let progress = progress.clone();
         thread::Builder::new().spawn(move || {
-            let mut buffer = vec![0; PIECE];
+            let mut buffer = vec![0; CHUNK_SIZE];
             while let Ok(length @ 1..) = output.read(&mut buffer) {
                 let _ = progress.send(true);
                 send(frame(buffer[..length].to_vec()))?;

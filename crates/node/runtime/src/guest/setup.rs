@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use rustix::fs::Mode;
 use rustix::mount::{MountFlags, mount};
 
-use super::{GuestDisk, GuestOrder, IDENTITY, read_order};
-use crate::context::Doing as _;
+use super::{GuestDisk, GuestSpec, IDENTITY, read_order};
+use crate::context::Context as _;
 use crate::network::resolver::Resolver;
 use crate::network::{GATEWAY, GUEST_ADDRESS, NAME_SERVER, netlink};
 
@@ -31,9 +31,9 @@ pub(super) fn set_up_system() -> io::Result<()> {
 }
 
 /// Unpacks the identity, and sets up the host name and the network.
-pub(super) fn set_up_identity() -> io::Result<GuestOrder> {
+pub(super) fn set_up_identity() -> io::Result<GuestSpec> {
     rustix::process::umask(Mode::from_raw_mode(0o022));
-    unpack_files(File::open(identity_disk()?)?).doing("read the identity")?;
+    unpack_files(File::open(identity_disk()?)?).context("read the identity")?;
     let order = read_order()?;
     fs::write("/proc/sys/kernel/hostname", &order.host_name)?;
     // The second server answers if the guest does not run `guest serve`.
@@ -86,7 +86,7 @@ pub(super) fn mount_disk(disk: &GuestDisk, owner: Option<(u32, u32)>) -> io::Res
     wait_for(&disk.device, || Path::new(&disk.device).exists().then_some(()))?;
     make_folder(target)?;
     let flags = if disk.is_volume { MountFlags::empty() } else { MountFlags::RDONLY };
-    mount(&disk.device, target, "ext4", flags, None).doing(format_args!("mount {}", disk.target))?;
+    mount(&disk.device, target, "ext4", flags, None).context(format_args!("mount {}", disk.target))?;
     // Only a new disk has this folder, and some databases refuse a volume that is not empty.
     if disk.is_volume
         && fs::remove_dir(target.join("lost+found")).is_ok()
@@ -100,11 +100,11 @@ pub(super) fn mount_disk(disk: &GuestDisk, owner: Option<(u32, u32)>) -> io::Res
 /// Mounts a file system that has no device.
 pub(super) fn mount_new(kind: &str, target: &Path, options: &CStr) -> io::Result<()> {
     make_folder(target)?;
-    mount(kind, target, kind, MountFlags::empty(), options).doing(format_args!("mount {}", target.display()))
+    mount(kind, target, kind, MountFlags::empty(), options).context(format_args!("mount {}", target.display()))
 }
 
 pub(super) fn make_folder(folder: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o755).create(folder).doing(format_args!("make {}", folder.display()))
+    DirBuilder::new().recursive(true).mode(0o755).create(folder).context(format_args!("make {}", folder.display()))
 }
 
 fn network_device() -> Option<u32> {

@@ -10,10 +10,10 @@ use icefield_cgroup::group_for_monitor;
 use rustix::process::{Signal, getppid, set_parent_process_death_signal};
 use zeroize::Zeroizing;
 
-use super::exec_context::take_on;
+use super::exec_context::apply_context;
 use super::exec_error::ExecError;
-use super::{HELD_BACK, RunOrder, fail, pack, too_long, unpack};
-use crate::data::{ReplicaHome, record};
+use super::{DEFERRED_ENV_PREFIX, LaunchSpec, fail, pack, too_long, unpack};
+use crate::data::{ReplicaDir, record};
 
 /// Makes the kernel kill this process when its parent ends. Returns false if the parent has already ended.
 pub(crate) fn die_with_parent(parent: &str) -> bool {
@@ -23,7 +23,7 @@ pub(crate) fn die_with_parent(parent: &str) -> bool {
 }
 
 /// Executes the program. Only returns if that fails.
-pub(crate) fn become_program(order: &RunOrder, home: &ReplicaHome, parent: &str) -> ExecError {
+pub(crate) fn exec_program(order: &LaunchSpec, home: &ReplicaDir, parent: &str) -> ExecError {
     if let Err(error) = join_groups(order) {
         return error;
     }
@@ -33,7 +33,7 @@ pub(crate) fn become_program(order: &RunOrder, home: &ReplicaHome, parent: &str)
         Ok(secret) => secret,
         Err(error) => return error,
     };
-    if let Err(error) = take_on(order, home) {
+    if let Err(error) = apply_context(order, home) {
         return error;
     }
     // The kernel drops the request when a process changes its user.
@@ -63,7 +63,7 @@ pub(crate) fn become_program(order: &RunOrder, home: &ReplicaHome, parent: &str)
 pub(crate) type SecretValues = BTreeMap<String, Zeroizing<String>>;
 
 /// Reads the secret variables of a run, and deletes the file that contains them.
-pub(crate) fn secrets_of(order: &RunOrder) -> Result<SecretValues, ExecError> {
+pub(crate) fn secrets_of(order: &LaunchSpec) -> Result<SecretValues, ExecError> {
     let Some(secret) = &order.secret else { return Ok(SecretValues::new()) };
     let read = record::read::<BTreeMap<String, String>>(&secret.file);
     record::delete(&secret.file)?;
@@ -73,12 +73,12 @@ pub(crate) fn secrets_of(order: &RunOrder) -> Result<SecretValues, ExecError> {
 }
 
 /// Moves this process into the control groups of the replica. It must have only one thread.
-pub(super) fn join_groups(order: &RunOrder) -> Result<(), ExecError> {
+pub(super) fn join_groups(order: &LaunchSpec) -> Result<(), ExecError> {
     order.groups.iter().try_for_each(|group| join_group(group))
 }
 
 /// Moves this process under the limits of the replica, and leaves room for the groups of a container.
-pub(crate) fn join_beside_container(order: &RunOrder) -> Result<(), ExecError> {
+pub(crate) fn join_beside_container(order: &LaunchSpec) -> Result<(), ExecError> {
     for group in &order.groups {
         let own = group_for_monitor(group).map_err(|source| ExecError::JoinGroup { group: group.clone(), source })?;
         join_group(&own)?;
@@ -108,9 +108,9 @@ pub enum Task {
 /// Does a task with the user and the surroundings of a replica that has no sandbox.
 ///
 /// A command keeps the streams of this process, and its working folder if the service declares none. It also keeps the environment,
-/// in which the program's own variables have the prefix [`HELD_BACK`]. This only returns from a command that cannot be executed.
-pub(crate) fn do_as_replica(order: &RunOrder, home: &ReplicaHome, task: &Task) -> i32 {
-    if let Err(error) = become_part(order, home) {
+/// in which the program's own variables have the prefix [`DEFERRED_ENV_PREFIX`]. This only returns from a command that cannot be executed.
+pub(crate) fn run_task(order: &LaunchSpec, home: &ReplicaDir, task: &Task) -> i32 {
+    if let Err(error) = enter_replica(order, home) {
         return fail(&error);
     }
     match task {
@@ -124,23 +124,23 @@ pub(crate) fn do_as_replica(order: &RunOrder, home: &ReplicaHome, task: &Task) -
 }
 
 /// Reads the replica's order.
-pub fn read_spec(home: &ReplicaHome) -> Result<RunOrder, ExecError> {
-    record::read(&home.run())?.ok_or_else(|| ExecError::NoOrder(home.run()))
+pub fn read_spec(home: &ReplicaDir) -> Result<LaunchSpec, ExecError> {
+    record::read(&home.run())?.ok_or_else(|| ExecError::NoLaunchSpec(home.run()))
 }
 
 /// Gives this process the control groups, the user and the surroundings of a replica.
-pub(crate) fn become_part(order: &RunOrder, home: &ReplicaHome) -> Result<(), ExecError> {
+pub(crate) fn enter_replica(order: &LaunchSpec, home: &ReplicaDir) -> Result<(), ExecError> {
     join_groups(order)?;
-    take_on(order, home)?;
+    apply_context(order, home)?;
     order.surroundings.enter_workdir(order, home)
 }
 
 /// Returns the program's environment: the variables of this process, then those that were held back from it.
 pub(crate) fn variables() -> Vec<(OsString, OsString)> {
     let (held_back, others): (Vec<_>, Vec<_>) =
-        std::env::vars_os().partition(|(name, _)| name.as_bytes().starts_with(HELD_BACK.as_bytes()));
+        std::env::vars_os().partition(|(name, _)| name.as_bytes().starts_with(DEFERRED_ENV_PREFIX.as_bytes()));
     let own = held_back.into_iter().map(|(name, value)| {
-        let name = OsStr::from_bytes(&name.as_bytes()[HELD_BACK.len()..]);
+        let name = OsStr::from_bytes(&name.as_bytes()[DEFERRED_ENV_PREFIX.len()..]);
         (name.to_owned(), value)
     });
     others.into_iter().chain(own).collect()

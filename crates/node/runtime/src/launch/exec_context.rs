@@ -8,16 +8,16 @@ use rustix::process::{Resource, Rlimit, getpriority_process, getrlimit, setprior
 use rustix::thread::CapabilitySet;
 use serde::{Deserialize, Serialize};
 
-use super::RunOrder;
+use super::LaunchSpec;
 use super::exec_error::ExecError;
 use super::file_view::change_file_view;
-use super::privileges::take_on_account;
-use crate::data::ReplicaHome;
+use super::privileges::switch_user;
+use crate::data::ReplicaDir;
 
 /// The surroundings of a replica's programs besides their user, as [`icefield_spec::ProcessSettings`] declares them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Surroundings {
+pub struct ExecContext {
     /// The folder that they start in. A relative path is below the replica's own folder.
     workdir: Option<PathBuf>,
     umask: Option<FileMode>,
@@ -35,7 +35,7 @@ pub struct Surroundings {
     pub secret_files: Option<PathBuf>,
 }
 
-impl Surroundings {
+impl ExecContext {
     /// Returns the surroundings of a replica with these `variables`, whose volumes are folders of `volumes`. If `by_root` is false,
     /// it has none that only root can give.
     ///
@@ -76,7 +76,7 @@ impl Surroundings {
     }
 
     /// Enters the working folder, if one was declared. Creates one that is below the replica's own folder.
-    pub(super) fn enter_workdir(&self, order: &RunOrder, home: &ReplicaHome) -> Result<(), ExecError> {
+    pub(super) fn enter_workdir(&self, order: &LaunchSpec, home: &ReplicaDir) -> Result<(), ExecError> {
         let Some(workdir) = &self.workdir else { return Ok(()) };
         let folder = home.work().join(workdir);
         let created = if workdir.is_absolute() { Ok(()) } else { fs::create_dir_all(&folder) };
@@ -115,9 +115,9 @@ impl Surroundings {
 /// Gives this process the user and the surroundings of a replica's programs. Only its working folder stays.
 ///
 /// The process must have only one thread, because the kernel changes nothing but the calling thread.
-pub(super) fn take_on(order: &RunOrder, home: &ReplicaHome) -> Result<(), ExecError> {
+pub(super) fn apply_context(order: &LaunchSpec, home: &ReplicaDir) -> Result<(), ExecError> {
     change_file_view(order, home)?;
-    take_on_account(order).map_err(|source| ExecError::User { source, user: order.user_suffix() })?;
+    switch_user(order).map_err(|source| ExecError::User { source, user: order.user_suffix() })?;
     order.surroundings.apply()
 }
 
@@ -178,13 +178,13 @@ mod tests {
         };
         let variables = BTreeMap::from([("A".to_owned(), "/a".to_owned())]);
         let volumes = [("data".parse().unwrap(), "/volumes/data".into())].into();
-        let surroundings = |by_root| Surroundings::new(&unit, &variables, &volumes, by_root).unwrap();
+        let surroundings = |by_root| ExecContext::new(&unit, &variables, &volumes, by_root).unwrap();
         let whole = surroundings(true);
         assert_eq!(whole.volumes, [PathBuf::from("/volumes/data")]);
         assert_eq!(whole.capability_set(), CapabilitySet::NET_RAW | CapabilitySet::CHOWN);
-        let reduced = Surroundings { workdir: Some("/a/x".into()), nice: 3, ..Surroundings::default() };
+        let reduced = ExecContext { workdir: Some("/a/x".into()), nice: 3, ..ExecContext::default() };
         assert_eq!(surroundings(false), reduced);
-        assert!(Surroundings::new(&unit, &BTreeMap::new(), &volumes, true).is_err());
+        assert!(ExecContext::new(&unit, &BTreeMap::new(), &volumes, true).is_err());
     }
 
     #[test]

@@ -5,14 +5,14 @@ use icefield_spec::{Limit, LimitedResource};
 
 use crate::data::record::RecordError;
 
-/// The reason why a process could not become a program of a replica. `user` is the text of [`super::RunOrder::user_suffix`].
+/// The reason why a process could not become a program of a replica. `user` is the text of [`super::LaunchSpec::user_suffix`].
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum ExecError {
     #[error(transparent)]
     Record(#[from] RecordError),
     #[error("{} is gone", .0.display())]
-    NoOrder(PathBuf),
+    NoLaunchSpec(PathBuf),
     #[error("cannot join the control group {}: {source}", group.display())]
     JoinGroup { group: PathBuf, source: io::Error },
     /// The cause is left out, because it could reveal some of the content.

@@ -16,9 +16,9 @@ use rustix::mount::{
     MountFlags, MountPropagationFlags, mount, mount_bind, mount_bind_recursive, mount_change, mount_remount,
 };
 
-use super::RunOrder;
+use super::LaunchSpec;
 use super::exec_error::ExecError;
-use crate::data::ReplicaHome;
+use crate::data::ReplicaDir;
 
 /// The folders that a private `/tmp` replaces.
 const TEMPORARY: [&str; 2] = ["/tmp", "/var/tmp"];
@@ -27,7 +27,7 @@ const TEMPORARY: [&str; 2] = ["/tmp", "/var/tmp"];
 const KERNELS: [&str; 3] = ["/dev", "/proc", "/sys"];
 
 /// Shows this process and its children the file system as the replica's programs see it.
-pub(super) fn change_file_view(order: &RunOrder, home: &ReplicaHome) -> Result<(), ExecError> {
+pub(super) fn change_file_view(order: &LaunchSpec, home: &ReplicaDir) -> Result<(), ExecError> {
     let names = order.account.as_ref().filter(|account| !account.is_root()).and_then(|account| account.names.as_ref());
     let surroundings = &order.surroundings;
     let is_declared = surroundings.private_tmp || surroundings.read_only_root;
@@ -96,7 +96,7 @@ fn show_names(folder: &Path) -> io::Result<()> {
 ///
 /// The agent's folder or the program may be below `/tmp`, above all on the machines of developers. Then the entry of `/tmp` that
 /// contains it stays visible.
-fn cover_temporary(order: &RunOrder, home: &ReplicaHome) -> io::Result<()> {
+fn cover_temporary(order: &LaunchSpec, home: &ReplicaDir) -> io::Result<()> {
     let program = &order.program;
     let needed = [home.root(), &program.program, &program.folder].into_iter();
     let needed: Vec<PathBuf> = needed.filter_map(|path| path.canonicalize().ok()).collect();
@@ -141,7 +141,7 @@ fn keep_visible(source: &Handle, mount_point: &Path) -> io::Result<()> {
 }
 
 /// Returns the folder that a replica sees as `folder`, which is one of [`TEMPORARY`].
-fn own_temporary(home: &ReplicaHome, folder: &Path) -> PathBuf {
+fn own_temporary(home: &ReplicaDir, folder: &Path) -> PathBuf {
     home.tmp().join(folder.strip_prefix("/").unwrap_or(folder).to_string_lossy().replace('/', "-"))
 }
 
@@ -149,7 +149,7 @@ fn own_temporary(home: &ReplicaHome, folder: &Path) -> PathBuf {
 ///
 /// # Errors
 /// Something cannot be deleted or created.
-pub fn renew_private_tmp(home: &ReplicaHome, is_wanted: bool) -> io::Result<()> {
+pub fn renew_private_tmp(home: &ReplicaDir, is_wanted: bool) -> io::Result<()> {
     use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
     remove_tree(&home.tmp())?;
     if !is_wanted {
@@ -164,7 +164,7 @@ pub fn renew_private_tmp(home: &ReplicaHome, is_wanted: bool) -> io::Result<()> 
 }
 
 /// Makes all mounts read-only, except those of the kernel, the replica's own folder, its volumes and its private `/tmp`.
-fn make_read_only(order: &RunOrder, home: &ReplicaHome) -> io::Result<()> {
+fn make_read_only(order: &LaunchSpec, home: &ReplicaDir) -> io::Result<()> {
     let work = home.work();
     let writable = std::iter::once(&work).chain(&order.surroundings.volumes).map(|folder| folder.canonicalize());
     let writable: Vec<PathBuf> = writable.collect::<io::Result<_>>()?;
@@ -233,7 +233,7 @@ mod tests {
     #[test]
     fn a_private_tmp_is_empty_at_each_start() {
         let folder = tempfile::tempdir().unwrap();
-        let home = ReplicaHome::new(folder.path());
+        let home = ReplicaDir::new(folder.path());
         renew_private_tmp(&home, true).unwrap();
         let own = own_temporary(&home, Path::new("/var/tmp"));
         fs::write(own.join("left"), "").unwrap();

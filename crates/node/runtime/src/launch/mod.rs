@@ -16,17 +16,17 @@ mod too_long;
 pub(crate) use copy::{pack, unpack};
 pub use environment_file::environment_text;
 pub(crate) use exec::{
-    SecretValues, become_part, become_program, die_with_parent, do_as_replica, join_beside_container, secrets_of,
+    SecretValues, enter_replica, exec_program, die_with_parent, run_task, join_beside_container, secrets_of,
     variables,
 };
 pub use exec::{Task, read_spec};
-pub use exec_context::Surroundings;
+pub use exec_context::ExecContext;
 pub(crate) use exec_context::check_limit;
 pub use exec_error::ExecError;
 pub(crate) use exit_status::{FAILED, NOT_EXECUTED, fail};
 pub use file_view::renew_private_tmp;
 pub use incarnation::Incarnation;
 pub use spec::{
-    ExitRecord, HELD_BACK, Mount, Outcome, ProcessRecord, ProgramOrder, RunOrder, SandboxOrder, SecretVariables,
-    StopRequest, SystemdConfig, SystemdManager, UnitOrder,
+    ExitRecord, DEFERRED_ENV_PREFIX, Mount, Outcome, ProcessRecord, ProgramSpec, LaunchSpec, SandboxSpec, SecretVariables,
+    StopRequest, SystemdConfig, SystemdManager, SystemdUnits,
 };

@@ -9,7 +9,7 @@ use rustix::thread::{
     set_thread_res_gid, set_thread_res_uid,
 };
 
-use super::RunOrder;
+use super::LaunchSpec;
 use crate::Account;
 
 /// The first port that every user may listen on.
@@ -20,7 +20,7 @@ const FIRST_FREE_PORT: u16 = 1024;
 /// below 1024 needs. Root keeps its privileges, unless the service declares which capabilities it has.
 ///
 /// The process must have only one thread, because the kernel changes nothing but the calling thread.
-pub(super) fn take_on_account(order: &RunOrder) -> io::Result<()> {
+pub(super) fn switch_user(order: &LaunchSpec) -> io::Result<()> {
     let Some(account) = &order.account else { return Ok(()) };
     // The agent's umask protects its own secrets, and is too strict for other programs.
     umask(Mode::from_raw_mode(0o022));

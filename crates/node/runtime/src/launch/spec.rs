@@ -8,7 +8,7 @@ use icefield_spec::{Bytes, Millis, Name, Stop, Timestamp, VolumeSource};
 use serde::{Deserialize, Serialize};
 
 use super::background::foreground_option;
-use super::{Incarnation, Surroundings};
+use super::{Incarnation, ExecContext};
 use crate::Account;
 use crate::data::Access;
 use crate::log::LogLimits;
@@ -19,11 +19,11 @@ use crate::time::Uptime;
 ///
 /// The dynamic linker runs code that `LD_PRELOAD` and similar variables name. Without the prefix, root would run code of the
 /// service.
-pub const HELD_BACK: &str = "ICEFIELD_FOR_PROGRAM_";
+pub const DEFERRED_ENV_PREFIX: &str = "ICEFIELD_FOR_PROGRAM_";
 
 /// `run.json`: one run of a replica, for its supervisor and for the next agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RunOrder {
+pub struct LaunchSpec {
     /// The number that distinguishes this run from the replica's others.
     pub run: u64,
     /// The service and the index of the replica.
@@ -50,22 +50,22 @@ pub struct RunOrder {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<icefield_spec::Size>,
     /// The process to execute.
-    pub program: ProgramOrder,
+    pub program: ProgramSpec,
     /// The container or virtual machine that the program runs in. `program` then has only its variables.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub sandbox: Option<SandboxOrder>,
+    pub sandbox: Option<SandboxSpec>,
     /// The user that its programs run as; `None` for the agent's user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub account: Option<Account>,
     /// The surroundings of its programs besides that user.
-    #[serde(default, skip_serializing_if = "Surroundings::is_default")]
-    pub surroundings: Surroundings,
+    #[serde(default, skip_serializing_if = "ExecContext::is_default")]
+    pub surroundings: ExecContext,
     /// The folders that must belong to that user before it starts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub folders: Vec<PathBuf>,
     /// The units that make up the replica, if systemd runs it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub units: Option<UnitOrder>,
+    pub units: Option<SystemdUnits>,
     /// The volumes that are mounted while it runs.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub mounts: Vec<Mount>,
@@ -92,7 +92,7 @@ const fn is_zero(number: &u32) -> bool {
     *number == 0
 }
 
-impl RunOrder {
+impl LaunchSpec {
     /// Returns the TCP ports that are reserved for the replica.
     pub fn tcp_ports(&self) -> impl Iterator<Item = (&Name, u16)> {
         self.incarnation
@@ -119,7 +119,7 @@ impl RunOrder {
 
 /// A program with its arguments, environment and working folder.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ProgramOrder {
+pub struct ProgramSpec {
     /// The file that is executed.
     pub program: PathBuf,
     /// Its arguments, beginning with its own name.
@@ -130,14 +130,14 @@ pub struct ProgramOrder {
     pub folder: PathBuf,
 }
 
-impl ProgramOrder {
+impl ProgramSpec {
     /// Returns the same program, started through `shim` as the user of the replica in `folder`. Until then, its variables have the
-    /// prefix [`HELD_BACK`].
+    /// prefix [`DEFERRED_ENV_PREFIX`].
     pub(crate) fn through_shim(&self, shim: &[OsString], folder: &Path) -> Self {
         let text = |word: &OsStr| word.to_string_lossy().into_owned();
         let own = shim.iter().map(|word| text(word));
         let own = own.chain(["command".to_owned(), text(folder.as_os_str()), text(self.program.as_os_str())]);
-        let held_back = |(name, value): (&String, &String)| (format!("{HELD_BACK}{name}"), value.clone());
+        let held_back = |(name, value): (&String, &String)| (format!("{DEFERRED_ENV_PREFIX}{name}"), value.clone());
         Self {
             program: shim.first().map(PathBuf::from).unwrap_or_default(),
             arguments: own.chain(self.arguments.iter().skip(1).cloned()).collect(),
@@ -149,7 +149,7 @@ impl ProgramOrder {
 
 /// The part of a run's order for a container or a virtual machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SandboxOrder {
+pub struct SandboxSpec {
     /// The name of the driver.
     pub driver: String,
     /// True if another program accepts the connections to the replica's ports, and passes them on.
@@ -171,7 +171,7 @@ pub struct Mount {
 
 /// The units that make up a replica. They are part of `run.json`, so that the next agent finds all of them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct UnitOrder {
+pub struct SystemdUnits {
     /// The manager that runs the units.
     pub manager: SystemdConfig,
     /// The target, which is started and stopped.
@@ -347,7 +347,7 @@ mod tests {
 
     #[test]
     fn a_process_that_is_still_root_does_not_get_the_variables_of_a_service() {
-        let program = ProgramOrder {
+        let program = ProgramSpec {
             program: "/bin/web".into(),
             arguments: vec!["web".into(), "-v".into()],
             environment: BTreeMap::from([("LD_PRELOAD".to_owned(), "/volume/own.so".to_owned())]),

@@ -2,13 +2,13 @@ use std::collections::BTreeMap;
 
 use zeroize::Zeroizing;
 
-use super::ProgramOrder;
+use super::ProgramSpec;
 
 /// The most bytes that Linux passes on as one argument or variable, with the zero at its end (`MAX_ARG_STRLEN`).
 const LONGEST: usize = 128 << 10;
 
 /// Explains why the kernel refuses to execute a program with "Argument list too long": it names the largest argument or variable.
-pub(super) fn explain(program: &ProgramOrder, secret: &BTreeMap<String, Zeroizing<String>>) -> String {
+pub(super) fn explain(program: &ProgramSpec, secret: &BTreeMap<String, Zeroizing<String>>) -> String {
     let arguments = program.arguments.iter().enumerate().map(|(at, text)| (format!("argument {at}"), text.len() + 1));
     // A variable is passed on as NAME=VALUE.
     let variable = |name: &String, value: &str| (format!("the variable {name}"), name.len() + value.len() + 2);
@@ -30,7 +30,7 @@ mod tests {
 
     #[test]
     fn the_largest_is_named() {
-        let mut program = ProgramOrder {
+        let mut program = ProgramSpec {
             program: "/bin/web".into(),
             arguments: vec!["web".into(), "x".repeat(1_000)],
             environment: BTreeMap::from([("RULES".to_owned(), "x".repeat(200_000))]),

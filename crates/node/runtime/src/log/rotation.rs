@@ -8,7 +8,7 @@ use icefield_spec::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::times::{TimesWriter, copy_times, record_time, times_path};
-use crate::time::since_1970;
+use crate::time::unix_time;
 
 /// The limits for the output that is kept of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,7 +52,7 @@ impl RotatingLog {
 
     /// Appends `bytes`. If the disk is full they are lost, because the replica must not block.
     pub fn write(&mut self, bytes: &[u8]) {
-        self.write_at(since_1970(), bytes);
+        self.write_at(unix_time(), bytes);
     }
 
     /// Appends output with the timestamp `now`, and rotates the files as they fill up.
@@ -153,7 +153,7 @@ pub fn make_room(path: &Path, limits: LogLimits) {
         // Losing old output is better than growing without limit.
         let _ = nonblocking().write(true).truncate(true).open(path);
     }
-    record_time(path, since_1970());
+    record_time(path, unix_time());
 }
 
 /// Copies up to 32 MiB. The program owns its log, and can make it a sparse file of any size.

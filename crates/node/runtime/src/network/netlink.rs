@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, recv, send, socket_with};
 
-use crate::context::Doing as _;
+use crate::context::Context as _;
 
 const NEW_LINK: u16 = 16;
 const NEW_ADDRESS: u16 = 20;
@@ -24,19 +24,19 @@ const LOOPBACK: u32 = 1;
 pub(crate) fn set_up(device: u32) -> io::Result<()> {
     // The fields of `ifinfomsg`: family and type, index, flags, and the flags that change.
     let link = [0, device, 1, 1].map(u32::to_ne_bytes).concat();
-    request(NEW_LINK, REQUEST, &link).doing("switch a network device on")
+    request(NEW_LINK, REQUEST, &link).context("switch a network device on")
 }
 
 /// Gives a device an address in a network of 256.
 pub(crate) fn add_address(device: u32, address: Ipv4Addr) -> io::Result<()> {
-    request(NEW_ADDRESS, REQUEST | CREATE, &address_message(device, address, 24)).doing("set an address")
+    request(NEW_ADDRESS, REQUEST | CREATE, &address_message(device, address, 24)).context("set an address")
 }
 
 /// Sends everything else to `gateway`.
 pub(crate) fn add_default_route(gateway: Ipv4Addr) -> io::Result<()> {
     // The fields of `rtmsg`: a unicast route in the main table, set at boot. The attribute is `RTA_GATEWAY`.
     let route = [&[INET, 0, 0, 0, 254, 3, 0, 1, 0, 0, 0, 0][..], &attribute(5, gateway)].concat();
-    request(NEW_ROUTE, REQUEST | CREATE, &route).doing("set a route")
+    request(NEW_ROUTE, REQUEST | CREATE, &route).context("set a route")
 }
 
 /// Sends everything for a range of addresses to the loopback device.
@@ -44,7 +44,7 @@ pub fn add_loopback_route(first: Ipv4Addr, prefix: u8) -> io::Result<()> {
     // The same, with the scope of a link. The attributes are `RTA_DST` and `RTA_OIF`.
     let device = [&8_u16.to_ne_bytes()[..], &4_u16.to_ne_bytes(), &LOOPBACK.to_ne_bytes()].concat();
     let route = [&[INET, prefix, 0, 0, 254, 3, 253, 1, 0, 0, 0, 0][..], &attribute(1, first), &device].concat();
-    request(NEW_ROUTE, REQUEST | CREATE, &route).doing("set a route")
+    request(NEW_ROUTE, REQUEST | CREATE, &route).context("set a route")
 }
 
 /// Keeps only `127.0.0.*` for the sandbox itself. Other loopback addresses then lead to the machine, where they are those of the
@@ -54,7 +54,7 @@ pub(crate) fn share_loopback() -> io::Result<()> {
     // It is gone if this was done before.
     let _ = request(DELETE_ADDRESS, REQUEST, &address_message(LOOPBACK, Ipv4Addr::LOCALHOST, 8));
     add_address(LOOPBACK, Ipv4Addr::LOCALHOST)?;
-    std::fs::write("/proc/sys/net/ipv4/conf/all/route_localnet", "1").doing("route loopback addresses")
+    std::fs::write("/proc/sys/net/ipv4/conf/all/route_localnet", "1").context("route loopback addresses")
 }
 
 /// Switches the loopback device on.

@@ -4,7 +4,7 @@ use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
-use icefield_cgroup::Leftovers;
+use icefield_cgroup::OrphanProcesses;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, getpid, pidfd_open, set_child_subreaper};
 
@@ -42,7 +42,7 @@ pub(super) fn run_until(command: &mut Command, deadline: Instant) -> i32 {
     };
     let ended = wait(&child, deadline);
     let status = if ended.is_ok() { child.try_wait() } else { Ok(None) };
-    end_leftovers(&Leftovers::new(&[]));
+    end_leftovers(&OrphanProcesses::new(&[]));
     match status {
         Ok(Some(status)) => status.code().or(status.signal().map(|signal| 128 + signal)).unwrap_or(FAILED),
         // The agent has measured the time itself.

@@ -5,8 +5,8 @@ use std::process::Command;
 use icefield_cgroup::groups_of;
 
 use super::bounded::{deadline, run_until};
-use crate::data::{ReplicaHome, record};
-use crate::launch::{FAILED, ProcessRecord, become_part, fail, read_spec, variables};
+use crate::data::{ReplicaDir, record};
+use crate::launch::{FAILED, ProcessRecord, enter_replica, fail, read_spec, variables};
 use crate::process::Process;
 
 /// Runs a health check of the replica in `folder`, with the same user and within the same limits. Returns its exit status.
@@ -14,7 +14,7 @@ use crate::process::Process;
 /// As soon as `program` has ended, or after `limit` milliseconds, everything that it has started is killed.
 pub(super) fn run(folder: &Path, limit: &str, program: &Path, arguments: &[OsString]) -> i32 {
     let Some(deadline) = deadline(limit) else { return FAILED };
-    let home = ReplicaHome::new(folder);
+    let home = ReplicaDir::new(folder);
     let joined = read_spec(&home).and_then(|order| {
         // `program` is the shim again, which enters the sandbox. This process stays outside to end it.
         if order.sandbox.is_some() {
@@ -23,7 +23,7 @@ pub(super) fn run(folder: &Path, limit: &str, program: &Path, arguments: &[OsStr
         if order.units.is_some() {
             join_unit(&home);
         }
-        become_part(&order, &home)
+        enter_replica(&order, &home)
     });
     if let Err(error) = joined {
         return fail(&error);
@@ -33,7 +33,7 @@ pub(super) fn run(folder: &Path, limit: &str, program: &Path, arguments: &[OsStr
 
 /// Moves this process into the control groups of the unit that systemd runs for a replica, so that its limits hold here, too. A
 /// user's manager may forbid that.
-pub(super) fn join_unit(home: &ReplicaHome) {
+pub(super) fn join_unit(home: &ReplicaDir) {
     let record = record::read::<ProcessRecord>(&home.process()).ok().flatten();
     let process = record.map(|record| record.process).filter(Process::is_alive);
     for group in process.and_then(|process| process.pid()).map(groups_of).unwrap_or_default() {

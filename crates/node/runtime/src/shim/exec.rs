@@ -5,24 +5,24 @@ use std::path::Path;
 use rustix::process::setsid;
 
 
-use crate::data::{ReplicaHome, record};
+use crate::data::{ReplicaDir, record};
 use crate::driver::driver_of;
-use crate::launch::{ExecError, FAILED, NOT_EXECUTED, RunOrder, die_with_parent};
+use crate::launch::{ExecError, FAILED, NOT_EXECUTED, LaunchSpec, die_with_parent};
 
 /// Has the driver start the program of the replica in `folder`, and returns the exit status unless this process becomes the program.
 pub(super) fn run(folder: &Path, parent: &str) -> i32 {
-    let home = ReplicaHome::new(folder);
+    let home = ReplicaDir::new(folder);
     if setsid().is_err() || !die_with_parent(parent) {
         return FAILED;
     }
     // This is opened now because the replica's user may not write there. It stays empty if the program starts.
     let start_error = OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(home.start_error());
-    let error = match record::read::<RunOrder>(&home.run()) {
+    let error = match record::read::<LaunchSpec>(&home.run()) {
         Ok(Some(order)) => match driver_of(&order).start(&order, &home, parent) {
             Ok(()) => return 0,
             Err(error) => error,
         },
-        Ok(None) => ExecError::NoOrder(home.run()),
+        Ok(None) => ExecError::NoLaunchSpec(home.run()),
         Err(error) => error.into(),
     };
     // If this cannot be written, the exit status alone must report the failure.

@@ -1,6 +1,6 @@
 use std::io;
 
-use icefield_cgroup::Leftovers;
+use icefield_cgroup::OrphanProcesses;
 use icefield_spec::{StopTarget, Timestamp};
 use rustix::process::{Pid, Signal, WaitOptions, WaitStatus};
 use rustix::time::{TimerfdClockId, TimerfdTimerFlags};
@@ -8,20 +8,20 @@ use tokio::net::unix::pipe::Receiver;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::fence::Fence;
-use crate::data::{ReplicaHome, record};
-use crate::launch::{RunOrder, StopRequest};
+use crate::data::{ReplicaDir, record};
+use crate::launch::{LaunchSpec, StopRequest};
 use crate::log::RotatingLog;
 use crate::process::{Process, first_descendant, signal_alone, signal_descendants, signal_number};
-use crate::time::{Timer, Uptime, since_1970};
+use crate::time::{Timer, Uptime, unix_time};
 
 /// A program that runs, with everything that it has started. The calling process must be its parent and a child subreaper.
 pub(super) struct RunningProgram<'a> {
     pub(super) pid: Pid,
     pub(super) process: &'a Process,
-    pub(super) order: &'a RunOrder,
-    pub(super) home: &'a ReplicaHome,
+    pub(super) order: &'a LaunchSpec,
+    pub(super) home: &'a ReplicaDir,
     /// Its control groups, which may contain more processes, such as health checks.
-    pub(super) groups: &'a Leftovers,
+    pub(super) groups: &'a OrphanProcesses,
     /// The deadline, if it is a singleton.
     pub(super) fence: Option<Fence>,
     pub(super) output: ProgramOutput,
@@ -91,7 +91,7 @@ impl RunningProgram<'_> {
             if let Some(status) = status {
                 let left = if stage == Stage::Running && !is_childless { first_descendant() } else { None };
                 let out_of_memory = self.groups.ran_out_of_memory();
-                end = Some(ProgramEnd { status, at: since_1970(), fenced, out_of_memory, left });
+                end = Some(ProgramEnd { status, at: unix_time(), fenced, out_of_memory, left });
                 if stage == Stage::Running && !is_childless && stop.to == StopTarget::All {
                     signal_descendants(&[signal_number(stop.signal), Signal::CONT]);
                     stage = kill_later(&timer, Uptime::now() + self.order.stop_grace)?;

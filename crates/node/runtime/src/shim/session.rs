@@ -7,14 +7,14 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use icefield_cgroup::Leftovers;
+use icefield_cgroup::OrphanProcesses;
 use rustix::process::{Signal, getpid, getppid, ioctl_tiocsctty, set_child_subreaper, setsid};
 use tokio::io::unix::AsyncFd;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::check::join_unit;
 use super::supervise::end_leftovers;
-use crate::data::{ReplicaHome, record};
+use crate::data::{ReplicaDir, record};
 use crate::launch::{FAILED, NOT_EXECUTED, ProcessRecord, read_spec};
 use crate::process::{pidfd, signal_descendants};
 
@@ -30,15 +30,15 @@ const KILLED: i32 = 128 + 9;
 /// process's parent, is gone, and when that sends SIGTERM or SIGHUP, which the command gets, too.
 pub(super) fn run(folder: &Path, agent: &str, words: &[OsString]) -> i32 {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let status = runtime.and_then(|runtime| runtime.block_on(supervise(&ReplicaHome::new(folder), agent, words)));
-    end_leftovers(&Leftovers::new(&[]));
+    let status = runtime.and_then(|runtime| runtime.block_on(supervise(&ReplicaDir::new(folder), agent, words)));
+    end_leftovers(&OrphanProcesses::new(&[]));
     status.unwrap_or_else(|error| {
         let _ = writeln!(io::stderr(), "{error}");
         FAILED
     })
 }
 
-async fn supervise(home: &ReplicaHome, agent: &str, words: &[OsString]) -> io::Result<i32> {
+async fn supervise(home: &ReplicaDir, agent: &str, words: &[OsString]) -> io::Result<i32> {
     let mut terminated = signal(SignalKind::terminate())?;
     let mut hung_up = signal(SignalKind::hangup())?;
     set_child_subreaper(Some(getpid()))?;

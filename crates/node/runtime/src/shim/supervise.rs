@@ -4,20 +4,20 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use icefield_cgroup::Leftovers;
+use icefield_cgroup::OrphanProcesses;
 use rustix::fs::{Mode, fchmod};
 use rustix::process::{Pid, WaitOptions, WaitStatus, getpid, set_child_subreaper, setsid};
 use tokio::net::unix::pipe::Receiver;
 
 use super::fence::Fence;
 use super::running_program::{ProgramEnd, ProgramOutput, RunningProgram, Signals};
-use crate::data::ReplicaHome;
+use crate::data::ReplicaDir;
 use crate::data::record::{self, Durability};
 use crate::driver::sandbox::RunProgress;
-use crate::launch::{ExitRecord, FAILED, Outcome, ProcessRecord, RunOrder};
+use crate::launch::{ExitRecord, FAILED, Outcome, ProcessRecord, LaunchSpec};
 use crate::log::RotatingLog;
 use crate::process::{Process, RunLock, kill_descendants};
-use crate::time::since_1970;
+use crate::time::unix_time;
 
 /// The line that a supervisor writes to its standard output when the program's process exists. After an error, it writes that
 /// instead.
@@ -29,7 +29,7 @@ const LEFTOVERS: Duration = Duration::from_secs(10);
 /// Runs the replica in `folder` until its end.
 pub(super) fn run(folder: &Path, shim: &[OsString]) -> i32 {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build();
-    match runtime.and_then(|runtime| runtime.block_on(supervise(&ReplicaHome::new(folder), shim))) {
+    match runtime.and_then(|runtime| runtime.block_on(supervise(&ReplicaDir::new(folder), shim))) {
         Ok(()) => 0,
         Err(error) => {
             write_line(&error.to_string());
@@ -38,14 +38,14 @@ pub(super) fn run(folder: &Path, shim: &[OsString]) -> i32 {
     }
 }
 
-async fn supervise(home: &ReplicaHome, shim: &[OsString]) -> io::Result<()> {
+async fn supervise(home: &ReplicaDir, shim: &[OsString]) -> io::Result<()> {
     // A new session detaches this process from the agent's terminal. An error only means that it already has one.
     let _ = setsid();
     let fail = |message: String| io::Error::other(message);
     let Some(_lock) = RunLock::take(&home.lock())? else {
         return Err(fail("the replica's last run has not ended yet".into()));
     };
-    let order: RunOrder = record::read(&home.run())
+    let order: LaunchSpec = record::read(&home.run())
         .map_err(|error| fail(error.to_string()))?
         .ok_or_else(|| fail(format!("{} is gone", home.run().display())))?;
     let mut volume_locks = Vec::new();
@@ -55,14 +55,14 @@ async fn supervise(home: &ReplicaHome, shim: &[OsString]) -> io::Result<()> {
     }
     set_child_subreaper(Some(getpid()))?;
     let signals = Signals::receive()?;
-    let groups = Leftovers::new(&order.groups);
+    let groups = OrphanProcesses::new(&order.groups);
     let mut fence = order.fence.map(|until| Fence::new(home.fence(), until)).transpose()?;
     if fence.as_mut().is_some_and(Fence::is_over) {
         return Err(fail("the node's lease has run out, so a singleton is not started".into()));
     }
     let (pid, pipe) = spawn(home, shim)?;
     let process = Process::of(pid.as_raw_nonzero().get().unsigned_abs())?;
-    let record = ProcessRecord { run: order.run, process, started_at: since_1970() };
+    let record = ProcessRecord { run: order.run, process, started_at: unix_time() };
     record::write(&home.process(), &record, Durability::ThisBoot).map_err(|error| fail(error.to_string()))?;
     write_line(STARTED);
 
@@ -86,7 +86,7 @@ async fn supervise(home: &ReplicaHome, shim: &[OsString]) -> io::Result<()> {
 }
 
 /// Starts the process that becomes the program, with one pipe for all of its output.
-fn spawn(home: &ReplicaHome, shim: &[OsString]) -> io::Result<(Pid, Receiver)> {
+fn spawn(home: &ReplicaDir, shim: &[OsString]) -> io::Result<(Pid, Receiver)> {
     let (output, input) = io::pipe()?;
     // Programs may open /dev/stderr again after they have changed their user. Nobody else has a path to the pipe.
     fchmod(&input, Mode::from_raw_mode(0o666))?;
@@ -106,7 +106,7 @@ fn spawn(home: &ReplicaHome, shim: &[OsString]) -> io::Result<(Pid, Receiver)> {
 }
 
 /// Kills everything that a program leaves behind, and waits until it is gone, so that its ports and files are free.
-pub(super) fn end_leftovers(leftovers: &Leftovers) {
+pub(super) fn end_leftovers(leftovers: &OrphanProcesses) {
     let deadline = Instant::now() + LEFTOVERS;
     loop {
         let left = leftovers.kill();

@@ -7,7 +7,7 @@ use icefield_emit::{cpu_weight, is_plain_path, kill_mode, stop_timeout, unit_arg
 use icefield_plan::ReplicaId;
 use icefield_spec::{Bytes, Cpu, Unit};
 
-use crate::launch::ProgramOrder;
+use crate::launch::ProgramSpec;
 
 /// The content of a drop-in.
 #[derive(Debug, Clone, Copy)]
@@ -16,7 +16,7 @@ pub(crate) struct DropIn<'a> {
     pub(crate) mark: &'a str,
     /// The target that represents the replica.
     pub(crate) target: &'a str,
-    pub(crate) program: &'a ProgramOrder,
+    pub(crate) program: &'a ProgramSpec,
     pub(crate) unit: &'a Unit,
     /// True if the program has its own user. The shim then applies all restrictions but the task limit.
     pub(crate) has_own_user: bool,
@@ -91,7 +91,7 @@ mod tests {
 
     #[test]
     fn what_depends_on_the_node_is_written_out() {
-        let program = ProgramOrder {
+        let program = ProgramSpec {
             program: "/nix/store/x/bin/web".into(),
             arguments: ["web", "--port=80", "$x"].map(str::to_owned).into(),
             environment: [("PORT_HTTP".into(), "80".into()), ("A".into(), "5 % $x".into())].into(),

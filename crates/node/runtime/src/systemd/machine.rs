@@ -12,11 +12,11 @@ use tokio::time::{Instant, sleep};
 use super::drop_in::{self, DropIn};
 use super::manager::SystemctlError;
 use crate::Account;
-use crate::data::ReplicaHome;
-use crate::launch::{Incarnation, ProgramOrder, SystemdConfig, SystemdManager, UnitOrder};
+use crate::data::ReplicaDir;
+use crate::launch::{Incarnation, ProgramSpec, SystemdConfig, SystemdManager, SystemdUnits};
 
 /// The time for which a starting agent asks the manager. A switch to another NixOS system may restart both of them.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The systemd of this machine that runs replicas.
 #[derive(Debug, Clone)]
@@ -37,12 +37,12 @@ pub struct UnitReplica<'a> {
     pub incarnation: &'a Incarnation,
     /// The definition of the replica.
     pub unit: &'a Unit,
-    /// The replica's folder.
-    pub home: &'a ReplicaHome,
+    /// The replica's directory.
+    pub home: &'a ReplicaDir,
     /// The user that it runs as; `None` for the manager's user.
     pub account: Option<&'a Account>,
     /// The program that it executes, with its environment.
-    pub program: &'a ProgramOrder,
+    pub program: &'a ProgramSpec,
     /// The file with its secret variables.
     pub secrets: Option<&'a Path>,
 }
@@ -60,7 +60,7 @@ impl Systemd {
         let begun = Instant::now();
         let version = loop {
             match config.version().await {
-                Err(_) if begun.elapsed() < ANSWER_TIMEOUT => sleep(ANSWER_TIMEOUT / 20).await,
+                Err(_) if begun.elapsed() < RESPONSE_TIMEOUT => sleep(RESPONSE_TIMEOUT / 20).await,
                 answer => break answer.map_err(|source| SystemdError::NoAnswer { manager, source })?,
             }
         };
@@ -80,7 +80,7 @@ impl Systemd {
     }
 
     /// Returns the units that make up a replica.
-    pub fn order(&self, replica: &UnitReplica<'_>) -> UnitOrder {
+    pub fn order(&self, replica: &UnitReplica<'_>) -> SystemdUnits {
         let UnitReplica { plan, id, incarnation, unit, home, account, program, secrets } = *replica;
         // systemd only accepts users that the machine lists, so the program is started through the shim, which becomes its user.
         // The shim also gives it its surroundings.
@@ -105,7 +105,7 @@ impl Systemd {
             (format!("{service}.d/50-icefield.conf"), drop_in.text()),
             (target.clone(), drop_in::target(&mark, id, &service)),
         ]);
-        UnitOrder { manager: self.config.clone(), target, service, files, secrets: secrets.map(Path::to_owned) }
+        SystemdUnits { manager: self.config.clone(), target, service, files, secrets: secrets.map(Path::to_owned) }
     }
 }
 

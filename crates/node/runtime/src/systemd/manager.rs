@@ -10,7 +10,7 @@ use super::UnitState;
 use crate::launch::{SystemdConfig, SystemdManager};
 
 /// The time that `systemctl` may take for commands that do not wait for units.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl SystemdConfig {
     /// Returns the machine's manager with the folder of its runtime units.
@@ -99,7 +99,7 @@ impl SystemdConfig {
     }
 
     async fn call(&self, arguments: &[&str], units: &[&str]) -> Result<String, SystemctlError> {
-        match timeout(ANSWER_TIMEOUT, self.call_unbounded(arguments, units)).await {
+        match timeout(RESPONSE_TIMEOUT, self.call_unbounded(arguments, units)).await {
             Ok(done) => done,
             Err(_) => Err(SystemctlError::NoAnswer { arguments: arguments.join(" ") }),
         }
@@ -137,7 +137,7 @@ impl SystemdConfig {
 pub enum SystemctlError {
     #[error("systemctl cannot be run: {0}")]
     NotRun(#[source] io::Error),
-    #[error("systemctl {arguments} did not answer within {} s", ANSWER_TIMEOUT.as_secs())]
+    #[error("systemctl {arguments} did not answer within {} s", RESPONSE_TIMEOUT.as_secs())]
     NoAnswer { arguments: String },
     #[error("systemctl {arguments}: {message}")]
     Failed { arguments: String, message: String },

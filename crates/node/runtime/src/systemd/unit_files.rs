@@ -6,9 +6,9 @@ use icefield_spec::Size;
 
 use super::drop_in::limits;
 use crate::data::record;
-use crate::launch::UnitOrder;
+use crate::launch::SystemdUnits;
 
-impl UnitOrder {
+impl SystemdUnits {
     /// Returns the names of both units.
     pub fn all(&self) -> [&str; 2] {
         [&self.target, &self.service]
@@ -101,8 +101,8 @@ mod tests {
     use super::*;
     use crate::launch::SystemdConfig;
 
-    fn order(folder: &Path, files: &[(&str, &str)]) -> UnitOrder {
-        UnitOrder {
+    fn order(folder: &Path, files: &[(&str, &str)]) -> SystemdUnits {
+        SystemdUnits {
             manager: SystemdConfig { unit_dir: folder.into(), ..SystemdConfig::system() },
             target: "a.target".into(),
             service: "a.service".into(),

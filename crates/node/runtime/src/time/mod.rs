@@ -10,7 +10,7 @@ pub use alarm::Alarm;
 pub use align::align_down;
 pub(crate) use timer::Timer;
 pub use uptime::Uptime;
-pub use wall_clock::since_1970;
+pub use wall_clock::unix_time;
 
 /// A point in time, as the duration since a fixed start.
 pub type Moment = std::time::Duration;

@@ -3,7 +3,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use icefield_spec::Timestamp;
 
 /// Returns the time by the clock of the machine.
-pub fn since_1970() -> Timestamp {
+pub fn unix_time() -> Timestamp {
     let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Timestamp::EPOCH + elapsed.into()
 }

@@ -4,7 +4,7 @@ use super::id::{NodeId, ReplicaKey, ServiceId};
 
 /// The parts of the state that may break a rule or differ from what is wanted.
 #[derive(Debug, Default, Clone)]
-pub(crate) struct Agenda {
+pub(crate) struct WorkQueue {
     /// Nodes on which a rule may be broken.
     pub(crate) nodes: BTreeSet<NodeId>,
     /// Services with a replica that may break a rule.

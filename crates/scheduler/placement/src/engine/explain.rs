@@ -7,7 +7,7 @@ use super::group::Group;
 use super::id::{NodeId, ReplicaKey};
 use super::obstacles::exclusions;
 use super::state::State;
-use crate::rules::{Hard, POINT, Soft, Tie};
+use crate::rules::{Hard, POINT, Soft, Pin};
 use crate::{Alternative, Explanation, ScorePart};
 
 /// The number of alternative nodes that are shown.
@@ -23,7 +23,7 @@ pub(crate) fn explain(state: &mut State, key: ReplicaKey) -> Option<Explanation>
     let mark = state.mark();
     let spot = state.take_away(key);
     let here = spot.as_ref().map(|spot| spot.node);
-    let tie = group.demand.ties.get(&key.index).map(|node| Tie::new(node, &state.world));
+    let tie = group.demand.ties.get(&key.index).map(|node| Pin::new(node, &state.world));
     let mut ranked = others(state, &group, tie.as_ref(), here);
     // The sort is stable, so the first by name wins among nodes with equal points.
     ranked.sort_by_key(|(points, _)| Reverse(*points));
@@ -56,7 +56,7 @@ pub(crate) fn equally_good(state: &mut State, key: ReplicaKey) -> Option<Vec<Nam
     }
     let mark = state.mark();
     let here = state.take_away(key)?.node;
-    let tie = group.demand.ties.get(&key.index).map(|node| Tie::new(node, &state.world));
+    let tie = group.demand.ties.get(&key.index).map(|node| Pin::new(node, &state.world));
     let least = group.soft.iter().map(|rule| rule.points(state, here)).fold(-POINT, i64::saturating_add);
     let good = others(state, &group, tie.as_ref(), Some(here)).into_iter().filter(|(points, _)| *points > least);
     let names = good.map(|(_, node)| state.world.name(node).clone()).collect();
@@ -65,7 +65,7 @@ pub(crate) fn equally_good(state: &mut State, key: ReplicaKey) -> Option<Vec<Nam
 }
 
 /// Returns the nodes besides `here` that would take one more replica of `group`, with their points, sorted by name.
-fn others(state: &State, group: &Group, tie: Option<&Tie>, here: Option<NodeId>) -> Vec<(i64, NodeId)> {
+fn others(state: &State, group: &Group, tie: Option<&Pin>, here: Option<NodeId>) -> Vec<(i64, NodeId)> {
     let mut nodes = group.candidates(state, true);
     nodes.retain(|node| Some(*node) != here && tie.is_none_or(|tie| tie.admits(state, *node)));
     let mut points = vec![0; nodes.len()];

@@ -4,7 +4,7 @@ use super::group::Group;
 use super::id::NodeId;
 use super::state::State;
 use crate::Exclusion;
-use crate::rules::{ExcludedNode, Hard, NewNodeValue, Remedy, SimilarNode, Tie};
+use crate::rules::{ExcludedNode, Hard, NewNodeValue, Remedy, SimilarNode, Pin};
 
 /// The number of nodes that are named as examples.
 pub(super) const EXAMPLES: usize = 3;
@@ -14,7 +14,7 @@ pub(super) const EXAMPLES: usize = 3;
 ///
 /// A node counts for the first rule that excludes it. The change is for the node that is nearest to taking the replica:
 /// preferably one that only this rule excludes. Otherwise the text also names what else must change there.
-pub(crate) fn exclusions(state: &State, group: &Group, tie: Option<&Tie>, except: Option<NodeId>) -> Vec<Exclusion> {
+pub(crate) fn exclusions(state: &State, group: &Group, tie: Option<&Pin>, except: Option<NodeId>) -> Vec<Exclusion> {
     let world = &state.world;
     if world.order().is_empty() {
         let fix = "declare a node or pool".into();
@@ -53,7 +53,7 @@ pub(crate) fn exclusions(state: &State, group: &Group, tie: Option<&Tie>, except
     reasons
 }
 
-fn all<'a>(group: &'a Group, tie: Option<&'a Tie>) -> Vec<&'a dyn Hard> {
+fn all<'a>(group: &'a Group, tie: Option<&'a Pin>) -> Vec<&'a dyn Hard> {
     let tie = tie.into_iter().map(|tie| tie as &dyn Hard);
     tie.chain(group.hard.iter().map(|rule| &**rule as &dyn Hard)).collect()
 }

@@ -56,7 +56,7 @@ impl Queue {
 
 /// Returns the best node for one more replica of `group`.
 pub(super) fn best_of(state: &mut State, group: &Group) -> Option<NodeId> {
-    let (Some(size), Some(others)) = (Fill::new(group), OtherPoints::new(state, group)) else {
+    let (Some(size), Some(others)) = (Fill::new(group), OtherScores::new(state, group)) else {
         return best_of_all(state, group);
     };
     state.with_ladder(&size, |state, ladder| {
@@ -77,7 +77,7 @@ pub(super) fn best_of(state: &mut State, group: &Group) -> Option<NodeId> {
 }
 
 /// The points from all soft rules of a group except those that depend only on the replica's size.
-struct OtherPoints<'a> {
+struct OtherScores<'a> {
     /// The points by domain, summed up for each label.
     by_domain: Vec<ByDomain>,
     rest: Vec<&'a dyn Soft>,
@@ -85,7 +85,7 @@ struct OtherPoints<'a> {
     upper_bound: i64,
 }
 
-impl<'a> OtherPoints<'a> {
+impl<'a> OtherScores<'a> {
     /// Returns `None` if a rule has no upper bound for its points.
     fn new(state: &State, group: &'a Group) -> Option<Self> {
         let mut others = Self { by_domain: Vec::new(), rest: Vec::new(), upper_bound: 0 };

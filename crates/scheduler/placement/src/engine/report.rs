@@ -5,7 +5,7 @@ use super::departure::{Departure, Departures};
 use super::id::{NodeId, ReplicaKey, ServiceId};
 use super::obstacles::exclusions;
 use super::state::State;
-use crate::rules::Tie;
+use crate::rules::Pin;
 use crate::{Acceptance, Assignment, Change, ChangeKind, Exclusion, Host, Placement, ReplicaId, Solution, Unplaced};
 
 /// Returns the difference between `current` and `state`, with reasons. `unwanted` are the replicas of `current` that no demand asks for.
@@ -143,7 +143,7 @@ impl Report<'_> {
         let Some(replica) = service.replica(key.index) else { return Arc::default() };
         let group = &service.groups[replica.group as usize];
         if let Some(node) = group.demand.ties.get(&key.index) {
-            let tie = Tie::new(node, &self.state.world);
+            let tie = Pin::new(node, &self.state.world);
             return Arc::new(exclusions(self.state, group, Some(&tie), None));
         }
         let reasons = self.reasons.entry((key.service, replica.group));

@@ -7,7 +7,7 @@ use super::departure::{Departure, Departures};
 use super::id::{NodeId, ReplicaKey, ServiceId};
 use super::service::Spot;
 use super::state::State;
-use crate::rules::{AppliesTo, Hard, Tie};
+use crate::rules::{AppliesTo, Hard, Pin};
 use crate::{Acceptance, Placement};
 
 /// Removes every replica that breaks a hard rule on its node, and adds the reason to `departures`.
@@ -52,7 +52,7 @@ pub(crate) fn settle(state: &mut State, current: &Placement, departures: &mut De
 
 /// A replica that may have to leave. If not all can stay, those that sort first do.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Suspect {
+struct EvictionCandidate {
     priority: Reverse<i32>,
     outdated: bool,
     index: ReplicaIndex,
@@ -60,7 +60,7 @@ struct Suspect {
     key: ReplicaKey,
 }
 
-impl Suspect {
+impl EvictionCandidate {
     fn new(state: &State, key: ReplicaKey) -> Self {
         Self {
             priority: Reverse(state.world.group_of(key).map_or(0, |group| group.demand.priority)),
@@ -73,7 +73,7 @@ impl Suspect {
 }
 
 /// Returns all replicas that may break a rule.
-fn suspects(state: &State) -> Vec<Suspect> {
+fn suspects(state: &State) -> Vec<EvictionCandidate> {
     let mut keys: BTreeSet<ReplicaKey> = BTreeSet::new();
     for node in &state.agenda.nodes {
         keys.extend(state.on_node(*node));
@@ -83,7 +83,7 @@ fn suspects(state: &State) -> Vec<Suspect> {
         keys.extend(placed.map(|replica| ReplicaKey { service: *service, index: replica.index }));
     }
     keys.extend(state.agenda.outdated.iter().filter(|key| state.spot(**key).is_some()));
-    keys.into_iter().map(|key| Suspect::new(state, key)).collect()
+    keys.into_iter().map(|key| EvictionCandidate::new(state, key)).collect()
 }
 
 /// Returns the reason why a replica cannot be on `node`, if there is one. `counted` tells whether the replica is
@@ -91,7 +91,7 @@ fn suspects(state: &State) -> Vec<Suspect> {
 fn reason_to_leave(state: &State, key: ReplicaKey, node: NodeId, counted: bool) -> Option<String> {
     let group = state.world.group_of(key)?;
     if let Some(tied) = group.demand.ties.get(&key.index) {
-        let tie = Tie::new(tied, &state.world);
+        let tie = Pin::new(tied, &state.world);
         if !tie.admits(state, node) {
             return Some(tie.departure(state, node));
         }
@@ -118,7 +118,7 @@ fn with_revision_change(state: &State, key: ReplicaKey, current: &Placement, rea
     }
 }
 
-/// Assigns the ports of a node's replicas again. Replicas that sort first as [`Suspect`]s choose first.
+/// Assigns the ports of a node's replicas again. Replicas that sort first as [`EvictionCandidate`]s choose first.
 fn reassign_ports(state: &mut State, node: NodeId, current: &Placement) {
     let keys = state.on_node(node).to_vec();
     for key in &keys {
@@ -128,11 +128,11 @@ fn reassign_ports(state: &mut State, node: NodeId, current: &Placement) {
     // the replicas became known.
     let alone = |key: ReplicaKey| {
         state.place_as_current(key, current);
-        let suspect = Suspect::new(state, key);
+        let suspect = EvictionCandidate::new(state, key);
         state.take_away(key);
         suspect
     };
-    let mut there: Vec<Suspect> = keys.into_iter().map(alone).collect();
+    let mut there: Vec<EvictionCandidate> = keys.into_iter().map(alone).collect();
     there.sort_unstable();
     for suspect in there {
         state.place_as_current(suspect.key, current);
@@ -144,7 +144,7 @@ fn reassign_ports(state: &mut State, node: NodeId, current: &Placement) {
 fn assign_missing_ports(state: &mut State, current: &Placement, departures: &mut Departures) {
     let incomplete =
         state.agenda.outdated.iter().filter(|key| state.spot(**key).is_some_and(|spot| spot.ports.contains(&0)));
-    let mut incomplete: Vec<Suspect> = incomplete.map(|key| Suspect::new(state, *key)).collect();
+    let mut incomplete: Vec<EvictionCandidate> = incomplete.map(|key| EvictionCandidate::new(state, *key)).collect();
     incomplete.sort_unstable();
     for suspect in incomplete {
         let key = suspect.key;

@@ -3,7 +3,7 @@ use std::sync::Arc;
 
 use icefield_spec::PortRange;
 
-use super::agenda::Agenda;
+use super::agenda::WorkQueue;
 use super::group::Group;
 use super::id::{LabelId, NodeId, QuotaId, ReplicaKey, ServiceId};
 use super::ladder::{Ladder, Ladders};
@@ -35,7 +35,7 @@ pub(crate) struct State {
     /// The number of placed replicas of each priority.
     priorities: BTreeMap<i32, u32>,
     /// The nodes and replicas to check before anything is placed.
-    pub(crate) agenda: Agenda,
+    pub(crate) agenda: WorkQueue,
     steps: Option<Vec<Step>>,
     ladders: Ladders,
     /// The services for which [`Self::fewest`] is cached.
@@ -65,7 +65,7 @@ impl State {
             fills: Vec::new(),
             full: Vec::new(),
             priorities: BTreeMap::new(),
-            agenda: Agenda::default(),
+            agenda: WorkQueue::default(),
             steps: None,
             ladders: Ladders::default(),
             cached_fewest: Vec::new(),

@@ -4,7 +4,7 @@ use crate::engine::{LabelId, NodeId, ServiceId, State, World};
 /// Hard rule: no replica of another service is near, that is, on a node with the same value of a label. It applies to
 /// both services, whichever of them declares it.
 #[derive(Debug, Clone)]
-pub(super) struct KeepFrom {
+pub(super) struct AntiAffinityRule {
     service: ServiceId,
     other: ServiceId,
     label: LabelId,
@@ -13,7 +13,7 @@ pub(super) struct KeepFrom {
     reversed: bool,
 }
 
-impl KeepFrom {
+impl AntiAffinityRule {
     pub(super) fn new(service: ServiceId, other: ServiceId, label: LabelId, slot: usize, reversed: bool) -> Self {
         Self { service, other, label, slot, reversed }
     }
@@ -37,7 +37,7 @@ impl KeepFrom {
     }
 }
 
-impl Hard for KeepFrom {
+impl Hard for AntiAffinityRule {
     fn name(&self, world: &World) -> String {
         let own = &world.service(self.service).name;
         let other = &world.service(self.other).name;

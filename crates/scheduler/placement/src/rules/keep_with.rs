@@ -5,20 +5,20 @@ use crate::engine::{LabelId, NodeId, ServiceId, State, World};
 ///
 /// A service that is kept with itself has all its replicas in one domain. A node without the label is near no node, not even itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct KeepWith {
+pub(super) struct AffinityRule {
     service: ServiceId,
     other: ServiceId,
     label: LabelId,
     slot: usize,
 }
 
-impl KeepWith {
+impl AffinityRule {
     pub(super) fn new(service: ServiceId, other: ServiceId, label: LabelId, slot: usize) -> Self {
         Self { service, other, label, slot }
     }
 }
 
-impl Hard for KeepWith {
+impl Hard for AffinityRule {
     fn name(&self, world: &World) -> String {
         format!("keep_with {} {}", world.service(self.other).name, world.column(self.label).same_domain())
     }

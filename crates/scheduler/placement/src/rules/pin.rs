@@ -2,19 +2,19 @@ use super::{ExcludedNode, Hard, NewNodeValue, Remedy, SimilarNode};
 use crate::engine::{NodeId, State, World};
 
 /// Hard rule: a replica that is tied to a node, for instance by its data there, is on no other node.
-pub(crate) struct Tie {
+pub(crate) struct Pin {
     /// The node; `None` if no node of this name was ever known.
     node: Option<NodeId>,
     name: String,
 }
 
-impl Tie {
+impl Pin {
     pub(crate) fn new(name: &icefield_spec::Name, world: &World) -> Self {
         Self { node: world.find_node(name), name: name.to_string() }
     }
 }
 
-impl Hard for Tie {
+impl Hard for Pin {
     fn name(&self, _world: &World) -> String {
         format!("tied to {}", self.name)
     }

@@ -2,8 +2,8 @@ use std::sync::Arc;
 
 use icefield_spec::ServiceName;
 
-use super::keep_from::KeepFrom;
-use super::keep_with::KeepWith;
+use super::keep_from::AntiAffinityRule;
+use super::keep_with::AffinityRule;
 use super::max_skew::MaxSkew;
 use super::min_domains::MinDomains;
 use super::spread_max::SpreadMax;
@@ -19,8 +19,8 @@ use crate::engine::{LabelId, ServiceId, Side, State};
 pub(crate) struct ServiceRules {
     spreads: [Spreads; 2],
     pub(super) is_accompanied: bool,
-    pub(super) near: Vec<KeepWith>,
-    pub(super) apart: Vec<KeepFrom>,
+    pub(super) near: Vec<AffinityRule>,
+    pub(super) apart: Vec<AntiAffinityRule>,
     pub(super) traffic: Vec<Traffic>,
     pub(super) one_per_node: bool,
     mentioned: Vec<ServiceId>,
@@ -74,14 +74,14 @@ impl ServiceRules {
             rules.spreads[usize::from(demand.beside)].add(state, service, side, demand);
             for other in &demand.rules.keep_with {
                 let (id, label, slot) = rules.company(state, &other.service, &other.label);
-                let rule = KeepWith::new(service, id, label, slot);
+                let rule = AffinityRule::new(service, id, label, slot);
                 if !rules.near.contains(&rule) {
                     rules.near.push(rule);
                 }
             }
             for other in &demand.rules.keep_from {
                 let (id, label, slot) = rules.company(state, &other.service, &other.label);
-                rules.keep_apart(KeepFrom::new(service, id, label, slot, false));
+                rules.keep_apart(AntiAffinityRule::new(service, id, label, slot, false));
             }
             for other in demand.rules.talks_to.keys() {
                 rules.mention(state, other);
@@ -130,13 +130,13 @@ impl ServiceRules {
                 for rule in demand.rules.keep_from.iter().filter(|rule| rule.service == name) {
                     let label = state.world.columns.intern(&rule.label, &state.world.nodes);
                     let slot = state.count_by(other, Side::All, label);
-                    self.keep_apart(KeepFrom::new(service, other, label, slot, true));
+                    self.keep_apart(AntiAffinityRule::new(service, other, label, slot, true));
                 }
             }
         }
     }
 
-    fn keep_apart(&mut self, rule: KeepFrom) {
+    fn keep_apart(&mut self, rule: AntiAffinityRule) {
         if !self.apart.iter().any(|known| known.is_like(&rule)) {
             self.apart.push(rule);
         }

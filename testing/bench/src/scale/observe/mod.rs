@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use self::agents::AgentCost;
 use super::agent::Agent;
 use super::fleet::{FleetCounts, SimulatedFleet};
-use super::{CALM, PATIENCE, allow_connections, spec, steady, until_healthy};
+use super::{CALM, WAIT_TIMEOUT, allow_connections, spec, steady, until_healthy};
 use crate::dev_cluster::DevCluster;
 use crate::machine::Machine;
 use crate::server_group::{ServerGroup, token};
@@ -199,7 +199,7 @@ async fn run(common: &Common, arguments: ObserveArguments, history: Option<&Path
 async fn until(fleet: &SimulatedFleet, is_so: impl Fn(&FleetCounts) -> bool) -> Result<(), Failure> {
     let began = Instant::now();
     while !is_so(&fleet.counts()) {
-        if began.elapsed() > PATIENCE {
+        if began.elapsed() > WAIT_TIMEOUT {
             return Err(format!("the agents take too long: {:?}", fleet.counts()).into());
         }
         tokio::time::sleep(Duration::from_millis(5)).await;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use icefield_agent::{
-    Agent, AgentConfig, AgentError, DnsConfig, EndedLogLimits, ExchangeConfig, LogLimits, Security, ServiceUsers,
+    Agent, AgentConfig, AgentError, DnsConfig, LogRetention, ExchangeConfig, LogLimits, Security, ServiceUsers,
     Sources, SystemConfig, SystemdConfig, Timings,
 };
 use icefield_api::{Capacity, ErrorCode};
@@ -219,7 +219,7 @@ pub(crate) fn run(arguments: AgentArgs) -> Result<u8, CommandError> {
         secrets_on_disk: is_local,
         timings: Timings::default(),
         log: LogLimits::default(),
-        ended_logs: EndedLogLimits { keep_for: arguments.keep_logs, bytes: arguments.keep_logs_size },
+        ended_logs: LogRetention { keep_for: arguments.keep_logs, bytes: arguments.keep_logs_size },
         system,
         systemd,
         guests: arguments.guests.config(),

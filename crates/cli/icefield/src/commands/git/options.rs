@@ -12,7 +12,7 @@ use crate::command_error::CommandError;
 use crate::connect;
 use crate::daemon::die_with_parent;
 use crate::environment::variable;
-use crate::push::Workshop;
+use crate::push::BuildSettings;
 
 /// The options that an endpoint shares with its sessions.
 #[derive(Debug, Clone, Args)]
@@ -102,7 +102,7 @@ impl EndpointArgs {
         Ok(Session::open(folder, self.folders()?, self.connections(cluster)?.0, variable("PATH").unwrap_or_default())?)
     }
 
-    pub(super) fn workshop(&self) -> Workshop {
+    pub(super) fn workshop(&self) -> BuildSettings {
         let network = match self.build_network {
             BuildNetwork::Outside => Network::Outside,
             BuildNetwork::Host => Network::Host,
@@ -120,7 +120,7 @@ impl EndpointArgs {
         let search_path = variable("PATH").unwrap_or_default();
         // Files in /etc/ssl/certs are there anyway.
         let readable = Vec::from_iter(Some(authorities).filter(|file| !file.starts_with("/etc/ssl/certs")));
-        Workshop {
+        BuildSettings {
             sandbox: SandboxSettings { program, search_path, network, readable, variables },
             build: self.build.clone(),
         }

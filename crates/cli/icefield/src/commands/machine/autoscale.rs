@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use icefield_api::operations::AddNote;
-use icefield_api::{Bond, DrainFate, NodeAction, NodeState, NodeStatus, NoteRequest, Status};
+use icefield_api::{PinReason, DrainOutcome, NodeAction, NodeState, NodeStatus, NoteRequest, Status};
 use icefield_client::Client;
 use icefield_spec::{Millis, Name, Spec};
 use tokio::process::Command;
@@ -20,7 +20,7 @@ use crate::render::count;
 use crate::{connect, daemon, output};
 
 /// The time that a command gets, and that a machine gets to join.
-const PATIENCE: Duration = Duration::from_secs(900);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(900);
 /// The pause after a machine could not be started.
 const RETRY: Duration = Duration::from_secs(60);
 /// The most machines that are started in one round.
@@ -60,7 +60,7 @@ struct PoolScaler<'a> {
     /// The machines that were started and have not joined yet, each with the time of its start.
     starting: BTreeMap<Name, Instant>,
     /// The machine that this loop has drained. Those that people drain are never ended.
-    leaving: Option<Leaving>,
+    leaving: Option<DrainingNode>,
     /// The longest time that a machine took to join.
     measured_lead: Option<Duration>,
     /// The last time that all machines were needed.
@@ -70,7 +70,7 @@ struct PoolScaler<'a> {
 }
 
 #[derive(Debug, Clone)]
-struct Leaving {
+struct DrainingNode {
     node: Name,
     since: Instant,
     /// True once the command that ends it was run. There is no way back then.
@@ -194,8 +194,8 @@ impl PoolScaler<'_> {
             if node.is_some_and(|node| node.state != NodeState::Joining) {
                 self.measured_lead = self.measured_lead.max(Some(began.elapsed()));
                 self.tell(format!("{name} has joined, after {} s", began.elapsed().as_secs())).await?;
-            } else if began.elapsed() > PATIENCE {
-                self.tell(format!("{name} has not joined within {}, and is ended", Millis::from(PATIENCE))).await?;
+            } else if began.elapsed() > JOIN_TIMEOUT {
+                self.tell(format!("{name} has not joined within {}, and is ended", Millis::from(JOIN_TIMEOUT))).await?;
                 run_command(self.arguments.stop.clone(), name.clone(), None).await?;
                 if node.is_some_and(|node| node.enrolled) {
                     self.client.node(&name, NodeAction::Remove).await?;
@@ -215,7 +215,7 @@ impl PoolScaler<'_> {
         let mut tokens = Vec::new();
         for node in nodes {
             tokens.push((
-                join_token::create(&self.client, TokenHolder::Node(Some(node.clone())), PATIENCE.into()).await?,
+                join_token::create(&self.client, TokenHolder::Node(Some(node.clone())), JOIN_TIMEOUT.into()).await?,
                 node,
             ));
         }
@@ -249,11 +249,11 @@ impl PoolScaler<'_> {
         own.sort_by_key(|node| (node.risk.is_none(), node.replicas));
         for node in own.into_iter().take(CANDIDATES).map(|node| &node.name) {
             let report = self.client.drain_report(node).await?;
-            let is_harmless = |fate: &DrainFate| {
-                matches!(fate, DrainFate::Moves { stops_first: false, .. } | DrainFate::Stops { because: Bond::Daemon })
+            let is_harmless = |fate: &DrainOutcome| {
+                matches!(fate, DrainOutcome::Moves { stops_first: false, .. } | DrainOutcome::Stops { because: PinReason::Daemon })
             };
             if report.others.is_empty() && report.replicas.iter().all(|replica| is_harmless(&replica.fate)) {
-                self.leaving = Some(Leaving { node: node.clone(), since: Instant::now(), is_ending: false });
+                self.leaving = Some(DrainingNode { node: node.clone(), since: Instant::now(), is_ending: false });
                 self.client.node(node, NodeAction::Drain).await?;
                 return self
                     .tell(format!("{node} is drained: the pool needs {}", count(needed as u64, "machine")))
@@ -264,12 +264,12 @@ impl PoolScaler<'_> {
     }
 
     /// Ends the drained machine once it is empty, or takes it back.
-    async fn follow_drain(&mut self, leaving: Leaving, is_needed: bool) -> Result<(), CommandError> {
+    async fn follow_drain(&mut self, leaving: DrainingNode, is_needed: bool) -> Result<(), CommandError> {
         let node = &leaving.node;
         if !leaving.is_ending {
             let report = self.client.drain_report(node).await?;
             let has_data = self.client.volumes().await?.volumes.iter().any(|volume| volume.node == *node);
-            if is_needed || has_data || report.state != NodeState::Draining || leaving.since.elapsed() > PATIENCE {
+            if is_needed || has_data || report.state != NodeState::Draining || leaving.since.elapsed() > JOIN_TIMEOUT {
                 if matches!(report.state, NodeState::Draining | NodeState::Suspect | NodeState::Lost) {
                     self.client.node(node, NodeAction::Uncordon).await?;
                 }
@@ -281,7 +281,7 @@ impl PoolScaler<'_> {
                 return Ok(());
             }
         }
-        self.leaving = Some(Leaving { is_ending: true, ..leaving.clone() });
+        self.leaving = Some(DrainingNode { is_ending: true, ..leaving.clone() });
         run_command(self.arguments.stop.clone(), node.clone(), None).await?;
         self.client.node(node, NodeAction::Remove).await?;
         self.leaving = None;
@@ -303,13 +303,13 @@ async fn run_command(command: String, node: Name, token: Option<String>) -> Resu
         .args(["-c", &command])
         .env("ICEFIELD_NODE", node.as_str())
         .envs(token.map(|token| ("ICEFIELD_JOIN_TOKEN", token)));
-    match tokio::time::timeout(PATIENCE, process.stdin(Stdio::null()).kill_on_drop(true).status()).await {
+    match tokio::time::timeout(JOIN_TIMEOUT, process.stdin(Stdio::null()).kill_on_drop(true).status()).await {
         Ok(Ok(status)) if status.success() => Ok(()),
         Ok(Ok(status)) => Err(CommandError::new(failure).cause(format!("the command has ended with {status}"))),
         Ok(Err(error)) => Err(CommandError::caused_by(failure, &error)),
         Err(_) => {
             Err(CommandError::new(failure)
-                .cause(format!("the command has not ended within {}", Millis::from(PATIENCE))))
+                .cause(format!("the command has not ended within {}", Millis::from(JOIN_TIMEOUT))))
         }
     }
 }

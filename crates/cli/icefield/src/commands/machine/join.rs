@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use clap::Args;
 use icefield_client::JoinError;
-use icefield_provision::boot::{Belonging, Boot, BootError, Booted, ClockCheck};
+use icefield_provision::boot::{JoinedCluster, Boot, BootError, Booted, ClockCheck};
 use icefield_provision::install::{AGENT_DATA, AGENT_PORT};
 use rustix::fs::OFlags;
 
@@ -63,10 +63,10 @@ pub(super) fn run(arguments: JoinArgs) -> Result<u8, CommandError> {
     icefield_agent::check_format(&data).map_err(|error| CommandError::caused_by("the agent cannot start", &error))?;
     let boot = Boot { seed, data, address, sets_up: !no_setup, dmi };
     let Booted { node, address, servers, is_new, clock } = match connect::runtime()?.block_on(until_booted(&boot)) {
-        Belonging::Icefield(booted) => booted,
-        Belonging::Kubernetes(node) => {
+        JoinedCluster::Icefield(booted) => booted,
+        JoinedCluster::Kubernetes(node) => {
             announce(&boot, &format!("this machine is {node} of Kubernetes"));
-            return Ok(Belonging::NO_AGENT);
+            return Ok(JoinedCluster::NO_AGENT);
         }
     };
     if is_new {
@@ -101,7 +101,7 @@ pub(super) fn run(arguments: JoinArgs) -> Result<u8, CommandError> {
     Err(CommandError::caused_by("the agent cannot start", &error))
 }
 
-async fn until_booted(boot: &Boot) -> Belonging {
+async fn until_booted(boot: &Boot) -> JoinedCluster {
     let mut pause = PAUSES.0;
     let mut said = String::new();
     loop {

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use icefield_infra::{KubernetesPool, KubernetesRole};
-use icefield_provision::kubernetes::{BootstrapToken, Kubectl, KubernetesAuthority};
+use icefield_provision::kubernetes::{BootstrapToken, Kubectl, KubernetesCa};
 use icefield_provision::seed::{ControlPlaneSeed, KubernetesSeed, Seed};
 use icefield_spec::Name;
 
@@ -39,7 +39,7 @@ impl KubernetesSeeder {
                 (token, given.ca_hash.clone(), None)
             }
             KubernetesRole::Worker { endpoint, credentials: None } => {
-                let authority = KubernetesAuthority::read(&folder)?.ok_or_else(|| {
+                let authority = KubernetesCa::read(&folder)?.ok_or_else(|| {
                     CommandError::new(format!("{} has no authority of the control plane", folder.display()))
                         .hint("the control plane's seed comes first; if another computer has made it, copy that folder")
                 })?;
@@ -48,12 +48,12 @@ impl KubernetesSeeder {
             }
             KubernetesRole::ControlPlane(plane) => {
                 let authority =
-                    KubernetesAuthority::read(&folder)?.map_or_else(|| KubernetesAuthority::create(&folder), Ok)?;
+                    KubernetesCa::read(&folder)?.map_or_else(|| KubernetesCa::create(&folder), Ok)?;
                 let kubeconfig = authority.write_kubeconfig(&plane.endpoint)?;
                 output::line(&format!("for kubectl: export KUBECONFIG={}", kubeconfig.display()))?;
                 let token = authority.token(None)?.text;
                 let hash = authority.hash()?;
-                let KubernetesAuthority { certificate, key, .. } = authority;
+                let KubernetesCa { certificate, key, .. } = authority;
                 let pods = plane.pods.clone();
                 let services = plane.services.clone();
                 (token, hash, Some(ControlPlaneSeed { pods, services, certificate, key }))

@@ -65,7 +65,7 @@ struct ClusterView {
 
 /// The state of a node before its agent is restarted.
 #[derive(Debug, Default)]
-struct NodeBefore {
+struct NodeBaseline {
     started: Option<Timestamp>,
     healthy: BTreeSet<(ServiceName, ReplicaIndex)>,
 }
@@ -169,12 +169,12 @@ impl<'a> Trial<'a> {
 }
 
 impl ClusterView {
-    fn before(&self, name: &Name) -> NodeBefore {
+    fn before(&self, name: &Name) -> NodeBaseline {
         let started = self.status.nodes.iter().find(|node| node.name == *name).and_then(|node| node.started);
         let is_healthy_here =
             |replica: &ReplicaStatus| replica.node.as_ref() == Some(name) && replica.state == ReplicaState::Healthy;
         let healthy = self.replicas().filter(|(_, replica)| is_healthy_here(replica));
-        NodeBefore { started, healthy: healthy.map(|(service, replica)| (service.clone(), replica.index)).collect() }
+        NodeBaseline { started, healthy: healthy.map(|(service, replica)| (service.clone(), replica.index)).collect() }
     }
 
     fn replicas(&self) -> impl Iterator<Item = (&ServiceName, &ReplicaStatus)> {
@@ -182,7 +182,7 @@ impl ClusterView {
     }
 
     /// Returns the reason why a machine does not do well; `None` if it does.
-    fn trouble(&self, machine: &Candidate, NodeBefore { started, healthy }: &NodeBefore) -> Option<&'static str> {
+    fn trouble(&self, machine: &Candidate, NodeBaseline { started, healthy }: &NodeBaseline) -> Option<&'static str> {
         if let Some(name) = &machine.server
             && !self.servers.servers.iter().any(|server| server.name == *name && server.answers)
         {

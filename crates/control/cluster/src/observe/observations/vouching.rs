@@ -1,6 +1,6 @@
 //! The nodes whose heartbeats another server answers. The leader hears of them only when one is overdue.
 
-use icefield_api::Vouching;
+use icefield_api::LivenessReport;
 use icefield_spec::{Millis, Name, Timestamp};
 
 use super::Observations;
@@ -28,7 +28,7 @@ impl Session {
 
 impl Observations {
     /// Takes a server's statement about the nodes that it vouches for. Returns true if the session was known.
-    pub fn renew_session(&mut self, vouching: &Vouching, now: Timestamp) -> bool {
+    pub fn renew_session(&mut self, vouching: &LivenessReport, now: Timestamp) -> bool {
         let id = vouching.session;
         for (node, silence) in &vouching.overdue {
             let Some(observed) = self.nodes.get_mut(node).filter(|observed| observed.vouched_by.contains(&id)) else {
@@ -105,9 +105,9 @@ mod tests {
     use super::*;
     use crate::state::sample::{name, time};
 
-    fn statement(session: u64, overdue: &[(&str, u64)]) -> Vouching {
+    fn statement(session: u64, overdue: &[(&str, u64)]) -> LivenessReport {
         let overdue = overdue.iter().map(|(node, silence)| (name(node), Millis::new(*silence))).collect();
-        Vouching { session, heard_within: Millis::new(10_000), overdue }
+        LivenessReport { session, heard_within: Millis::new(10_000), overdue }
     }
 
     fn vouched(sessions: &[u64]) -> Observations {

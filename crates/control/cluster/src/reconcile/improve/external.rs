@@ -9,7 +9,7 @@ use icefield_placement::{Effort, Solver, SolverResult};
 use icefield_spec::Millis;
 
 use super::{
-    Outlook, SearchRefusal, check, default_moves, engine_with, ensure_settled, to_proposal, without_reservations,
+    Forecasts, SearchRejection, check, default_moves, engine_with, ensure_settled, to_proposal, without_reservations,
 };
 use crate::State;
 
@@ -18,7 +18,7 @@ use crate::State;
 pub enum LayoutError {
     /// The state does not allow a rebalancing now.
     #[error(transparent)]
-    Refused(#[from] SearchRefusal),
+    Refused(#[from] SearchRejection),
     /// The problem of this state version is not the current one.
     #[error("the layout is stale: the spec, the nodes or the placement are not those of version {0}; search again")]
     Stale(StateVersion),
@@ -37,10 +37,10 @@ pub enum LayoutError {
 ///
 /// # Errors
 /// The state does not allow a rebalancing now.
-pub fn export_problem(state: &State, outlook: &Outlook, ahead: Millis) -> Result<RebalanceProblem, SearchRefusal> {
+pub fn export_problem(state: &State, outlook: &Forecasts, ahead: Millis) -> Result<RebalanceProblem, SearchRejection> {
     ensure_settled(state)?;
     let (mut engine, _) = engine_with(&without_reservations(state), outlook);
-    let (problem, layout) = engine.search_problem().ok_or(SearchRefusal::Overflow)?;
+    let (problem, layout) = engine.search_problem().ok_or(SearchRejection::Overflow)?;
     let basis = ProblemBasis { version: state.version, ahead, expected: outlook.expected.clone() };
     Ok(RebalanceProblem { schema: SCHEMA, basis, problem, layout })
 }
@@ -52,7 +52,7 @@ pub fn export_problem(state: &State, outlook: &Outlook, ahead: Millis) -> Result
 /// The layout is stale, malformed or against the rules, or the state does not allow a rebalancing now.
 pub fn propose_layout(
     state: &State,
-    outlook: Outlook,
+    outlook: Forecasts,
     request: RebalanceLayout,
 ) -> Result<RebalanceProposal, LayoutError> {
     let RebalanceLayout { basis, solver, layout, moves } = request;
@@ -63,9 +63,9 @@ pub fn propose_layout(
     let state = &without_reservations(state);
     // A newer forecast would renumber the replicas. Taking the client's grants it nothing: placeholders are capped, and it may
     // reserve any room when it starts a rebalancing.
-    let outlook = Outlook { expected: basis.expected, ..outlook };
+    let outlook = Forecasts { expected: basis.expected, ..outlook };
     let (mut engine, placeholders) = engine_with(state, &outlook);
-    let (problem, _) = engine.search_problem().ok_or(SearchRefusal::Overflow)?;
+    let (problem, _) = engine.search_problem().ok_or(SearchRejection::Overflow)?;
     let (cost, _) = search::evaluate(&problem, &layout).map_err(LayoutError::Malformed)?;
 
     let submitted = SubmittedLayout(Improved { assignment: layout, cost, steps: 0 });

@@ -31,7 +31,7 @@ pub use self::rollout::RolloutEvent;
 pub use self::secret::SecretEvent;
 pub use self::spec::SpecEvent;
 pub use self::system::SystemEvent;
-pub use self::trouble::TroubleEvent;
+pub use self::trouble::NodeConditionEvent;
 pub use self::trust::TrustEvent;
 pub use self::volume::VolumeEvent;
 use super::RolloutSubject;
@@ -112,7 +112,7 @@ pub enum EventDetails {
         /// The machine.
         machine: Identity,
         /// The event.
-        event: TroubleEvent,
+        event: NodeConditionEvent,
     },
     /// The number of further events of one command, which are not kept one by one.
     More {

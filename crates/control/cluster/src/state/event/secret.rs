@@ -1,7 +1,7 @@
 use icefield_spec::{SecretVersion, ServiceName};
 use serde::{Deserialize, Serialize};
 
-use crate::state::{SecretId, Shortlist};
+use crate::state::{SecretId, TruncatedList};
 
 /// A change of a secret, or of the key that seals them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,9 +14,9 @@ pub enum SecretEvent {
         /// The number of the new version.
         version: SecretVersion,
         /// The services and jobs that use it from now on.
-        now: Shortlist<ServiceName>,
+        now: TruncatedList<ServiceName>,
         /// The jobs that keep the earlier version until the next apply.
-        later: Shortlist<ServiceName>,
+        later: TruncatedList<ServiceName>,
     },
     /// A secret was removed.
     Removed {
@@ -46,7 +46,7 @@ impl SecretEvent {
     pub(super) fn message(&self) -> String {
         match self {
             Self::Set { version, now, later, .. } => {
-                let of = |what: &str, names: &Shortlist<ServiceName>| match names.is_empty() {
+                let of = |what: &str, names: &TruncatedList<ServiceName>| match names.is_empty() {
                     true => String::new(),
                     false => format!("; {what} {names}"),
                 };

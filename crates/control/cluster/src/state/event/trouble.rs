@@ -1,4 +1,4 @@
-use icefield_api::{FullDisk, Trouble, TroubleKind, runaway_words};
+use icefield_api::{FullDisk, NodeCondition, NodeConditionKind, runaway_words};
 use icefield_pki::Identity;
 use icefield_spec::{Millis, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -9,7 +9,7 @@ use crate::state::expected::span;
 /// The begin or the end of a machine's trouble.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum TroubleEvent {
+pub enum NodeConditionEvent {
     /// The machine does not answer.
     Silent,
     /// The machine answers again.
@@ -39,24 +39,24 @@ pub enum TroubleEvent {
     SteadyClock,
 }
 
-impl TroubleEvent {
+impl NodeConditionEvent {
     /// Describes a trouble that is recorded at `at`.
-    pub(in crate::state) fn begun(trouble: &Trouble, at: Timestamp) -> Self {
+    pub(in crate::state) fn begun(trouble: &NodeCondition, at: Timestamp) -> Self {
         match &trouble.kind {
-            TroubleKind::Silent => Self::Silent,
-            TroubleKind::FullDisk(disk) => Self::FullDisk(disk.clone()),
-            TroubleKind::OldCertificate { ends } => Self::OldCertificate { left: *ends - at },
-            TroubleKind::RunawayClock { ppm } => Self::RunawayClock { ppm: *ppm },
+            NodeConditionKind::Silent => Self::Silent,
+            NodeConditionKind::FullDisk(disk) => Self::FullDisk(disk.clone()),
+            NodeConditionKind::OldCertificate { ends } => Self::OldCertificate { left: *ends - at },
+            NodeConditionKind::RunawayClock { ppm } => Self::RunawayClock { ppm: *ppm },
         }
     }
 
     /// Describes the end of a trouble at `at`.
-    pub(in crate::state) fn ended(trouble: &Trouble, at: Timestamp) -> Self {
+    pub(in crate::state) fn ended(trouble: &NodeCondition, at: Timestamp) -> Self {
         match trouble.kind {
-            TroubleKind::Silent => Self::Answers { after: at - trouble.since },
-            TroubleKind::FullDisk(_) => Self::FreeDisk,
-            TroubleKind::OldCertificate { .. } => Self::Renewed,
-            TroubleKind::RunawayClock { .. } => Self::SteadyClock,
+            NodeConditionKind::Silent => Self::Answers { after: at - trouble.since },
+            NodeConditionKind::FullDisk(_) => Self::FreeDisk,
+            NodeConditionKind::OldCertificate { .. } => Self::Renewed,
+            NodeConditionKind::RunawayClock { .. } => Self::SteadyClock,
         }
     }
 

@@ -4,7 +4,7 @@ use icefield_spec::Name;
 use serde::{Deserialize, Serialize};
 
 use super::named;
-use crate::state::Shortlist;
+use crate::state::TruncatedList;
 
 /// A change of the certificates, tokens and authorities.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,7 +76,7 @@ pub enum TrustEvent {
         /// The phase that ended.
         phase: RotationPhase,
         /// The machines that were not waited for.
-        without: Shortlist<Identity>,
+        without: TruncatedList<Identity>,
     },
 }
 

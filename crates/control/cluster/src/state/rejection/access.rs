@@ -8,7 +8,7 @@ use super::names;
 /// A change outside the namespaces that its author may change. `author` is named as in the audit log (`user anna`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
-pub enum AccessRefusal {
+pub enum AccessRejection {
     /// A secret of another namespace, or of none.
     #[error("{author} may change secrets of the namespaces {} alone (--namespace)", names(.allowed))]
     Secret {

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// The reason for which a repository or a followed branch is not changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
-pub enum GitRefusal {
+pub enum GitRejection {
     /// The lease of a push or a round has ended, or another one comes first.
     #[error("it has lost its turn, because its server did not reach the others for a while; try again")]
     LostTurn,
@@ -43,7 +43,7 @@ pub enum GitRefusal {
     NotFollowed(Option<DeclarationName>),
 }
 
-impl GitRefusal {
+impl GitRejection {
     /// Returns the kind of error that a client is told.
     pub(super) const fn code(&self) -> ErrorCode {
         match self {

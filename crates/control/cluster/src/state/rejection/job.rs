@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// The reason for which a job does not start, retry or end a run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
-pub enum JobRefusal {
+pub enum JobRejection {
     /// The job was removed from the spec.
     #[error("the job {job} is no longer declared")]
     Undeclared {

@@ -1,7 +1,7 @@
 //! The reasons for which the state refuses a command.
 //!
 //! They are kept as data, because the outcomes of requests are part of the replicated state: two releases that word a
-//! refusal differently still hold the same state. `Display` words a refusal for people, [`Refusal::code`] sorts it for
+//! refusal differently still hold the same state. `Display` words a refusal for people, [`Rejection::code`] sorts it for
 //! programs.
 
 mod access;
@@ -21,26 +21,26 @@ use icefield_api::{ClusterVersion, ErrorCode, StateVersion};
 use icefield_spec::Name;
 use serde::{Deserialize, Serialize};
 
-pub use self::access::AccessRefusal;
-pub use self::git::GitRefusal;
-pub use self::job::JobRefusal;
-pub use self::node::NodeRefusal;
-pub use self::place::PlaceRefusal;
-pub use self::restart::RestartRefusal;
-pub use self::rollout::RolloutRefusal;
-pub use self::secret::SecretRefusal;
-pub use self::spec::SpecRefusal;
-pub use self::trust::TrustRefusal;
+pub use self::access::AccessRejection;
+pub use self::git::GitRejection;
+pub use self::job::JobRejection;
+pub use self::node::NodeRejection;
+pub use self::place::PlaceRejection;
+pub use self::restart::RestartRejection;
+pub use self::rollout::RolloutRejection;
+pub use self::secret::SecretRejection;
+pub use self::spec::SpecRejection;
+pub use self::trust::TrustRejection;
 pub use self::unknown::Unknown;
-pub use self::volume::VolumeRefusal;
+pub use self::volume::VolumeRejection;
 
 /// The reason for which the state refuses a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
-pub enum Refusal {
+pub enum Rejection {
     /// The author may not change this.
     #[error(transparent)]
-    Access(#[from] AccessRefusal),
+    Access(#[from] AccessRejection),
     /// The command names something that the cluster does not have.
     #[error(transparent)]
     Unknown(#[from] Unknown),
@@ -57,34 +57,34 @@ pub enum Refusal {
     },
     /// The spec cannot be put in force.
     #[error(transparent)]
-    Spec(#[from] SpecRefusal),
+    Spec(#[from] SpecRejection),
     /// The placement cannot be changed like this.
     #[error(transparent)]
-    Place(#[from] PlaceRefusal),
+    Place(#[from] PlaceRejection),
     /// The rollout cannot do this now.
     #[error(transparent)]
-    Rollout(#[from] RolloutRefusal),
+    Rollout(#[from] RolloutRejection),
     /// The service or replica cannot be restarted now.
     #[error(transparent)]
-    Restart(#[from] RestartRefusal),
+    Restart(#[from] RestartRejection),
     /// The node cannot do this now.
     #[error(transparent)]
-    Node(#[from] NodeRefusal),
+    Node(#[from] NodeRejection),
     /// The job cannot do this now.
     #[error(transparent)]
-    Job(#[from] JobRefusal),
+    Job(#[from] JobRejection),
     /// The volumes cannot be released, used or removed now.
     #[error(transparent)]
-    Volume(#[from] VolumeRefusal),
+    Volume(#[from] VolumeRejection),
     /// The secret cannot be changed now.
     #[error(transparent)]
-    Secret(#[from] SecretRefusal),
+    Secret(#[from] SecretRejection),
     /// The cluster's trust cannot be changed like this.
     #[error(transparent)]
-    Trust(#[from] TrustRefusal),
+    Trust(#[from] TrustRejection),
     /// The repository or the followed branch cannot be changed like this.
     #[error(transparent)]
-    Git(#[from] GitRefusal),
+    Git(#[from] GitRejection),
     /// Not all servers support the command yet.
     #[error(
         "this change needs cluster version {required}, but the cluster is at version {current}; upgrade all servers \
@@ -98,7 +98,7 @@ pub enum Refusal {
     },
 }
 
-impl Refusal {
+impl Rejection {
     /// Returns the kind of error that a client is told.
     pub fn code(&self) -> ErrorCode {
         match self {
@@ -132,10 +132,10 @@ mod tests {
 
     #[test]
     fn refusals_are_data_in_the_state() {
-        let refusal = Refusal::from(Unknown::Service(name("api")));
+        let refusal = Rejection::from(Unknown::Service(name("api")));
         let text = serde_json::to_string(&refusal).unwrap();
         assert_eq!(text, r#"{"unknown":{"service":"api"}}"#);
-        assert_eq!(serde_json::from_str::<Refusal>(&text).unwrap(), refusal);
+        assert_eq!(serde_json::from_str::<Rejection>(&text).unwrap(), refusal);
         assert_eq!(refusal.code(), ErrorCode::NotFound);
     }
 }

@@ -6,7 +6,7 @@ use crate::count::count;
 /// The reason for which a node, or its system, is not changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
-pub enum NodeRefusal {
+pub enum NodeRejection {
     /// The node's agent has never been heard of.
     #[error("node {node} is declared and has not joined yet; try again once its agent runs")]
     NotJoined {

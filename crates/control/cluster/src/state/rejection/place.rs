@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// The reason for which a change of the placement does not fit the state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
-pub enum PlaceRefusal {
+pub enum PlaceRejection {
     /// One command changes a replica twice.
     #[error("{replica} is changed twice")]
     ChangedTwice {

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// The reason for which a service or a replica is not restarted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
-pub enum RestartRefusal {
+pub enum RestartRejection {
     /// The service is scaled to zero.
     #[error("{service} has no replicas; `icefield scale {service} N` gives it some")]
     NoReplicas {

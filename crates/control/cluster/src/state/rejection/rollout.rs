@@ -8,7 +8,7 @@ use crate::state::{RolloutSubject, RolloutTarget};
 /// The reason for which a rollout does not take a step, or is not steered.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
-pub enum RolloutRefusal {
+pub enum RolloutRejection {
     /// The step is for another revision than the rollout leads to.
     #[error("{subject} goes to {}, not to {}", .target.short(), .step.short())]
     OtherTarget {
@@ -165,7 +165,7 @@ pub enum RolloutRefusal {
     },
 }
 
-impl RolloutRefusal {
+impl RolloutRejection {
     /// Returns the kind of error that a client is told.
     pub(super) fn code(&self) -> ErrorCode {
         match self {

@@ -1,12 +1,12 @@
 use icefield_spec::ServiceName;
 use serde::{Deserialize, Serialize};
 
-use crate::state::{SecretId, Shortlist};
+use crate::state::{SecretId, TruncatedList};
 
 /// The reason for which a secret or the cluster key is not changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
-pub enum SecretRefusal {
+pub enum SecretRejection {
     /// The cluster key was replaced while the value was being sealed.
     #[error("the cluster key that secrets are sealed with has just been replaced; try again")]
     KeyReplaced,
@@ -25,7 +25,7 @@ pub enum SecretRefusal {
         /// The secret.
         id: SecretId,
         /// The services and jobs that use it.
-        users: Shortlist<ServiceName>,
+        users: TruncatedList<ServiceName>,
     },
     /// The secrets, their key or the authorities changed while they were being sealed anew.
     #[error("the secrets, their key or the authorities have changed meanwhile")]

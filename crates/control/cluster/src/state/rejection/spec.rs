@@ -7,7 +7,7 @@ use crate::state::{MissingSecret, VolumeSpecError};
 /// The reason for which a spec, or a service's number of replicas, is not put in force.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
-pub enum SpecRefusal {
+pub enum SpecRejection {
     /// The spec belongs to another cluster: most likely it is the wrong file.
     #[error(
         "this is the cluster {cluster}, and the spec is of the cluster {declared}; is it the right file? A cluster keeps its name"
@@ -46,7 +46,7 @@ pub enum SpecRefusal {
     },
 }
 
-impl SpecRefusal {
+impl SpecRejection {
     /// Returns the kind of error that a client is told.
     pub(super) fn code(&self) -> ErrorCode {
         match self {

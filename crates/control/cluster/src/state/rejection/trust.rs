@@ -3,12 +3,12 @@ use icefield_pki::Identity;
 use icefield_spec::Name;
 use serde::{Deserialize, Serialize};
 
-use crate::state::Shortlist;
+use crate::state::TruncatedList;
 
 /// The reason for which a certificate, a token or the authority is not issued, accepted or changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
-pub enum TrustRefusal {
+pub enum TrustRejection {
     /// The cluster was started without certificates.
     #[error("this cluster has no certificates: it was started for this machine alone")]
     NoCertificates,
@@ -32,7 +32,7 @@ pub enum TrustRefusal {
         "the keys of {0} are not known yet, so somebody else could renew a certificate in their name; start them and try again, or \
          remove them first (`icefield node remove NAME`, `icefield member remove NAME`)"
     )]
-    UnknownKeys(Shortlist<Identity>),
+    UnknownKeys(TruncatedList<Identity>),
     /// No join token has this secret.
     #[error(
         "this join token is not known here: it was revoked, or has ended long ago, or is another cluster's; make a new one"
@@ -152,7 +152,7 @@ pub enum TrustRefusal {
     SsoChanged,
 }
 
-impl TrustRefusal {
+impl TrustRejection {
     /// Returns the kind of error that a client is told.
     pub(super) fn code(&self) -> ErrorCode {
         match self {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 #[expect(missing_docs, reason = "the message of each variant describes it and its fields")]
-pub enum VolumeRefusal {
+pub enum VolumeRejection {
     #[error("{} runs on each of its nodes, so the volumes of {owner} cannot move", .owner.service)]
     Daemon { owner: VolumeOwner },
     #[error("{owner} has no volumes on a node's disk; `icefield volume list` shows all")]

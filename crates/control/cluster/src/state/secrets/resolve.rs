@@ -6,7 +6,7 @@ use icefield_spec::{DeclarationName, LogSink, Name, ResolvedSpec, SecretVersion,
 use serde::{Deserialize, Serialize};
 
 use super::{SecretId, Secrets, how_to_set};
-use crate::state::{AccessRefusal, Author, State};
+use crate::state::{AccessRejection, Author, State};
 
 /// A secret that services, jobs or log sinks use and that does not exist.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -125,7 +125,7 @@ impl State {
     ///
     /// # Errors
     /// The first few of these changes.
-    pub fn check_fleet_change(&self, spec: &Spec, author: &Author) -> Result<(), AccessRefusal> {
+    pub fn check_fleet_change(&self, spec: &Spec, author: &Author) -> Result<(), AccessRejection> {
         if author.namespaces.is_empty() {
             return Ok(());
         }

@@ -3,14 +3,14 @@ use std::sync::Arc;
 
 use icefield_api::StateVersion;
 use icefield_pki::Fingerprint;
-use icefield_secrets::{AuthorityRecord, KeyId, PublicKey, Sealed};
+use icefield_secrets::{CaRecord, KeyId, PublicKey, Sealed};
 use icefield_spec::{SecretVersion, Timestamp};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{Grant, KeyRecord, SecretId, SecretRecord, Version};
 use crate::state::event::{EventDetails, SecretEvent};
-use crate::state::{Effect, Refusal, SecretRefusal, State, Unknown};
+use crate::state::{Effect, Rejection, SecretRejection, State, Unknown};
 
 /// A change of the secrets. Sealed values were sealed by the server that proposed the change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,7 +92,7 @@ impl State {
         version: StateVersion,
         at: Timestamp,
         step: SecretStep,
-    ) -> Result<Effect, Refusal> {
+    ) -> Result<Effect, Rejection> {
         match step {
             SecretStep::Set { id, sealed, by } => self.set_secret(version, at, id, sealed, by),
             SecretStep::Remove { id, force } => self.remove_secret(at, &id, force),
@@ -106,7 +106,7 @@ impl State {
             SecretStep::Grant { server, key, grant } => {
                 let secrets = Arc::make_mut(&mut self.secrets);
                 let Some(record) = secrets.key.as_mut().filter(|record| record.id == key) else {
-                    return Err(SecretRefusal::KeyReplaced.into());
+                    return Err(SecretRejection::KeyReplaced.into());
                 };
                 record.granted.insert(server.clone(), grant);
                 self.log(at, EventDetails::Secret(SecretEvent::Granted { server }));
@@ -130,14 +130,14 @@ impl State {
         id: SecretId,
         sealed: Sealed,
         by: String,
-    ) -> Result<Effect, Refusal> {
+    ) -> Result<Effect, Rejection> {
         /// The limit for the number of secrets.
         const MOST: usize = 10_000;
         if self.secrets.key.as_ref().is_none_or(|key| key.id != sealed.key) {
-            return Err(SecretRefusal::KeyReplaced.into());
+            return Err(SecretRejection::KeyReplaced.into());
         }
         if self.secrets.records.len() >= MOST && !self.secrets.records.contains_key(&id) {
-            return Err(SecretRefusal::TooMany { limit: MOST as u64 }.into());
+            return Err(SecretRejection::TooMany { limit: MOST as u64 }.into());
         }
         let secrets = Arc::make_mut(&mut self.secrets);
         secrets.last = secrets.last.next();
@@ -160,13 +160,13 @@ impl State {
         Ok(Effect::Basis)
     }
 
-    fn remove_secret(&mut self, at: Timestamp, id: &SecretId, force: bool) -> Result<Effect, Refusal> {
+    fn remove_secret(&mut self, at: Timestamp, id: &SecretId, force: bool) -> Result<Effect, Rejection> {
         if !self.secrets.records.contains_key(id) {
             return Err(Unknown::Secret(id.clone()).into());
         }
         let users = self.users_of(id);
         if !users.is_empty() && !force {
-            return Err(SecretRefusal::InUse { id: id.clone(), users: users.into() }.into());
+            return Err(SecretRejection::InUse { id: id.clone(), users: users.into() }.into());
         }
         Arc::make_mut(&mut self.secrets).records.remove(id);
         self.log(at, EventDetails::Secret(SecretEvent::Removed { id: id.clone() }));
@@ -184,17 +184,17 @@ impl State {
         &self,
         next: &KeyRecord,
         mut sealed: BTreeMap<Fingerprint, Sealed>,
-    ) -> Result<Option<Vec<AuthorityRecord>>, SecretRefusal> {
+    ) -> Result<Option<Vec<CaRecord>>, SecretRejection> {
         let is_lost = !self.secrets.key.iter().any(|key| key.granted.keys().any(|one| next.granted.contains_key(one)));
         if sealed.is_empty() && (is_lost || self.trust.is_empty()) {
             return Ok(None);
         }
-        let anew = |record: &AuthorityRecord| {
+        let anew = |record: &CaRecord| {
             let sealed = sealed.remove(&record.fingerprint())?;
-            Some(AuthorityRecord { key: sealed, ..record.clone() })
+            Some(CaRecord { key: sealed, ..record.clone() })
         };
-        let all: Option<Vec<AuthorityRecord>> = self.trust.authorities.iter().map(anew).collect();
-        all.map(Some).ok_or(SecretRefusal::Changed)
+        let all: Option<Vec<CaRecord>> = self.trust.authorities.iter().map(anew).collect();
+        all.map(Some).ok_or(SecretRejection::Changed)
     }
 
     fn change_key(
@@ -204,9 +204,9 @@ impl State {
         last: SecretVersion,
         record: KeyRecord,
         mut sealed: BTreeMap<SecretVersion, Sealed>,
-    ) -> Result<Effect, SecretRefusal> {
+    ) -> Result<Effect, SecretRejection> {
         if self.secrets.key.as_ref().map(|key| &key.id) != before || self.secrets.last != last {
-            return Err(SecretRefusal::Changed);
+            return Err(SecretRejection::Changed);
         }
         let secrets = Arc::make_mut(&mut self.secrets);
         for record in secrets.records.values_mut() {

@@ -5,7 +5,7 @@ use icefield_spec::{MachineFacts, Millis, Revision, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::Trust;
-use crate::state::TrustRefusal;
+use crate::state::TrustRejection;
 
 /// A node or a server that belongs to the cluster.
 ///
@@ -14,7 +14,7 @@ use crate::state::TrustRefusal;
 /// all earlier ones, so these become invalid. A certificate that was forged with the authority's key is refused,
 /// because it is for another key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Enrolment {
+pub struct Enrollment {
     /// The time when the machine joined.
     pub since: Timestamp,
     /// The start of its first certificate.
@@ -55,7 +55,7 @@ pub(super) struct Report {
     pub(super) renewal: Option<Renewal>,
 }
 
-impl Enrolment {
+impl Enrollment {
     /// Returns the start of the machine's newest certificate.
     pub fn latest(&self) -> Timestamp {
         self.starts.max(self.newest)
@@ -97,7 +97,7 @@ impl Trust {
         let starts = chain.starts();
         let keys = vec![chain.key()];
         let enrolment =
-            Enrolment { since: at, starts, newest: starts, authority: chain.authority(), bundle: None, keys, facts };
+            Enrollment { since: at, starts, newest: starts, authority: chain.authority(), bundle: None, keys, facts };
         if self.enrolled.insert(identity.clone(), enrolment).is_some() {
             self.revoke(identity, starts - Millis::new(1), at);
         }
@@ -124,12 +124,12 @@ impl Trust {
     }
 
     /// Records a machine's report. Returns false if it says nothing new.
-    pub(super) fn report(&mut self, identity: &Identity, report: Report) -> Result<bool, TrustRefusal> {
+    pub(super) fn report(&mut self, identity: &Identity, report: Report) -> Result<bool, TrustRejection> {
         let Report { authority, bundle, key, renewal } = report;
         let known = self.knows(identity, authority, bundle);
-        let enrolment = self.enrolled.get_mut(identity).ok_or_else(|| TrustRefusal::NotEnrolled(identity.clone()))?;
+        let enrolment = self.enrolled.get_mut(identity).ok_or_else(|| TrustRejection::NotEnrolled(identity.clone()))?;
         if renewal.is_some_and(|renewal| renewal.shown < enrolment.starts) || !enrolment.recognises(key) {
-            return Err(TrustRefusal::Replaced(identity.clone()));
+            return Err(TrustRejection::Replaced(identity.clone()));
         }
         enrolment.authority = authority;
         enrolment.bundle = Some(bundle);

@@ -3,8 +3,8 @@ use icefield_pki::{Chain, Identity, JoinToken, TokenHash, TokenId};
 use icefield_spec::{MachineFacts, Millis, Name, Revision, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{Enrolment, PoolGrant, Trust};
-use crate::state::TrustRefusal;
+use super::{Enrollment, PoolGrant, Trust};
+use crate::state::TrustRejection;
 
 /// A token that lets one machine join, or several machines of a pool.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,9 +48,9 @@ impl Trust {
     ///
     /// # Errors
     /// The token is not valid.
-    pub fn joining(&self, token: &JoinToken, request: Revision, now: Timestamp) -> Result<&JoinRecord, TrustRefusal> {
+    pub fn joining(&self, token: &JoinToken, request: Revision, now: Timestamp) -> Result<&JoinRecord, TrustRejection> {
         let known = self.join_tokens.get(&token.id()).filter(|record| token.verify(&record.hash));
-        let record = known.ok_or(TrustRefusal::UnknownJoinToken)?;
+        let record = known.ok_or(TrustRejection::UnknownJoinToken)?;
         record.check(request, now)?;
         Ok(record)
     }
@@ -59,7 +59,7 @@ impl Trust {
     /// next whole second after the start of all certificates under this name, because certificates only have whole
     /// seconds.
     pub fn first_start(&self, identity: &Identity) -> Timestamp {
-        let enrolled = self.enrolled.get(identity).map(Enrolment::latest);
+        let enrolled = self.enrolled.get(identity).map(Enrollment::latest);
         let last = enrolled.max(self.revoked.last(identity));
         last.map_or(Timestamp::EPOCH, |last| Timestamp::from_millis((last.millis() / 1_000 + 1) * 1_000))
     }
@@ -69,17 +69,17 @@ impl Trust {
         at: Timestamp,
         id: TokenId,
         record: JoinRecord,
-    ) -> Result<(), TrustRefusal> {
+    ) -> Result<(), TrustRejection> {
         // An expired token is kept for another week, so that its refusal can name the reason.
         self.join_tokens.retain(|_, known| known.expires + Self::LONGEST_JOIN > at);
         if self.join_tokens.contains_key(&id) {
-            return Err(TrustRefusal::TokenIdTaken);
+            return Err(TrustRejection::TokenIdTaken);
         }
         if self.join_tokens.len() >= MOST {
-            return Err(TrustRefusal::TooManyJoinTokens { limit: MOST as u64 });
+            return Err(TrustRejection::TooManyJoinTokens { limit: MOST as u64 });
         }
         if record.expires <= at || record.expires > at + Self::LONGEST_JOIN {
-            return Err(TrustRefusal::JoinTokenValidity);
+            return Err(TrustRejection::JoinTokenValidity);
         }
         self.join_tokens.insert(id, record);
         Ok(())
@@ -93,12 +93,12 @@ impl Trust {
         request: Revision,
         chain: Chain,
         facts: Option<MachineFacts>,
-    ) -> Result<bool, TrustRefusal> {
+    ) -> Result<bool, TrustRejection> {
         if Some(chain.authority()) != self.mark.map(|mark| mark.signer) {
-            return Err(TrustRefusal::AuthorityReplaced);
+            return Err(TrustRejection::AuthorityReplaced);
         }
         let identity = chain.identity().clone();
-        let record = self.join_tokens.get(&token).ok_or(TrustRefusal::JoinTokenRevoked)?;
+        let record = self.join_tokens.get(&token).ok_or(TrustRejection::JoinTokenRevoked)?;
         record.check(request, at)?;
         if record.has_served(request) {
             return Ok(false);
@@ -106,10 +106,10 @@ impl Trust {
         record.allows(&identity)?;
         // A token for exactly this name allows the machine to replace the one that has it.
         if record.name.is_none() && self.enrolled.contains_key(&identity) {
-            return Err(TrustRefusal::NameTaken(identity));
+            return Err(TrustRejection::NameTaken(identity));
         }
         if chain.starts() < self.first_start(&identity) {
-            return Err(TrustRefusal::CertificateRenewed);
+            return Err(TrustRejection::CertificateRenewed);
         }
         self.take_in(&chain, facts, at);
         match self.join_tokens.get_mut(&token) {
@@ -128,12 +128,12 @@ impl JoinRecord {
             || self.pool.as_ref().is_some_and(|grant| grant.joined.contains_key(&request))
     }
 
-    fn check(&self, request: Revision, now: Timestamp) -> Result<(), TrustRefusal> {
+    fn check(&self, request: Revision, now: Timestamp) -> Result<(), TrustRejection> {
         match &self.used {
             // Also after the token has expired, so that a lost answer does not lock the machine out.
             _ if self.has_served(request) => Ok(()),
-            Some(used) => Err(TrustRefusal::JoinTokenUsed { by: used.chain.identity().clone() }),
-            None if self.expires <= now => Err(TrustRefusal::JoinTokenExpired),
+            Some(used) => Err(TrustRejection::JoinTokenUsed { by: used.chain.identity().clone() }),
+            None if self.expires <= now => Err(TrustRejection::JoinTokenExpired),
             None => self.pool.as_ref().map_or(Ok(()), PoolGrant::check_limit),
         }
     }
@@ -142,16 +142,16 @@ impl JoinRecord {
     ///
     /// # Errors
     /// It is for another role or another name.
-    pub fn allows(&self, identity: &Identity) -> Result<(), TrustRefusal> {
+    pub fn allows(&self, identity: &Identity) -> Result<(), TrustRejection> {
         let (role, name) = match identity {
             Identity::Server(name) => (JoinRole::Server, name),
             Identity::Node(name) => (JoinRole::Node, name),
         };
         if role != self.role {
-            return Err(TrustRefusal::OtherRole { only: self.role, role });
+            return Err(TrustRejection::OtherRole { only: self.role, role });
         }
         match &self.name {
-            Some(only) if only != name => Err(TrustRefusal::OtherName { role, only: only.clone(), name: name.clone() }),
+            Some(only) if only != name => Err(TrustRejection::OtherName { role, only: only.clone(), name: name.clone() }),
             _ => Ok(()),
         }
     }

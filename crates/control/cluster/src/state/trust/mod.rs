@@ -19,11 +19,11 @@ use std::sync::Arc;
 
 use icefield_api::{RotationPhase, SsoConfig, TrustRevisions};
 use icefield_pki::{Bundle, Fingerprint, Identity, Revocations, TokenId};
-use icefield_secrets::AuthorityRecord;
+use icefield_secrets::CaRecord;
 use icefield_spec::{Name, Timestamp};
 use serde::{Deserialize, Serialize};
 
-pub use self::enrolment::{Enrolment, Renewal, VALIDITY};
+pub use self::enrolment::{Enrollment, Renewal, VALIDITY};
 pub use self::join_token::{JoinRecord, JoinTokenUse};
 pub use self::pool::PoolGrant;
 pub use self::sso::SsoSession;
@@ -34,7 +34,7 @@ pub use self::user_token::{Secret, UserRecord};
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Trust {
     /// The authorities that are trusted: one, or two during a rotation.
-    pub authorities: Vec<AuthorityRecord>,
+    pub authorities: Vec<CaRecord>,
     /// A short summary of the authorities and the revoked certificates, which machines compare with theirs.
     pub mark: Option<TrustRevisions>,
     /// The authorities' certificates.
@@ -56,7 +56,7 @@ pub struct Trust {
     #[serde(default, skip_serializing_if = "imbl::OrdMap::is_empty")]
     pub sessions: imbl::OrdMap<TokenId, SsoSession>,
     /// The machines that belong to the cluster.
-    pub enrolled: imbl::OrdMap<Identity, Enrolment>,
+    pub enrolled: imbl::OrdMap<Identity, Enrollment>,
     /// The revoked certificates, until they expire.
     #[serde(default, skip_serializing_if = "Revocations::is_empty")]
     pub revoked: Revocations,
@@ -69,7 +69,7 @@ impl Trust {
     }
 
     /// Returns the authority that issues certificates.
-    pub fn signer(&self) -> Option<&AuthorityRecord> {
+    pub fn signer(&self) -> Option<&CaRecord> {
         let signer = self.mark.as_ref()?.signer;
         self.authorities.iter().find(|authority| authority.fingerprint() == signer)
     }

@@ -8,7 +8,7 @@ use icefield_spec::{FleetNode, MachineFacts, Name, Revision};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
-use crate::state::{State, TrustRefusal};
+use crate::state::{State, TrustRejection};
 
 /// The part of a join token that lets several machines join one pool.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,10 +22,10 @@ pub struct PoolGrant {
 
 impl PoolGrant {
     /// Checks that one more machine may join.
-    pub(super) fn check_limit(&self) -> Result<(), TrustRefusal> {
+    pub(super) fn check_limit(&self) -> Result<(), TrustRejection> {
         match self.joined.len() < self.pool.limit as usize {
             true => Ok(()),
-            false => Err(TrustRefusal::JoinTokenSpent { limit: self.pool.limit }),
+            false => Err(TrustRejection::JoinTokenSpent { limit: self.pool.limit }),
         }
     }
 }
@@ -35,12 +35,12 @@ impl State {
     ///
     /// # Errors
     /// The pool is not declared, or has no such name.
-    pub fn free_name(&self, pool: &Name, is_reserved: impl Fn(&Name) -> bool) -> Result<Name, TrustRefusal> {
+    pub fn free_name(&self, pool: &Name, is_reserved: impl Fn(&Name) -> bool) -> Result<Name, TrustRejection> {
         let declared = self.spec.as_deref().and_then(|spec| spec.pools.get(pool));
-        let count = declared.ok_or_else(|| TrustRefusal::NoPool(pool.clone()))?.count;
+        let count = declared.ok_or_else(|| TrustRejection::NoPool(pool.clone()))?.count;
         let mut names = (1..=count).filter_map(|number| Name::new(&format!("{pool}-{number}")).ok());
         let free = names.find(|name| !self.is_enrolled(name) && !is_reserved(name));
-        free.ok_or_else(|| TrustRefusal::PoolFull { pool: pool.clone(), count })
+        free.ok_or_else(|| TrustRejection::PoolFull { pool: pool.clone(), count })
     }
 
     /// Returns true if a machine has a certificate as the node `name`.
@@ -49,11 +49,11 @@ impl State {
     }
 
     /// Checks that `identity` is one of the nodes that `pool` declares.
-    pub(super) fn check_member(&self, pool: &Name, identity: &Identity) -> Result<(), TrustRefusal> {
+    pub(super) fn check_member(&self, pool: &Name, identity: &Identity) -> Result<(), TrustRejection> {
         let node = self.spec.as_deref().and_then(|spec| spec.fleet_node(identity.name().as_str()));
         match node.is_some_and(|node| node.pool == Some(pool)) {
             true => Ok(()),
-            false => Err(TrustRefusal::OtherPool { pool: pool.clone(), name: identity.name().clone() }),
+            false => Err(TrustRejection::OtherPool { pool: pool.clone(), name: identity.name().clone() }),
         }
     }
 

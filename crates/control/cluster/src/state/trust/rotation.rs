@@ -1,10 +1,10 @@
 use icefield_api::RotationPhase;
 use icefield_pki::{Fingerprint, Identity};
-use icefield_secrets::AuthorityRecord;
+use icefield_secrets::CaRecord;
 use icefield_spec::Timestamp;
 
 use super::Trust;
-use crate::state::TrustRefusal;
+use crate::state::TrustRejection;
 
 /// A rotation has two phases, so that nobody ever meets a certificate that it does not trust:
 ///
@@ -18,15 +18,15 @@ use crate::state::TrustRefusal;
 /// certificate. So a rotation cannot start while the key of a machine is unknown.
 impl Trust {
     /// Starts a rotation.
-    pub(super) fn rotate(&mut self, next: AuthorityRecord, until: Timestamp) -> Result<(), TrustRefusal> {
-        let mark = self.mark.ok_or(TrustRefusal::NoCertificates)?;
+    pub(super) fn rotate(&mut self, next: CaRecord, until: Timestamp) -> Result<(), TrustRejection> {
+        let mark = self.mark.ok_or(TrustRejection::NoCertificates)?;
         if let Some(phase) = self.phase {
-            return Err(TrustRefusal::Rotating(phase));
+            return Err(TrustRejection::Rotating(phase));
         }
         let unknown: Vec<Identity> =
             self.enrolled.keys().filter(|identity| self.lacks_key(identity)).cloned().collect();
         if !unknown.is_empty() {
-            return Err(TrustRefusal::UnknownKeys(unknown.into()));
+            return Err(TrustRejection::UnknownKeys(unknown.into()));
         }
         self.authorities.push(next);
         self.phase = Some(RotationPhase::Spreading);
@@ -36,11 +36,11 @@ impl Trust {
     }
 
     /// Ends `phase`.
-    pub(super) fn advance(&mut self, phase: RotationPhase) -> Result<(), TrustRefusal> {
+    pub(super) fn advance(&mut self, phase: RotationPhase) -> Result<(), TrustRejection> {
         if self.phase != Some(phase) {
-            return Err(TrustRefusal::NotRotating);
+            return Err(TrustRejection::NotRotating);
         }
-        let next = self.next_signer().ok_or(TrustRefusal::NotRotating)?;
+        let next = self.next_signer().ok_or(TrustRejection::NotRotating)?;
         self.spread_until = None;
         match phase {
             RotationPhase::Spreading => self.phase = Some(RotationPhase::Renewing),
@@ -71,6 +71,6 @@ impl Trust {
 
     /// Returns the authority that issues certificates after the rotation.
     fn next_signer(&self) -> Option<Fingerprint> {
-        self.authorities.last().map(AuthorityRecord::fingerprint)
+        self.authorities.last().map(CaRecord::fingerprint)
     }
 }

@@ -8,7 +8,7 @@ use icefield_spec::{Name, Revision, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{Trust, UserRecord};
-use crate::state::TrustRefusal;
+use crate::state::TrustRejection;
 
 /// All CI jobs of a role binding are one user. A further login ends the oldest session.
 pub(super) const MAX_SESSIONS_PER_USER: usize = 500;
@@ -33,9 +33,9 @@ impl Trust {
         self.sso = config.into();
     }
 
-    pub(super) fn open_session(&mut self, at: Timestamp, id: TokenId, session: SsoSession) -> Result<(), TrustRefusal> {
+    pub(super) fn open_session(&mut self, at: Timestamp, id: TokenId, session: SsoSession) -> Result<(), TrustRejection> {
         if !session.bindings.is_subset(&self.sso.binding_ids()) {
-            return Err(TrustRefusal::SsoChanged);
+            return Err(TrustRejection::SsoChanged);
         }
         self.check_free(&session.record.secrets)?;
         self.end_sessions(|other| !other.record.is_valid(at));

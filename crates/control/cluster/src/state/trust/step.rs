@@ -3,14 +3,14 @@ use std::sync::Arc;
 
 use icefield_api::{RotationPhase, SshKey, SsoConfig};
 use icefield_pki::{Chain, Fingerprint, Identity, KeyPin, TokenId};
-use icefield_secrets::AuthorityRecord;
+use icefield_secrets::CaRecord;
 use icefield_spec::{MachineFacts, Millis, Name, Revision, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::enrolment::Report;
 use super::{JoinRecord, Renewal, Secret, SsoSession, Trust, UserRecord};
 use crate::state::event::{EventDetails, TrustEvent};
-use crate::state::{Effect, Refusal, SecretRefusal, State, TrustRefusal, Unknown};
+use crate::state::{Effect, Rejection, SecretRejection, State, TrustRejection, Unknown};
 
 /// A change of the cluster's authorities, machines or tokens.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -19,7 +19,7 @@ pub enum TrustStep {
     /// Gives the cluster its first authority, and a token for its first admin.
     Found {
         /// The authority.
-        authority: Box<AuthorityRecord>,
+        authority: Box<CaRecord>,
         /// The first server's certificate.
         server: Chain,
         /// The admin.
@@ -126,7 +126,7 @@ pub enum TrustStep {
     /// Starts a rotation of the authority.
     Rotate {
         /// The new authority.
-        authority: Box<AuthorityRecord>,
+        authority: Box<CaRecord>,
         /// The earliest time for the end of the first phase.
         until: Timestamp,
     },
@@ -141,11 +141,11 @@ pub enum TrustStep {
 
 impl State {
     /// Changes the authorities, machines or tokens.
-    pub(in crate::state) fn trust_step(&mut self, at: Timestamp, step: TrustStep) -> Result<Effect, Refusal> {
+    pub(in crate::state) fn trust_step(&mut self, at: Timestamp, step: TrustStep) -> Result<Effect, Rejection> {
         if let TrustStep::Found { authority, .. } | TrustStep::Rotate { authority, .. } = &step
             && self.secrets.key.as_ref().is_none_or(|key| key.id != authority.key.key)
         {
-            return Err(SecretRefusal::KeyReplaced.into());
+            return Err(SecretRejection::KeyReplaced.into());
         }
         if let TrustStep::Enrol { token, request, chain, .. } = &step
             && let Some(record) = self.trust.join_tokens.get(token).filter(|record| !record.has_served(*request))
@@ -176,9 +176,9 @@ enum StepOutcome {
 }
 
 impl Trust {
-    fn carry_out(&mut self, at: Timestamp, step: TrustStep) -> Result<StepOutcome, Refusal> {
+    fn carry_out(&mut self, at: Timestamp, step: TrustStep) -> Result<StepOutcome, Rejection> {
         if self.is_empty() && !matches!(step, TrustStep::Found { .. }) {
-            return Err(TrustRefusal::NoCertificates.into());
+            return Err(TrustRejection::NoCertificates.into());
         }
         let changed = |changed| if changed { StepOutcome::Changed } else { StepOutcome::Unchanged };
         let event = match step {
@@ -205,7 +205,7 @@ impl Trust {
             }
             TrustStep::Adopt { chain } => {
                 if self.mark.is_none_or(|mark| mark.signer != chain.authority()) {
-                    return Err(TrustRefusal::OtherAuthority.into());
+                    return Err(TrustRejection::OtherAuthority.into());
                 }
                 self.take_in(&chain, None, at);
                 TrustEvent::Adopted { machine: chain.identity().clone() }
@@ -261,13 +261,13 @@ impl Trust {
     fn found(
         &mut self,
         at: Timestamp,
-        authority: AuthorityRecord,
+        authority: CaRecord,
         server: &Chain,
         admin: Name,
         token: Secret,
-    ) -> Result<(), TrustRefusal> {
+    ) -> Result<(), TrustRejection> {
         if !self.is_empty() {
-            return Err(TrustRefusal::HasAuthority);
+            return Err(TrustRejection::HasAuthority);
         }
         let signer = authority.fingerprint();
         self.authorities.push(authority);

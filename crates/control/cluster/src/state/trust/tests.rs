@@ -12,7 +12,7 @@ use super::*;
 use crate::observe::Observations;
 use crate::reconcile::{Config, reconcile};
 use crate::state::sample::{Sample, name, refusal, time};
-use crate::state::{Grant, KeyRecord, SecretStep, TrustRefusal};
+use crate::state::{Grant, KeyRecord, SecretStep, TrustRejection};
 use crate::{Applied, Command};
 
 const NOW: u64 = 1_800_000_000_000;
@@ -68,7 +68,7 @@ impl Cluster {
         });
     }
 
-    fn sealed(&self, authority: &Authority) -> Box<AuthorityRecord> {
+    fn sealed(&self, authority: &Authority) -> Box<CaRecord> {
         self.key.seal_authority(authority).unwrap().into()
     }
 
@@ -380,7 +380,7 @@ fn no_debug_output_no_event_and_no_state_shows_a_secret() {
 fn a_cluster_without_certificates_has_nothing_of_it() {
     let mut sample = Sample::default();
     let step = TrustStep::Forget { identity: node("n1") };
-    let refused = Applied::Refused(TrustRefusal::NoCertificates.into());
+    let refused = Applied::Refused(TrustRejection::NoCertificates.into());
     assert_eq!(sample.command(Command::Trust { at: time(1), step }), refused);
     assert!(!serde_json::to_string(&sample.state).unwrap().contains("enrolled"));
 }

@@ -6,7 +6,7 @@ use icefield_spec::{Millis, Name, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::Trust;
-use crate::state::{Refusal, TrustRefusal, Unknown};
+use crate::state::{Rejection, TrustRejection, Unknown};
 
 /// A user, person or program, with its role and its tokens.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -127,19 +127,19 @@ impl Trust {
         record.secrets.iter().find(|secret| secret.id == token.id())?.expires
     }
 
-    pub(super) fn create_user(&mut self, at: Timestamp, name: Name, record: UserRecord) -> Result<(), TrustRefusal> {
+    pub(super) fn create_user(&mut self, at: Timestamp, name: Name, record: UserRecord) -> Result<(), TrustRejection> {
         check_permanent(&name)?;
         if self.users.contains_key(&name) {
-            return Err(TrustRefusal::UserExists(name));
+            return Err(TrustRejection::UserExists(name));
         }
         if self.users.len() >= MOST {
-            return Err(TrustRefusal::TooManyUsers { limit: MOST as u64 });
+            return Err(TrustRejection::TooManyUsers { limit: MOST as u64 });
         }
         if record.role == Role::Admin && !record.namespaces.is_empty() {
-            return Err(TrustRefusal::RestrictedAdmin);
+            return Err(TrustRejection::RestrictedAdmin);
         }
         if record.secrets.iter().any(|secret| !secret.is_good(at)) {
-            return Err(TrustRefusal::TokenExpired);
+            return Err(TrustRejection::TokenExpired);
         }
         self.check_free(&record.secrets)?;
         self.check_keys(&name, &record.ssh_keys)?;
@@ -148,7 +148,7 @@ impl Trust {
     }
 
     /// Replaces the SSH keys of a user.
-    pub(super) fn set_ssh_keys(&mut self, name: &Name, keys: BTreeSet<SshKey>) -> Result<(), Refusal> {
+    pub(super) fn set_ssh_keys(&mut self, name: &Name, keys: BTreeSet<SshKey>) -> Result<(), Rejection> {
         check_permanent(name)?;
         self.check_keys(name, &keys)?;
         self.users.get_mut(name).ok_or_else(|| Unknown::User(name.clone()))?.ssh_keys = keys;
@@ -156,9 +156,9 @@ impl Trust {
     }
 
     /// Refuses a key of another user, because the key alone says who pushes.
-    fn check_keys(&self, name: &Name, keys: &BTreeSet<SshKey>) -> Result<(), TrustRefusal> {
+    fn check_keys(&self, name: &Name, keys: &BTreeSet<SshKey>) -> Result<(), TrustRejection> {
         let other = self.users.iter().find(|(other, record)| *other != name && !record.ssh_keys.is_disjoint(keys));
-        other.map_or(Ok(()), |(other, _)| Err(TrustRefusal::SshKeyTaken(other.clone())))
+        other.map_or(Ok(()), |(other, _)| Err(TrustRejection::SshKeyTaken(other.clone())))
     }
 
     /// Gives a user another token. The earlier ones expire after `overlap`.
@@ -168,7 +168,7 @@ impl Trust {
         name: &Name,
         next: Secret,
         overlap: Millis,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Rejection> {
         check_permanent(name)?;
         self.check_free(std::slice::from_ref(&next))?;
         let record = self.users.get_mut(name).ok_or_else(|| Unknown::User(name.clone()))?;
@@ -182,7 +182,7 @@ impl Trust {
         Ok(())
     }
 
-    pub(super) fn revoke_user(&mut self, name: &Name) -> Result<(), Refusal> {
+    pub(super) fn revoke_user(&mut self, name: &Name) -> Result<(), Rejection> {
         if let Some(identity) =
             self.sessions.values().find(|session| session.user == *name).map(|session| session.identity)
         {
@@ -192,26 +192,26 @@ impl Trust {
         let admins = self.users.iter().filter(|(other, record)| *other != name && record.role == Role::Admin).count();
         let record = self.users.get(name).ok_or_else(|| Unknown::User(name.clone()))?;
         if record.role == Role::Admin && admins == 0 {
-            return Err(TrustRefusal::OnlyAdmin(name.clone()).into());
+            return Err(TrustRejection::OnlyAdmin(name.clone()).into());
         }
         self.users.remove(name);
         Ok(())
     }
 
-    pub(super) fn check_free(&self, secrets: &[Secret]) -> Result<(), TrustRefusal> {
+    pub(super) fn check_free(&self, secrets: &[Secret]) -> Result<(), TrustRejection> {
         for secret in secrets {
             let mut known = self.users.values().flat_map(|record| &record.secrets);
             if self.sessions.contains_key(&secret.id) || known.any(|known| known.id == secret.id) {
-                return Err(TrustRefusal::TokenIdTaken);
+                return Err(TrustRejection::TokenIdTaken);
             }
         }
         Ok(())
     }
 }
 
-fn check_permanent(name: &Name) -> Result<(), TrustRefusal> {
+fn check_permanent(name: &Name) -> Result<(), TrustRejection> {
     if name.as_str().starts_with(SSO_USER_PREFIX) {
-        return Err(TrustRefusal::SsoUser(name.clone()));
+        return Err(TrustRejection::SsoUser(name.clone()));
     }
     Ok(())
 }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Usage, VolumeRecord};
 use crate::state::event::{EventBatch, EventDetails, VolumeEvent};
-use crate::state::{Effect, Refusal, State, VolumeRefusal};
+use crate::state::{Effect, Rejection, State, VolumeRejection};
 
 /// The moves of volumes that are under way, by replica.
 pub type VolumeMoves = BTreeMap<ReplicaId, VolumeMove>;
@@ -63,7 +63,7 @@ impl State {
         at: Timestamp,
         owner: &VolumeOwner,
         to: Name,
-    ) -> Result<Effect, Refusal> {
+    ) -> Result<Effect, Rejection> {
         let (replica, from) = self.check_move(owner, &to)?;
         if self.moves.contains_key(&replica) {
             return Ok(Effect::Nothing);
@@ -80,47 +80,47 @@ impl State {
     ///
     /// # Errors
     /// They cannot, or move elsewhere already.
-    pub(crate) fn check_move(&self, owner: &VolumeOwner, to: &Name) -> Result<(ReplicaId, Name), VolumeRefusal> {
-        let replica = owner.replica().ok_or_else(|| VolumeRefusal::OfJob { owner: owner.clone() })?;
+    pub(crate) fn check_move(&self, owner: &VolumeOwner, to: &Name) -> Result<(ReplicaId, Name), VolumeRejection> {
+        let replica = owner.replica().ok_or_else(|| VolumeRejection::OfJob { owner: owner.clone() })?;
         if self.spec.as_ref().and_then(|spec| spec.services.get(&owner.service)).is_some_and(|service| service.daemon) {
-            return Err(VolumeRefusal::Daemon { owner: owner.clone() });
+            return Err(VolumeRejection::Daemon { owner: owner.clone() });
         }
         if self.recovery.is_some() {
-            return Err(VolumeRefusal::Recovering);
+            return Err(VolumeRejection::Recovering);
         }
-        let from = self.volumes.pin(owner).ok_or_else(|| VolumeRefusal::NoVolumes { owner: owner.clone() })?;
+        let from = self.volumes.pin(owner).ok_or_else(|| VolumeRejection::NoVolumes { owner: owner.clone() })?;
         if self.moves.get(&replica).is_none_or(|running| running.to != *to) {
             self.check_not_moving(owner)?;
         }
         if from == to {
-            return Err(VolumeRefusal::AlreadyThere { owner: owner.clone(), node: to.clone() });
+            return Err(VolumeRejection::AlreadyThere { owner: owner.clone(), node: to.clone() });
         }
         if !self.declares(to.as_str()) {
-            return Err(VolumeRefusal::NoSuchNode { node: to.clone() });
+            return Err(VolumeRejection::NoSuchNode { node: to.clone() });
         }
         for node in [from, to] {
             let record = self.nodes.get(node).filter(|record| !record.removed);
-            if record.ok_or_else(|| VolumeRefusal::NoSuchNode { node: node.clone() })?.lost {
-                return Err(VolumeRefusal::NodeLost { node: node.clone() });
+            if record.ok_or_else(|| VolumeRejection::NoSuchNode { node: node.clone() })?.lost {
+                return Err(VolumeRejection::NodeLost { node: node.clone() });
             }
         }
         for record in self.volumes.attached(owner) {
             if let Some(fault) = record.fault.clone() {
-                return Err(VolumeRefusal::Faulty { owner: owner.clone(), node: from.clone(), fault });
+                return Err(VolumeRejection::Faulty { owner: owner.clone(), node: from.clone(), fault });
             }
             if self.volumes.rival(owner, record).is_some() {
-                return Err(VolumeRefusal::Contested { owner: owner.clone() });
+                return Err(VolumeRejection::Contested { owner: owner.clone() });
             }
             if self.volumes.of(owner).iter().any(|other| other.id == record.id && other.node == *to) {
-                return Err(VolumeRefusal::CopyThere { owner: owner.clone(), node: to.clone() });
+                return Err(VolumeRejection::CopyThere { owner: owner.clone(), node: to.clone() });
             }
         }
         Ok((replica, from.clone()))
     }
 
-    pub(super) fn check_not_moving(&self, owner: &VolumeOwner) -> Result<(), VolumeRefusal> {
+    pub(super) fn check_not_moving(&self, owner: &VolumeOwner) -> Result<(), VolumeRejection> {
         match self.move_of(owner) {
-            Some(running) => Err(VolumeRefusal::Moving { owner: owner.clone(), to: running.to.clone() }),
+            Some(running) => Err(VolumeRejection::Moving { owner: owner.clone(), to: running.to.clone() }),
             None => Ok(()),
         }
     }

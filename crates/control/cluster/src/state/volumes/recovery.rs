@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::VolumeProblem;
 use crate::state::event::{EventDetails, VolumeEvent};
-use crate::state::{Effect, Refusal, State, VolumeRefusal};
+use crate::state::{Effect, Rejection, State, VolumeRejection};
 
 /// A recovery that is under way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,12 +35,12 @@ impl State {
         version: StateVersion,
         at: Timestamp,
         unplanned: &[(ReplicaId, Name)],
-    ) -> Result<Effect, Refusal> {
+    ) -> Result<Effect, Rejection> {
         if self.recovery.is_none() {
-            return Err(VolumeRefusal::NotRecovering.into());
+            return Err(VolumeRejection::NotRecovering.into());
         }
         if let Some(conflict) = self.volume_problems().find(VolumeProblem::is_conflict) {
-            return Err(VolumeRefusal::Contested { owner: conflict.owner.clone() }.into());
+            return Err(VolumeRejection::Contested { owner: conflict.owner.clone() }.into());
         }
         for (replica, node) in unplanned {
             // A singleton, such as one on a Ceph device, must have stopped there before it starts where it is placed.

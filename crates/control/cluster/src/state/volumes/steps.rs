@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::attach::declared_unit;
 use super::{MoveAbort, Usage, VolumeRecord};
 use crate::state::event::{EventBatch, EventDetails, VolumeEvent};
-use crate::state::{Effect, Refusal, State, VolumeRefusal};
+use crate::state::{Effect, Rejection, State, VolumeRejection};
 
 /// A change of volumes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,7 +81,7 @@ impl State {
         version: StateVersion,
         at: Timestamp,
         step: VolumeStep,
-    ) -> Result<Effect, Refusal> {
+    ) -> Result<Effect, Rejection> {
         match step {
             VolumeStep::Release { owner } => self.release_volumes(version, at, &owner),
             VolumeStep::Use(choice) => self.use_volumes(version, at, &choice),
@@ -100,15 +100,15 @@ impl State {
         version: StateVersion,
         at: Timestamp,
         owner: &VolumeOwner,
-    ) -> Result<Effect, Refusal> {
+    ) -> Result<Effect, Rejection> {
         let is_claim = |record: &VolumeRecord| record.is_current() || record.is_unrecorded();
         let nodes: BTreeSet<Name> =
             self.volumes.of(owner).iter().filter(|record| is_claim(record)).map(|record| record.node.clone()).collect();
         if nodes.is_empty() {
-            return Err(VolumeRefusal::NoVolumes { owner: owner.clone() }.into());
+            return Err(VolumeRejection::NoVolumes { owner: owner.clone() }.into());
         }
         if let Some(node) = self.in_service_on(owner) {
-            return Err(VolumeRefusal::InService { owner: owner.clone(), node: node.clone() }.into());
+            return Err(VolumeRejection::InService { owner: owner.clone(), node: node.clone() }.into());
         }
         self.check_not_moving(owner)?;
         self.volumes.edit(owner, |records| {
@@ -130,14 +130,14 @@ impl State {
         (stays && has_data && is_placed).then_some(node)
     }
 
-    fn use_volumes(&mut self, version: StateVersion, at: Timestamp, choice: &VolumeChoice) -> Result<Effect, Refusal> {
+    fn use_volumes(&mut self, version: StateVersion, at: Timestamp, choice: &VolumeChoice) -> Result<Effect, Rejection> {
         let VolumeChoice { owner, node, .. } = choice;
         let chosen = self.choose(choice)?;
         self.check_not_moving(owner)?;
         let is_chosen = |record: &VolumeRecord| record.node == *node && chosen.contains_key(&record.id);
         let is_replaced = |record: &VolumeRecord| !is_chosen(record) && self.volumes.rival(owner, record).is_none();
         if self.in_service_on(owner).is_some() && self.volumes.attached(owner).any(is_replaced) {
-            return Err(VolumeRefusal::HasOthers { owner: owner.clone() }.into());
+            return Err(VolumeRejection::HasOthers { owner: owner.clone() }.into());
         }
         self.volumes.edit(owner, |records| {
             for record in records {
@@ -157,7 +157,7 @@ impl State {
     }
 
     /// Returns the volumes that `choice` means, one for each key, with the epoch that makes the copy there the newest.
-    fn choose(&self, choice: &VolumeChoice) -> Result<BTreeMap<VolumeId, Epoch>, VolumeRefusal> {
+    fn choose(&self, choice: &VolumeChoice) -> Result<BTreeMap<VolumeId, Epoch>, VolumeRejection> {
         let owner = || choice.owner.clone();
         let node = || choice.node.clone();
         let all = self.volumes.of(&choice.owner);
@@ -165,7 +165,7 @@ impl State {
             |record: &&VolumeRecord| record.usage != Usage::Removing && (record.is_attached() || !record.is_new());
         let there = || all.iter().filter(is_candidate).filter(|record| record.node == choice.node);
         if !there().any(|record| choice.id.is_none_or(|id| id == record.id)) {
-            return Err(VolumeRefusal::NotThere { owner: owner(), node: node() });
+            return Err(VolumeRejection::NotThere { owner: owner(), node: node() });
         }
         let mut chosen = BTreeMap::new();
         for key in there().map(|record| &record.key).collect::<BTreeSet<_>>() {
@@ -179,10 +179,10 @@ impl State {
             }
             let [record] = candidates[..] else {
                 let ids = there().filter(|record| record.key == *key).map(|record| record.id).collect();
-                return Err(VolumeRefusal::Ambiguous { owner: owner(), node: node(), key: key.clone(), ids });
+                return Err(VolumeRejection::Ambiguous { owner: owner(), node: node(), key: key.clone(), ids });
             };
             if record.fault == Some(VolumeFault::Missing) {
-                return Err(VolumeRefusal::Faulty { owner: owner(), node: node(), fault: VolumeFault::Missing });
+                return Err(VolumeRejection::Faulty { owner: owner(), node: node(), fault: VolumeFault::Missing });
             }
             let newest =
                 all.iter().filter(|other| other.id == record.id).max_by_key(|other| other.epoch).unwrap_or(record);
@@ -191,12 +191,12 @@ impl State {
                 _ => (newest.epoch > record.epoch).then_some(&newest.node),
             };
             if let (Some(newer), false) = (newer_on, choice.allow_outdated) {
-                return Err(VolumeRefusal::Outdated { owner: owner(), node: node(), newer: newer.clone() });
+                return Err(VolumeRejection::Outdated { owner: owner(), node: node(), newer: newer.clone() });
             }
             let unit = self.spec.as_ref().and_then(|spec| declared_unit(spec, &choice.owner));
             let is_dropped = unit.is_some_and(|unit| unit.local_volumes().all(|declared| declared != key));
             if record.is_unrecorded() && is_dropped && !record.detachable {
-                return Err(VolumeRefusal::Undeclared { owner: owner(), key: key.clone() });
+                return Err(VolumeRejection::Undeclared { owner: owner(), key: key.clone() });
             }
             // A copy that was sent has the next epoch, even if no node has reported it.
             let known = if newer_on.is_some() { newest.epoch.max(record.epoch.next()) } else { newest.epoch };
@@ -205,7 +205,7 @@ impl State {
         // Otherwise the owner would get an empty volume for this key.
         let mut needed = all.iter().filter(|record| record.is_current() && !record.is_new() && !record.detachable);
         match needed.find(|record| there().all(|other| other.key != record.key)) {
-            Some(record) => Err(VolumeRefusal::Incomplete { owner: owner(), node: node(), key: record.key.clone() }),
+            Some(record) => Err(VolumeRejection::Incomplete { owner: owner(), node: node(), key: record.key.clone() }),
             None => Ok(chosen),
         }
     }
@@ -218,7 +218,7 @@ impl State {
         owner: &VolumeOwner,
         keep: Option<&Name>,
         reason: &str,
-    ) -> Result<Effect, Refusal> {
+    ) -> Result<Effect, Rejection> {
         let removal = |replica: ReplicaId| {
             let from =
                 self.placed.get(&replica).map(|assignment| &assignment.node).filter(|node| Some(*node) != keep)?;
@@ -232,12 +232,12 @@ impl State {
         Ok(Effect::Basis)
     }
 
-    fn allow_detach(&mut self, at: Timestamp, VolumeDetach { service, key }: VolumeDetach) -> Result<Effect, Refusal> {
+    fn allow_detach(&mut self, at: Timestamp, VolumeDetach { service, key }: VolumeDetach) -> Result<Effect, Rejection> {
         let is_it = |record: &VolumeRecord| (record.is_current() || record.is_unrecorded()) && record.key == key;
         let owners = self.volumes.owners_in(&service).filter(|owner| self.volumes.of(owner).iter().any(is_it));
         let owners: Vec<VolumeOwner> = owners.cloned().collect();
         if owners.is_empty() {
-            return Err(VolumeRefusal::NoSuchKey { service, key }.into());
+            return Err(VolumeRejection::NoSuchKey { service, key }.into());
         }
         for owner in &owners {
             self.volumes.edit(owner, |records| {
@@ -248,17 +248,17 @@ impl State {
         Ok(Effect::Basis)
     }
 
-    fn remove_volumes(&mut self, VolumeRemoval { owner, node, id }: &VolumeRemoval) -> Result<Effect, Refusal> {
+    fn remove_volumes(&mut self, VolumeRemoval { owner, node, id }: &VolumeRemoval) -> Result<Effect, Rejection> {
         if self.recovery.is_some() {
-            return Err(VolumeRefusal::Recovering.into());
+            return Err(VolumeRejection::Recovering.into());
         }
         let is_meant = |record: &VolumeRecord| record.node == *node && id.is_none_or(|id| id == record.id);
         let meant: Vec<&VolumeRecord> = self.volumes.of(owner).iter().filter(|record| is_meant(record)).collect();
         if meant.is_empty() {
-            return Err(VolumeRefusal::NotThere { owner: owner.clone(), node: node.clone() }.into());
+            return Err(VolumeRejection::NotThere { owner: owner.clone(), node: node.clone() }.into());
         }
         if meant.iter().all(|record| record.is_attached()) {
-            return Err(VolumeRefusal::InUse { owner: owner.clone(), node: node.clone() }.into());
+            return Err(VolumeRejection::InUse { owner: owner.clone(), node: node.clone() }.into());
         }
         self.volumes.edit(owner, |records| {
             let orphans = records.iter_mut().filter(|record| is_meant(record) && !record.is_attached());

@@ -15,7 +15,7 @@ use super::long_request::LongRequest;
 use super::sender::Sender;
 use super::{pins, token_expiry};
 use crate::http::app::App;
-use crate::http::error::{Failure, Rejection};
+use crate::http::error::{ApiError, AuditedDenial};
 use crate::http::fairness::admission::BodyBudget;
 use crate::http::handler::Route;
 use crate::http::headers::{FORWARDED, PEER};
@@ -35,7 +35,7 @@ pub(crate) async fn front(app: Arc<App>, route: &Route, request: Request) -> Res
     let admitted = if shows_nothing { allows(&nobody, route.operation.access, None) } else { Ok(()) };
     let mut response = match admitted {
         Ok(()) => dispatch(&app, route, request).await,
-        Err(denied) => Failure::from(denied).into_response(),
+        Err(denied) => ApiError::from(denied).into_response(),
     };
     if let Some(mark) = app.group.state().await.trust.mark {
         let revisions = [(TrustRevisions::HEADER, Some(mark.bundle)), (TrustRevisions::REVOKED_HEADER, mark.revoked)];
@@ -71,7 +71,7 @@ pub(crate) async fn guard(app: &Arc<App>, route: &Route, request: Request) -> Re
                 None => answer.await,
             };
             match author.zip(answer.extensions().get()) {
-                Some((author, rejection @ Rejection::Forbidden(_))) => audit_refusal(app, rejection, author),
+                Some((author, rejection @ AuditedDenial::Forbidden(_))) => audit_refusal(app, rejection, author),
                 Some((author, rejection)) if is_audited && is_user => audit_refusal(app, rejection, author),
                 _ => {}
             }
@@ -89,7 +89,7 @@ pub(crate) async fn body_budget(
     operation: &'static Operation,
     parts: &Parts,
     known: bool,
-) -> Result<BodyBudget, Failure> {
+) -> Result<BodyBudget, ApiError> {
     if !known && operation.body != BodySize::Small {
         admit(app, operation, parts).await?;
     }
@@ -100,7 +100,7 @@ pub(crate) async fn body_budget(
     })
 }
 
-async fn admit(app: &Arc<App>, operation: &'static Operation, parts: &Parts) -> Result<Sender, Failure> {
+async fn admit(app: &Arc<App>, operation: &'static Operation, parts: &Parts) -> Result<Sender, ApiError> {
     let state = app.group.state().await;
     let mut verdict = authorise(app, &state, operation, parts);
     // This server's state may be out of date, even if it has just become the leader. So no request is refused, and
@@ -122,7 +122,7 @@ async fn admit(app: &Arc<App>, operation: &'static Operation, parts: &Parts) -> 
     }
     verdict.map_err(|refusal| {
         let (denied, author) = *refusal;
-        audit_refusal(app, &Rejection::Forbidden(denied.message.clone()), author);
+        audit_refusal(app, &AuditedDenial::Forbidden(denied.message.clone()), author);
         denied.into()
     })
 }
@@ -157,11 +157,11 @@ fn who(caller: &Caller, presented: &Credentials) -> String {
 }
 
 /// Writes a refusal into the audit log, unless there have been too many lately.
-pub(crate) fn audit_refusal(app: &Arc<App>, rejection: &Rejection, author: Author) {
+pub(crate) fn audit_refusal(app: &Arc<App>, rejection: &AuditedDenial, author: Author) {
     // Invalid input has its own budget, or it could hide the same caller's attempts at what is forbidden.
     let (message, budget) = match rejection {
-        Rejection::Forbidden(message) => (message, author.who.clone()),
-        Rejection::Invalid(message) => (message, format!("{}, invalid input", author.who)),
+        AuditedDenial::Forbidden(message) => (message, author.who.clone()),
+        AuditedDenial::Invalid(message) => (message, format!("{}, invalid input", author.who)),
     };
     let mut throttle = app.throttle.lock();
     let Some(held_back) = throttle.admit(&budget, &author.operation, author.at) else { return };
@@ -236,7 +236,7 @@ fn bearer(value: &HeaderValue) -> Option<&str> {
     value.to_str().ok()?.strip_prefix("Bearer ").map(str::trim)
 }
 
-impl From<Denied> for Failure {
+impl From<Denied> for ApiError {
     fn from(denied: Denied) -> Self {
         ErrorBody::new(denied.code, denied.message).into()
     }

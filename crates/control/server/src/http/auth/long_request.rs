@@ -15,7 +15,7 @@ use icefield_raft::Leader;
 use super::guard::token;
 use super::sender::Sender;
 use crate::http::app::App;
-use crate::http::error::Failure;
+use crate::http::error::ApiError;
 use crate::http::reading::is_stale;
 
 /// The sender of a request that takes long to answer: a log that is followed, or a watch.
@@ -83,7 +83,7 @@ impl LongRequest {
 
     /// Returns a body that breaks off when its receiver loses the permission.
     fn until_lost(self, body: Body) -> Body {
-        type Lost = Pin<Box<dyn Future<Output = Failure> + Send>>;
+        type Lost = Pin<Box<dyn Future<Output = ApiError> + Send>>;
         let lost: Lost = Box::pin(async move { self.permission_lost().await });
         let chunks = unfold(Some((body.into_data_stream(), lost)), |state| async move {
             let (mut chunks, mut lost) = state?;
@@ -96,7 +96,7 @@ impl LongRequest {
     }
 
     /// Waits until the sender has lost the permission, and returns the reason.
-    async fn permission_lost(&self) -> Failure {
+    async fn permission_lost(&self) -> ApiError {
         let mut cut_off = 0;
         loop {
             tokio::time::sleep(Self::LOOK).await;
@@ -106,13 +106,13 @@ impl LongRequest {
             if !self.stale && self.is_stream {
                 cut_off = if self.has_quorum_contact().await { 0 } else { cut_off + 1 };
                 if cut_off == Self::CUT_OFF {
-                    return Failure::not_leader();
+                    return ApiError::not_leader();
                 }
             }
         }
     }
 
-    async fn check_permission(&self) -> Result<(), Failure> {
+    async fn check_permission(&self) -> Result<(), ApiError> {
         let state = self.app.group.state().await;
         let caller = Caller::of(&state.trust, &self.presented, self.token.as_deref(), self.app.clock.now());
         Ok(allows(&caller, self.operation.access, self.node.as_deref())?)

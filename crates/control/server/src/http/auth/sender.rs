@@ -4,7 +4,7 @@ use icefield_cluster::State;
 use icefield_cluster::access::{Caller, Credentials, Scope};
 use icefield_cluster::state::Author;
 
-use crate::http::error::Failure;
+use crate::http::error::ApiError;
 
 /// The sender of a request, as the guard has identified it.
 #[derive(Debug, Clone)]
@@ -25,10 +25,10 @@ impl Sender {
 }
 
 impl<S: Send + Sync> FromRequestParts<S> for Sender {
-    type Rejection = Failure;
+    type Rejection = ApiError;
 
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Failure> {
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
         let sender = parts.extensions.get().cloned();
-        sender.ok_or_else(|| Failure::invalid("it is not known who asks"))
+        sender.ok_or_else(|| ApiError::invalid("it is not known who asks"))
     }
 }

@@ -6,7 +6,7 @@ use icefield_api::{BodySize, RequestKind};
 
 use super::requester::Requester;
 use super::shares::{NoShare, Share, Shares};
-use crate::http::error::Failure;
+use crate::http::error::ApiError;
 use crate::http::limits::{ANSWERS, LEAST_ANSWER, OWN_ANSWERS, RequestLimit, body_limit, request_limit};
 use crate::http::response::{ChargedBody, Streaming};
 
@@ -78,17 +78,17 @@ impl Admission {
     }
 
     /// Refuses a request, before its body is read, if it could not be let in.
-    pub(crate) fn check(&self, kind: RequestKind, requester: &Requester) -> Result<(), Failure> {
+    pub(crate) fn check(&self, kind: RequestKind, requester: &Requester) -> Result<(), ApiError> {
         self.check_answers(requester)?;
         self.kinds[kind as usize].check(requester, 1).map_err(|why| too_many(kind, why))
     }
 
     /// Refuses a requester whose unread answers hold more than its share of memory.
-    fn check_answers(&self, requester: &Requester) -> Result<(), Failure> {
+    fn check_answers(&self, requester: &Requester) -> Result<(), ApiError> {
         if let Err(NoShare::OwnLimit(bytes)) = self.answers.check(requester, 0) {
             let message =
                 format!("{} MiB of answers to you wait to be read; read them, or end their requests", bytes >> 20);
-            return Err(Failure::overloaded(message));
+            return Err(ApiError::overloaded(message));
         }
         Ok(())
     }
@@ -99,7 +99,7 @@ impl Admission {
     }
 
     /// Lets in a request whose whole body has arrived, or refuses it at once.
-    pub(crate) fn admit(&self, kind: RequestKind, body: BodyMemory<'_>) -> Result<Admitted, Failure> {
+    pub(crate) fn admit(&self, kind: RequestKind, body: BodyMemory<'_>) -> Result<Admitted, ApiError> {
         let BodyMemory { held, requester, .. } = body;
         let place = self.kinds[kind as usize].take(&requester, 1).map_err(|why| too_many(kind, why))?;
         Ok(Admitted { place, requester, _body: held })
@@ -131,10 +131,10 @@ impl Admission {
 
 impl BodyMemory<'_> {
     /// Reserves memory until the body holds `bytes` in total, or refuses the request at once.
-    pub(crate) fn hold(&mut self, bytes: usize) -> Result<(), Failure> {
+    pub(crate) fn hold(&mut self, bytes: usize) -> Result<(), ApiError> {
         let more = bytes.saturating_sub(self.held.as_ref().map_or(0, Share::amount));
         let more = self.bodies.take(&self.requester, more).map_err(|why| {
-            Failure::overloaded(match why {
+            ApiError::overloaded(match why {
                 NoShare::Full => format!("bodies of {} MiB are held", self.bodies.total() >> 20),
                 NoShare::OwnLimit(own) => {
                     format!("{} KiB of the {:?} bodies that are held are yours", own >> 10, self.budget)
@@ -149,9 +149,9 @@ impl BodyMemory<'_> {
     }
 }
 
-fn too_many(kind: RequestKind, why: NoShare) -> Failure {
+fn too_many(kind: RequestKind, why: NoShare) -> ApiError {
     let RequestLimit { total, noun, .. } = request_limit(kind);
-    Failure::overloaded(match why {
+    ApiError::overloaded(match why {
         NoShare::Full => format!("{total} {noun} are under way"),
         NoShare::OwnLimit(own) => format!("{own} of the {noun} under way are yours"),
     })
@@ -165,7 +165,7 @@ mod tests {
         Arc::new(Requester::User(icefield_spec::Name::new(name).unwrap()))
     }
 
-    fn admit(admission: &Admission, kind: RequestKind, requester: &Arc<Requester>) -> Result<Admitted, Failure> {
+    fn admit(admission: &Admission, kind: RequestKind, requester: &Arc<Requester>) -> Result<Admitted, ApiError> {
         admission.check(kind, requester)?;
         admission.admit(kind, admission.body(BodyBudget::Known, requester))
     }
@@ -193,7 +193,7 @@ mod tests {
         let [vera, adam] = ["vera", "adam"].map(user);
         let ask = |kind, requester, bytes: usize| {
             let admitted = admit(&admission, kind, requester)?;
-            Ok::<_, Failure>(admission.charge_until_sent(admitted, kind, vec![0_u8; bytes].into_response()))
+            Ok::<_, ApiError>(admission.charge_until_sent(admitted, kind, vec![0_u8; bytes].into_response()))
         };
         let mut untaken = Vec::new();
         while let Ok(answer) = ask(RequestKind::Read, &vera, 4 << 20) {

@@ -27,15 +27,15 @@ impl ComputeLimit {
     }
 
     /// Waits for a turn.
-    pub(crate) async fn turn(&self) -> ComputeTurn<'_> {
-        ComputeTurn(self.0.acquire().await.expect("the semaphore is never closed"))
+    pub(crate) async fn turn(&self) -> ComputePermit<'_> {
+        ComputePermit(self.0.acquire().await.expect("the semaphore is never closed"))
     }
 }
 
 /// A request's turn to compute.
-pub(crate) struct ComputeTurn<'a>(SemaphorePermit<'a>);
+pub(crate) struct ComputePermit<'a>(SemaphorePermit<'a>);
 
-impl ComputeTurn<'_> {
+impl ComputePermit<'_> {
     /// Lets other ready tasks run, and passes the turn on.
     pub(crate) async fn end(self) {
         tokio::task::yield_now().await;

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 pub(crate) struct OpenStreams(Arc<Mutex<BTreeMap<Name, oneshot::Sender<()>>>>);
 
 /// A node's place among the [`OpenStreams`]. Dropping it frees the place.
-pub(crate) struct StreamPlace {
+pub(crate) struct StreamSlot {
     all: OpenStreams,
     node: Name,
     replaced: oneshot::Receiver<()>,
@@ -21,10 +21,10 @@ pub(crate) struct StreamPlace {
 
 impl OpenStreams {
     /// Takes the place of `node`, also from another stream.
-    pub(crate) fn take(&self, node: Name) -> StreamPlace {
+    pub(crate) fn take(&self, node: Name) -> StreamSlot {
         let (sender, replaced) = oneshot::channel();
         self.places().insert(node.clone(), sender);
-        StreamPlace { all: self.clone(), node, replaced }
+        StreamSlot { all: self.clone(), node, replaced }
     }
 
     fn places(&self) -> MutexGuard<'_, BTreeMap<Name, oneshot::Sender<()>>> {
@@ -32,14 +32,14 @@ impl OpenStreams {
     }
 }
 
-impl StreamPlace {
+impl StreamSlot {
     /// Returns when another stream has taken the place.
     pub(crate) async fn lost(mut self) {
         let _ = (&mut self.replaced).await;
     }
 }
 
-impl Drop for StreamPlace {
+impl Drop for StreamSlot {
     fn drop(&mut self) {
         self.replaced.close();
         let mut places = self.all.places();

@@ -8,7 +8,7 @@ use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visi
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::http::blocking::blocking;
-use crate::http::error::Failure;
+use crate::http::error::ApiError;
 
 /// Limits the memory that request bodies take once they are parsed, which is up to a hundred times the size of their
 /// text.
@@ -39,7 +39,7 @@ impl ParseMemory {
     }
 
     /// Reserves the memory for parsing `body` until the permit is dropped, or refuses the body.
-    pub(crate) async fn reserve(&self, kind: RequestKind, body: &Bytes) -> Result<ParsePermit, Failure> {
+    pub(crate) async fn reserve(&self, kind: RequestKind, body: &Bytes) -> Result<ParsePermit, ApiError> {
         if body.len() <= SMALL {
             return Ok(None);
         }
@@ -52,13 +52,13 @@ impl ParseMemory {
                 size >> 10,
                 MAX_KIB >> 10
             );
-            return Err(Failure::new(ErrorCode::TooLarge, message));
+            return Err(ApiError::new(ErrorCode::TooLarge, message));
         }
         let room = if kind == RequestKind::Heartbeat { &self.reports } else { &self.others };
         let permits = u32::try_from(size).unwrap_or(u32::MAX);
         let message = "this server is dealing with other large requests; try again in a moment";
         let permit = Arc::clone(room).try_acquire_many_owned(permits);
-        permit.map(Some).map_err(|_| Failure::new(ErrorCode::Overloaded, message))
+        permit.map(Some).map_err(|_| ApiError::new(ErrorCode::Overloaded, message))
     }
 }
 

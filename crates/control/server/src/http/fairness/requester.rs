@@ -9,7 +9,7 @@ use icefield_spec::Name;
 
 use crate::http::app::App;
 use crate::http::auth::guard::{original_sender, token};
-use crate::http::error::Failure;
+use crate::http::error::ApiError;
 use crate::http::limits::PROOF;
 
 /// The client that is charged for a request, as clients share a server's capacity.
@@ -44,7 +44,7 @@ impl Requester {
     }
 
     /// Moves the connection of a request out of those of strangers, if the request has proven who sends it.
-    pub(crate) fn claim_place(&self, extensions: &Extensions) -> Result<(), Failure> {
+    pub(crate) fn claim_place(&self, extensions: &Extensions) -> Result<(), ApiError> {
         let Some(slot) = extensions.get::<Arc<ConnectionSlot>>() else { return Ok(()) };
         let kept = match self {
             Self::Trusted => slot.authenticate(None),
@@ -54,7 +54,7 @@ impl Requester {
         };
         kept.map_err(|full| {
             let seconds = PROOF.as_secs();
-            Failure::overloaded(format!("{} connections are open; this one ends within {seconds} seconds", full.slots))
+            ApiError::overloaded(format!("{} connections are open; this one ends within {seconds} seconds", full.slots))
         })
     }
 }

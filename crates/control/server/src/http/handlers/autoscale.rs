@@ -12,7 +12,7 @@ use serde::Deserialize;
 use super::rollouts::absent;
 use crate::http::app::App;
 use crate::http::auth::sender::Sender;
-use crate::http::error::Failure;
+use crate::http::error::ApiError;
 use crate::http::names::readable;
 use crate::http::watch::query;
 use crate::monitoring::autoscale;
@@ -23,13 +23,13 @@ struct ReplayQuery {
     days: Option<u32>,
 }
 
-async fn declared(app: &App, sender: &Sender, written: &str) -> Result<(ServiceName, Service), Failure> {
+async fn declared(app: &App, sender: &Sender, written: &str) -> Result<(ServiceName, Service), ApiError> {
     let state = app.state().await?;
     let name = readable(&state, written, sender)?;
     let service = state.spec.as_ref().and_then(|spec| spec.services.get(&name)).ok_or_else(|| absent(&name))?;
     if service.daemon {
         let message = format!("{name} is a daemon, which has one replica on every node that fits");
-        return Err(Failure::new(ErrorCode::Conflict, message));
+        return Err(ApiError::new(ErrorCode::Conflict, message));
     }
     Ok((name, service.clone()))
 }
@@ -39,7 +39,7 @@ pub(crate) async fn forecast(
     State(app): State<Arc<App>>,
     Path(service): Path<String>,
     sender: Sender,
-) -> Result<Json<Forecast>, Failure> {
+) -> Result<Json<Forecast>, ApiError> {
     let (name, service) = declared(&app, &sender, &service).await?;
     autoscale::forecast(&app, name, service).await.map(Json)
 }
@@ -50,7 +50,7 @@ pub(crate) async fn replay(
     Path(service): Path<String>,
     sender: Sender,
     uri: Uri,
-) -> Result<Json<Replay>, Failure> {
+) -> Result<Json<Replay>, ApiError> {
     let ReplayQuery { days } = query(&uri)?;
     let (name, service) = declared(&app, &sender, &service).await?;
     autoscale::replay(&app, name, service, days.unwrap_or(7).clamp(1, 30)).await.map(Json)

@@ -3,13 +3,13 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::Uri;
-use icefield_api::{BaseHistory, BaseRolloutAnswer, RolloutAction, SCHEMA};
+use icefield_api::{BaseHistory, BaseRolloutResponse, RolloutAction, SCHEMA};
 use icefield_cluster::{Command, view};
 use icefield_spec::Name;
 
 use crate::http::app::{App, name};
-use crate::http::error::Failure;
-use crate::http::reading::{Answer, Read};
+use crate::http::error::ApiError;
+use crate::http::reading::{ReadResponse, Read};
 use crate::http::write::JsonWrite;
 
 /// Returns the last rollouts of a base, newest first.
@@ -17,7 +17,7 @@ pub(crate) async fn history(
     State(app): State<Arc<App>>,
     Path(base): Path<String>,
     uri: Uri,
-) -> Result<Answer<BaseHistory>, Failure> {
+) -> Result<ReadResponse<BaseHistory>, ApiError> {
     let base = name(&base)?;
     let read = Read::of(&app, &uri).await?;
     let history = view::base_history(&read.state, &base).ok_or_else(|| absent(&base))?;
@@ -29,7 +29,7 @@ pub(crate) async fn steer(
     State(app): State<Arc<App>>,
     Path(base): Path<String>,
     JsonWrite(write, body): JsonWrite<RolloutAction>,
-) -> Result<Json<BaseRolloutAnswer>, Failure> {
+) -> Result<Json<BaseRolloutResponse>, ApiError> {
     let base = name(&base)?;
     let action = body.parse().await?;
     let prepare = async |state: Arc<icefield_cluster::State>| match state.bases.contains_key(&base) {
@@ -43,9 +43,9 @@ pub(crate) async fn steer(
     let state = app.group.state().await;
     let status = app.leading.look(|seen| view::base_status(&state, seen, &base)).await?;
     let status = status.ok_or_else(|| absent(&base))?;
-    Ok(Json(BaseRolloutAnswer { schema: SCHEMA, base, rollout: status.rollout }))
+    Ok(Json(BaseRolloutResponse { schema: SCHEMA, base, rollout: status.rollout }))
 }
 
-fn absent(base: &Name) -> Failure {
-    Failure::not_found(format!("there is no base {base} whose nodes are to run a system"))
+fn absent(base: &Name) -> ApiError {
+    ApiError::not_found(format!("there is no base {base} whose nodes are to run a system"))
 }

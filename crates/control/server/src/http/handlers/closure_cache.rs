@@ -17,7 +17,7 @@ use crate::http::app::App;
 use crate::http::auth::guard::is_server;
 use crate::http::auth::sender::Sender;
 use crate::http::blocking::blocking;
-use crate::http::error::Failure;
+use crate::http::error::ApiError;
 use crate::http::write::JsonWrite;
 
 /// The number of packages that the other servers are asked for at a time.
@@ -31,16 +31,16 @@ pub(crate) async fn publish(
     State(app): State<Arc<App>>,
     sender: Sender,
     JsonWrite(write, body): JsonWrite<ClosureManifest>,
-) -> Result<Json<ClosureProgress>, Failure> {
+) -> Result<Json<ClosureProgress>, ApiError> {
     let state = app.state().await?;
     let tenants = sender.caller.namespaces();
     // Anybody could claim the input-addressed path of glibc. A git endpoint passes on only what is named by its contents.
     if !tenants.is_empty() && !is_server(&app, &state, &sender.presented) {
         let message = "a token for some namespaces cannot add to the cluster's Nix cache; deploy by `git push`";
-        return Err(Failure::new(ErrorCode::Forbidden, message));
+        return Err(ApiError::new(ErrorCode::Forbidden, message));
     }
     let manifest: ClosureManifest = body.parse().await?;
-    let narinfos = manifest_narinfos(&manifest).map_err(|error| Failure::invalid(error.to_string()))?;
+    let narinfos = manifest_narinfos(&manifest).map_err(|error| ApiError::invalid(error.to_string()))?;
 
     check_quota(&app, &state, &tenants, &manifest).await?;
 
@@ -52,7 +52,7 @@ pub(crate) async fn publish(
         let packages = app.packages.packages().clone();
         let package = blocking(move || packages.pack_manifest(&manifest)).await?.map_err(unreadable)?;
         if !app.packages.is_stored(package.hash()).await {
-            return Err(Failure::new(ErrorCode::Conflict, "the manifest has not reached most servers; try again"));
+            return Err(ApiError::new(ErrorCode::Conflict, "the manifest has not reached most servers; try again"));
         }
         let manifest = StoreDir::packages().join(&package).parse().expect("a package has a valid path");
         let closure = CachedClosure { manifest, tenants, published: app.clock.now() };
@@ -75,7 +75,7 @@ async fn check_quota(
     state: &Agreed,
     tenants: &BTreeSet<Name>,
     new: &ClosureManifest,
-) -> Result<(), Failure> {
+) -> Result<(), ApiError> {
     if tenants.is_empty() {
         return Ok(());
     }
@@ -98,7 +98,7 @@ async fn check_quota(
             "your team would have {} Nix closures with {size}; the limits are {MAX_CLOSURES}, and the {quota} of namespace(packages = …)",
             own.len() + 1
         );
-        return Err(Failure::new(ErrorCode::TooLarge, message));
+        return Err(ApiError::new(ErrorCode::TooLarge, message));
     }
     Ok(())
 }
@@ -107,20 +107,20 @@ async fn check_quota(
 pub(crate) async fn manifest(
     State(app): State<Arc<App>>,
     Path(name): Path<String>,
-) -> Result<Json<ClosureManifest>, Failure> {
-    let absent = || Failure::not_found(format!("the cluster's cache has no closure {name:?}"));
+) -> Result<Json<ClosureManifest>, ApiError> {
+    let absent = || ApiError::not_found(format!("the cluster's cache has no closure {name:?}"));
     let state = app.group.state().await;
     let root = state.closures.keys().find(|root| root.base_name() == name).ok_or_else(absent)?;
     find(&app, &state, root).await?.map(Json).ok_or_else(absent)
 }
 
-pub(crate) async fn find(app: &App, state: &Agreed, root: &StorePath) -> Result<Option<ClosureManifest>, Failure> {
+pub(crate) async fn find(app: &App, state: &Agreed, root: &StorePath) -> Result<Option<ClosureManifest>, ApiError> {
     let Some(closure) = state.closures.get(root) else { return Ok(None) };
     app.packages.manifest(&closure.manifest).await.map_err(unreadable)
 }
 
 /// Rejects a tenant's spec with a closure that only others have published: running it would reveal it.
-pub(crate) fn check_possessed(state: &Agreed, sender: &Sender, spec: &Spec) -> Result<(), Failure> {
+pub(crate) fn check_possessed(state: &Agreed, sender: &Sender, spec: &Spec) -> Result<(), ApiError> {
     let tenants = sender.caller.namespaces();
     let scope = sender.scope(state);
     let used: BTreeSet<_> =
@@ -131,7 +131,7 @@ pub(crate) fn check_possessed(state: &Agreed, sender: &Sender, spec: &Spec) -> R
     for (user, unit) in spec.units().filter(|(user, _)| scope.has(user)) {
         if let Some(root) = unit.run.paths().find(is_foreign) {
             let message = format!("{user} needs {}, which your team has not built; deploy by `git push`", root.short());
-            return Err(Failure::new(ErrorCode::Forbidden, message));
+            return Err(ApiError::new(ErrorCode::Forbidden, message));
         }
     }
     Ok(())

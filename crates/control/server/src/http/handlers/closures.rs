@@ -8,9 +8,9 @@ use icefield_cluster::view::ClosureDistribution;
 use icefield_spec::Millis;
 use serde::Deserialize;
 
-use super::distribution_orders::Lineup;
+use super::distribution_orders::DistributionOrder;
 use crate::http::app::{App, name};
-use crate::http::error::Failure;
+use crate::http::error::ApiError;
 use crate::http::watch;
 
 /// The time for which a lineup is reused: many nodes ask for the same closure at the same time.
@@ -29,12 +29,12 @@ pub(crate) async fn peers(
     State(app): State<Arc<App>>,
     Path(node): Path<String>,
     uri: Uri,
-) -> Result<Json<ClosurePeers>, Failure> {
+) -> Result<Json<ClosurePeers>, ApiError> {
     let node = name(&node)?;
     let PeersQuery { hash } = watch::query(&uri)?;
     if hash.len() != HASH || !hash.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit()) {
         let message = format!("{hash:?} is not a store path's hash; write the first {HASH} characters of its name");
-        return Err(Failure::invalid(message));
+        return Err(ApiError::invalid(message));
     }
     let now = app.clock.now();
     let state = app.group.state().await;
@@ -43,14 +43,14 @@ pub(crate) async fn peers(
         lineups.retain(|_, lineup| now - lineup.made_at < GOOD);
         // A node that got its replica since then has no place in it, and would fetch from the origin.
         let is_usable =
-            |lineup: &&Lineup| lineup.version == state.version || lineup.distribution.path_for(&node).is_some();
+            |lineup: &&DistributionOrder| lineup.version == state.version || lineup.distribution.path_for(&node).is_some();
         lineups.get(&hash).filter(is_usable).map(|lineup| Arc::clone(&lineup.distribution))
     };
     let lineup = match recent {
         Some(lineup) => lineup,
         None => {
             let lineup = Arc::new(app.leading.look(|seen| ClosureDistribution::new(&state, seen, &hash)).await?);
-            let kept = Lineup { made_at: now, version: state.version, distribution: Arc::clone(&lineup) };
+            let kept = DistributionOrder { made_at: now, version: state.version, distribution: Arc::clone(&lineup) };
             app.lineups.lock().insert(hash, kept);
             lineup
         }

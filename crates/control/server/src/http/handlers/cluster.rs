@@ -3,19 +3,19 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use axum::http::Uri;
-use icefield_api::{Event, EventKind, Events, Line, NoteAnswer, NoteRequest, SCHEMA, Status};
+use icefield_api::{Event, EventKind, Events, Line, NoteResponse, NoteRequest, SCHEMA, Status};
 use icefield_cluster::{Command, view};
 
 use crate::http::app::App;
 use crate::http::auth::sender::Sender;
 use crate::http::blocking::blocking;
-use crate::http::error::Failure;
-use crate::http::reading::{Answer, Encoded, Read};
+use crate::http::error::ApiError;
+use crate::http::reading::{ReadResponse, Encoded, Read};
 use crate::http::watch::{self, IndexSource, Watch};
 use crate::http::write::JsonWrite;
 
 /// Returns the status of the cluster.
-pub(crate) async fn status(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Encoded<Status>, Failure> {
+pub(crate) async fn status(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Encoded<Status>, ApiError> {
     let watch: Watch = watch::query(&uri)?;
     Read::new(&app, watch.stale).await?;
     let index = || async {
@@ -35,7 +35,7 @@ pub(crate) async fn status(State(app): State<Arc<App>>, sender: Sender, uri: Uri
     };
     // A status has a row for each replica, so writing it takes long, and each one that is not written yet holds much memory.
     let turn = Arc::clone(&app.status_turn).lock_owned().await;
-    let mut status = app.look_at_copy(Arc::clone(&read.state), look).await?.ok_or_else(Failure::not_leader)?;
+    let mut status = app.look_at_copy(Arc::clone(&read.state), look).await?.ok_or_else(ApiError::not_leader)?;
     blocking(move || {
         let _turn = turn;
         sender.scope(&read.state).restrict_status(&mut status);
@@ -50,7 +50,7 @@ pub(crate) async fn status(State(app): State<Arc<App>>, sender: Sender, uri: Uri
 }
 
 /// Returns the events, oldest first.
-pub(crate) async fn events(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Answer<Events>, Failure> {
+pub(crate) async fn events(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<ReadResponse<Events>, ApiError> {
     let watch: Watch = watch::query(&uri)?;
     Read::new(&app, watch.stale).await?;
     watch
@@ -66,12 +66,12 @@ pub(crate) async fn events(State(app): State<Arc<App>>, sender: Sender, uri: Uri
 pub(crate) async fn note(
     State(app): State<Arc<App>>,
     JsonWrite(write, body): JsonWrite<NoteRequest>,
-) -> Result<Json<NoteAnswer>, Failure> {
+) -> Result<Json<NoteResponse>, ApiError> {
     let NoteRequest { text } = body.parse().await?;
-    check_note(&text).map_err(Failure::invalid)?;
+    check_note(&text).map_err(ApiError::invalid)?;
     let notes = vec![(EventKind::Note, "operator".to_owned(), text)];
     let version = app.change(&write, Command::Note { at: app.clock.now(), notes }).await?;
-    Ok(Json(NoteAnswer { schema: SCHEMA, version }))
+    Ok(Json(NoteResponse { schema: SCHEMA, version }))
 }
 
 /// Checks that a note is a single line of plain text wherever it is shown. The error says what is wrong.

@@ -7,14 +7,14 @@ use axum::extract::{Path, State};
 use axum::http::Uri;
 use icefield_api::{ApplyRequest, Declaration, ErrorBody, ErrorCode, HistoryEntry, PlanBasis, Releases, SCHEMA};
 use icefield_cluster::State as Agreed;
-use icefield_cluster::state::{Author, GitRefusal, Refusal};
+use icefield_cluster::state::{Author, GitRejection, Rejection};
 use icefield_spec::{DeclarationName, Name, Spec};
 
 use super::specs::{checked, invalid};
 use crate::http::app::App;
 use crate::http::auth::sender::Sender;
-use crate::http::error::Failure;
-use crate::http::reading::{Answer, Read};
+use crate::http::error::ApiError;
+use crate::http::reading::{ReadResponse, Read};
 
 /// The most names that a refusal lists.
 const LISTED: usize = 20;
@@ -25,9 +25,9 @@ pub(crate) async fn releases(
     sender: Sender,
     Path(name): Path<String>,
     uri: Uri,
-) -> Result<Answer<Releases>, Failure> {
-    let name: DeclarationName = name.parse().map_err(|error| Failure::invalid(format!("{error}")))?;
-    sender.author.check_team(Some(name.team())).map_err(Refusal::from)?;
+) -> Result<ReadResponse<Releases>, ApiError> {
+    let name: DeclarationName = name.parse().map_err(|error| ApiError::invalid(format!("{error}")))?;
+    sender.author.check_team(Some(name.team())).map_err(Rejection::from)?;
     let read = Read::of(&app, &uri).await?;
     let releases = read.state.releases.of(&name).to_vec();
     Ok(read.answer(Releases { schema: SCHEMA, releases }))
@@ -35,10 +35,10 @@ pub(crate) async fn releases(
 
 /// Leaves only the request's own part in its spec, under the names that the state has, and checks what needs no state.
 /// It waits for the process that runs the templates, so the caller must hold no lock.
-pub(crate) fn prepare(app: &App, request: &mut ApplyRequest) -> Result<(), Failure> {
+pub(crate) fn prepare(app: &App, request: &mut ApplyRequest) -> Result<(), ApiError> {
     let empty = Spec::empty(request.spec.cluster.clone());
     let mut spec = std::mem::replace(&mut request.spec, empty);
-    spec.with_namespaces().map_err(|same| Failure::new(ErrorCode::InvalidSpec, same.to_string()))?;
+    spec.with_namespaces().map_err(|same| ApiError::new(ErrorCode::InvalidSpec, same.to_string()))?;
     if app.extras.is_local {
         spec.make_gateways_local();
     }
@@ -57,12 +57,12 @@ pub(crate) fn prepare(app: &App, request: &mut ApplyRequest) -> Result<(), Failu
 }
 
 /// Refuses a team's spec that has anything but services, jobs and log sinks of its own namespace.
-fn check_team_part(declaration: &Declaration, spec: &Spec) -> Result<(), Failure> {
+fn check_team_part(declaration: &Declaration, spec: &Spec) -> Result<(), ApiError> {
     let name = &declaration.name;
     check_variables(&declaration.variables)?;
     if *spec != spec.clone().into_workloads() {
         let message = format!("{name} may declare only services, jobs and log sinks; the rest is the fleet's");
-        return Err(Failure::new(ErrorCode::InvalidSpec, message));
+        return Err(ApiError::new(ErrorCode::InvalidSpec, message));
     }
     let workloads = spec.workloads().into_iter();
     let outside = workloads.filter(|workload| !workload.namespace().is_some_and(|namespace| name.may_use(namespace)));
@@ -77,10 +77,10 @@ fn check_team_part(declaration: &Declaration, spec: &Spec) -> Result<(), Failure
 /// Refuses values for `var()` that are too large to be kept.
 pub(crate) fn check_variables<'a>(
     variables: impl IntoIterator<Item = (&'a String, &'a String)>,
-) -> Result<(), Failure> {
+) -> Result<(), ApiError> {
     match variables.into_iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() {
         0..=Declaration::VARIABLES => Ok(()),
-        _ => Err(Failure::new(
+        _ => Err(ApiError::new(
             ErrorCode::TooLarge,
             format!("variables have at most {} KiB together", Declaration::VARIABLES >> 10),
         )),
@@ -98,7 +98,7 @@ pub(crate) fn is_shared(state: &Agreed, request: &ApplyRequest) -> bool {
 }
 
 /// Returns the spec that the request leads to, with the numbers of replicas of the files, and checks it as a whole.
-pub(crate) fn whole_spec(state: &Agreed, request: &ApplyRequest, author: Option<&Author>) -> Result<Spec, Failure> {
+pub(crate) fn whole_spec(state: &Agreed, request: &ApplyRequest, author: Option<&Author>) -> Result<Spec, ApiError> {
     if !is_shared(state, request) {
         return Ok(request.spec.clone());
     }
@@ -113,25 +113,25 @@ pub(crate) fn whole_spec(state: &Agreed, request: &ApplyRequest, author: Option<
                        `icefield apply --take-over`";
         return Err(ErrorBody { code: ErrorCode::Conflict, message: message.into(), details }.into());
     }
-    checked(state.with_part(request.part(), request.spec.clone()).map_err(Refusal::from)?, request.part())
+    checked(state.with_part(request.part(), request.spec.clone()).map_err(Rejection::from)?, request.part())
 }
 
 /// Refuses a declaration of another team, one in another team's namespace, and one too many.
-fn check_team(state: &Agreed, name: &DeclarationName, spec: &Spec, author: Option<&Author>) -> Result<(), Failure> {
+fn check_team(state: &Agreed, name: &DeclarationName, spec: &Spec, author: Option<&Author>) -> Result<(), ApiError> {
     if let Some(author) = author {
-        state.check_team(Some(name.team()), author).map_err(Refusal::from)?;
+        state.check_team(Some(name.team()), author).map_err(Rejection::from)?;
         let environment = name.namespace().ok();
         let allowed = state.with_environments(author.namespaces.clone(), environment.as_ref());
         let used: BTreeSet<&str> = spec.workloads().into_iter().filter_map(|workload| workload.namespace()).collect();
         if let Some(foreign) = used.into_iter().find(|used| !allowed.is_empty() && !allowed.contains(*used)) {
             let message = format!("the namespace {foreign} is another team's; give the branch another name");
-            return Err(Failure::new(ErrorCode::Forbidden, message));
+            return Err(ApiError::new(ErrorCode::Forbidden, message));
         }
     }
     let limit = state.spec.as_ref().map(|spec| spec.push_policy()).unwrap_or_default().declarations;
     let others = state.releases.names().filter(|other| other.team() == name.team());
     if state.releases.of(name).is_empty() && !spec.workloads().is_empty() && others.count() >= limit as usize {
-        return Err(Refusal::from(GitRefusal::Declarations { limit }).into());
+        return Err(Rejection::from(GitRejection::Declarations { limit }).into());
     }
     Ok(())
 }

@@ -6,10 +6,10 @@ use icefield_cluster::view::ClosureDistribution;
 use icefield_spec::Timestamp;
 
 /// The lineups that were made lately, by the hash at the beginning of the closure's path in the store.
-pub(crate) type Lineups = HashMap<String, Lineup>;
+pub(crate) type DistributionOrders = HashMap<String, DistributionOrder>;
 
 /// The order in which nodes get a closure from each other, as it was at one time.
-pub(crate) struct Lineup {
+pub(crate) struct DistributionOrder {
     pub(crate) made_at: Timestamp,
     /// The version of the state that it was made from.
     pub(crate) version: StateVersion,

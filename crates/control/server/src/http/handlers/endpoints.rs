@@ -5,7 +5,7 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::Uri;
 use icefield_api::{EndpointChanges, EndpointMark, EndpointWatch, ErrorCode, ServiceEndpoints};
-use icefield_cluster::{EndpointCatalog, PreparedNews, view};
+use icefield_cluster::{EndpointCatalog, EncodedEndpointUpdate, view};
 use icefield_raft::Leader;
 use serde::Deserialize;
 use tokio::time::Instant;
@@ -13,9 +13,9 @@ use tokio::time::Instant;
 use crate::http::app::App;
 use crate::http::auth::sender::Sender;
 use crate::http::body::JsonBody;
-use crate::http::error::Failure;
+use crate::http::error::ApiError;
 use crate::http::names::named;
-use crate::http::reading::{Answer, Read};
+use crate::http::reading::{ReadResponse, Read};
 use crate::http::watch::{LONGEST, Watch, query};
 
 /// The timeout for the first catalog, which is only made once somebody asks for it.
@@ -27,11 +27,11 @@ pub(crate) async fn of_service(
     Path(service): Path<String>,
     sender: Sender,
     uri: Uri,
-) -> Result<Answer<ServiceEndpoints>, Failure> {
+) -> Result<ReadResponse<ServiceEndpoints>, ApiError> {
     let watch: Watch = query(&uri)?;
     let read = Read::new(&app, watch.stale).await?;
     let service = named(&read.state, &service, &sender.author.namespaces)?;
-    let absent = || Failure::not_found(format!("there is no service {service}"));
+    let absent = || ApiError::not_found(format!("there is no service {service}"));
     if !read.state.services.contains_key(&service) {
         return Err(absent());
     }
@@ -49,9 +49,9 @@ pub(crate) async fn of_service(
         Some(endpoints) => Ok(read.answer(ServiceEndpoints { index: index.unwrap_or(0), endpoints })),
         None if read.stale.is_some() => {
             let message = "only the leading server knows which replicas are healthy; ask without stale=true";
-            Err(Failure::new(ErrorCode::Conflict, message))
+            Err(ApiError::new(ErrorCode::Conflict, message))
         }
-        None => Err(Failure::not_leader()),
+        None => Err(ApiError::not_leader()),
     }
 }
 
@@ -59,7 +59,7 @@ pub(crate) async fn of_service(
 pub(crate) async fn watch(
     State(app): State<Arc<App>>,
     body: JsonBody<EndpointWatch>,
-) -> Result<Json<PreparedNews>, Failure> {
+) -> Result<Json<EncodedEndpointUpdate>, ApiError> {
     let watch = body.parse_in_turn(&app.compute_limit).await?;
     app.relay.endpoints.watch(&app, watch).await.map(Json)
 }
@@ -76,7 +76,7 @@ struct Changes {
 }
 
 /// Returns the endpoints of all services, or only those that have changed.
-pub(crate) async fn all(State(app): State<Arc<App>>, uri: Uri) -> Result<Json<EndpointChanges>, Failure> {
+pub(crate) async fn all(State(app): State<Arc<App>>, uri: Uri) -> Result<Json<EndpointChanges>, ApiError> {
     let Changes { after, epoch, wait } = query(&uri)?;
     let known = after.map(|index| EndpointMark { epoch, index });
     Read::new(&app, false).await?;
@@ -90,7 +90,7 @@ async fn until(
     app: &App,
     longest: Duration,
     is_news: impl Fn(&EndpointCatalog) -> bool,
-) -> Result<Arc<EndpointCatalog>, Failure> {
+) -> Result<Arc<EndpointCatalog>, ApiError> {
     let first = Instant::now() + FIRST;
     let until = Instant::now() + longest;
     let mut catalogs = app.cataloguer.subscribe();
@@ -101,13 +101,13 @@ async fn until(
         let deadline = match catalog {
             Some(catalog) if is_news(&catalog) || Instant::now() >= until => return Ok(catalog),
             Some(_) => until,
-            None if Instant::now() >= first => return Err(Failure::not_leader()),
+            None if Instant::now() >= first => return Err(ApiError::not_leader()),
             None => first,
         };
         tokio::select! {
             _ = catalogs.changed() => {}
-            _ = leader.wait_for(|leader| !matches!(leader, Leader::Me(_))) => return Err(Failure::not_leader()),
-            _ = ends.wait_for(|ends| *ends) => return Err(Failure::ending()),
+            _ = leader.wait_for(|leader| !matches!(leader, Leader::Me(_))) => return Err(ApiError::not_leader()),
+            _ = ends.wait_for(|ends| *ends) => return Err(ApiError::ending()),
             () = tokio::time::sleep_until(deadline) => {}
         }
     }

@@ -2,10 +2,10 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
-use icefield_api::{EnrolAnswer, EnrolRequest, ErrorCode, RenewAnswer, RenewRequest, SCHEMA};
+use icefield_api::{EnrollResponse, EnrollRequest, ErrorCode, RenewResponse, RenewRequest, SCHEMA};
 use icefield_cluster::access::Credentials;
 use icefield_cluster::state::{
-    Author, JoinRecord, Proposal, Refusal, Renewal, Trust, TrustRefusal, TrustStep, VALIDITY,
+    Author, JoinRecord, Proposal, Rejection, Renewal, Trust, TrustRejection, TrustStep, VALIDITY,
 };
 use icefield_cluster::{Applied, Command, State as Agreed};
 use icefield_pki::{Authority, Bundle, Chain, Identity, JoinToken, PkiError, SigningRequest};
@@ -15,36 +15,36 @@ use icefield_spec::{MachineFacts, Revision, Timestamp};
 use crate::http::app::{App, settle};
 use crate::http::auth::sender::Sender;
 use crate::http::body::JsonBody;
-use crate::http::error::Failure;
+use crate::http::error::ApiError;
 
 /// Issues a machine's first certificate.
 pub(crate) async fn enrol(
     State(app): State<Arc<App>>,
     sender: Sender,
-    body: JsonBody<EnrolRequest>,
-) -> Result<Json<EnrolAnswer>, Failure> {
-    let EnrolRequest { token, request, identity, facts } = body.parse().await?;
+    body: JsonBody<EnrollRequest>,
+) -> Result<Json<EnrollResponse>, ApiError> {
+    let EnrollRequest { token, request, identity, facts } = body.parse().await?;
     let token: JoinToken =
-        token.parse().map_err(|error| Failure::new(ErrorCode::Unauthenticated, format!("{error}")))?;
+        token.parse().map_err(|error| ApiError::new(ErrorCode::Unauthenticated, format!("{error}")))?;
     let hash = Revision::of(&request);
     let now = app.clock.now();
     let state = app.state().await?;
-    let record = state.trust.joining(&token, hash, now).map_err(Refusal::from)?;
+    let record = state.trust.joining(&token, hash, now).map_err(Rejection::from)?;
     if facts.as_ref().and_then(|facts| facts.zone.as_deref()).is_some_and(|zone| !MachineFacts::is_zone(zone)) {
-        return Err(Failure::invalid("the machine's zone cannot be the value of a label"));
+        return Err(ApiError::invalid("the machine's zone cannot be the value of a label"));
     }
     if !record.has_served(hash) {
         let (identity, _reserved) = match (identity, &record.pool) {
             (Some(identity), _) => (identity, None),
             (None, Some(grant)) => {
-                let reserved = app.joining_names.reserve(&app.group, &grant.pool.name).await.map_err(Refusal::from)?;
+                let reserved = app.joining_names.reserve(&app.group, &grant.pool.name).await.map_err(Rejection::from)?;
                 (Identity::Node(reserved.name().clone()), Some(reserved))
             }
             (None, None) => {
-                return Err(Failure::invalid("this join token is for no pool, so the machine needs a name"));
+                return Err(ApiError::invalid("this join token is for no pool, so the machine needs a name"));
             }
         };
-        record.allows(&identity).map_err(Refusal::from)?;
+        record.allows(&identity).map_err(Rejection::from)?;
         let chain = issue(&app, &state, &request, &identity, (now, state.trust.first_start(&identity)))?;
         let step = TrustStep::Enrol { token: token.id(), request: hash, chain: chain.clone(), facts };
         let author =
@@ -64,13 +64,13 @@ pub(crate) async fn enrol(
         Some(JoinRecord { pool: Some(grant), .. }) if let Some(name) = grant.joined.get(&hash) => {
             first_certificate(&app, &state, &request, Identity::Node(name.clone()))?
         }
-        _ => return Err(Refusal::from(TrustRefusal::JoinTokenRevoked).into()),
+        _ => return Err(Rejection::from(TrustRejection::JoinTokenRevoked).into()),
     };
     answer(&state, chain)
 }
 
-fn answer(state: &Agreed, chain: Chain) -> Result<Json<EnrolAnswer>, Failure> {
-    Ok(Json(EnrolAnswer { schema: SCHEMA, identity: chain.identity().clone(), chain, bundle: bundle(&state.trust)? }))
+fn answer(state: &Agreed, chain: Chain) -> Result<Json<EnrollResponse>, ApiError> {
+    Ok(Json(EnrollResponse { schema: SCHEMA, identity: chain.identity().clone(), chain, bundle: bundle(&state.trust)? }))
 }
 
 /// Issues the first certificate of an enrolled machine again, with the same times. The state does not keep those of a pool's
@@ -80,14 +80,14 @@ fn first_certificate(
     state: &Agreed,
     request: &SigningRequest,
     identity: Identity,
-) -> Result<Chain, Failure> {
+) -> Result<Chain, ApiError> {
     let Some(enrolment) = state.trust.enrolled.get(&identity) else {
-        return Err(Refusal::from(TrustRefusal::NotEnrolled(identity)).into());
+        return Err(Rejection::from(TrustRejection::NotEnrolled(identity)).into());
     };
     let chain = issue(app, state, request, &identity, (Timestamp::EPOCH, enrolment.starts))?;
     match enrolment.recognises(chain.key()) {
         true => Ok(chain),
-        false => Err(Refusal::from(TrustRefusal::Replaced(identity)).into()),
+        false => Err(Rejection::from(TrustRejection::Replaced(identity)).into()),
     }
 }
 
@@ -96,10 +96,10 @@ pub(crate) async fn renew(
     State(app): State<Arc<App>>,
     sender: Sender,
     body: JsonBody<RenewRequest>,
-) -> Result<Json<RenewAnswer>, Failure> {
+) -> Result<Json<RenewResponse>, ApiError> {
     let RenewRequest { bundle: has, request } = body.parse().await?;
     let Credentials::Certificate { identity, authority, starts: shown, key } = sender.presented else {
-        return Err(Failure::invalid("only who has a certificate can have it renewed"));
+        return Err(ApiError::invalid("only who has a certificate can have it renewed"));
     };
     let now = app.clock.now();
     let state = app.state().await?;
@@ -108,7 +108,7 @@ pub(crate) async fn renew(
     let renewal = chain.as_ref().map(|chain| Renewal { shown, next: chain.starts(), key: chain.key() });
     if renewal.is_some() || !state.trust.knows(&identity, authority, has) {
         if !app.renewal_limits.lock().take(&identity, now) {
-            return Err(Failure::new(ErrorCode::Overloaded, format!("{identity} tells of its certificate too often")));
+            return Err(ApiError::new(ErrorCode::Overloaded, format!("{identity} tells of its certificate too often")));
         }
         // Renewals of servers are written into the audit log. There are few of them, and a false server could do the
         // most harm. The renewals of thousands of nodes would push everything else out of the log.
@@ -120,7 +120,7 @@ pub(crate) async fn renew(
     let state = app.group.state().await;
     let bundle = bundle(&state.trust)?;
     let revoked = state.trust.revoked.clone();
-    Ok(Json(RenewAnswer { schema: SCHEMA, chain, bundle, revoked }))
+    Ok(Json(RenewResponse { schema: SCHEMA, chain, bundle, revoked }))
 }
 
 /// Issues a certificate for the time from `now` on. Its validity starts no earlier than `first`, even if this server's
@@ -131,43 +131,43 @@ fn issue(
     request: &SigningRequest,
     identity: &Identity,
     (now, first): (Timestamp, Timestamp),
-) -> Result<Chain, Failure> {
+) -> Result<Chain, ApiError> {
     let signer = app.vault.signer(state).map_err(no_signer)?.ok_or_else(no_trust)?;
     let from = now.max(first + Authority::BACKDATE.into());
     signer.issue(request, identity, VALIDITY, from).map_err(refused_request)
 }
 
 /// Explains why no certificate was issued.
-pub(crate) fn refused_request(error: PkiError) -> Failure {
+pub(crate) fn refused_request(error: PkiError) -> ApiError {
     match error {
-        PkiError::RefusedRequest(_) => Failure::invalid(error.to_string()),
-        other => Failure::new(ErrorCode::Internal, other.to_string()),
+        PkiError::RefusedRequest(_) => ApiError::invalid(error.to_string()),
+        other => ApiError::new(ErrorCode::Internal, other.to_string()),
     }
 }
 
 /// Explains why the authority's private key cannot be opened.
-pub(crate) fn no_signer(error: VaultError) -> Failure {
+pub(crate) fn no_signer(error: VaultError) -> ApiError {
     match error {
         VaultError::Closed => {
             let message = "this server cannot open the certificate authority's private key yet; try again in a moment";
-            Failure::new(ErrorCode::Unavailable, message)
+            ApiError::new(ErrorCode::Unavailable, message)
         }
         VaultError::Lost => {
             let message = "no server can open the certificate authority's private key any more; `icefield ca rotate` makes a new \
                            authority";
-            Failure::new(ErrorCode::Conflict, message)
+            ApiError::new(ErrorCode::Conflict, message)
         }
         VaultError::Damaged | VaultError::NoRandomness => {
-            Failure::new(ErrorCode::Internal, format!("the certificate authority's private key: {error}"))
+            ApiError::new(ErrorCode::Internal, format!("the certificate authority's private key: {error}"))
         }
     }
 }
 
-fn bundle(trust: &Trust) -> Result<Bundle, Failure> {
+fn bundle(trust: &Trust) -> Result<Bundle, ApiError> {
     trust.bundle.clone().ok_or_else(no_trust)
 }
 
 /// Returns the failure for a cluster without certificates.
-pub(crate) fn no_trust() -> Failure {
-    Refusal::from(TrustRefusal::NoCertificates).into()
+pub(crate) fn no_trust() -> ApiError {
+    Rejection::from(TrustRejection::NoCertificates).into()
 }

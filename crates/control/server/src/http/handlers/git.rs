@@ -7,11 +7,11 @@ use axum::Json;
 use axum::extract::{Path, State};
 use icefield_api::{
     ErrorCode, EventKind, Follow, FollowOutcome, FollowReport, FollowRequest, FollowStatus, Follows, GitCredential,
-    GitUser, HostKeySeed, Repositories, Repository, RepositoryChange, RepositoryStep, RoundAnswer, RoundStep, SCHEMA,
+    GitUser, HostKeySeed, Repositories, Repository, RepositoryChange, RepositoryStep, RoundResponse, RoundStep, SCHEMA,
     SSO_USER_PREFIX, SecretValue,
 };
 use icefield_cluster::access::{Caller, Credentials};
-use icefield_cluster::state::{Refusal, SecretId, SecretStep};
+use icefield_cluster::state::{Rejection, SecretId, SecretStep};
 use icefield_cluster::{Command, State as Agreed};
 use icefield_spec::{DeclarationName, GIT_HOST_KEY, RepositoryName, is_reserved_secret};
 
@@ -20,14 +20,14 @@ use super::secrets::{failure, key_to_seal_with};
 use crate::http::app::{App, name, settle};
 use crate::http::auth::sender::Sender;
 use crate::http::body::JsonBody;
-use crate::http::error::Failure;
+use crate::http::error::ApiError;
 use crate::http::write::JsonWrite;
 
 /// Returns the user that a key or a token belongs to.
 pub(crate) async fn identify(
     State(app): State<Arc<App>>,
     body: JsonBody<GitCredential>,
-) -> Result<Json<GitUser>, Failure> {
+) -> Result<Json<GitUser>, ApiError> {
     let state = app.state().await?;
     let now = app.clock.now();
     let found = match body.parse().await? {
@@ -36,12 +36,12 @@ pub(crate) async fn identify(
         }
         GitCredential::Token(token) => token.text().and_then(|token| state.trust.user(&token.parse().ok()?, now).ok()),
     };
-    let (name, user) = found.ok_or_else(|| Failure::not_found("no user with a valid token has this key or token"))?;
+    let (name, user) = found.ok_or_else(|| ApiError::not_found("no user with a valid token has this key or token"))?;
     Ok(Json(GitUser { name: name.clone(), role: user.role, namespaces: user.namespaces.clone() }))
 }
 
 /// Returns the secret of the host key, and creates it if there is none.
-pub(crate) async fn host_key(State(app): State<Arc<App>>) -> Result<Json<HostKeySeed>, Failure> {
+pub(crate) async fn host_key(State(app): State<Arc<App>>) -> Result<Json<HostKeySeed>, ApiError> {
     let id = SecretId { namespace: None, name: name(GIT_HOST_KEY)? };
     // Endpoints that start together must get the same one.
     let _alone = app.apply_turn.lock().await;
@@ -51,7 +51,7 @@ pub(crate) async fn host_key(State(app): State<Arc<App>>) -> Result<Json<HostKey
     }
     let mut bytes = vec![0; 32];
     let random = std::fs::File::open("/dev/urandom").and_then(|mut source| source.read_exact(&mut bytes));
-    random.map_err(|error| Failure::new(ErrorCode::Internal, format!("there are no random numbers: {error}")))?;
+    random.map_err(|error| ApiError::new(ErrorCode::Internal, format!("there are no random numbers: {error}")))?;
     let seed = SecretValue::from(bytes);
     let sealed = key.seal(&id.to_string(), &seed).map_err(failure)?;
     let step = SecretStep::Set { id, sealed, by: "a git endpoint".into() };
@@ -60,7 +60,7 @@ pub(crate) async fn host_key(State(app): State<Arc<App>>) -> Result<Json<HostKey
 }
 
 /// Returns the repositories of the sender's namespaces.
-pub(crate) async fn repositories(State(app): State<Arc<App>>, sender: Sender) -> Result<Json<Repositories>, Failure> {
+pub(crate) async fn repositories(State(app): State<Arc<App>>, sender: Sender) -> Result<Json<Repositories>, ApiError> {
     let state = app.state().await?;
     let own = state.repositories.iter().filter(|(name, _)| sender.author.check_team(Some(&name.team)).is_ok());
     let repositories = own.map(|(name, repository)| (name.clone(), Repository::clone(repository))).collect();
@@ -72,7 +72,7 @@ pub(crate) async fn repository(
     State(app): State<Arc<App>>,
     Path(name): Path<String>,
     sender: Sender,
-) -> Result<Json<Repository>, Failure> {
+) -> Result<Json<Repository>, ApiError> {
     let name = own_repository(&name, &sender)?;
     Ok(Json(found(&*app.state().await?, &name)))
 }
@@ -83,13 +83,13 @@ pub(crate) async fn change(
     Path(name): Path<String>,
     sender: Sender,
     JsonWrite(write, body): JsonWrite<RepositoryChange>,
-) -> Result<Json<Repository>, Failure> {
+) -> Result<Json<Repository>, ApiError> {
     // Endpoints trust the packs of a repository, because one of them has checked each.
     if sender.presented == Credentials::Nothing {
-        return Err(Failure::new(ErrorCode::Forbidden, "a repository is changed by `git push` alone"));
+        return Err(ApiError::new(ErrorCode::Forbidden, "a repository is changed by `git push` alone"));
     }
     let name = own_repository(&name, &sender)?;
-    app.group.state().await.check_team(Some(&name.team), &sender.author).map_err(Refusal::from)?;
+    app.group.state().await.check_team(Some(&name.team), &sender.author).map_err(Rejection::from)?;
     let change: RepositoryChange = body.parse().await?;
     let is_move = matches!(change.step, RepositoryStep::Move { .. });
     let command = Command::Repository { at: app.clock.now(), name: name.clone(), by: sender.author.who, change };
@@ -102,9 +102,9 @@ pub(crate) async fn change(
     Ok(Json(found(&*app.group.state().await, &name)))
 }
 
-fn own_repository(name: &str, sender: &Sender) -> Result<RepositoryName, Failure> {
-    let name: RepositoryName = name.parse().map_err(|error| Failure::invalid(format!("{error}")))?;
-    sender.author.check_team(Some(&name.team)).map_err(Refusal::from)?;
+fn own_repository(name: &str, sender: &Sender) -> Result<RepositoryName, ApiError> {
+    let name: RepositoryName = name.parse().map_err(|error| ApiError::invalid(format!("{error}")))?;
+    sender.author.check_team(Some(&name.team)).map_err(Rejection::from)?;
     Ok(name)
 }
 
@@ -113,7 +113,7 @@ fn found(state: &Agreed, name: &RepositoryName) -> Repository {
 }
 
 /// Returns the followed branches: all for a server, and those of their namespaces for users.
-pub(crate) async fn follows(State(app): State<Arc<App>>, sender: Sender) -> Result<Json<Follows>, Failure> {
+pub(crate) async fn follows(State(app): State<Arc<App>>, sender: Sender) -> Result<Json<Follows>, ApiError> {
     Ok(Json(visible_follows(&app, &*app.state().await?, &sender)))
 }
 
@@ -134,14 +134,14 @@ pub(crate) async fn set_follow(
     State(app): State<Arc<App>>,
     sender: Sender,
     JsonWrite(write, body): JsonWrite<FollowRequest>,
-) -> Result<Json<Follows>, Failure> {
+) -> Result<Json<Follows>, ApiError> {
     let request: FollowRequest = body.parse().await?;
     request.follow.as_ref().map_or(Ok(()), check_follow)?;
     let user = match &sender.caller {
         Caller::User { name, .. } if request.follow.is_some() && name.as_str().starts_with(SSO_USER_PREFIX) => {
             let message = "a followed branch is deployed with your rights, which expire with this session; use a token from \
                            `icefield token create`";
-            return Err(Failure::new(ErrorCode::Forbidden, message));
+            return Err(ApiError::new(ErrorCode::Forbidden, message));
         }
         Caller::User { name, .. } => Some(name.clone()),
         _ => None,
@@ -150,20 +150,20 @@ pub(crate) async fn set_follow(
     Ok(Json(visible_follows(&app, &*app.group.state().await, &sender)))
 }
 
-fn check_follow(follow: &Follow) -> Result<(), Failure> {
+fn check_follow(follow: &Follow) -> Result<(), ApiError> {
     check_variables(&follow.variables)?;
     if follow.every < Follow::OFTEN {
-        return Err(Failure::invalid(format!(
+        return Err(ApiError::invalid(format!(
             "a branch is fetched at most every {}; a webhook is faster",
             Follow::OFTEN
         )));
     }
     if follow.review.as_ref() == Some(&follow.branch) {
-        return Err(Failure::invalid("the branch for review must be another one than the followed one"));
+        return Err(ApiError::invalid("the branch for review must be another one than the followed one"));
     }
     let is_part = |part: &str| !matches!(part, "" | "." | "..") && !part.contains(char::is_control);
     if !follow.folder.is_empty() && !follow.folder.split('/').all(is_part) {
-        return Err(Failure::invalid("the folder is a path within the repository, like deploy/shop"));
+        return Err(ApiError::invalid("the folder is a path within the repository, like deploy/shop"));
     }
     Ok(())
 }
@@ -172,16 +172,16 @@ fn check_follow(follow: &Follow) -> Result<(), Failure> {
 pub(crate) async fn step_round(
     State(app): State<Arc<App>>,
     body: JsonBody<RoundStep>,
-) -> Result<Json<RoundAnswer>, Failure> {
+) -> Result<Json<RoundResponse>, ApiError> {
     let mut step: RoundStep = body.parse().await?;
     let before = app.state().await?;
     let at = app.clock.now();
-    let mut answer = RoundAnswer { status: None, credentials: None };
+    let mut answer = RoundResponse { status: None, credentials: None };
     let mut notes = Vec::new();
     match &mut step {
         // Strangers call webhooks, so only a call that changes something may reach the log.
         RoundStep::Wake { hook } => match before.follows.iter().find(|status| status.follow.hook == *hook) {
-            None => return Err(Failure::not_found("there is no such webhook")),
+            None => return Err(ApiError::not_found("there is no such webhook")),
             Some(status) if status.due <= at => return Ok(Json(answer)),
             Some(_) => {}
         },
@@ -199,13 +199,13 @@ pub(crate) async fn step_round(
     }
     let state = app.group.state().await;
     if let Some(status) = claimed.and_then(|declaration| state.follow_of(declaration.as_ref())) {
-        answer = RoundAnswer { credentials: credentials(&app, &state, status)?, status: Some(status.clone()) };
+        answer = RoundResponse { credentials: credentials(&app, &state, status)?, status: Some(status.clone()) };
     }
     Ok(Json(answer))
 }
 
 /// Opens the secret with the login for a followed repository; `None` if it needs none, or the secret is missing.
-fn credentials(app: &App, state: &Agreed, status: &FollowStatus) -> Result<Option<SecretValue>, Failure> {
+fn credentials(app: &App, state: &Agreed, status: &FollowStatus) -> Result<Option<SecretValue>, ApiError> {
     let Some(name) = status.follow.credentials.clone().filter(|name| !is_reserved_secret(name)) else {
         return Ok(None);
     };

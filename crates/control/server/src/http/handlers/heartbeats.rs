@@ -11,7 +11,7 @@ use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt;
 use futures_util::stream::{iter, unfold};
 use icefield_api::{
-    Alive, ErrorCode, Heartbeat, HeartbeatLines, HeartbeatReply, NodeAnswer, NodeMessage, RelayAnswer, RelayBatch,
+    Alive, ErrorCode, Heartbeat, HeartbeatLines, HeartbeatReply, NodeResponse, NodeMessage, RelayResponse, RelayBatch,
 };
 use icefield_cluster::access::Caller;
 use icefield_cluster::observe::check_reach;
@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::http::app::{App, name};
 use crate::http::auth::sender::Sender;
 use crate::http::body::JsonBody;
-use crate::http::error::Failure;
+use crate::http::error::ApiError;
 use crate::http::peer::duplex::RequestLines;
 use crate::relay::leaders_reply;
 
@@ -36,12 +36,12 @@ pub(crate) async fn report(
     Path(node): Path<String>,
     sender: Sender,
     body: JsonBody<Heartbeat>,
-) -> Result<Json<HeartbeatReply>, Failure> {
+) -> Result<Json<HeartbeatReply>, ApiError> {
     let node = name(&node)?;
     let bytes = body.bytes();
     let mut heartbeat = body.parse_in_turn(&app.report_limit).await?;
     check_reach(&*app.group.state().await, &node, &mut heartbeat, &sender.author.from)
-        .map_err(|refusal| Failure::invalid(refusal.to_string()))?;
+        .map_err(|refusal| ApiError::invalid(refusal.to_string()))?;
     let reply = pass_on(&app, node, NodeMessage::Report(Box::new(heartbeat)), bytes).await?;
     Ok(Json(complete(&app, reply).await))
 }
@@ -51,7 +51,7 @@ pub(crate) async fn alive(
     State(app): State<Arc<App>>,
     Path(node): Path<String>,
     body: JsonBody<Alive>,
-) -> Result<Json<HeartbeatReply>, Failure> {
+) -> Result<Json<HeartbeatReply>, ApiError> {
     let node = name(&node)?;
     let bytes = body.bytes();
     confirm(&app, &node, body.parse().await?, bytes).await.map(Json)
@@ -66,7 +66,7 @@ pub(crate) async fn stream(
     Path(node): Path<String>,
     sender: Sender,
     body: Body,
-) -> Result<Response, Failure> {
+) -> Result<Response, ApiError> {
     let node = name(&node)?;
     let mut ends = app.ends.clone();
     let place = app.open_streams.take(node.clone());
@@ -108,7 +108,7 @@ impl StreamedHeartbeats {
     const APART: Duration = Duration::from_millis(10);
 
     /// Waits for the next heartbeat, and returns the line that answers it; `None` if the stream has to end.
-    async fn answer_next(&mut self) -> Result<Option<Vec<u8>>, Failure> {
+    async fn answer_next(&mut self) -> Result<Option<Vec<u8>>, ApiError> {
         let line = self.body.next(Self::LONGEST).await?;
         let now = Instant::now();
         if now < self.earliest {
@@ -118,7 +118,7 @@ impl StreamedHeartbeats {
         let alive = self
             .lines
             .read_heartbeat(&line)
-            .map_err(|error| Failure::invalid(format!("a line of the body is no heartbeat: {error}")))?;
+            .map_err(|error| ApiError::invalid(format!("a line of the body is no heartbeat: {error}")))?;
         // The machine may have been removed since the stream began.
         let Sender { caller, presented, .. } = &self.sender;
         if Caller::of(&self.app.group.state().await.trust, presented, None, self.app.clock.now()) != *caller {
@@ -131,7 +131,7 @@ impl StreamedHeartbeats {
 }
 
 /// Answers a confirmation of `bytes` bytes.
-async fn confirm(app: &App, node: &Name, alive: Alive, bytes: usize) -> Result<HeartbeatReply, Failure> {
+async fn confirm(app: &App, node: &Name, alive: Alive, bytes: usize) -> Result<HeartbeatReply, ApiError> {
     let reply = if let Some(reply) = app.relay.own_reply(app, node, &alive).await {
         reply
     } else if let Some(reply) = leaders_reply(app, node, alive).await {
@@ -142,10 +142,10 @@ async fn confirm(app: &App, node: &Name, alive: Alive, bytes: usize) -> Result<H
     Ok(complete(app, reply).await)
 }
 
-async fn pass_on(app: &App, node: Name, message: NodeMessage, bytes: usize) -> Result<HeartbeatReply, Failure> {
+async fn pass_on(app: &App, node: Name, message: NodeMessage, bytes: usize) -> Result<HeartbeatReply, ApiError> {
     match app.relay.pass_on(app, node, message, bytes).await? {
-        NodeAnswer::Heard(reply) | NodeAnswer::Vouched(reply) => Ok(*reply),
-        _ => Err(Failure::new(ErrorCode::Internal, "the leader has not answered the heartbeat")),
+        NodeResponse::Heard(reply) | NodeResponse::Vouched(reply) => Ok(*reply),
+        _ => Err(ApiError::new(ErrorCode::Internal, "the leader has not answered the heartbeat")),
     }
 }
 
@@ -164,6 +164,6 @@ async fn complete(app: &App, reply: HeartbeatReply) -> HeartbeatReply {
 pub(crate) async fn relay(
     State(app): State<Arc<App>>,
     body: JsonBody<RelayBatch>,
-) -> Result<Json<RelayAnswer>, Failure> {
+) -> Result<Json<RelayResponse>, ApiError> {
     crate::relay::answer(&app, body.parse().await?).await.map(Json)
 }

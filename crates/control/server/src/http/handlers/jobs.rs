@@ -3,19 +3,19 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::Uri;
-use icefield_api::{ErrorCode, JobHistory, JobRunAnswer, JobRunRequest, Jobs, RunCause, SCHEMA};
+use icefield_api::{ErrorCode, JobHistory, JobRunResponse, JobRunRequest, Jobs, RunCause, SCHEMA};
 use icefield_cluster::state::JobStep;
 use icefield_cluster::{Command, view};
 
 use crate::http::app::App;
 use crate::http::auth::sender::Sender;
-use crate::http::error::Failure;
+use crate::http::error::ApiError;
 use crate::http::names::{named, readable};
-use crate::http::reading::{Answer, Read};
+use crate::http::reading::{ReadResponse, Read};
 use crate::http::write::{JsonWrite, Write};
 
 /// Returns the jobs, with the outcomes of their last runs.
-pub(crate) async fn list(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Answer<Jobs>, Failure> {
+pub(crate) async fn list(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<ReadResponse<Jobs>, ApiError> {
     let read = Read::of(&app, &uri).await?;
     let jobs = app.leading.look(|seen| view::job_statuses(&read.state, Some(seen))).await;
     let mut jobs = jobs.unwrap_or_else(|_| view::job_statuses(&read.state, None));
@@ -29,11 +29,11 @@ pub(crate) async fn one(
     Path(job): Path<String>,
     sender: Sender,
     uri: Uri,
-) -> Result<Answer<JobHistory>, Failure> {
+) -> Result<ReadResponse<JobHistory>, ApiError> {
     let read = Read::of(&app, &uri).await?;
     let job = readable(&read.state, &job, &sender)?;
     let history = view::job_history(&read.state, &job);
-    let history = history.ok_or_else(|| Failure::not_found(format!("there is no job {job}")))?;
+    let history = history.ok_or_else(|| ApiError::not_found(format!("there is no job {job}")))?;
     Ok(read.answer(JobHistory { stale: read.stale, ..history }))
 }
 
@@ -42,11 +42,11 @@ pub(crate) async fn run(
     State(app): State<Arc<App>>,
     Path(job): Path<String>,
     JsonWrite(write, body): JsonWrite<JobRunRequest>,
-) -> Result<Json<JobRunAnswer>, Failure> {
+) -> Result<Json<JobRunResponse>, ApiError> {
     let JobRunRequest {} = body.parse().await?;
     let namespaces = write.author().map(|author| author.namespaces).unwrap_or_default();
     let job = named(&*app.state().await?, &job, &namespaces)?;
-    let absent = || Failure::not_found(format!("there is no job {job}"));
+    let absent = || ApiError::not_found(format!("there is no job {job}"));
     let prepare = async |state: Arc<icefield_cluster::State>| {
         let revision = state.jobs.get(&job).ok_or_else(absent)?.revision;
         let step = JobStep::Start { cause: RunCause::Asked, revision, next: None };
@@ -54,7 +54,7 @@ pub(crate) async fn run(
     };
     app.prepare_change(&write, prepare).await?;
     let run = app.group.state().await.jobs.get(&job).map(|record| record.runs).ok_or_else(absent)?;
-    Ok(Json(JobRunAnswer { schema: SCHEMA, run }))
+    Ok(Json(JobRunResponse { schema: SCHEMA, run }))
 }
 
 /// Stops the run of a job that is under way.
@@ -62,16 +62,16 @@ pub(crate) async fn cancel(
     State(app): State<Arc<App>>,
     Path(job): Path<String>,
     write: Write,
-) -> Result<Json<JobRunAnswer>, Failure> {
+) -> Result<Json<JobRunResponse>, ApiError> {
     let namespaces = write.author().map(|author| author.namespaces).unwrap_or_default();
     let state = app.state().await?;
     let job = named(&state, &job, &namespaces)?;
-    let record = state.jobs.get(&job).ok_or_else(|| Failure::not_found(format!("there is no job {job}")))?;
+    let record = state.jobs.get(&job).ok_or_else(|| ApiError::not_found(format!("there is no job {job}")))?;
     let prepare = async |_| {
-        let idle = || Failure::new(ErrorCode::Conflict, format!("no run of {job} is under way"));
+        let idle = || ApiError::new(ErrorCode::Conflict, format!("no run of {job} is under way"));
         let run = record.run.as_ref().ok_or_else(idle)?.number;
         Ok(Command::Job { at: app.clock.now(), job: job.clone(), step: JobStep::Cancel { run } })
     };
     app.prepare_change(&write, prepare).await?;
-    Ok(Json(JobRunAnswer { schema: SCHEMA, run: record.runs }))
+    Ok(Json(JobRunResponse { schema: SCHEMA, run: record.runs }))
 }

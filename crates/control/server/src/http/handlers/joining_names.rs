@@ -1,6 +1,6 @@
 use std::collections::BTreeSet;
 
-use icefield_cluster::state::TrustRefusal;
+use icefield_cluster::state::TrustRejection;
 use icefield_raft::Group;
 use icefield_spec::Name;
 use parking_lot::{Mutex, MutexGuard};
@@ -24,7 +24,7 @@ pub(crate) struct ReservedName<'a> {
 
 impl JoiningNames {
     /// Reserves the next free name of a pool.
-    pub(crate) async fn reserve(&self, group: &Group, pool: &Name) -> Result<ReservedName<'_>, TrustRefusal> {
+    pub(crate) async fn reserve(&self, group: &Group, pool: &Name) -> Result<ReservedName<'_>, TrustRejection> {
         let _turn = self.turn.lock().await;
         // A reservation ends only after the state has its name. So with this order, a taken name is in one of the two.
         let reserved = self.names().clone();

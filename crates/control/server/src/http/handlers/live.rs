@@ -12,7 +12,7 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
 use futures_util::stream::unfold;
 use icefield_api::{
-    CallerStatus, ErrorCode, EvaluateAnswer, EvaluateRequest, LiveNode, LiveService, LiveUpdate, NodeReplicas,
+    CallerStatus, ErrorCode, EvaluateResponse, EvaluateRequest, LiveNode, LiveService, LiveUpdate, NodeReplicas,
     NodeStatus, ReplicaState, Role, RolloutState, ServiceDetail, ServiceStatus, Status,
 };
 use icefield_cluster::access::{Caller, Scope};
@@ -25,7 +25,7 @@ use crate::http::app::App;
 use crate::http::auth::sender::Sender;
 use crate::http::blocking::blocking;
 use crate::http::body::JsonBody;
-use crate::http::error::Failure;
+use crate::http::error::ApiError;
 use crate::http::names::readable;
 use crate::monitoring::Latest;
 
@@ -36,9 +36,9 @@ const SILENCE: Duration = Duration::from_secs(10);
 
 /// The newest view, which all viewers share. It is made only while somebody watches.
 #[derive(Default)]
-pub(crate) struct LiveView(Mutex<Option<MadeView>>);
+pub(crate) struct LiveView(Mutex<Option<CachedView>>);
 
-struct MadeView {
+struct CachedView {
     view: Arc<LiveUpdate>,
     /// The index of the status and the step that it was made from.
     from: (u64, Arc<Latest>),
@@ -47,7 +47,7 @@ struct MadeView {
 }
 
 impl LiveView {
-    async fn newest(&self, app: &App) -> Result<Arc<LiveUpdate>, Failure> {
+    async fn newest(&self, app: &App) -> Result<Arc<LiveUpdate>, ApiError> {
         let mut made = self.0.lock().await;
         if let Some(made) = made.as_ref().filter(|made| Instant::now() < made.until) {
             return Ok(Arc::clone(&made.view));
@@ -57,7 +57,7 @@ impl LiveView {
         let latest = app.monitoring.latest();
         let index = app.leading.look(|seen| view::status_index(&state, seen)).await?;
         let view = match made.take() {
-            Some(MadeView { view, from, .. }) if from.0 == index && Arc::ptr_eq(&from.1, &latest) => view,
+            Some(CachedView { view, from, .. }) if from.0 == index && Arc::ptr_eq(&from.1, &latest) => view,
             _ => {
                 let last_event = state.last_event;
                 let measured = Arc::clone(&latest);
@@ -67,7 +67,7 @@ impl LiveView {
         };
         // However large the fleet is, viewers take at most a quarter of a core.
         let until = start + (start.elapsed() * 4).max(LOOK / 2);
-        Ok(Arc::clone(&made.insert(MadeView { view, from: (index, latest), until }).view))
+        Ok(Arc::clone(&made.insert(CachedView { view, from: (index, latest), until }).view))
     }
 }
 
@@ -165,7 +165,7 @@ fn event(scope: Scope<'_>, before: Option<&LiveUpdate>, after: &LiveUpdate) -> S
 }
 
 /// Follows the cluster until this server no longer leads. Nothing is queued: a viewer that is slow gets larger steps.
-pub(crate) async fn follow(State(app): State<Arc<App>>, sender: Sender) -> Result<Response, Failure> {
+pub(crate) async fn follow(State(app): State<Arc<App>>, sender: Sender) -> Result<Response, ApiError> {
     app.state().await?;
     let events = unfold(None, move |sent: Option<Arc<LiveUpdate>>| {
         let app = Arc::clone(&app);
@@ -200,14 +200,14 @@ pub(crate) async fn service(
     State(app): State<Arc<App>>,
     Path(service): Path<String>,
     sender: Sender,
-) -> Result<Json<ServiceDetail>, Failure> {
+) -> Result<Json<ServiceDetail>, ApiError> {
     let state = app.state().await?;
     let name = readable(&state, &service, &sender)?;
-    let record = state.services.get(&name).ok_or_else(|| Failure::not_found(format!("there is no service {name}")))?;
+    let record = state.services.get(&name).ok_or_else(|| ApiError::not_found(format!("there is no service {name}")))?;
     let units = record.units.iter().map(|(revision, planned)| (*revision, Arc::clone(&planned.unit))).collect();
     let update = state.spec.as_ref().and_then(|spec| spec.services.get(&name)).map(|service| service.update.clone());
     let status = app.look(state, move |state, seen| view::services(state, seen?, [&name]).pop()).await?;
-    Ok(Json(ServiceDetail { status: status.ok_or_else(Failure::not_leader)?, units, update }))
+    Ok(Json(ServiceDetail { status: status.ok_or_else(ApiError::not_leader)?, units, update }))
 }
 
 /// Lists the replicas on a node.
@@ -215,18 +215,18 @@ pub(crate) async fn node_replicas(
     State(app): State<Arc<App>>,
     sender: Sender,
     Path(node): Path<String>,
-) -> Result<Json<NodeReplicas>, Failure> {
+) -> Result<Json<NodeReplicas>, ApiError> {
     let node = crate::http::app::name(&node)?;
     let state = app.state().await?;
     let replicas =
         app.look(Arc::clone(&state), move |state, seen| Some(view::replicas_on(state, seen?, &node))).await?;
-    let mut replicas = replicas.ok_or_else(Failure::not_leader)?;
+    let mut replicas = replicas.ok_or_else(ApiError::not_leader)?;
     replicas.retain(|(service, _)| sender.scope(&state).has(service));
     Ok(Json(NodeReplicas { replicas }))
 }
 
 /// Returns the caller's name and rights.
-pub(crate) async fn caller(sender: Sender) -> Result<Json<CallerStatus>, Failure> {
+pub(crate) async fn caller(sender: Sender) -> Result<Json<CallerStatus>, ApiError> {
     Ok(Json(match sender.caller {
         Caller::User { name, role, .. } => {
             CallerStatus { name: Some(name), role, namespaces: sender.author.namespaces }
@@ -240,15 +240,15 @@ pub(crate) async fn evaluate(
     State(app): State<Arc<App>>,
     sender: Sender,
     body: JsonBody<EvaluateRequest>,
-) -> Result<Json<EvaluateAnswer>, Failure> {
+) -> Result<Json<EvaluateResponse>, ApiError> {
     let evaluator =
-        app.extras.evaluator.ok_or_else(|| Failure::new(ErrorCode::Unsupported, "this server evaluates no files"))?;
+        app.extras.evaluator.ok_or_else(|| ApiError::new(ErrorCode::Unsupported, "this server evaluates no files"))?;
     let request = body.parse().await?;
     let state = app.state().await?;
     // Each evaluation may take much memory. The lock goes with the thread, which a client that leaves does not end.
     let turn = Arc::clone(&app.evaluation_turn)
         .try_lock_owned()
-        .map_err(|_| Failure::overloaded("another file is being evaluated"))?;
+        .map_err(|_| ApiError::overloaded("another file is being evaluated"))?;
     let evaluate = move || {
         let _turn = turn;
         evaluator(request, state.spec.as_ref().map(|spec| sender.scope(&state).spec(spec)))

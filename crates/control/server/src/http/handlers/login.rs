@@ -26,7 +26,7 @@ use crate::http::app::{App, name, settle};
 use crate::http::auth::guard::audit_refusal;
 use crate::http::auth::sender::Sender;
 use crate::http::body::JsonBody;
-use crate::http::error::{Failure, Rejection};
+use crate::http::error::{ApiError, AuditedDenial};
 use crate::http::write::JsonWrite;
 use crate::monitoring::secret;
 use crate::oidc::{self, DevicePoll, OidcError, UserLogin};
@@ -41,13 +41,13 @@ impl Logins {
     const MAX_PER_NETWORK: usize = 10;
 
     /// Counts a request from the IP address `from`, or refuses it.
-    fn admit(&self, from: &str) -> Result<(), Failure> {
+    fn admit(&self, from: &str) -> Result<(), ApiError> {
         let source = network(from.parse().unwrap_or(Ipv4Addr::UNSPECIFIED.into()));
         let mut recent = self.0.lock();
         recent.retain(|(at, _)| at.elapsed() < Self::WINDOW);
         let own = recent.iter().filter(|(_, other)| *other == source).count();
         if recent.len() >= Self::MAX_IN_TOTAL || own >= Self::MAX_PER_NETWORK {
-            return Err(Failure::overloaded("too many logins"));
+            return Err(ApiError::overloaded("too many logins"));
         }
         recent.push((Instant::now(), source));
         Ok(())
@@ -55,7 +55,7 @@ impl Logins {
 }
 
 /// Returns the single sign-on configuration.
-pub(crate) async fn config(State(app): State<Arc<App>>) -> Result<Json<SsoConfig>, Failure> {
+pub(crate) async fn config(State(app): State<Arc<App>>) -> Result<Json<SsoConfig>, ApiError> {
     Ok(Json(SsoConfig::clone(&app.state().await?.trust.sso)))
 }
 
@@ -63,9 +63,9 @@ pub(crate) async fn config(State(app): State<Arc<App>>) -> Result<Json<SsoConfig
 pub(crate) async fn configure(
     State(app): State<Arc<App>>,
     JsonWrite(write, body): JsonWrite<SsoConfig>,
-) -> Result<Json<Done>, Failure> {
+) -> Result<Json<Done>, ApiError> {
     let config: SsoConfig = body.parse().await?;
-    config.validate().map_err(Failure::invalid)?;
+    config.validate().map_err(ApiError::invalid)?;
     let state = app.state().await?;
     config.namespaces().try_for_each(|team| check_new_team(&state, team))?;
     // Known issuers are not contacted, so that a binding can be removed while its provider is down.
@@ -79,7 +79,7 @@ pub(crate) async fn configure(
 }
 
 /// Returns the URL at which a login in a browser begins.
-pub(crate) async fn options(State(app): State<Arc<App>>) -> Result<Json<LoginOptions>, Failure> {
+pub(crate) async fn options(State(app): State<Arc<App>>) -> Result<Json<LoginOptions>, ApiError> {
     let authorization_url = match &app.group.state().await.trust.sso.users {
         Some(provider) => Some(user_login(&app, provider).await?.authorization_url()?),
         None => None,
@@ -91,7 +91,7 @@ pub(crate) async fn options(State(app): State<Arc<App>>) -> Result<Json<LoginOpt
 pub(crate) async fn authorize_device(
     State(app): State<Arc<App>>,
     sender: Sender,
-) -> Result<Json<DeviceAuthorization>, Failure> {
+) -> Result<Json<DeviceAuthorization>, ApiError> {
     app.logins.admit(&sender.author.from)?;
     let config = Arc::clone(&app.group.state().await.trust.sso);
     Ok(Json(user_login(&app, user_provider(&config)?).await?.authorize_device().await?))
@@ -102,18 +102,18 @@ pub(crate) async fn log_in(
     State(app): State<Arc<App>>,
     sender: Sender,
     body: JsonBody<LoginRequest>,
-) -> Result<Json<LoginResponse>, Failure> {
+) -> Result<Json<LoginResponse>, ApiError> {
     let request: LoginRequest = body.parse().await?;
     if !matches!(request.grant, LoginGrant::IdToken { .. }) {
         app.logins.admit(&sender.author.from)?;
     }
     exchange(&app, request, &sender.author).await.map(Json).inspect_err(|failure| {
         // Anybody can get a valid ID token from a public provider, so even verified identities share the anonymous budget.
-        audit_refusal(&app, &Rejection::Forbidden(failure.message().into()), sender.author.clone());
+        audit_refusal(&app, &AuditedDenial::Forbidden(failure.message().into()), sender.author.clone());
     })
 }
 
-async fn exchange(app: &App, request: LoginRequest, author: &Author) -> Result<LoginResponse, Failure> {
+async fn exchange(app: &App, request: LoginRequest, author: &Author) -> Result<LoginResponse, ApiError> {
     let config = Arc::clone(&app.group.state().await.trust.sso);
     let is_ci = matches!(request.grant, LoginGrant::IdToken { .. });
     let (issuer, claims): (TrustedIssuer<'_>, _) = match request.grant {
@@ -147,11 +147,11 @@ async fn exchange(app: &App, request: LoginRequest, author: &Author) -> Result<L
     Ok(LoginResponse::Granted(session))
 }
 
-fn user_provider(config: &SsoConfig) -> Result<&UserProvider, Failure> {
-    config.users.as_ref().ok_or_else(|| Failure::not_found("this cluster has no single sign-on for users"))
+fn user_provider(config: &SsoConfig) -> Result<&UserProvider, ApiError> {
+    config.users.as_ref().ok_or_else(|| ApiError::not_found("this cluster has no single sign-on for users"))
 }
 
-async fn user_login<'a>(app: &'a App, provider: &'a UserProvider) -> Result<UserLogin<'a>, Failure> {
+async fn user_login<'a>(app: &'a App, provider: &'a UserProvider) -> Result<UserLogin<'a>, ApiError> {
     let secret = secret(app, &name(SSO_CLIENT_SECRET)?).await.ok();
     let secret = secret.as_ref().and_then(SecretValue::text).map(str::trim);
     Ok(UserLogin::new(app, provider, secret).await?)
@@ -163,10 +163,10 @@ async fn open_session(
     identity: &Identity,
     rights: Rights,
     bindings: BTreeSet<Revision>,
-) -> Result<SessionToken, Failure> {
+) -> Result<SessionToken, ApiError> {
     let authority = app.group.state().await.trust.mark.ok_or_else(no_trust)?.signer;
     let token = UserToken::generate(authority)
-        .map_err(|error| Failure::new(ErrorCode::Internal, format!("cannot generate a token: {error}")))?;
+        .map_err(|error| ApiError::new(ErrorCode::Internal, format!("cannot generate a token: {error}")))?;
     let at = app.clock.now();
     let expires = at + issuer.ttl;
     let user = identity.user(&rights)?;
@@ -184,7 +184,7 @@ async fn open_session(
 }
 
 /// Shows the identity's own claims, but not the values that bindings require.
-fn no_binding(issuer: TrustedIssuer<'_>, claims: &Value, role: Option<Role>) -> Failure {
+fn no_binding(issuer: TrustedIssuer<'_>, claims: &Value, role: Option<Role>) -> ApiError {
     let describe = |(name, value): (&str, Option<&Value>)| match value {
         Some(value) => format!("{name} is {value}"),
         None if claims.get(name).is_some() => format!("{name} is not verified"),
@@ -200,7 +200,7 @@ fn no_binding(issuer: TrustedIssuer<'_>, claims: &Value, role: Option<Role>) -> 
     let received: Vec<&str> = claims.as_object().into_iter().flatten().map(|(name, _)| name.as_str()).collect();
     let message =
         format!("no {role} binding matches {who}: {}; claims received: {}", tested.join(", "), received.join(" "));
-    Failure::new(ErrorCode::Forbidden, Line::from(message))
+    ApiError::new(ErrorCode::Forbidden, Line::from(message))
 }
 
 /// Returns the verified e-mail address, or else the subject. Users can choose their other claims.
@@ -231,7 +231,7 @@ impl Identity {
     }
 
     /// Returns the user name. It differs with the rights, because the git endpoint acts for a user by name.
-    fn user(&self, rights: &Rights) -> Result<Name, Failure> {
+    fn user(&self, rights: &Rights) -> Result<Name, ApiError> {
         let label = self.label.chars().take_while(|letter| *letter != '@').take(24);
         let label: String = label.map(|letter| if letter.is_ascii_alphanumeric() { letter } else { '-' }).collect();
         let hash = Revision::of(&(self.hash, rights)).to_string();
@@ -239,7 +239,7 @@ impl Identity {
     }
 }
 
-impl From<OidcError> for Failure {
+impl From<OidcError> for ApiError {
     fn from(error: OidcError) -> Self {
         let code = match error {
             // Clients take `Unavailable` for a missing leader, and would repeat the request with a spent code.

@@ -17,7 +17,7 @@ use super::enroll::{no_signer, no_trust, refused_request};
 use super::secrets::set_own_secret;
 use crate::http::app::{App, name};
 use crate::http::body::JsonBody;
-use crate::http::error::Failure;
+use crate::http::error::ApiError;
 use crate::monitoring::{add_event, secret};
 
 /// The secret with the authority of a cluster that has none for its machines, as that of `icefield dev`.
@@ -51,12 +51,12 @@ pub(crate) async fn certificate(
     State(app): State<Arc<App>>,
     Path(node): Path<String>,
     body: JsonBody<ServiceCertificateRequest>,
-) -> Result<Json<ServiceCertificate>, Failure> {
+) -> Result<Json<ServiceCertificate>, ApiError> {
     let node = name(&node)?;
     let ServiceCertificateRequest { service, request } = body.parse().await?;
     let state = app.state().await?;
     let Some(spec) = state.spec.as_ref().filter(|spec| spec.mesh.is_some() && runs(&state, &node, &service)) else {
-        return Err(Failure::new(ErrorCode::Conflict, format!("{node} runs no {service} in a mesh")));
+        return Err(ApiError::new(ErrorCode::Conflict, format!("{node} runs no {service} in a mesh")));
     };
     let (signer, bundle) = match &state.trust.bundle {
         Some(bundle) => (app.vault.signer(&state).map_err(no_signer)?.ok_or_else(no_trust)?, bundle.clone()),
@@ -71,7 +71,7 @@ pub(crate) async fn denied(
     State(app): State<Arc<App>>,
     Path(node): Path<String>,
     body: JsonBody<DeniedCalls>,
-) -> Result<Json<Done>, Failure> {
+) -> Result<Json<Done>, ApiError> {
     let node = name(&node)?;
     let DeniedCalls { calls } = body.parse().await?;
     let state = app.state().await?;
@@ -92,8 +92,8 @@ fn runs(state: &Agreed, node: &Name, service: &ServiceName) -> bool {
 }
 
 /// Returns the authority of a cluster without TLS, and creates it at the first call.
-async fn local_authority(app: &App, cluster: &Name) -> Result<Authority, Failure> {
-    let failed = || Failure::new(ErrorCode::Unavailable, "the authority of the mesh cannot be had; try again");
+async fn local_authority(app: &App, cluster: &Name) -> Result<Authority, ApiError> {
+    let failed = || ApiError::new(ErrorCode::Unavailable, "the authority of the mesh cannot be had; try again");
     let id = SecretId { namespace: None, name: name(LOCAL_AUTHORITY)? };
     // All nodes ask at once, and must get the same one.
     let _turn = app.apply_turn.lock().await;

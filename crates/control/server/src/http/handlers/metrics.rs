@@ -25,20 +25,20 @@ use tokio::sync::mpsc;
 use crate::http::app::{App, name};
 use crate::http::auth::sender::Sender;
 use crate::http::blocking::blocking;
-use crate::http::error::Failure;
+use crate::http::error::ApiError;
 use crate::http::names::readable;
 use crate::http::watch::query;
 use crate::monitoring::{ServerMetrics, node_metrics, replica_metrics};
 
 /// Returns the metrics of this server. They are sent while they are written.
-pub(crate) async fn of_server(State(app): State<Arc<App>>) -> Result<Response, Failure> {
+pub(crate) async fn of_server(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
     let turn = Arc::clone(&app.monitoring.scrapes).try_acquire_owned();
-    let turn = turn.map_err(|_| Failure::overloaded("too many are scraping this server"))?;
+    let turn = turn.map_err(|_| ApiError::overloaded("too many are scraping this server"))?;
     let metrics = ServerMetrics::read(&app).await;
     let (pieces, mut written) = mpsc::channel(2);
     tokio::task::spawn_blocking(move || {
         let _turn = turn;
-        let mut out = Pieces { text: String::new(), pieces, start: Instant::now() };
+        let mut out = ChunkWriter { text: String::new(), pieces, start: Instant::now() };
         let last = metrics.write(&mut out).map(|()| out.text).map_err(io::Error::other);
         // The client may be gone.
         let _ = out.pieces.blocking_send(last);
@@ -48,13 +48,13 @@ pub(crate) async fn of_server(State(app): State<Arc<App>>) -> Result<Response, F
 }
 
 /// Passes text on to a client in pieces.
-struct Pieces {
+struct ChunkWriter {
     text: String,
     pieces: mpsc::Sender<io::Result<String>>,
     start: Instant,
 }
 
-impl fmt::Write for Pieces {
+impl fmt::Write for ChunkWriter {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         /// The time after which a client that reads slowly loses its turn.
         const LONGEST: Duration = Duration::from_secs(60);
@@ -68,7 +68,7 @@ impl fmt::Write for Pieces {
 }
 
 /// Returns the metrics of a node.
-pub(crate) async fn of_node(State(app): State<Arc<App>>, Path(node): Path<String>) -> Result<Response, Failure> {
+pub(crate) async fn of_node(State(app): State<Arc<App>>, Path(node): Path<String>) -> Result<Response, ApiError> {
     let text = node_metrics(&app, &*app.group.state().await, &name(&node)?).await?;
     Ok(([(CONTENT_TYPE, OPENMETRICS)], text).into_response())
 }
@@ -78,9 +78,9 @@ pub(crate) async fn of_replica(
     State(app): State<Arc<App>>,
     Path((service, index)): Path<(String, String)>,
     sender: Sender,
-) -> Result<Response, Failure> {
+) -> Result<Response, ApiError> {
     let index: ReplicaIndex =
-        index.parse().map_err(|_| Failure::invalid(format!("{index:?} is not the index of a replica")))?;
+        index.parse().map_err(|_| ApiError::invalid(format!("{index:?} is not the index of a replica")))?;
     let state = app.group.state().await;
     let text = replica_metrics(&app, &state, &ReplicaId::new(readable(&state, &service, &sender)?, index)).await?;
     Ok(([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8"), (X_CONTENT_TYPE_OPTIONS, "nosniff")], text)
@@ -98,7 +98,7 @@ pub(crate) async fn targets(
     State(app): State<Arc<App>>,
     Path(kind): Path<String>,
     uri: Uri,
-) -> Result<Json<ScrapeTargets>, Failure> {
+) -> Result<Json<ScrapeTargets>, ApiError> {
     let TargetQuery { port } = query(&uri)?;
     let state = app.state().await?;
     let servers = app.servers().servers;
@@ -114,7 +114,7 @@ pub(crate) async fn targets(
         }
         "nodes" => blocking(move || nodes(&state, &ways, port)).await?,
         "services" => blocking(move || services(&state)).await?,
-        _ => return Err(Failure::not_found("the targets are servers, nodes and services")),
+        _ => return Err(ApiError::not_found("the targets are servers, nodes and services")),
     };
     Ok(Json(ScrapeTargets(groups)))
 }

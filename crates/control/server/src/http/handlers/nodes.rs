@@ -15,9 +15,9 @@ use icefield_spec::Name;
 
 use crate::http::agents::AgentClient;
 use crate::http::app::{App, name};
-use crate::http::error::Failure;
+use crate::http::error::ApiError;
 use crate::http::headers::TRACES_OF_REPLICAS;
-use crate::http::reading::{Answer, Encoded, Read};
+use crate::http::reading::{ReadResponse, Encoded, Read};
 use crate::http::watch::{self, IndexSource, Watch};
 use crate::http::write::JsonWrite;
 
@@ -26,7 +26,7 @@ pub(crate) async fn node(
     State(app): State<Arc<App>>,
     Path(node): Path<String>,
     JsonWrite(write, body): JsonWrite<NodeAction>,
-) -> Result<Json<NodeStatus>, Failure> {
+) -> Result<Json<NodeStatus>, ApiError> {
     let node = name(&node)?;
     let action = body.parse().await?;
     let prepare = async |state: Arc<icefield_cluster::State>| {
@@ -43,14 +43,14 @@ pub(crate) async fn node(
 }
 
 /// Lists the addresses of all nodes.
-pub(crate) async fn addresses(State(app): State<Arc<App>>) -> Result<Json<NodeAddresses>, Failure> {
+pub(crate) async fn addresses(State(app): State<Arc<App>>) -> Result<Json<NodeAddresses>, ApiError> {
     let state = app.state().await?;
     let addresses = state.nodes.values().filter(|node| !node.removed).map(|node| node.address.clone()).collect();
     Ok(Json(NodeAddresses { schema: SCHEMA, addresses }))
 }
 
 /// Previews a drain of a node, or reports the rest of one that is in progress.
-pub(crate) async fn drain(State(app): State<Arc<App>>, Path(node): Path<String>) -> Result<Json<DrainReport>, Failure> {
+pub(crate) async fn drain(State(app): State<Arc<App>>, Path(node): Path<String>) -> Result<Json<DrainReport>, ApiError> {
     let node = name(&node)?;
     let state = app.state().await?;
     let now = app.clock.now();
@@ -58,12 +58,12 @@ pub(crate) async fn drain(State(app): State<Arc<App>>, Path(node): Path<String>)
     let look = move |state: &icefield_cluster::State, seen: Option<&Observations>| {
         seen.map(|seen| view::drain_report(state, seen, &node, now))
     };
-    let report = app.look(state, look).await?.ok_or_else(Failure::not_leader)?;
+    let report = app.look(state, look).await?.ok_or_else(ApiError::not_leader)?;
     report.map(Json).ok_or(absent)
 }
 
-fn absent(node: &Name) -> Failure {
-    Failure::not_found(format!("there is no node {node}, or its agent has not been seen yet"))
+fn absent(node: &Name) -> ApiError {
+    ApiError::not_found(format!("there is no node {node}, or its agent has not been seen yet"))
 }
 
 /// Returns the systems that a node was asked to run, newest first.
@@ -71,11 +71,11 @@ pub(crate) async fn history(
     State(app): State<Arc<App>>,
     Path(node): Path<String>,
     uri: Uri,
-) -> Result<Answer<NodeHistory>, Failure> {
+) -> Result<ReadResponse<NodeHistory>, ApiError> {
     let node = name(&node)?;
     let read = Read::of(&app, &uri).await?;
     let history = view::node_history(&read.state, &node);
-    let history = history.ok_or_else(|| Failure::not_found(format!("there is no node {node}")))?;
+    let history = history.ok_or_else(|| ApiError::not_found(format!("there is no node {node}")))?;
     Ok(read.answer(NodeHistory { stale: read.stale, ..history }))
 }
 
@@ -83,20 +83,20 @@ pub(crate) async fn history(
 pub(crate) async fn generation(
     State(app): State<Arc<App>>,
     Path((node, number)): Path<(String, String)>,
-) -> Result<Json<PastGeneration>, Failure> {
+) -> Result<Json<PastGeneration>, ApiError> {
     /// The timeout for the agent's answer, for which it has to ask its store.
     const ANSWER: Duration = Duration::from_secs(15);
     /// The maximum size of that answer, in bytes.
     const LARGEST: usize = 32 << 20;
     let node = name(&node)?;
     let number: GenerationNumber =
-        number.parse().map_err(|_| Failure::invalid(format!("{number:?} is not the number of a generation")))?;
+        number.parse().map_err(|_| ApiError::invalid(format!("{number:?} is not the number of a generation")))?;
     let state = app.state().await?;
     let generation: PastGeneration =
         AgentClient::of(&app, &state, &node)?.json(&format!("/v1/generations/{number}"), ANSWER, LARGEST).await?;
     if generation.generation.number != number || generation.generation.plan.node != node {
         let message = format!("the agent of node {node} answers with something else than its generation {number}");
-        return Err(Failure::new(ErrorCode::Conflict, message));
+        return Err(ApiError::new(ErrorCode::Conflict, message));
     }
     Ok(Json(generation))
 }
@@ -107,7 +107,7 @@ pub(crate) async fn plan(
     Path(node): Path<String>,
     headers: HeaderMap,
     uri: Uri,
-) -> Result<Encoded<Generation>, Failure> {
+) -> Result<Encoded<Generation>, ApiError> {
     let node = name(&node)?;
     let watch: Watch = watch::query(&uri)?;
     let known = headers.get(Generation::KNOWN_UNITS).and_then(|known| known.to_str().ok());
@@ -126,7 +126,7 @@ pub(crate) async fn plan(
     let mut generation = read
         .state
         .offered_plan(&node)
-        .ok_or_else(|| Failure::not_found(format!("node {node} has no generation yet")))?;
+        .ok_or_else(|| ApiError::not_found(format!("node {node} has no generation yet")))?;
     generation.leave_out(known.unwrap_or_default());
     let answer = read
         .answer(generation)
@@ -145,21 +145,21 @@ fn offered(state: &icefield_cluster::State, node: &Name) -> u64 {
 }
 
 /// Waits for a generation after `after`, but no longer than `longest`. Returns false if it is still that one.
-async fn await_plan(app: &App, node: &Name, after: u64, longest: Duration) -> Result<bool, Failure> {
+async fn await_plan(app: &App, node: &Name, after: u64, longest: Duration) -> Result<bool, ApiError> {
     let own = node.clone();
     let mut waiter = app.relay.plans.add(node.clone(), move |state| offered(state, &own) > after);
     if offered(&*app.group.state().await, node) <= after {
         let mut ends = app.ends.clone();
         tokio::select! {
             _ = tokio::time::timeout(longest, waiter.woken()) => {}
-            () = async { drop(ends.wait_for(|ends| *ends).await) } => return Err(Failure::ending()),
+            () = async { drop(ends.wait_for(|ends| *ends).await) } => return Err(ApiError::ending()),
         }
     }
     let state = app.group.state().await;
     let is_traced = state.spec.as_ref().is_some_and(|spec| spec.telemetry().export.is_some());
     // Only the leader knows the spans of an apply.
     if is_traced && offered(&state, node) > after && matches!(*app.group.leader().borrow(), Leader::Other(_)) {
-        return Err(Failure::not_leader());
+        return Err(ApiError::not_leader());
     }
     Ok(offered(&state, node) != after)
 }

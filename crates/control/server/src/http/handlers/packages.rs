@@ -18,7 +18,7 @@ use tokio_util::io::ReaderStream;
 use crate::http::app::App;
 use crate::http::auth::sender::Sender;
 use crate::http::blocking::blocking;
-use crate::http::error::Failure;
+use crate::http::error::ApiError;
 use crate::http::response::Streaming;
 use crate::http::watch::query;
 
@@ -39,9 +39,9 @@ pub(crate) async fn receive(
     Path(package): Path<String>,
     uri: Uri,
     part: Bytes,
-) -> Result<Json<PackageProgress>, Failure> {
+) -> Result<Json<PackageProgress>, ApiError> {
     let position @ PartQuery { size, .. } = query(&uri)?;
-    let path: StorePath = package.parse().map_err(|_| Failure::invalid(format!("{package:?} is not a package")))?;
+    let path: StorePath = package.parse().map_err(|_| ApiError::invalid(format!("{package:?} is not a package")))?;
     let hash = path.hash();
     let state = app.group.state().await;
     let shared = Arc::clone(&app);
@@ -58,7 +58,7 @@ fn store_part(
     path: &StorePath,
     &PartQuery { at, size }: &PartQuery,
     part: &[u8],
-) -> Result<u64, Failure> {
+) -> Result<u64, ApiError> {
     let packages = app.packages.packages();
     let tenant = sender.caller.namespaces();
     if tenant.is_empty() {
@@ -79,7 +79,7 @@ fn store_part(
         quota_of(state, &tenant),
         now,
     );
-    charged.map_err(|error| Failure::new(ErrorCode::TooLarge, error.to_string()))?;
+    charged.map_err(|error| ApiError::new(ErrorCode::TooLarge, error.to_string()))?;
     let was_sent = app.packages.uploads().is_complete(&tenant, &name);
     let received = if was_sent {
         packages.receive(path, size, at, part)?
@@ -105,7 +105,7 @@ fn used_by<'a>(state: &'a Agreed, sender: &Sender) -> BTreeSet<&'a str> {
 }
 
 /// Rejects a tenant's spec with a package that the tenant neither uses nor has sent: it may be another's private image.
-pub(crate) fn check_possessed(app: &App, state: &Agreed, sender: &Sender, spec: &Spec) -> Result<(), Failure> {
+pub(crate) fn check_possessed(app: &App, state: &Agreed, sender: &Sender, spec: &Spec) -> Result<(), ApiError> {
     let tenant = sender.caller.namespaces();
     if tenant.is_empty() {
         return Ok(());
@@ -118,7 +118,7 @@ pub(crate) fn check_possessed(app: &App, state: &Agreed, sender: &Sender, spec: 
                 "{user} needs the package {}, which you have not sent to this leader; apply or push again",
                 path.short()
             );
-            return Err(Failure::new(ErrorCode::Forbidden, message));
+            return Err(ApiError::new(ErrorCode::Forbidden, message));
         }
     }
     Ok(())
@@ -136,23 +136,23 @@ struct InfoQuery {
 }
 
 /// Returns the description of a package in the format of Nix caches.
-pub(crate) async fn info(State(app): State<Arc<App>>, Path(file): Path<String>, uri: Uri) -> Result<Response, Failure> {
+pub(crate) async fn info(State(app): State<Arc<App>>, Path(file): Path<String>, uri: Uri) -> Result<Response, ApiError> {
     let InfoQuery { fetch, .. } = query(&uri)?;
     let hash = file.strip_suffix(".narinfo").and_then(|hash| hash.parse::<PathHash>().ok());
-    let hash = hash.ok_or_else(|| Failure::not_found(format!("{file:?} is not the file of a package")))?;
+    let hash = hash.ok_or_else(|| ApiError::not_found(format!("{file:?} is not the file of a package")))?;
     if fetch {
         app.packages.obtain(hash).await;
     }
     let packages = app.packages.packages().clone();
     let text = blocking(move || packages.narinfo(hash)).await?.map_err(unreadable)?;
-    text.map(IntoResponse::into_response).ok_or_else(|| Failure::not_found("this server does not have the package"))
+    text.map(IntoResponse::into_response).ok_or_else(|| ApiError::not_found("this server does not have the package"))
 }
 
 /// Returns the files of a package in the archive format of Nix.
-pub(crate) async fn files(State(app): State<Arc<App>>, Path(file): Path<String>) -> Result<Response, Failure> {
+pub(crate) async fn files(State(app): State<Arc<App>>, Path(file): Path<String>) -> Result<Response, ApiError> {
     let packages = app.packages.packages().clone();
     let nar = blocking(move || packages.nar(&file)).await?.map_err(unreadable)?;
-    let (nar, _) = nar.ok_or_else(|| Failure::not_found("this server does not have the package"))?;
+    let (nar, _) = nar.ok_or_else(|| ApiError::not_found("this server does not have the package"))?;
     let pieces = ReaderStream::with_capacity(tokio::fs::File::from_std(nar), PIECE);
     let mut response = Response::new(Body::from_stream(pieces));
     response.extensions_mut().insert(Streaming);
@@ -175,7 +175,7 @@ pub(crate) fn unsent(spec: &Spec) -> Problems {
 }
 
 /// Refuses a spec with new packages that are not on a majority of the servers.
-pub(crate) async fn check_stored(app: &App, spec: &Spec) -> Result<(), Failure> {
+pub(crate) async fn check_stored(app: &App, spec: &Spec) -> Result<(), ApiError> {
     let new: Vec<icefield_spec::StorePath> = {
         let state = app.group.state().await;
         let known = state.packages();
@@ -183,7 +183,7 @@ pub(crate) async fn check_stored(app: &App, spec: &Spec) -> Result<(), Failure> 
     };
     for path in new {
         let parsed = StoreDir::packages().path(path.as_str());
-        let hash = parsed.map_err(|error| Failure::invalid(error.to_string()))?.hash();
+        let hash = parsed.map_err(|error| ApiError::invalid(error.to_string()))?.hash();
         if !app.packages.is_stored(hash).await {
             let short = path.short();
             let message = format!(
@@ -196,12 +196,12 @@ pub(crate) async fn check_stored(app: &App, spec: &Spec) -> Result<(), Failure> 
     Ok(())
 }
 
-pub(crate) fn unreadable(error: std::io::Error) -> Failure {
+pub(crate) fn unreadable(error: std::io::Error) -> ApiError {
     tracing::error!(%error, "a package cannot be read");
-    Failure::new(ErrorCode::Internal, "this server cannot read the package; its log says more")
+    ApiError::new(ErrorCode::Internal, "this server cannot read the package; its log says more")
 }
 
-impl From<ReceiveError> for Failure {
+impl From<ReceiveError> for ApiError {
     fn from(error: ReceiveError) -> Self {
         let code = match &error {
             ReceiveError::TooLarge(_) => ErrorCode::TooLarge,

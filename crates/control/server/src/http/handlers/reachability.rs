@@ -14,14 +14,14 @@ use icefield_spec::{Millis, Name};
 use crate::http::agents::AgentClient;
 use crate::http::app::{App, name};
 use crate::http::body::JsonBody;
-use crate::http::error::Failure;
+use crate::http::error::ApiError;
 
 /// The limit on the reports of one node.
 pub(crate) const UNREACHABLE_REPORTS: Rate = Rate { burst: 10, refill: Millis::new(1_000) };
 /// The number of other nodes that are asked.
 const WITNESSES: usize = 2;
 /// The bounds of the time that a handshake gets.
-const PATIENCE: (Millis, Millis) = (Millis::new(150), Millis::new(1_000));
+const WAIT_TIMEOUT: (Millis, Millis) = (Millis::new(150), Millis::new(1_000));
 /// The time that a witness has besides.
 const ANSWER: Duration = Duration::from_millis(100);
 
@@ -31,7 +31,7 @@ pub(crate) async fn report(
     State(app): State<Arc<App>>,
     Path(watcher): Path<String>,
     body: JsonBody<Unreachable>,
-) -> Result<Json<Reach>, Failure> {
+) -> Result<Json<Reach>, ApiError> {
     let watcher = name(&watcher)?;
     let Unreachable { node, waited } = body.parse().await?;
     let since = app.clock.now();
@@ -42,9 +42,9 @@ pub(crate) async fn report(
     let address = state.nodes.get(&node).and_then(|record| Some(record.api.split_once("://")?.1));
     let Some((witnesses, address)) = witnesses.zip(address) else { return Ok(Json(Reach::Unknown)) };
     if !app.unreachable_limits.lock().take(&watcher, since) {
-        return Err(Failure::overloaded(format!("{watcher} reports unreachable nodes too often")));
+        return Err(ApiError::overloaded(format!("{watcher} reports unreachable nodes too often")));
     }
-    let patience = waited.clamp(PATIENCE.0, PATIENCE.1);
+    let patience = waited.clamp(WAIT_TIMEOUT.0, WAIT_TIMEOUT.1);
     let path = format!("/v1/reach?address={}&wait={}", percent_encode(&address), patience.get());
     let ask = async |witness: &Name| {
         let agent = AgentClient::of(&app, &state, witness).ok()?;

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 use axum::Json;
 use axum::extract::State;
 use icefield_api::{
-    ErrorCode, RebalanceAnswer, RebalanceLayout, RebalanceProblem, RebalanceProblemRequest, RebalanceProposal,
+    ErrorCode, RebalanceResponse, RebalanceLayout, RebalanceProblem, RebalanceProblemRequest, RebalanceProposal,
     RebalanceRequest, RebalanceStart, RebalanceStop, Reservation, SCHEMA,
 };
 use icefield_cluster::Command;
@@ -17,7 +17,7 @@ use icefield_spec::{Millis, SolverChoice, Spec};
 use crate::http::app::App;
 use crate::http::blocking::blocking;
 use crate::http::body::JsonBody;
-use crate::http::error::Failure;
+use crate::http::error::ApiError;
 use crate::http::write::JsonWrite;
 use crate::monitoring;
 
@@ -25,19 +25,19 @@ use crate::monitoring;
 pub(crate) async fn look(
     State(app): State<Arc<App>>,
     body: JsonBody<RebalanceRequest>,
-) -> Result<Json<RebalanceProposal>, Failure> {
+) -> Result<Json<RebalanceProposal>, ApiError> {
     search(&app, body.parse().await?, std::thread::available_parallelism().map_or(1, usize::from)).await.map(Json)
 }
 
 /// Searches for a better layout with `threads` threads, or one for each solver if that is more.
-pub(crate) async fn search(app: &App, request: RebalanceRequest, threads: usize) -> Result<RebalanceProposal, Failure> {
+pub(crate) async fn search(app: &App, request: RebalanceRequest, threads: usize) -> Result<RebalanceProposal, ApiError> {
     const DEFAULT: u64 = 5;
     let RebalanceRequest { seconds, moves, solver, ahead } = request;
     let seconds = seconds.unwrap_or(DEFAULT);
     let ahead = ahead.unwrap_or_default();
     if !(1..=RebalanceRequest::LONGEST).contains(&seconds) {
         let longest = RebalanceRequest::LONGEST;
-        return Err(Failure::invalid(format!("seconds is {seconds}; it may be from 1 to {longest}")));
+        return Err(ApiError::invalid(format!("seconds is {seconds}; it may be from 1 to {longest}")));
     }
     check_ahead(ahead)?;
     // Only one search runs at a time, because each may use all processors.
@@ -69,9 +69,9 @@ fn solvers(choice: SolverChoice) -> &'static [&'static dyn Solver] {
     }
 }
 
-fn check_ahead(ahead: Millis) -> Result<(), Failure> {
+fn check_ahead(ahead: Millis) -> Result<(), ApiError> {
     if ahead > RebalanceRequest::FURTHEST {
-        return Err(Failure::invalid(format!("ahead is {ahead}; it may be at most {}", RebalanceRequest::FURTHEST)));
+        return Err(ApiError::invalid(format!("ahead is {ahead}; it may be at most {}", RebalanceRequest::FURTHEST)));
     }
     Ok(())
 }
@@ -80,7 +80,7 @@ fn check_ahead(ahead: Millis) -> Result<(), Failure> {
 pub(crate) async fn problem(
     State(app): State<Arc<App>>,
     body: JsonBody<RebalanceProblemRequest>,
-) -> Result<Json<RebalanceProblem>, Failure> {
+) -> Result<Json<RebalanceProblem>, ApiError> {
     let RebalanceProblemRequest { ahead } = body.parse().await?;
     check_ahead(ahead)?;
     let state = app.state().await?;
@@ -92,14 +92,14 @@ pub(crate) async fn problem(
 pub(crate) async fn layout(
     State(app): State<Arc<App>>,
     body: JsonBody<RebalanceLayout>,
-) -> Result<Json<RebalanceProposal>, Failure> {
+) -> Result<Json<RebalanceProposal>, ApiError> {
     let request = body.parse().await?;
     check_ahead(request.basis.ahead)?;
     let state = app.state().await?;
     let outlook = monitoring::outlook(&app, &state, request.basis.ahead).await?;
     blocking(move || propose_layout(&state, outlook, request)).await?.map(Json).map_err(|error| match error {
         LayoutError::Malformed(_) | LayoutError::Rejected | LayoutError::NeedsExpectedReplicas => {
-            Failure::invalid(error.to_string())
+            ApiError::invalid(error.to_string())
         }
         LayoutError::Refused(_) | LayoutError::Stale(_) => conflict(error),
     })
@@ -109,7 +109,7 @@ pub(crate) async fn layout(
 pub(crate) async fn start(
     State(app): State<Arc<App>>,
     JsonWrite(write, body): JsonWrite<RebalanceStart>,
-) -> Result<Json<RebalanceAnswer>, Failure> {
+) -> Result<Json<RebalanceResponse>, ApiError> {
     let start = body.parse().await?;
     app.prepare_change(&write, async |state| start_command(&app, state, start).await).await?;
     Ok(answer(&app).await)
@@ -120,7 +120,7 @@ pub(crate) async fn start_command(
     app: &App,
     state: Arc<icefield_cluster::State>,
     RebalanceStart { version: seen, changes, reservations }: RebalanceStart,
-) -> Result<Command, Failure> {
+) -> Result<Command, ApiError> {
     if seen < state.basis {
         let message = "the spec, the nodes or the placement have changed since this was proposed; look for a better \
                        layout again";
@@ -137,7 +137,7 @@ pub(crate) async fn start_command(
         let furthest = RebalanceRequest::FURTHEST;
         let message =
             format!("there may be {most} reservations, for declared services and nodes, and for at most {furthest}");
-        return Err(Failure::invalid(message));
+        return Err(ApiError::invalid(message));
     }
     let changes = blocking(move || check(&state, &changes)).await?.map_err(conflict)?;
     Ok(Command::Rebalance { at, step: RebalanceStep::Start { seen, changes, reservations } })
@@ -147,18 +147,18 @@ pub(crate) async fn start_command(
 pub(crate) async fn stop(
     State(app): State<Arc<App>>,
     JsonWrite(write, body): JsonWrite<RebalanceStop>,
-) -> Result<Json<RebalanceAnswer>, Failure> {
+) -> Result<Json<RebalanceResponse>, ApiError> {
     let RebalanceStop {} = body.parse().await?;
     let step = RebalanceStep::End { reason: "stopped".into() };
     app.change(&write, Command::Rebalance { at: app.clock.now(), step }).await?;
     Ok(answer(&app).await)
 }
 
-async fn answer(app: &App) -> Json<RebalanceAnswer> {
+async fn answer(app: &App) -> Json<RebalanceResponse> {
     let rebalance = app.group.state().await.rebalance.as_ref().map(Rebalance::status);
-    Json(RebalanceAnswer { schema: SCHEMA, rebalance })
+    Json(RebalanceResponse { schema: SCHEMA, rebalance })
 }
 
-fn conflict(message: impl ToString) -> Failure {
-    Failure::new(ErrorCode::Conflict, message.to_string())
+fn conflict(message: impl ToString) -> ApiError {
+    ApiError::new(ErrorCode::Conflict, message.to_string())
 }

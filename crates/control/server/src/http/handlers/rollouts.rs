@@ -3,16 +3,16 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::Uri;
-use icefield_api::{RolloutAction, RolloutAnswer, RolloutHistory, SCHEMA};
+use icefield_api::{RolloutAction, RolloutResponse, RolloutHistory, SCHEMA};
 use icefield_cluster::access::check_rollback;
 use icefield_cluster::{Command, view};
 use icefield_spec::ServiceName;
 
 use crate::http::app::App;
 use crate::http::auth::sender::Sender;
-use crate::http::error::Failure;
+use crate::http::error::ApiError;
 use crate::http::names::{named, readable};
-use crate::http::reading::{Answer, Read};
+use crate::http::reading::{ReadResponse, Read};
 use crate::http::write::JsonWrite;
 
 /// Returns the last rollouts of a service, newest first.
@@ -21,7 +21,7 @@ pub(crate) async fn history(
     Path(service): Path<String>,
     sender: Sender,
     uri: Uri,
-) -> Result<Answer<RolloutHistory>, Failure> {
+) -> Result<ReadResponse<RolloutHistory>, ApiError> {
     let read = Read::of(&app, &uri).await?;
     let service = readable(&read.state, &service, &sender)?;
     let history = view::rollout_history(&read.state, &service).ok_or_else(|| absent(&service))?;
@@ -33,7 +33,7 @@ pub(crate) async fn steer(
     State(app): State<Arc<App>>,
     Path(service): Path<String>,
     JsonWrite(write, body): JsonWrite<RolloutAction>,
-) -> Result<Json<RolloutAnswer>, Failure> {
+) -> Result<Json<RolloutResponse>, ApiError> {
     let namespaces = write.author().map(|author| author.namespaces).unwrap_or_default();
     let service = named(&*app.state().await?, &service, &namespaces)?;
     let action = body.parse().await?;
@@ -48,9 +48,9 @@ pub(crate) async fn steer(
     let state = app.group.state().await;
     let rollout = app.leading.look(|seen| view::rollout_status(&state, seen, &service)).await?;
     let rollout = rollout.ok_or_else(|| absent(&service))?;
-    Ok(Json(RolloutAnswer { schema: SCHEMA, service, rollout }))
+    Ok(Json(RolloutResponse { schema: SCHEMA, service, rollout }))
 }
 
-pub(crate) fn absent(service: &ServiceName) -> Failure {
-    Failure::not_found(format!("there is no service {service}"))
+pub(crate) fn absent(service: &ServiceName) -> ApiError {
+    ApiError::not_found(format!("there is no service {service}"))
 }

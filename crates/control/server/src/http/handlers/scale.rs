@@ -2,14 +2,14 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::{Path, State};
-use icefield_api::{SCHEMA, ScaleAnswer, ScaleRequest};
+use icefield_api::{SCHEMA, ScaleResponse, ScaleRequest};
 use icefield_cluster::access::check_overreach;
 use icefield_cluster::{Command, view};
 
 use super::rollouts::absent;
 use super::specs::{invalid, unplaced};
 use crate::http::app::App;
-use crate::http::error::Failure;
+use crate::http::error::ApiError;
 use crate::http::names::named;
 use crate::http::write::JsonWrite;
 
@@ -19,7 +19,7 @@ pub(crate) async fn scale(
     State(app): State<Arc<App>>,
     Path(service): Path<String>,
     JsonWrite(write, body): JsonWrite<ScaleRequest>,
-) -> Result<Json<ScaleAnswer>, Failure> {
+) -> Result<Json<ScaleResponse>, ApiError> {
     let ScaleRequest { replicas, allow_unplaced } = body.parse().await?;
     let namespaces = write.author().map(|author| author.namespaces).unwrap_or_default();
     let service = named(&*app.state().await?, &service, &namespaces)?;
@@ -47,5 +47,5 @@ pub(crate) async fn scale(
     let state = app.group.state().await;
     let declared = state.spec.as_ref().and_then(|spec| spec.services.get(&service)).ok_or_else(|| absent(&service))?;
     let scale = state.scales.get(&service).cloned();
-    Ok(Json(ScaleAnswer { schema: SCHEMA, replicas: declared.replicas, service, scale }))
+    Ok(Json(ScaleResponse { schema: SCHEMA, replicas: declared.replicas, service, scale }))
 }

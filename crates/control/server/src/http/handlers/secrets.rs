@@ -5,11 +5,11 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::Uri;
 use icefield_api::{
-    BackupKeyAnswer, BackupKeyRequest, Done, ErrorBody, ErrorCode, NodeSecrets, RegistryLogin, RegistryLoginRequest,
-    Role, SCHEMA, SecretAnswer, SecretList, SecretRequest, SecretValue, ServerKeyRequest,
+    BackupKeyResponse, BackupKeyRequest, Done, ErrorBody, ErrorCode, NodeSecrets, RegistryLogin, RegistryLoginRequest,
+    Role, SCHEMA, SecretResponse, SecretList, SecretRequest, SecretValue, ServerKeyRequest,
 };
 use icefield_cluster::access::{Caller, NewSecretRead};
-use icefield_cluster::state::{Author, MissingSecret, Refusal, SecretId, SecretStep, Version};
+use icefield_cluster::state::{Author, MissingSecret, Rejection, SecretId, SecretStep, Version};
 use icefield_cluster::{Command, State as Agreed, view};
 use icefield_pki::SiteCertificate;
 use icefield_secrets::{ClusterKey, PublicKey, VaultError};
@@ -22,14 +22,14 @@ use serde::Deserialize;
 use crate::http::app::{App, name, settle};
 use crate::http::auth::sender::Sender;
 use crate::http::body::JsonBody;
-use crate::http::error::Failure;
-use crate::http::reading::{Answer, Read};
+use crate::http::error::ApiError;
+use crate::http::reading::{ReadResponse, Read};
 use crate::http::watch::query;
 use crate::http::write::{JsonWrite, Write};
 use crate::secrets::seats;
 
 /// Returns all secrets, without their values.
-pub(crate) async fn list(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Answer<SecretList>, Failure> {
+pub(crate) async fn list(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<ReadResponse<SecretList>, ApiError> {
     let read = Read::of(&app, &uri).await?;
     let list = visible_secrets(&read.state, &sender);
     Ok(read.answer(list))
@@ -42,10 +42,10 @@ fn visible_secrets(state: &Agreed, sender: &Sender) -> SecretList {
 }
 
 /// Refuses a deployer's change of a secret that belongs to the servers.
-fn check_reserved(id: &SecretId, sender: &Sender) -> Result<(), Failure> {
+fn check_reserved(id: &SecretId, sender: &Sender) -> Result<(), ApiError> {
     let is_deployer = matches!(sender.caller, Caller::User { role: Role::Deployer, .. });
     if is_deployer && id.namespace.is_none() && is_reserved_secret(&id.name) {
-        return Err(Failure::new(ErrorCode::Forbidden, format!("only an admin can change the secret {id}")));
+        return Err(ApiError::new(ErrorCode::Forbidden, format!("only an admin can change the secret {id}")));
     }
     Ok(())
 }
@@ -55,11 +55,11 @@ pub(crate) async fn set(
     State(app): State<Arc<App>>,
     sender: Sender,
     JsonWrite(write, body): JsonWrite<SecretRequest>,
-) -> Result<Json<SecretAnswer>, Failure> {
+) -> Result<Json<SecretResponse>, ApiError> {
     let SecretRequest { name, namespace, value } = body.parse().await?;
     if value.reveal().len() > SecretValue::LARGEST {
         let message = format!("a secret has at most {} KiB", SecretValue::LARGEST >> 10);
-        return Err(Failure::new(ErrorCode::TooLarge, message));
+        return Err(ApiError::new(ErrorCode::TooLarge, message));
     }
     let id = SecretId { namespace, name };
     check_reserved(&id, &sender)?;
@@ -71,7 +71,7 @@ pub(crate) async fn set(
     let first = app.previous_outcome(&write, &state).map(settle).transpose()?;
     if first.is_none() {
         // The answer says if the value is the present one, which only the secret's team may learn.
-        write.author().map_or(Ok(()), |author| author.check_secret(&id)).map_err(Refusal::from)?;
+        write.author().map_or(Ok(()), |author| author.check_secret(&id)).map_err(Rejection::from)?;
         check_room(&state, &id, write.author().is_some_and(|author| !author.namespaces.is_empty()))?;
     }
     if first.is_none() && value.text().is_none() {
@@ -87,7 +87,7 @@ pub(crate) async fn set(
     });
     if let Some(version) = same {
         let (services, kept) = Default::default();
-        return Ok(Json(SecretAnswer { schema: SCHEMA, version, changed: false, services, kept }));
+        return Ok(Json(SecretResponse { schema: SCHEMA, version, changed: false, services, kept }));
     }
     let sealed = key.seal(&id.to_string(), &value).map_err(failure)?;
     let by = write.author().map_or_else(String::new, |author| author.who);
@@ -96,11 +96,11 @@ pub(crate) async fn set(
     let state = app.group.state().await;
     let version = state.secrets.newest(&id).map(|(number, _)| number).unwrap_or_default();
     let (services, kept) = state.takers_of(&id);
-    Ok(Json(SecretAnswer { schema: SCHEMA, version, changed: true, services, kept }))
+    Ok(Json(SecretResponse { schema: SCHEMA, version, changed: true, services, kept }))
 }
 
 /// Sets a secret without a namespace that the servers keep for themselves. `by` says for what.
-pub(crate) async fn set_own_secret(app: &App, name: Name, value: &SecretValue, by: &str) -> Result<(), Failure> {
+pub(crate) async fn set_own_secret(app: &App, name: Name, value: &SecretValue, by: &str) -> Result<(), ApiError> {
     let id = SecretId { namespace: None, name };
     let sealed = key_to_seal_with(app).await?.seal(&id.to_string(), value).map_err(failure)?;
     let step = SecretStep::Set { id, sealed, by: by.into() };
@@ -109,7 +109,7 @@ pub(crate) async fn set_own_secret(app: &App, name: Name, value: &SecretValue, b
 
 /// Refuses a new secret in a namespace that has many, if `is_restricted` is true: a deployer of some namespaces must
 /// not use up the space for secrets in the cluster.
-fn check_room(state: &Agreed, id: &SecretId, is_restricted: bool) -> Result<(), Failure> {
+fn check_room(state: &Agreed, id: &SecretId, is_restricted: bool) -> Result<(), ApiError> {
     /// The number of secrets in a namespace from which such a deployer may not add another one.
     const MOST: usize = 1_000;
     let records = &state.secrets.records;
@@ -128,11 +128,11 @@ fn check_room(state: &Agreed, id: &SecretId, is_restricted: bool) -> Result<(), 
         return Ok(());
     }
     let message = format!("the namespace of {id} has {MOST} secrets already; remove some (`icefield secret rm NAME`)");
-    Err(Failure::new(ErrorCode::Conflict, message))
+    Err(ApiError::new(ErrorCode::Conflict, message))
 }
 
 /// Refuses a value that clients would not accept if a gateway serves the secret as its certificate.
-fn check_certificate(state: &Agreed, id: &SecretId, value: &SecretValue, now: Timestamp) -> Result<(), Failure> {
+fn check_certificate(state: &Agreed, id: &SecretId, value: &SecretValue, now: Timestamp) -> Result<(), ApiError> {
     let mut services = state.spec.iter().flat_map(|spec| &spec.services);
     let user = services.find(|(_, service)| match service.gateway.as_ref().and_then(|gateway| gateway.tls.as_ref()) {
         Some(GatewayTls::Secrets { secrets }) => service.namespace == id.namespace && secrets.contains(&id.name),
@@ -141,12 +141,12 @@ fn check_certificate(state: &Agreed, id: &SecretId, value: &SecretValue, now: Ti
     let Some((gateway, _)) = user else { return Ok(()) };
     let checked = SiteCertificate::from_pem(value.text().unwrap_or_default()).and_then(|site| site.check(now));
     checked.map_err(|error| {
-        Failure::invalid(format!("the gateway {gateway} cannot use this value of {id} as its certificate: {error}"))
+        ApiError::invalid(format!("the gateway {gateway} cannot use this value of {id} as its certificate: {error}"))
     })
 }
 
 /// Refuses a value that is no text if a service or job gets the secret as an environment variable.
-fn check_users(state: &Agreed, id: &SecretId) -> Result<(), Failure> {
+fn check_users(state: &Agreed, id: &SecretId) -> Result<(), ApiError> {
     let Some(spec) = &state.spec else { return Ok(()) };
     let (at_once, later) = state.takers_of(id);
     for name in at_once.iter().chain(&later) {
@@ -157,7 +157,7 @@ fn check_users(state: &Agreed, id: &SecretId) -> Result<(), Failure> {
                 "{name} gets {id} as the variable {variable}, which can only hold text without zero bytes; give it \
                  this value as a file, or encode it, for example in base64"
             );
-            return Err(Failure::invalid(message));
+            return Err(ApiError::invalid(message));
         }
     }
     Ok(())
@@ -179,13 +179,13 @@ pub(crate) async fn remove(
     uri: Uri,
     sender: Sender,
     write: Write,
-) -> Result<Json<SecretList>, Failure> {
+) -> Result<Json<SecretList>, ApiError> {
     let SecretRemoval { namespace, force } = query(&uri)?;
     let id = SecretId { namespace, name: name(&secret)? };
     check_reserved(&id, &sender)?;
     let state = app.state().await?;
     if !force && id.namespace.is_none() && id.name == SSO_CLIENT_SECRET && state.trust.sso.users.is_some() {
-        return Err(Failure::new(ErrorCode::Conflict, format!("single sign-on uses {id}; --force removes it anyway")));
+        return Err(ApiError::new(ErrorCode::Conflict, format!("single sign-on uses {id}; --force removes it anyway")));
     }
     let write = write.reaching(&state, id.namespace.as_ref());
     let step = SecretStep::Remove { id, force };
@@ -194,7 +194,7 @@ pub(crate) async fn remove(
 }
 
 /// Refuses telemetry that names a secret which is not there.
-pub(crate) fn check_telemetry(state: &icefield_cluster::State, spec: &icefield_spec::Spec) -> Result<(), Failure> {
+pub(crate) fn check_telemetry(state: &icefield_cluster::State, spec: &icefield_spec::Spec) -> Result<(), ApiError> {
     let mut names = spec.telemetry.iter().flat_map(|telemetry| telemetry.secrets());
     match names.find(|name| state.secrets.newest(&SecretId { namespace: None, name: (*name).clone() }).is_none()) {
         None => Ok(()),
@@ -202,7 +202,7 @@ pub(crate) fn check_telemetry(state: &icefield_cluster::State, spec: &icefield_s
             let message = format!(
                 "telemetry() names the secret \"{name}\", which is not there; `icefield secret set {name}` makes it"
             );
-            Err(Failure::new(ErrorCode::UnknownSecret, message))
+            Err(ApiError::new(ErrorCode::UnknownSecret, message))
         }
     }
 }
@@ -213,21 +213,21 @@ pub(crate) async fn registry_login(
     State(app): State<Arc<App>>,
     sender: Sender,
     body: JsonBody<RegistryLoginRequest>,
-) -> Result<Json<RegistryLogin>, Failure> {
+) -> Result<Json<RegistryLogin>, ApiError> {
     let RegistryLoginRequest { secret, namespace, registry } = body.parse().await?;
     let id = SecretId { namespace, name: secret };
     let state = app.state().await?;
     let own = state.with_environments(sender.author.namespaces.clone(), id.namespace.as_ref());
     if !own.is_empty() && !id.namespace.as_ref().is_some_and(|namespace| own.contains(namespace)) {
-        return Err(Failure::new(ErrorCode::Forbidden, format!("the secret {id} is not in one of your namespaces")));
+        return Err(ApiError::new(ErrorCode::Forbidden, format!("the secret {id} is not in one of your namespaces")));
     }
     let (number, version) =
-        state.secrets.newest(&id).ok_or_else(|| Failure::not_found(format!("there is no secret {id}")))?;
+        state.secrets.newest(&id).ok_or_else(|| ApiError::not_found(format!("there is no secret {id}")))?;
     let key = app.vault.cluster_key(&state).map_err(failure)?.ok_or_else(|| failure(VaultError::Closed))?;
     let value = key.open(&id.to_string(), &version.sealed).map_err(failure)?;
     let login = RegistryLogin::find(value.reveal(), &registry).ok_or_else(|| {
         let how = "`podman login --authfile FILE REGISTRY` writes a file to set it to";
-        Failure::not_found(format!("the secret {id} has no login for this registry; {how}"))
+        ApiError::not_found(format!("the secret {id} has no login for this registry; {how}"))
     })?;
     app.audit(sender.author.facts(None, format!("gave a login from {id} version {number}"))).await?;
     Ok(Json(login))
@@ -239,7 +239,7 @@ pub(crate) async fn of_node(
     Path(node): Path<String>,
     sender: Sender,
     uri: axum::http::Uri,
-) -> Result<Json<NodeSecrets>, Failure> {
+) -> Result<Json<NodeSecrets>, ApiError> {
     #[derive(serde::Deserialize)]
     struct Lacking {
         only: Option<String>,
@@ -292,19 +292,19 @@ pub(crate) async fn server_key(
     Path(server): Path<String>,
     sender: Sender,
     body: JsonBody<ServerKeyRequest>,
-) -> Result<Json<Done>, Failure> {
+) -> Result<Json<Done>, ApiError> {
     let own = match &sender.caller {
         Caller::Local => true,
         Caller::Server(name) => name.as_str() == server,
         _ => false,
     };
     if !own {
-        return Err(Failure::new(ErrorCode::Forbidden, "a server makes only its own key known"));
+        return Err(ApiError::new(ErrorCode::Forbidden, "a server makes only its own key known"));
     }
     let ServerKeyRequest { public } = body.parse().await?;
-    let public: PublicKey = public.parse().map_err(|_| Failure::invalid("this is no X25519 public key in base64"))?;
+    let public: PublicKey = public.parse().map_err(|_| ApiError::invalid("this is no X25519 public key in base64"))?;
     if !seats(&app.group).contains(&server) {
-        return Err(Failure::not_found(format!("there is no server {server} in this cluster")));
+        return Err(ApiError::not_found(format!("there is no server {server} in this cluster")));
     }
     let step = SecretStep::Public { server, public };
     settle(app.group.propose(Command::Secret { at: app.clock.now(), step }).await?)?;
@@ -317,18 +317,18 @@ pub(crate) async fn backup_key(
     State(app): State<Arc<App>>,
     sender: Sender,
     body: JsonBody<BackupKeyRequest>,
-) -> Result<Json<BackupKeyAnswer>, Failure> {
+) -> Result<Json<BackupKeyResponse>, ApiError> {
     let BackupKeyRequest { public } = body.parse().await?;
-    let public: PublicKey = public.parse().map_err(|_| Failure::invalid("this is no X25519 public key in base64"))?;
+    let public: PublicKey = public.parse().map_err(|_| ApiError::invalid("this is no X25519 public key in base64"))?;
     app.audit(sender.author.facts(None, "done".into())).await?;
     let state = app.state().await?;
     let key = app.vault.cluster_key(&state).map_err(failure)?;
     let sealed = key.map(|key| key.grant(&public)).transpose().map_err(failure)?;
-    Ok(Json(BackupKeyAnswer { schema: SCHEMA, sealed: sealed.map(|sealed| sealed.as_str().to_owned()) }))
+    Ok(Json(BackupKeyResponse { schema: SCHEMA, sealed: sealed.map(|sealed| sealed.as_str().to_owned()) }))
 }
 
 /// Returns the cluster key. The first one is created when it is first needed.
-pub(crate) async fn key_to_seal_with(app: &App) -> Result<ClusterKey, Failure> {
+pub(crate) async fn key_to_seal_with(app: &App) -> Result<ClusterKey, ApiError> {
     let state = app.state().await?;
     if let Some(step) = app.vault.first_key(&state, &seats(&app.group)).map_err(failure)? {
         // The state refuses this key if another request has created one in the meantime.
@@ -345,7 +345,7 @@ pub(crate) fn resolved(
     spec: Spec,
     namespaces: &BTreeSet<Name>,
     part: Option<&DeclarationName>,
-) -> Result<ResolvedSpec, Failure> {
+) -> Result<ResolvedSpec, ApiError> {
     let missing = match state.complete(spec, namespaces, part) {
         Ok(complete) => return Ok(complete),
         Err(missing) => missing,
@@ -358,14 +358,14 @@ pub(crate) fn resolved(
     Err(ErrorBody { code: ErrorCode::UnknownSecret, message, details }.into())
 }
 
-pub(crate) fn failure(error: VaultError) -> Failure {
+pub(crate) fn failure(error: VaultError) -> ApiError {
     match error {
-        VaultError::Closed => Failure::new(
+        VaultError::Closed => ApiError::new(
             ErrorCode::Unavailable,
             "this server has not received the key for the secrets yet; another server sends it in a moment",
         ),
         VaultError::Lost | VaultError::Damaged | VaultError::NoRandomness => {
-            Failure::new(ErrorCode::Internal, format!("a secret: {error}"))
+            ApiError::new(ErrorCode::Internal, format!("a secret: {error}"))
         }
     }
 }

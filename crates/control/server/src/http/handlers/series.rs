@@ -11,7 +11,7 @@ use axum::extract::{Path, State};
 use axum::http::Uri;
 use data_encoding::BASE64;
 use icefield_api::{
-    BlockPage, ErrorCode, HistoryBlocks, Kpis, NodeAnswer, NodeMessage, NodeSample, SCHEMA, SampleOrder, SeriesSource,
+    BlockPage, ErrorCode, HistoryBlocks, Kpis, NodeResponse, NodeMessage, NodeSample, SCHEMA, SampleResponse, SeriesSource,
     ServiceKpis, TimeSeries,
 };
 use icefield_cluster::State as Agreed;
@@ -25,7 +25,7 @@ use serde::Deserialize;
 use crate::http::app::{App, name};
 use crate::http::auth::sender::Sender;
 use crate::http::body::JsonBody;
-use crate::http::error::Failure;
+use crate::http::error::ApiError;
 use crate::http::names::readable;
 use crate::http::watch::query;
 use crate::monitoring::{now, read_charts};
@@ -39,23 +39,23 @@ pub(crate) async fn sample(
     State(app): State<Arc<App>>,
     Path(node): Path<String>,
     body: JsonBody<NodeSample>,
-) -> Result<Json<SampleOrder>, Failure> {
+) -> Result<Json<SampleResponse>, ApiError> {
     let node = name(&node)?;
     let bytes = body.bytes();
     let sample = Box::new(body.parse_in_turn(&app.compute_limit).await?);
     match app.relay.pass_on(&app, node, NodeMessage::Sample(sample), bytes).await? {
-        NodeAnswer::Sampled(order) => Ok(Json(order)),
-        _ => Err(Failure::new(ErrorCode::Internal, "the leader has not answered the sample")),
+        NodeResponse::Sampled(order) => Ok(Json(order)),
+        _ => Err(ApiError::new(ErrorCode::Internal, "the leader has not answered the sample")),
     }
 }
 
 /// Records the sample of a node on the leader, and returns the order for the next one.
-pub(crate) async fn take_sample(app: &App, node: &Name, mut sample: NodeSample) -> SampleOrder {
+pub(crate) async fn take_sample(app: &App, node: &Name, mut sample: NodeSample) -> SampleResponse {
     let state = app.group.state().await;
     let spec = match state.spec.as_ref() {
         Some(spec) if state.nodes.contains_key(node) => spec,
         _ => {
-            return SampleOrder { next: Millis::new(2_000), ..SampleOrder::default() };
+            return SampleResponse { next: Millis::new(2_000), ..SampleResponse::default() };
         }
     };
     let mut placed: Vec<_> = state.placed.on_node(node.as_str()).map(|(replica, _)| replica).collect();
@@ -89,7 +89,7 @@ pub(crate) async fn take_sample(app: &App, node: &Name, mut sample: NodeSample) 
     let next = (time / step + 1) * step + hash(node) % (step * 2 / 3);
     let is_due = !has_path || next / 60_000 != next.saturating_sub(step) / 60_000;
     let peer = is_due.then(|| peer_of(&state, node, hash((node, next)))).flatten();
-    SampleOrder {
+    SampleResponse {
         next: Millis::new(next - time),
         scrape: scrape.collect(),
         gateways: gateways.into_keys().collect(),
@@ -120,13 +120,13 @@ struct SeriesQuery {
 }
 
 /// Reads the query parameter `since` as seconds.
-fn seconds(since: Option<&str>, default: u32) -> Result<u32, Failure> {
-    let since = since.map(str::parse::<Millis>).transpose().map_err(|error| Failure::invalid(error.to_string()))?;
+fn seconds(since: Option<&str>, default: u32) -> Result<u32, ApiError> {
+    let since = since.map(str::parse::<Millis>).transpose().map_err(|error| ApiError::invalid(error.to_string()))?;
     Ok(since.map_or(default, |since| (since.get() / 1_000).clamp(1, u64::from(1_000 * DAY)) as u32))
 }
 
 /// Returns the measurements of a subject.
-pub(crate) async fn series(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Json<TimeSeries>, Failure> {
+pub(crate) async fn series(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Json<TimeSeries>, ApiError> {
     let SeriesQuery { service, replica, node, since, points } = query(&uri)?;
     let state = app.group.state().await;
     let service = service.map(|service| readable(&state, &service, &sender)).transpose()?;
@@ -135,7 +135,7 @@ pub(crate) async fn series(State(app): State<Arc<App>>, sender: Sender, uri: Uri
         (None, None, Some(node)) => Subject::Node(node),
         (Some(service), None, None) => Subject::Service(service),
         (Some(service), Some(index), None) => Subject::Replica(service, index),
-        _ => return Err(Failure::invalid("ask for a node, for a service, or for a service and one of its replicas")),
+        _ => return Err(ApiError::invalid("ask for a node, for a service, or for a service and one of its replicas")),
     };
     let seconds = seconds(since.as_deref(), 3_600)?;
     let time = now(&app);
@@ -187,14 +187,14 @@ struct KpiQuery {
 }
 
 /// Returns the key performance indicators.
-pub(crate) async fn kpis(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Json<Kpis>, Failure> {
+pub(crate) async fn kpis(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Json<Kpis>, ApiError> {
     let KpiQuery { service, since } = query(&uri)?;
     let state = app.state().await?;
     let only = service.map(|service| readable(&state, &service, &sender)).transpose()?;
     if let Some(name) =
         only.as_ref().filter(|name| !state.spec.as_ref().is_some_and(|spec| spec.services.contains_key(*name)))
     {
-        return Err(Failure::not_found(format!("there is no service {name}")));
+        return Err(ApiError::not_found(format!("there is no service {name}")));
     }
     let seconds = seconds(since.as_deref(), DAY)?.min(30 * DAY);
     let time = now(&app);
@@ -224,7 +224,7 @@ struct BlockQuery {
 }
 
 /// Lists the blocks of this server's history.
-pub(crate) async fn blocks(State(app): State<Arc<App>>, uri: Uri) -> Result<Json<HistoryBlocks>, Failure> {
+pub(crate) async fn blocks(State(app): State<Arc<App>>, uri: Uri) -> Result<Json<HistoryBlocks>, ApiError> {
     let BlockQuery { recent, .. } = query(&uri)?;
     Ok(Json(HistoryBlocks { blocks: app.monitoring.history.read(move |history| history.blocks(recent)).await? }))
 }
@@ -234,13 +234,13 @@ pub(crate) async fn block(
     State(app): State<Arc<App>>,
     Path(key): Path<String>,
     uri: Uri,
-) -> Result<Json<BlockPage>, Failure> {
+) -> Result<Json<BlockPage>, ApiError> {
     let BlockQuery { from, .. } = query(&uri)?;
-    let key = key.parse().map_err(|_| Failure::invalid("a block has a number"))?;
+    let key = key.parse().map_err(|_| ApiError::invalid("a block has a number"))?;
     let page = app.monitoring.history.read(move |history| {
         let chunks =
             history.page(key, &from)?.into_iter().map(|(subject, chunk)| (subject, BASE64.encode(&chunk))).collect();
         Ok(history.has(key)?.then_some(BlockPage { chunks }))
     });
-    page.await?.map(Json).ok_or_else(|| Failure::not_found("the block has been compacted or removed"))
+    page.await?.map(Json).ok_or_else(|| ApiError::not_found("the block has been compacted or removed"))
 }

@@ -1,6 +1,6 @@
 use axum::http::Uri;
 
-use crate::http::error::Failure;
+use crate::http::error::ApiError;
 
 /// Checks the URL at which a server wants to be reached, and returns it without a trailing slash.
 ///
@@ -10,7 +10,7 @@ use crate::http::error::Failure;
 ///
 /// # Errors
 /// The text is not such a URL.
-pub(crate) fn server_url(text: &str, secure: bool) -> Result<String, Failure> {
+pub(crate) fn server_url(text: &str, secure: bool) -> Result<String, ApiError> {
     let trimmed = text.strip_suffix('/').unwrap_or(text);
     let uri = trimmed.parse::<Uri>().unwrap_or_default();
     let is_url = match (uri.scheme_str(), uri.authority()) {
@@ -25,7 +25,7 @@ pub(crate) fn server_url(text: &str, secure: bool) -> Result<String, Failure> {
     };
     match is_url {
         true => Ok(trimmed.to_owned()),
-        false => Err(Failure::invalid(format!(
+        false => Err(ApiError::invalid(format!(
             "{text:?} is not the URL of a server; write it like {}://10.0.0.1:7700",
             if secure { "https" } else { "http" }
         ))),

@@ -4,12 +4,12 @@ use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::http::Uri;
-use icefield_api::{ErrorCode, EventKind, JoinAnswer, JoinRequest, SCHEMA, ServerEntry, ServerMove, Servers};
+use icefield_api::{ErrorCode, EventKind, JoinResponse, JoinRequest, SCHEMA, ServerEntry, ServerMove, Servers};
 use icefield_cluster::Command;
 use icefield_cluster::access::Caller;
 use icefield_cluster::state::{Proposal, TrustStep};
 use icefield_pki::Identity;
-use icefield_raft::{Member, MembershipError, Seat};
+use icefield_raft::{Member, MembershipError, MemberInfo};
 use icefield_spec::Name;
 use rand::rngs::SmallRng;
 use rand::{RngCore, SeedableRng};
@@ -19,12 +19,12 @@ use super::server_url::server_url;
 use crate::http::app::App;
 use crate::http::auth::sender::Sender;
 use crate::http::body::JsonBody;
-use crate::http::error::Failure;
+use crate::http::error::ApiError;
 use crate::http::watch::query;
 use crate::http::write::Write;
 
 /// Returns the servers of the group.
-pub(crate) async fn list(State(app): State<Arc<App>>) -> Result<Json<Servers>, Failure> {
+pub(crate) async fn list(State(app): State<Arc<App>>) -> Result<Json<Servers>, ApiError> {
     app.state().await?;
     Ok(Json(servers(&app).await))
 }
@@ -34,11 +34,11 @@ pub(crate) async fn join(
     State(app): State<Arc<App>>,
     sender: Sender,
     body: JsonBody<JoinRequest>,
-) -> Result<Json<JoinAnswer>, Failure> {
+) -> Result<Json<JoinResponse>, ApiError> {
     let JoinRequest { name, api, replaces } = body.parse().await?;
     if !is_name(&name) {
         let message = format!("{name:?} cannot be a server's name; take lower-case letters, digits and dashes");
-        return Err(Failure::invalid(message));
+        return Err(ApiError::invalid(message));
     }
     check_own(&sender, &name)?;
     let api = server_url(&api, app.keyring.is_some())?;
@@ -51,16 +51,16 @@ pub(crate) async fn join(
     if let Some(replaced) = replaces {
         revoke_certificates(&app, &sender, &replaced).await?;
     }
-    Ok(Json(JoinAnswer { schema: SCHEMA, number, group: app.group.group_name().to_owned() }))
+    Ok(Json(JoinResponse { schema: SCHEMA, number, group: app.group.group_name().to_owned() }))
 }
 
 /// Refuses a server that makes a request for another one. Each server joins and moves only itself.
-fn check_own(sender: &Sender, server: &str) -> Result<(), Failure> {
+fn check_own(sender: &Sender, server: &str) -> Result<(), ApiError> {
     match &sender.caller {
         Caller::Server(name) if name.as_str() != server => {
             let message =
                 format!("this concerns server {server}, and {} asks; a server speaks only for itself", sender.caller);
-            Err(Failure::new(ErrorCode::Forbidden, message))
+            Err(ApiError::new(ErrorCode::Forbidden, message))
         }
         _ => Ok(()),
     }
@@ -72,7 +72,7 @@ pub(crate) async fn relocate(
     Path(server): Path<String>,
     sender: Sender,
     body: JsonBody<ServerMove>,
-) -> Result<Json<Servers>, Failure> {
+) -> Result<Json<Servers>, ApiError> {
     let ServerMove { api } = body.parse().await?;
     check_own(&sender, &server)?;
     let api = server_url(&api, app.keyring.is_some())?;
@@ -100,7 +100,7 @@ pub(crate) async fn remove(
     sender: Sender,
     uri: Uri,
     write: Write,
-) -> Result<Json<Servers>, Failure> {
+) -> Result<Json<Servers>, ApiError> {
     let ServerRemoval { force } = query(&uri)?;
     let state = app.state().await?;
     let has_begun = app.previous_outcome(&write, &state).is_some();
@@ -127,7 +127,7 @@ async fn is_enrolled(app: &App, server: &str) -> bool {
 
 /// Revokes a server's certificates. The server may still exchange Raft messages with the others as long as it is in the
 /// group.
-async fn revoke_certificates(app: &App, sender: &Sender, server: &str) -> Result<(), Failure> {
+async fn revoke_certificates(app: &App, sender: &Sender, server: &str) -> Result<(), ApiError> {
     let Ok(name) = Name::new(server) else { return Ok(()) };
     let identity = Identity::Server(name);
     if app.group.state().await.trust.enrolled.contains_key(&identity) {
@@ -140,7 +140,7 @@ async fn revoke_certificates(app: &App, sender: &Sender, server: &str) -> Result
 
 /// Records as an event what will be done with a server, and who has asked for it. This happens first, so that nothing
 /// is done without a record.
-async fn record_event(app: &App, sender: &Sender, server: &str, what: String) -> Result<(), Failure> {
+async fn record_event(app: &App, sender: &Sender, server: &str, what: String) -> Result<(), ApiError> {
     let notes = vec![(EventKind::Trust, format!("server {server}"), what)];
     let command = Command::Note { at: app.clock.now(), notes };
     let author = Some(sender.author.clone());
@@ -150,7 +150,7 @@ async fn record_event(app: &App, sender: &Sender, server: &str, what: String) ->
 
 /// Returns the whole state. Private keys and secrets are sealed in it, but everything else is readable, so each backup
 /// is first written into the audit log.
-pub(crate) async fn backup(State(app): State<Arc<App>>, sender: Sender) -> Result<Bytes, Failure> {
+pub(crate) async fn backup(State(app): State<Arc<App>>, sender: Sender) -> Result<Bytes, ApiError> {
     app.audit(sender.author.facts(None, "done".into())).await?;
     Ok(app.group.backup().await?)
 }
@@ -158,7 +158,7 @@ pub(crate) async fn backup(State(app): State<Arc<App>>, sender: Sender) -> Resul
 async fn servers(app: &App) -> Servers {
     let seats = app.group.seats();
     let alive = app.group.alive(&seats.iter().collect::<Vec<_>>()).await;
-    let entry = |seat: Seat| ServerEntry {
+    let entry = |seat: MemberInfo| ServerEntry {
         leader: seat.member.name == app.group.name(),
         voter: seat.votes,
         answers: alive.contains(&seat.member.name),
@@ -182,7 +182,7 @@ fn is_name(text: &str) -> bool {
     (1..=63).contains(&text.len()) && text.bytes().all(letters) && !text.starts_with('-') && !text.ends_with('-')
 }
 
-impl From<MembershipError> for Failure {
+impl From<MembershipError> for ApiError {
     fn from(error: MembershipError) -> Self {
         let code = match &error {
             MembershipError::NotLeader => return Self::not_leader(),

@@ -5,7 +5,7 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::Uri;
 use axum::response::Response;
-use icefield_api::{EndedLogs, ServiceExplanation, percent_encode};
+use icefield_api::{ArchivedLogs, ServiceExplanation, percent_encode};
 use icefield_cluster::observe::Observations;
 use icefield_cluster::view;
 use icefield_placement::ReplicaId;
@@ -15,9 +15,9 @@ use serde::Deserialize;
 use crate::http::agents::AgentClient;
 use crate::http::app::App;
 use crate::http::auth::sender::Sender;
-use crate::http::error::Failure;
+use crate::http::error::ApiError;
 use crate::http::names::readable;
-use crate::http::reading::{Answer, Read, add_age_header};
+use crate::http::reading::{ReadResponse, Read, add_age_header};
 use crate::http::watch::query;
 
 /// Explains the placement of each replica.
@@ -26,10 +26,10 @@ pub(crate) async fn explain(
     Path(service): Path<String>,
     sender: Sender,
     uri: Uri,
-) -> Result<Answer<ServiceExplanation>, Failure> {
+) -> Result<ReadResponse<ServiceExplanation>, ApiError> {
     let read = Read::of(&app, &uri).await?;
     let service = readable(&read.state, &service, &sender)?;
-    let absent = Failure::not_found(format!("there is no service {service}"));
+    let absent = ApiError::not_found(format!("there is no service {service}"));
     let explanation = view::explain(&read.state, &service).ok_or(absent)?;
     Ok(read.answer(ServiceExplanation { stale: read.stale, ..explanation }))
 }
@@ -58,11 +58,11 @@ pub(crate) async fn logs(
     Path((service, index)): Path<(String, String)>,
     sender: Sender,
     uri: Uri,
-) -> Result<Response, Failure> {
+) -> Result<Response, ApiError> {
     /// The timeout for the start of the agent's answer.
     const ANSWER: Duration = Duration::from_secs(5);
     let index: ReplicaIndex =
-        index.parse().map_err(|_| Failure::invalid(format!("{index:?} is not the index of a replica")))?;
+        index.parse().map_err(|_| ApiError::invalid(format!("{index:?} is not the index of a replica")))?;
     let LogQuery { tail, follow, since, until, grep, times, node, stale } = query(&uri)?;
     let Read { state, stale } = Read::new(&app, stale).await?;
     let replica = ReplicaId::new(readable(&state, &service, &sender)?, index);
@@ -70,7 +70,7 @@ pub(crate) async fn logs(
     let past = || state.jobs.get(&replica.service)?.node_of(replica.index);
     let placed = || state.placed.get(&replica).map(|assignment| &assignment.node);
     let Some(node) = node.as_ref().or_else(placed).or_else(past) else {
-        return Err(Failure::not_found(format!("replica {replica} is on no node")));
+        return Err(ApiError::not_found(format!("replica {replica} is on no node")));
     };
     let mut path = format!("/v1/replicas/{}/{index}/logs?follow={follow}", replica.service.file_name());
     let numbers = [
@@ -92,11 +92,11 @@ pub(crate) async fn ended_logs(
     State(app): State<Arc<App>>,
     Path(service): Path<String>,
     sender: Sender,
-) -> Result<Json<EndedLogs>, Failure> {
+) -> Result<Json<ArchivedLogs>, ApiError> {
     let state = app.state().await?;
     let service = readable(&state, &service, &sender)?;
     let look = move |state: &icefield_cluster::State, seen: Option<&Observations>| {
         seen.map(|seen| view::ended_logs(state, seen, &service))
     };
-    app.look(state, look).await?.map(Json).ok_or_else(Failure::not_leader)
+    app.look(state, look).await?.map(Json).ok_or_else(ApiError::not_leader)
 }

@@ -13,7 +13,7 @@ use axum::response::Response;
 use futures_util::StreamExt;
 use icefield_api::SessionRequest;
 use icefield_cluster::access::check_session;
-use icefield_cluster::state::Refusal;
+use icefield_cluster::state::Rejection;
 use icefield_placement::ReplicaId;
 use icefield_spec::ReplicaIndex;
 use tokio_util::io::ReaderStream;
@@ -21,7 +21,7 @@ use tokio_util::io::ReaderStream;
 use crate::http::agents::AgentClient;
 use crate::http::app::App;
 use crate::http::auth::sender::Sender;
-use crate::http::error::Failure;
+use crate::http::error::ApiError;
 use crate::http::names::named;
 use crate::http::peer::duplex::RequestLines;
 
@@ -31,27 +31,27 @@ pub(crate) async fn open(
     Path((service, index)): Path<(String, String)>,
     sender: Sender,
     body: Body,
-) -> Result<Response, Failure> {
+) -> Result<Response, ApiError> {
     /// The timeout for the start of the agent's answer.
     const ANSWER: Duration = Duration::from_secs(8);
     let index: ReplicaIndex =
-        index.parse().map_err(|_| Failure::invalid(format!("{index:?} is not the index of a replica")))?;
+        index.parse().map_err(|_| ApiError::invalid(format!("{index:?} is not the index of a replica")))?;
     let state = app.state().await?;
     let author = sender.author;
     let replica = ReplicaId::new(named(&state, &service, &author.namespaces)?, index);
     if let Err(refusal) = state.check_reach(&replica.service, &author) {
-        return Err(Refusal::from(refusal).into());
+        return Err(Rejection::from(refusal).into());
     }
     check_session(&state, &replica.service, &author.namespaces)?;
     let Some(node) = state.placed.get(&replica).map(|assignment| assignment.node.clone()) else {
-        return Err(Failure::not_found(format!("replica {replica} is on no node")));
+        return Err(ApiError::not_found(format!("replica {replica} is on no node")));
     };
     let agent = AgentClient::of(&app, &state, &node)?;
 
     let mut body = RequestLines::new(body);
     let line = body.next(SessionRequest::LONGEST).await?;
     let request: SessionRequest = serde_json::from_slice(&line).map_err(|error| {
-        Failure::invalid(format!("the first line of the body does not describe a session: {error}"))
+        ApiError::invalid(format!("the first line of the body does not describe a session: {error}"))
     })?;
     let mut facts = author.facts(None, "begun".into());
     facts.subject = format!("{replica} on {node}: {request}");

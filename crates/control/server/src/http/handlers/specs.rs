@@ -9,7 +9,7 @@ use icefield_api::{
     UnplacedReplica,
 };
 use icefield_cluster::access::{Scope, check_overreach, check_request_size};
-use icefield_cluster::state::{ExpectedState, Outdated, Refusal, ago};
+use icefield_cluster::state::{ExpectedState, Outdated, Rejection, ago};
 use icefield_cluster::{Applied, Command, view};
 use icefield_spec::{DeclarationName, Name, Problems, ResolvedSpec, Revision, Spec, Timestamp};
 
@@ -20,20 +20,20 @@ use crate::http::app::{App, outdated, settle};
 use crate::http::auth::sender::Sender;
 use crate::http::blocking::may_block;
 use crate::http::body::JsonBody;
-use crate::http::error::Failure;
+use crate::http::error::ApiError;
 use crate::http::headers::TRACE;
-use crate::http::reading::{Answer, Encoded, Read};
+use crate::http::reading::{ReadResponse, Encoded, Read};
 use crate::http::write::JsonWrite;
 
 /// Returns the spec in force.
-pub(crate) async fn spec(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Encoded<Spec>, Failure> {
+pub(crate) async fn spec(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Encoded<Spec>, ApiError> {
     let read = Read::of(&app, &uri).await?;
-    let spec = read.state.spec.as_ref().ok_or_else(|| Failure::not_found("no spec has been applied yet"))?;
+    let spec = read.state.spec.as_ref().ok_or_else(|| ApiError::not_found("no spec has been applied yet"))?;
     Ok(may_block(async { read.answer(sender.scope(&read.state).spec(spec)).encode() }).await)
 }
 
 /// Returns the history of the specs that were put in force, newest first.
-pub(crate) async fn history(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Answer<History>, Failure> {
+pub(crate) async fn history(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<ReadResponse<History>, ApiError> {
     let read = Read::of(&app, &uri).await?;
     let entries = read.state.history.iter().rev().map(|entry| sender.scope(&read.state).history_entry(entry)).collect();
     let kept = read.state.kept_versions();
@@ -46,13 +46,13 @@ pub(crate) async fn past_spec(
     sender: Sender,
     Path(version): Path<String>,
     uri: Uri,
-) -> Result<Encoded<Spec>, Failure> {
+) -> Result<Encoded<Spec>, ApiError> {
     let number: StateVersion =
-        version.parse().map_err(|_| Failure::invalid(format!("{version:?} is not a version")))?;
+        version.parse().map_err(|_| ApiError::invalid(format!("{version:?} is not a version")))?;
     let read = Read::of(&app, &uri).await?;
     let spec = read.state.spec_of(number).ok_or_else(|| {
         let kept: Vec<String> = read.state.kept_versions().iter().map(ToString::to_string).collect();
-        Failure::not_found(format!("the spec of version {number} is not kept; kept are {}", kept.join(", ")))
+        ApiError::not_found(format!("the spec of version {number} is not kept; kept are {}", kept.join(", ")))
     })?;
     Ok(may_block(async { read.answer(sender.scope(&read.state).spec(&spec)).encode() }).await)
 }
@@ -62,7 +62,7 @@ pub(crate) async fn plan(
     State(app): State<Arc<App>>,
     sender: Sender,
     body: JsonBody<ApplyRequest>,
-) -> Result<Json<PlanReport>, Failure> {
+) -> Result<Json<PlanReport>, ApiError> {
     let mut request = body.parse().await?;
     check_request_size(&*app.group.state().await, &request, &sender.author.namespaces)?;
     prepare(&app, &mut request)?;
@@ -89,7 +89,7 @@ pub(crate) async fn apply(
     sender: Sender,
     headers: HeaderMap,
     JsonWrite(write, body): JsonWrite<ApplyRequest>,
-) -> Result<Json<ApplyResponse>, Failure> {
+) -> Result<Json<ApplyResponse>, ApiError> {
     /// The maximum number of times that the plan is made, because something may change while it is being made.
     const TURNS: usize = 10;
     let began = app.clock.now();
@@ -191,22 +191,22 @@ fn check_author(
     spec: &Spec,
     request: &ApplyRequest,
     sender: &Sender,
-) -> Result<(), Failure> {
+) -> Result<(), ApiError> {
     if request.declaration.is_none() {
-        state.check_fleet_change(spec, &sender.author).map_err(Refusal::from)?;
+        state.check_fleet_change(spec, &sender.author).map_err(Rejection::from)?;
     }
     Ok(())
 }
 
 /// Refuses priorities above the maximum of their namespaces, unless they are in force already.
-fn check_priorities(state: &icefield_cluster::State, spec: &Spec) -> Result<(), Failure> {
+fn check_priorities(state: &icefield_cluster::State, spec: &Spec) -> Result<(), ApiError> {
     invalid(&spec.excessive_priorities(state.spec.as_deref()))
 }
 
 /// Refuses a spec under which a replica would start without its data.
-fn check_data(state: &icefield_cluster::State, spec: &Spec, request: &ApplyRequest) -> Result<(), Failure> {
+fn check_data(state: &icefield_cluster::State, spec: &Spec, request: &ApplyRequest) -> Result<(), ApiError> {
     let is_rollback = request.declaration.as_ref().is_some_and(|declaration| declaration.withdraws);
-    state.check_volumes(spec, is_rollback).map_err(|error| Failure::new(ErrorCode::Conflict, error.to_string()))
+    state.check_volumes(spec, is_rollback).map_err(|error| ApiError::new(ErrorCode::Conflict, error.to_string()))
 }
 
 /// Returns the spec that must still be current when the command is applied, if the checks above depend on it.
@@ -228,7 +228,7 @@ fn check_plan(
     expect: Option<&PlanBasis>,
     plan: &PlanReport,
     now: Timestamp,
-) -> Result<(), Failure> {
+) -> Result<(), ApiError> {
     /// The maximum number of events in the answer.
     const MAX_EVENTS: usize = 10;
     // If another spec is in force, the state itself refuses the command.
@@ -248,14 +248,14 @@ fn check_plan(
 }
 
 /// Checks a spec in which `part` has changed, without regard to the state. Its templates must have been checked.
-pub(crate) fn checked(spec: Spec, part: Option<&DeclarationName>) -> Result<Spec, Failure> {
+pub(crate) fn checked(spec: Spec, part: Option<&DeclarationName>) -> Result<Spec, ApiError> {
     invalid(&spec.validate_change_of(part))?;
     invalid(&unsent(&spec))?;
     Ok(spec)
 }
 
 /// Refuses a spec that has problems.
-pub(crate) fn invalid(problems: &Problems) -> Result<(), Failure> {
+pub(crate) fn invalid(problems: &Problems) -> Result<(), ApiError> {
     if problems.is_empty() {
         return Ok(());
     }
@@ -272,8 +272,8 @@ fn report(
     spec: Spec,
     namespaces: &BTreeSet<Name>,
     part: Option<&DeclarationName>,
-) -> Result<(ResolvedSpec, PlanReport), Failure> {
-    state.check_cluster(&spec).map_err(Refusal::from)?;
+) -> Result<(ResolvedSpec, PlanReport), ApiError> {
+    state.check_cluster(&spec).map_err(Rejection::from)?;
     let mut scaled = state.scales.planned(&spec);
     scaled.retain(|planned| spec.declared_by.get(&planned.service) == part);
     let spec = resolved(state, spec, namespaces, part)?;

@@ -4,37 +4,37 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::Uri;
 use icefield_api::{
-    AdminTokenRequest, AuditEntry, AuditLog, AuthorityStatus, CaStatus, Done, ErrorCode, JoinRole, JoinTokenRequest,
-    JoinTokenStatus, JoinTokens, Role, RotateRequest, SCHEMA, SshKeys, TrustAnswer, UserTokenRequest,
+    AdminTokenRequest, AuditEntry, AuditLog, CaCertificateStatus, CaStatus, Done, ErrorCode, JoinRole, JoinTokenRequest,
+    JoinTokenStatus, JoinTokens, Role, RotateRequest, SCHEMA, SshKeys, TrustResponse, UserTokenRequest,
     UserTokenRotation, UserTokens, Validity,
 };
-use icefield_cluster::state::{JoinRecord, PoolGrant, Refusal, Secret, TrustRefusal, TrustStep, UserRecord};
+use icefield_cluster::state::{JoinRecord, PoolGrant, Rejection, Secret, TrustRejection, TrustStep, UserRecord};
 use icefield_cluster::{Command, State as Agreed};
 use icefield_pki::{Authority, TokenId};
-use icefield_secrets::AuthorityRecord;
+use icefield_secrets::CaRecord;
 use icefield_spec::{Millis, Name};
 use serde::Deserialize;
 
 use super::enroll::no_trust;
 use super::secrets::{failure, key_to_seal_with};
 use crate::http::app::{App, name};
-use crate::http::error::Failure;
+use crate::http::error::ApiError;
 use crate::http::watch::query;
 use crate::http::write::{JsonWrite, Write};
 
 /// Returns the authorities and servers that the cluster trusts, and the certificates that it has revoked.
-pub(crate) async fn trust(State(app): State<Arc<App>>) -> Result<Json<TrustAnswer>, Failure> {
+pub(crate) async fn trust(State(app): State<Arc<App>>) -> Result<Json<TrustResponse>, ApiError> {
     let state = app.group.state().await;
     let (Some(bundle), Some(mark)) = (state.trust.bundle.clone(), state.trust.mark) else { return Err(no_trust()) };
     let roster = app.roster.borrow().clone();
     let (servers, servers_as_of) =
         roster.map_or_else(Default::default, |roster| (roster.servers.clone(), roster.as_of));
     let revoked = state.trust.revoked.clone();
-    Ok(Json(TrustAnswer { schema: SCHEMA, bundle, signer: mark.signer, revoked, servers, servers_as_of }))
+    Ok(Json(TrustResponse { schema: SCHEMA, bundle, signer: mark.signer, revoked, servers, servers_as_of }))
 }
 
 /// Returns the certificate authorities, and the progress of a rotation.
-pub(crate) async fn ca(State(app): State<Arc<App>>) -> Result<Json<CaStatus>, Failure> {
+pub(crate) async fn ca(State(app): State<Arc<App>>) -> Result<Json<CaStatus>, ApiError> {
     Ok(Json(ca_status(&*app.state().await?)))
 }
 
@@ -42,7 +42,7 @@ pub(crate) async fn ca(State(app): State<Arc<App>>) -> Result<Json<CaStatus>, Fa
 pub(crate) async fn rotate(
     State(app): State<Arc<App>>,
     JsonWrite(write, body): JsonWrite<RotateRequest>,
-) -> Result<Json<CaStatus>, Failure> {
+) -> Result<Json<CaStatus>, ApiError> {
     let RotateRequest { finish, spread } = body.parse().await?;
     let state = app.state().await?;
     let now = app.clock.now();
@@ -52,13 +52,13 @@ pub(crate) async fn rotate(
         }
         (true, None) => {
             let message = "no rotation is under way, so there is none to finish; `icefield ca rotate` starts one";
-            return Err(Failure::new(ErrorCode::Conflict, message));
+            return Err(ApiError::new(ErrorCode::Conflict, message));
         }
         (false, _) => {
             let cluster = state.spec.as_ref().map(|spec| spec.cluster.clone());
             let cluster = cluster.map_or_else(|| name("cluster"), Ok)?;
             let authority = Authority::create(&cluster, now);
-            let authority = authority.map_err(|error| Failure::new(ErrorCode::Internal, error.to_string()))?;
+            let authority = authority.map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))?;
             let authority = key_to_seal_with(&app).await?.seal_authority(&authority).map_err(failure)?;
             TrustStep::Rotate { authority: authority.into(), until: now + spread }
         }
@@ -68,7 +68,7 @@ pub(crate) async fn rotate(
 }
 
 /// Returns the join tokens.
-pub(crate) async fn join_tokens(State(app): State<Arc<App>>) -> Result<Json<JoinTokens>, Failure> {
+pub(crate) async fn join_tokens(State(app): State<Arc<App>>) -> Result<Json<JoinTokens>, ApiError> {
     Ok(Json(all_join_tokens(&*app.state().await?)))
 }
 
@@ -76,14 +76,14 @@ pub(crate) async fn join_tokens(State(app): State<Arc<App>>) -> Result<Json<Join
 pub(crate) async fn create_join_token(
     State(app): State<Arc<App>>,
     JsonWrite(write, body): JsonWrite<JoinTokenRequest>,
-) -> Result<Json<JoinTokens>, Failure> {
+) -> Result<Json<JoinTokens>, ApiError> {
     let JoinTokenRequest { id, hash, role, name, pool, valid } = body.parse().await?;
     if let Some(pool) = &pool {
         if role != JoinRole::Node || name.is_some() || pool.limit == 0 {
-            return Err(Failure::invalid("a pool's token is for at least one node, and for none by name"));
+            return Err(ApiError::invalid("a pool's token is for at least one node, and for none by name"));
         }
         if !app.state().await?.spec.as_ref().is_some_and(|spec| spec.pools.contains_key(&pool.name)) {
-            return Err(Refusal::from(TrustRefusal::NoPool(pool.name.clone())).into());
+            return Err(Rejection::from(TrustRejection::NoPool(pool.name.clone())).into());
         }
     }
     let expires = app.clock.now() + valid;
@@ -105,14 +105,14 @@ pub(crate) async fn revoke_join_token(
     State(app): State<Arc<App>>,
     Path(id): Path<String>,
     write: Write,
-) -> Result<Json<JoinTokens>, Failure> {
-    let id: TokenId = id.parse().map_err(|_| Failure::invalid(format!("{id:?} is not the id of a token")))?;
+) -> Result<Json<JoinTokens>, ApiError> {
+    let id: TokenId = id.parse().map_err(|_| ApiError::invalid(format!("{id:?} is not the id of a token")))?;
     change_trust(&app, &write, TrustStep::RevokeJoinToken { id }).await?;
     Ok(Json(all_join_tokens(&*app.group.state().await)))
 }
 
 /// Returns the tokens of people and programs.
-pub(crate) async fn tokens(State(app): State<Arc<App>>) -> Result<Json<UserTokens>, Failure> {
+pub(crate) async fn tokens(State(app): State<Arc<App>>) -> Result<Json<UserTokens>, ApiError> {
     let state = app.state().await?;
     Ok(Json(all_tokens(&app, &state)))
 }
@@ -121,7 +121,7 @@ pub(crate) async fn tokens(State(app): State<Arc<App>>) -> Result<Json<UserToken
 pub(crate) async fn create_token(
     State(app): State<Arc<App>>,
     JsonWrite(write, body): JsonWrite<UserTokenRequest>,
-) -> Result<Json<UserTokens>, Failure> {
+) -> Result<Json<UserTokens>, ApiError> {
     let UserTokenRequest { name, token, role, namespaces, valid, ssh_keys } = body.parse().await?;
     let state = app.state().await?;
     namespaces.iter().try_for_each(|team| check_new_team(&state, team))?;
@@ -144,7 +144,7 @@ pub(crate) async fn rotate_token(
     State(app): State<Arc<App>>,
     Path(user): Path<String>,
     JsonWrite(write, body): JsonWrite<UserTokenRotation>,
-) -> Result<Json<UserTokens>, Failure> {
+) -> Result<Json<UserTokens>, ApiError> {
     let UserTokenRotation { token, overlap, valid } = body.parse().await?;
     let token = Secret::new(token, valid.unwrap_or_default().ends(app.clock.now()));
     let step = TrustStep::RotateUser { name: name(&user)?, token, overlap };
@@ -157,7 +157,7 @@ pub(crate) async fn set_ssh_keys(
     State(app): State<Arc<App>>,
     Path(user): Path<String>,
     JsonWrite(write, body): JsonWrite<SshKeys>,
-) -> Result<Json<UserTokens>, Failure> {
+) -> Result<Json<UserTokens>, ApiError> {
     let SshKeys { keys } = body.parse().await?;
     change_trust(&app, &write, TrustStep::SetSshKeys { name: name(&user)?, keys }).await?;
     Ok(Json(all_tokens(&app, &*app.group.state().await)))
@@ -168,7 +168,7 @@ pub(crate) async fn set_ssh_keys(
 pub(crate) async fn admin_token(
     State(app): State<Arc<App>>,
     JsonWrite(write, body): JsonWrite<AdminTokenRequest>,
-) -> Result<Json<Done>, Failure> {
+) -> Result<Json<Done>, ApiError> {
     let AdminTokenRequest { name, token } = body.parse().await?;
     let at = app.clock.now();
     let token = Secret::new(token, Validity::default().ends(at));
@@ -193,7 +193,7 @@ pub(crate) async fn admin_token(
             }
             Some(record) => {
                 let message = format!("{name} has the role {}; name an admin, or somebody new", record.role);
-                return Err(Failure::new(ErrorCode::Conflict, message));
+                return Err(ApiError::new(ErrorCode::Conflict, message));
             }
         };
         Ok(Command::Trust { at, step })
@@ -207,7 +207,7 @@ pub(crate) async fn revoke_token(
     State(app): State<Arc<App>>,
     Path(user): Path<String>,
     write: Write,
-) -> Result<Json<UserTokens>, Failure> {
+) -> Result<Json<UserTokens>, ApiError> {
     change_trust(&app, &write, TrustStep::RevokeUser { name: name(&user)? }).await?;
     Ok(Json(all_tokens(&app, &*app.group.state().await)))
 }
@@ -220,7 +220,7 @@ struct AuditQuery {
 }
 
 /// Returns the audit log.
-pub(crate) async fn audit(State(app): State<Arc<App>>, uri: Uri) -> Result<Json<AuditLog>, Failure> {
+pub(crate) async fn audit(State(app): State<Arc<App>>, uri: Uri) -> Result<Json<AuditLog>, ApiError> {
     let AuditQuery { after } = query(&uri)?;
     let state = app.state().await?;
     let entries = state.audit.after(after).map(|entry| AuditEntry::clone(entry)).collect();
@@ -228,22 +228,22 @@ pub(crate) async fn audit(State(app): State<Arc<App>>, uri: Uri) -> Result<Json<
 }
 
 /// Refuses a team that would take over an environment of another one.
-pub(crate) fn check_new_team(state: &Agreed, team: &Name) -> Result<(), Failure> {
+pub(crate) fn check_new_team(state: &Agreed, team: &Name) -> Result<(), ApiError> {
     let Some((used, owner)) = state.taken_by_team(team) else { return Ok(()) };
     let message = format!(
         "a team {team} would get {used}, an environment of {owner} with services or secrets; remove those, or take another name"
     );
-    Err(Failure::new(ErrorCode::Conflict, message))
+    Err(ApiError::new(ErrorCode::Conflict, message))
 }
 
-pub(crate) async fn change_trust(app: &App, write: &Write, step: TrustStep) -> Result<(), Failure> {
+pub(crate) async fn change_trust(app: &App, write: &Write, step: TrustStep) -> Result<(), ApiError> {
     app.change(write, Command::Trust { at: app.clock.now(), step }).await.map(drop)
 }
 
 fn ca_status(state: &Agreed) -> CaStatus {
     let trust = &state.trust;
     let signer = trust.mark.map(|mark| mark.signer);
-    let authority = |authority: &AuthorityRecord| AuthorityStatus {
+    let authority = |authority: &CaRecord| CaCertificateStatus {
         fingerprint: authority.fingerprint(),
         expires: authority.certificate.expires(),
         signs: Some(authority.fingerprint()) == signer,

@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::http::agents::AgentClient;
 use crate::http::app::App;
 use crate::http::auth::sender::Sender;
-use crate::http::error::Failure;
+use crate::http::error::ApiError;
 use crate::http::names::readable;
 use crate::http::watch::query;
 
@@ -35,7 +35,7 @@ struct UsageQuery {
 }
 
 /// Asks the agents what their replicas use at the moment.
-pub(crate) async fn usage(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Json<Usage>, Failure> {
+pub(crate) async fn usage(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Json<Usage>, ApiError> {
     let UsageQuery { service } = query(&uri)?;
     let state = app.state().await?;
     let service = service.map(|service| readable(&state, &service, &sender)).transpose()?;

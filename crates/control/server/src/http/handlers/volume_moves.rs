@@ -16,14 +16,14 @@ use super::volumes::change;
 use crate::http::agents::AgentClient;
 use crate::http::app::App;
 use crate::http::body::JsonBody;
-use crate::http::error::Failure;
+use crate::http::error::ApiError;
 use crate::http::write::JsonWrite;
 
 /// Checks that volumes can move to another node, and returns their size and the space there.
 pub(crate) async fn preview(
     State(app): State<Arc<App>>,
     body: JsonBody<VolumeMoveRequest>,
-) -> Result<Json<VolumeMovePreview>, Failure> {
+) -> Result<Json<VolumeMovePreview>, ApiError> {
     let VolumeMoveRequest { owner, node } = body.parse().await?;
     Ok(Json(check(&app, &owner, &node).await?))
 }
@@ -32,7 +32,7 @@ pub(crate) async fn preview(
 pub(crate) async fn begin(
     State(app): State<Arc<App>>,
     JsonWrite(write, body): JsonWrite<VolumeMoveRequest>,
-) -> Result<Json<Volumes>, Failure> {
+) -> Result<Json<Volumes>, ApiError> {
     let VolumeMoveRequest { owner, node } = body.parse().await?;
     let is_moving = app.state().await?.move_of(&owner).is_some();
     if !is_moving {
@@ -45,17 +45,17 @@ pub(crate) async fn begin(
 pub(crate) async fn cancel(
     State(app): State<Arc<App>>,
     JsonWrite(write, body): JsonWrite<VolumeRelease>,
-) -> Result<Json<Volumes>, Failure> {
+) -> Result<Json<Volumes>, ApiError> {
     let VolumeRelease { owner } = body.parse().await?;
     let state = app.state().await?;
     let Some((replica, running)) = owner.replica().zip(state.move_of(&owner)) else {
-        return Err(Failure::not_found(format!("no volumes of {owner} are moving")));
+        return Err(ApiError::not_found(format!("no volumes of {owner} are moving")));
     };
     change(&app, &write, VolumeStep::AbortMove { replica, number: running.number, reason: MoveAbort::Cancelled }).await
 }
 
 /// Checks that the volumes of `owner` can move to `node`: by the rules of placement, and by the space on its disk.
-async fn check(app: &Arc<App>, owner: &VolumeOwner, node: &Name) -> Result<VolumeMovePreview, Failure> {
+async fn check(app: &Arc<App>, owner: &VolumeOwner, node: &Name) -> Result<VolumeMovePreview, ApiError> {
     /// The timeout for the agents' answers. They look at every file.
     const ANSWER: Duration = Duration::from_secs(25);
     /// The maximum size of an answer, in bytes.
@@ -65,7 +65,7 @@ async fn check(app: &Arc<App>, owner: &VolumeOwner, node: &Name) -> Result<Volum
     let to = node.clone();
     let look =
         move |state: &icefield_cluster::State, _: Option<&Observations>| view::movable_volumes(state, &whose, &to);
-    let MovableVolumes { replica, from, ids } = app.look(Arc::clone(&state), look).await?.map_err(Failure::from)?;
+    let MovableVolumes { replica, from, ids } = app.look(Arc::clone(&state), look).await?.map_err(ApiError::from)?;
     let measure = async |node: &Name| {
         let mut total = VolumeSize { size: Bytes::default(), free: Bytes::default() };
         for id in &ids {
@@ -73,12 +73,12 @@ async fn check(app: &Arc<App>, owner: &VolumeOwner, node: &Name) -> Result<Volum
             let VolumeSize { size, free } = agent.json(&format!("/v1/volumes/{id}"), ANSWER, LARGEST).await?;
             total = VolumeSize { size: Bytes::new(total.size.get().saturating_add(size.get())), free };
         }
-        Ok::<_, Failure>(total)
+        Ok::<_, ApiError>(total)
     };
     let (here, there) = futures_util::future::try_join(measure(&from), measure(node)).await?;
     if there.free <= here.size {
         let message = format!("the volumes of {owner} take {}, and {node} has only {} free", here.size, there.free);
-        return Err(Failure::new(ErrorCode::Conflict, message));
+        return Err(ApiError::new(ErrorCode::Conflict, message));
     }
     let runs = state.placed.get(&replica).is_some();
     Ok(VolumeMovePreview { schema: SCHEMA, from, size: here.size, free: there.free, runs })

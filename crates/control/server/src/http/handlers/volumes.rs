@@ -13,12 +13,12 @@ use icefield_plan::VolumeId;
 use crate::http::agents::AgentClient;
 use crate::http::app::App;
 use crate::http::auth::sender::Sender;
-use crate::http::error::Failure;
-use crate::http::reading::{Answer, Read};
+use crate::http::error::ApiError;
+use crate::http::reading::{ReadResponse, Read};
 use crate::http::write::{JsonWrite, Write};
 
 /// Returns the volumes on the nodes' own disks, including orphaned ones.
-pub(crate) async fn list(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Answer<Volumes>, Failure> {
+pub(crate) async fn list(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<ReadResponse<Volumes>, ApiError> {
     let read = Read::of(&app, &uri).await?;
     let volumes = app.leading.look(|seen| view::volumes(&read.state, Some(seen))).await;
     let mut volumes = volumes.unwrap_or_else(|_| view::volumes(&read.state, None));
@@ -30,7 +30,7 @@ pub(crate) async fn list(State(app): State<Arc<App>>, sender: Sender, uri: Uri) 
 pub(crate) async fn release(
     State(app): State<Arc<App>>,
     JsonWrite(write, body): JsonWrite<VolumeRelease>,
-) -> Result<Json<Volumes>, Failure> {
+) -> Result<Json<Volumes>, ApiError> {
     let VolumeRelease { owner } = body.parse().await?;
     change(&app, &write, VolumeStep::Release { owner }).await
 }
@@ -39,7 +39,7 @@ pub(crate) async fn release(
 pub(crate) async fn choose(
     State(app): State<Arc<App>>,
     JsonWrite(write, body): JsonWrite<VolumeChoice>,
-) -> Result<Json<Volumes>, Failure> {
+) -> Result<Json<Volumes>, ApiError> {
     change(&app, &write, VolumeStep::Use(body.parse().await?)).await
 }
 
@@ -47,12 +47,12 @@ pub(crate) async fn choose(
 pub(crate) async fn detach(
     State(app): State<Arc<App>>,
     JsonWrite(write, body): JsonWrite<VolumeDetach>,
-) -> Result<Json<Volumes>, Failure> {
+) -> Result<Json<Volumes>, ApiError> {
     change(&app, &write, VolumeStep::Detach(body.parse().await?)).await
 }
 
 /// Ends the recovery after a restore, whatever still differs.
-pub(crate) async fn resume(State(app): State<Arc<App>>, write: Write) -> Result<Json<Volumes>, Failure> {
+pub(crate) async fn resume(State(app): State<Arc<App>>, write: Write) -> Result<Json<Volumes>, ApiError> {
     let state = app.state().await?;
     let differences = app.leading.look(|seen| differences(&state, seen)).await?;
     let unplanned = differences.into_iter().filter_map(|difference| match difference {
@@ -69,7 +69,7 @@ pub(crate) async fn resume(State(app): State<Arc<App>>, write: Write) -> Result<
 pub(crate) async fn remove(
     State(app): State<Arc<App>>,
     JsonWrite(write, body): JsonWrite<VolumeRemoval>,
-) -> Result<Json<Volumes>, Failure> {
+) -> Result<Json<Volumes>, ApiError> {
     /// The timeout for the agent's response, which only renames a directory, and then for its report.
     const TIMEOUT: Duration = Duration::from_secs(10);
     const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -88,7 +88,7 @@ pub(crate) async fn remove(
         }
     };
     tokio::time::timeout(TIMEOUT, forgotten).await.map_err(|_| {
-        Failure::new(ErrorCode::Conflict, format!("{} has not confirmed the removal; try again", removal.node))
+        ApiError::new(ErrorCode::Conflict, format!("{} has not confirmed the removal; try again", removal.node))
     })?;
     Ok(Json(view::volumes(&*app.group.state().await, None)))
 }
@@ -100,7 +100,7 @@ fn being_removed(state: &icefield_cluster::State, removal: &VolumeRemoval) -> Ve
 }
 
 /// Proposes a step, and returns the volumes after it.
-pub(crate) async fn change(app: &App, write: &Write, step: VolumeStep) -> Result<Json<Volumes>, Failure> {
+pub(crate) async fn change(app: &App, write: &Write, step: VolumeStep) -> Result<Json<Volumes>, ApiError> {
     app.change(write, Command::Volume { at: app.clock.now(), step }).await?;
     Ok(Json(view::volumes(&*app.group.state().await, None)))
 }

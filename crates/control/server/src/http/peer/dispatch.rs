@@ -18,7 +18,7 @@ use crate::http::app::App;
 use crate::http::auth::guard::{body_budget, guard};
 use crate::http::blocking::may_block;
 use crate::http::body;
-use crate::http::error::{Failure, is_maybe_done, is_retryable};
+use crate::http::error::{ApiError, is_maybe_done, is_retryable};
 use crate::http::fairness::admission::{Admitted, BodyBudget};
 use crate::http::fairness::parse_memory::ParsePermit;
 use crate::http::fairness::requester::Requester;
@@ -78,7 +78,7 @@ async fn admit(
     parts: &Parts,
     requester: &Arc<Requester>,
     body: Body,
-) -> Result<(Admitted, ParsePermit, Bytes), Failure> {
+) -> Result<(Admitted, ParsePermit, Bytes), ApiError> {
     let kind = operation.kind_of(parts.uri.query());
     requester.claim_place(&parts.extensions)?;
     app.admission.check(kind, requester)?;
@@ -97,18 +97,18 @@ async fn admit(
 }
 
 /// Checks the idempotency key of a request that changes something, and gives the request a key if it has none.
-fn with_key(operation: &Operation, parts: &mut Parts) -> Result<(), Failure> {
+fn with_key(operation: &Operation, parts: &mut Parts) -> Result<(), ApiError> {
     if !operation.is_write {
         return Ok(());
     }
     match parts.headers.get(KEY) {
         Some(key) => {
             let key = key.to_str().unwrap_or_default().parse::<IdempotencyKey>();
-            key.map(drop).map_err(Failure::invalid)
+            key.map(drop).map_err(ApiError::invalid)
         }
         None => {
             let key = HeaderValue::from_str(IdempotencyKey::fresh().as_str());
-            parts.headers.insert(KEY, key.map_err(|error| Failure::invalid(error.to_string()))?);
+            parts.headers.insert(KEY, key.map_err(|error| ApiError::invalid(error.to_string()))?);
             Ok(())
         }
     }
@@ -136,7 +136,7 @@ async fn own_answer(app: &Arc<App>, route: &Route, parts: Parts, body: Bytes) ->
     response
 }
 
-async fn leaders_answer(app: &Arc<App>, route: &Route, parts: &Parts, body: Bytes) -> Result<Response, Failure> {
+async fn leaders_answer(app: &Arc<App>, route: &Route, parts: &Parts, body: Bytes) -> Result<Response, ApiError> {
     /// The pause before a leader that cannot be reached is tried again.
     const PAUSE: Duration = Duration::from_millis(20);
     let operation = route.operation;
@@ -157,14 +157,14 @@ async fn leaders_answer(app: &Arc<App>, route: &Route, parts: &Parts, body: Byte
                 lost = Some(response).filter(|response| is_maybe_done(response.headers())).or(lost);
             }
             // Two servers that take each other for the leader must not send a request back and forth.
-            _ if forwarded => return Err(Failure::not_leader()),
+            _ if forwarded => return Err(ApiError::not_leader()),
             Leader::Other(member) => {
                 match forward_until_replaced(app, &member, &mut leader, operation, parts, body.clone()).await {
                     Ok(response) if !is_retryable(response.headers()) => return Ok(response),
                     Ok(response) if is_maybe_done(response.headers()) => lost = Some(response),
                     Ok(_) | Err(ForwardError::NotSent) => {}
                     Err(ForwardError::Lost) => {
-                        lost.get_or_insert_with(|| Failure::unknown(&[]).into_response());
+                        lost.get_or_insert_with(|| ApiError::unknown(&[]).into_response());
                     }
                 }
             }
@@ -178,7 +178,7 @@ async fn leaders_answer(app: &Arc<App>, route: &Route, parts: &Parts, body: Byte
         }
         if Instant::now() >= until {
             let unknown = if operation.is_write { lost } else { None };
-            return unknown.ok_or_else(|| Failure::leaderless(&app.peer_reports.silent()));
+            return unknown.ok_or_else(|| ApiError::leaderless(&app.peer_reports.silent()));
         }
     }
 }

@@ -19,7 +19,7 @@ use tokio_util::io::StreamReader;
 use super::forward::{self, ForwardError};
 use crate::http::app::App;
 use crate::http::auth::guard::guard;
-use crate::http::error::{Failure, is_retryable};
+use crate::http::error::{ApiError, is_retryable};
 use crate::http::fairness::admission::BodyBudget;
 use crate::http::fairness::requester::Requester;
 use crate::http::handler::Route;
@@ -56,15 +56,15 @@ async fn admit_and_answer(app: &Arc<App>, route: &Route, request: Request, reque
 }
 
 /// Returns this server's answer, unless that would need the leader's. Only the leader can refuse a sender, for example.
-async fn own_answer(app: &Arc<App>, route: &Route, request: Request) -> Result<Response, Failure> {
+async fn own_answer(app: &Arc<App>, route: &Route, request: Request) -> Result<Response, ApiError> {
     let answer = guard(app, route, request).await;
     if !is_retryable(answer.headers()) {
         return Ok(answer);
     }
-    Err(Failure::new(ErrorCode::Unavailable, "this server cannot open the stream; a single heartbeat gets the reason"))
+    Err(ApiError::new(ErrorCode::Unavailable, "this server cannot open the stream; a single heartbeat gets the reason"))
 }
 
-async fn leaders_answer(app: &Arc<App>, route: &Route, request: Request) -> Result<Response, Failure> {
+async fn leaders_answer(app: &Arc<App>, route: &Route, request: Request) -> Result<Response, ApiError> {
     let mut leader = app.group.leader();
     let known = leader.wait_for(|leader| *leader != Leader::Nobody);
     let leader = match tokio::time::timeout(app.timings.leader_timeout, known).await {
@@ -73,13 +73,13 @@ async fn leaders_answer(app: &Arc<App>, route: &Route, request: Request) -> Resu
     };
     match leader {
         Leader::Me(_) => Ok(guard(app, route, request).await),
-        _ if request.headers().contains_key(FORWARDED) => Err(Failure::not_leader()),
-        Leader::Nobody => Err(Failure::leaderless(&app.peer_reports.silent())),
+        _ if request.headers().contains_key(FORWARDED) => Err(ApiError::not_leader()),
+        Leader::Nobody => Err(ApiError::leaderless(&app.peer_reports.silent())),
         Leader::Other(member) => {
             let (parts, body) = request.into_parts();
             let body = reqwest::Body::wrap_stream(body.into_data_stream());
             let answer = forward::forward(app, &member, route.operation, &parts, body).await;
-            answer.map_err(|(ForwardError::NotSent | ForwardError::Lost)| Failure::not_leader())
+            answer.map_err(|(ForwardError::NotSent | ForwardError::Lost)| ApiError::not_leader())
         }
     }
 }
@@ -98,12 +98,12 @@ impl RequestLines {
     ///
     /// # Errors
     /// The line has more than `longest` bytes, or is not complete within [`BODY_PAUSE`].
-    pub(crate) async fn next(&mut self, longest: usize) -> Result<Vec<u8>, Failure> {
+    pub(crate) async fn next(&mut self, longest: usize) -> Result<Vec<u8>, ApiError> {
         let mut line = Vec::new();
         let mut start = (&mut self.0).take(longest as u64);
         match tokio::time::timeout(BODY_PAUSE, start.read_until(b'\n', &mut line)).await {
             Ok(Ok(_)) if line.ends_with(b"\n") => Ok(line),
-            _ => Err(Failure::invalid(format!(
+            _ => Err(ApiError::invalid(format!(
                 "the body must begin with a line of JSON of at most {} KiB",
                 longest >> 10
             ))),

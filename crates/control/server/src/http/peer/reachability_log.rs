@@ -6,17 +6,17 @@ use parking_lot::Mutex;
 /// Decides when to log that another server does not answer, and that it answers again: only once each, although the
 /// server is asked several times a second.
 #[derive(Debug, Default)]
-pub(crate) struct SilenceLog(Mutex<BTreeMap<String, SilentPeer>>);
+pub(crate) struct ReachabilityLog(Mutex<BTreeMap<String, UnreachablePeer>>);
 
 #[derive(Debug)]
-struct SilentPeer {
+struct UnreachablePeer {
     since: Instant,
     is_logged: bool,
 }
 
-impl SilenceLog {
+impl ReachabilityLog {
     /// The time for which a server may be silent before that is logged. A restart takes less.
-    const PATIENCE: Duration = Duration::from_secs(3);
+    const LOG_DELAY: Duration = Duration::from_secs(3);
 
     /// Records that `server` has answered. Returns true if its silence was logged.
     pub(crate) fn answered(&self, server: &str) -> bool {
@@ -27,8 +27,8 @@ impl SilenceLog {
     /// Records at `now` that `server` has not answered. Returns true if that must be logged.
     pub(crate) fn missed(&self, server: &str, now: Instant) -> bool {
         let mut all = self.0.lock();
-        let silent = all.entry(server.to_owned()).or_insert(SilentPeer { since: now, is_logged: false });
-        let is_news = !silent.is_logged && now.duration_since(silent.since) >= Self::PATIENCE;
+        let silent = all.entry(server.to_owned()).or_insert(UnreachablePeer { since: now, is_logged: false });
+        let is_news = !silent.is_logged && now.duration_since(silent.since) >= Self::LOG_DELAY;
         silent.is_logged |= is_news;
         is_news
     }
@@ -40,7 +40,7 @@ mod tests {
 
     #[test]
     fn a_silence_is_told_of_once_and_its_end_too() {
-        let silence = SilenceLog::default();
+        let silence = ReachabilityLog::default();
         let start = Instant::now();
         let after = |seconds| start + Duration::from_secs(seconds);
         assert!(!silence.answered("s1"));

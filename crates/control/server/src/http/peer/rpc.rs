@@ -12,7 +12,7 @@ use icefield_raft::{GROUP_HEADER, Leader, Rpc, RpcError, TO_HEADER};
 use crate::http::app::App;
 use crate::http::auth::guard::may_be_peer;
 use crate::http::body;
-use crate::http::error::Failure;
+use crate::http::error::ApiError;
 use crate::http::limits::PEER_BODY;
 
 /// Answers a message from another server of the group.
@@ -25,7 +25,7 @@ pub(crate) async fn answer(
 ) -> Response {
     if !may_be_peer(&app, &extensions).await {
         let message = "this is for the servers of the group alone, by their certificates";
-        return Failure::new(ErrorCode::Forbidden, message).into_response();
+        return ApiError::new(ErrorCode::Forbidden, message).into_response();
     }
     // Without TLS, only such a message shows that the client is a server.
     if let Some(slot) = extensions.get::<Arc<ConnectionSlot>>() {

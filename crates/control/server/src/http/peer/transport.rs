@@ -7,7 +7,7 @@ use futures_util::stream;
 use icefield_client::{Http, read_body};
 use icefield_raft::{GROUP_HEADER, Message, TO_HEADER, Transport, TransportError};
 
-use super::reachability_log::SilenceLog;
+use super::reachability_log::ReachabilityLog;
 
 /// The most bytes of an answer. Answers only say how far a server has come.
 const MAX_ANSWER: usize = 1 << 20;
@@ -19,7 +19,7 @@ const LINGER: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone)]
 pub(crate) struct HttpTransport {
     http: Http,
-    silence: Arc<SilenceLog>,
+    silence: Arc<ReachabilityLog>,
 }
 
 impl HttpTransport {

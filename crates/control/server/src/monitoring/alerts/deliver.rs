@@ -14,7 +14,7 @@ use tokio::io::AsyncWriteExt as _;
 
 use super::kinds;
 use crate::http::App;
-use crate::monitoring::{OutsideError, secret};
+use crate::monitoring::{ExternalError, secret};
 
 /// The timeout of one delivery.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -33,12 +33,12 @@ pub(super) fn describe(receiver: &AlertReceiver) -> String {
 }
 
 /// Sends a notification once.
-pub(super) async fn send(app: &App, receiver: &AlertReceiver, alert: &Alert) -> Result<(), OutsideError> {
-    tokio::time::timeout(TIMEOUT, send_to(app, receiver, alert)).await.unwrap_or(Err(OutsideError::Slow))
+pub(super) async fn send(app: &App, receiver: &AlertReceiver, alert: &Alert) -> Result<(), ExternalError> {
+    tokio::time::timeout(TIMEOUT, send_to(app, receiver, alert)).await.unwrap_or(Err(ExternalError::Slow))
 }
 
-async fn send_to(app: &App, receiver: &AlertReceiver, alert: &Alert) -> Result<(), OutsideError> {
-    let json = serde_json::to_vec(alert).map_err(OutsideError::other)?;
+async fn send_to(app: &App, receiver: &AlertReceiver, alert: &Alert) -> Result<(), ExternalError> {
+    let json = serde_json::to_vec(alert).map_err(ExternalError::other)?;
     match receiver {
         AlertReceiver::Webhook { endpoint } => app.monitoring.outside.post(app, endpoint, &endpoint.url, json).await,
         AlertReceiver::Email(email) => mail(app, email, alert).await,
@@ -46,23 +46,23 @@ async fn send_to(app: &App, receiver: &AlertReceiver, alert: &Alert) -> Result<(
     }
 }
 
-async fn mail(app: &App, email: &EmailReceiver, alert: &Alert) -> Result<(), OutsideError> {
+async fn mail(app: &App, email: &EmailReceiver, alert: &Alert) -> Result<(), ExternalError> {
     let subject = match alert.firing.iter().map(|condition| condition.severity).max() {
         Some(severity) => format!("[{}] {severity}: {}", alert.cluster, kinds(&alert.firing)),
         None => format!("[{}] resolved: {}", alert.cluster, kinds(&alert.resolved)),
     };
-    let mut message = Message::builder().from(email.sender.parse().map_err(OutsideError::other)?).subject(subject);
+    let mut message = Message::builder().from(email.sender.parse().map_err(ExternalError::other)?).subject(subject);
     for recipient in &email.to {
-        message = message.to(recipient.parse().map_err(OutsideError::other)?);
+        message = message.to(recipient.parse().map_err(ExternalError::other)?);
     }
     let text = format!("{}\n\n`icefield status` shows all conditions.\n", alert.text);
-    let message = message.header(ContentType::TEXT_PLAIN).body(text).map_err(OutsideError::other)?;
+    let message = message.header(ContentType::TEXT_PLAIN).body(text).map_err(ExternalError::other)?;
     let mut login = None;
     if let Some(name) = &email.login {
         let value = secret(app, name).await?;
         let parts = value.text().and_then(|text| text.trim_end().split_once(':'));
         let (user, password) =
-            parts.ok_or_else(|| OutsideError::other(format!("the secret {name} is not USER:PASSWORD")))?;
+            parts.ok_or_else(|| ExternalError::other(format!("the secret {name} is not USER:PASSWORD")))?;
         login = Some(Credentials::new(user.into(), password.into()));
     }
     let server = email.server.clone();
@@ -75,23 +75,23 @@ async fn mail(app: &App, email: &EmailReceiver, alert: &Alert) -> Result<(), Out
             .send(&message)
             .map(drop)
     });
-    sent.await.map_err(OutsideError::other)?.map_err(OutsideError::other)
+    sent.await.map_err(ExternalError::other)?.map_err(ExternalError::other)
 }
 
 /// Runs a program of the server's operator. Whoever may change the fleet's file must not be able to run others on a server.
-pub(crate) async fn run_program(folders: &[PathBuf], command: &[String], input: &[u8]) -> Result<(), OutsideError> {
-    let (name, arguments) = command.split_first().ok_or_else(|| OutsideError::other("the command is empty"))?;
+pub(crate) async fn run_program(folders: &[PathBuf], command: &[String], input: &[u8]) -> Result<(), ExternalError> {
+    let (name, arguments) = command.split_first().ok_or_else(|| ExternalError::other("the command is empty"))?;
     let program = folders.iter().map(|folder| folder.join(name)).find(|path| !name.contains('/') && path.is_file());
     let program = program.ok_or_else(|| {
-        OutsideError::other(format!("{name} is not among the programs for this purpose on the leading server"))
+        ExternalError::other(format!("{name} is not among the programs for this purpose on the leading server"))
     })?;
     let mut command = tokio::process::Command::new(program);
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::null()).kill_on_drop(true);
-    let mut child = command.spawn().map_err(OutsideError::other)?;
+    let mut child = command.spawn().map_err(ExternalError::other)?;
     if let Some(mut stdin) = child.stdin.take() {
         // A program need not read it.
         let _ = stdin.write_all(input).await;
     }
-    let status = child.wait().await.map_err(OutsideError::other)?;
-    if status.success() { Ok(()) } else { Err(OutsideError::other(format!("{name} has ended with {status}"))) }
+    let status = child.wait().await.map_err(ExternalError::other)?;
+    if status.success() { Ok(()) } else { Err(ExternalError::other(format!("{name} has ended with {status}"))) }
 }

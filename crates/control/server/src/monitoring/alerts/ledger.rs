@@ -10,14 +10,14 @@ use crate::http::App;
 
 /// The record of the alerts that each receiver takes for firing, so that they are resolved even after an election or a restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Ledger {
+pub(super) enum AlertLedger {
     /// In the cluster's state, for the leader's alerts.
     Replicated,
     /// In this server's data directory, for alerts that are sent without a quorum.
     Local,
 }
 
-impl Ledger {
+impl AlertLedger {
     /// Returns what was last recorded for the receiver with this hash; nothing if the record cannot be read.
     pub(super) async fn read(self, app: &App, receiver: Revision) -> Vec<Condition> {
         let known = match self {

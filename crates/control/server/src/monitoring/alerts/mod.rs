@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep};
 use self::debounce::{Debounce, Difference};
 pub(crate) use self::deliver::run_program;
 use self::deliver::{describe, send};
-use self::ledger::Ledger;
+use self::ledger::AlertLedger;
 use super::add_event;
 use crate::http::App;
 
@@ -63,7 +63,7 @@ pub(super) async fn notify(app: &Arc<App>) {
             debounce.update(status.conditions, is_measured, Instant::now());
             firing.send_replace(debounce.firing());
         }
-        deliveries.follow(app, receivers, &firing, Ledger::Replicated);
+        deliveries.follow(app, receivers, &firing, AlertLedger::Replicated);
         // The status of a large fleet takes a while.
         sleep(INTERVAL.max(start.elapsed() * 10).min(NO_LEADER * 4)).await;
     }
@@ -92,7 +92,7 @@ pub(super) async fn watch_quorum(app: &Arc<App>) {
         }
         // After a restart, an earlier alert stands until one of the two is certain.
         if has_leader || is_lost {
-            deliveries.follow(app, receivers(app).await, &firing, Ledger::Local);
+            deliveries.follow(app, receivers(app).await, &firing, AlertLedger::Local);
         }
     }
 }
@@ -135,7 +135,7 @@ impl Deliveries {
         app: &Arc<App>,
         receivers: BTreeMap<Revision, AlertReceiver>,
         firing: &watch::Sender<Vec<Condition>>,
-        ledger: Ledger,
+        ledger: AlertLedger,
     ) {
         self.0.retain(|hash, _| receivers.contains_key(hash));
         for (hash, receiver) in receivers {
@@ -149,7 +149,7 @@ impl Deliveries {
 }
 
 /// Keeps one receiver up to date. A failed delivery is repeated with the conditions of that later time.
-async fn deliver(app: Arc<App>, receiver: AlertReceiver, mut firing: watch::Receiver<Vec<Condition>>, ledger: Ledger) {
+async fn deliver(app: Arc<App>, receiver: AlertReceiver, mut firing: watch::Receiver<Vec<Condition>>, ledger: AlertLedger) {
     let state = app.group.state().await;
     let Some(cluster) = state.spec.as_ref().map(|spec| spec.cluster.clone()) else { return };
     drop(state);
@@ -170,7 +170,7 @@ async fn deliver(app: Arc<App>, receiver: AlertReceiver, mut firing: watch::Rece
         if let Err(error) = send(&app, &receiver, &alert).await {
             let message = format!("an alert by {} has failed, and is retried: {error}", describe(&receiver));
             tracing::warn!("{message}");
-            if backoff == MIN_BACKOFF && ledger == Ledger::Replicated {
+            if backoff == MIN_BACKOFF && ledger == AlertLedger::Replicated {
                 add_event(&app, EventKind::Alert, "alerts".into(), message).await;
             }
             sleep(backoff).await;

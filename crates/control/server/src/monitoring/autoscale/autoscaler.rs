@@ -1,7 +1,7 @@
 //! The leader's memory of one service with `auto()`.
 
-use icefield_api::{Hindrance, RolloutState, ScaleReason, ServiceStatus};
-use icefield_autoscale::{Cause, Lessons, Meter, Need, Observation, Scaler, seconds};
+use icefield_api::{ScalingBlocker, RolloutState, ScaleReason, ServiceStatus};
+use icefield_autoscale::{Cause, LearnedPolicy, Meter, Need, Observation, Scaler, seconds};
 use icefield_cluster::state::ReplicaChange;
 use icefield_metrics::history::Points;
 use icefield_spec::{Autoscale, Cpu, LoadTarget, Millis, Service};
@@ -9,7 +9,7 @@ use icefield_spec::{Autoscale, Cpu, LoadTarget, Millis, Service};
 use super::load::{STARTS, reading, start_seconds, value};
 
 /// The number of steps in a row after which a hindrance is believed.
-const PATIENCE: u32 = 3;
+const BLOCKED_STEPS: u32 = 3;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Autoscaler {
@@ -18,15 +18,15 @@ pub(crate) struct Autoscaler {
     cpu: Cpu,
     meter: Meter,
     pub(super) scaler: Scaler,
-    pub(super) lessons: Lessons,
+    pub(super) lessons: LearnedPolicy,
     learned: Option<u32>,
     pub(super) need: Option<f32>,
     /// The number of replicas that it would have, if changes are only proposed.
     pub(super) proposed: Option<u32>,
     /// The hindrance of the last step, with the number of steps for which it has lasted.
-    pub(super) hindrance: Option<(Hindrance, u32)>,
+    pub(super) hindrance: Option<(ScalingBlocker, u32)>,
     /// The hindrance of the last event, and the time of that event or of the last proposal.
-    told: (Option<Hindrance>, Option<u32>),
+    told: (Option<ScalingBlocker>, Option<u32>),
     /// The number of the last proposal that was an event.
     advised: Option<u32>,
     /// The number of steps in a row in which its last replicas had no node.
@@ -62,10 +62,10 @@ impl Autoscaler {
     }
 
     pub(super) fn is_due(&self, now: u32) -> bool {
-        self.learned.is_none_or(|learned| learned.abs_diff(now) >= Lessons::lifetime(&self.auto))
+        self.learned.is_none_or(|learned| learned.abs_diff(now) >= LearnedPolicy::lifetime(&self.auto))
     }
 
-    pub(super) fn teach(&mut self, lessons: Lessons, now: u32) {
+    pub(super) fn teach(&mut self, lessons: LearnedPolicy, now: u32) {
         self.lessons = lessons;
         self.learned = Some(now);
     }
@@ -108,10 +108,10 @@ impl Autoscaler {
         let to = if acts { wanted.min(self.room(status, now)) } else { wanted };
         self.proposed = (!acts).then_some(to);
         let hindrance = match self.need {
-            _ if is_pinned && !self.auto.recommend => Some(Hindrance::Pinned),
-            _ if to < wanted => Some(Hindrance::NoRoom),
-            Some(need) if to == self.auto.max && need > to as f32 * 1.1 => Some(Hindrance::AtMax),
-            _ => (!is_complete).then_some(Hindrance::Unmeasured),
+            _ if is_pinned && !self.auto.recommend => Some(ScalingBlocker::Pinned),
+            _ if to < wanted => Some(ScalingBlocker::NoRoom),
+            Some(need) if to == self.auto.max && need > to as f32 * 1.1 => Some(ScalingBlocker::AtMax),
+            _ => (!is_complete).then_some(ScalingBlocker::Unmeasured),
         };
         let lasted = self.hindrance.filter(|(last, _)| Some(*last) == hindrance).map_or(0, |(_, steps)| steps);
         self.hindrance = hindrance.map(|hindrance| (hindrance, lasted.saturating_add(1)));
@@ -146,7 +146,7 @@ impl Autoscaler {
         let waiting = status.replicas.iter().rev().take_while(|replica| replica.node.is_none()).count();
         let placed = u32::try_from(status.replicas.len() - waiting).unwrap_or(u32::MAX);
         self.unplaced = if placed < status.desired { self.unplaced.saturating_add(1) } else { 0 };
-        if self.unplaced >= PATIENCE {
+        if self.unplaced >= BLOCKED_STEPS {
             self.room = Some((self.auto.clamp(placed), now));
         }
         self.room.take_if(|(_, since)| since.abs_diff(now) > seconds(self.auto.hold).max(30));
@@ -156,10 +156,10 @@ impl Autoscaler {
     /// Returns the text for a new hindrance or for a proposal, at most once in a hold.
     fn note(&mut self, proposal: Option<&ReplicaChange>, now: u32) -> Option<String> {
         let lasting = self.hindrance.filter(|(hindrance, steps)| match hindrance {
-            Hindrance::Pinned => false,
+            ScalingBlocker::Pinned => false,
             // Every new service is without measurements until it has started.
-            Hindrance::Unmeasured => *steps >= 4 * PATIENCE,
-            Hindrance::AtMax | Hindrance::NoRoom => *steps >= PATIENCE,
+            ScalingBlocker::Unmeasured => *steps >= 4 * BLOCKED_STEPS,
+            ScalingBlocker::AtMax | ScalingBlocker::NoRoom => *steps >= BLOCKED_STEPS,
         });
         let hindrance = lasting.map(|(hindrance, _)| hindrance);
         if self.hindrance.is_none() {

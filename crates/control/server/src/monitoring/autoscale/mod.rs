@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use icefield_api::{EventKind, Risk, Status};
-use icefield_autoscale::Lessons;
+use icefield_autoscale::LearnedPolicy;
 use icefield_cluster::Command;
 use icefield_cluster::state::{ReplicaChange, SizeChange};
 use icefield_metrics::history::Interval;
@@ -108,8 +108,8 @@ async fn learn_of(app: &App, name: ServiceName) -> Option<()> {
     let time = now(app);
     let step = app.monitoring.step.load(Ordering::Relaxed);
     let learned = app.monitoring.history.with(move |history| {
-        let past = PastLoads::read(history, (&name, &service, &auto), Lessons::DAYS, (time, step))?;
-        Ok((Lessons::learn(&past.needs, &auto, past.start), name, service))
+        let past = PastLoads::read(history, (&name, &service, &auto), LearnedPolicy::DAYS, (time, step))?;
+        Ok((LearnedPolicy::learn(&past.needs, &auto, past.start), name, service))
     });
     let (lessons, name, service) = learned.await?;
     app.monitoring

@@ -8,7 +8,7 @@ use icefield_spec::{Autoscale, Millis, Objective, Service, ServiceName, Timestam
 
 use super::Autoscaler;
 use super::load::PastLoads;
-use crate::http::{App, Failure};
+use crate::http::{App, ApiError};
 use crate::monitoring::now;
 
 /// The parts of a day in a forecast.
@@ -27,11 +27,11 @@ fn millis(seconds: u32) -> Millis {
 }
 
 /// Returns the forecast for a service.
-pub(crate) async fn forecast(app: &App, name: ServiceName, service: Service) -> Result<Forecast, Failure> {
+pub(crate) async fn forecast(app: &App, name: ServiceName, service: Service) -> Result<Forecast, ApiError> {
     let Some(auto) = &service.autoscale else {
         let message =
             format!("{name} has a fixed number of replicas; `icefield replay {name}` shows what auto() would do");
-        return Err(Failure::new(ErrorCode::Conflict, message));
+        return Err(ApiError::new(ErrorCode::Conflict, message));
     };
     let autoscaler =
         app.monitoring.autoscalers.lock().get(&name).filter(|autoscaler| autoscaler.is_for(&service)).cloned();
@@ -126,7 +126,7 @@ fn changes(autoscaler: &Autoscaler, trace: &Trace, mut replicas: u32) -> impl It
 }
 
 /// Runs the last `days` of a service through all rules.
-pub(crate) async fn replay(app: &App, name: ServiceName, service: Service, days: u32) -> Result<Replay, Failure> {
+pub(crate) async fn replay(app: &App, name: ServiceName, service: Service, days: u32) -> Result<Replay, ApiError> {
     let usual = || {
         Autoscale::new(
             service.replicas.clamp(1, 2),

@@ -21,7 +21,7 @@ use tokio::task::JoinHandle;
 use crate::activation::{Activation, ActivationInput, SystemConfig};
 
 const SCRIPT: &str = include_str!("../../../tests/host/host.sh");
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct FakeHost {
     root: TempDir,
@@ -152,7 +152,7 @@ impl Running {
                 }
             }
         };
-        let outcome = tokio::time::timeout(PATIENCE, waits).await;
+        let outcome = tokio::time::timeout(WAIT_TIMEOUT, waits).await;
         outcome.unwrap_or_else(|_| panic!("stays at {:?}", *self.reports.borrow()))
     }
 

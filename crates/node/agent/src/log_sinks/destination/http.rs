@@ -7,7 +7,7 @@ use icefield_spec::{HttpEndpoint, Name};
 use reqwest::StatusCode;
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER};
 
-use super::{Failure, Network, NodeContext, Refusals, SendError, loki, otlp, root_cause};
+use super::{Failure, Network, NodeContext, Rejections, SendError, loki, otlp, root_cause};
 use crate::log_sinks::line::LogLine;
 use crate::probe::verified;
 
@@ -98,7 +98,7 @@ impl HttpSink {
         secrets.flat_map(str::split_whitespace).fold(text.to_owned(), |text, word| text.replace(word, "…"))
     }
 
-    pub(super) async fn send(&self, lines: &[LogLine]) -> Result<Refusals, SendError> {
+    pub(super) async fn send(&self, lines: &[LogLine]) -> Result<Rejections, SendError> {
         let body = match &self.format {
             Format::Loki { labels } => loki::encode(lines, &self.node, labels),
             Format::Otlp => otlp::encode(lines, &self.node),
@@ -115,7 +115,7 @@ impl HttpSink {
         if status.is_success() {
             // An answer that breaks off does not undo the acceptance.
             return Ok(match self.format {
-                Format::Loki { .. } => Refusals::default(),
+                Format::Loki { .. } => Rejections::default(),
                 Format::Otlp => otlp::refusals(&text.unwrap_or_default()),
             });
         }

@@ -63,7 +63,7 @@ enum SendError {
 
 /// Lines that a log sink does not accept.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Refusals {
+pub(super) struct Rejections {
     pub(super) lines: u64,
     pub(super) reason: Option<String>,
 }
@@ -137,11 +137,11 @@ impl Destination {
         }
     }
 
-    async fn send(&mut self, lines: &[LogLine]) -> Result<Refusals, SendError> {
+    async fn send(&mut self, lines: &[LogLine]) -> Result<Rejections, SendError> {
         match self {
             Self::Http(http) => http.send(lines).await,
-            Self::Syslog(syslog) => Ok(syslog.send(lines).await.map(|()| Refusals::default())?),
-            Self::Command(command) => Ok(command.send(lines).await.map(|()| Refusals::default())?),
+            Self::Syslog(syslog) => Ok(syslog.send(lines).await.map(|()| Rejections::default())?),
+            Self::Command(command) => Ok(command.send(lines).await.map(|()| Rejections::default())?),
         }
     }
 }
@@ -150,17 +150,17 @@ impl Destination {
 ///
 /// # Errors
 /// All lines must be sent again later, and some may come twice then.
-pub(super) async fn deliver(destination: &mut Destination, lines: &[LogLine]) -> Result<Refusals, Failure> {
+pub(super) async fn deliver(destination: &mut Destination, lines: &[LogLine]) -> Result<Rejections, Failure> {
     /// The bounds for the search. What is refused after that is left out as a whole.
     const MOST: (u32, Duration) = (64, Duration::from_secs(60));
     let begun = Instant::now();
-    let mut refusals = Refusals::default();
+    let mut refusals = Rejections::default();
     let mut parts = vec![lines];
     let mut attempts = 0;
     while let Some(part) = parts.pop() {
         attempts += 1;
         match destination.send(part).await {
-            Ok(Refusals { lines, reason }) => {
+            Ok(Rejections { lines, reason }) => {
                 refusals.lines += lines;
                 refusals.reason = reason.or(refusals.reason);
             }

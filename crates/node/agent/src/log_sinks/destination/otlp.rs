@@ -4,7 +4,7 @@ use icefield_spec::Name;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::Refusals;
+use super::Rejections;
 use crate::log_sinks::line::LogLine;
 
 #[derive(Serialize)]
@@ -87,12 +87,12 @@ struct PartialSuccess {
 }
 
 /// Reads from the answer to an accepted request which lines were refused all the same.
-pub(super) fn refusals(answer: &[u8]) -> Refusals {
+pub(super) fn refusals(answer: &[u8]) -> Rejections {
     let answer = serde_json::from_slice::<ExportResponse>(answer).ok();
-    let Some(partial) = answer.and_then(|answer| answer.partial_success) else { return Refusals::default() };
+    let Some(partial) = answer.and_then(|answer| answer.partial_success) else { return Rejections::default() };
     let number = &partial.rejected_log_records;
     let lines = number.as_u64().or_else(|| number.as_str()?.parse().ok()).unwrap_or(0);
-    Refusals { lines, reason: (lines > 0).then_some(partial.error_message) }
+    Rejections { lines, reason: (lines > 0).then_some(partial.error_message) }
 }
 
 #[cfg(test)]
@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn counts_the_lines_that_were_refused() {
-        let refused = |lines| Refusals { lines, reason: (lines > 0).then(|| "too old".into()) };
+        let refused = |lines| Rejections { lines, reason: (lines > 0).then(|| "too old".into()) };
         let answer = |number: &str| {
             format!(r#"{{"partialSuccess":{{"rejectedLogRecords":{number},"errorMessage":"too old"}}}}"#)
         };

@@ -3,12 +3,12 @@ use std::io::Write as _;
 use std::time::SystemTime;
 
 use icefield_runtime::log::{LogLimits, RotatingLog, make_room};
-use icefield_runtime::time::since_1970;
+use icefield_runtime::time::unix_time;
 use icefield_spec::SinkTarget;
 use proptest::prelude::*;
 
 use super::*;
-use crate::replica::archived_logs::{EndedLogLimits, EndedLogs};
+use crate::replica::archived_logs::{LogRetention, ArchivedLogs};
 
 /// A limit at which few lines fill a file.
 const SMALL: LogLimits = LogLimits { file_bytes: 20, files: 4 };
@@ -21,12 +21,12 @@ struct Node {
 impl Node {
     fn new() -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let reader = reader(&Home::new(folder.path()));
+        let reader = reader(&DataDir::new(folder.path()));
         Self { folder, reader }
     }
 
-    fn home(&self) -> Home {
-        Home::new(self.folder.path())
+    fn home(&self) -> DataDir {
+        DataDir::new(self.folder.path())
     }
 
     fn log(&self, replica: &str) -> PathBuf {
@@ -39,7 +39,7 @@ impl Node {
         let pieces = lines.iter().map(|line| {
             // Files are told apart by the millisecond in which they begin.
             std::thread::sleep(Duration::from_millis(2));
-            (since_1970(), (*line).to_owned())
+            (unix_time(), (*line).to_owned())
         });
         let mut log = RotatingLog::new(self.log(replica), limits);
         pieces.for_each(|(at, text)| log.write_at(at, text.as_bytes()));
@@ -72,7 +72,7 @@ fn id(replica: &str) -> ReplicaId {
     replica.parse().unwrap()
 }
 
-fn reader(home: &Home) -> Reader {
+fn reader(home: &DataDir) -> Reader {
     let name: ServiceName = "central".parse().unwrap();
     Reader::new(home.clone(), name.clone(), Progress::open(home, &name, &sink()))
 }
@@ -102,7 +102,7 @@ fn each_line_comes_once_and_in_order() {
 #[test]
 fn output_from_before_the_sink_is_not_sent() {
     let folder = tempfile::tempdir().unwrap();
-    let node = Node { reader: reader(&Home::new(folder.path())), folder };
+    let node = Node { reader: reader(&DataDir::new(folder.path())), folder };
     fs::remove_file(node.home().log_sinks().join("central.json")).unwrap();
     node.write("web/0", SMALL, &["early\n"]);
     std::thread::sleep(Duration::from_millis(2));
@@ -132,9 +132,9 @@ fn the_end_of_a_removed_replica_is_sent() {
     node.write("web/0", SMALL, &["a\n"]);
     assert_eq!(node.rest(), "a ");
     node.write("web/0", SMALL, &["bbbbbbbbbbbbbbb\n", "ccccccccccccccc\n"]);
-    let mut ended = EndedLogs::open(&node.home(), EndedLogLimits::default());
+    let mut ended = ArchivedLogs::open(&node.home(), LogRetention::default());
     let replica = node.home().replica(&id("web/0"));
-    ended.keep(&id("web/0"), &replica, (since_1970(), Duration::ZERO));
+    ended.keep(&id("web/0"), &replica, (unix_time(), Duration::ZERO));
     fs::remove_dir_all(replica.root()).unwrap();
     node.write("web/0", SMALL, &["anew\n"]);
     assert_eq!(node.rest(), "bbbbbbbbbbbbbbb ccccccccccccccc anew ");
@@ -185,7 +185,7 @@ fn a_replica_that_writes_a_lot_does_not_keep_others_waiting() {
     let batch = node.next();
     assert!(batch.lines.iter().any(|line| line.text == "little") && batch.is_partial);
     node.reader.accept(batch);
-    assert_eq!(node.rest().split_whitespace().count(), 50_000 - Reader::PIECE / 100);
+    assert_eq!(node.rest().split_whitespace().count(), 50_000 - Reader::CHUNK_SIZE / 100);
 }
 
 #[derive(Debug, Clone)]

@@ -13,24 +13,24 @@ use rustix::thread::{
 };
 
 use super::PROCESS;
-use super::spec::ContainerOrder;
-use crate::context::Doing as _;
-use crate::data::{ReplicaHome, record};
-use crate::launch::{HELD_BACK, Task, pack, unpack};
+use super::spec::ContainerSpec;
+use crate::context::Context as _;
+use crate::data::{ReplicaDir, record};
+use crate::launch::{DEFERRED_ENV_PREFIX, Task, pack, unpack};
 use crate::process::Process;
 
 /// Does a task in a running container, and returns the exit status.
-pub(super) fn enter(container: &ContainerOrder, home: &ReplicaHome, task: &Task) -> io::Result<i32> {
+pub(super) fn enter(container: &ContainerSpec, home: &ReplicaDir, task: &Task) -> io::Result<i32> {
     match task {
         // Only the runtime gives a program all restrictions of the container, such as its filter of system calls.
         Task::Command(program, arguments) => {
             let mut podman = container.podman.command();
             podman.args(["exec", "--interactive", "--detach-keys="]).stdin(Stdio::inherit());
             if io::stdin().is_terminal() {
-                let term = std::env::var(format!("{HELD_BACK}TERM"));
+                let term = std::env::var(format!("{DEFERRED_ENV_PREFIX}TERM"));
                 podman.arg("--tty").args(term.map(|term| format!("--env=TERM={term}")));
             }
-            Err(podman.arg(&container.name).arg(program).args(arguments).exec()).doing("start Podman")
+            Err(podman.arg(&container.name).arg(program).args(arguments).exec()).context("start Podman")
         }
         // The image needs no `tar` for these.
         Task::Pack(path) => join_file_system(home).map(|()| pack(path)),
@@ -40,7 +40,7 @@ pub(super) fn enter(container: &ContainerOrder, home: &ReplicaHome, task: &Task)
 
 /// Gives this process the file system, the user and the limits of the container's first process. It stays outside of the container's
 /// process namespace, where no program of the container can see it.
-fn join_file_system(home: &ReplicaHome) -> io::Result<()> {
+fn join_file_system(home: &ReplicaDir) -> io::Result<()> {
     let gone = || io::Error::other("its container has ended");
     let process = record::read::<Process>(&home.root().join(PROCESS)).ok().flatten().ok_or_else(gone)?;
     let pid = process.pid().ok_or_else(gone)?;
@@ -52,11 +52,11 @@ fn join_file_system(home: &ReplicaHome) -> io::Result<()> {
         let _ = fs::write(group.join("cgroup.procs"), "0");
     }
     if users.metadata()?.ino() != fs::metadata("/proc/self/ns/user")?.ino() {
-        move_into_link_name_space(users.as_fd(), Some(LinkNameSpaceType::User)).doing("enter the container")?;
+        move_into_link_name_space(users.as_fd(), Some(LinkNameSpaceType::User)).context("enter the container")?;
     }
     // The numbers are those within the namespace now. This also shows that the process id was not reused.
     let credentials = process.credentials().ok_or_else(gone)?;
-    move_into_link_name_space(mounts.as_fd(), Some(LinkNameSpaceType::Mount)).doing("enter the container")?;
+    move_into_link_name_space(mounts.as_fd(), Some(LinkNameSpaceType::Mount)).context("enter the container")?;
     let groups: Vec<Gid> = credentials.groups.into_iter().map(Gid::from_raw).collect();
     let user = Uid::from_raw(credentials.uid);
     let group = Gid::from_raw(credentials.gid);

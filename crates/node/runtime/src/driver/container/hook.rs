@@ -23,11 +23,11 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::{Value, json};
 use tokio::net::UnixListener;
 
-use super::spec::{ContainerNetwork, ContainerOrder};
-use crate::context::Doing as _;
-use crate::data::ReplicaHome;
+use super::spec::{ContainerNetwork, ContainerSpec};
+use crate::context::Context as _;
+use crate::data::ReplicaDir;
 use crate::driver::sandbox::{Forward, Tap, UserNetwork, delete, listening_address, text};
-use crate::launch::{RunOrder, fail};
+use crate::launch::{LaunchSpec, fail};
 use crate::network::resolver::Resolver;
 use crate::network::{NAME_SERVER, netlink};
 
@@ -48,7 +48,7 @@ pub(super) struct NetworkSetup<'a> {
 
 impl<'a> NetworkSetup<'a> {
     /// Writes the hook's files. The working folder must be the replica's.
-    pub(super) fn new(order: &'a ContainerNetwork, run: &RunOrder, home: &ReplicaHome) -> io::Result<Self> {
+    pub(super) fn new(order: &'a ContainerNetwork, run: &LaunchSpec, home: &ReplicaDir) -> io::Result<Self> {
         use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
         let mut forwards = order.forwards.clone();
         let is_local = listening_address(&run.incarnation.address, &mut forwards)?.is_loopback();
@@ -114,7 +114,7 @@ impl<'a> NetworkSetup<'a> {
     }
 
     /// Takes the sockets that the hook has opened in the container, connects its network, and lets the hook end.
-    pub(super) async fn connect(&mut self, mut hook: UnixStream, container: &ContainerOrder) -> io::Result<()> {
+    pub(super) async fn connect(&mut self, mut hook: UnixStream, container: &ContainerSpec) -> io::Result<()> {
         hook.set_nonblocking(false)?;
         hook.set_read_timeout(Some(TIMEOUT))?;
         let mut pid = [0; 4];
@@ -135,7 +135,7 @@ impl<'a> NetworkSetup<'a> {
                 Some(UserNetwork::start(&container.podman.path, pid, Tap::Configured, &self.forwards).await?);
         }
         if let Some(user) = container.systemd_user {
-            delegate_to_container(pid.as_raw_nonzero().get().unsigned_abs(), user).doing("delegate its cgroup")?;
+            delegate_to_container(pid.as_raw_nonzero().get().unsigned_abs(), user).context("delegate its cgroup")?;
         }
         hook.write_all(b"!")
     }
@@ -156,13 +156,13 @@ fn call_monitor(folder: &Path, is_local: bool) -> io::Result<()> {
     let pid = state["pid"].as_i64().and_then(|pid| i32::try_from(pid).ok());
     let pid = pid.ok_or_else(|| io::Error::other("the runtime has named no process"))?;
     std::env::set_current_dir(folder)?;
-    let mut monitor = UnixStream::connect(SOCKET).doing("reach the monitor")?;
+    let mut monitor = UnixStream::connect(SOCKET).context("reach the monitor")?;
     let namespace = File::open(format!("/proc/{pid}/ns/net"))?;
-    move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).doing("enter its network")?;
+    move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).context("enter its network")?;
     if is_local {
         netlink::share_loopback()?
     } else {
-        disable_ipv6().doing("disable IPv6 on its interface")?;
+        disable_ipv6().context("disable IPv6 on its interface")?;
         netlink::set_up_loopback()?
     }
     let (udp, tcp) = Resolver::bind()?;

@@ -25,13 +25,13 @@ use icefield_spec::{Image, Run, Unit};
 use rustix::process::geteuid;
 
 pub(crate) use self::hook::network_hook;
-use self::spec::ContainerOrder;
+use self::spec::ContainerSpec;
 use super::sandbox::{self, NodeImage, Podman, monitor_main, run_tool};
-use super::{Driver, DriverHost, DriverOrder, Launch, built_closure};
-use crate::data::{Home, ReplicaHome, record};
-use crate::launch::{ExecError, RunOrder, Task, fail, join_beside_container, secrets_of};
+use super::{Driver, DriverHost, DriverSpec, Launch, built_closure};
+use crate::data::{DataDir, ReplicaDir, record};
+use crate::launch::{ExecError, LaunchSpec, Task, fail, join_beside_container, secrets_of};
 use crate::process::Process;
-use crate::{Account, NotStarted};
+use crate::{Account, StartError};
 
 /// The files in a replica's folder that exist as long as Podman may know its container, and secrets for it.
 const CREATED: &str = "container";
@@ -77,11 +77,11 @@ impl Driver for ContainerDriver {
         Some(Account { names: None, ..own? })
     }
 
-    fn order(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverOrder, NotStarted> {
+    fn order(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
         spec::order(host, launch)
     }
 
-    fn start(&self, order: &RunOrder, home: &ReplicaHome, supervisor: &str) -> Result<(), ExecError> {
+    fn start(&self, order: &LaunchSpec, home: &ReplicaDir, supervisor: &str) -> Result<(), ExecError> {
         let secrets = secrets_of(order)?;
         let container = sandbox::settings(order).map_err(ExecError::Sandbox)?;
         // Podman needs the agent's privileges. But an image decides how much memory it takes, and a container does for its network.
@@ -91,7 +91,7 @@ impl Driver for ContainerDriver {
         })
     }
 
-    fn exec(&self, order: &RunOrder, home: &ReplicaHome, task: &Task) -> i32 {
+    fn exec(&self, order: &LaunchSpec, home: &ReplicaDir, task: &Task) -> i32 {
         // Podman parses the container's /etc/passwd, which can have any size.
         if matches!(task, Task::Command(..))
             && let Err(error) = join_beside_container(order)
@@ -102,8 +102,8 @@ impl Driver for ContainerDriver {
         done.unwrap_or_else(|error| fail(&error))
     }
 
-    fn clean_up(&self, order: &RunOrder, home: &ReplicaHome) {
-        let Ok(ContainerOrder { podman, name, .. }) = sandbox::settings(order) else { return };
+    fn clean_up(&self, order: &LaunchSpec, home: &ReplicaDir) {
+        let Ok(ContainerSpec { podman, name, .. }) = sandbox::settings(order) else { return };
         let remove = |record: &str, words: &[&str]| {
             let record = home.root().join(record);
             let Ok(names) = fs::read_to_string(&record) else { return };
@@ -132,13 +132,13 @@ impl Driver for ContainerDriver {
         }
     }
 
-    fn shut_down(&self, home: &Home) {
+    fn shut_down(&self, home: &DataDir) {
         Podman::remove(home);
     }
 }
 
 /// Returns the address that Podman has given the running container of a replica, if it is on the bridge.
-pub fn bridge_address(home: &ReplicaHome) -> Option<Ipv4Addr> {
+pub fn bridge_address(home: &ReplicaDir) -> Option<Ipv4Addr> {
     let process: Process = record::read(&home.root().join(PROCESS)).ok()??;
     if !process.is_alive() {
         return None;

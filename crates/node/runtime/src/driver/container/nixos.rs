@@ -12,9 +12,9 @@ use icefield_nix::Nix;
 use icefield_spec::{StopSignal, StorePath};
 
 use super::spec::{Root, bind};
-use crate::NotStarted;
+use crate::StartError;
 use crate::accounts::ContainerIds;
-use crate::context::Doing as _;
+use crate::context::Context as _;
 use crate::driver::sandbox::{delete, text};
 use crate::driver::{DriverHost, Launch, built_closure};
 
@@ -89,13 +89,13 @@ pub(super) fn remove_unused(host: &DriverHost) {
     }
 }
 
-pub(super) fn root(host: &DriverHost, launch: &Launch<'_>) -> Result<Root, NotStarted> {
+pub(super) fn root(host: &DriverHost, launch: &Launch<'_>) -> Result<Root, StartError> {
     if !launch.account.is_some_and(|account| ContainerIds::ALL.contains(&account.uid)) {
-        return Err(NotStarted::for_good("a NixOS container needs a user namespace, and so an agent that is root"));
+        return Err(StartError::permanent("a NixOS container needs a user namespace, and so an agent that is root"));
     }
     let closure = built_closure(launch.unit, launch.system)?;
     let root = roots(host).join(closure.base_name());
-    let mut options = store_mounts(host, &root).doing("list its closure").map_err(NotStarted::for_now)?;
+    let mut options = store_mounts(host, &root).context("list its closure").map_err(StartError::retryable)?;
     options.extend(OPTIONS.map(str::to_owned));
     let variables = launch.variables.keys().chain(launch.unit.secret_env.keys()).cloned();
     Ok(Root {

@@ -15,14 +15,14 @@ use tokio::time::Instant;
 use zeroize::Zeroizing;
 
 use super::hook::NetworkSetup;
-use super::spec::ContainerOrder;
+use super::spec::ContainerSpec;
 use super::terminal::ConsoleTerminal;
 use super::{ADDRESS, CREATED, PROCESS, SECRETS};
-use crate::context::Doing as _;
-use crate::data::ReplicaHome;
+use crate::context::Context as _;
+use crate::data::ReplicaDir;
 use crate::data::record::{self, Durability};
 use crate::driver::sandbox::{Monitor, MonitorEvent, Podman, delete, run_tool, run_tool_into};
-use crate::launch::{Outcome, RunOrder, SecretValues};
+use crate::launch::{Outcome, LaunchSpec, SecretValues};
 use crate::process::{Process, pidfd, signal_descendants_of, signal_number};
 
 /// The files in the replica's folder to which Podman writes the ids of its `conmon` and of the container's first process.
@@ -40,9 +40,9 @@ const HALT: Signal = unsafe { Signal::from_raw_unchecked(37) };
 /// Runs a container to its end.
 pub(super) async fn run(
     monitor: &mut Monitor,
-    order: &RunOrder,
-    home: &ReplicaHome,
-    container: ContainerOrder,
+    order: &LaunchSpec,
+    home: &ReplicaDir,
+    container: ContainerSpec,
     secrets: SecretValues,
 ) -> io::Result<Outcome> {
     // The paths of sockets must be short.
@@ -54,7 +54,7 @@ pub(super) async fn run(
     }
     let mut network = container.network.as_ref().map(|network| NetworkSetup::new(network, order, home)).transpose()?;
     if network.as_ref().is_some_and(NetworkSetup::is_bridged) {
-        share_network_namespaces().doing("make /run/netns a shared mount")?;
+        share_network_namespaces().context("make /run/netns a shared mount")?;
     }
     let mut command = container.podman.command();
     network.iter().for_each(|network| network.add_global_options(&mut command));
@@ -65,7 +65,7 @@ pub(super) async fn run(
     prepare_for_runtime(&order.groups);
     command.args(limit_options(order));
     add_variables(&mut command, &container, order, secrets)?;
-    let terminal = container.systemd_user.map(ConsoleTerminal::open).transpose().doing("open its console")?;
+    let terminal = container.systemd_user.map(ConsoleTerminal::open).transpose().context("open its console")?;
     command.args(terminal.iter().map(|terminal| format!("--volume={}:/dev/console:dev", terminal.path)));
     command.args(&container.options).args(&container.image);
 
@@ -117,7 +117,7 @@ async fn await_start(
     monitor: &mut Monitor,
     child: Pid,
     mut network: Option<&mut NetworkSetup<'_>>,
-    container: &ContainerOrder,
+    container: &ContainerSpec,
 ) -> io::Result<bool> {
     let deadline = Instant::now() + Podman::TIMEOUT;
     let mut is_stopped = false;
@@ -155,7 +155,7 @@ fn reason(line: &str) -> String {
     format!("cannot start the container: {}", line.trim_start_matches("exec: "))
 }
 
-fn limit_options(order: &RunOrder) -> Vec<String> {
+fn limit_options(order: &LaunchSpec) -> Vec<String> {
     let Some(parent) = path_for_runtime(&order.groups) else { return Vec::new() };
     // The replica's group also has room for Podman, so the container's own group needs the limit.
     let mut options = vec!["--cgroups=no-conmon".to_owned(), format!("--cgroup-parent={}", parent.display())];
@@ -173,8 +173,8 @@ pub(super) fn variables_file(podman: &Podman, name: &str) -> PathBuf {
 /// environment, where they would steer Podman itself.
 fn add_variables(
     command: &mut Command,
-    container: &ContainerOrder,
-    order: &RunOrder,
+    container: &ContainerSpec,
+    order: &LaunchSpec,
     secrets: SecretValues,
 ) -> io::Result<()> {
     let path = variables_file(&container.podman, &container.name);
@@ -197,7 +197,7 @@ fn add_variables(
         write(value)?;
         let created =
             run_tool(container.podman.command().args(["secret", "create", &secret]).arg(&path), Podman::TIMEOUT);
-        created.doing(format_args!("give it the variable {name}"))?;
+        created.context(format_args!("give it the variable {name}"))?;
         command.arg(format!("--secret={secret},type=env,target={name}"));
     }
     write(&lines)?;
@@ -206,7 +206,7 @@ fn add_variables(
 }
 
 /// Records the address that Podman has assigned. The container itself could claim any, in a nested network namespace.
-fn record_address(container: &ContainerOrder) -> io::Result<()> {
+fn record_address(container: &ContainerSpec) -> io::Result<()> {
     let mut inspect = container.podman.command();
     inspect.args([
         "container",
@@ -215,12 +215,12 @@ fn record_address(container: &ContainerOrder) -> io::Result<()> {
         &container.name,
     ]);
     let draft = format!("{ADDRESS}.new");
-    run_tool_into(&mut inspect, File::create(&draft)?, Podman::TIMEOUT).doing("find the container's address")?;
+    run_tool_into(&mut inspect, File::create(&draft)?, Podman::TIMEOUT).context("find the container's address")?;
     fs::rename(draft, ADDRESS)
 }
 
 fn read_pid(file: &str) -> io::Result<Pid> {
-    let number = fs::read_to_string(file).doing(format_args!("read {file}"))?.trim().parse().ok();
+    let number = fs::read_to_string(file).context(format_args!("read {file}"))?.trim().parse().ok();
     number.and_then(Pid::from_raw).ok_or_else(|| io::Error::other(format!("Podman has written no process to {file}")))
 }
 
@@ -248,7 +248,7 @@ struct RunningContainer {
 }
 
 impl RunningContainer {
-    async fn await_end(mut self, monitor: &mut Monitor, order: &RunOrder) -> io::Result<Outcome> {
+    async fn await_end(mut self, monitor: &mut Monitor, order: &LaunchSpec) -> io::Result<Outcome> {
         let ran_out_of_memory = || memory_kills(&with_subgroups(&order.groups)) > 0;
         let mut out_of_memory = ran_out_of_memory();
         let status = loop {
@@ -314,7 +314,7 @@ async fn ended(process: Option<&AsyncFd<OwnedFd>>) {
     }
 }
 
-fn outcome(conmon: WaitStatus, out_of_memory: bool, order: &RunOrder) -> io::Result<Outcome> {
+fn outcome(conmon: WaitStatus, out_of_memory: bool, order: &LaunchSpec) -> io::Result<Outcome> {
     /// The status of conmon if SIGKILL has ended the container. Nearly no other signal ends the first process of a namespace.
     const KILLED: i32 = 128 + 9;
     match conmon.exit_status() {

@@ -8,14 +8,14 @@ use icefield_spec::{
 use rustix::process::{Resource, getrlimit};
 use serde::{Deserialize, Serialize};
 
-use crate::NotStarted;
+use crate::StartError;
 use crate::accounts::ContainerIds;
 use crate::driver::exec::expanded;
 use crate::driver::sandbox::{
     self, ENDPOINTS, FILES, Forward, ImageSettings, NodeImage, Podman, VOLUMES, forwards, host_name, package_folder,
     text,
 };
-use crate::driver::{DriverHost, DriverOrder, Launch, built_closure};
+use crate::driver::{DriverHost, DriverSpec, Launch, built_closure};
 use crate::network::resolver::Resolver;
 
 /// The memory that the monitor, Podman and the network may use besides that of the container.
@@ -23,7 +23,7 @@ const OVERHEAD: Bytes = Bytes::new(128 << 20);
 
 /// The settings of one run of a container.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct ContainerOrder {
+pub(super) struct ContainerSpec {
     pub(super) podman: Podman,
     /// The container's name, which no other run has.
     pub(super) name: String,
@@ -57,16 +57,16 @@ pub(super) struct Root {
     pub(super) closure: Option<PathBuf>,
 }
 
-pub(super) fn order(host: &DriverHost, launch: &Launch<'_>) -> Result<DriverOrder, NotStarted> {
+pub(super) fn order(host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
     let podman = Podman::find(&host.home)
-        .ok_or_else(|| NotStarted::for_now("somebody has deleted Podman's folder in memory; restart the agent"))?;
+        .ok_or_else(|| StartError::retryable("somebody has deleted Podman's folder in memory; restart the agent"))?;
     let (mut root, container) = match &launch.unit.run {
         Run::Nixos(_) => (super::nixos::root(host, launch)?, None),
         Run::Container(container) => match container.image {
             Image::Nix { .. } => (closure_root(host, launch, container, &podman)?, Some(&**container)),
             _ => (image_root(host, launch, container)?, Some(&**container)),
         },
-        _ => return Err(NotStarted::for_good("it is no container")),
+        _ => return Err(StartError::permanent("it is no container")),
     };
     // The whole command is given as the entry point, so that Podman adds nothing of the image's own.
     let program = serde_json::Value::from(root.arguments.drain(..1).collect::<Vec<_>>());
@@ -85,7 +85,7 @@ pub(super) fn order(host: &DriverHost, launch: &Launch<'_>) -> Result<DriverOrde
         resolver: sandbox::resolver(host, launch),
         shim: host.shim.iter().map(|word| text(Path::new(word))).collect(),
     });
-    let settings = ContainerOrder {
+    let settings = ContainerSpec {
         podman,
         name: format!("{}-{}", launch.id.file_name(), launch.run),
         options,
@@ -99,9 +99,9 @@ pub(super) fn order(host: &DriverHost, launch: &Launch<'_>) -> Result<DriverOrde
     sandbox::order(launch, root.closure, OVERHEAD, &settings)
 }
 
-fn image_root(host: &DriverHost, launch: &Launch<'_>, container: &Container) -> Result<Root, NotStarted> {
+fn image_root(host: &DriverHost, launch: &Launch<'_>, container: &Container) -> Result<Root, StartError> {
     let image = NodeImage::of(host, launch.unit, launch.system)?;
-    let settings = image.settings().map_err(NotStarted::for_now)?;
+    let settings = image.settings().map_err(StartError::retryable)?;
     // A volume that nobody has declared would be lost at the next start anyway.
     let volumes = if launch.unit.process.read_only_root { "tmpfs" } else { "ignore" };
     Ok(Root {
@@ -119,7 +119,7 @@ fn closure_root(
     launch: &Launch<'_>,
     container: &Container,
     podman: &Podman,
-) -> Result<Root, NotStarted> {
+) -> Result<Root, StartError> {
     let closure = built_closure(launch.unit, launch.system)?.as_str();
     let on_node = PathBuf::from(host.nix.physical(closure));
     let mut arguments = ImageSettings::default().arguments(launch, container)?;
@@ -146,7 +146,7 @@ fn user_options(launch: &Launch<'_>, container: Option<&Container>) -> Vec<Strin
     options
 }
 
-fn process_options(launch: &Launch<'_>) -> Result<Vec<String>, NotStarted> {
+fn process_options(launch: &Launch<'_>) -> Result<Vec<String>, StartError> {
     let process = &launch.unit.process;
     let mut options: Vec<String> = process.groups.iter().map(|group| format!("--group-add={group}")).collect();
     options.extend(process.umask.map(|umask| format!("--umask={umask}")));
@@ -166,7 +166,7 @@ fn process_options(launch: &Launch<'_>) -> Result<Vec<String>, NotStarted> {
         limits.entry(resource).or_insert(own.map_or(Limit::Unlimited, Limit::AtMost));
     }
     for (resource, limit) in limits {
-        crate::launch::check_limit(resource, limit).map_err(NotStarted::for_good)?;
+        crate::launch::check_limit(resource, limit).map_err(StartError::permanent)?;
         let number = if limit == Limit::Unlimited { "-1".to_owned() } else { limit.to_string() };
         options.push(format!("--ulimit={}={number}:{number}", resource.word()));
     }
@@ -201,7 +201,7 @@ fn replica_mounts(launch: &Launch<'_>, container: Option<&Container>) -> Vec<Str
     options
 }
 
-fn declared_mounts(host: &DriverHost, launch: &Launch<'_>, container: &Container) -> Result<Vec<String>, NotStarted> {
+fn declared_mounts(host: &DriverHost, launch: &Launch<'_>, container: &Container) -> Result<Vec<String>, StartError> {
     let mut options = Vec::new();
     for (target, mount) in &container.mounts {
         options.push(match mount {
@@ -209,17 +209,17 @@ fn declared_mounts(host: &DriverHost, launch: &Launch<'_>, container: &Container
             ContainerMount::Volume { .. } | ContainerMount::Package { .. }
                 if host.separates_users && Path::new(target) == Path::new("/etc") =>
             {
-                return Err(NotStarted::for_good("cannot mount /etc as a whole; mount a folder in it, or use files"));
+                return Err(StartError::permanent("cannot mount /etc as a whole; mount a folder in it, or use files"));
             }
             // The runtime trusts what it finds below /proc.
             ContainerMount::Volume { .. } | ContainerMount::Package { .. }
                 if target == "/" || Path::new(target).starts_with("/proc") =>
             {
-                return Err(NotStarted::for_good(format!("cannot mount over {target}")));
+                return Err(StartError::permanent(format!("cannot mount over {target}")));
             }
             ContainerMount::Volume { volume } => bind(launch.volume(volume)?, target, "rw,nosuid,nodev"),
             ContainerMount::Package { package } => {
-                let folder = package_folder(host, package).map_err(NotStarted::for_good)?;
+                let folder = package_folder(host, package).map_err(StartError::permanent)?;
                 let inner = container.mounts.keys().chain(&container.tmpfs).chain(launch.unit.files.keys());
                 check_mount_points(&folder, target, inner)?;
                 bind(&folder, target, "ro")
@@ -239,7 +239,7 @@ fn check_mount_points<'a>(
     folder: &Path,
     outer: &str,
     targets: impl Iterator<Item = &'a String>,
-) -> Result<(), NotStarted> {
+) -> Result<(), StartError> {
     for target in targets {
         if let Ok(within) = Path::new(target).strip_prefix(outer)
             && Handle::open(folder)
@@ -247,7 +247,7 @@ fn check_mount_points<'a>(
                 .is_err()
         {
             let within = within.display();
-            return Err(NotStarted::for_good(format!(
+            return Err(StartError::permanent(format!(
                 "cannot mount {target}: the folder at {outer} is read-only, and has no {within}; create an empty one in it"
             )));
         }

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use icefield_spec::{Container, ContainerMount, Microvm, Package, Revision, Run, Unit};
 
 use super::disks::{self, Source};
-use crate::NotStarted;
-use crate::context::Doing as _;
+use crate::StartError;
+use crate::context::Context as _;
 use crate::driver::host::HostFile;
 use crate::driver::sandbox::{NodeImage, package_folder, regular_file};
 use crate::driver::{DriverHost, built_closure};
@@ -31,9 +31,9 @@ pub(super) struct BootFiles {
 }
 
 impl BootFiles {
-    pub(super) fn of(host: &DriverHost, unit: &Unit, system: &str) -> Result<Self, NotStarted> {
+    pub(super) fn of(host: &DriverHost, unit: &Unit, system: &str) -> Result<Self, StartError> {
         let program =
-            host.program.clone().ok_or_else(|| NotStarted::for_good("the agent cannot read its own program"))?;
+            host.program.clone().ok_or_else(|| StartError::permanent("the agent cannot read its own program"))?;
         let mut files = Self {
             kernel: PathBuf::new(),
             initrd: None,
@@ -51,7 +51,7 @@ impl BootFiles {
             Run::Microvm(machine) if !machine.is_nixos() => files.add_packages(host, machine),
             _ => files.add_closure(host, built_closure(unit, system)?.as_str()),
         };
-        found.map(|()| files).map_err(NotStarted::for_now)
+        found.map(|()| files).map_err(StartError::retryable)
     }
 
     /// Makes the files that are not there yet.
@@ -115,7 +115,7 @@ impl BootFiles {
                 let Ok(target) = fs::read_link(&path) else { break };
                 path = path.with_file_name(host.nix.physical(&target.to_string_lossy()));
             }
-            let path = path.canonicalize().doing(format_args!("find the {name} of its system"))?;
+            let path = path.canonicalize().context(format_args!("find the {name} of its system"))?;
             match path.starts_with(store.canonicalize()?) {
                 true => regular_file(path),
                 false => Err(io::Error::other(format!("the {name} of its system is not in the Nix store"))),

@@ -9,8 +9,8 @@ use rustix::termios::{OptionalActions, tcgetattr, tcgetwinsize, tcsetattr};
 
 use super::spec::GuestChannel;
 use crate::driver::sandbox::text;
-use crate::guest::{Frame, GuestAction, GuestRequest, GuestTask, PIECE};
-use crate::launch::{HELD_BACK, Task};
+use crate::guest::{Frame, GuestAction, GuestRequest, GuestTask, CHUNK_SIZE};
+use crate::launch::{DEFERRED_ENV_PREFIX, Task};
 
 /// The time that a guest has to accept a request.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -27,7 +27,7 @@ pub(super) fn do_task(channel: &GuestChannel, task: &Task) -> io::Result<i32> {
         Task::Pack(path) => GuestTask::Pack(text(path)),
         Task::Unpack(path) => GuestTask::Unpack(text(path)),
     };
-    let terminal = io::stdin().is_terminal().then(|| (size(), std::env::var(format!("{HELD_BACK}TERM")).ok()));
+    let terminal = io::stdin().is_terminal().then(|| (size(), std::env::var(format!("{DEFERRED_ENV_PREFIX}TERM")).ok()));
     let has_terminal = terminal.is_some();
     let mut stream = open(channel, GuestAction::Run { task, terminal })?;
     stream.set_read_timeout(None)?;
@@ -42,7 +42,7 @@ pub(super) fn do_task(channel: &GuestChannel, task: &Task) -> io::Result<i32> {
         thread::spawn(move || follow_size(send));
     }
     thread::spawn(move || {
-        let mut buffer = vec![0; PIECE];
+        let mut buffer = vec![0; CHUNK_SIZE];
         while let Ok(length @ 1..) = io::stdin().read(&mut buffer) {
             send(Frame::Input(buffer[..length].to_vec()))?;
         }
@@ -62,7 +62,7 @@ pub(super) fn do_task(channel: &GuestChannel, task: &Task) -> io::Result<i32> {
 pub(super) fn send(channel: &GuestChannel, action: GuestAction, input: &[u8]) -> io::Result<()> {
     let mut stream = open(channel, action)?;
     stream.set_write_timeout(Some(TIMEOUT))?;
-    input.chunks(PIECE).try_for_each(|piece| Frame::Input(piece.to_vec()).write(&mut stream))?;
+    input.chunks(CHUNK_SIZE).try_for_each(|piece| Frame::Input(piece.to_vec()).write(&mut stream))?;
     Frame::InputEnd.write(&mut stream)?;
     Frame::read(&mut stream).map(drop)
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use procfs::process::{MMapPath, Process};
 
-use crate::context::Doing as _;
+use crate::context::Context as _;
 use crate::data::access;
 use crate::driver::DriverHost;
 use crate::driver::host::HostFile;
@@ -51,9 +51,9 @@ impl Source {
 /// Makes `file`, unless it is there. After a crash, it is whole or not there.
 pub(super) fn make(host: &DriverHost, file: &Path, source: &Source) -> io::Result<()> {
     write_whole(host, file, |draft| match source {
-        Source::Tools(program) => tools_disk(host, program, draft).doing("make the disk with Icefield's program"),
-        Source::Copy(what, from) => fs::copy(&from.path, draft).map(drop).doing(format_args!("copy the {what}")),
-        Source::Package(folder) => folder_disk(host, folder, draft, "").doing("make a disk of its files"),
+        Source::Tools(program) => tools_disk(host, program, draft).context("make the disk with Icefield's program"),
+        Source::Copy(what, from) => fs::copy(&from.path, draft).map(drop).context(format_args!("copy the {what}")),
+        Source::Package(folder) => folder_disk(host, folder, draft, "").context("make a disk of its files"),
         Source::Image(image) => image_disk(host, image, draft),
     })
 }
@@ -119,7 +119,7 @@ fn image_disk(host: &DriverHost, image: &NodeImage, disk: &Path) -> io::Result<(
     if !is_needed {
         image.unload(&podman);
     }
-    made.doing("make a disk of its image")
+    made.context("make a disk of its image")
 }
 
 /// Makes a disk with the agent's program and its libraries. `guest` there starts it; [`command`] does the same without a shell.

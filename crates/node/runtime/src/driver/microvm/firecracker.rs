@@ -13,7 +13,7 @@ use tokio::net::UnixStream;
 use super::qemu::SOCKET;
 use super::run::volume_disk;
 use super::spec::{Disk, Hardware};
-use crate::context::Doing as _;
+use crate::context::Context as _;
 use crate::driver::sandbox::run_tool_on;
 
 /// The programs that must be installed.
@@ -49,7 +49,7 @@ pub(super) fn copy_root(hardware: &Hardware) -> io::Result<()> {
     let Some(Disk::Copy(shared)) = hardware.disks.first() else { return Ok(()) };
     let mut copy = Command::new("cp");
     copy.env_clear().env("PATH", &hardware.path).args(["--reflink=auto", "--sparse=always", "--no-preserve=mode"]);
-    run_tool_on(".".as_ref(), copy.arg(shared).arg(ROOT_COPY), COPY_TIMEOUT).doing("copy its root")
+    run_tool_on(".".as_ref(), copy.arg(shared).arg(ROOT_COPY), COPY_TIMEOUT).context("copy its root")
 }
 
 /// True if Firecracker accepts requests.
@@ -104,7 +104,7 @@ async fn put(path: &str, body: Value) -> io::Result<()> {
         io::Result::Ok((status, body.to_bytes()))
     };
     let answered = tokio::time::timeout(TIMEOUT, exchange).await.map_err(io::Error::from).flatten();
-    let (status, body) = answered.doing("reach Firecracker")?;
+    let (status, body) = answered.context("reach Firecracker")?;
     if status.is_success() {
         return Ok(());
     }

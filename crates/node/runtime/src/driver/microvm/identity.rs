@@ -9,8 +9,8 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use tar::{Builder, Header};
 use zeroize::Zeroizing;
 
-use crate::context::Doing as _;
-use crate::guest::{GuestOrder, LARGEST_IDENTITY, ORDER_FILE};
+use crate::context::Context as _;
+use crate::guest::{GuestSpec, LARGEST_IDENTITY, SPEC_FILE};
 use crate::launch::environment_text;
 
 /// The disk from which a guest learns who it is: a tar archive in memory. Children of this process inherit it.
@@ -25,10 +25,10 @@ impl IdentityDisk {
     }
 
     /// Creates the disk with a guest's order, its variables as a file for shells and systemd, and `files`.
-    pub(super) fn new(order: &GuestOrder, files: &BTreeMap<String, PathBuf>) -> io::Result<Self> {
+    pub(super) fn new(order: &GuestSpec, files: &BTreeMap<String, PathBuf>) -> io::Result<Self> {
         let variables = environment_text("", order.variables.iter().map(|(name, value)| (name, value.as_str())));
         let order = Zeroizing::new(serde_json::to_vec(order)?);
-        let archive = archive(&[(ORDER_FILE, &order), ("environment", variables.as_bytes())], files)?;
+        let archive = archive(&[(SPEC_FILE, &order), ("environment", variables.as_bytes())], files)?;
         let mut disk = Self::blank()?;
         disk.0.write_all(&archive)?;
         Ok(disk)
@@ -58,7 +58,7 @@ pub(super) fn archive(texts: &[(&str, &[u8])], files: &BTreeMap<String, PathBuf>
     for (name, path) in files {
         let file = match File::open(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            opened => opened.doing(format_args!("read {}", path.display()))?,
+            opened => opened.context(format_args!("read {}", path.display()))?,
         };
         let mut content = Zeroizing::new(Vec::new());
         (&file).take(LARGEST_IDENTITY as u64).read_to_end(&mut content)?;

@@ -24,12 +24,12 @@ use std::io;
 use icefield_spec::{Unit, Vmm};
 
 use self::boot::BootFiles;
-use self::spec::MachineOrder;
+use self::spec::VmSpec;
 use super::sandbox::{self, Podman, monitor_main};
-use super::{Driver, DriverHost, DriverOrder, Launch};
-use crate::data::{Home, ReplicaHome};
-use crate::launch::{ExecError, RunOrder, Task, become_part, fail, secrets_of};
-use crate::{Account, NotStarted};
+use super::{Driver, DriverHost, DriverSpec, Launch};
+use crate::data::{DataDir, ReplicaDir};
+use crate::launch::{ExecError, LaunchSpec, Task, enter_replica, fail, secrets_of};
+use crate::{Account, StartError};
 
 /// Runs virtual machines with one monitor program, for one kind of guest.
 pub(super) struct MicrovmDriver {
@@ -79,21 +79,21 @@ impl Driver for MicrovmDriver {
         Some(account)
     }
 
-    fn order(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverOrder, NotStarted> {
+    fn order(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
         spec::order(host, launch)
     }
 
-    fn start(&self, order: &RunOrder, home: &ReplicaHome, supervisor: &str) -> Result<(), ExecError> {
+    fn start(&self, order: &LaunchSpec, home: &ReplicaDir, supervisor: &str) -> Result<(), ExecError> {
         let secrets = secrets_of(order)?;
         let machine = sandbox::settings(order).map_err(ExecError::Sandbox)?;
         // A guest that breaks out of its machine has only the rights of the service's user.
-        let change_user = || become_part(order, home);
+        let change_user = || enter_replica(order, home);
         monitor_main(home, supervisor, change_user, async |monitor| run::run(monitor, order, machine, secrets).await)
     }
 
-    fn exec(&self, order: &RunOrder, home: &ReplicaHome, task: &Task) -> i32 {
-        let done = sandbox::settings(order).and_then(|machine: MachineOrder| {
-            become_part(order, home).map_err(io::Error::other)?;
+    fn exec(&self, order: &LaunchSpec, home: &ReplicaDir, task: &Task) -> i32 {
+        let done = sandbox::settings(order).and_then(|machine: VmSpec| {
+            enter_replica(order, home).map_err(io::Error::other)?;
             client::do_task(&machine.channel, task)
         });
         done.unwrap_or_else(|error| fail(&error))
@@ -103,7 +103,7 @@ impl Driver for MicrovmDriver {
         disks::delete_unused(host);
     }
 
-    fn shut_down(&self, home: &Home) {
+    fn shut_down(&self, home: &DataDir) {
         if let Err(error) = sandbox::delete(&home.machines()) {
             tracing::warn!("{error}");
         }

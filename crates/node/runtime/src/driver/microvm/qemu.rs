@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::run::volume_disk;
 use super::spec::{Disk, Hardware};
-use crate::context::Doing as _;
+use crate::context::Context as _;
 use crate::driver::sandbox::Forward;
 use crate::network::GUEST_ADDRESS;
 
@@ -108,7 +108,7 @@ pub(super) struct Qmp(BufReader<UnixStream>);
 
 impl Qmp {
     pub(super) fn connect(socket: &Path) -> io::Result<Self> {
-        let stream = UnixStream::connect(socket).doing("reach QEMU")?;
+        let stream = UnixStream::connect(socket).context("reach QEMU")?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         let mut qmp = Self(BufReader::new(stream));
         qmp.execute("qmp_capabilities", &json!({}))?;
@@ -122,7 +122,7 @@ impl Qmp {
             let mut line = Vec::new();
             self.0.by_ref().take(1 << 20).read_until(b'\n', &mut line)?;
             // The greeting and events come in between.
-            let mut message: Value = serde_json::from_slice(&line).doing("read the answer of QEMU")?;
+            let mut message: Value = serde_json::from_slice(&line).context("read the answer of QEMU")?;
             if let Some(error) = message.get("error") {
                 return Err(io::Error::other(format!("QEMU refuses {command}: {}", error["desc"])));
             }

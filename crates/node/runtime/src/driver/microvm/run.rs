@@ -13,13 +13,13 @@ use tokio::time::Instant;
 
 use super::identity::{IdentityDisk, archive};
 use super::qemu::{self, Qmp};
-use super::spec::{Disk, MachineOrder};
+use super::spec::{Disk, VmSpec};
 use super::{client, firecracker, snapshot};
-use crate::context::Doing as _;
+use crate::context::Context as _;
 use crate::driver::sandbox::{Monitor, MonitorEvent, Tap, UserNetwork, delete, listening_address, random, run_tool_on};
 use crate::guest::{GuestAction, GuestMessage};
-use crate::launch::{Outcome, RunOrder, SecretValues};
-use crate::time::since_1970;
+use crate::launch::{Outcome, LaunchSpec, SecretValues};
+use crate::time::unix_time;
 
 /// The interval at which files that can change are looked at, and a request to shut down is repeated.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -32,8 +32,8 @@ pub(super) fn volume_disk(folder: &Path) -> PathBuf {
 /// Runs a virtual machine to its end.
 pub(super) async fn run(
     monitor: &mut Monitor,
-    order: &RunOrder,
-    mut machine: MachineOrder,
+    order: &LaunchSpec,
+    mut machine: VmSpec,
     secrets: SecretValues,
 ) -> io::Result<Outcome> {
     std::env::set_current_dir(&order.program.folder)?;
@@ -42,12 +42,12 @@ pub(super) async fn run(
     machine.forwards.push(machine.channel.forward());
     for disk in &machine.hardware.disks {
         if let Disk::Volume(folder, size) = disk {
-            create_volume(&machine.hardware.path, folder, *size).doing(format_args!("use {}", folder.display()))?;
+            create_volume(&machine.hardware.path, folder, *size).context(format_args!("use {}", folder.display()))?;
         }
     }
     let plain = order.program.environment.iter().map(|(name, value)| (name.clone(), value.clone().into()));
     machine.guest.variables = plain.chain(secrets).collect();
-    machine.guest.resumed = machine.snapshot.as_ref().map(|_| random().map(|seed| (seed, since_1970()))).transpose()?;
+    machine.guest.resumed = machine.snapshot.as_ref().map(|_| random().map(|seed| (seed, unix_time()))).transpose()?;
     let versions = file_versions(&machine);
     let identity = IdentityDisk::new(&machine.guest, &machine.files)?;
     machine.guest.variables.clear();
@@ -62,12 +62,12 @@ pub(super) async fn run(
     outcome
 }
 
-async fn start_qemu(monitor: &mut Monitor, machine: &MachineOrder, identity: &IdentityDisk) -> io::Result<Pid> {
+async fn start_qemu(monitor: &mut Monitor, machine: &VmSpec, identity: &IdentityDisk) -> io::Result<Pid> {
     let mut command = qemu::command(&machine.hardware, &identity.path(), &machine.forwards)?;
     qemu::confine(&mut command);
     let Some(file) = &machine.snapshot else { return monitor.spawn(&mut command, Stdio::null()) };
     let vmm =
-        monitor.spawn(command.args(["-incoming", "fd:0"]), File::open(file).doing("read its snapshot")?.into())?;
+        monitor.spawn(command.args(["-incoming", "fd:0"]), File::open(file).context("read its snapshot")?.into())?;
     let deadline = Instant::now() + machine.boot_timeout.duration();
     // The socket is missing at first. If QEMU ends, the caller finds out why.
     while !spawn_blocking(snapshot::resume).await?.unwrap_or(false) && monitor.status(vmm).is_none() {
@@ -84,7 +84,7 @@ async fn start_qemu(monitor: &mut Monitor, machine: &MachineOrder, identity: &Id
 
 async fn start_firecracker(
     monitor: &mut Monitor,
-    machine: &MachineOrder,
+    machine: &VmSpec,
     identity: &IdentityDisk,
 ) -> io::Result<(Pid, Option<Pid>)> {
     firecracker::copy_root(&machine.hardware)?;
@@ -124,13 +124,13 @@ fn create_volume(path: &str, folder: &Path, size: Bytes) -> io::Result<()> {
 }
 
 /// Returns values that change whenever one of the guest's files does.
-fn file_versions(machine: &MachineOrder) -> Vec<Option<(u64, i64, i64)>> {
+fn file_versions(machine: &VmSpec) -> Vec<Option<(u64, i64, i64)>> {
     let version = |path: &PathBuf| fs::metadata(path).ok().map(|file| (file.ino(), file.mtime(), file.mtime_nsec()));
     machine.files.values().map(version).collect()
 }
 
 struct RunningMachine {
-    machine: MachineOrder,
+    machine: VmSpec,
     vmm: Pid,
     /// The process that provides its network, if the VMM does not.
     network: Option<Pid>,

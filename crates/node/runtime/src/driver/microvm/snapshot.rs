@@ -20,7 +20,7 @@ use super::identity::IdentityDisk;
 use super::qemu::{self, Qmp};
 use super::spec::Hardware;
 use crate::console::Console;
-use crate::context::Doing as _;
+use crate::context::Context as _;
 use crate::driver::DriverHost;
 use crate::guest::GuestMessage;
 
@@ -38,7 +38,7 @@ pub(super) fn take(host: &DriverHost, unit: &Unit, files: &BootFiles, file: &Pat
         qemu.wait()?;
         saved
     });
-    taken.doing("take a snapshot")
+    taken.context("take a snapshot")
 }
 
 /// Lets the machine of the QEMU in the working folder go on, once that has read its snapshot. Returns false if it is too early.

@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 
 use super::boot::BootFiles;
 use super::disks;
-use crate::NotStarted;
+use crate::StartError;
 use crate::driver::sandbox::{self, FILES, Forward, NodeImage, VOLUMES, forwards, host_name, random, random_text};
-use crate::driver::{DriverHost, DriverOrder, Launch};
-use crate::guest::{CHANNEL_PORT, GuestDisk, GuestOrder, GuestProgram};
-use crate::launch::Surroundings;
+use crate::driver::{DriverHost, DriverSpec, Launch};
+use crate::guest::{CHANNEL_PORT, GuestDisk, GuestSpec, GuestProgram};
+use crate::launch::ExecContext;
 use crate::network::GATEWAY;
 
 /// The memory that the monitor and the VMM may use besides that of the guest.
@@ -22,7 +22,7 @@ const VOLUME_SIZE: Bytes = Bytes::new(1 << 30);
 
 /// The settings of one run of a virtual machine.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct MachineOrder {
+pub(super) struct VmSpec {
     pub(super) hardware: Hardware,
     pub(super) forwards: Vec<Forward>,
     pub(super) channel: GuestChannel,
@@ -31,7 +31,7 @@ pub(super) struct MachineOrder {
     pub(super) boot_timeout: Millis,
     pub(super) snapshot: Option<PathBuf>,
     /// The settings within the guest, without variables.
-    pub(super) guest: GuestOrder,
+    pub(super) guest: GuestSpec,
     /// The files that the guest gets: their paths on the node, by their paths in its `/run/icefield`.
     pub(super) files: BTreeMap<String, PathBuf>,
     /// True if these files can change while it runs.
@@ -120,7 +120,7 @@ fn device(index: usize) -> String {
     format!("/dev/vd{}", char::from(b'a' + index.min(25) as u8))
 }
 
-pub(super) fn order(host: &DriverHost, launch: &Launch<'_>) -> Result<DriverOrder, NotStarted> {
+pub(super) fn order(host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
     let unit = launch.unit;
     let files = BootFiles::of(host, unit, launch.system)?;
     let mut hardware = Hardware::of(host, unit, &files);
@@ -139,24 +139,24 @@ pub(super) fn order(host: &DriverHost, launch: &Launch<'_>) -> Result<DriverOrde
     let (program, ready) = match &unit.run {
         Run::Container(container) => (Some(program(host, launch, container)?), None),
         Run::Microvm(machine) => (None, Some(machine.ready.clone().unwrap_or_else(|| Microvm::READY.to_owned()))),
-        _ => return Err(NotStarted::for_good("it is no virtual machine")),
+        _ => return Err(StartError::permanent("it is no virtual machine")),
     };
     let channel =
-        channel().map_err(|error| NotStarted::for_now(format!("no port is free for its commands: {error}")))?;
+        channel().map_err(|error| StartError::retryable(format!("no port is free for its commands: {error}")))?;
     let mut resolver = sandbox::resolver(host, launch);
     // The guest has a 127.0.0.1 of its own, and reaches that of the node by its router.
     if let Some(resolver) = resolver.as_mut().filter(|resolver| resolver.upstream.ip() == Ipv4Addr::LOCALHOST) {
         resolver.upstream.set_ip(GATEWAY.into());
     }
-    let guest = GuestOrder {
+    let guest = GuestSpec {
         host_name: host_name(launch),
         token: channel.token.clone(),
         resolver,
         disks,
         program,
-        ..GuestOrder::default()
+        ..GuestSpec::default()
     };
-    let settings = MachineOrder {
+    let settings = VmSpec {
         hardware,
         forwards: forwards(launch),
         channel,
@@ -191,16 +191,16 @@ fn guest_files(launch: &Launch<'_>) -> BTreeMap<String, PathBuf> {
 }
 
 /// Returns the program that Icefield's init runs from the image of a container.
-fn program(host: &DriverHost, launch: &Launch<'_>, container: &Container) -> Result<GuestProgram, NotStarted> {
+fn program(host: &DriverHost, launch: &Launch<'_>, container: &Container) -> Result<GuestProgram, StartError> {
     let unit = launch.unit;
-    let image = NodeImage::of(host, unit, launch.system)?.settings().map_err(NotStarted::for_now)?;
+    let image = NodeImage::of(host, unit, launch.system)?.settings().map_err(StartError::retryable)?;
     let volumes = container.mounts.iter().filter_map(|(target, mount)| match mount {
         ContainerMount::Volume { volume } => Some((format!("{VOLUMES}/{volume}"), target.clone())),
         _ => None,
     });
     let files = unit.files.keys().map(|path| (format!("{FILES}{path}"), path.clone()));
     let paths = unit.volumes.keys().map(|key| (key.clone(), PathBuf::from(format!("{VOLUMES}/{key}")))).collect();
-    let surroundings = Surroundings::new(unit, launch.variables, &paths, false).map_err(NotStarted::for_good)?;
+    let surroundings = ExecContext::new(unit, launch.variables, &paths, false).map_err(StartError::permanent)?;
     Ok(GuestProgram {
         arguments: image.arguments(launch, container)?,
         stop: unit.stop.unwrap_or(Stop { signal: image.stop_signal(), to: StopTarget::Main }),

@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 
 use super::tool::check_room;
 use super::{Podman, delete, regular_file, run_tool, run_tool_on};
-use crate::NotStarted;
-use crate::context::Doing as _;
+use crate::StartError;
+use crate::context::Context as _;
 use crate::driver::exec::expanded;
 use crate::driver::{DriverHost, Launch, not_built};
 
@@ -49,7 +49,7 @@ pub(crate) fn is_of_missing_package(host: &DriverHost, name: &str) -> bool {
 
 impl NodeImage {
     /// Returns the image of a container on nodes of `system`.
-    pub(crate) fn of(host: &DriverHost, unit: &Unit, system: &str) -> Result<Self, NotStarted> {
+    pub(crate) fn of(host: &DriverHost, unit: &Unit, system: &str) -> Result<Self, StartError> {
         let files = unit.run.image_on(system).ok_or_else(|| not_built(system))?;
         let blob = |path: &StorePath| host.home.packages().path(path.base_name()).join(ImageFiles::BLOB);
         Ok(Self {
@@ -66,7 +66,7 @@ impl NodeImage {
 
     pub(crate) fn settings(&self) -> io::Result<ImageSettings> {
         let settings = Option::<ImageSettings>::deserialize(&self.read_config()?["config"]);
-        Ok(settings.doing("read the configuration of its image")?.unwrap_or_default())
+        Ok(settings.context("read the configuration of its image")?.unwrap_or_default())
     }
 
     /// Unpacks the image into Podman's storage, unless it is there.
@@ -91,7 +91,7 @@ impl NodeImage {
             // The next command deletes the half of a layer that a killed Podman has left in the storage.
             let _ = run_tool(podman.command().args(["image", "prune", "--force"]), Podman::TIMEOUT);
         }
-        pulled.doing("unpack its image")?;
+        pulled.context("unpack its image")?;
         fs::write(loaded, "")
     }
 
@@ -117,7 +117,7 @@ impl NodeImage {
         let mut text = Vec::new();
         File::open(regular_file(self.config.clone())?)?.take(LARGEST_CONFIG).read_to_end(&mut text)?;
         let config = serde_json::from_slice::<serde_json::Map<String, Value>>(&text);
-        Ok(config.doing("read the configuration of its image")?.into())
+        Ok(config.context("read the configuration of its image")?.into())
     }
 
     /// Writes an OCI image layout to `folder`, which is on the disk with `disk`. Returns the id that Podman will give the image.
@@ -137,7 +137,7 @@ impl NodeImage {
         let draft = folder.join("layer");
         for layer in &self.layers {
             let from = BufReader::new(File::open(regular_file(layer.clone())?)?);
-            let to = BufWriter::with_capacity(1 << 20, CarefulFile { file: File::create(&draft)?, disk });
+            let to = BufWriter::with_capacity(1 << 20, SpaceLimitedFile { file: File::create(&draft)?, disk });
             icefield_archive::clean_layer(from, to, room)?;
             let hash = Hash::read(File::open(&draft)?)?;
             let size = fs::metadata(&draft)?.len();
@@ -167,12 +167,12 @@ impl NodeImage {
 }
 
 /// A file that stops growing before it has filled the disk with the folder `disk`.
-struct CarefulFile<'a> {
+struct SpaceLimitedFile<'a> {
     file: File,
     disk: &'a Path,
 }
 
-impl Write for CarefulFile<'_> {
+impl Write for SpaceLimitedFile<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         check_room(self.disk)?;
         self.file.write(bytes)
@@ -197,7 +197,7 @@ fn unload(podman: &Podman, name: &str) {
 
 impl ImageSettings {
     /// Returns the program of a container with its arguments. The rules are Docker's.
-    pub(crate) fn arguments(&self, launch: &Launch<'_>, container: &Container) -> Result<Vec<String>, NotStarted> {
+    pub(crate) fn arguments(&self, launch: &Launch<'_>, container: &Container) -> Result<Vec<String>, StartError> {
         let entrypoint = match &container.entrypoint {
             Some(own) => expanded(launch, own)?,
             None => self.entrypoint.clone().unwrap_or_default(),
@@ -208,7 +208,7 @@ impl ImageSettings {
         };
         let arguments = [entrypoint, command].concat();
         match arguments.is_empty() {
-            true => Err(NotStarted::for_good("its image names no program; give container() a command")),
+            true => Err(StartError::permanent("its image names no program; give container() a command")),
             false => Ok(arguments),
         }
     }

@@ -28,10 +28,10 @@ pub use self::tool::run_tool;
 pub(crate) use self::tool::run_tool_into;
 pub(super) use self::tool::{delete, run_tool_on};
 pub(super) use self::user_network::{Forward, Tap, UserNetwork, forwards, listening_address};
-use super::{DriverHost, DriverOrder, Launch};
-use crate::NotStarted;
-use crate::context::Doing as _;
-use crate::launch::{ProgramOrder, RunOrder, SandboxOrder};
+use super::{DriverHost, DriverSpec, Launch};
+use crate::StartError;
+use crate::context::Context as _;
+use crate::launch::{ProgramSpec, LaunchSpec, SandboxSpec};
 use crate::network::resolver::Resolver;
 
 /// The folder in a sandbox with a folder for each volume.
@@ -47,26 +47,26 @@ pub(super) fn order(
     closure: Option<PathBuf>,
     overhead: Bytes,
     settings: &impl Serialize,
-) -> Result<DriverOrder, NotStarted> {
-    let sandbox = SandboxOrder {
+) -> Result<DriverSpec, StartError> {
+    let sandbox = SandboxSpec {
         driver: launch.unit.run.driver().to_owned(),
         forwards_ports: launch.unit.run.published().is_some(),
         overhead,
-        settings: serde_json::to_value(settings).map_err(NotStarted::for_good)?,
+        settings: serde_json::to_value(settings).map_err(StartError::permanent)?,
     };
-    let program = ProgramOrder {
+    let program = ProgramSpec {
         program: closure.unwrap_or_default(),
         arguments: Vec::new(),
         environment: launch.variables.clone(),
         folder: launch.home.work(),
     };
-    Ok(DriverOrder { program, sandbox: Some(sandbox) })
+    Ok(DriverSpec { program, sandbox: Some(sandbox) })
 }
 
 /// Reads the settings that a driver gave to [`order`].
-pub(super) fn settings<T: DeserializeOwned>(order: &RunOrder) -> io::Result<T> {
+pub(super) fn settings<T: DeserializeOwned>(order: &LaunchSpec) -> io::Result<T> {
     let sandbox = order.sandbox.as_ref().ok_or_else(|| io::Error::other("the replica has no sandbox"))?;
-    T::deserialize(&sandbox.settings).doing("read the order of its run")
+    T::deserialize(&sandbox.settings).context("read the order of its run")
 }
 
 /// Returns the numbers that the ports of a replica have for its program. `on_node` are those that they have on the node.
@@ -99,7 +99,7 @@ pub(super) fn package_folder(host: &DriverHost, package: &Package) -> io::Result
 
 /// Returns `path` if it is a regular file. A package can contain a link to any file of the node.
 pub(super) fn regular_file(path: PathBuf) -> io::Result<PathBuf> {
-    match path.symlink_metadata().doing(format_args!("read {}", path.display()))?.is_file() {
+    match path.symlink_metadata().context(format_args!("read {}", path.display()))?.is_file() {
         true => Ok(path),
         false => Err(io::Error::other(format!("{} is no regular file", path.display()))),
     }

@@ -12,8 +12,8 @@ use tokio::time::{Instant, sleep_until};
 
 use super::RunProgress;
 use crate::console::Console;
-use crate::context::Doing as _;
-use crate::data::ReplicaHome;
+use crate::context::Context as _;
+use crate::data::ReplicaDir;
 use crate::launch::{ExecError, Outcome};
 use crate::process::signal_descendants;
 
@@ -53,7 +53,7 @@ pub(crate) enum MonitorEvent {
 ///
 /// `change_user` is called first. It may give up the agent's privileges.
 pub(crate) fn monitor_main(
-    home: &ReplicaHome,
+    home: &ReplicaDir,
     supervisor: &str,
     change_user: impl FnOnce() -> Result<(), ExecError>,
     run: impl AsyncFnOnce(&mut Monitor) -> io::Result<Outcome>,
@@ -105,7 +105,7 @@ impl Monitor {
     /// Starts a child whose output goes to the console.
     pub(crate) fn spawn(&self, command: &mut Command, input: Stdio) -> io::Result<Pid> {
         let child = command.stdin(input).stdout(self.input.try_clone()?).stderr(self.input.try_clone()?).spawn();
-        Ok(Pid::from_child(&child.doing(format_args!("start {}", command.get_program().display()))?))
+        Ok(Pid::from_child(&child.context(format_args!("start {}", command.get_program().display()))?))
     }
 
     /// Returns the status of a child, if it has ended. All of its output has then reached the console.

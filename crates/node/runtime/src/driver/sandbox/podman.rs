@@ -11,8 +11,8 @@ use rustix::process::{Signal, geteuid};
 use serde::{Deserialize, Serialize};
 
 use super::{delete, random_text, run_tool};
-use crate::context::Doing as _;
-use crate::data::Home;
+use crate::context::Context as _;
+use crate::data::DataDir;
 use crate::data::private::{IN_MEMORY, is_in_memory};
 use crate::data::record::{self, Durability};
 use crate::driver::DriverHost;
@@ -44,7 +44,7 @@ impl Podman {
     pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 
     /// Returns the agent's Podman, if it was set up since the machine started.
-    pub(crate) fn find(home: &Home) -> Option<Self> {
+    pub(crate) fn find(home: &DataDir) -> Option<Self> {
         Self::recorded(home).filter(Self::is_set_up)
     }
 
@@ -85,7 +85,7 @@ impl Podman {
     }
 
     /// Deletes all that the agent with this folder has of Podman. No container may run.
-    pub(crate) fn remove(home: &Home) {
+    pub(crate) fn remove(home: &DataDir) {
         let Some(podman) = Self::find(home) else { return };
         let removed = run_tool(podman.command().args(["rm", "--all", "--force", "--time=0"]), Self::TIMEOUT);
         if let Err(error) = removed.and_then(|()| podman.delete_folder()) {
@@ -94,7 +94,7 @@ impl Podman {
         podman.remove_memory();
     }
 
-    fn recorded(home: &Home) -> Option<Self> {
+    fn recorded(home: &DataDir) -> Option<Self> {
         record::read(&home.podman().join("podman.json")).ok().flatten()
     }
 
@@ -106,7 +106,7 @@ impl Podman {
                 .recursive(true)
                 .mode(0o700)
                 .create(folder)
-                .doing(format_args!("make {}", folder.display()))?;
+                .context(format_args!("make {}", folder.display()))?;
         }
         fs::create_dir(self.folder.join("empty"))?;
         for name in OF_CONTAINERS {
@@ -119,7 +119,7 @@ impl Podman {
         // Since version 4.8, Podman has a database of SQLite instead of the folder `libpod`.
         symlink(self.memory.join("libpod/db.sql"), storage.join("db.sql"))?;
         // Without root, the first command leaves a process that keeps the user namespace. It must not belong to a replica.
-        run_tool(self.command().args(["images", "--quiet"]), Self::TIMEOUT).doing("use Podman")
+        run_tool(self.command().args(["images", "--quiet"]), Self::TIMEOUT).context("use Podman")
     }
 
     fn command_for(&self, storage: &Path, run: &str) -> Command {
@@ -157,7 +157,7 @@ impl Podman {
         let mut command = self.unshare(self.command_for(&self.memory.join("spare"), "spare-run"), "sh");
         let script = r#"umount -l "$1" 2> /dev/null; exec rm -rf --one-file-system "$0""#;
         let deleted = run_tool(command.args(["-c", script]).arg(&self.folder).arg(overlay), Self::TIMEOUT);
-        deleted.doing(format_args!("delete {}", self.folder.display()))
+        deleted.context(format_args!("delete {}", self.folder.display()))
     }
 
     /// Ends the process that keeps the user namespace, and deletes the folder in memory.
@@ -178,7 +178,7 @@ impl Podman {
 }
 
 /// Creates a folder in memory that only the agent can enter. Its path is short, because Podman puts sockets there.
-fn memory_folder(home: &Home) -> io::Result<PathBuf> {
+fn memory_folder(home: &DataDir) -> io::Result<PathBuf> {
     if let Some(before) = Podman::recorded(home) {
         before.remove_memory();
     }

@@ -3,8 +3,8 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::PathBuf;
 
-use crate::context::Doing as _;
-use crate::data::ReplicaHome;
+use crate::context::Context as _;
+use crate::data::ReplicaDir;
 use crate::launch::Outcome;
 
 /// The files in which a monitor says that its program is ready, and how it has ended. They are opened in advance, because the
@@ -15,14 +15,14 @@ pub struct RunProgress {
 }
 
 impl RunProgress {
-    pub(super) fn open(home: &ReplicaHome) -> io::Result<Self> {
+    pub(super) fn open(home: &ReplicaDir) -> io::Result<Self> {
         let open = |path: PathBuf| File::options().create(true).truncate(true).write(true).mode(0o600).open(path);
         Ok(Self { ready: open(home.ready())?, outcome: open(home.outcome())? })
     }
 
     /// Records that the program runs, or that the guest has booted.
     pub(super) fn set_ready(&mut self) -> io::Result<()> {
-        self.ready.write_all(b"ready\n").doing("record its start")
+        self.ready.write_all(b"ready\n").context("record its start")
     }
 
     pub(super) fn set_outcome(&mut self, outcome: &Outcome) -> io::Result<()> {
@@ -30,12 +30,12 @@ impl RunProgress {
     }
 
     /// True if the program of the current run has been ready.
-    pub fn is_ready(home: &ReplicaHome) -> bool {
+    pub fn is_ready(home: &ReplicaDir) -> bool {
         fs::metadata(home.ready()).is_ok_and(|file| file.len() > 0)
     }
 
     /// Returns how the program has ended, if its monitor has lived to see that.
-    pub fn outcome(home: &ReplicaHome) -> Option<Outcome> {
+    pub fn outcome(home: &ReplicaDir) -> Option<Outcome> {
         serde_json::from_slice(&fs::read(home.outcome()).ok()?).ok()
     }
 }

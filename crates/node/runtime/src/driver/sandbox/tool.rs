@@ -9,7 +9,7 @@ use icefield_fs::untrusted::remove_tree;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open};
 
-use crate::context::Doing as _;
+use crate::context::Context as _;
 
 /// The number of bytes at the end of a program's errors that are kept.
 const KEPT: usize = 4 << 10;
@@ -53,7 +53,7 @@ pub(super) fn check_room(folder: &Path) -> io::Result<()> {
 fn run(command: &mut Command, limit: Duration, may_go_on: impl Fn() -> io::Result<()>) -> io::Result<()> {
     let name = Path::new(command.get_program()).file_name().unwrap_or_default().display().to_string();
     let child = command.stderr(Stdio::piped()).process_group(0).spawn();
-    let mut child = child.doing(format_args!("start {name}"))?;
+    let mut child = child.context(format_args!("start {name}"))?;
     let (sender, errors) = mpsc::channel();
     if let Some(pipe) = child.stderr.take() {
         std::thread::spawn(move || sender.send(last_line(pipe)));
@@ -98,7 +98,7 @@ fn last_line(mut pipe: impl Read) -> String {
 
 /// Deletes a file or a folder, if it exists.
 pub(crate) fn delete(path: &Path) -> io::Result<()> {
-    remove_tree(path).doing(format_args!("delete {}", path.display()))
+    remove_tree(path).context(format_args!("delete {}", path.display()))
 }
 
 #[cfg(test)]

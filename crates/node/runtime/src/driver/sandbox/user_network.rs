@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
 use super::{delete, inner_ports};
-use crate::context::Doing as _;
+use crate::context::Context as _;
 use crate::driver::Launch;
 use crate::network::GUEST_ADDRESS;
 
@@ -75,7 +75,7 @@ pub(crate) fn forwards(launch: &Launch<'_>) -> Vec<Forward> {
 
 /// Looks up the node's address, and makes it that of `forwards`. It blocks if the node is known by a host name.
 pub(crate) fn listening_address(node: &str, forwards: &mut [Forward]) -> io::Result<IpAddr> {
-    let found = (node, 0).to_socket_addrs().doing(format_args!("look up {node}"))?;
+    let found = (node, 0).to_socket_addrs().context(format_args!("look up {node}"))?;
     let address = found.map(|found| found.ip()).min_by_key(IpAddr::is_ipv6);
     let address = address.ok_or_else(|| io::Error::other(format!("{node} has no address")))?;
     forwards.iter_mut().for_each(|forward| forward.from.set_ip(address));
@@ -112,7 +112,7 @@ impl UserNetwork {
         }
         command.arg(format!("{namespaces}/net")).arg("tap0");
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
-        let mut child = child.doing("start slirp4netns, which gives it a network (Debian: apt install slirp4netns)")?;
+        let mut child = child.context("start slirp4netns, which gives it a network (Debian: apt install slirp4netns)")?;
         let started = tokio::time::Instant::now();
         // It answers only when the device is ready.
         while request(&json!({"execute": "list_hostfwd"})).await.is_err() {

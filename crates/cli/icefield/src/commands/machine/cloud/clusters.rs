@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use icefield_api::{DrainFate, DrainReport, NodeAction, NodeState, NodeStatus, PoolLimit, SecretRequest};
+use icefield_api::{DrainOutcome, DrainReport, NodeAction, NodeState, NodeStatus, PoolLimit, SecretRequest};
 use icefield_client::Client;
 use icefield_infra::{MachineAddress, Role};
-use icefield_provision::kubernetes::{Kubectl, KubernetesAuthority};
+use icefield_provision::kubernetes::{Kubectl, KubernetesCa};
 use icefield_provision::seed::Seed;
 use icefield_spec::{Millis, Name};
 use tokio::runtime::Runtime;
@@ -30,7 +30,7 @@ const STUCK: Duration = Duration::from_secs(5);
 
 /// The relation of a machine to its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(super) enum MemberState {
     /// The cluster has no member of this name.
     Absent,
     /// It is a member that has fallen silent.
@@ -40,7 +40,7 @@ pub(super) enum Standing {
     Unknown,
 }
 
-pub(super) type Standings = BTreeMap<Name, Standing>;
+pub(super) type MemberStates = BTreeMap<Name, MemberState>;
 
 pub(super) struct Clusters<'a> {
     project: &'a Project<'a>,
@@ -83,7 +83,7 @@ impl<'a> Clusters<'a> {
     /// Returns the way to a machine's Kubernetes cluster; `None` if there is none.
     fn kubectl(&self, machine: &MachineAddress) -> Option<Kubectl> {
         use icefield_infra::KubernetesRole::Worker;
-        let own = self.project.folder.join("kubernetes").join(KubernetesAuthority::KUBECONFIG);
+        let own = self.project.folder.join("kubernetes").join(KubernetesCa::KUBECONFIG);
         let pool = self.project.file.infrastructure.kubernetes.get(&machine.pool);
         let given = self.kubeconfig.map(Path::to_path_buf);
         let kubeconfig = match pool.map(|pool| &pool.role) {
@@ -95,16 +95,16 @@ impl<'a> Clusters<'a> {
     }
 
     /// Asks the clusters about machines. A Kubernetes that does not answer is no error: it may be among the machines to make.
-    pub(super) fn standings(&self, machines: &[&MachineAddress]) -> Result<Standings, CommandError> {
+    pub(super) fn standings(&self, machines: &[&MachineAddress]) -> Result<MemberStates, CommandError> {
         let has_nodes = machines.iter().any(|machine| machine.role == Role::Node);
         let nodes = if has_nodes { self.nodes(&self.client()?)? } else { BTreeMap::new() };
         let mut of_kubernetes = BTreeMap::new();
         let standing = |machine: &&MachineAddress| {
             let standing = if machine.role == Role::Node {
                 match nodes.get(&machine.node).filter(|node| node.enrolled).map(|node| node.state) {
-                    None => Standing::Absent,
-                    Some(NodeState::Lost | NodeState::Joining) => Standing::Lost,
-                    Some(_) => Standing::Serving,
+                    None => MemberState::Absent,
+                    Some(NodeState::Lost | NodeState::Joining) => MemberState::Lost,
+                    Some(_) => MemberState::Serving,
                 }
             } else {
                 let known = self.kubectl(machine).and_then(|kubectl| {
@@ -112,10 +112,10 @@ impl<'a> Clusters<'a> {
                     all.as_ref().map(|all| all.get(machine.node.as_str()).copied())
                 });
                 match known {
-                    None => Standing::Unknown,
-                    Some(None) => Standing::Absent,
-                    Some(Some(false)) => Standing::Lost,
-                    Some(Some(true)) => Standing::Serving,
+                    None => MemberState::Unknown,
+                    Some(None) => MemberState::Absent,
+                    Some(Some(false)) => MemberState::Lost,
+                    Some(Some(true)) => MemberState::Serving,
                 }
             };
             (machine.node.clone(), standing)
@@ -172,7 +172,7 @@ impl<'a> Clusters<'a> {
     /// Drains machines, and removes them from their clusters. If a drain fails, all stay, unless `force` is true.
     pub(super) fn retire(
         &self,
-        members: &[(&MachineAddress, Standing)],
+        members: &[(&MachineAddress, MemberState)],
         timeout: Millis,
         force: bool,
     ) -> Result<(), CommandError> {
@@ -190,7 +190,7 @@ impl<'a> Clusters<'a> {
             let Some(kubectl) = self.kubectl(machine) else { continue };
             let (all, serving) = workers.entry(kubectl.kubeconfig).or_default();
             all.push(machine.node.clone());
-            serving.extend((*standing == Standing::Serving).then(|| machine.node.clone()));
+            serving.extend((*standing == MemberState::Serving).then(|| machine.node.clone()));
         }
         for (kubeconfig, (all, serving)) in workers {
             let kubectl = Kubectl { kubeconfig };
@@ -277,7 +277,7 @@ impl<'a> Clusters<'a> {
             let standings = self.standings(&waiting).unwrap_or_default();
             let joined: Vec<&MachineAddress>;
             (joined, waiting) =
-                waiting.iter().partition(|machine| standings.get(&machine.node) == Some(&Standing::Serving));
+                waiting.iter().partition(|machine| standings.get(&machine.node) == Some(&MemberState::Serving));
             if !joined.is_empty() {
                 output::line(&format!("… joined: {}", which(&joined)))?;
             }
@@ -341,8 +341,8 @@ async fn drain(client: &Client, nodes: &[Name], timeout: Millis, force: bool) ->
             if report.is_done() || is_silent && report.replicas.is_empty() {
                 break;
             }
-            let stays = report.replicas.iter().filter(|row| matches!(row.fate, DrainFate::Stays { .. })).count();
-            let can_move = report.replicas.iter().any(|row| matches!(row.fate, DrainFate::Moves { .. }));
+            let stays = report.replicas.iter().filter(|row| matches!(row.fate, DrainOutcome::Stays { .. })).count();
+            let can_move = report.replicas.iter().any(|row| matches!(row.fate, DrainOutcome::Moves { .. }));
             if stays == 0 || can_move {
                 moving_at = Instant::now();
             } else if force {

@@ -16,7 +16,7 @@ use icefield_infra::{Layout, secret_variable};
 use icefield_provision::terraform::{Terraform, TerraformError};
 use icefield_spec::{Millis, Name};
 
-use self::clusters::{Clusters, Standings};
+use self::clusters::{Clusters, MemberStates};
 use self::steps::Steps;
 use self::survey::Survey;
 use super::kubernetes::infrastructure_folder;
@@ -159,7 +159,7 @@ pub(super) fn plan(cluster: &ClusterArgs, arguments: &CloudPlanArgs) -> Result<u
     let standings = standings.unwrap_or_else(|error| {
         let reason = error.lines().next().unwrap_or_default();
         output::print_to_stderr(&format!("{} {reason}\n", style("!").yellow()));
-        Standings::new()
+        MemberStates::new()
     });
     if arguments.json.json {
         output::json(&view::json(&survey, &standings))?;

@@ -17,7 +17,7 @@ use icefield_provision::seed::Seed;
 use icefield_provision::terraform::{Action, Completed, Plan};
 use icefield_spec::Name;
 
-use super::clusters::{Clusters, Standing, Standings};
+use super::clusters::{Clusters, MemberState, MemberStates};
 use super::known_cluster::KnownCluster;
 use super::survey::{PlannedState, Survey};
 use super::view::names;
@@ -30,7 +30,7 @@ pub(super) struct Steps<'a> {
     pub(super) project: &'a Project<'a>,
     pub(super) clusters: &'a Clusters<'a>,
     pub(super) survey: &'a Survey,
-    pub(super) standings: &'a Standings,
+    pub(super) standings: &'a MemberStates,
     pub(super) arguments: &'a CloudApplyArgs,
     /// The public SSH keys for new machines.
     pub(super) keys: &'a [String],
@@ -48,15 +48,15 @@ enum Turn {
 }
 
 impl<'a> Steps<'a> {
-    fn standing(&self, machine: &MachineAddress) -> Standing {
-        self.standings.get(&machine.node).copied().unwrap_or(Standing::Unknown)
+    fn standing(&self, machine: &MachineAddress) -> MemberState {
+        self.standings.get(&machine.node).copied().unwrap_or(MemberState::Unknown)
     }
 
     fn machines(&self, states: &'a [PlannedState], turn: Turn) -> Vec<&'a MachineAddress> {
         let turn_of = |machine: &MachineAddress, action| match action {
             Action::Keep | Action::Update => None,
             Action::Destroy => Some(Turn::Leaves),
-            Action::Replace if matches!(self.standing(machine), Standing::Serving | Standing::Unknown) => {
+            Action::Replace if matches!(self.standing(machine), MemberState::Serving | MemberState::Unknown) => {
                 Some(Turn::Waits)
             }
             Action::Create | Action::Replace => Some(Turn::Comes),
@@ -70,7 +70,7 @@ impl<'a> Steps<'a> {
     /// Refuses what would lose data or machines, before anything is changed.
     pub(super) fn check(&self) -> Result<(), CommandError> {
         let coming = self.machines(&self.survey.states, Turn::Comes);
-        let doubled: Vec<_> = coming.iter().filter(|machine| self.standing(machine) == Standing::Serving).collect();
+        let doubled: Vec<_> = coming.iter().filter(|machine| self.standing(machine) == MemberState::Serving).collect();
         if !doubled.is_empty() {
             let which = names(doubled.iter().map(|machine| &machine.node));
             return Err(CommandError::new(format!("in the cluster already, but not in Terraform's state: {which}"))
@@ -85,11 +85,11 @@ impl<'a> Steps<'a> {
             return Ok(());
         }
         let is_gone = |machine: &MachineAddress, action: Action| {
-            action.destroys() || action == Action::Create && self.standing(machine) == Standing::Lost
+            action.destroys() || action == Action::Create && self.standing(machine) == MemberState::Lost
         };
         let going = self.survey.machines().filter(|(machine, change)| is_gone(machine, change.action));
         let going: Vec<&MachineAddress> = going.map(|(machine, _)| machine).collect();
-        let unknown = going.iter().filter(|machine| self.standing(machine) == Standing::Unknown);
+        let unknown = going.iter().filter(|machine| self.standing(machine) == MemberState::Unknown);
         let unknown: Vec<&Name> =
             unknown.filter(|machine| machine.role == Role::Worker).map(|machine| &machine.node).collect();
         if !unknown.is_empty() {
@@ -103,7 +103,7 @@ impl<'a> Steps<'a> {
     /// Refuses to destroy machines that are in no cluster, unless it is certain that the right cluster was asked.
     fn check_cluster(&self, going: &[&MachineAddress]) -> Result<(), CommandError> {
         let is_member =
-            |machine: &&MachineAddress| matches!(self.standing(machine), Standing::Serving | Standing::Lost);
+            |machine: &&MachineAddress| matches!(self.standing(machine), MemberState::Serving | MemberState::Lost);
         let with_members = self.survey.machines().map(|(machine, _)| machine).filter(is_member);
         let mut certain: BTreeSet<Role> = with_members.map(|machine| machine.role).collect();
         certain.extend(KnownCluster::is_in(&self.project.folder).then_some(Role::Node));
@@ -151,7 +151,7 @@ impl<'a> Steps<'a> {
         if !self.arguments.no_wait || !self.machines(states, Turn::Waits).is_empty() {
             let staying =
                 self.survey.machines().filter(|(_, change)| matches!(change.action, Action::Keep | Action::Update));
-            let late = staying.map(|(machine, _)| machine).filter(|machine| self.standing(machine) == Standing::Absent);
+            let late = staying.map(|(machine, _)| machine).filter(|machine| self.standing(machine) == MemberState::Absent);
             self.clusters.await_joins(&made.iter().chain(late).collect::<Vec<_>>(), self.arguments.timeout)?;
         }
         states.iter().try_for_each(|one| self.replace_in_turn(one))
@@ -172,7 +172,7 @@ impl<'a> Steps<'a> {
     fn retire(&self, machines: &[&MachineAddress]) -> Result<(), CommandError> {
         let members = machines.iter().map(|machine| (*machine, self.standing(machine)));
         let members: Vec<_> =
-            members.filter(|(_, standing)| matches!(standing, Standing::Serving | Standing::Lost)).collect();
+            members.filter(|(_, standing)| matches!(standing, MemberState::Serving | MemberState::Lost)).collect();
         self.clusters.retire(&members, self.arguments.timeout, self.arguments.force)
     }
 

@@ -9,7 +9,7 @@ use icefield_spec::Name;
 use serde_json::{Value, json};
 
 use super::Project;
-use super::clusters::{Standing, Standings};
+use super::clusters::{MemberState, MemberStates};
 use super::survey::{Survey, machine_names};
 use crate::paint::style;
 use crate::render::count;
@@ -36,12 +36,12 @@ pub(super) fn names<'a>(nodes: impl IntoIterator<Item = &'a Name>) -> String {
 }
 
 /// Returns the machines that stay, and are no members of their cluster.
-fn strays<'a>(survey: &'a Survey, standings: &Standings) -> Vec<&'a Name> {
+fn strays<'a>(survey: &'a Survey, standings: &MemberStates) -> Vec<&'a Name> {
     let staying = survey.machines().filter(|(_, change)| matches!(change.action, Action::Keep | Action::Update));
-    staying.map(|(machine, _)| &machine.node).filter(|node| standings.get(*node) == Some(&Standing::Absent)).collect()
+    staying.map(|(machine, _)| &machine.node).filter(|node| standings.get(*node) == Some(&MemberState::Absent)).collect()
 }
 
-pub(super) fn text(project: &Project<'_>, survey: &Survey, standings: &Standings) -> String {
+pub(super) fn text(project: &Project<'_>, survey: &Survey, standings: &MemberStates) -> String {
     let mut text = String::new();
     let mut resources: BTreeMap<(Action, String, &[String]), u64> = BTreeMap::new();
     let mut machines: BTreeMap<(Action, &Name, &[String]), Vec<&MachineAddress>> = BTreeMap::new();
@@ -60,7 +60,7 @@ pub(super) fn text(project: &Project<'_>, survey: &Survey, standings: &Standings
     for ((action, pool, arguments), all) in machines {
         let kind = if action == Action::Create { project.file.infrastructure.pools.get(pool) } else { None };
         let kind = kind.map(|pool| format!(" of {}", pool.machine.kind())).unwrap_or_default();
-        let serves = |machine: &&MachineAddress| standings.get(&machine.node) != Some(&Standing::Absent);
+        let serves = |machine: &&MachineAddress| standings.get(&machine.node) != Some(&MemberState::Absent);
         let care = match all[0].role {
             _ if !action.destroys() => "",
             Role::ControlPlane => "; all data of Kubernetes is lost",
@@ -88,7 +88,7 @@ pub(super) fn text(project: &Project<'_>, survey: &Survey, standings: &Standings
     }
     let existing =
         survey.machines().filter(|(_, change)| change.action != Action::Create).map(|(machine, _)| &machine.node);
-    let unknown = names(existing.filter(|node| standings.get(*node) == Some(&Standing::Unknown)));
+    let unknown = names(existing.filter(|node| standings.get(*node) == Some(&MemberState::Unknown)));
     if !unknown.is_empty() {
         let _ = writeln!(text, "{} paid for, and their Kubernetes cannot be asked: {unknown}", style("!").yellow());
     }
@@ -123,7 +123,7 @@ fn effect(action: Action, arguments: &[String]) -> String {
     if arguments.is_empty() { format!(", {word}") } else { format!(", {word} ({})", arguments.join(", ")) }
 }
 
-pub(super) fn json(survey: &Survey, standings: &Standings) -> Value {
+pub(super) fn json(survey: &Survey, standings: &MemberStates) -> Value {
     let change = |change: &Change| {
         let machine = change.machine.as_ref().filter(|machine| machine.is_machine).map(|machine| &machine.node);
         json!({"address": change.address, "action": change.action, "arguments": change.arguments, "machine": machine})
