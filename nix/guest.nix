@@ -13,7 +13,7 @@ let
   tools = "/run/icefield-tools";
   kernel = config.boot.kernelPackages.kernel;
 
-  # Firecracker shares no folders, and boots only an uncompressed kernel on x86.
+  # Firecracker shares no directories, and boots only an uncompressed kernel on x86.
   storeDisk = pkgs.callPackage "${modulesPath}/../lib/make-squashfs.nix" {
     storeContents = [ toplevel ];
     comp = "zstd";

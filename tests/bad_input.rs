@@ -23,8 +23,8 @@ fn with_service(service: &str) -> String {
 fn files_that_cannot_be_read() {
     let environment = TestEnvironment::new();
     assert!(refused(&environment, "missing.star").contains("missing.star"));
-    fs::create_dir(environment.path("folder")).unwrap();
-    assert!(refused(&environment, "folder").contains("icefield.star"));
+    fs::create_dir(environment.path("directory")).unwrap();
+    assert!(refused(&environment, "directory").contains("icefield.star"));
     fs::create_dir(environment.path("trap.star")).unwrap();
     refused(&environment, "trap.star");
     fs::write(environment.path("junk.star"), [0u8, 159, 146, 150, 255, 0, 1]).unwrap();

@@ -16,17 +16,17 @@ service("web", run = exec(["serve", "$PORT_HTTP"]), replicas = 3, ports = {"http
 service("db", run = exec(["db", "--greeting", "${ICEFIELD_NODE} ''\"$$"]), memory = "128MiB")
 "#;
 
-/// Reads every file below a folder.
-fn read(folder: &Path) -> BTreeMap<String, String> {
+/// Reads every file below a directory.
+fn read(directory: &Path) -> BTreeMap<String, String> {
     let mut files = BTreeMap::new();
-    let mut folders = vec![folder.to_path_buf()];
-    while let Some(next) = folders.pop() {
+    let mut directories = vec![directory.to_path_buf()];
+    while let Some(next) = directories.pop() {
         for entry in fs::read_dir(next).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() {
-                folders.push(path);
+                directories.push(path);
             } else {
-                let name = path.strip_prefix(folder).unwrap().to_string_lossy().into_owned();
+                let name = path.strip_prefix(directory).unwrap().to_string_lossy().into_owned();
                 files.insert(name, fs::read_to_string(&path).unwrap());
             }
         }

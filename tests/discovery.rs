@@ -135,8 +135,8 @@ fn a_node_answers_without_servers_and_so_does_its_next_agent() {
     let hosts = until(dns, "web.icefield", Rtype::A, |found| found.len() == 3);
     let data = environment.path("home/dev");
     let kept = || {
-        let folders = std::fs::read_dir(&data).unwrap().flatten();
-        let mut kept = folders.map(|entry| entry.path().join("nodes/a/services.json"));
+        let directories = std::fs::read_dir(&data).unwrap().flatten();
+        let mut kept = directories.map(|entry| entry.path().join("nodes/a/services.json"));
         kept.any(|path| std::fs::read_to_string(path).is_ok_and(|text| hosts.iter().all(|host| text.contains(host))))
     };
     let start = Instant::now();

@@ -11,15 +11,15 @@ use crate::common::{DevCluster, WAIT_TIMEOUT, TestEnvironment, all_healthy, serv
 
 /// Returns a declaration of three replicas on as many nodes. They write a line in turn, and then wait for the file `go`.
 fn declared(environment: &TestEnvironment, replicas: u32) -> String {
-    let folder = environment.path("");
-    let folder = folder.display();
+    let directory = environment.path("");
+    let directory = directory.display();
     // Each replica waits until the one before it has written its line.
     let script = format!(
         "i=$ICEFIELD_INDEX; for round in 1 2 3; do
-           turn=$((round * 3 - 3 + i)); while [ ! -e {folder}/turn-$turn ]; do sleep 0.02; done
-           echo round $round of $i; sleep 0.05; touch {folder}/turn-$((turn + 1))
+           turn=$((round * 3 - 3 + i)); while [ ! -e {directory}/turn-$turn ]; do sleep 0.02; done
+           echo round $round of $i; sleep 0.05; touch {directory}/turn-$((turn + 1))
          done
-         while [ ! -e {folder}/go ]; do sleep 0.05; done; echo late $i; exec sleep 1000"
+         while [ ! -e {directory}/go ]; do sleep 0.05; done; echo late $i; exec sleep 1000"
     );
     let script = environment.write("web.sh", &script);
     format!(

@@ -6,8 +6,8 @@
 #![allow(clippy::print_stderr, reason = "a failed test tells what it saw")]
 
 mod common;
-#[path = "../crates/node/agent/tests/agent/control_group.rs"]
-mod control_group;
+#[path = "../crates/node/agent/tests/agent/cgroup.rs"]
+mod cgroup;
 #[path = "../crates/node/agent/tests/agent/systemd.rs"]
 mod systemd;
 
@@ -40,9 +40,9 @@ use std::path::Path;
 /// Nobody would notice a file that is not a module: its tests would just never run.
 #[test]
 fn every_file_is_a_module() {
-    fn check(folder: &Path, parent: &str) {
-        let text = fs::read_to_string(folder.join(parent)).unwrap();
-        for entry in fs::read_dir(folder).unwrap() {
+    fn check(directory: &Path, parent: &str) {
+        let text = fs::read_to_string(directory.join(parent)).unwrap();
+        for entry in fs::read_dir(directory).unwrap() {
             let path = entry.unwrap().path();
             let name = path.file_stem().unwrap().to_str().unwrap();
             let is_source = path.is_dir() || path.extension().is_some_and(|ending| ending == "rs");
@@ -50,10 +50,10 @@ fn every_file_is_a_module() {
                 assert!(
                     text.contains(&format!("mod {name};")),
                     "{} has no `mod {name};`",
-                    folder.join(parent).display()
+                    directory.join(parent).display()
                 );
             }
-            // The folder `compose` has projects to import, and no Rust.
+            // The directory `compose` has projects to import, and no Rust.
             if path.is_dir() && name != "compose" {
                 check(&path, "mod.rs");
             }

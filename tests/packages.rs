@@ -1,4 +1,4 @@
-//! Programs that come with their own files: from a folder or from the web, to every node that runs them.
+//! Programs that come with their own files: from a directory or from the web, to every node that runs them.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -12,13 +12,13 @@ use serde_json::Value;
 use crate::common::secure::{SecureCluster, wait_for};
 use crate::common::{DevCluster, TestEnvironment, all_healthy, get};
 
-/// A service on every node. Its program is in a folder beside the file.
+/// A service on every node. Its program is in a directory beside the file.
 const FILE: &str = r#"
 cluster("shop")
 for number in range(1, int(var("nodes")) + 1):
     node("n%d" % number, cpu = 2, memory = "1GiB")
 service("notes", daemon = True, cpu = "10m", memory = "16MiB",
-    run = exec(["./run.sh", "$PACKAGE"], package = folder("app", exclude = ["*.tmp"])),
+    run = exec(["./run.sh", "$PACKAGE"], package = directory("app", exclude = ["*.tmp"])),
     update = rolling(healthy_for = "100ms", deadline = "60s"))
 "#;
 
@@ -35,9 +35,9 @@ fn write_program(environment: &TestEnvironment) {
     fs::set_permissions(program, fs::Permissions::from_mode(0o755)).unwrap();
 }
 
-/// Returns the names of the packages in a folder.
-fn packages(folder: &Path) -> Vec<String> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+/// Returns the names of the packages in a directory.
+fn packages(directory: &Path) -> Vec<String> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
     let mut names: Vec<String> = names.filter_map(|name| Some(name.strip_suffix(".narinfo")?.to_owned())).collect();
     names.sort();
@@ -78,7 +78,7 @@ fn a_changed_file_reaches_every_node_and_can_be_undone() {
     apply(&cluster, "nodes=3");
     expect(&cluster, 3, "first");
 
-    // Nothing has changed, though the files were written anew.
+    // Nothing has changed, though the files were written again.
     write_program(&cluster.environment);
     cluster.environment.write("app/more.tmp", "");
     let plan = cluster.environment.run(["plan", file.to_str().unwrap(), "-D", "nodes=3"]);
@@ -120,7 +120,7 @@ const NOTES: &str = r#"
 cluster("notes")
 node("n1", cpu = 2, memory = "1GiB")
 service("notes",
-    run = exec(["python3", "app.py"], package = folder("app")),
+    run = exec(["python3", "app.py"], package = directory("app")),
     ports = {"http": dynamic()}, memory = "64MiB", health = http("/", port = "http"))
 "#;
 

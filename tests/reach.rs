@@ -52,9 +52,9 @@ fn a_command_runs_beside_a_replica() {
     let any = exec(&environment, &["web", "--", "sh", "-c", "pwd; kill -9 $$"]);
     assert_eq!(any.code, Some(137), "{any:#?}");
     assert!(any.stderr.starts_with("web/0 on n"), "it says which replica it has chosen: {any:#?}");
-    let folder =
+    let directory =
         fs::read_link(format!("/proc/{}/cwd", service(&cluster.status(), "web")["replicas"][0]["pid"])).unwrap();
-    assert_eq!(any.stdout.trim(), folder.to_str().unwrap());
+    assert_eq!(any.stdout.trim(), directory.to_str().unwrap());
     let none = exec(&environment, &["web/0", "--", "no-such-program"]);
     assert!(none.code == Some(127) && none.stderr.contains("no-such-program"), "{none:#?}");
 
@@ -171,7 +171,7 @@ fn files_and_connections_reach_replicas() {
     assert_eq!(fs::read_to_string(environment.path("back/deep/page.html")).unwrap(), "deep");
     let absent = environment.run(["cp", "web/0:absent", "."]);
     assert!(absent.code == Some(1) && absent.stderr.contains("absent: No such file"), "{absent:#?}");
-    let nowhere = environment.run(["cp", "site", "web/0:/no/such/folder"]);
+    let nowhere = environment.run(["cp", "site", "web/0:/no/such/directory"]);
     assert!(nowhere.code == Some(1) && nowhere.stderr.contains("/no/such"), "{nowhere:#?}");
 
     let refused = environment.run(["port-forward", "web/0", "22"]);

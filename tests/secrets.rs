@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Stdio;
 
 use icefield_api::OPERATIONS;
-use icefield_client::{HttpOptions, IdentityFolder, Keyring, KeyringContent};
+use icefield_client::{HttpOptions, IdentityDirectory, Keyring, KeyringContent};
 use icefield_pki::ExpectedPeer;
 use serde_json::Value;
 
@@ -123,12 +123,12 @@ impl Search {
         }
     }
 
-    /// Searches all files below a folder. Links are not followed, so files in memory are left out.
-    fn folder(&mut self, folder: &Path) {
-        for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+    /// Searches all files below a directory. Links are not followed, so files in memory are left out.
+    fn directory(&mut self, directory: &Path) {
+        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
             let path = entry.path();
             match entry.file_type() {
-                Ok(kind) if kind.is_dir() => self.folder(&path),
+                Ok(kind) if kind.is_dir() => self.directory(&path),
                 Ok(kind) if kind.is_file() => {
                     self.bytes(&path.display().to_string(), &fs::read(&path).unwrap_or_default());
                 }
@@ -141,11 +141,11 @@ impl Search {
 /// Searches for the values in all files, answers, logs and command lines of the cluster.
 fn search(cluster: &SecureCluster, values: &[&str]) -> Search {
     let mut search = Search::new(values);
-    search.folder(&cluster.environment.path(""));
+    search.directory(&cluster.environment.path(""));
     let home = fs::read(cluster.environment.path("home/cluster.json")).unwrap();
     let login: Value = serde_json::from_slice(&home).unwrap();
     let token = login["token"].as_str().unwrap().to_owned();
-    let held = IdentityFolder::new(cluster.data("s1")).load().unwrap().unwrap();
+    let held = IdentityDirectory::new(cluster.data("s1")).load().unwrap().unwrap();
     let http =
         Keyring::new(KeyringContent { credential: None, ..held }).http(HttpOptions::default(), ExpectedPeer::Server);
     let history = cluster.environment.json(["history", "--json"]);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use icefield_client::{Http, HttpOptions, IdentityFolder, Keyring, KeyringContent};
+use icefield_client::{Http, HttpOptions, IdentityDirectory, Keyring, KeyringContent};
 use icefield_pki::{ExpectedPeer, untrusting_config};
 use serde_json::Value;
 
@@ -107,7 +107,7 @@ fn machines_join_and_people_may_do_what_their_role_says() {
 
     // The API tells refusals apart: another namespace, a missing object, a conflict with the present state.
     let url = cluster.url("s1");
-    let bundle = IdentityFolder::new(cluster.data("n1")).load().unwrap().unwrap().bundle;
+    let bundle = IdentityDirectory::new(cluster.data("n1")).load().unwrap().unwrap().bundle;
     // Each runtime needs connections of its own, because it does nothing for them once it is left.
     let anonymous =
         || Keyring::new(KeyringContent::new(bundle.clone(), None)).http(HttpOptions::default(), ExpectedPeer::Server);
@@ -339,7 +339,7 @@ fn the_authority_is_rotated_while_all_goes_on() {
     assert_eq!(after["outdated_tokens"], serde_json::json!(["admin"]));
     assert!(!lost(&cluster), "no node was lost by it");
     cluster.until("all is healthy", &["status", "--json"], all_healthy);
-    // Everything works with the new authority: restarted machines, users who are logged in, and new tokens.
+    // Everything works with the new CA: restarted machines, users who are logged in, and new tokens.
     for name in ["s1", "s2"] {
         cluster.kill(name);
         cluster.server(name, &[]);
@@ -382,7 +382,7 @@ fn a_restored_cluster_knows_its_machines_and_its_people() {
     cluster.kill("s1");
 
     // The cluster is restored on another machine with another name. The backup has the state, including the key of the
-    // authority.
+    // CA.
     let address = cluster.address("s9");
     let data = cluster.data("s9");
     let backup = backup.to_str().unwrap();

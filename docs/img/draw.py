@@ -1,4 +1,4 @@
-"""Draws the pictures in this folder from what real clusters do.
+"""Draws the pictures in this directory from what real clusters do.
 
     python3 docs/img/draw.py
 
@@ -144,8 +144,8 @@ def watch(service, until):
 def draw_bad_release():
     """Breaks a query of examples/notes."""
     rollouts = ["events", "--kind", "rollout", "-n", "2"]
-    with tempfile.TemporaryDirectory() as folder:
-        app = Path(folder) / "notes"
+    with tempfile.TemporaryDirectory() as directory:
+        app = Path(directory) / "notes"
         shutil.copytree(EXAMPLES / "notes", app)
         icefield("dev", str(app), "--detach")
         try:

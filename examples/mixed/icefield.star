@@ -11,16 +11,16 @@ def web(name, run, memory):
     service(name, run = run, memory = memory, ports = {"http": dynamic()}, health = http("/", port = "http"), stop_grace = "2s")
 
 # A program of the machine, with files of its own.
-web("package", exec(["python3", "-m", "http.server", "--bind", "$ICEFIELD_ADDRESS", "$PORT_HTTP"], package = folder("site")), "64MiB")
+web("package", exec(["python3", "-m", "http.server", "--bind", "$ICEFIELD_ADDRESS", "$PORT_HTTP"], package = directory("site")), "64MiB")
 
 # A program that Nix builds.
 web("closure", nix(nix_file("web.nix"), ["web"]), "64MiB")
 
 # An image, with Podman.
-web("container", container(BUSYBOX, HTTPD, publish = {"http": 80}, mounts = {"/site": folder("site")}, init = True), "32MiB")
+web("container", container(BUSYBOX, HTTPD, publish = {"http": 80}, mounts = {"/site": directory("site")}, init = True), "32MiB")
 
 # The same image in a virtual machine of its own, with QEMU.
-web("machine", container(BUSYBOX, HTTPD, publish = {"http": 80}, mounts = {"/site": folder("site")}, isolation = "vm"), "256MiB")
+web("machine", container(BUSYBOX, HTTPD, publish = {"http": 80}, mounts = {"/site": directory("site")}, isolation = "vm"), "256MiB")
 
 # A whole NixOS in a virtual machine. Nix downloads several hundred megabytes for it, so it must be asked for: -D nixos=yes
 if var("nixos", default = "no") == "yes":

@@ -47,6 +47,6 @@ job("dump",
     files = [connection],
     env = client,
     volumes = {"dumps": volume()},
-    keep_from = ["db"],
+    anti_affinity = ["db"],
     schedule = cron("0 3 * * *"),
 )

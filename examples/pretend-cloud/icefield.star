@@ -2,7 +2,7 @@
 cluster("practice")
 
 own = each_machine("web")
-folder = var("folder", default = "/tmp/icefield-practice")
+directory = var("directory", default = "/tmp/icefield-practice")
 
 # The seed is a file within the user data, which a real machine's cloud-init would write.
 BOOT = """
@@ -19,8 +19,8 @@ pool("web", count = var("count", default = 3), cpu = 1, memory = "1GiB", machine
     "input": own.user_data,
     "triggers_replace": var("type", default = "small"),
     "provisioner": [
-        {"local-exec": {"command": BOOT, "environment": {"MACHINE": folder + "/" + own.node, "USER_DATA": own.user_data}}},
-        {"local-exec": {"command": HALT, "environment": {"MACHINE": folder + "/" + own.node}, "when": "destroy"}},
+        {"local-exec": {"command": BOOT, "environment": {"MACHINE": directory + "/" + own.node, "USER_DATA": own.user_data}}},
+        {"local-exec": {"command": HALT, "environment": {"MACHINE": directory + "/" + own.node}, "when": "destroy"}},
     ],
 }))
 

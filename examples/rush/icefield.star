@@ -13,7 +13,7 @@ def shop(name, learn):
         name,
         # It takes five seconds to start, and refuses more than ten requests a second.
         run = exec(["python3", "shop.py", "5"]),
-        replicas = auto(min = 2, max = 12, target = {"requests": 7}, hold = "8s", day = "%ds" % day, learn = learn),
+        replicas = auto(min = 2, max = 12, target = {"requests": 7}, scale_down_delay = "8s", day = "%ds" % day, learn = learn),
         cpu = "100m",
         memory = "64MiB",
         ports = {"http": dynamic()},

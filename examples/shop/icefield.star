@@ -40,7 +40,7 @@ slo("checkout", service = "web", objective = 99.9, latency = "300ms", window = "
 # Nobody knows the password before `icefield secret set store-password`; `icefield dev` makes one up.
 password = {"STORE_PASSWORD": secret("store-password")}
 
-# The orders are in a folder of its machine, which outlives it.
+# The orders are in a directory of its machine, which outlives it.
 python_service("store", tier = "back", replicas = 1, volumes = {"data": volume()}, env = password)
 
 # Runs once for each form that the tables are to have, before anything that needs it.
@@ -60,7 +60,7 @@ python_service(
     uses = ["store"],
     after = [migrate],
     env = {"RELEASE": var("release", default = "1")} | password,
-    update = canary(count = 1, hold = "5s", deadline = "30s"),
+    update = canary(count = 1, bake_time = "5s", deadline = "30s"),
 )
 
 # What can wait: all of it together gets no more than a core.
@@ -79,7 +79,7 @@ service(
     env = {"RELEASE": var("release", default = "1")},
     namespace = "batch",
     priority = -10,
-    keep_with = [near("api", "zone")],
+    affinity = [near("api", "zone")],
     spread = [spread("node")],
     # One can be spared, and a third one may help out meanwhile.
     update = rolling(max_unavailable = 1, max_surge = 1),

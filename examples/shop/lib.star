@@ -4,7 +4,7 @@ def python(program):
     """Runs PROGRAM.py: with the machine's Python, or on Kubernetes and Nomad in a container."""
     if var("platform", default = "icefield") == "icefield":
         return exec(["python3", program + ".py"])
-    return container("docker.io/library/python:3.13-slim", ["python3", "/shop/%s.py" % program], mounts = {"/shop": folder(".")})
+    return container("docker.io/library/python:3.13-slim", ["python3", "/shop/%s.py" % program], mounts = {"/shop": directory(".")})
 
 def python_service(name, tier, replicas, uses = [], after = [], env = {}, volumes = {}, update = rolling(deadline = "30s")):
     """Runs NAME.py on machines of a tier, with a port, a health check and metrics. What it uses is there before it is."""

@@ -52,11 +52,11 @@ pub(crate) struct Node {
     options: Vec<String>,
     /// A script that runs before the agent, in a mount namespace of its own. It may change the agent's command line.
     preparation: String,
-    /// The control groups that an interrupted test has left under the node's name.
+    /// The cgroups that an interrupted test has left under the node's name.
     earlier_groups: String,
 }
 
-/// Lists the control groups of the replicas of all nodes with the name `$NODE`.
+/// Lists the cgroups of the replicas of all nodes with the name `$NODE`.
 const LIST_GROUPS: &str = r#"find /sys/fs/cgroup -type d -path "*/icefield/$NODE-*/*" ! -name agent"#;
 
 impl Node {
@@ -74,7 +74,7 @@ impl Node {
         node
     }
 
-    /// Runs a script that gets the node's name as `$NODE` and its folder as `$DATA`, and returns its output.
+    /// Runs a script that gets the node's name as `$NODE` and its directory as `$DATA`, and returns its output.
     fn output_of(&self, script: &str) -> String {
         let output = Command::new("sh").args(["-c", script]).env("DATA", self.data()).env("NODE", &self.name).output();
         String::from_utf8_lossy(&output.unwrap().stdout).into_owned()
@@ -133,7 +133,7 @@ impl Node {
         format!("127.77.0.{}", &self.name[1..])
     }
 
-    /// Returns the agent's folder.
+    /// Returns the agent's directory.
     pub(crate) fn data(&self) -> PathBuf {
         self.cluster.data(&self.name)
     }
@@ -196,7 +196,7 @@ impl Node {
         get(&format!("http://{}:{}/{path}", self.address(), replica["ports"]["http"]))
     }
 
-    /// Waits until the node has no replica, and no process, mount or control group of one.
+    /// Waits until the node has no replica, and no process, mount or cgroup of one.
     pub(crate) fn await_nothing_left(&self) {
         let started = Instant::now();
         loop {

@@ -15,7 +15,7 @@ pub(crate) const NIX_IN_SANDBOX: &str =
 
 /// A person with an SSH key and a repository.
 pub(crate) struct Pusher {
-    pub(crate) folder: PathBuf,
+    pub(crate) directory: PathBuf,
     key: PathBuf,
     /// The port of the endpoint's SSH server.
     pub(crate) port: u16,
@@ -25,8 +25,8 @@ impl Pusher {
     /// Creates the key and the repository, both named after the person.
     pub(crate) fn new(environment: &TestEnvironment, name: &str) -> Self {
         require::programs(&["git", "ssh", "bwrap", "slirp4netns"]);
-        let pusher = Self { folder: environment.path(name), key: environment.path(&format!("{name}.key")), port: 0 };
-        fs::create_dir_all(&pusher.folder).unwrap();
+        let pusher = Self { directory: environment.path(name), key: environment.path(&format!("{name}.key")), port: 0 };
+        fs::create_dir_all(&pusher.directory).unwrap();
         assert!(
             Command::new("ssh-keygen")
                 .args(["-q", "-t", "ed25519", "-N", "", "-f"])
@@ -80,7 +80,7 @@ impl Pusher {
         command
             .args(["-c", &format!("user.signingkey={}", self.key.display())])
             .args(arguments)
-            .current_dir(&self.folder);
+            .current_dir(&self.directory);
         command.env("GIT_CONFIG_GLOBAL", "/dev/null").env("GIT_CONFIG_NOSYSTEM", "1").env("GIT_TERMINAL_PROMPT", "0");
         command.env("no_proxy", "*").env("GIT_SSH_COMMAND", format!("ssh {}", self.ssh_options())).stdin(Stdio::null());
         command
@@ -113,7 +113,7 @@ impl Pusher {
     pub(crate) fn commit(&self, files: &[(&str, &str)]) -> String {
         self.ok(&["rm", "-qrf", "--ignore-unmatch", "."]);
         for (path, text) in files {
-            let path = self.folder.join(path);
+            let path = self.directory.join(path);
             fs::create_dir_all(path.parent().unwrap_or(Path::new("."))).unwrap();
             fs::write(path, text).unwrap();
         }
@@ -153,7 +153,7 @@ impl Pusher {
     }
 }
 
-/// Creates the stand-in for nixpkgs, with a kernel and an initrd, and returns its folder.
+/// Creates the stand-in for nixpkgs, with a kernel and an initrd, and returns its directory.
 pub(crate) fn nixpkgs(environment: &TestEnvironment, kernel: &[u8], initrd: &[u8]) -> String {
     environment.write("nixpkgs/flake.nix", include_str!("nixpkgs.nix"));
     fs::write(environment.path("nixpkgs/kernel"), kernel).unwrap();
@@ -161,7 +161,7 @@ pub(crate) fn nixpkgs(environment: &TestEnvironment, kernel: &[u8], initrd: &[u8
     environment.path("nixpkgs").display().to_string()
 }
 
-/// Returns the flake of `examples/flake` with the stand-in in the folder `nixpkgs`.
+/// Returns the flake of `examples/flake` with the stand-in in the directory `nixpkgs`.
 pub(crate) fn example_flake(nixpkgs: &str) -> String {
     let flake = fs::read_to_string(super::example("flake/flake.nix")).unwrap();
     flake.replace("github:NixOS/nixpkgs/nixos-26.05", &format!("path:{nixpkgs}"))

@@ -16,7 +16,7 @@ pub(crate) enum Mood {
     Refusing(&'static str),
     /// It says that it is busy.
     Busy,
-    /// It accepts everything, with an answer that never ends.
+    /// It accepts everything, with a response that never ends.
     Endless,
 }
 

@@ -1,4 +1,4 @@
-//! Helpers that the tests of the binary share: a separate home folder, the command as users type it, and real clusters.
+//! Helpers that the tests of the binary share: a separate home directory, the command as users type it, and real clusters.
 
 pub(crate) mod conformance;
 pub(crate) mod git;
@@ -36,9 +36,9 @@ pub(crate) fn volume_data(agent: &Path, owner: &str) -> Option<PathBuf> {
         .map(|volume| volume.join("data"))
 }
 
-/// A home and a work folder for one test.
+/// A home and a work directory for one test.
 pub(crate) struct TestEnvironment {
-    folder: TempDir,
+    directory: TempDir,
     variables: Vec<(String, String)>,
 }
 
@@ -63,10 +63,10 @@ impl From<Output> for Outcome {
 impl TestEnvironment {
     /// Creates the directories.
     pub(crate) fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        // An agent that runs as root starts services as other users, who must be able to reach their folders.
-        fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o711)).unwrap();
-        Self { folder, variables: Vec::new() }
+        let directory = tempfile::tempdir().unwrap();
+        // An agent that runs as root starts services as other users, who must be able to reach their directories.
+        fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o711)).unwrap();
+        Self { directory, variables: Vec::new() }
     }
 
     /// Sets an environment variable for all commands.
@@ -74,7 +74,7 @@ impl TestEnvironment {
         self.variables.push((name.to_owned(), value.into()));
     }
 
-    /// Has all commands use a Nix store in the work folder. A login in that folder needs `--impure`.
+    /// Has all commands use a Nix store in the work directory. A login in that directory needs `--impure`.
     pub(crate) fn use_own_store(&mut self) {
         let at = |name: &str| self.path(name).display().to_string();
         let store = format!("local?store={}&state={}&log={}", at("store"), at("state"), at("log"));
@@ -84,12 +84,12 @@ impl TestEnvironment {
         self.set("NIX_CONFIG", "sandbox = false\nbuild-users-group =\nsubstitute = false\n");
     }
 
-    /// Returns a path in the work folder.
+    /// Returns a path in the work directory.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.directory.path().join(name)
     }
 
-    /// Writes a file in the work folder.
+    /// Writes a file in the work directory.
     pub(crate) fn write(&self, name: &str, text: &str) -> PathBuf {
         let path = self.path(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -102,7 +102,7 @@ impl TestEnvironment {
         output(Command::new("cp").arg("-rT").arg(example(name)).arg(self.path(directory)));
     }
 
-    /// Returns the command with this environment's home folder, and without the settings of the person who runs the
+    /// Returns the command with this environment's home directory, and without the settings of the person who runs the
     /// test.
     pub(crate) fn command(&self) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_icefield"));
@@ -116,7 +116,7 @@ impl TestEnvironment {
             .env("ICEFIELD_CHRONY", "127.0.0.1:9")
             .envs(self.variables.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::null())
-            .current_dir(self.folder.path());
+            .current_dir(self.directory.path());
         command
     }
 
@@ -144,7 +144,7 @@ fn back_off(start: Instant) {
     std::thread::sleep((start.elapsed() / 4).clamp(Duration::from_millis(50), Duration::from_millis(300)));
 }
 
-/// Returns the path of a file or folder in `examples`.
+/// Returns the path of a file or directory in `examples`.
 pub(crate) fn example(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../examples").join(name)
 }
@@ -191,14 +191,14 @@ impl<'a> DevCluster<'a> {
 
     /// Returns the command lines of all processes that belong to this environment.
     pub(crate) fn processes(&self) -> Vec<String> {
-        let folder = self.environment.path("").to_string_lossy().trim_end_matches('/').to_owned();
+        let directory = self.environment.path("").to_string_lossy().trim_end_matches('/').to_owned();
         let mut found = Vec::new();
         for entry in fs::read_dir("/proc").unwrap().flatten() {
             let read = |name: &str| fs::read(entry.path().join(name)).unwrap_or_default();
             let environment = String::from_utf8_lossy(&read("environ")).into_owned();
             let command = String::from_utf8_lossy(&read("cmdline")).replace('\0', " ");
             let own = entry.file_name().to_string_lossy() == std::process::id().to_string();
-            if !own && !command.is_empty() && (environment.contains(&folder) || command.contains(&folder)) {
+            if !own && !command.is_empty() && (environment.contains(&directory) || command.contains(&directory)) {
                 found.push(command);
             }
         }
@@ -226,8 +226,8 @@ impl<'a> DevCluster<'a> {
         panic!("waited in vain until {what}: {last:#}");
     }
 
-    /// Returns the cluster's data folder.
-    pub(crate) fn folder(&self) -> PathBuf {
+    /// Returns the cluster's data directory.
+    pub(crate) fn directory(&self) -> PathBuf {
         self.data.clone().unwrap_or_else(|| {
             let dev = fs::read_dir(self.environment.path("home/dev")).unwrap();
             dev.flatten().map(|entry| entry.path()).find(|path| path.join("dev.json").exists()).unwrap()
@@ -236,12 +236,12 @@ impl<'a> DevCluster<'a> {
 
     /// Reads `dev.json`, which lists the cluster's processes.
     pub(crate) fn running(&self) -> Value {
-        serde_json::from_slice(&fs::read(self.folder().join("dev.json")).unwrap()).unwrap()
+        serde_json::from_slice(&fs::read(self.directory().join("dev.json")).unwrap()).unwrap()
     }
 
     /// Returns the authorization header line with the cluster's token.
     pub(crate) fn authorization(&self) -> String {
-        let token = fs::read_to_string(self.folder().join("token")).unwrap();
+        let token = fs::read_to_string(self.directory().join("token")).unwrap();
         format!("Authorization: Bearer {}\r\n", token.trim())
     }
 
@@ -290,7 +290,7 @@ pub(crate) fn get(url: &str) -> Option<String> {
     (code == 200).then_some(body)
 }
 
-/// Sends a request over a new connection, and returns the status and the body of the answer.
+/// Sends a request over a new connection, and returns the status and the body of the response.
 pub(crate) fn request(url: &str, method: &str, body: &str) -> (u16, String) {
     request_with(url, method, "", body)
 }

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use icefield_client::{Http, HttpOptions, IdentityFolder, Keyring};
+use icefield_client::{Http, HttpOptions, IdentityDirectory, Keyring};
 use icefield_pki::ExpectedPeer;
 use serde_json::Value;
 
@@ -333,7 +333,7 @@ fn reserved_port() -> u16 {
     icefield_lab::reserve_port().unwrap().port()
 }
 
-/// Sends a GET request, with a token if there is one. Returns the status and the body of the answer, or 0 and the
+/// Sends a GET request, with a token if there is one. Returns the status and the body of the response, or 0 and the
 /// reason why there is none.
 pub(crate) fn fetch(http: &Http, url: &str, token: Option<&str>) -> (u16, String) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -349,8 +349,8 @@ pub(crate) fn fetch(http: &Http, url: &str, token: Option<&str>) -> (u16, String
     })
 }
 
-/// Sends a GET request with the certificate in a machine's folder.
-pub(crate) fn get_as(folder: &Path, url: &str) -> (u16, String) {
-    let keyring = Keyring::new(IdentityFolder::new(folder).load().unwrap().unwrap());
+/// Sends a GET request with the certificate in a machine's directory.
+pub(crate) fn get_as(directory: &Path, url: &str) -> (u16, String) {
+    let keyring = Keyring::new(IdentityDirectory::new(directory).load().unwrap().unwrap());
     fetch(&keyring.http(HttpOptions::default(), ExpectedPeer::Server), url, None)
 }

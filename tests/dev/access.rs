@@ -126,7 +126,7 @@ fn bad_requests_change_nothing() {
     cluster.stop();
 }
 
-/// Another user of the machine can reach the ports, but has another home folder.
+/// Another user of the machine can reach the ports, but has another home directory.
 #[test]
 fn a_cluster_obeys_only_who_has_its_token() {
     use std::os::unix::fs::PermissionsExt as _;
@@ -136,12 +136,12 @@ fn a_cluster_obeys_only_who_has_its_token() {
     let cluster = DevCluster::start(&environment, &file, None);
     let running = cluster.running();
     let api = running["servers"][0]["api"].as_str().unwrap();
-    let mode = |name: &str| fs::metadata(cluster.folder().join(name)).unwrap().permissions().mode() & 0o777;
+    let mode = |name: &str| fs::metadata(cluster.directory().join(name)).unwrap().permissions().mode() & 0o777;
     // Replicas of root's may run as other users, who have to pass through.
-    let folder = if rustix::process::geteuid().is_root() { 0o711 } else { 0o700 };
-    assert_eq!((mode("."), mode("token"), mode("dev.json")), (folder, 0o600, 0o600));
+    let directory = if rustix::process::geteuid().is_root() { 0o711 } else { 0o700 };
+    assert_eq!((mode("."), mode("token"), mode("dev.json")), (directory, 0o600, 0o600));
     assert_eq!((mode("servers"), mode("logs")), (0o700, 0o700));
-    let token = fs::read_to_string(cluster.folder().join("token")).unwrap();
+    let token = fs::read_to_string(cluster.directory().join("token")).unwrap();
     for process in cluster.processes() {
         assert!(!process.contains(token.trim()), "others can read this: {process}");
     }

@@ -16,7 +16,7 @@ fn a_changed_file_is_applied_and_a_broken_one_is_not() {
     let scaled = cluster.until("there are four", |status| replicas(status).len() == 4 && all_healthy(status));
     assert_eq!(pids(&before), pids(&scaled)[..3], "scaling restarts nothing");
     fs::write(&file, "servce(\"x\")").unwrap();
-    wait_for("the error", || fs::read_to_string(cluster.folder().join("dev.log")).unwrap().contains("servce"));
+    wait_for("the error", || fs::read_to_string(cluster.directory().join("dev.log")).unwrap().contains("servce"));
     assert_eq!(cluster.status()["revision"], scaled["revision"]);
     // A new revision of the service replaces every process.
     fs::write(&file, SLEEPERS.replace("red", "blue")).unwrap();

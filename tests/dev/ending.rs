@@ -72,7 +72,7 @@ fn a_killed_dev_leaves_no_server_and_its_replicas_are_swept() {
 }
 
 #[test]
-fn a_file_has_one_cluster_unless_a_folder_is_named() {
+fn a_file_has_one_cluster_unless_a_directory_is_named() {
     let environment = TestEnvironment::new();
     let file = environment.write("icefield.star", SLEEPERS);
     let cluster = DevCluster::start(&environment, &file, None);

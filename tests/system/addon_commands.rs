@@ -60,6 +60,6 @@ fn files_are_the_same_each_time_and_a_program_of_the_node_is_refused() {
         "third",
         "-Dplatform=icefield",
     ]);
-    assert_has(&refused.stderr, &["exec() of api, batch/worker, migrate", "package = folder"]);
+    assert_has(&refused.stderr, &["exec() of api, batch/worker, migrate", "package = directory"]);
     assert!(!environment.path("third").exists());
 }

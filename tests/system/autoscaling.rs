@@ -33,7 +33,7 @@ node("n1", cpu = 5, memory = "4GiB")
 telemetry(every = "1s")
 service("web", run = exec(["/usr/bin/python3", {program:?}, "{seconds}"]), cpu = 1, env = {{"LOAD": {load:?}, "V": var("v", default = "1")}},
     ports = {{"http": dynamic()}}, health = tcp("http", every = "200ms"), drain = "0s", metrics = http("/metrics", port = "http"),
-    update = rolling(healthy_for = "0s"), replicas = auto(target = {{"queue_length": 10}}, hold = "2s", {auto}))"#
+    update = rolling(healthy_for = "0s"), replicas = auto(target = {{"queue_length": 10}}, scale_down_delay = "2s", {auto}))"#
     );
     DevCluster::start(environment, &environment.write("icefield.star", &text), None)
 }

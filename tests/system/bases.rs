@@ -18,7 +18,7 @@ const HOST: &str = include_str!("../../crates/node/agent/tests/host/host.sh");
 const FILE: &str = r#"
 cluster("fleet")
 base("std", system = "SYSTEM",
-    update = canary(hold = "0s", max_unavailable = 1, healthy_for = "500ms", deadline = "30s"))
+    update = canary(bake_time = "0s", max_unavailable = 1, healthy_for = "500ms", deadline = "30s"))
 for name, zone in [("n1", "a"), ("n2", "a"), ("n3", "b"), ("n4", "b")]:
     node(name, cpu = 2, memory = "1GiB", base = "std", labels = {"zone": zone})
 service("web", replicas = 3, cpu = "10m", memory = "16MiB", spread = [spread("node", max = 1)],
@@ -28,7 +28,7 @@ service("web", replicas = 3, cpu = "10m", memory = "16MiB", spread = [spread("no
 
 const NODES: [&str; 4] = ["n1", "n2", "n3", "n4"];
 
-/// A cluster whose nodes are simulated hosts. Each has its own root folder, and all share a store.
+/// A cluster whose nodes are simulated hosts. Each has its own root directory, and all share a store.
 struct Fleet {
     cluster: SecureCluster,
     variables: BTreeMap<&'static str, BTreeMap<String, String>>,

@@ -11,11 +11,11 @@ use crate::common::{DevCluster, WAIT_TIMEOUT, TestEnvironment};
 /// A configuration of Nix without build users, sandbox and network.
 const NIX: &str = "sandbox = false\nbuild-users-group =\nsubstitute = false\n";
 
-/// A machine that builds for others: an SSH server with its own key. For its processes, another folder is mounted over
+/// A machine that builds for others: an SSH server with its own key. For its processes, another directory is mounted over
 /// the caller's store.
 struct Builder {
     server: Child,
-    folder: PathBuf,
+    directory: PathBuf,
     key: PathBuf,
     port: u16,
 }
@@ -24,8 +24,8 @@ impl Builder {
     /// Starts one on `address`.
     fn start(environment: &TestEnvironment, address: &str) -> Self {
         require::root();
-        let folder = environment.path("builder");
-        let at = |name: &str| folder.join(name);
+        let directory = environment.path("builder");
+        let at = |name: &str| directory.join(name);
         for name in ["store", "state", "log"] {
             fs::create_dir_all(at(name)).unwrap();
         }
@@ -59,12 +59,12 @@ impl Builder {
             command
         };
         assert!(mount("mount --bind \"$1\" \"$2\"").status().unwrap().success(), "cannot bind-mount");
-        // sshd must be called by its absolute path, and needs this folder.
+        // sshd must be called by its absolute path, and needs this directory.
         fs::create_dir_all("/run/sshd").unwrap();
         let log = fs::File::create(at("sshd.log")).unwrap();
         let mut server = mount("mount --bind \"$1\" \"$2\" && exec \"$(command -v sshd)\" -D -e -f \"$3\"");
         let server = server.stderr(log).spawn().unwrap();
-        let builder = Self { server, key: at("user"), folder, port };
+        let builder = Self { server, key: at("user"), directory, port };
         let start = std::time::Instant::now();
         while std::net::TcpStream::connect((address, port)).is_err() {
             assert!(start.elapsed() < WAIT_TIMEOUT, "no answer: {}", builder.log());
@@ -74,7 +74,7 @@ impl Builder {
     }
 
     fn log(&self) -> String {
-        fs::read_to_string(self.folder.join("sshd.log")).unwrap_or_default()
+        fs::read_to_string(self.directory.join("sshd.log")).unwrap_or_default()
     }
 
     /// Returns the options that `nix` must pass to SSH.
@@ -85,7 +85,7 @@ impl Builder {
 
     /// True if its store has the path.
     fn has(&self, path: &str) -> bool {
-        self.folder.join("store").join(Path::new(path).file_name().unwrap()).exists()
+        self.directory.join("store").join(Path::new(path).file_name().unwrap()).exists()
     }
 }
 
@@ -136,10 +136,10 @@ fn nodes_with_a_label_build() {
         assert!(builder.has(path), "it was built there: {path}\n{printed}\n{}", builder.log());
         assert!(Path::new(path).join("bin").read_dir().unwrap().next().is_some(), "it was brought here: {path}");
     }
-    assert!(builder.folder.join("log").read_dir().unwrap().next().is_some(), "its Nix has the logs");
+    assert!(builder.directory.join("log").read_dir().unwrap().next().is_some(), "its Nix has the logs");
 
     // If the login fails, nothing is built, and the error says so.
-    fs::remove_file(builder.folder.join("user.pub")).unwrap();
+    fs::remove_file(builder.directory.join("user.pub")).unwrap();
     let web = environment.path("shop/web/bin/web");
     fs::write(&web, fs::read_to_string(&web).unwrap() + "# changed\n").unwrap();
     let output = build("role=builder");

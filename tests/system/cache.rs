@@ -51,7 +51,7 @@ impl Serving {
         stream
     }
 
-    /// Requests a path, and returns the status of the answer.
+    /// Requests a path, and returns the status of the response.
     fn status(&self, path: &str) -> u16 {
         let mut stream = self.begin(&format!("GET /{path} HTTP/1.1\r\nhost: x\r\nconnection: close"), b"");
         let mut answer = Vec::new();
@@ -175,7 +175,7 @@ fn another_address_than_a_loopback_one_needs_tls() {
 }
 
 #[test]
-fn a_folder_is_filled_served_verified_and_cleaned_up() {
+fn a_directory_is_filled_served_verified_and_cleaned_up() {
     let environment = TestEnvironment::new();
     let (path, root) = added(&environment, &noise(100_000));
     let root = root.to_str().unwrap();
@@ -230,7 +230,7 @@ fn a_server_that_is_killed_within_an_upload_shows_nothing_of_it() {
     let narinfo = fs::read_to_string(environment.path("ready").join(format!("{hash}.narinfo"))).unwrap();
     let url = narinfo.lines().find_map(|line| line.strip_prefix("URL: ")).unwrap();
     let nar = fs::read(environment.path("ready").join(url)).unwrap();
-    let files = |folder: &Path| fs::read_dir(folder).map_or(0, Iterator::count);
+    let files = |directory: &Path| fs::read_dir(directory).map_or(0, Iterator::count);
     let head = |name: &str, length: usize| {
         format!("PUT /{name} HTTP/1.1\r\nhost: x\r\nauthorization: Bearer secret\r\ncontent-length: {length}")
     };

@@ -75,7 +75,7 @@ fn stand_in(name: &str, ports: &str) -> TestImage {
 }
 
 #[test]
-fn a_folder_with_a_compose_file_is_recognised() {
+fn a_directory_with_a_compose_file_is_recognised() {
     let environment = TestEnvironment::new();
     environment.write("shop/docker-compose.yml", "services: {web: {image: nginx, privileged: true}}");
     let mistyped = environment.run(["import", "shpo"]);

@@ -59,7 +59,7 @@ fn a_private_image_is_pinned_and_pulled_once() {
     assert!(fs::read_to_string(node.data().join("generation.json")).unwrap().contains(&first));
     node.ok(&["apply", "--yes", "--timeout", "2m"]);
     wait_for("the second image", || log() == "second\n");
-    let requests = fs::read_to_string(registry.folder().join("log")).unwrap();
+    let requests = fs::read_to_string(registry.directory().join("log")).unwrap();
     let manifest: Value = serde_json::from_slice(&saying("first").manifest()).unwrap();
     let base = format!("\"GET /v2/shop/web/blobs/{}", manifest["layers"][0]["digest"].as_str().unwrap());
     assert_eq!(requests.matches(&base).count(), 1, "both images have this layer");
@@ -161,7 +161,7 @@ const SETTINGS: &str = r#"
 def one(name, run, **more):
     service(name, run = run, memory = "32MiB", stop_grace = "1s", update = rolling(deadline = "1h"), **more)
 one("good", container(archive("good.tar"), ["1000"], entrypoint = ["sleep"], user = "web", tmpfs = ["/cache"],
-        mounts = {"/site": folder("site"), "/var/lib/data": "data"}),
+        mounts = {"/site": directory("site"), "/var/lib/data": "data"}),
     volumes = {"data": volume()}, env = {"KEY": secret("key"), "LD_PRELOAD": "/nowhere.so"},
     files = [file("/run/secrets/key", content = secret("key"))],
     process = process(read_only_root = True, workdir = "/site", limits = {"nofile": 99}))
@@ -169,14 +169,14 @@ one("mighty", container(archive("good.tar"), ["sleep", "1000"], network = "host"
     mounts = {"/node": node_path("/etc")}), user = "root")
 one("device", container(archive("device.tar"), ["sleep", "1000"]))
 one("escape", container(archive("escape.tar"), ["sleep", "1000"]))
-one("nested", container(archive("good.tar"), ["true"], mounts = {"/site": folder("site")}, tmpfs = ["/site/cache"]))
-one("etc", container(archive("good.tar"), ["true"], mounts = {"/etc": folder("site")}))
+one("nested", container(archive("good.tar"), ["true"], mounts = {"/site": directory("site")}, tmpfs = ["/site/cache"]))
+one("etc", container(archive("good.tar"), ["true"], mounts = {"/etc": directory("site")}))
 one("garbage", container(archive("garbage.tar"), ["true"]))
 one("missing", container(archive("good.tar"), entrypoint = ["nope"]))
 one("empty", container(archive("good.tar")))
 "#;
 
-/// Keeps removing the agents' empty folder in systemd's hierarchy of version 1, until the result is dropped. An agent does the same
+/// Keeps removing the agents' empty directory in systemd's hierarchy of version 1, until the result is dropped. An agent does the same
 /// when its last replica ends.
 fn remove_empty_groups() -> std::sync::Arc<()> {
     let guard = std::sync::Arc::new(());
@@ -209,7 +209,7 @@ fn settings_hold_and_broken_containers_leave_the_others_alone() {
     drop(neighbour);
     node.says("garbage", "cannot unpack its image");
     node.says("escape", "a layer has \"../../escaped\", which leads out of it");
-    node.says("nested", "cannot mount /site/cache: the folder at /site is read-only, and has no cache");
+    node.says("nested", "cannot mount /site/cache: the directory at /site is read-only, and has no cache");
     node.says("etc", "cannot mount /etc as a whole");
     node.says("missing", "\"nope\": executable file not found");
     node.says("empty", "its image names no program");
@@ -334,9 +334,9 @@ fn containers_from_a_dockerfile_find_each_other_and_follow_their_files() {
     });
     environment.ok(["scale", "db", "0"]);
     wait_for("the new file and its signal", || environment.run(["logs", "web/0"]).stdout.contains("0 of db"));
-    let folder = cluster.folder().display().to_string();
+    let directory = cluster.directory().display().to_string();
     cluster.stop();
-    assert!(!fs::read_to_string("/proc/self/mounts").unwrap().contains(&folder));
+    assert!(!fs::read_to_string("/proc/self/mounts").unwrap().contains(&directory));
 }
 
 #[test]

@@ -21,7 +21,7 @@ fn a_package_conforms() {
     require::program("/bin/busybox");
     let node = Node::new(42);
     node.cluster.environment.write("app/text", "");
-    conform_with(node, &format!("exec({COMMAND}, package = folder(\"app\"))"));
+    conform_with(node, &format!("exec({COMMAND}, package = directory(\"app\"))"));
 }
 
 #[test]

@@ -214,8 +214,8 @@ fn running(fleet: &Fleet, argument: &str) -> usize {
     let processes = fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.path());
     let is_one = |path: &std::path::PathBuf| {
         let command = fs::read(path.join("cmdline")).unwrap_or_default();
-        let folder = fs::read_link(path.join("cwd")).unwrap_or_default();
-        command == format!("sleep\0{argument}\0").as_bytes() && folder.to_string_lossy().starts_with(&home)
+        let directory = fs::read_link(path.join("cwd")).unwrap_or_default();
+        command == format!("sleep\0{argument}\0").as_bytes() && directory.to_string_lossy().starts_with(&home)
     };
     processes.filter(is_one).count()
 }

@@ -6,7 +6,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use icefield_api::Alive;
-use icefield_client::{Client, HeartbeatStream, HttpOptions, IdentityFolder, Keyring};
+use icefield_client::{Client, HeartbeatStream, HttpOptions, IdentityDirectory, Keyring};
 use icefield_lab::require;
 use icefield_pki::ExpectedPeer;
 use icefield_spec::{Name, Timestamp};
@@ -62,7 +62,7 @@ fn refusal_after(exclude: impl FnOnce(&SecureCluster)) -> String {
     let mut cluster = SecureCluster::start();
     cluster.join(&["n1"]);
     cluster.kill("n1");
-    let keyring = Keyring::new(IdentityFolder::new(cluster.data("n1")).load().unwrap().unwrap());
+    let keyring = Keyring::new(IdentityDirectory::new(cluster.data("n1")).load().unwrap().unwrap());
     let options = HttpOptions { idle: Duration::from_secs(600), ..HttpOptions::default() };
     let client = Client::over(keyring.http(options, ExpectedPeer::Server), [cluster.url("s1")]);
     // An agent that has started after a removal may join again, so only its certificate speaks against this one.
@@ -111,7 +111,7 @@ fn a_second_agent_of_a_node_starts_its_singleton_only_when_that_of_the_first_has
     };
     wait_for("the first process", || running() == 1);
     let token = cluster.token(&["join-token", "create", "--node", "n1"]);
-    // It has the folder and the address of n2, and the name of n1.
+    // It has the directory and the address of n2, and the name of n1.
     let mut second = cluster.agent_arguments("n2", &["s1"], &["--join", &token]);
     second[2] = "n1".into();
     cluster.spawn("n2", second);

@@ -37,7 +37,7 @@ pool("web", count = var("count", default = 5000), base = "std", cpu = 1, memory 
             .json([&["image", "build", "web", "fleet", "--json", "--impure", "--program", "program"], more].concat())
     };
     let read = |image: &Value, file: &str| {
-        fs::read_to_string(Path::new(image["folder"].as_str().unwrap()).join(file)).unwrap()
+        fs::read_to_string(Path::new(image["directory"].as_str().unwrap()).join(file)).unwrap()
     };
 
     let image = build(&[]);

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::sync::mpsc;
 
-use icefield_client::{HttpOptions, IdentityFolder, Keyring};
+use icefield_client::{HttpOptions, IdentityDirectory, Keyring};
 use icefield_pki::ExpectedPeer;
 use serde_json::{Value, json};
 
@@ -24,9 +24,9 @@ service("web", replicas = 1, cpu = "10m", memory = "16MiB",
     update = rolling(healthy_for = "100ms"))
 "#;
 
-/// Sends heartbeats with a node's certificate. Returns the status and the body of each answer.
-fn say(folder: &Path, url: &str, heartbeats: impl Iterator<Item = Value>) -> Vec<(u16, String)> {
-    let keyring = Keyring::new(IdentityFolder::new(folder).load().unwrap().unwrap());
+/// Sends heartbeats with a node's certificate. Returns the status and the body of each response.
+fn say(directory: &Path, url: &str, heartbeats: impl Iterator<Item = Value>) -> Vec<(u16, String)> {
+    let keyring = Keyring::new(IdentityDirectory::new(directory).load().unwrap().unwrap());
     let http = keyring.http(HttpOptions::default(), ExpectedPeer::Server).client();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
@@ -44,7 +44,7 @@ fn a_node_in_wrong_hands_tells_others_addresses_alone_and_wipes_no_events() {
     let mut cluster = SecureCluster::start();
     cluster.join(&["n1"]);
     cluster.kill("n1");
-    let folder = cluster.data("n1");
+    let directory = cluster.data("n1");
     let url = cluster.url("s1");
     let heartbeat = |started: u64, more: Value| {
         let mut heartbeat = json!({
@@ -62,11 +62,11 @@ fn a_node_in_wrong_hands_tells_others_addresses_alone_and_wipes_no_events() {
         json!({ "api": "https://127.77.0.1:7800/x?" }),
         json!({ "drivers": vec!["exec"; 1_000] }),
     ];
-    for (status, body) in say(&folder, &url, refused.into_iter().map(|more| heartbeat(1, more))) {
+    for (status, body) in say(&directory, &url, refused.into_iter().map(|more| heartbeat(1, more))) {
         assert_eq!(status, 400, "{body}");
     }
     let elsewhere = heartbeat(1, json!({ "api": "https://127.0.0.66:22", "message": "\u{1b}[2Jall is well" }));
-    assert_eq!(say(&folder, &url, [elsewhere].into_iter())[0].0, 200);
+    assert_eq!(say(&directory, &url, [elsewhere].into_iter())[0].0, 200);
     let message = cluster.environment.json(["node", "list", "--json"])["nodes"][0]["message"].clone();
     let message = message.as_str().unwrap();
     assert!(message.starts_with("its API is not used: https://127.0.0.66:22 is not at its address"), "{message}");
@@ -77,7 +77,7 @@ fn a_node_in_wrong_hands_tells_others_addresses_alone_and_wipes_no_events() {
         let drift: Vec<String> = (0..2_000).map(|line| format!("{turn}/{line}")).collect();
         heartbeat(2 + turn, json!({ "drift": drift }))
     });
-    assert!(say(&folder, &url, flood).iter().all(|(status, _)| *status == 200));
+    assert!(say(&directory, &url, flood).iter().all(|(status, _)| *status == 200));
     let events = cluster.environment.json(["events", "--json"]);
     let events = events["events"].as_array().unwrap();
     assert!(events.iter().any(|event| event["message"] == "joined"), "{} events", events.len());

@@ -9,13 +9,13 @@ use icefield_lab::require;
 
 use crate::common::secure::{SecureCluster, wait_for};
 use crate::common::{all_healthy, replicas};
-use crate::control_group::{self, ControlGroup};
+use crate::cgroup::{self, ControlGroup};
 
 /// The targets that systemd needs to start. They replace those of the machine that runs the tests.
 const TARGETS: [&str; 9] =
     ["basic", "default", "network-online", "paths", "shutdown", "slices", "sockets", "sysinit", "timers"];
 
-/// Starts a machine within this one. It has its own processes, mounts, control groups and settings, but shares the
+/// Starts a machine within this one. It has its own processes, mounts, cgroups and settings, but shares the
 /// network.
 const START: &str = r#"
 exec unshare --pid --fork --kill-child --mount --propagation private --uts --ipc --cgroup sh -ec '
@@ -40,7 +40,7 @@ struct Machine {
 }
 
 impl Machine {
-    /// Starts a machine with the program `manager` as its first process. Its units are in the folder `own`, and
+    /// Starts a machine with the program `manager` as its first process. Its units are in the directory `own`, and
     /// `wanted` has the names of those to start.
     fn start(manager: &Path, own: &Path, wanted: &str) -> Self {
         for target in TARGETS {
@@ -122,10 +122,10 @@ fn quoted(text: &str) -> String {
 fn a_machines_systemd_runs_services_with_users_of_their_own() {
     require::root();
     require::programs(&["nix", "unshare", "python3"]);
-    let manager = control_group::manager();
+    let manager = cgroup::manager();
     // A service with its own user also has its own /tmp, so its program must be elsewhere.
-    let folder = tempfile::Builder::new().prefix("icefield-test-").tempdir_in("/var/cache").unwrap();
-    let at = |name: &str| folder.path().join(name);
+    let directory = tempfile::Builder::new().prefix("icefield-test-").tempdir_in("/var/cache").unwrap();
+    let at = |name: &str| directory.path().join(name);
     let mut cluster = SecureCluster::start();
     let store = at("store").display().to_string();
     let store = format!("local?store={store}&state={0}&log={0}/log", at("state").display());

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::common::{DevCluster, TestEnvironment, all_healthy, example, get, replicas};
 
-/// A work folder with its own store, and a wrapper for `nix` that counts evaluations.
+/// A work directory with its own store, and a wrapper for `nix` that counts evaluations.
 struct Shop {
     environment: TestEnvironment,
 }
@@ -22,7 +22,7 @@ impl Shop {
         let mut shop = Self { environment: TestEnvironment::new() };
         shop.environment.copy_example("nix", "");
         shop.environment.set("ICEFIELD_PROGRAM", "/bin/true");
-        // An evaluation can write only to the folders of its store.
+        // An evaluation can write only to the directories of its store.
         let count = shop.environment.path("state/count");
         let script = format!(
             "#!/bin/sh\nfor word; do case $word in --file|eval|--expr) echo \"$*\" >>{}; break;; esac; done\nexec nix \"$@\"\n",
@@ -37,7 +37,7 @@ impl Shop {
         shop
     }
 
-    /// Changes the answer of a service.
+    /// Changes the response of a service.
     fn write(&self, name: &str, status: u32, text: &str) {
         let program = fs::read_to_string(example("nix").join(format!("{name}/bin/{name}"))).unwrap();
         let before = format!("STATUS, TEXT = 200, b\"hello from {name}\\n\"");
@@ -125,9 +125,9 @@ impl Shop {
     }
 }
 
-fn walk(folder: &Path) -> Vec<std::path::PathBuf> {
+fn walk(directory: &Path) -> Vec<std::path::PathBuf> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(folder).unwrap().flatten() {
+    for entry in fs::read_dir(directory).unwrap().flatten() {
         let path = entry.path();
         if entry.file_type().unwrap().is_dir() { found.extend(walk(&path)) } else { found.push(path) }
     }
@@ -278,9 +278,9 @@ fn configurations_of_a_flake_become_nodes() {
     environment.write("infra/nixos.nix", icefield_lab::NIXOS);
     let infra = environment.path("infra");
     let file = environment.path("fleet.star");
-    let folder = infra.to_str().unwrap();
+    let directory = infra.to_str().unwrap();
     let out = file.to_str().unwrap();
-    let import = || environment.run(["import", folder, "--out", out, "--cpu", "2"]);
+    let import = || environment.run(["import", directory, "--out", out, "--cpu", "2"]);
 
     let outcome = import();
     let printed = outcome.stderr;
@@ -312,7 +312,7 @@ fn configurations_of_a_flake_become_nodes() {
             "--no-link",
         ]);
         nix.args(["--json", "--no-write-lock-file"]).env("NIX_CONFIG", CONFIG);
-        nix.arg(format!("{folder}#nixosConfigurations.\"{configuration}\".config.system.build.toplevel"));
+        nix.arg(format!("{directory}#nixosConfigurations.\"{configuration}\".config.system.build.toplevel"));
         let output = nix.output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         let built: Value = serde_json::from_slice(&output.stdout).unwrap();

@@ -79,8 +79,8 @@ fn an_evaluation_ends_with_its_command() {
         }
         condition()
     };
-    let texts = |folder: &std::path::Path, file: &str| -> Vec<String> {
-        let paths = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+    let texts = |directory: &std::path::Path, file: &str| -> Vec<String> {
+        let paths = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
         paths.filter_map(|path| fs::read_to_string(if file.is_empty() { path } else { path.join(file) }).ok()).collect()
     };
     let has_begun = holds_soon(&|| texts(&environment.path("home/nix/logs"), "").concat().contains("begun"), WAIT_TIMEOUT);

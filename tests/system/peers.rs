@@ -8,7 +8,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
-use icefield_client::{Http, HttpOptions, IdentityFolder, Keyring};
+use icefield_client::{Http, HttpOptions, IdentityDirectory, Keyring};
 use icefield_lab::{SmallDisk, require};
 use icefield_pki::{ExpectedPeer, untrusting_config};
 use icefield_spec::Name;
@@ -44,9 +44,9 @@ struct Origin {
 }
 
 impl Origin {
-    fn start(cluster: &SecureCluster, folder: &Path) -> Self {
+    fn start(cluster: &SecureCluster, directory: &Path) -> Self {
         let mut command = cluster.environment.command();
-        command.args(["cache", "serve", "--listen", "127.0.0.1:0", "--dir"]).arg(folder);
+        command.args(["cache", "serve", "--listen", "127.0.0.1:0", "--dir"]).arg(directory);
         let mut process = command.stdout(Stdio::piped()).spawn().unwrap();
         let mut line = String::new();
         BufReader::new(process.stdout.take().unwrap()).read_line(&mut line).unwrap();
@@ -95,7 +95,7 @@ impl Shop {
         (origin, url)
     }
 
-    /// Applies the service for this many nodes, and copies its closure to the cache's folder.
+    /// Applies the service for this many nodes, and copies its closure to the cache's directory.
     fn apply(&self, nodes: u32) {
         let at = |name: &str| self.cluster.environment.path(name).display().to_string();
         let cache = format!("file://{}?store={}", at("origin"), at("store"));
@@ -172,7 +172,7 @@ fn nodes_get_closures_from_each_other_when_the_cache_is_gone() {
     let asked = format!("https://{cache}/nix-cache-info");
     let stranger = fetch(&Http::new(HttpOptions::default(), Some(untrusting_config())), &asked, None);
     assert_eq!(stranger.0, 0, "{stranger:?}");
-    let held = IdentityFolder::new(shop.cluster.data("n2")).load().unwrap().unwrap();
+    let held = IdentityDirectory::new(shop.cluster.data("n2")).load().unwrap().unwrap();
     let keyring = Keyring::new(held.clone());
     let peer = keyring.http(HttpOptions::default(), ExpectedPeer::Node(Name::new("n1").unwrap()));
     assert_eq!(fetch(&peer, &asked, None).0, 200);

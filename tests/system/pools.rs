@@ -33,7 +33,7 @@ fn apply(cluster: &SecureCluster, more: &str) {
     cluster.environment.ok(["apply", "--yes", "--no-wait", file.to_str().unwrap()]);
 }
 
-/// Starts the machine `name` with the seed in a folder of `seeds`. Its disk and its DMI data are folders of the same name.
+/// Starts the machine `name` with the seed in a directory of `seeds`. Its disk and its DMI data are directories of the same name.
 fn boot(cluster: &mut SecureCluster, name: &str, seed: &str) {
     let at = |path: String| cluster.environment.path(&path).into_os_string();
     let mut arguments = ["machine", "join", "--no-setup", "--port", "0"].map(Into::into).to_vec();
@@ -102,7 +102,7 @@ fn machines_that_join_at_once_get_the_next_names_up_to_the_limit() {
     assert_eq!(answers.iter().filter(|answer| answer.contains("is spent")).count(), 3, "{answers:?}");
     assert!(cluster.environment.ok(["join-token", "list"]).contains("30 of 30"));
 
-    // An answer that was lost is given again, until another machine has the name.
+    // A response that was lost is given again, until another machine has the name.
     let first = answers.iter().position(|answer| answer.starts_with("web-")).unwrap();
     let name = answers[first].as_str();
     let repeated = &requests[first..=first];
@@ -198,8 +198,8 @@ fn a_seed_makes_one_node_however_often_it_is_used() {
     cluster.server("s1", &[]);
     boot(&mut cluster, "first", "web-2");
     cluster.until_heard(&["web-2"]);
-    let folders = fs::read_dir(cluster.data("")).unwrap().map(|entry| entry.unwrap().path());
-    let earlier: Vec<_> = folders.filter(|path| path.to_str().unwrap().contains("first.before-")).collect();
+    let directories = fs::read_dir(cluster.data("")).unwrap().map(|entry| entry.unwrap().path());
+    let earlier: Vec<_> = directories.filter(|path| path.to_str().unwrap().contains("first.before-")).collect();
     assert_eq!(fs::read(earlier[0].join("identity.pem")).unwrap(), identity);
 }
 

@@ -60,7 +60,7 @@ fn a_circuit_gives_a_histogram_and_what_does_not_fit_is_refused() {
     environment.write("outside.qasm", "include \"/etc/passwd\";");
     refused(
         words("quantum check outside.qasm"),
-        &["outside.qasm:1: /etc/passwd is not a file in the circuit's folder"],
+        &["outside.qasm:1: /etc/passwd is not a file in the circuit's directory"],
     );
     assert_nothing_is_left(&environment);
     cluster.stop();

@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use icefield_client::{Client, HttpOptions, IdentityFolder, Keyring, KeyringContent};
+use icefield_client::{Client, HttpOptions, IdentityDirectory, Keyring, KeyringContent};
 use icefield_pki::ExpectedPeer;
 use serde_json::Value;
 
@@ -97,7 +97,7 @@ fn a_server_joins_though_the_leader_came_after_the_newest_snapshot() {
     let mut cluster = SecureCluster::start();
     let login: Value =
         serde_json::from_slice(&fs::read(cluster.environment.path("home/cluster.json")).unwrap()).unwrap();
-    let bundle = IdentityFolder::new(cluster.data("s1")).load().unwrap().unwrap().bundle;
+    let bundle = IdentityDirectory::new(cluster.data("s1")).load().unwrap().unwrap().bundle;
     let keyring = Keyring::new(KeyringContent::new(bundle, None));
     let client = Client::over(keyring.http(HttpOptions::default(), ExpectedPeer::Server), [cluster.url("s1")]);
     let client = client.with_token(login["token"].as_str().unwrap());

@@ -92,7 +92,7 @@ fn apply(environment: &TestEnvironment, version: &str, update: &str) -> Outcome 
 enum DnsUse {
     /// It asks before each call.
     Uncached,
-    /// It caches each answer for its TTL.
+    /// It caches each response for its TTL.
     Cached,
 }
 
@@ -146,7 +146,7 @@ fn call(dns: SocketAddr, dns_use: DnsUse, over: &AtomicBool, calls: &AtomicU64) 
             known = None;
         }
         let found = known.take().filter(|found| Instant::now() < found.until);
-        // Without an answer, it asks again.
+        // Without a response, it asks again.
         let Some(found) = found.or_else(|| resolver::resolve(dns, "http", "web.test.icefield")) else { continue };
         let replica = found.replicas[at % found.replicas.len()];
         calls.fetch_add(1, Ordering::Relaxed);

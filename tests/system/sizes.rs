@@ -195,7 +195,7 @@ fn mistakes_in_sizes_are_refused_by_check() {
         ("service", "memory = auto(max = 512)", "no program can run in that"),
         ("service", "cpu = auto(min = 0)", "min is 0"),
         ("service", r#"cpu = auto(max = "1GiB")"#, "max of auto()"),
-        ("service", r#"cpu = auto(hold = "1s")"#, "are for replicas"),
+        ("service", r#"cpu = auto(scale_down_delay = "1s")"#, "are for replicas"),
         ("service", "cpu = auto(), replicas = auto(max = 3)", "which auto() changes as well"),
         ("service", "replicas = auto()", "needs the most replicas"),
         ("job", "memory = auto()", "a job has a fixed size"),

@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use icefield_client::{Http, HttpOptions, IdentityFolder};
+use icefield_client::{Http, HttpOptions, IdentityDirectory};
 use icefield_pki::{Authority, Credential, ExpectedPeer, Identity, KeyPair, client_config};
 use icefield_spec::{Millis, Name, Timestamp};
 
@@ -26,10 +26,10 @@ fn bad_handshakes_harm_nobody() {
     let mut cluster = SecureCluster::start();
     let url = cluster.url("s1");
     let address = url.strip_prefix("https://").unwrap().to_owned();
-    let bundle = IdentityFolder::new(cluster.data("s1")).load().unwrap().unwrap().bundle;
+    let bundle = IdentityDirectory::new(cluster.data("s1")).load().unwrap().unwrap().bundle;
     let now = Timestamp::EPOCH + SystemTime::now().duration_since(UNIX_EPOCH).unwrap().into();
     let name = |text| Name::new(text).unwrap();
-    // Certificates of other authorities with the same name, one of which has expired.
+    // Certificates of other CAs with the same name, one of which has expired.
     let issue = |authority: &Authority, identity, at| {
         let key = KeyPair::generate().unwrap();
         let chain = authority.issue(&key.request().unwrap(), &identity, Duration::from_secs(60), at).unwrap();
@@ -80,7 +80,7 @@ fn bad_handshakes_harm_nobody() {
     assert!(!cluster.read_log("s1").contains("panicked"));
 }
 
-/// An HTTP/2 client decides how much of an answer it accepts. This one accepts nothing.
+/// An HTTP/2 client decides how much of a response it accepts. This one accepts nothing.
 #[test]
 fn answers_that_nobody_takes_keep_nobody_waiting() {
     let mut cluster = SecureCluster::start();
@@ -88,7 +88,7 @@ fn answers_that_nobody_takes_keep_nobody_waiting() {
     cluster.environment.ok(["apply", file.to_str().unwrap(), "--yes", "--no-wait"]);
     let url = format!("{}/v1/services/web/explain", cluster.url("s1"));
     let viewer = cluster.token(&["token", "create", "vera", "--role", "viewer"]);
-    let bundle = IdentityFolder::new(cluster.data("s1")).load().unwrap().unwrap().bundle;
+    let bundle = IdentityDirectory::new(cluster.data("s1")).load().unwrap().unwrap().bundle;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let client = reqwest::Client::builder()
@@ -116,7 +116,7 @@ fn answers_that_nobody_takes_keep_nobody_waiting() {
 fn specs_that_would_take_all_memory() {
     let mut cluster = SecureCluster::start();
     let deployer = cluster.token(&["token", "create", "sam", "--role", "deployer"]);
-    let bundle = IdentityFolder::new(cluster.data("s1")).load().unwrap().unwrap().bundle;
+    let bundle = IdentityDirectory::new(cluster.data("s1")).load().unwrap().unwrap().bundle;
     let client =
         reqwest::Client::builder().tls_backend_preconfigured(client_config(&bundle, None, ExpectedPeer::Server));
     let client = client.no_proxy().build().unwrap();

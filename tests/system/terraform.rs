@@ -48,7 +48,7 @@ impl Drop for PretendCloud {
         for pid in &pids {
             let _ = Command::new("kill").args(["-INT", pid.trim()]).status();
         }
-        // The agents stop their replicas, for which they need their folders.
+        // The agents stop their replicas, for which they need their directories.
         let is_there =
             |pid: &String| fs::read(format!("/proc/{}/cmdline", pid.trim())).is_ok_and(|line| !line.is_empty());
         for _ in (0..200).take_while(|_| pids.iter().any(is_there)) {
@@ -225,6 +225,6 @@ fn terraform_outlives_a_killed_command_and_holds_its_state() {
     );
     fs::write(go, "").unwrap();
     wait_for("the apply to end", || environment.run(["machine", "plan"]).code == Some(0));
-    let folder = environment.path("home/infrastructure/shop/terraform/main");
-    assert_eq!(output(Command::new(tofu).args(["state", "list"]).current_dir(folder)).trim(), "terraform_data.slow");
+    let directory = environment.path("home/infrastructure/shop/terraform/main");
+    assert_eq!(output(Command::new(tofu).args(["state", "list"]).current_dir(directory)).trim(), "terraform_data.slow");
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use icefield_api::{BackupKeyRequest, RenewRequest, ServerMove};
-use icefield_client::{Client, Http, HttpOptions, IdentityFolder, Keyring, KeyringContent, join};
+use icefield_client::{Client, Http, HttpOptions, IdentityDirectory, Keyring, KeyringContent, join};
 use icefield_pki::{Authority, Bundle, Credential, ExpectedPeer, Identity, KeyPair};
 use icefield_secrets::{CaRecord, ClusterKey, SealedClusterKey, ServerKey};
 use icefield_spec::{Name, Timestamp};
@@ -28,8 +28,8 @@ fn http(bundle: Bundle, credential: Option<Credential>) -> Http {
     Keyring::new(KeyringContent::new(bundle, credential)).http(HttpOptions::default(), ExpectedPeer::Server)
 }
 
-fn held(folder: &Path) -> KeyringContent {
-    IdentityFolder::new(folder).load().unwrap().unwrap()
+fn held(directory: &Path) -> KeyringContent {
+    IdentityDirectory::new(directory).load().unwrap().unwrap()
 }
 
 /// Returns the error of a refused request, or "" if it was accepted.
@@ -39,9 +39,9 @@ fn refusal<T>(answer: Result<T, icefield_client::ClientError>) -> String {
 
 /// Waits until the server at `url` gives a node its secrets, which only that node may read.
 fn wait_for_node(cluster: &SecureCluster, node: &str, url: &str) {
-    let folder = cluster.data(node);
+    let directory = cluster.data(node);
     let path = format!("{url}/v1/nodes/{node}/secrets");
-    wait_for(node, || folder.join("identity.pem").exists() && get_as(&folder, &path).0 == 200);
+    wait_for(node, || directory.join("identity.pem").exists() && get_as(&directory, &path).0 == 200);
 }
 
 /// Decrypts the certificate authority. An admin who creates a backup with its key can do that, and so can a thief who
@@ -197,8 +197,8 @@ fn a_removed_server_is_refused_by_agents_and_by_peoples_commands() {
     // A machine that has joined without any heartbeat is listed, and can be removed.
     let url = cluster.url("s1");
     let token = cluster.token(&["join-token", "create", "--node", "n9"]).parse().unwrap();
-    let folder = IdentityFolder::new(cluster.data("n9"));
-    run(join(&folder, std::slice::from_ref(&url), &token, Identity::Node(name("n9")).into())).unwrap();
+    let directory = IdentityDirectory::new(cluster.data("n9"));
+    run(join(&directory, std::slice::from_ref(&url), &token, Identity::Node(name("n9")).into())).unwrap();
     let plan = format!("{url}/v1/nodes/n9/secrets");
     assert_eq!(get_as(&cluster.data("n9"), &plan).0, 200);
     let listed = cluster.environment.ok(["node", "list"]);
@@ -269,14 +269,14 @@ fn a_backup_without_its_key_becomes_a_cluster_with_another_authority() {
 }
 
 #[test]
-fn an_agent_leaves_the_folder_of_a_server_alone() {
+fn an_agent_leaves_the_directory_of_a_server_alone() {
     let cluster = SecureCluster::start();
     let token = cluster.token(&["join-token", "create", "--node", "n1"]);
-    let folder = cluster.data("s1");
+    let directory = cluster.data("s1");
     let url = cluster.url("s1");
-    let identity = fs::read(folder.join("identity.pem")).unwrap();
+    let identity = fs::read(directory.join("identity.pem")).unwrap();
     let arguments = ["agent", "--node", "n1", "--address", "127.77.0.1", "--server", &url, "--join", &token, "--data"];
-    let refused = cluster.environment.run(arguments.into_iter().chain([folder.to_str().unwrap()]).collect::<Vec<_>>());
-    assert!(refused.code == Some(1) && refused.stderr.contains("is the folder of server/s1"), "{refused:#?}");
-    assert_eq!(fs::read(folder.join("identity.pem")).unwrap(), identity);
+    let refused = cluster.environment.run(arguments.into_iter().chain([directory.to_str().unwrap()]).collect::<Vec<_>>());
+    assert!(refused.code == Some(1) && refused.stderr.contains("is the directory of server/s1"), "{refused:#?}");
+    assert_eq!(fs::read(directory.join("identity.pem")).unwrap(), identity);
 }

@@ -83,7 +83,7 @@ fn what_is_shown_of_a_node_is_what_its_systemd_runs() {
     assert!(evaluated.status.success(), "{}", String::from_utf8_lossy(&evaluated.stderr));
     let config: Value = serde_json::from_slice(&evaluated.stdout).unwrap();
 
-    // The unit of a program has the same settings. Only those for restarts, output and the working folder may differ.
+    // The unit of a program has the same settings. Only those for restarts, output and the working directory may differ.
     let units = systemd.units();
     let of = |start: &str, end: &str| {
         units.iter().find(|name| name.starts_with(start) && name.ends_with(end)).unwrap_or_else(|| panic!("{units:?}"))

@@ -52,12 +52,12 @@ impl Shop {
         self.cluster.environment.ok(arguments)
     }
 
-    /// Returns the node and the folder of the volumes that a replica uses, by the program's own environment.
+    /// Returns the node and the directory of the volumes that a replica uses, by the program's own environment.
     fn home(&self, service: &str) -> (String, PathBuf) {
         let is_healthy = |status: &Value| replica(status, service)["state"] == "healthy";
         let status = self.cluster.until("it is healthy", &["status", "--json"], is_healthy);
-        let folder = self.ok(&["exec", &format!("{service}/0"), "--", "sh", "-c", "echo $VOLUME_DATA"]);
-        (replica(&status, service)["node"].as_str().unwrap().to_owned(), folder.trim().into())
+        let directory = self.ok(&["exec", &format!("{service}/0"), "--", "sh", "-c", "echo $VOLUME_DATA"]);
+        (replica(&status, service)["node"].as_str().unwrap().to_owned(), directory.trim().into())
     }
 }
 
@@ -67,12 +67,12 @@ fn replica<'a>(status: &'a Value, service: &str) -> &'a Value {
 }
 
 /// Returns the number of lines in a database's log, which must be all numbers from 1 on.
-fn complete(folder: &std::path::Path) -> usize {
-    let log = fs::read_to_string(folder.join("log")).unwrap_or_default();
+fn complete(directory: &std::path::Path) -> usize {
+    let log = fs::read_to_string(directory.join("log")).unwrap_or_default();
     // The last line may be incomplete.
     let lines: Vec<&str> = log.split_inclusive('\n').filter(|line| line.ends_with('\n')).collect();
     for (at, line) in lines.iter().enumerate() {
-        assert_eq!(line.trim(), (at + 1).to_string(), "in {}", folder.display());
+        assert_eq!(line.trim(), (at + 1).to_string(), "in {}", directory.display());
     }
     lines.len()
 }
@@ -80,7 +80,7 @@ fn complete(folder: &std::path::Path) -> usize {
 #[test]
 fn data_follows_the_service_that_names_it() {
     let shop = Shop::start(&database("db", "volume()"));
-    let (home, folder) = shop.home("db");
+    let (home, directory) = shop.home("db");
     let named = database("db", "volume(name = \"orders\")");
     let plan = shop.plan(&named);
     assert!(plan.contains(&format!("its volume \"data\" stays on {home}, and is called orders from now on")), "{plan}");
@@ -94,16 +94,16 @@ fn data_follows_the_service_that_names_it() {
     assert!(plan.contains(&format!("volume postgres/0  takes over the volume \"data\" of db/0 on {home}")), "{plan}");
     assert!(!plan.contains("stays on"), "{plan}");
     shop.apply(&renamed);
-    let written = complete(&folder);
-    assert_eq!(shop.home("postgres"), (home.clone(), folder.clone()));
-    wait_for("new data", || complete(&folder) > written);
+    let written = complete(&directory);
+    assert_eq!(shop.home("postgres"), (home.clone(), directory.clone()));
+    wait_for("new data", || complete(&directory) > written);
 
     // Another service of the first name gets a volume of its own.
     let other = database("db", "volume()").replace(NODES, "");
     let other = other.trim();
     shop.apply(&format!("{renamed}\n{other}"));
-    assert_ne!(shop.home("db").1, folder);
-    complete(&folder);
+    assert_ne!(shop.home("db").1, directory);
+    complete(&directory);
     let taken = format!("{renamed}\n{}", other.replace("volume()", "volume(name = \"orders\")"));
     shop.cluster.environment.write("taken.star", &taken);
     let refused = shop.cluster.environment.run(["check", "taken.star"]);
@@ -116,9 +116,9 @@ fn data_follows_the_service_that_names_it() {
 #[test]
 fn data_moves_to_another_node_and_into_a_file_without_a_gap() {
     let shop = Shop::start(&database("db", "volume()"));
-    let (home, folder) = shop.home("db");
+    let (home, directory) = shop.home("db");
     let other = if home == "n1" { "n2" } else { "n1" };
-    wait_for("some data", || complete(&folder) > 20);
+    wait_for("some data", || complete(&directory) > 20);
     for (node, expected) in [("n9", "no node n9 is declared"), (home.as_str(), "already")] {
         let refused = shop.cluster.environment.run(["volume", "move", "db/0", node, "--yes"]);
         assert!(refused.code == Some(1) && refused.stderr.contains(expected), "{refused:#?}");
@@ -135,11 +135,11 @@ fn data_moves_to_another_node_and_into_a_file_without_a_gap() {
     );
     let (node, moved) = shop.home("db");
     assert_eq!(node, other);
-    let old = complete(&folder);
+    let old = complete(&directory);
     let new = complete(&moved);
     wait_for("new data", || complete(&moved) > new);
     assert!(old > 20 && new >= old, "{old} {new}");
-    assert_eq!(complete(&folder), old, "the original stays as it was");
+    assert_eq!(complete(&directory), old, "the original stays as it was");
     let list = shop.ok(&["volume", "list"]);
     assert!(list.contains("another node has a newer copy"), "{list}");
 
@@ -161,7 +161,7 @@ fn data_moves_to_another_node_and_into_a_file_without_a_gap() {
 #[test]
 fn a_move_to_a_node_that_dies_leaves_the_data_where_it_was() {
     let mut shop = Shop::start(&database("db", "volume()"));
-    let (home, folder) = shop.home("db");
+    let (home, directory) = shop.home("db");
     let other = if home == "n1" { "n2" } else { "n1" };
     // The database needs half a second to end, so nothing can be copied before this.
     shop.ok(&["volume", "move", "db/0", other, "--yes", "--no-wait"]);
@@ -169,7 +169,7 @@ fn a_move_to_a_node_that_dies_leaves_the_data_where_it_was() {
     shop.cluster.until("the move is given up", &["volume", "list", "--json"], |list| {
         list["volumes"].as_array().is_some_and(|volumes| volumes.iter().all(|volume| volume["moving"].is_null()))
     });
-    assert_eq!(shop.home("db"), (home.clone(), folder.clone()));
+    assert_eq!(shop.home("db"), (home.clone(), directory.clone()));
     let events = shop.ok(&["events"]);
     assert!(events.contains(&format!("its volumes stay on {home}: {other} is gone")), "{events}");
 
@@ -179,7 +179,7 @@ fn a_move_to_a_node_that_dies_leaves_the_data_where_it_was() {
     shop.ok(&["volume", "move", "db/0", other, "--yes"]);
     let (node, moved) = shop.home("db");
     assert_eq!(node, other);
-    assert!(complete(&moved) >= complete(&folder));
+    assert!(complete(&moved) >= complete(&directory));
 }
 
 #[test]

@@ -18,24 +18,24 @@ pub(super) fn read(spec: &Spec) -> Result<PackageFiles, CommandError> {
         let name = path.base_name();
         let nar = packages::open()?.open_nar(&name.parse().map_err(io::Error::other)?)?;
         let Some((nar, _)) = nar.filter(|(_, size)| *size <= PackageFile::MAX_TOTAL) else { continue };
-        let folder = tempfile::tempdir()?;
-        let unpacked = UnpackedPackages::new(folder.path());
+        let directory = tempfile::tempdir()?;
+        let unpacked = UnpackedPackages::new(directory.path());
         let mut files = Vec::new();
         unpacked.add(name, nar)?;
         if collect(&unpacked.path(name), "", &mut files)? {
             files.sort_by(|a, b| a.path.cmp(&b.path));
             all.insert(path.clone(), files);
         }
-        // Its folders are read-only, which the temporary folder could not remove.
+        // Its directories are read-only, which the temporary directory could not remove.
         unpacked.take_out(name)?;
         unpacked.delete_taken_out()?;
     }
     Ok(all)
 }
 
-/// Adds the files below a folder. Returns false if it has something else than files and folders with plain names.
-fn collect(folder: &Path, prefix: &str, files: &mut Vec<PackageFile>) -> io::Result<bool> {
-    for entry in fs::read_dir(folder)? {
+/// Adds the files below a directory. Returns false if it has something else than files and directories with plain names.
+fn collect(directory: &Path, prefix: &str, files: &mut Vec<PackageFile>) -> io::Result<bool> {
+    for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let (found, Ok(name)) = (entry.metadata()?, entry.file_name().into_string()) else { return Ok(false) };
         let path = format!("{prefix}{name}");

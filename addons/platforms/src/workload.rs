@@ -92,8 +92,8 @@ pub fn listening_ports(unit: &Unit) -> BTreeMap<Name, u16> {
     ports
 }
 
-/// The folders of a replica.
-pub struct Folders {
+/// The directories of a replica.
+pub struct Directories {
     /// The directory with a JSON file for each used service.
     pub endpoints: &'static str,
     /// The directory with the unpacked package.
@@ -207,7 +207,7 @@ impl Workload<'_> {
     pub fn surroundings(
         &self,
         spec: &Spec,
-        folders: &Folders,
+        directories: &Directories,
         facts: &ReplicaFacts,
     ) -> (BTreeMap<String, String>, TemplateData) {
         let context = ReplicaContext {
@@ -219,10 +219,10 @@ impl Workload<'_> {
             address: facts.address,
             revision: &Revision::of(&facts.index),
             ports: &facts.ports,
-            endpoints: folders.endpoints,
-            package: matches!(self.unit.run, Run::Package { .. }).then_some(folders.package),
-            volumes: &self.unit.volume_paths(folders.volumes),
-            files: folders.files,
+            endpoints: directories.endpoints,
+            package: matches!(self.unit.run, Run::Package { .. }).then_some(directories.package),
+            volumes: &self.unit.volume_paths(directories.volumes),
+            files: directories.files,
             credentials: None,
         };
         let bare = Unit { env: BTreeMap::new(), ..self.unit.clone() };
@@ -246,7 +246,7 @@ impl Workload<'_> {
         if files.is_none() {
             let size = PackageFile::MAX_TOTAL >> 10;
             findings.refuse(
-                "folder()",
+                "directory()",
                 format!("only plain files of {size} KiB together can be sent; put them in an image"),
             );
         }
@@ -254,8 +254,8 @@ impl Workload<'_> {
     }
 
     /// Returns the paths at which a volume is mounted.
-    pub fn mount_points(&self, volume: &Name, folders: &Folders) -> Vec<String> {
-        let usual = format!("{}/{volume}", folders.volumes);
+    pub fn mount_points(&self, volume: &Name, directories: &Directories) -> Vec<String> {
+        let usual = format!("{}/{volume}", directories.volumes);
         let Run::Container(container) = &self.unit.run else { return vec![usual] };
         let is_this = |mount: &ContainerMount| matches!(mount, ContainerMount::Volume { volume: own } if own == volume);
         let declared = container.mounts.iter().filter(|(_, mount)| is_this(mount)).map(|(path, _)| path.clone());
@@ -278,7 +278,7 @@ pub fn render_for_all(path: &str, text: &str, data: [&TemplateData; 2], findings
     String::new()
 }
 
-/// Returns the closure that all replicas run, with the name of its processor in Go, which both platforms use.
+/// Returns the closure that all replicas run, with the name of its CPU in Go, which both platforms use.
 pub fn closure<'r>(run: &'r Run, findings: &mut Findings) -> Option<(&'static str, &'r StorePath)> {
     let closures = run.closures()?;
     let Some((system, path)) = closures.get_key_value(Machine::DEFAULT_SYSTEM).or(closures.iter().next()) else {

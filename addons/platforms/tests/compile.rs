@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use icefield_kubernetes::manifests::{self, IstioMode, Manifests, Object, Options};
-use icefield_lang::{FolderLoader, Limits, evaluate};
+use icefield_lang::{DirectoryLoader, Limits, evaluate};
 use icefield_platforms::{PackageFile, PackageFiles, Refused, summary};
 use icefield_spec::{Allow, Package, Permission, ResolvedSpec, ServiceName, Spec, StorePath};
 use proptest::prelude::*;
@@ -19,10 +19,10 @@ fn packages() -> PackageFiles {
 }
 
 fn spec(text: &str) -> Spec {
-    let folder = tempfile::tempdir().unwrap();
-    std::fs::write(folder.path().join("icefield.star"), text).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("icefield.star"), text).unwrap();
     let evaluation =
-        evaluate("icefield.star", &FolderLoader::new(folder.path(), 1 << 20), &BTreeMap::new(), &Limits::default());
+        evaluate("icefield.star", &DirectoryLoader::new(directory.path(), 1 << 20), &BTreeMap::new(), &Limits::default());
     let mut spec = evaluation.spec.unwrap_or_else(|| panic!("{text}\n{:#?}", evaluation.diagnostics));
     for service in spec.services.values_mut() {
         service.unit.run.packages_mut().into_iter().for_each(|package| *package = Package::Stored { path: stored() });
@@ -83,7 +83,7 @@ fn what_would_not_run_or_be_open_to_all_is_refused() {
 fn no_setting_is_lost_in_silence() {
     const SETTINGS: &str = r#"replicas = 3 | daemon = True | cpu = 2 | cpu = auto() | memory = "1GiB" | resources = {"fpga": 1}
         | replicas = auto(max = 3) | volumes = {"v": volume()} | volumes = {"v": rbd("p", "i")} | env = {"A": "b"} | uses = ["other"]
-        | require = {"a": "b"} | prefer = [prefer("a", "b")] | spread = [spread("a")] | keep_with = ["other"] | keep_from = ["other"]
+        | require = {"a": "b"} | prefer = [prefer("a", "b")] | spread = [spread("a")] | affinity = ["other"] | anti_affinity = ["other"]
         | tolerate = ["a"] | layout = "packed" | move_cost = 1 | priority = 1 | singleton = True | restart = "never" | drain = "9s"
         | talks_to = {"other": "1MiB"} | gang = True
         | after = ["other"] | stop = signal("QUIT") | stop_grace = "1s" | metrics = http("/", port = "http") | health = tcp("http")

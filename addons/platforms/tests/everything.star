@@ -6,7 +6,7 @@ image = "registry.example.com/app@sha256:" + "0" * 64
 
 service("web",
     run = container(image, ["--listen=$ICEFIELD_ADDRESS:$PORT_HTTP", "--node=$ICEFIELD_NODE", "$$(literal)"], user = "33:33",
-        publish = {"http": 80}, tmpfs = ["/cache"], mounts = {"/site": folder("app")}, credentials = secret("registry")),
+        publish = {"http": 80}, tmpfs = ["/cache"], mounts = {"/site": directory("app")}, credentials = secret("registry")),
     replicas = auto(min = 2, max = 8, target = {"cpu": 0.7}, learn = False),
     ports = {"http": dynamic(), "a-rather-long-name": dynamic()},
     env = {"YES": "no", "OCTAL": "0o17", "CLOCK": "22:22", "LINES": " a\n\n#b\n", "DB": "$DB_HOST:$DB_PORT_SQL", "KEY": secret("key")},
@@ -16,8 +16,8 @@ service("web",
     require = {"tier": ["front", "edge"], "generation": at_least(3), "spot": absent(), "rack": not_in(["r1"])},
     prefer = [prefer("zone", "a", weight = 5), prefer("disk", "hdd", weight = -20)],
     spread = [spread("zone", max_skew = 1, min_domains = 2), spread("node", max = 1)],
-    keep_with = [near("db", "zone")],
-    keep_from = ["batch/tool"],
+    affinity = [near("db", "zone")],
+    anti_affinity = ["batch/tool"],
     tolerate = ["edge"],
     priority = 10,
     process = process(read_only_root = True, workdir = "/site"),
@@ -33,7 +33,7 @@ service("db",
     health = command(["pg_isready", "-p", "$PORT_SQL"]),
 )
 service("agent", run = container(image, init = True), daemon = True, ports = {"dns": 53}, volumes = {"state": volume()}, health = tcp("dns"))
-service("tool", namespace = "batch", run = exec(["sh", "run"], package = folder("app")), ports = {"grpc": dynamic()},
+service("tool", namespace = "batch", run = exec(["sh", "run"], package = directory("app")), ports = {"grpc": dynamic()},
     health = grpc("grpc"), uses = ["web"], priority = -5, layout = "packed", resources = {"gpu": 1}, update = blue_green(),
     files = [file("tool.conf", content = template("{{ service }} of {{ cluster }}"))])
 job("migrate", run = container(image, entrypoint = ["migrate"]), uses = ["web"], retries = 1, deadline = "5m", volumes = {"work": volume(), "backups": nfs("10.0.0.5", "/backups", shared = True)})

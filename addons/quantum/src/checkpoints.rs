@@ -30,14 +30,14 @@ struct Delivery {
 /// They fail only if a connection does. A failing disk costs a checkpoint, and not the run.
 #[derive(Debug)]
 pub(crate) struct Checkpoints<'a> {
-    folder: &'a Path,
+    directory: &'a Path,
     task: blake3::Hash,
     links: &'a Links,
 }
 
 impl<'a> Checkpoints<'a> {
-    pub(crate) const fn new(folder: &'a Path, task: blake3::Hash, links: &'a Links) -> Self {
-        Self { folder, task, links }
+    pub(crate) const fn new(directory: &'a Path, task: blake3::Hash, links: &'a Links) -> Self {
+        Self { directory, task, links }
     }
 
     /// Stores what `content` writes as this replica's state after `step` steps. Returns true if all replicas and copies have it.
@@ -130,12 +130,12 @@ impl<'a> Checkpoints<'a> {
 
     /// Creates a file in one step. `content` always runs to its end, because other replicas wait for what it sends or reads.
     fn write(&self, part: Part, content: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> io::Result<()> {
-        let draft = self.folder.join("draft");
-        let mut file = DeferredErrorFile(fs::create_dir_all(self.folder).and_then(|()| File::create(&draft)));
+        let draft = self.directory.join("draft");
+        let mut file = DeferredErrorFile(fs::create_dir_all(self.directory).and_then(|()| File::create(&draft)));
         content(&mut file)?;
         file.0?.sync_data()?;
         fs::rename(draft, self.path(part))?;
-        File::open(self.folder)?.sync_all()
+        File::open(self.directory)?.sync_all()
     }
 
     fn is_intact(&self, part: Part) -> bool {
@@ -157,14 +157,14 @@ impl<'a> Checkpoints<'a> {
     }
 
     fn path(&self, [step, shard]: Part) -> PathBuf {
-        self.folder.join(format!("{step}-{shard}"))
+        self.directory.join(format!("{step}-{shard}"))
     }
 
-    /// Returns the files of the folder, each with its part if it has the name of one.
+    /// Returns the files of the directory, each with its part if it has the name of one.
     fn files(&self) -> Vec<(Option<Part>, PathBuf)> {
         let part =
             |name: &str| name.split_once('-').and_then(|(step, shard)| Some([step.parse().ok()?, shard.parse().ok()?]));
-        let entries = fs::read_dir(self.folder).into_iter().flatten().flatten();
+        let entries = fs::read_dir(self.directory).into_iter().flatten().flatten();
         entries.map(|entry| (entry.file_name().to_str().and_then(part), entry.path())).collect()
     }
 }
@@ -266,9 +266,9 @@ mod tests {
 
     #[test]
     fn a_damaged_or_foreign_file_is_not_restored() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let links = Links::alone();
-        let of = |task: &[u8]| Checkpoints::new(folder.path(), blake3::hash(task), &links);
+        let of = |task: &[u8]| Checkpoints::new(directory.path(), blake3::hash(task), &links);
         let restored =
             |task: &[u8]| of(task).restore().unwrap().map(|(step, state)| (step, io::read_to_string(state).unwrap()));
         assert!(of(b"a").save(1, |file| file.write_all(b"first")).unwrap());
@@ -276,9 +276,9 @@ mod tests {
         assert_eq!((restored(b"a"), restored(b"b")), (Some((2, "second".into())), None));
         assert!(!of(b"a").save(3, |_| Err(io::ErrorKind::StorageFull.into())).unwrap());
         assert_eq!(restored(b"a"), Some((2, "second".into())));
-        let mut bytes = fs::read(folder.path().join("2-0")).unwrap();
+        let mut bytes = fs::read(directory.path().join("2-0")).unwrap();
         bytes[0] ^= 1;
-        fs::write(folder.path().join("2-0"), bytes).unwrap();
+        fs::write(directory.path().join("2-0"), bytes).unwrap();
         assert_eq!(restored(b"a"), None);
     }
 }

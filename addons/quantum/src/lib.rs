@@ -22,7 +22,7 @@
 //!
 //! - Servers never see a circuit but as a secret or a package. It is parsed by the user's command and by the replicas, within
 //!   their limits.
-//! - All replicas of a run take the same steps. Whatever depends on a replica's clock, disk or processor is agreed on first.
+//! - All replicas of a run take the same steps. Whatever depends on a replica's clock, disk or CPU is agreed on first.
 //! - A checkpoint is deleted only when all replicas have a newer one, with its copy on another node.
 
 mod checkpoints;

@@ -27,7 +27,7 @@ pub struct Program {
     pub flow: ControlFlow,
     /// True if all its gates are Clifford gates.
     pub is_clifford: bool,
-    /// The lines that were left out, and those that look like mistakes.
+    /// The lines that were left out, and those that look like errors.
     pub warnings: Vec<QasmError>,
 }
 

@@ -13,7 +13,7 @@ use crate::{Gang, Outcome, RunState, Stage, Task};
 /// The file in which replica 0 has the state of the run.
 const STATE: &str = "state.json";
 
-/// The folder with a replica's checkpoints.
+/// The directory with a replica's checkpoints.
 const CHECKPOINTS: &str = "checkpoints";
 
 /// The number of interruptions without a new checkpoint after which a run has failed.
@@ -24,8 +24,8 @@ const MAX_INTERRUPTIONS: u32 = 20;
 pub struct Replica {
     /// The task.
     pub task: Task,
-    /// The replica's own folder. What an earlier process has left there is used.
-    pub folder: PathBuf,
+    /// The replica's own directory. What an earlier process has left there is used.
+    pub directory: PathBuf,
     /// Its place among the others; `None` if it is the only one.
     pub gang: Option<Gang>,
 }
@@ -40,12 +40,12 @@ impl Replica {
     /// The port is taken, or the state cannot be written.
     pub async fn run(self) -> io::Result<()> {
         let is_first = self.gang.as_ref().is_none_or(|gang| gang.rank == 0);
-        let state = Arc::new(StateFile { path: self.folder.join(STATE), is_open: Mutex::new(is_first) });
+        let state = Arc::new(StateFile { path: self.directory.join(STATE), is_open: Mutex::new(is_first) });
         let network = match self.gang {
             Some(gang) => Some(Network::listen(gang).await?),
             None => None,
         };
-        let run = Attempts { task: Arc::new(self.task), folder: self.folder.join(CHECKPOINTS), state, network };
+        let run = Attempts { task: Arc::new(self.task), directory: self.directory.join(CHECKPOINTS), state, network };
         if !is_first {
             loop {
                 if let Err(error) = run.attempt().await.0 {
@@ -62,9 +62,9 @@ impl Replica {
 }
 
 impl Stage {
-    /// Reads the stage of the run whose replica 0 has `folder`.
-    pub fn of(folder: &Path) -> Self {
-        match fs::read(folder.join(STATE)).ok().and_then(|json| serde_json::from_slice(&json).ok()) {
+    /// Reads the stage of the run whose replica 0 has `directory`.
+    pub fn of(directory: &Path) -> Self {
+        match fs::read(directory.join(STATE)).ok().and_then(|json| serde_json::from_slice(&json).ok()) {
             None | Some(RunState::Connecting) => Self::Starting,
             Some(RunState::Running(progress)) => Self::Running(progress.done),
             Some(RunState::Done(_)) => Self::Done,
@@ -75,7 +75,7 @@ impl Stage {
 
 struct Attempts {
     task: Arc<Task>,
-    folder: PathBuf,
+    directory: PathBuf,
     state: Arc<StateFile>,
     network: Option<Network>,
 }
@@ -111,13 +111,13 @@ impl Attempts {
             None => Links::alone(),
         });
         let task = Arc::clone(&self.task);
-        let folder = self.folder.clone();
+        let directory = self.directory.clone();
         let state = Arc::clone(&self.state);
         let (sender, receiver) = tokio::sync::oneshot::channel();
         // The runtime would wait for a blocking task of its own when it ends.
         let started = thread::Builder::new().stack_size(16 << 20).spawn(move || {
             let mut saved = None;
-            let result = simulation::run(&task, &links, Some(&folder), &mut |progress| {
+            let result = simulation::run(&task, &links, Some(&directory), &mut |progress| {
                 saved = progress.saved;
                 state.report(&RunState::Running(progress.clone()));
             });
@@ -157,14 +157,14 @@ fn is_final(json: &[u8]) -> bool {
     serde_json::from_slice::<RunState>(json).is_ok_and(|state| state.is_final())
 }
 
-/// Writes the state of the run whose replica 0 has `folder` as a line of JSON, and again at each change, until it is final.
+/// Writes the state of the run whose replica 0 has `directory` as a line of JSON, and again at each change, until it is final.
 ///
 /// # Errors
 /// The output is closed.
-pub fn watch(folder: &Path, output: &mut dyn Write) -> io::Result<()> {
+pub fn watch(directory: &Path, output: &mut dyn Write) -> io::Result<()> {
     let mut last = Vec::new();
     loop {
-        if let Some(json) = fs::read(folder.join(STATE)).ok().filter(|json| *json != last) {
+        if let Some(json) = fs::read(directory.join(STATE)).ok().filter(|json| *json != last) {
             output.write_all(&json)?;
             output.write_all(b"\n")?;
             output.flush()?;

@@ -235,7 +235,7 @@ impl Task {
             // The library makes a table of probabilities, half as large as the shard, when it puts the qubits in order.
             Method::Statevector if replicas > 1 => shard.saturating_add(shard / 2),
             Method::Statevector if self.has_one_vector() => shard,
-            // Shots share the state up to their first difference, and small states run on all processors.
+            // Shots share the state up to their first difference, and small states run on all CPUs.
             Method::Statevector => shard.saturating_mul(4).max(64 << 20),
             Method::DensityMatrix => amplitudes(2 * qubits).saturating_mul(3),
             Method::Clifford => 8 * (qubits as u128).pow(2) + (32 << 20),

@@ -15,14 +15,14 @@ connection = file("pg_service.conf", content = template(text_file("pg_service.co
 client = {"PGSERVICEFILE": "$FILE_PG_SERVICE_CONF", "PGSERVICE": "db"}
 
 migrate = job("migrate",
-    run = exec(["psql", "--set", "ON_ERROR_STOP=1", "--file", "schema.sql"], package = folder("web")),
+    run = exec(["psql", "--set", "ON_ERROR_STOP=1", "--file", "schema.sql"], package = directory("web")),
     files = [connection],
     env = client,
     after = ["db"],
 )
 
 service("web",
-    run = exec(["python3", "web.py"], package = folder("web")),
+    run = exec(["python3", "web.py"], package = directory("web")),
     files = [connection],
     env = client | {"KEY": secret("key")},
     replicas = 3,

@@ -38,7 +38,7 @@ for n in range(var("services", default = 100)):
         priority = [0, 10, 100][n % 3],
         spread = [spread("zone"), spread("rack"), spread("node")],
         prefer = [prefer("disk", "ssd", weight = 50)] if n // 3 % 3 == 0 else [],
-        keep_with = [near("s%d" % (n - 1), "rack")] if n % 5 == 4 else [],
+        affinity = [near("s%d" % (n - 1), "rack")] if n % 5 == 4 else [],
     )
 "#;
 
@@ -92,11 +92,11 @@ pub(crate) struct SchedulingRun {
 }
 
 pub(crate) fn measure(common: &Common, arguments: &BridgeArguments) -> Result<BridgeFigures, Failure> {
-    let folder = tempfile::tempdir()?;
+    let directory = tempfile::tempdir()?;
     let binary = std::path::absolute(binary(common)?)?;
-    fs::write(folder.path().join("icefield.star"), FLEET)?;
+    fs::write(directory.path().join("icefield.star"), FLEET)?;
     let icefield = |words: String| -> Result<Vec<u8>, Failure> {
-        let output = Command::new(&binary).args(words.split(' ')).current_dir(folder.path()).output()?;
+        let output = Command::new(&binary).args(words.split(' ')).current_dir(directory.path()).output()?;
         if output.status.success() { Ok(output.stdout) } else { Err(String::from_utf8_lossy(&output.stderr).into()) }
     };
     let mut times = Vec::new();
@@ -135,7 +135,7 @@ fn load(spec: &Spec) -> f64 {
 fn least_cost(spec: &Spec) -> u64 {
     let mut points = 0;
     for service in spec.services.values() {
-        let partner = service.rules.keep_with.first().and_then(|near| spec.services.get(&near.service));
+        let partner = service.rules.affinity.first().and_then(|near| spec.services.get(&near.service));
         let racks = u64::from(partner.unwrap_or(service).replicas);
         let shared = |earlier: u64| 128 * (earlier / racks.min(5)) + 64 * (earlier / racks);
         points += (0..u64::from(service.replicas)).map(shared).sum::<u64>();

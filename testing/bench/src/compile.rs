@@ -21,7 +21,7 @@ pub(crate) struct Compile {
     files_changed: usize,
     /// The number of changed files that belong neither to that service nor to a node that runs it: goal 0.
     files_changed_beyond: usize,
-    /// The time of the same command with one changed service, into the same folder.
+    /// The time of the same command with one changed service, into the same directory.
     changed_ms: f64,
     /// The times of `icefield check` for 10,000 nodes that are declared one by one, not as pools.
     evaluation: TimeStatistics,
@@ -58,7 +58,7 @@ pub(crate) fn measure(common: &Common, runs: usize) -> Result<Compile, Failure> 
     let beyond = differing.iter().filter(|path| !belongs_to_service_7(path, &before, &after)).count();
     fs::write(&source, include_str!("../../../crates/model/lang/tests/large_fleet.star"))?;
     let checks = (0..runs).map(|_| time(Command::new(&binary).arg("check").arg(&source))).collect::<Result<_, _>>()?;
-    let measures = "`icefield compile examples/fleet --target nix` into a new folder";
+    let measures = "`icefield compile examples/fleet --target nix` into a new directory";
     Ok(Compile {
         times: Times::new("compile", measures, Duration::from_secs(2), times),
         files: after.len(),
@@ -92,18 +92,18 @@ fn time(command: &mut Command) -> Result<Duration, Failure> {
 
 type Files = BTreeMap<PathBuf, String>;
 
-/// Reads every file below `folder`, by its relative path. Files whose name starts with a dot are not part of the
+/// Reads every file below `directory`, by its relative path. Files whose name starts with a dot are not part of the
 /// output.
-fn read(folder: &Path) -> Result<Files, Failure> {
+fn read(directory: &Path) -> Result<Files, Failure> {
     let mut files = Files::new();
-    let mut folders = vec![folder.to_path_buf()];
-    while let Some(next) = folders.pop() {
+    let mut directories = vec![directory.to_path_buf()];
+    while let Some(next) = directories.pop() {
         for entry in fs::read_dir(next)? {
             let path = entry?.path();
             if path.is_dir() {
-                folders.push(path);
+                directories.push(path);
             } else if !path.file_name().is_some_and(|name| name.to_string_lossy().starts_with('.')) {
-                files.insert(path.strip_prefix(folder)?.to_path_buf(), fs::read_to_string(&path)?);
+                files.insert(path.strip_prefix(directory)?.to_path_buf(), fs::read_to_string(&path)?);
             }
         }
     }

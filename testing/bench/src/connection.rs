@@ -13,7 +13,7 @@ pub(crate) struct Connection {
     answer: Vec<u8>,
 }
 
-/// A server's answer.
+/// A server's response.
 #[derive(Debug)]
 pub(crate) struct Answer<'a> {
     pub(crate) status: u16,
@@ -27,7 +27,7 @@ impl Connection {
         Ok(Self { stream, address, answer: Vec::new() })
     }
 
-    /// Sends a request and waits for its answer. `head` has additional header lines, each with its line end.
+    /// Sends a request and waits for its response. `head` has additional header lines, each with its line end.
     pub(crate) async fn ask(&mut self, method: &str, path: &str, head: &str, body: &[u8]) -> io::Result<Answer<'_>> {
         let length = body.len();
         let mut request = format!(
@@ -55,7 +55,7 @@ impl Connection {
     }
 }
 
-/// Returns the lengths of the answer's head and of its body, once the head is complete.
+/// Returns the lengths of the response's head and of its body, once the head is complete.
 fn whole(answer: &[u8]) -> Option<(usize, usize)> {
     let head = answer.windows(4).position(|four| four == b"\r\n\r\n")?;
     let text = std::str::from_utf8(&answer[..head]).ok()?;

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use crate::{Common, Failure};
 
-/// A dev cluster with its own home folder. It is stopped when this value is dropped.
+/// A dev cluster with its own home directory. It is stopped when this value is dropped.
 pub(crate) struct DevCluster {
     binary: PathBuf,
     home: TempDir,
@@ -31,7 +31,7 @@ impl DevCluster {
         Self::of(common, &common.examples.join(name))
     }
 
-    /// Like [`start`](Self::start()), with the declaration in the file or folder at `path`.
+    /// Like [`start`](Self::start()), with the declaration in the file or directory at `path`.
     pub(crate) fn of(common: &Common, path: &Path) -> Result<Self, Failure> {
         Self::with(common, path, Vec::new())
     }
@@ -81,12 +81,12 @@ impl DevCluster {
         Ok(serde_json::from_slice(&std::fs::read(self.data()?.join("dev.json"))?)?)
     }
 
-    /// Returns the cluster's data folder.
+    /// Returns the cluster's data directory.
     pub(crate) fn data(&self) -> Result<PathBuf, Failure> {
         for entry in std::fs::read_dir(self.home.path().join("dev"))? {
-            let folder = entry?.path();
-            if folder.join("dev.json").exists() {
-                return Ok(folder);
+            let directory = entry?.path();
+            if directory.join("dev.json").exists() {
+                return Ok(directory);
             }
         }
         Err("the dev cluster has no dev.json".into())

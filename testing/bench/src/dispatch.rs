@@ -24,9 +24,9 @@ pub(crate) fn run(bench: &Bench) -> Result<(), Failure> {
             }
             Figure::AgentIdle { seconds, serf } => print(common, &agent_idle::measure(common, *seconds, *serf).await?),
             Figure::IdleFleet(arguments) => print(common, &agent_idle::fleet::measure(common, arguments)?),
-            Figure::Logs { replicas, rate, seconds, folder } => {
-                // The only error is that another folder was set before.
-                let _ = tempfile::env::override_temp_dir(folder);
+            Figure::Logs { replicas, rate, seconds, directory } => {
+                // The only error is that another directory was set before.
+                let _ = tempfile::env::override_temp_dir(directory);
                 print(common, &logs::measure(common, (*replicas).max(1), (*rate).max(1), (*seconds).max(1)).await?)
             }
             Figure::LogWriter(writer) => logs::write(*writer),
@@ -64,12 +64,12 @@ pub(crate) fn run(bench: &Bench) -> Result<(), Failure> {
             Figure::ActivationWorker(worker) => activation::work(worker).await,
             Figure::CacheNarinfo(arguments) => print(common, &cache::measure_narinfos(common, arguments)?),
             Figure::CacheNar(arguments) => print(common, &cache::measure_nars(common, arguments)?),
-            Figure::CacheUpload { folder } => print(common, &cache::measure_upload(common, folder)?),
-            Figure::FanOut { nodes, mib, folder } => {
-                print(common, &cache::measure_fan_out((*nodes).max(1), (*mib).max(1), folder).await?)
+            Figure::CacheUpload { directory } => print(common, &cache::measure_upload(common, directory)?),
+            Figure::FanOut { nodes, mib, directory } => {
+                print(common, &cache::measure_fan_out((*nodes).max(1), (*mib).max(1), directory).await?)
             }
-            Figure::Files { nodes, mib, folder } => {
-                print(common, &files::measure(common, (*nodes).max(1), (*mib).max(1), folder).await?)
+            Figure::Files { nodes, mib, directory } => {
+                print(common, &files::measure(common, (*nodes).max(1), (*mib).max(1), directory).await?)
             }
             Figure::Drivers(figure) => drivers::run(common, figure),
             Figure::Machines(arguments) => print(common, &machines::measure(common, arguments).await?),

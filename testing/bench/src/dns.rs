@@ -46,7 +46,7 @@ struct DnsLoad {
     answers: u64,
     /// Answers per second of elapsed time.
     answers_per_second: f64,
-    /// Answers per second of processor time of the server's thread. Other work on the machine does not lower this
+    /// Answers per second of CPU time of the server's thread. Other work on the machine does not lower this
     /// number.
     answers_per_core_second: f64,
     lost: u64,
@@ -110,7 +110,7 @@ fn load(length: Duration) -> Result<DnsLoad, Failure> {
     let mut lost = 0_u64;
     let mut under_way = 0_usize;
     let began = Instant::now();
-    let before = processor_time()?;
+    let before = cpu_time()?;
     while began.elapsed() < length {
         while under_way < WINDOW {
             socket.send(random.one_of(&questions[..]).as_slice())?;
@@ -130,7 +130,7 @@ fn load(length: Duration) -> Result<DnsLoad, Failure> {
         }
     }
     let by_clock = began.elapsed();
-    let by_core = processor_time()?.saturating_sub(before);
+    let by_core = cpu_time()?.saturating_sub(before);
     let answers_per_second = answers as f64 / by_clock.as_secs_f64();
     let answers_per_core_second = answers as f64 / by_core.as_secs_f64();
     Ok(DnsLoad {
@@ -153,8 +153,8 @@ fn pin(core: usize) -> Result<(), Failure> {
     Ok(sched_setaffinity(None, &set)?)
 }
 
-/// Returns the processor time that the server's thread has used.
-fn processor_time() -> Result<Duration, Failure> {
+/// Returns the CPU time that the server's thread has used.
+fn cpu_time() -> Result<Duration, Failure> {
     for task in std::fs::read_dir("/proc/self/task")? {
         let task = task?.path();
         if std::fs::read_to_string(task.join("comm"))?.trim() == "dns" {

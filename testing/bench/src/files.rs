@@ -40,9 +40,9 @@ pub(crate) struct Shipping {
     machine: ThisMachine,
 }
 
-/// Lets `nodes` real agents run a program with files of `mib` MiB. Their folders are created in `folder`.
-pub(crate) async fn measure(common: &Common, nodes: usize, mib: usize, folder: &Path) -> Result<Shipping, Failure> {
-    let home = tempfile::tempdir_in(folder)?;
+/// Lets `nodes` real agents run a program with files of `mib` MiB. Their directories are created in `directory`.
+pub(crate) async fn measure(common: &Common, nodes: usize, mib: usize, directory: &Path) -> Result<Shipping, Failure> {
+    let home = tempfile::tempdir_in(directory)?;
     let files = home.path().join("files");
     fs::create_dir(&files)?;
     for number in 0..FILES {
@@ -64,7 +64,7 @@ pub(crate) async fn measure(common: &Common, nodes: usize, mib: usize, folder: &
     let sent = || proxies.iter().map(|(_, sent)| sent.load(Ordering::SeqCst)).sum::<u64>();
     let before = sent();
     let began = Instant::now();
-    // All agents and servers share the processors of one machine, so an answer may take long.
+    // All agents and servers share the CPUs of one machine, so a response may take long.
     servers.client.clone().retry_for(WAIT_TIMEOUT).apply(&request).await?;
     until(&servers, |status| !status.services.is_empty() && all_healthy(status)).await?;
     let sent_bytes = sent() - before;

@@ -146,14 +146,14 @@ fn peaks(cluster: &DevCluster) -> Result<(f64, f64), Failure> {
     let data = cluster.data()?;
     let mut shim: f64 = 0.0;
     for entry in fs::read_dir("/proc")? {
-        let folder = entry?.path();
-        let command = fs::read(folder.join("cmdline")).unwrap_or_default();
+        let directory = entry?.path();
+        let command = fs::read(directory.join("cmdline")).unwrap_or_default();
         let command = String::from_utf8_lossy(&command);
         let words: Vec<&str> = command.split('\0').collect();
         if words.get(1..3) == Some(&["shim", "supervise"])
             && words.get(3).is_some_and(|word| Path::new(word).starts_with(&data))
         {
-            shim = shim.max(peak_mib(&folder)?);
+            shim = shim.max(peak_mib(&directory)?);
         }
     }
     Ok((shim, peak_mib(&Path::new("/proc").join(agent.to_string()))?))

@@ -5,9 +5,9 @@ use serde::Serialize;
 /// The machine that a figure was measured on.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Machine {
-    /// The processor's model.
+    /// The CPU's model.
     processor: String,
-    /// The number of processors.
+    /// The number of CPUs.
     cores: usize,
     /// The memory in bytes.
     memory_bytes: u64,

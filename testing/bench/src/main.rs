@@ -71,7 +71,7 @@ struct Common {
     /// The icefield binary to measure; by default the one beside this program
     #[arg(long, global = true, value_name = "PATH")]
     icefield: Option<PathBuf>,
-    /// The folder with the examples
+    /// The directory with the examples
     #[arg(long, global = true, value_name = "DIR", default_value = "examples")]
     examples: PathBuf,
 }
@@ -131,9 +131,9 @@ enum Figure {
         /// Length of the measurement, in seconds
         #[arg(long, default_value_t = 20)]
         seconds: u64,
-        /// Folder in which the cluster's folder is created; a tmpfs, so that the disk does not limit the speed
+        /// Directory in which the cluster's directory is created; a tmpfs, so that the disk does not limit the speed
         #[arg(long, value_name = "DIR", default_value = "/dev/shm")]
-        folder: PathBuf,
+        directory: PathBuf,
     },
     #[command(hide = true)]
     LogWriter(logs::WriterArguments),
@@ -160,7 +160,7 @@ enum Figure {
         #[arg(long, default_value_t = 10)]
         runs: usize,
     },
-    /// Requests that get no answer while a rollout replaces 50 replicas behind shells: goal none; exit code 1 otherwise
+    /// Requests that get no response while a rollout replaces 50 replicas behind shells: goal none; exit code 1 otherwise
     Stop {
         /// Number of replicas
         #[arg(long, default_value_t = 50)]
@@ -238,9 +238,9 @@ enum Figure {
     CacheNar(cache::ServeArguments),
     /// Upload of 1 GiB of NARs in 100 paths to the Nix binary cache: goals 200 MB/s and 64 MiB of memory
     CacheUpload {
-        /// Folder in which the cache's folder is created; a tmpfs, so that the disk does not limit the speed
+        /// Directory in which the cache's directory is created; a tmpfs, so that the disk does not limit the speed
         #[arg(long, value_name = "DIR", default_value = "/dev/shm")]
-        folder: PathBuf,
+        directory: PathBuf,
     },
     /// Nodes that fetch the same closure and share it with each other: goal the origin sends at most ten times the
     /// closure's size
@@ -251,9 +251,9 @@ enum Figure {
         /// Size of the closure, in MiB
         #[arg(long, default_value_t = 100)]
         mib: usize,
-        /// Folder in which the nodes' folders are created
+        /// Directory in which the nodes' directories are created
         #[arg(long, value_name = "DIR", default_value = "/tmp")]
-        folder: PathBuf,
+        directory: PathBuf,
     },
     /// A program with its own files that starts on all nodes: goal the servers send at most twice their size
     Files {
@@ -263,9 +263,9 @@ enum Figure {
         /// Size of the files, in MiB
         #[arg(long, default_value_t = 50)]
         mib: usize,
-        /// Folder in which the nodes' folders are created
+        /// Directory in which the nodes' directories are created
         #[arg(long, value_name = "DIR", default_value = "/tmp")]
-        folder: PathBuf,
+        directory: PathBuf,
     },
     #[command(flatten)]
     Drivers(drivers::DriverFigure),
@@ -279,7 +279,7 @@ enum Figure {
     /// once, 64 MiB of memory for 200 MB, and 100 ms to refuse 10^10 files. Needs root, sshd and bubblewrap
     Push(push::PushArguments),
     /// The gateway beside Envoy, HAProxy and nginx, the mesh beside two HAProxies, and requests that fail during changes. Needs root,
-    /// two processors, those three programs and h2load
+    /// two CPUs, those three programs and h2load
     Traffic(traffic::TrafficArguments),
     /// Rules for the number of replicas: on public traces (goal less unused capacity than HPA's, and more lost demand on none), the time
     /// to decide for 10,000 services (goal 1 s), and examples/rush. Sizes on PlanetLab (goal 10 % fewer nodes than VPA), and failures that

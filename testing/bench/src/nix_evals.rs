@@ -44,9 +44,9 @@ const POOLS: u32 = 3;
 /// The configuration of Nix, which needs no build users, no sandbox and no network here.
 const CONFIG: &str = "sandbox = false\nbuild-users-group =\nsubstitute = false\n";
 
-/// A folder with the declaration, the Nix store and the wrapper that counts evaluations.
+/// A directory with the declaration, the Nix store and the wrapper that counts evaluations.
 struct Workspace {
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
     variables: Vec<(String, String)>,
     binary: PathBuf,
 }
@@ -117,18 +117,18 @@ fn program(number: u32, version: &str) -> String {
 
 impl Workspace {
     fn new(binary: PathBuf) -> Result<Self, Failure> {
-        let folder = tempfile::tempdir()?;
-        let at = |name: &str| folder.path().join(name).display().to_string();
+        let directory = tempfile::tempdir()?;
+        let at = |name: &str| directory.path().join(name).display().to_string();
         let script = format!(
             "#!/bin/sh\nfor word; do case $word in --file|--expr|eval) echo \"$*\" >>{}; break;; esac; done\nexec nix \"$@\"\n",
             at("state/count")
         );
-        fs::write(folder.path().join("nix"), script)?;
-        fs::set_permissions(folder.path().join("nix"), fs::Permissions::from_mode(0o755))?;
+        fs::write(directory.path().join("nix"), script)?;
+        fs::set_permissions(directory.path().join("nix"), fs::Permissions::from_mode(0o755))?;
         let store = format!("local?store={}&state={}&log={}", at("store"), at("state"), at("log"));
         let variables = [("ICEFIELD_NIX", at("nix")), ("ICEFIELD_NIX_STORE", store), ("NIX_CONFIG", CONFIG.to_owned())];
         let variables = variables.map(|(name, value)| (name.to_owned(), value)).to_vec();
-        let workspace = Self { folder, variables, binary };
+        let workspace = Self { directory, variables, binary };
         workspace.write("nixpkgs/nixos/lib/eval-config.nix", icefield_lab::NIXOS)?;
         for number in 0..SERVICES {
             workspace.write(&format!("service-{number}.nix"), &program(number, "first"))?;
@@ -137,13 +137,13 @@ impl Workspace {
     }
 
     fn write(&self, name: &str, text: &str) -> Result<(), Failure> {
-        let path = self.folder.path().join(name);
+        let path = self.directory.path().join(name);
         fs::create_dir_all(path.parent().unwrap_or(Path::new("/")))?;
         Ok(fs::write(path, text)?)
     }
 
     fn evaluations(&self) -> usize {
-        fs::read_to_string(self.folder.path().join("state/count")).unwrap_or_default().lines().count()
+        fs::read_to_string(self.directory.path().join("state/count")).unwrap_or_default().lines().count()
     }
 
     /// Builds everything. Returns the time in seconds, and the number of evaluations.
@@ -152,9 +152,9 @@ impl Workspace {
         let began = Instant::now();
         let output = Command::new(&self.binary)
             .args(["build", "--json"])
-            .arg(self.folder.path().join("icefield.star"))
+            .arg(self.directory.path().join("icefield.star"))
             .env("ICEFIELD_PROGRAM", "/bin/true")
-            .env("ICEFIELD_HOME", self.folder.path().join("home"))
+            .env("ICEFIELD_HOME", self.directory.path().join("home"))
             .envs(self.variables.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::null())
             .output()?;
@@ -167,7 +167,7 @@ impl Workspace {
     /// Evaluates and builds the systems of `sample` nodes one by one, each with one service. Returns the time in
     /// seconds.
     fn one_by_one(&self, sample: u32) -> Result<f64, Failure> {
-        let folder = self.folder.path();
+        let directory = self.directory.path();
         let began = Instant::now();
         for node in 0..sample {
             let text = format!(
@@ -175,9 +175,9 @@ impl Workspace {
                  modules = [ {}/node-{node}-module.nix ]; }}).config.system.build.toplevel; in derivation {{ name = \
                  \"node-{node}\"; inherit system base; service = import {}/service-{}.nix; builder = \"/bin/sh\"; args = [ \
                  \"-c\" \"echo $base $service > $out\" ]; }}",
-                folder.display(),
-                folder.display(),
-                folder.display(),
+                directory.display(),
+                directory.display(),
+                directory.display(),
                 node % SERVICES,
             );
             self.write(&format!("node-{node}-module.nix"), &format!("{{ networking.hostName = \"node-{node}\"; }}"))?;
@@ -186,7 +186,7 @@ impl Workspace {
             let output = Command::new("nix")
                 .args(["--extra-experimental-features", "nix-command", "build", "--impure", "--no-link"])
                 .args(["--store", store, "--file"])
-                .arg(folder.join(format!("node-{node}.nix")))
+                .arg(directory.join(format!("node-{node}.nix")))
                 .env("NIX_CONFIG", CONFIG)
                 .output()?;
             if !output.status.success() {
@@ -200,7 +200,7 @@ impl Workspace {
     /// run elsewhere.
     async fn fail_over(&self, common: &Common) -> Result<usize, Failure> {
         self.write("icefield.star", &declaration(&[2, 1]))?;
-        let cluster = DevCluster::with(common, self.folder.path(), self.variables.clone())?;
+        let cluster = DevCluster::with(common, self.directory.path(), self.variables.clone())?;
         let ready =
             |status: &Status| all_healthy(status) && status.nodes.iter().all(|node| node.state == NodeState::Ready);
         let status = cluster.until(ready).await?;

@@ -144,8 +144,8 @@ mod tests {
 
     #[test]
     fn improves_writes_and_checks() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = |name: &str| folder.path().join(name);
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name: &str| directory.path().join(name);
         fs::write(path("model_x.txt"), MODEL).unwrap();
         fs::write(path("start"), "0 1 0\n").unwrap();
         let roadef = Roadef {
@@ -169,10 +169,10 @@ mod tests {
 
     #[test]
     fn says_which_file_is_wrong() {
-        let folder = tempfile::tempdir().unwrap();
-        let model = folder.path().join("model");
+        let directory = tempfile::tempdir().unwrap();
+        let model = directory.path().join("model");
         fs::write(&model, "1\n0 ten\n").unwrap();
-        let out = folder.path().join("out");
+        let out = directory.path().join("out");
         let roadef =
             Roadef { assignment: model.clone(), model, enlargement: UNCHANGED, seconds: 1.0, threads: 1, seed: 1, out };
         let text = measure(&roadef).unwrap_err().to_string();

@@ -107,16 +107,16 @@ impl Secured {
         Ok(processes)
     }
 
-    /// Lets the users of services pass through the temporary folder.
+    /// Lets the users of services pass through the temporary directory.
     pub(crate) fn open_to_services(&self) -> Result<(), Failure> {
         Ok(std::fs::set_permissions(self.home.path(), std::os::unix::fs::PermissionsExt::from_mode(0o711))?)
     }
 
-    /// Writes a file into the temporary folder, and returns its path.
+    /// Writes a file into the temporary directory, and returns its path.
     pub(crate) fn write(&self, name: &str, text: &str) -> Result<String, Failure> {
         let path = self.home.path().join(name);
         std::fs::write(&path, text)?;
-        Ok(path.to_str().ok_or("the temporary folder has a strange name")?.to_owned())
+        Ok(path.to_str().ok_or("the temporary directory has a strange name")?.to_owned())
     }
 
     pub(crate) fn ended(&mut self) -> bool {
@@ -151,7 +151,7 @@ fn spawn(mut command: impl std::borrow::BorrowMut<Command>) -> Result<Child, Fai
     Ok(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?)
 }
 
-/// Waits for the first admin's token in a server's folder.
+/// Waits for the first admin's token in a server's directory.
 pub(crate) async fn token(data: &Path) -> Result<UserToken, Failure> {
     let began = Instant::now();
     loop {

@@ -48,7 +48,7 @@ impl ServerGroup {
         Self::start_with(common, &[]).await
     }
 
-    /// Like [`start`](Self::start()), with a copy of `files` in the folder of each server.
+    /// Like [`start`](Self::start()), with a copy of `files` in the directory of each server.
     pub(crate) async fn start_with(common: &Common, files: &[&Path]) -> Result<Self, Failure> {
         let binary = binary(common)?;
         let home = tempfile::tempdir()?;
@@ -60,9 +60,9 @@ impl ServerGroup {
         let mut group = Self { servers: Processes::default(), addresses, client, home };
         for at in 0..group.addresses.len() {
             for file in files {
-                let folder = group.home.path().join(format!("s{at}"));
-                std::fs::create_dir_all(&folder)?;
-                std::fs::copy(file, folder.join(file.file_name().ok_or("a file without a name")?))?;
+                let directory = group.home.path().join(format!("s{at}"));
+                std::fs::create_dir_all(&directory)?;
+                std::fs::copy(file, directory.join(file.file_name().ok_or("a file without a name")?))?;
             }
             group.servers.push(server(&binary, at, &group.addresses[at], &peers, group.home.path())?);
         }

@@ -19,7 +19,7 @@ pub(crate) struct Sim {
     /// First seed
     #[arg(long, default_value_t = 0)]
     from: u64,
-    /// Number of threads; by default as many as there are processors
+    /// Number of threads; by default as many as there are CPUs
     #[arg(long)]
     threads: Option<usize>,
 }

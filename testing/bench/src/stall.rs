@@ -27,7 +27,7 @@ pub(crate) struct Stall {
     longest_ms: u64,
     /// The number of nodes that were suspect when the processes went on, over all runs.
     suspects: usize,
-    /// The number of times that a node was declared lost. Each was a mistake.
+    /// The number of times that a node was declared lost. Each was an error.
     pub(crate) false_lost: usize,
     /// The machine of the measurement.
     machine: Machine,

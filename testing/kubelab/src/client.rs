@@ -31,7 +31,7 @@ impl ApiClient {
         self.with_token(&self.token)
     }
 
-    /// Sends a request. A `PATCH` is a merge patch. Returns the status, which is 0 without an answer, and the body.
+    /// Sends a request. A `PATCH` is a merge patch. Returns the status, which is 0 without a response, and the body.
     pub fn send(&self, method: &str, path: &str, body: &Value) -> (u16, Value) {
         let kind = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
         let request = self.http.request(Method::from_bytes(method.as_bytes()).unwrap(), format!("{}{path}", self.url));

@@ -15,7 +15,7 @@ const ADMIN: &str = "admin-token";
 #[derive(Debug)]
 pub struct ControlPlane {
     processes: Vec<Child>,
-    folder: TempDir,
+    directory: TempDir,
     url: String,
     /// A client with all permissions.
     pub admin: ApiClient,
@@ -25,10 +25,10 @@ impl ControlPlane {
     /// Starts etcd and the API server, and waits until they answer.
     pub fn start() -> Self {
         let [client, peer, api] = [(); 3].map(|()| reserve_port().unwrap());
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let url = format!("https://{api}");
-        fs::write(folder.path().join("tokens"), format!("{ADMIN},admin,1,system:masters\n")).unwrap();
-        let mut plane = Self { processes: Vec::new(), folder, admin: ApiClient::new(&url, ADMIN), url };
+        fs::write(directory.path().join("tokens"), format!("{ADMIN},admin,1,system:masters\n")).unwrap();
+        let mut plane = Self { processes: Vec::new(), directory, admin: ApiClient::new(&url, ADMIN), url };
         plane.run(&format!(
             "etcd --data-dir=etcd --unsafe-no-fsync --listen-client-urls=http://{client} --advertise-client-urls=http://{client} \
              --listen-peer-urls=http://{peer}"
@@ -71,12 +71,12 @@ impl ControlPlane {
         self.run(&format!("kube-scheduler --kubeconfig=admin.conf --leader-elect=false --secure-port=0 {options}"));
     }
 
-    /// Starts a command in the control plane's folder. It ends with this value, or with the thread that has started it.
+    /// Starts a command in the control plane's directory. It ends with this value, or with the thread that has started it.
     pub fn run(&mut self, command: &str) {
         let words: Vec<&str> = command.split_whitespace().collect();
         let log = File::create(self.path(format!("{}.log", words[0]))).unwrap();
         let mut process = Command::new("setpriv");
-        process.args(["--pdeathsig", "KILL"]).args(&words).current_dir(self.folder.path());
+        process.args(["--pdeathsig", "KILL"]).args(&words).current_dir(self.directory.path());
         let child = process.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap();
         self.processes.push(child);
     }
@@ -88,9 +88,9 @@ impl ControlPlane {
         lines[lines.len().saturating_sub(20)..].join("\n")
     }
 
-    /// Returns a path in the control plane's folder.
+    /// Returns a path in the control plane's directory.
     pub fn path(&self, name: impl AsRef<Path>) -> PathBuf {
-        self.folder.path().join(name)
+        self.directory.path().join(name)
     }
 
     /// Returns the kubeconfig of the administrator.

@@ -76,10 +76,10 @@ fn play(api: &ApiClient, pod: &Value) {
     api.send("PATCH", &format!("{path}/status"), &json!({ "metadata": { "uid": meta["uid"] }, "status": status }));
 }
 
-fn provision(api: &ApiClient, claim: &Value, folder: &str) {
+fn provision(api: &ApiClient, claim: &Value, directory: &str) {
     let meta = &claim["metadata"];
     if claim["spec"]["volumeName"].is_null() {
-        let path = format!("{folder}/{}", text(&meta["uid"]));
+        let path = format!("{directory}/{}", text(&meta["uid"]));
         std::fs::create_dir_all(&path).unwrap();
         // The kubelet gives volumes of other kinds to the pod's group.
         std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o777)).unwrap();

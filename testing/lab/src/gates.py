@@ -19,8 +19,8 @@ SO_RCVBUFFORCE, SO_TIMESTAMPNS, SO_TXTIME, CLOCK_TAI, ETH_P_ALL = 33, 35, 61, 11
 STAMPING = 50_000
 PORT, OTHER_TYPE = 5000, b"\x88\xb5"
 
-folder, wanted = Path(sys.argv[1]), int(sys.argv[2])
-flows = json.loads((folder / "flows.json").read_text())
+directory, wanted = Path(sys.argv[1]), int(sys.argv[2])
+flows = json.loads((directory / "flows.json").read_text())
 hops = [(flow, hop) for flow in flows for hop in flow["hops"]]
 links = {tuple(sorted((hop[end]["owner"], hop[end]["port"]) for end in ("from", "to"))) for _, hop in hops}
 machines = {owner for link in links for owner, _ in link}
@@ -47,7 +47,7 @@ def commands(unit):
 
 def set_up_node(name):
     enter(name)
-    units = folder / f"nodes/{name}/systemd/system"
+    units = directory / f"nodes/{name}/systemd/system"
     for command in commands(units / "icefield-flows.service"):
         run(command)
         if " taprio " in command:
@@ -84,7 +84,7 @@ def set_up():
     for (one, one_port), (other, other_port) in links:
         queues = "numtxqueues 8 numrxqueues 8"
         run(f"ip link add {one_port} netns {one} {queues} type veth peer name {other_port} netns {other} {queues}")
-    switches = {path.stem: json.loads(path.read_text()) for path in folder.glob("switches/*.json")}
+    switches = {path.stem: json.loads(path.read_text()) for path in directory.glob("switches/*.json")}
     for node in machines - switches.keys():
         set_up_node(node)
     # The gates of nodes must outlast a pulled cable.

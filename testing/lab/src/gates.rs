@@ -24,11 +24,11 @@ pub enum GuestClock {
 /// The guest cannot be started, or ends without a result.
 pub fn run(kernel: &TestKernel, compiled: &Path, frames: u32, clock: GuestClock) -> Value {
     let compiled = compiled.canonicalize().expect("cannot find the compiled files");
-    let folder = compiled.display();
+    let directory = compiled.display();
     let start = format!(
-        "for folder in dev proc sys; do mount -o bind /$folder /nix/store/$folder; done\n\
+        "for directory in dev proc sys; do mount -o bind /$directory /nix/store/$directory; done\n\
          mount -t tmpfs tmpfs /nix/store/run\n\
-         PATH=/usr/sbin:/usr/bin /nix/store/bin/busybox chroot /nix/store /usr/bin/python3 -I {folder}/gates.py {folder} {frames}\n\
+         PATH=/usr/sbin:/usr/bin /nix/store/bin/busybox chroot /nix/store /usr/bin/python3 -I {directory}/gates.py {directory} {frames}\n\
          poweroff -f\n"
     );
     fs::write(compiled.join("start.sh"), start).expect("cannot write the guest's script");
@@ -51,7 +51,7 @@ pub fn run(kernel: &TestKernel, compiled: &Path, frames: u32, clock: GuestClock)
     }
     command.arg("-kernel").arg(&kernel.kernel).arg("-initrd").arg(&kernel.initrd).arg("-append").arg(format!(
         "console=ttyS0 quiet panic=-1 mitigations=off norandmaps modules=network root=store \
-         init=/nix/store/bin/busybox -- sh /nix/store{folder}/start.sh"
+         init=/nix/store/bin/busybox -- sh /nix/store{directory}/start.sh"
     ));
     command.args([
         "-virtfs",

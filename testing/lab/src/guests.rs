@@ -44,8 +44,8 @@ else
     while [ ! -b "$device" ] && [ $((tries += 1)) -le 200 ]; do busybox sleep 0.05; done
     busybox mount -t ext4 -o "$access" "$device" /mnt || busybox mount -o "$access" "$device" /mnt
 fi
-for folder in dev proc sys; do
-    if [ -d "/mnt/$folder" ]; then busybox mount -o move "/$folder" "/mnt/$folder"; fi
+for directory in dev proc sys; do
+    if [ -d "/mnt/$directory" ]; then busybox mount -o move "/$directory" "/mnt/$directory"; fi
 done
 exec busybox switch_root /mnt "$program" "$@"
 "#;
@@ -95,15 +95,15 @@ impl TestKernel {
         // A changed recipe must not find the old result.
         let mut recipe = DefaultHasher::new();
         (MODULES, NETWORK_MODULES, INIT).hash(&mut recipe);
-        let folder = cache.join(format!("{package}-{:016x}", recipe.finish()));
+        let directory = cache.join(format!("{package}-{:016x}", recipe.finish()));
         let lock = fs::File::create(cache.join(format!("{package}.lock"))).expect("cannot create the cache's lock");
         lock.lock().expect("cannot lock the cache of kernels");
-        if !folder.exists() {
-            let work = tempfile::tempdir_in(&cache).expect("cannot make a temporary folder");
+        if !directory.exists() {
+            let work = tempfile::tempdir_in(&cache).expect("cannot make a temporary directory");
             build(work.path(), package);
-            fs::rename(work.path().join("result"), &folder).expect("cannot move the kernel into the cache");
+            fs::rename(work.path().join("result"), &directory).expect("cannot move the kernel into the cache");
         }
-        Self { kernel: folder.join("kernel"), initrd: folder.join("initrd") }
+        Self { kernel: directory.join("kernel"), initrd: directory.join("initrd") }
     }
 }
 
@@ -148,29 +148,29 @@ fn add_module(work: &Path, name: &str, available: &mut BTreeMap<String, &str>, o
     order.push('\n');
 }
 
-/// Runs a script in `folder` and returns its output.
-fn shell(folder: &Path, script: &str) -> String {
-    let output = Command::new("sh").args(["-ec", script]).current_dir(folder).output().expect("cannot run sh");
+/// Runs a script in `directory` and returns its output.
+fn shell(directory: &Path, script: &str) -> String {
+    let output = Command::new("sh").args(["-ec", script]).current_dir(directory).output().expect("cannot run sh");
     assert!(output.status.success(), "`{script}` failed: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 /// Writes a guest's root with BusyBox in `/bin`, the usual mount points, and the script `init` as `/sbin/init`.
-pub fn write_busybox_root(folder: &Path, init: &str) {
+pub fn write_busybox_root(directory: &Path, init: &str) {
     let write = || -> std::io::Result<()> {
         for name in ["dev", "proc", "sys", "run", "mnt", "tmp", "etc"] {
-            fs::create_dir_all(folder.join(name))?;
-            // Tools that copy only files would lose an empty folder.
-            fs::write(folder.join(name).join(".keep"), "")?;
+            fs::create_dir_all(directory.join(name))?;
+            // Tools that copy only files would lose an empty directory.
+            fs::write(directory.join(name).join(".keep"), "")?;
         }
-        fs::create_dir_all(folder.join("bin"))?;
-        fs::create_dir_all(folder.join("sbin"))?;
-        fs::copy(BUSYBOX, folder.join("bin/busybox"))?;
-        for link in applets().map(|name| folder.join("bin").join(name)).filter(|link| !link.is_symlink()) {
+        fs::create_dir_all(directory.join("bin"))?;
+        fs::create_dir_all(directory.join("sbin"))?;
+        fs::copy(BUSYBOX, directory.join("bin/busybox"))?;
+        for link in applets().map(|name| directory.join("bin").join(name)).filter(|link| !link.is_symlink()) {
             symlink("busybox", link)?;
         }
-        fs::write(folder.join("sbin/init"), init)?;
-        fs::set_permissions(folder.join("sbin/init"), fs::Permissions::from_mode(0o755))
+        fs::write(directory.join("sbin/init"), init)?;
+        fs::set_permissions(directory.join("sbin/init"), fs::Permissions::from_mode(0o755))
     };
-    write().unwrap_or_else(|error| panic!("cannot write a root into {}: {error}", folder.display()));
+    write().unwrap_or_else(|error| panic!("cannot write a root into {}: {error}", directory.display()));
 }

@@ -89,8 +89,8 @@ impl TestImage {
         let mut tar = Builder::new(Vec::new());
         append(&mut tar, EntryType::Regular, "oci-layout", br#"{"imageLayoutVersion":"1.0.0"}"#, 0o644);
         append(&mut tar, EntryType::Regular, "index.json", index.to_string().as_bytes(), 0o644);
-        for folder in ["blobs/", "blobs/sha256/"] {
-            append(&mut tar, EntryType::Directory, folder, b"", 0o755);
+        for directory in ["blobs/", "blobs/sha256/"] {
+            append(&mut tar, EntryType::Directory, directory, b"", 0o755);
         }
         for blob in parts.layers.iter().chain([&parts.config, &parts.manifest]) {
             append(&mut tar, EntryType::Regular, &format!("blobs/{}", digest(blob).replace(':', "/")), blob, 0o644);
@@ -132,8 +132,8 @@ struct Parts {
 
 fn busybox_layer() -> Vec<u8> {
     let mut tar = Builder::new(Vec::new());
-    for (folder, mode) in [("bin/", 0o755), ("etc/", 0o755), ("tmp/", 0o1777)] {
-        append(&mut tar, EntryType::Directory, folder, b"", mode);
+    for (directory, mode) in [("bin/", 0o755), ("etc/", 0o755), ("tmp/", 0o1777)] {
+        append(&mut tar, EntryType::Directory, directory, b"", mode);
     }
     append(&mut tar, EntryType::Regular, "bin/busybox", &fs::read(BUSYBOX).expect("install busybox-static"), 0o755);
     for applet in applets() {
@@ -174,7 +174,7 @@ fn descriptor(media_type: &str, blob: &[u8]) -> Value {
 pub struct TestRegistry {
     process: Child,
     address: SocketAddr,
-    folder: TempDir,
+    directory: TempDir,
 }
 
 impl TestRegistry {
@@ -189,8 +189,8 @@ impl TestRegistry {
     }
 
     fn start_with(needs_login: bool) -> Self {
-        let folder = TempDir::new().expect("cannot make a temporary folder");
-        let path = |name: &str| folder.path().join(name);
+        let directory = TempDir::new().expect("cannot make a temporary directory");
+        let path = |name: &str| directory.path().join(name);
         let address = reserve_port().expect("no port is free");
         let mut config = json!({
             "version": "0.1",
@@ -211,11 +211,11 @@ impl TestRegistry {
             .stderr(log)
             .spawn()
             .expect("install docker-registry");
-        let mut registry = Self { process, address, folder };
+        let mut registry = Self { process, address, directory };
         let deadline = Instant::now() + Duration::from_secs(60);
         while TcpStream::connect(address).is_err() {
             if Instant::now() > deadline || !matches!(registry.process.try_wait(), Ok(None)) {
-                let log = fs::read_to_string(registry.folder().join("log")).unwrap_or_default();
+                let log = fs::read_to_string(registry.directory().join("log")).unwrap_or_default();
                 panic!("the registry does not listen:\n{log}");
             }
             sleep(Duration::from_millis(10));
@@ -228,9 +228,9 @@ impl TestRegistry {
         self.address.to_string()
     }
 
-    /// Returns the folder with the registry's storage (`data`) and its log of requests (`log`).
-    pub fn folder(&self) -> &Path {
-        self.folder.path()
+    /// Returns the directory with the registry's storage (`data`) and its log of requests (`log`).
+    pub fn directory(&self) -> &Path {
+        self.directory.path()
     }
 
     /// Stores an image and returns its manifest's digest. Podman looks for `busybox` in the repository `library/busybox`.
@@ -245,19 +245,19 @@ impl TestRegistry {
         digest(&parts.manifest)
     }
 
-    /// Returns variables that give Podman a storage in [`Self::folder`], and this registry in the place of `docker.io`.
+    /// Returns variables that give Podman a storage in [`Self::directory`], and this registry in the place of `docker.io`.
     pub fn podman_environment(&self) -> Vec<(String, String)> {
         let address = self.address;
-        let folder = self.folder().display();
+        let directory = self.directory().display();
         let registries = format!(
             "unqualified-search-registries = ['docker.io']\n\
              [[registry]]\nprefix = 'docker.io'\nlocation = '{address}'\ninsecure = true\n\
              [[registry]]\nlocation = '{address}'\ninsecure = true\n"
         );
         // The driver `vfs` leaves no mounts behind.
-        let storage = format!("[storage]\ndriver = 'vfs'\ngraphroot = '{folder}/graph'\nrunroot = '{folder}/run'\n");
+        let storage = format!("[storage]\ndriver = 'vfs'\ngraphroot = '{directory}/graph'\nrunroot = '{directory}/run'\n");
         let variable = |name: &str, file: &str, content: String| {
-            let path = format!("{folder}/{file}");
+            let path = format!("{directory}/{file}");
             fs::write(&path, content).expect("cannot write Podman's configuration");
             (name.to_owned(), path)
         };
@@ -267,7 +267,7 @@ impl TestRegistry {
         ]
     }
 
-    /// Returns the whole answer, which must report success.
+    /// Returns the whole response, which must report success.
     fn request(&self, method: &str, path: &str, content_type: &str, body: &[u8]) -> String {
         let exchange = || -> io::Result<String> {
             let mut stream = TcpStream::connect(self.address)?;

@@ -16,13 +16,13 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The DNS answer for a service.
 #[derive(Debug, Clone)]
 pub struct ResolvedService {
-    /// The addresses and ports of its replicas, in the order of the answer.
+    /// The addresses and ports of its replicas, in the order of the response.
     pub replicas: Vec<SocketAddr>,
-    /// The time until which the answer may be cached.
+    /// The time until which the response may be cached.
     pub until: Instant,
 }
 
-/// Asks the DNS server at `dns` for the port `port` of `service`. Returns `None` if the answer has no replicas.
+/// Asks the DNS server at `dns` for the port `port` of `service`. Returns `None` if the response has no replicas.
 pub fn resolve(dns: SocketAddr, port: &str, service: &str) -> Option<ResolvedService> {
     let asked = Instant::now();
     let answer = ask(dns, &format!("_{port}._tcp.{service}"), Rtype::SRV)?;
@@ -50,7 +50,7 @@ fn address(dns: SocketAddr, name: &str) -> Option<Ipv4Addr> {
     Some(first.data().addr())
 }
 
-/// Asks over UDP, and again over TCP if the answer does not fit into one packet.
+/// Asks over UDP, and again over TCP if the response does not fit into one packet.
 fn ask(dns: SocketAddr, name: &str, rtype: Rtype) -> Option<Vec<u8>> {
     let mut question = MessageBuilder::new_vec().question();
     question.header_mut().set_rd(true);

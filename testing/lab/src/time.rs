@@ -24,7 +24,7 @@ pub struct Chrony {
     /// The address at which it takes requests.
     pub address: SocketAddr,
     process: Child,
-    folder: TempDir,
+    directory: TempDir,
 }
 
 impl Chrony {
@@ -37,8 +37,8 @@ impl Chrony {
 
     /// Starts chronyd with the lines of a configuration. `before` are the words of a command that it runs under.
     pub fn start(address: SocketAddr, config: &str, before: &[&str]) -> Self {
-        let folder = tempfile::tempdir().expect("cannot make a temporary folder");
-        let path = |name: &str| folder.path().join(name);
+        let directory = tempfile::tempdir().expect("cannot make a temporary directory");
+        let path = |name: &str| directory.path().join(name);
         let lines = config
             .lines()
             .filter(|line| !["driftfile /var/lib", "makestep", "rtcsync"].iter().any(|word| line.starts_with(word)));
@@ -54,7 +54,7 @@ impl Chrony {
         let mut command = Command::new("env");
         command.args(before).args(["chronyd", "-4", "-x", "-d", "-U", "-u", "root", "-f"]).arg(path("chrony.conf"));
         let process = command.stdin(Stdio::null()).stderr(log).spawn().expect("cannot start chronyd");
-        Self { address, process, folder }
+        Self { address, process, directory }
     }
 
     /// Returns the id of its process.
@@ -64,7 +64,7 @@ impl Chrony {
 
     /// Returns what it has logged.
     pub fn log(&self) -> String {
-        fs::read_to_string(self.folder.path().join("log")).unwrap_or_default()
+        fs::read_to_string(self.directory.path().join("log")).unwrap_or_default()
     }
 }
 
@@ -82,7 +82,7 @@ pub struct ServerFaults {
     pub ahead: f64,
     /// The error that it admits to, as its root dispersion.
     pub dispersion: f64,
-    /// The delays of requests and of answers.
+    /// The delays of requests and of responses.
     pub delays: [f64; 2],
     /// True if it does not answer.
     pub silent: bool,

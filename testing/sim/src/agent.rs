@@ -165,7 +165,7 @@ impl Agent {
             killed: Vec::new(),
             ended_logs: Vec::new(),
             boot: None,
-            folder: None,
+            directory: None,
             copies,
             inventory: Some(inventory),
             log_sinks: Vec::new(),
@@ -176,8 +176,8 @@ impl Agent {
         })
     }
 
-    /// Handles the answer to the heartbeat that was sent at `sent`, and fetches the new generation if there is one. The
-    /// lease in the answer counts only once that generation is applied. Otherwise it could be used for a singleton that
+    /// Handles the response to the heartbeat that was sent at `sent`, and fetches the new generation if there is one. The
+    /// lease in the response counts only once that generation is applied. Otherwise it could be used for a singleton that
     /// another node already has.
     async fn handle_reply(&self, hub: &Arc<Hub>, server: &str, sent: Instant, reply: Reply) {
         if self.machine().agent == AgentState::Ended {

@@ -87,7 +87,7 @@ impl Client {
 
     /// Makes every node accept replicas and every service healthy, and retries until this is committed.
     pub(crate) async fn settle(mut self) {
-        // Earlier requests without an answer may still take effect until a newer command is committed.
+        // Earlier requests without a response may still take effect until a newer command is committed.
         while !self.change_node(0, NodeAction::Uncordon).await {
             sleep(Self::PAUSE).await;
         }

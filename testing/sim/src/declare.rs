@@ -114,7 +114,7 @@ impl SpecVariant {
             for ((secret, service), version) in SECRETS.iter().zip([1, 3]).zip(versions) {
                 let unit = &mut services[service].1.unit;
                 unit.secret_env.insert("SECRET".into(), name(secret));
-                // The servers fill in the same versions, so the spec in force equals the proposed one.
+                // The servers fill in the same versions, so the applied spec equals the proposed one.
                 unit.secrets.insert(name(secret), version);
             }
             job.unit.secret_env.insert("SECRET".into(), name(SECRETS[0]));

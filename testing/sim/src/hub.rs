@@ -34,7 +34,7 @@ pub(crate) struct Hub {
 pub(crate) enum NoAnswer {
     /// There is no server at this URL.
     Refused,
-    /// No answer came, so the request may have been carried out or not.
+    /// No response came, so the request may have been carried out or not.
     Lost,
 }
 
@@ -103,7 +103,7 @@ impl Hub {
     }
 
     /// Sends a request to the server with the URL `to`, as over HTTP. The server handles it even if the client no
-    /// longer waits for the answer.
+    /// longer waits for the response.
     pub(crate) async fn request<T, F>(
         self: &Arc<Self>,
         from: Site,

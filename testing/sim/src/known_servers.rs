@@ -13,7 +13,7 @@ pub(crate) struct KnownServers {
     named: Vec<String>,
     /// The servers that it has learned of since.
     known: Vec<KnownServer>,
-    /// The revision of the leader's list, from its last answer.
+    /// The revision of the leader's list, from its last response.
     leader_revision: Option<Revision>,
 }
 

@@ -8,7 +8,7 @@
 //!
 //! - [`run`] runs one seed and returns its [`Outcome`]. [`Tally`] adds up many.
 //! - [`warnings`] is a run of its own, in which machines fail with and without signs before.
-//! - [`restores`] is another, in which a database meets restores of old backups and mistakes in the file.
+//! - [`restores`] is another, in which a database meets restores of old backups and errors in the file.
 //! - `world` puts the parts together: `server`, `agent` on its `machine` with `process`es and a `system`, and `client`,
 //!   on the `network` and on `disk`s. `transport` carries Raft messages.
 //! - `faults` causes the faults, and the `operator` changes the servers meanwhile.

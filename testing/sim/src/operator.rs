@@ -101,7 +101,7 @@ impl Operator {
             async move {
                 server.read().await?;
                 match server.group.remove(&name, false).await {
-                    // An earlier request has removed it, and its answer was lost.
+                    // An earlier request has removed it, and its response was lost.
                     Err(MembershipError::Unknown { .. }) => Ok(Ok(())),
                     removed => server.change(removed),
                 }

@@ -1,4 +1,4 @@
-//! A run about data alone: a database meets restores of old backups, mistakes in the file, moves and missing disks.
+//! A run about data alone: a database meets restores of old backups, errors in the file, moves and missing disks.
 //!
 //! The state and the leader's decisions are real. There is no Raft, because a restore replaces it. The operator is careless with
 //! the file, but never gives data up, and resolves conflicts by the commands that `status` suggests.

@@ -27,7 +27,7 @@ const LOOK: Duration = Duration::from_millis(20);
 /// The time in which the cluster must converge after the last fault.
 const BOUND: Duration = Duration::from_secs(60);
 
-/// The properties of a run besides its seed. Each can be set to false to show that the invariants detect the mistake.
+/// The properties of a run besides its seed. Each can be set to false to show that the invariants detect the error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Setup {
     /// True if disks really sync the data that they report as synced.

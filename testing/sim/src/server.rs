@@ -54,7 +54,7 @@ pub(crate) struct StartParameters {
     pub(crate) setup: Setup,
 }
 
-/// A server's answer to a heartbeat.
+/// A server's response to a heartbeat.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Reply {
     /// The number of the node's newest generation.

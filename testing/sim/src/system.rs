@@ -13,7 +13,7 @@ const FETCH: u64 = 150;
 const SWITCH: u64 = 250;
 /// The time that a machine takes to restart, in milliseconds.
 const RESTART: u64 = 700;
-/// The time after its last answer from a server for which a node still counts as connected, in milliseconds.
+/// The time after its last response from a server for which a node still counts as connected, in milliseconds.
 const CONTACT: u64 = 1_000;
 /// The number of power losses after which a switch that is not confirmed yet is undone.
 const TRIES: u32 = 3;

@@ -30,7 +30,7 @@ impl Transport for SimTransport {
         let name = message.to.name.clone();
         let failed = move |reason: &str| TransportError { to: name, reason: reason.to_owned() };
         if let Some(to) = self.hub.find(&message.to.api) {
-            // The message is sent at once, and stays under way even if nobody waits for the answer any longer.
+            // The message is sent at once, and stays under way even if nobody waits for the response any longer.
             if matches!(message.rpc, Rpc::Append | Rpc::PreVote | Rpc::Vote | Rpc::TransferLeader)
                 && self.hub.network.duplicates()
             {
@@ -59,7 +59,7 @@ impl Transport for SimTransport {
 }
 
 impl SimTransport {
-    /// Carries a message to a server and returns its answer, or `None` if one of them is lost.
+    /// Carries a message to a server and returns its response, or `None` if one of them is lost.
     async fn deliver(&self, to: usize, message: Message) -> Option<Result<Bytes, String>> {
         let Self { hub, from, .. } = self;
         if !self.is_there() || !hub.network.carry(*from, to).await {

@@ -14,9 +14,9 @@ use crate::common::{TestEnvironment, example};
 
 /// Evaluates the modules of a pool, and returns the command of each unit.
 const COMMANDS: &str = r#"
-{ folder, programs }:
+{ directory, programs }:
 let
-  modules = map (name: /. + "${folder}/${name}") (builtins.attrNames (builtins.readDir folder));
+  modules = map (name: /. + "${directory}/${name}") (builtins.attrNames (builtins.readDir directory));
   arguments.pkgs = { kubernetes = programs; etcd = programs; cni-plugins = ""; iproute2 = ""; iptables = ""; util-linux = ""; };
   config = (import ./lib.nix).evaluate { inherit modules arguments; };
 in
@@ -40,7 +40,7 @@ fn boot(environment: &TestEnvironment, (hosts, host): (&Hosts, u16), programs: &
     let pool = environment.path(&format!("out/kubernetes/{}", node.split('-').next().unwrap()));
     let mut nix = Command::new("nix-instantiate");
     nix.args(["--store", "dummy://", "--eval", "--strict", "--json"]).arg(environment.path("commands.nix"));
-    nix.args(["--argstr", "folder"]).arg(pool).args(["--argstr", "programs"]).arg(programs);
+    nix.args(["--argstr", "directory"]).arg(pool).args(["--argstr", "programs"]).arg(programs);
     let commands: Value = serde_json::from_str(&output(&mut nix)).unwrap();
     for (unit, command) in commands.as_object().unwrap() {
         environment.write(&format!("{node}/units/{unit}"), command.as_str().unwrap());
@@ -53,7 +53,7 @@ fn boot(environment: &TestEnvironment, (hosts, host): (&Hosts, u16), programs: &
         "via",
         &Hosts::address(OPERATOR).to_string(),
     ]));
-    // `ip netns exec` would hide the control groups from the kubelet.
+    // `ip netns exec` would hide the cgroups from the kubelet.
     let mut command = Command::new("nsenter");
     command.arg(format!("--net={}", hosts.namespace(host).display()));
     command.args([

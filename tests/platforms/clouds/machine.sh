@@ -1,8 +1,8 @@
 # The first process of a Kubernetes machine that is made of namespaces, in place of NixOS and systemd.
 #
-#   machine.sh FOLDER SEED ICEFIELD
+#   machine.sh DIRECTORY SEED ICEFIELD
 #
-# FOLDER/units has a file with the command of each unit. Their logs go to FOLDER.
+# DIRECTORY/units has a file with the command of each unit. Their logs go to DIRECTORY.
 set -eu
 cd "$1"
 mount --make-rprivate /
@@ -34,7 +34,7 @@ for unit in units/*; do
       if [ "$unit" = units/kubelet ]; then
         until [ -e /var/lib/kubelet/config.yaml ] && [ -e /var/lib/kubelet/kubeadm-flags.env ]; do sleep 0.2; done
         . /var/lib/kubelet/kubeadm-flags.env
-        # No systemd manages control groups here, and those of the computer must stay as they are.
+        # No systemd manages cgroups here, and those of the computer must stay as they are.
         export KUBELET_KUBEADM_ARGS="$KUBELET_KUBEADM_ARGS --cgroup-driver=cgroupfs --cgroups-per-qos=false --enforce-node-allocatable= --fail-swap-on=false"
       fi
       set -f

@@ -12,7 +12,7 @@ use super::output;
 use crate::common::secure::{SecureCluster, wait_for};
 use crate::common::{TestEnvironment, example};
 
-/// Has Terraform take its providers from the folder beside it, and returns the path of these settings.
+/// Has Terraform take its providers from the directory beside it, and returns the path of these settings.
 fn use_local_providers(environment: &mut TestEnvironment, terraform: &Path) -> String {
     let plugins = terraform.parent().unwrap().with_file_name("plugins");
     let settings = format!("provider_installation {{\n  filesystem_mirror {{ path = {plugins:?} }}\n}}\n");

@@ -73,14 +73,14 @@ fn the_script_imports_once_and_joins() {
     let environment = TestEnvironment::new();
     environment.ok(["compile", example("windows").to_str().unwrap(), "--target", "wsl", "--out", "out"]);
     let windows = environment.write("windows.ps1", WINDOWS);
-    let folder = environment.path("");
+    let directory = environment.path("");
     environment.write("token", "secret\r\n");
     let run = |distribution: &str| {
         let mut command = Command::new(&pwsh);
-        command.arg("-NonInteractive").arg(&windows).current_dir(&folder).env("DISTRIBUTION", distribution);
+        command.arg("-NonInteractive").arg(&windows).current_dir(&directory).env("DISTRIBUTION", distribution);
         command
             .env("DOTNET_SYSTEM_GLOBALIZATION_INVARIANT", "1")
-            .envs(["HOME", "USERPROFILE", "LOCALAPPDATA"].map(|name| (name, &folder)));
+            .envs(["HOME", "USERPROFILE", "LOCALAPPDATA"].map(|name| (name, &directory)));
         let output = command.output().unwrap();
         String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
     };

@@ -31,7 +31,7 @@ const SYSTEMS: [(&str, &str, &str, &str); 12] = [
         r#"files = [file("a", content = "plain, "), file("b/c", content = template("{{ service }} of {{ cluster }}"))]"#,
     ),
     ("a program with its files", "package", "tools/greet", ""),
-    ("the folder that it starts in", "folder", "echo *", ""),
+    ("the directory that it starts in", "directory", "echo *", ""),
     ("a call by the file of endpoints", "caller", "call pair", r#"uses = ["pair"]"#),
     ("a call into another namespace", "stranger", "call bank.vault", r#"uses = ["bank/vault"]"#),
     (
@@ -63,7 +63,7 @@ fn declare(environment: &TestEnvironment) {
 node("only", cpu = 8, memory = "8GiB")
 namespace("bank")
 def system(name, answer, **more):
-    run = exec(["./serve", answer.replace("$", "$$")], package = folder("app"))
+    run = exec(["./serve", answer.replace("$", "$$")], package = directory("app"))
     service(name, run = run, cpu = "10m", ports = {"main": dynamic()}, health = tcp("main"), update = rolling(deadline = "90s"), **more)
 system("pair", "echo pair answers", replicas = 2)
 system("vault", "echo vault answers", namespace = "bank")
@@ -71,7 +71,7 @@ system("vault", "echo vault answers", namespace = "bank")
     );
     file.extend(SYSTEMS.map(|(_, name, command, more)| format!("system({name:?}, {command:?}, {more})\n")));
     environment.write("icefield.star", &file);
-    environment.write("app/tools/greeting", "hello from a folder");
+    environment.write("app/tools/greeting", "hello from a directory");
     write_script(&environment.path("app/tools/greet"), "#!/bin/busybox sh\ncat $PACKAGE/tools/greeting\n");
     write_script(&environment.path("app/serve"), SERVE);
 }
@@ -110,7 +110,7 @@ fn programs_answer_alike() {
     // All that this thread starts from now on shares a network of its own, which Kubernetes may change as it likes.
     let hosts = Hosts::new(1).unwrap();
     Hosts::enter(&hosts.namespace(1)).unwrap();
-    let _groups = LeftControlGroups(control_groups());
+    let _groups = LeftControlGroups(cgroups());
     let mut lab = KubernetesLab::start(&[]);
     TestImage::busybox()
         .set("Cmd", json!(["sleep", "1000000"]))
@@ -150,7 +150,7 @@ service("hello", run = nix(nix_text("busybox", {BUSYBOX_PACKAGE:?}), ["nc", "-ll
     assert!(answer.starts_with("`/nix/store/"), "{answer}");
 }
 
-/// Shows the ends of the logs in a folder if the test fails.
+/// Shows the ends of the logs in a directory if the test fails.
 struct LogsOnFailure(std::path::PathBuf);
 
 impl Drop for LogsOnFailure {
@@ -162,21 +162,21 @@ impl Drop for LogsOnFailure {
     }
 }
 
-/// Returns the control groups that runc has made for containers of containerd, which it names by their ids.
-fn control_groups() -> Vec<std::path::PathBuf> {
+/// Returns the cgroups that runc has made for containers of containerd, which it names by their ids.
+fn cgroups() -> Vec<std::path::PathBuf> {
     let entries =
-        |folder: &std::path::Path| std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+        |directory: &std::path::Path| std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
     let all = entries("/sys/fs/cgroup".as_ref()).flat_map(|top| entries(&top).chain([top.clone()]).collect::<Vec<_>>());
     all.filter(|path| path.file_name().is_some_and(|name| name.len() == 64)).collect()
 }
 
-/// Removes the empty control groups that are not among those from before. Killing a node leaves them behind.
+/// Removes the empty cgroups that are not among those from before. Killing a node leaves them behind.
 struct LeftControlGroups(Vec<std::path::PathBuf>);
 
 impl Drop for LeftControlGroups {
     fn drop(&mut self) {
         for _ in 0..50 {
-            let mut left = control_groups();
+            let mut left = cgroups();
             left.retain(|group| !self.0.contains(group) && std::fs::remove_dir(group).is_err());
             if left.is_empty() {
                 return;

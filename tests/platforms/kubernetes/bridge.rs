@@ -16,9 +16,9 @@ cluster("lab")
 def app(name, **more):
     service(name, run = container("app:1"), cpu = "500m", ports = {"http": dynamic()}, **more)
 app("web", replicas = var("web", default = 4), spread = [spread("node")], env = {"RELEASE": var("release", default = "1")},
-    update = canary(hold = "1s"))
+    update = canary(bake_time = "1s"))
 app("cache", replicas = 3, layout = "packed", require = {"tier": "back"})
-app("helper", keep_with = ["cache"])
+app("helper", affinity = ["cache"])
 app("db", volumes = {"data": volume()})
 "#;
 

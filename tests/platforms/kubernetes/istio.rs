@@ -1,6 +1,6 @@
 //! Custom resources, judged by a real API server with the schemas and CEL rules of their own projects.
 //!
-//! Those are not part of this repository. `ICEFIELD_CRDS` names a folder with them; see CONTRIBUTING.md.
+//! Those are not part of this repository. `ICEFIELD_CRDS` names a directory with them; see CONTRIBUTING.md.
 
 use std::process::Command;
 

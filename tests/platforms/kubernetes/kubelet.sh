@@ -2,7 +2,7 @@
 #
 #   kubelet.sh ADDRESS CNI_PLUGINS
 #
-# It starts in the folder of a control plane, which has admin.conf and the image busybox.tar. Logs go to node/.
+# It starts in the directory of a control plane, which has admin.conf and the image busybox.tar. Logs go to node/.
 set -eu
 top=$PWD
 mkdir node && cd node
@@ -49,7 +49,7 @@ printf 'cluster.local {\n  bind %s\n  kubernetes {\n    kubeconfig %s lab\n  }\n
 coredns >coredns.log 2>&1 &
 kube-proxy --kubeconfig "$top/admin.conf" --hostname-override real --cluster-cidr 10.244.0.0/24 --conntrack-max-per-core 0 \
   --conntrack-tcp-timeout-established 0 --conntrack-tcp-timeout-close-wait 0 --oom-score-adj 0 >kube-proxy.log 2>&1 &
-# No systemd manages control groups here, and those of the computer must stay as they are.
+# No systemd manages cgroups here, and those of the computer must stay as they are.
 kubelet --kubeconfig "$top/admin.conf" --hostname-override real --node-ip "$1" --cluster-dns "$1" --cluster-domain cluster.local \
   --resolv-conf /dev/null --cgroup-driver cgroupfs --cgroups-per-qos=false --enforce-node-allocatable= --fail-swap-on=false \
   --eviction-hard= --image-gc-high-threshold 100 --oom-score-adj 0 >kubelet.log 2>&1

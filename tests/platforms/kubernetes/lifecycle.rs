@@ -15,7 +15,7 @@ for name, zone in [("n1", "a"), ("n2", "a"), ("n3", "b")]:
     node(name, cpu = 4, memory = "4GiB", labels = {"zone": zone, "tier": "any"})
 step = var("step", default = 0)
 def system(name, state = "fine", **more):
-    service(name, run = exec(["./run"], package = folder("app")), env = {"STATE": state}, **more)
+    service(name, run = exec(["./run"], package = directory("app")), env = {"STATE": state}, **more)
 system("spread", replicas = 4, spread = [spread("zone")])
 system("daemon", daemon = True)
 system("rolling", "new" if step >= 1 else "old", replicas = 2)

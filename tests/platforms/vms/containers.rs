@@ -1,4 +1,4 @@
-//! Containers on a whole machine: with systemd, control groups of version 2, crun, and Podman's bridge.
+//! Containers on a whole machine: with systemd, cgroups of version 2, crun, and Podman's bridge.
 
 use icefield_lab::TestImage;
 
@@ -21,8 +21,8 @@ program("hog", "exec busybox awk 'BEGIN { for (text = 1; ; ) text = text text }'
 
 /// Runs two containers with an agent of this user of the guest.
 fn run_as(user: &str) {
-    let folder = tempfile::tempdir().unwrap();
-    let image = Image::create(folder.path());
+    let directory = tempfile::tempdir().unwrap();
+    let image = Image::create(directory.path());
     let mut cluster = Cluster::start();
     let mut guest = Guest::start(&mut cluster.hosts, &image, "one");
     guest.shell("useradd --create-home alice");

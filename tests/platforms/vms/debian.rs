@@ -6,39 +6,39 @@ use std::process::Command;
 
 use super::run;
 
-/// Returns a folder with installed packages, those they need, and Debian's essential ones: the root of a small machine.
+/// Returns a directory with installed packages, those they need, and Debian's essential ones: the root of a small machine.
 pub(crate) fn installed(packages: &str) -> PathBuf {
     unpack("essential", packages)
 }
 
-/// Returns a folder with the files of packages and of those they need. None of their scripts has run.
+/// Returns a directory with the files of packages and of those they need. None of their scripts has run.
 pub(crate) fn extracted(packages: &str) -> PathBuf {
     unpack("extract", packages)
 }
 
-/// Keeps each folder in the target folder, because a download takes a minute.
+/// Keeps each directory in the target directory, because a download takes a minute.
 fn unpack(variant: &str, packages: &str) -> PathBuf {
     icefield_lab::require::root();
     icefield_lab::require::programs(&["mmdebstrap", "qemu-system-x86_64", "qemu-img", "mke2fs"]);
     let _lock = lock_cache();
     let release = fs::read_to_string("/etc/os-release").unwrap();
     let suite = release.lines().find_map(|line| line.strip_prefix("VERSION_CODENAME=")).unwrap();
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{suite}-{variant}-{packages}"));
-    if folder.exists() {
-        return folder;
+    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{suite}-{variant}-{packages}"));
+    if directory.exists() {
+        return directory;
     }
-    let unfinished = folder.with_extension("unfinished");
+    let unfinished = directory.with_extension("unfinished");
     let _ = fs::remove_dir_all(&unfinished);
     let sources = ["/etc/apt/sources.list.d/debian.sources", "/etc/apt/sources.list"];
     let mut command = Command::new("mmdebstrap");
     command.arg(format!("--variant={variant}")).arg(format!("--include={packages}"));
-    command.args(["doc", "locale", "man"].map(|folder| format!("--dpkgopt=path-exclude=/usr/share/{folder}/*")));
-    // An unfinished folder is never used, so nothing needs to outlast a power cut.
+    command.args(["doc", "locale", "man"].map(|directory| format!("--dpkgopt=path-exclude=/usr/share/{directory}/*")));
+    // An unfinished directory is never used, so nothing needs to outlast a power cut.
     command.arg("--dpkgopt=force-unsafe-io");
     command.arg(suite).arg(&unfinished).args(sources.iter().find(|file| Path::new(file).exists()));
     run(&mut command);
-    fs::rename(&unfinished, &folder).unwrap();
-    folder
+    fs::rename(&unfinished, &directory).unwrap();
+    directory
 }
 
 /// Keeps other tests from changing the unpacked directories until the result is dropped.

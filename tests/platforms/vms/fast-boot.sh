@@ -1,4 +1,4 @@
-# Spares the emulator work when it boots the Debian in the current folder. Running this again changes nothing,
+# Spares the emulator work when it boots the Debian in the current directory. Running this again changes nothing,
 # because another test may be reading the files.
 trigger=etc/systemd/system/systemd-udev-trigger.service.d
 [ ! -e $trigger/fast.conf ] || exit 0

@@ -55,7 +55,7 @@ impl Guest {
         let mut command = hosts.command(0);
         // It ends with the thread of its test, even if that is killed.
         command.args(["setpriv", "--pdeathsig", "KILL"]);
-        // With random addresses, the emulator translates every program anew at each of its starts.
+        // With random addresses, the emulator translates every program again at each of its starts.
         command.args(EMULATOR).arg("-kernel").arg(&self.kernel).arg("-append").arg(format!(
             "console=ttyS0 root=/dev/nvme0n1 rootwait rw mitigations=off init_on_alloc=0 norandmaps net.ifnames=0 \
              systemd.hostname={name} ip={address}:::255.255.0.0::eth0:off"

@@ -14,7 +14,7 @@ pub(crate) struct Image {
     pub(crate) disk: PathBuf,
 }
 
-/// Copies Debian's files to the folder `root`, adds the rest, and writes all to the file `disk`.
+/// Copies Debian's files to the directory `root`, adds the rest, and writes all to the file `disk`.
 const MAKE: &str = r#"
 cp -a "$DEBIAN" root
 cp -a "$KERNEL/lib/modules" root/usr/lib/modules
@@ -69,12 +69,12 @@ rm -r root
 "#;
 
 impl Image {
-    /// Creates the image in an empty folder.
-    pub(crate) fn create(folder: &Path) -> Self {
+    /// Creates the image in an empty directory.
+    pub(crate) fn create(directory: &Path) -> Self {
         let mut make = Command::new("sh");
-        make.args(["-ec", MAKE]).current_dir(folder).env("ICEFIELD", env!("CARGO_BIN_EXE_icefield"));
+        make.args(["-ec", MAKE]).current_dir(directory).env("ICEFIELD", env!("CARGO_BIN_EXE_icefield"));
         make.env("DEBIAN", debian::installed(PACKAGES));
         run(make.env("KERNEL", debian::extracted("linux-image-cloud-amd64")));
-        Self { kernel: folder.join("kernel"), disk: folder.join("disk") }
+        Self { kernel: directory.join("kernel"), disk: directory.join("disk") }
     }
 }

@@ -16,7 +16,7 @@ use crate::common::{Outcome, TestEnvironment, all_healthy, example, get, replica
 /// The packages that `docs/machines.md` names.
 const PACKAGES: &str =
     "systemd-sysv,systemd-resolved,udev,dbus,linux-image-cloud-amd64,cloud-init,openssh-server,busybox";
-/// The longest time that something may take on emulated machines that share two processors.
+/// The longest time that something may take on emulated machines that share two CPUs.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The root file system of the machines.
@@ -116,7 +116,7 @@ impl Computer {
 
     /// Writes a script that stands for another version of the program: it runs `before`, and then the copy `/opt/icefield`.
     fn version(&self, name: &str, before: &str) {
-        // Emulated servers that share processors cannot answer each other within the usual time.
+        // Emulated servers that share CPUs cannot answer each other within the usual time.
         let script = format!("#!/bin/sh\n{before}\nICEFIELD_HEARTBEAT=1s exec /opt/icefield \"$@\"\n");
         let path = self.environment.write(name, &script);
         fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();

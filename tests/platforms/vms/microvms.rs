@@ -60,7 +60,7 @@ fn an_image_in_qemu_conforms() {
 fn a_kernel_with_a_root_in_qemu_conforms() {
     let mut node = node(52);
     node.join(&[]);
-    let run = "microvm(kernel = \"kernel\", initrd = \"initrd\", root = folder(\"root\"))";
+    let run = "microvm(kernel = \"kernel\", initrd = \"initrd\", root = directory(\"root\"))";
     conform(&mut node, &Subject { run, memory: 160, reports_end: false, has_limits: false });
 }
 
@@ -75,7 +75,7 @@ fn a_kernel_with_a_root_in_firecracker_conforms() {
         // Firecracker has no power to cut, and ends when its guest restarts.
         write_busybox_root(&environment.path("root"), &INIT.replace("poweroff", "reboot"));
     } else {
-        // The users of services may not be able to reach the target folder.
+        // The users of services may not be able to reach the target directory.
         let stand_in = environment.write("bin/firecracker", "");
         let built = Path::new(env!("CARGO_BIN_EXE_icefield")).with_file_name("examples/firecracker");
         super::run(Command::new("install").arg(built).arg(&stand_in));
@@ -83,7 +83,7 @@ fn a_kernel_with_a_root_in_firecracker_conforms() {
     }
     node.open_tun();
     node.join(&[]);
-    let run = "microvm(kernel = \"vmlinux\", initrd = \"initrd\", root = folder(\"root\"), vmm = \"firecracker\")";
+    let run = "microvm(kernel = \"vmlinux\", initrd = \"initrd\", root = directory(\"root\"), vmm = \"firecracker\")";
     conform(&mut node, &Subject { run, memory: 160, reports_end: false, has_limits: false });
 }
 
@@ -92,7 +92,7 @@ def one(name, run):
     service(name, run = run, memory = "160MiB", restart = restart(pause = "1h", max_pause = "1h"), update = rolling(deadline = "1h"))
 one("garbage", microvm(kernel = "image.tar", initrd = "initrd"))
 one("panic", microvm(kernel = "kernel", root = "image.tar"))
-one("silent", microvm(kernel = "kernel", initrd = "initrd", root = folder("root"), ready = "never", boot_timeout = "1s"))
+one("silent", microvm(kernel = "kernel", initrd = "initrd", root = directory("root"), ready = "never", boot_timeout = "1s"))
 one("missing", container(archive("image.tar"), ["nope"], isolation = "vm"))
 service("twin", replicas = 2, memory = "160MiB", update = rolling(deadline = "1h"), run = container(archive("image.tar"),
     ["sh", "-c", "head -c 16 /dev/urandom | md5sum; hostname; date +%s; id -u; exec sleep 1000"],

@@ -19,8 +19,8 @@ service("db", cpu = "10m", memory = "16MiB", stop_grace = "20s", volumes = {"dat
 #[test]
 fn a_machine_that_reboots_comes_back_with_its_services_and_their_data() {
     // The image comes first: it needs downloads, and the cluster takes this thread to a network without a way out.
-    let folder = tempfile::tempdir().unwrap();
-    let image = Image::create(folder.path());
+    let directory = tempfile::tempdir().unwrap();
+    let image = Image::create(directory.path());
     let mut cluster = Cluster::start();
     let mut guest = Guest::start(&mut cluster.hosts, &image, "one");
     cluster.join(&guest, "one");

@@ -52,7 +52,7 @@ fn build(environment: &TestEnvironment, home: &str, more: &[&str]) -> Outcome {
 fn result(outcome: &Outcome) -> (String, PathBuf) {
     let image: Value = serde_json::from_str(&outcome.stdout).unwrap_or_else(|_| panic!("{outcome:#?}"));
     let text = |value: &Value| value.as_str().unwrap().to_owned();
-    (text(&image["origin"]), Path::new(&text(&image["folder"])).join(text(&image["files"][0])))
+    (text(&image["origin"]), Path::new(&text(&image["directory"])).join(text(&image["files"][0])))
 }
 
 #[test]

@@ -70,7 +70,7 @@ impl Drop for Running {
     }
 }
 
-/// Uses Pebble, the authority that Let's Encrypt makes for tests. It checks all challenges for real.
+/// Uses Pebble, the CA that Let's Encrypt makes for tests. It checks all challenges for real.
 #[test]
 fn certificates_are_ordered_by_all_challenges_shared_and_renewed() {
     require::programs(&["pebble", "curl"]);

@@ -119,7 +119,7 @@ fn smuggling(gateway: &Entrance) {
             assert!(answers.starts_with("HTTP/1.1 ") && !answers.contains("/admin"), "{request}\n{answers}");
         }
     }
-    // An answer to a hidden request would reach the next client on that connection.
+    // A response to a hidden request would reach the next client on that connection.
     for _ in 0..10 {
         assert_eq!(gateway.curl("http://a.test/mine", &[]).seen()["path"], "/mine");
     }

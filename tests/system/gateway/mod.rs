@@ -50,10 +50,10 @@ pub(crate) struct Entrance {
     pub(crate) replica: Value,
 }
 
-/// The answer that curl has got.
+/// The response that curl has got.
 #[derive(Debug)]
 struct Answer {
-    /// The status; 0 if there was no answer.
+    /// The status; 0 if there was no response.
     status: u16,
     /// The head, in small letters.
     head: String,

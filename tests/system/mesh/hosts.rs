@@ -19,7 +19,7 @@ fn start_agent(cluster: &mut SecureCluster, hosts: &Hosts, node: u16, more: &[&s
     let name = format!("n{node}");
     let address = Hosts::address(node).to_string();
     let own = cluster.environment.command();
-    // Unlike `ip netns exec`, this keeps the control groups in sight.
+    // Unlike `ip netns exec`, this keeps the cgroups in sight.
     let mut command = Command::new("nsenter");
     command.arg(format!("--net={}", hosts.namespace(node).display())).arg(own.get_program());
     command.args([
@@ -43,7 +43,7 @@ fn config(cluster: &SecureCluster, node: &str) -> Value {
     serde_json::from_slice::<Value>(&text).unwrap()["mesh"].take()
 }
 
-/// True if the authorities that a node's proxy trusts have issued the certificates of all its services.
+/// True if the CAs that a node's proxy trusts have issued the certificates of all its services.
 fn has_trusted_certificates(cluster: &SecureCluster, node: &str) -> bool {
     let config = config(cluster, node);
     let authorities = cluster.environment.write("authorities.pem", config["authorities"].as_str().unwrap());
@@ -155,13 +155,13 @@ service("neighbour", run = exec(["python3", "PROGRAM"]), ports = {"orders": dyna
 
     impostors_fail(&cluster, &hosts, by_name["at"][0].as_str().unwrap(), &seen);
 
-    // Rules that somebody deletes come back, and a new authority reaches the proxies.
+    // Rules that somebody deletes come back, and a new CA reaches the proxies.
     assert!(hosts.command(2).args(["nft", "flush ruleset"]).status().unwrap().success());
     let authorities = || ["n1", "n2"].map(|node| config(&cluster, node)["authorities"].as_str().unwrap().to_owned());
     let old = authorities()[0].clone();
     cluster.environment.ok(["ca", "rotate", "--spread", "0s"]);
     wait_for("the end of the old authority", || authorities().iter().all(|trusted| !trusted.contains(&old)));
-    // Without a spread, a node may drop the old authority before all of its services have a new certificate.
+    // Without a spread, a node may drop the old CA before all of its services have a new certificate.
     wait_for("the new certificates", || ["n1", "n2"].iter().all(|node| has_trusted_certificates(&cluster, node)));
     wait_for("the firewall", || status(&web, direct.clone()) == 0);
     wait_for("a new tunnel", || status(&web, json!({"to": "db"})) == 200);

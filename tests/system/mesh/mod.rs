@@ -39,7 +39,7 @@ mesh(rules = var("rules", default = "enforce"), exclude = ["web", "other"])
 allow("web", to = "api", methods = ["GET", "POST"], paths = [var("path", default = "/v1/*")])
 allow("web", to = "db")"#;
 
-/// Has the caller at `address` make calls; see `caller.py`. Returns the status and the text of each answer.
+/// Has the caller at `address` make calls; see `caller.py`. Returns the status and the text of each response.
 fn calls(address: &str, order: &Value) -> Vec<(u16, String)> {
     serde_json::from_str(&request(&format!("http://{address}/"), "POST", &order.to_string()).1).unwrap()
 }

@@ -56,7 +56,7 @@ fn the_history_outlives_its_leader_and_a_damaged_file() {
     wait_for("the copies", || servers.iter().all(has_all));
 
     // The file is replaced, because the server still writes to the one that it has open.
-    let history = cluster.folder().join("servers").join(leader.as_str().unwrap()).join("history.redb");
+    let history = cluster.directory().join("servers").join(leader.as_str().unwrap()).join("history.redb");
     fs::remove_file(&history).unwrap();
     fs::write(&history, [0x5a; 20_000]).unwrap();
     kill(&first["pid"]);

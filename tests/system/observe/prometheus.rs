@@ -56,8 +56,8 @@ fn start(address: &str) -> (SecureCluster, Helper) {
     environment.ok(["apply", "--yes", "--no-wait", "--allow-unplaced"]);
     environment.ok(["metrics", "prometheus", "--out", "p"]);
     environment.write("p/token", &cluster.token(&["token", "create", "prometheus", "--role", "viewer"]));
-    for (target, folder) in [("prometheus", "p/rules"), ("grafana", "grafana"), ("openslo", "openslo")] {
-        environment.ok(["compile", "--target", target, "--out", folder]);
+    for (target, directory) in [("prometheus", "p/rules"), ("grafana", "grafana"), ("openslo", "openslo")] {
+        environment.ok(["compile", "--target", target, "--out", directory]);
     }
     let config = environment.path("p/prometheus.yml");
     fs::write(&config, fs::read_to_string(&config).unwrap().replace("15s", "1s")).unwrap();

@@ -60,7 +60,7 @@ fn nix_builds_in_a_sandbox_within_its_limits() {
     );
     let good = anna.branch("shop", "main");
 
-    let token = cluster.folder().join("token");
+    let token = cluster.directory().join("token");
     anna.commit(&[
         ("icefield.star", DECLARATION),
         ("web.nix", &format!("throw (builtins.readFile {})", token.display())),
@@ -141,7 +141,7 @@ fn a_dockerfile_and_a_compose_file_are_built_without_the_servers_rights() {
     environment.set("ICEFIELD_REGISTRY_MIRROR", format!("http://{}", registry.address()));
     let mut anna = Pusher::new(&environment, "anna");
     let cluster = anna.start_dev(&environment, &["--servers", "1"]);
-    fs::copy("/bin/busybox", anna.folder.join("sh")).unwrap();
+    fs::copy("/bin/busybox", anna.directory.join("sh")).unwrap();
     let dockerfile = "FROM scratch\nCOPY sh /bin/sh\nCOPY sh /bin/busybox\n\
                       RUN busybox mkdir /www && busybox chown 1000 /www && busybox cat /proc/self/uid_map > /www/index.html\n\
                       USER 1000\nEXPOSE 8000\nCMD [\"busybox\", \"httpd\", \"-f\", \"-p\", \"8000\", \"-h\", \"/www\"]\n";

@@ -140,7 +140,7 @@ fn many_pushes_and_shallow_ones_leave_a_whole_repository() {
     anna.ok(&["-C", "../copy", "fsck", "--strict"]);
     assert_eq!(anna.ok(&["-C", "../copy", "rev-list", "--count", &commit]), "34");
 
-    anna.ok(&["clone", "-q", "--depth=1", &format!("file://{}", anna.folder.display()), "../shallow"]);
+    anna.ok(&["clone", "-q", "--depth=1", &format!("file://{}", anna.directory.display()), "../shallow"]);
     anna.ok(&["-C", "../shallow", "push", "-q", &anna.url("built"), "main"]);
     anna.ok(&["clone", "-q", &anna.url("built"), "../again"]);
     assert_eq!(anna.ok(&["-C", "../again", "rev-list", "main"]), commit);

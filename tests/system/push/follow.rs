@@ -30,7 +30,7 @@ impl Forge {
         ]);
         let process = daemon.stderr(std::process::Stdio::null()).spawn().unwrap();
         wait_for("the forge", || TcpStream::connect(("127.0.0.1", port)).is_ok());
-        Self { process, url: format!("git://127.0.0.1:{port}{}", owner.folder.display()) }
+        Self { process, url: format!("git://127.0.0.1:{port}{}", owner.directory.display()) }
     }
 }
 
@@ -83,7 +83,7 @@ fn a_followed_branch_is_applied_and_its_drift_healed_or_proposed() {
     let forge = Forge::start(&anna);
     let web = |field: &str| service(&cluster.status(), "shop/web")[field].clone();
     anna.commit(&[("deploy/icefield.star", &declaring("one"))]);
-    let following = Following::begin(&cluster, &forge.url, &["-d", "shop", "--folder", "deploy"]);
+    let following = Following::begin(&cluster, &forge.url, &["-d", "shop", "--directory", "deploy"]);
     assert_eq!(web("healthy"), 1);
     assert_eq!(request(&format!("{}0", following.hook), "POST", "").0, 404);
 
@@ -121,7 +121,7 @@ fn a_followed_branch_is_applied_and_its_drift_healed_or_proposed() {
     let following = Following::begin(
         &cluster,
         &forge.url,
-        &["-d", "shop", "--folder", "deploy", "--drift", "report", "--review", "proposed"],
+        &["-d", "shop", "--directory", "deploy", "--drift", "report", "--review", "proposed"],
     );
     environment.ok(["scale", "shop/web", "3"]);
     assert_has(&following.round("drifted"), &["scaled to 3", "on the branch proposed"]);

@@ -17,7 +17,7 @@ fn tree(pusher: &Pusher, entries: &[(&str, &str, &str)]) -> String {
     pusher.feed(&["hash-object", "-w", "-t", "tree", "--literally", "--stdin"], &bytes)
 }
 
-/// Sends a push of `reference` with these bytes as its pack, and returns the answer.
+/// Sends a push of `reference` with these bytes as its pack, and returns the response.
 fn raw_push(pusher: &Pusher, reference: &str, commit: &str, pack: &[u8]) -> String {
     let line = format!("{} {commit} {reference}\0report-status side-band-64k", "0".repeat(40));
     let mut ssh = pusher.command(&[
@@ -52,7 +52,7 @@ fn hostile_repositories_are_refused() {
     refused(&bomb, "its tree explodes");
     refused(
         &(0..70).fold(inner.clone(), |below, _| tree(&eve, &[("40000", "a", &below)])),
-        "folders within each other",
+        "directories within each other",
     );
     let large = tree(&eve, &[("100644", "f", &blob(&"x".repeat(2 << 20)))]);
     refused(

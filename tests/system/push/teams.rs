@@ -174,8 +174,8 @@ fn a_push_survives_its_server_and_any_other_one_goes_on() {
     for process in ["git-s1", "s1"] {
         cluster.kill(process);
     }
-    for folder in ["s1", "s1-git"] {
-        fs::remove_dir_all(cluster.data(folder)).unwrap();
+    for directory in ["s1", "s1-git"] {
+        fs::remove_dir_all(cluster.data(directory)).unwrap();
     }
     anna.port = ports["s2"][0];
     wait_for("a clone from another server", || {
@@ -215,7 +215,7 @@ fn the_systems_sshd_passes_users_on_by_their_keys() {
         address.rsplit_once(':').unwrap().1.parse().unwrap(),
     );
     let host = Pusher::new(&cluster.environment, "host").public_key();
-    // sshd runs only programs in folders of root.
+    // sshd runs only programs in directories of root.
     let settings = format!(
         "ListenAddress {address}\nHostKey {}\nPidFile none\nAuthorizedKeysFile none\nAcceptEnv GIT_PROTOCOL\nAuthorizedKeysCommandUser root\n\
          AuthorizedKeysCommand /usr/bin/env {} git keys --socket {} %t %k\n",

@@ -1,4 +1,4 @@
-//! The files for clocks and flows, and the mistakes in their declarations.
+//! The files for clocks and flows, and the errors in their declarations.
 
 use std::fs;
 use std::process::Command;

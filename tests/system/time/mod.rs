@@ -28,7 +28,7 @@ fn until_listed(environment: &TestEnvironment, node: &str, parts: &[&str]) {
     });
 }
 
-/// Returns a server that is right, and admits to an error of 60 ms. Busy processors do not change the grade of such a clock.
+/// Returns a server that is right, and admits to an error of 60 ms. Busy CPUs do not change the grade of such a clock.
 fn rough_server() -> (TimeServer, ServerFaults) {
     let faults = ServerFaults { dispersion: 0.06, ..ServerFaults::default() };
     (TimeServer::start(faults), faults)
@@ -115,7 +115,7 @@ fn logs_and_deadlines_say_what_the_clocks_leave_open() {
         join(&mut cluster, node, chrony.address);
         until_listed(&cluster.environment, node, &[" 100ms"]);
     }
-    // A tenth of the answers takes between 100 and 250 ms, and the two clocks are off by 200 ms together.
+    // A tenth of the responses takes between 100 and 250 ms, and the two clocks are off by 200 ms together.
     let web = busy_service(&cluster.environment, r#"deadline_from = "tick""#)
         .replace(r#"deadline = "100ms""#, r#"deadline = "300ms""#);
     let tick = r#"service("tick", run = exec(["sh", "-c", "while sleep 0.05; do echo tick; done"]), daemon = True, drain = "0s")"#;

@@ -88,7 +88,7 @@ pub(crate) async fn deploy(task: &DeployTask<'_>, loaded: &LoadedSpec) -> Result
             plan.changes.iter().map(|(id, action)| json!({ "object": id, "action": action })).collect();
         output::json(&json!({ "schema": 1, "changes": changes, "differences": summary(&plan.differences) }))?;
     } else {
-        // They were shown when the objects were made, and would hide the answer.
+        // They were shown when the objects were made, and would hide the response.
         if !plan.changes.is_empty() || matches!(intent, Intent::Plan { .. }) {
             report(&plan.differences);
         }

@@ -122,7 +122,7 @@ impl WorkloadReader<'_, '_> {
                 skew.map(|skew| format!(", max_skew = {skew}")).unwrap_or_default(),
             ));
         }
-        for (field, argument) in [("podAffinity", "keep_with"), ("podAntiAffinity", "keep_from")] {
+        for (field, argument) in [("podAffinity", "affinity"), ("podAntiAffinity", "anti_affinity")] {
             let affinity = self.pod.at("affinity").at(field);
             let mut others = Vec::new();
             for term in affinity.at(REQUIRED).as_list() {
@@ -137,7 +137,7 @@ impl WorkloadReader<'_, '_> {
                     self.note(format!("a {field} is left out, because it selects none of these workloads"));
                 }
                 for other in selected {
-                    match (std::ptr::eq(other, self.workload) && argument == "keep_from", key) {
+                    match (std::ptr::eq(other, self.workload) && argument == "anti_affinity", key) {
                         (true, _) => spread.insert(0, (key, ", max = 1".into())),
                         (false, "node") => others.push(quote(&other.name)),
                         (false, _) => others.push(format!("near({}, {})", quote(&other.name), quote(key))),
@@ -145,7 +145,7 @@ impl WorkloadReader<'_, '_> {
                 }
             }
             for term in affinity.at(PREFERRED).as_list().iter().map(|wish| wish.at("podAffinityTerm")) {
-                match argument == "keep_from" && selects(term.at("labelSelector"), own) {
+                match argument == "anti_affinity" && selects(term.at("labelSelector"), own) {
                     true => spread.push((label(term.at("topologyKey").as_text()), String::new())),
                     false => self.note(format!("a preferred {field} is left out")),
                 }

@@ -32,13 +32,13 @@ impl<'a> WorkloadReader<'_, 'a> {
                     volumes.entry(&name, source);
                 }
                 mounts.entry(path, quote(&name));
-            } else if let Some(folder) = volume.get("hostPath") {
+            } else if let Some(directory) = volume.get("hostPath") {
                 let writable = if mount.at("readOnly").as_text() == "true" { "" } else { ", writable = True" };
-                mounts.entry(path, format!("node_path({}{writable})", quote(folder.at("path").as_text())));
+                mounts.entry(path, format!("node_path({}{writable})", quote(directory.at("path").as_text())));
                 self.needs_root = true;
-            } else if let Some(folder) = volume.get("emptyDir") {
+            } else if let Some(directory) = volume.get("emptyDir") {
                 // Otherwise the container's own file system does the same.
-                in_memory.extend((is_read_only || folder.at("medium").as_text() == "Memory").then(|| quote(path)));
+                in_memory.extend((is_read_only || directory.at("medium").as_text() == "Memory").then(|| quote(path)));
             } else {
                 let sources =
                     volume.get("projected").map_or(std::slice::from_ref(volume), |own| own.at("sources").as_list());
@@ -91,7 +91,7 @@ impl<'a> WorkloadReader<'_, 'a> {
     }
 
     /// Returns the calls of `file()` for a ConfigMap or a Secret; `None` for other sources, or if its keys are not known.
-    fn files(&mut self, source: &'a Yaml, folder: &str, only: &str) -> Option<Vec<String>> {
+    fn files(&mut self, source: &'a Yaml, directory: &str, only: &str) -> Option<Vec<String>> {
         let (kind, reference) = source
             .get("configMap")
             .map(|own| ("ConfigMap", own))
@@ -120,7 +120,7 @@ impl<'a> WorkloadReader<'_, 'a> {
         let mut files = Vec::new();
         for (key, path) in items {
             let mut arguments =
-                SourceList(vec![quote(&if only.is_empty() { format!("{folder}/{path}") } else { folder.into() })]);
+                SourceList(vec![quote(&if only.is_empty() { format!("{directory}/{path}") } else { directory.into() })]);
             let content = match kind {
                 "Secret" => self.project.secret(self.shared, Some(self.namespace()), name, key),
                 _ => self.content(key, object?.at("data").get(key)?.as_text()),

@@ -1,7 +1,7 @@
 use std::fs;
 use std::path::Path;
 
-use icefield_lang::{FolderLoader, Limits, evaluate};
+use icefield_lang::{DirectoryLoader, Limits, evaluate};
 use icefield_spec::Spec;
 use proptest::prelude::*;
 
@@ -19,10 +19,10 @@ fn sets() -> Vec<(String, String)> {
 }
 
 fn evaluated(declaration: &str) -> Spec {
-    let folder = tempfile::tempdir().unwrap();
-    fs::write(folder.path().join("icefield.star"), declaration).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    fs::write(directory.path().join("icefield.star"), declaration).unwrap();
     let evaluation =
-        evaluate("icefield.star", &FolderLoader::new(folder.path(), 1 << 20), &BTreeMap::new(), &Limits::default());
+        evaluate("icefield.star", &DirectoryLoader::new(directory.path(), 1 << 20), &BTreeMap::new(), &Limits::default());
     evaluation.spec.unwrap_or_else(|| panic!("{declaration}\n{:#?}", evaluation.diagnostics))
 }
 

@@ -261,8 +261,8 @@ impl<'r, 'a> WorkloadReader<'r, 'a> {
             run.set("user", quote(&group.map_or_else(|| user.to_string(), |group| format!("{user}:{group}"))));
         }
         let mut process = SourceList::default();
-        if let Some(folder) = self.container.get("workingDir") {
-            process.set("workdir", quote(&literal(folder.as_text())));
+        if let Some(directory) = self.container.get("workingDir") {
+            process.set("workdir", quote(&literal(directory.as_text())));
         }
         if own.at("readOnlyRootFilesystem").as_text() == "true" {
             process.set("read_only_root", "True");
@@ -273,7 +273,7 @@ impl<'r, 'a> WorkloadReader<'r, 'a> {
         rest.group("process", "process(", &process.0, ")");
         if self.needs_root {
             rest.set("user", "\"root\"");
-            self.note("it needs folders of its node, so agents must allow it the user root");
+            self.note("it needs directories of its node, so agents must allow it the user root");
         }
     }
 
@@ -293,7 +293,7 @@ impl<'r, 'a> WorkloadReader<'r, 'a> {
         for other in self.pod.at("containers").as_list().iter().filter(|other| !std::ptr::eq(*other, self.container)) {
             let [name, image] = ["name", "image"].map(|field| other.at(field).as_text());
             self.note(format!(
-                "the container {name} ({image}) is left out; declare it as a service with keep_with, if it is needed"
+                "the container {name} ({image}) is left out; declare it as a service with affinity, if it is needed"
             ));
         }
         for other in self.pod.at("initContainers").as_list() {

@@ -222,7 +222,7 @@ impl Compiler<'_> {
     }
 
     fn autoscaler(&mut self, name: &ServiceName, scaled: &ObjectId, autoscale: &Autoscale, unit: &icefield_spec::Unit) {
-        let Autoscale { min, max, target, hold, learn, day: _, recommend: _ } = autoscale;
+        let Autoscale { min, max, target, scale_down_delay, learn, day: _, recommend: _ } = autoscale;
         let is_own = target.requests.is_some() || target.latency.is_some() || target.slo.is_some();
         self.findings.differ([
             (*learn, "auto(learn)", "the number follows the present load, without forecasts"),
@@ -249,7 +249,7 @@ impl Compiler<'_> {
             });
             autoscaling::MetricSpec { type_: "Pods".into(), pods, ..Default::default() }
         });
-        let window = Some(seconds(*hold).min(3600));
+        let window = Some(seconds(*scale_down_delay).min(3600));
         let spec = autoscaling::HorizontalPodAutoscalerSpec {
             scale_target_ref: autoscaling::CrossVersionObjectReference {
                 api_version: Some("apps/v1".into()),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use icefield_platforms::workload::{Folders, ReplicaFacts, Variables, Workload, WorkloadKind, listening_ports};
+use icefield_platforms::workload::{Directories, ReplicaFacts, Variables, Workload, WorkloadKind, listening_ports};
 use icefield_spec::template::Peer;
 use icefield_spec::{Name, ReplicaIndex, Run, ServiceName, Unit};
 use k8s_openapi::api::core::v1 as core;
@@ -12,8 +12,8 @@ use super::controller::{is_stateful, short_hash};
 use super::network::{port_name, protocols, service_ports};
 use super::{Compiler, Object, SecretKind, keys, quantity, seconds, unless_empty};
 
-/// The folders of a pod. Those for endpoints and volumes are the same as in a container of Icefield's own.
-pub(super) const FOLDERS: Folders = Folders {
+/// The directories of a pod. Those for endpoints and volumes are the same as in a container of Icefield's own.
+pub(super) const DIRECTORIES: Directories = Directories {
     endpoints: "/run/icefield/endpoints",
     package: "/icefield/package",
     volumes: "/volumes",
@@ -37,7 +37,7 @@ impl Compiler<'_> {
         pod.labels.insert(keys::DECLARATION.into(), self.options.namespace.to_string());
         pod.labels.insert("app.kubernetes.io/name".into(), name.name().into());
         pod.container.name = name.name().into();
-        let surroundings = [0, 1].map(|index| workload.surroundings(self.spec, &FOLDERS, &self.facts(workload, index)));
+        let surroundings = [0, 1].map(|index| workload.surroundings(self.spec, &DIRECTORIES, &self.facts(workload, index)));
         let [(given, data), (_, other_data)] = surroundings;
         let variables = self.environment(workload, given, &mut pod);
         self.program(workload, &variables, &mut pod);

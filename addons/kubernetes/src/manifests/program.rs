@@ -5,14 +5,14 @@ use icefield_spec::{Container, Image, Package, ProcessSettings, Run, Unit, Vmm};
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::node::v1::RuntimeClass;
 
-use super::pod::{FOLDERS, PodDraft};
+use super::pod::{DIRECTORIES, PodDraft};
 use super::storage::host_path;
 use super::{Compiler, Object, PAUSE_IMAGE, SecretKind, unless_empty};
 
 /// The user of programs that have no image to name one. Distroless images call it `nonroot`.
 const NONROOT: i64 = 65_532;
 
-/// The folders in which NixOS and the installer of Nix put its programs.
+/// The directories in which NixOS and the installer of Nix put its programs.
 const NIX_PROGRAMS: &str = "/nix/var/nix/profiles/system/sw/bin:/nix/var/nix/profiles/default/bin";
 
 impl Compiler<'_> {
@@ -32,7 +32,7 @@ impl Compiler<'_> {
             }
             Run::Exec { .. } => self.findings.refuse(
                 "exec()",
-                "a pod does not see the programs of its node; give it package = folder(…), or use nix() or container()",
+                "a pod does not see the programs of its node; give it package = directory(…), or use nix() or container()",
             ),
             Run::Nixos(_) => self.findings.refuse("nixos()", "a pod cannot run its own systemd"),
             Run::Microvm(_) => {
@@ -104,13 +104,13 @@ impl Compiler<'_> {
             let places = [program.trim_start_matches("./").to_owned(), format!("bin/{program}")];
             let own = places.iter().find(|path| files.iter().any(|file| file.is_executable && file.path == **path));
             if let Some(path) = own {
-                *program = format!("{}/{path}", FOLDERS.package);
+                *program = format!("{}/{path}", DIRECTORIES.package);
             }
         }
         self.findings.differs("exec()", format!("its files run in the image {}", self.options.base_image));
         pod.container.image = Some(self.options.base_image.clone());
         pod.container.command = Some(command);
-        pod.container.working_dir = Some(FOLDERS.package.into());
+        pod.container.working_dir = Some(DIRECTORIES.package.into());
         pod.spec.share_process_namespace = Some(true);
     }
 
@@ -173,7 +173,7 @@ impl Compiler<'_> {
                 (user.map(|user| self.account_id(user)), group.map(|group| self.account_id(group)))
             }
             _ => {
-                // Nothing but the kubelet could give the folder on the node to another user, and it does not.
+                // Nothing but the kubelet could give the directory on the node to another user, and it does not.
                 let is_on_node = unit.is_tied() && matches!(workload.kind, WorkloadKind::Service(own) if own.daemon);
                 let effect = "a daemon with a volume runs as root, without capabilities";
                 self.findings.differ([(is_on_node && unit.user.is_none(), "user", effect)]);
@@ -213,7 +213,7 @@ impl Compiler<'_> {
             let is_own = !workdir.starts_with('/');
             let path = if is_own { "/icefield/work".to_owned() } else { workdir.replace("$$", "$") };
             if is_own {
-                pod.add_empty_folder(&path, false);
+                pod.add_empty_directory(&path, false);
             }
             pod.container.working_dir = Some(path);
         }

@@ -66,7 +66,7 @@ fn selector(labels: BTreeMap<String, String>) -> Option<LabelSelector> {
 
 impl Compiler<'_> {
     pub(super) fn scheduling(&mut self, workload: &Workload<'_>, pod: &mut PodDraft) {
-        let Rules { require, prefer, spread, keep_with, keep_from, talks_to, tolerate, layout, move_cost, gang } =
+        let Rules { require, prefer, spread, affinity, anti_affinity, talks_to, tolerate, layout, move_cost, gang } =
             workload.rules;
         let required =
             unless_empty(require.iter().flat_map(|(label, condition)| requirements(label, condition)).collect());
@@ -77,14 +77,14 @@ impl Compiler<'_> {
                 prefer.iter().filter(|rule| rule.weight != 0).map(preference).collect(),
             ),
         };
-        let near = keep_with.iter().map(|rule| self.affinity_term(workload.name, rule)).collect();
-        let mut far: Vec<_> = keep_from.iter().map(|rule| self.affinity_term(workload.name, rule)).collect();
+        let near = affinity.iter().map(|rule| self.affinity_term(workload.name, rule)).collect();
+        let mut far: Vec<_> = anti_affinity.iter().map(|rule| self.affinity_term(workload.name, rule)).collect();
         far.extend(spread.iter().filter(|rule| rule.max == Some(1)).map(|rule| core::PodAffinityTerm {
             label_selector: selector(keys::main_selector(workload.name)),
             topology_key: keys::node_label(&rule.label).into(),
             ..Default::default()
         }));
-        let affinity = core::Affinity {
+        let affinities = core::Affinity {
             node_affinity: Some(node_affinity).filter(|affinity| *affinity != Default::default()),
             pod_affinity: unless_empty(near).map(|terms| core::PodAffinity {
                 required_during_scheduling_ignored_during_execution: Some(terms),
@@ -95,7 +95,7 @@ impl Compiler<'_> {
                 ..Default::default()
             }),
         };
-        pod.spec.affinity = Some(affinity).filter(|affinity| *affinity != Default::default());
+        pod.spec.affinity = Some(affinities).filter(|affinity| *affinity != Default::default());
         pod.spec.topology_spread_constraints =
             unless_empty(spread.iter().map(|rule| constraint(workload.name, rule)).collect());
         let toleration = |taint: &String| core::Toleration {
@@ -109,8 +109,8 @@ impl Compiler<'_> {
         let only_bridge = "only the bridge goes by it";
         self.findings.differ([
             (
-                !require.is_empty() || !keep_with.is_empty(),
-                "require, keep_with",
+                !require.is_empty() || !affinity.is_empty(),
+                "require, affinity",
                 "a rule is checked only when a replica starts, and changing one replaces all replicas",
             ),
             (
@@ -148,7 +148,7 @@ impl Compiler<'_> {
 
     fn affinity_term(&mut self, own: &ServiceName, Affinity { service, label }: &Affinity) -> core::PodAffinityTerm {
         if self.spec.services.get(service).is_some_and(|other| other.unit.run.is_proxy()) {
-            self.findings.refuse("keep_with, keep_from", format!("{service} has no pods of Icefield's on Kubernetes"));
+            self.findings.refuse("affinity, anti_affinity", format!("{service} has no pods of Icefield's on Kubernetes"));
         }
         core::PodAffinityTerm {
             label_selector: selector(keys::selector(service)),

@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::controller::short_hash;
-use super::pod::{FOLDERS, PodDraft};
+use super::pod::{DIRECTORIES, PodDraft};
 use super::{Compiler, Object, SecretKind, keys, quantity, unless_empty};
 
 /// The size of a claim for a volume that declares none.
@@ -41,7 +41,7 @@ impl PodDraft {
         self.mount(&name, path, sub_path, is_read_only);
     }
 
-    pub(super) fn add_empty_folder(&mut self, path: &str, is_in_memory: bool) {
+    pub(super) fn add_empty_directory(&mut self, path: &str, is_in_memory: bool) {
         let empty_dir =
             Some(core::EmptyDirVolumeSource { medium: is_in_memory.then(|| "Memory".into()), ..Default::default() });
         self.attach(path, core::Volume { empty_dir, ..Default::default() }, None, false);
@@ -76,12 +76,12 @@ impl Compiler<'_> {
                 pod.add_volume(volume.as_str(), source);
             }
             workload
-                .mount_points(volume, &FOLDERS)
+                .mount_points(volume, &DIRECTORIES)
                 .iter()
                 .for_each(|path| pod.mount(volume.as_str(), path, None, false));
         }
         match &unit.run {
-            Run::Package { package, .. } => self.mount_package(name, package, FOLDERS.package, pod),
+            Run::Package { package, .. } => self.mount_package(name, package, DIRECTORIES.package, pod),
             Run::Container(container) => {
                 for (path, mount) in &container.mounts {
                     match mount {
@@ -92,13 +92,13 @@ impl Compiler<'_> {
                         }
                     }
                 }
-                container.tmpfs.iter().for_each(|path| pod.add_empty_folder(path, true));
+                container.tmpfs.iter().for_each(|path| pod.add_empty_directory(path, true));
             }
             _ => {}
         }
         let has_tmp = pod.container.volume_mounts.iter().flatten().any(|mount| mount.mount_path == "/tmp");
         if (unit.process.private_tmp || unit.run.closures().is_some_and(|built| !built.is_empty())) && !has_tmp {
-            pod.add_empty_folder("/tmp", false);
+            pod.add_empty_directory("/tmp", false);
         }
         self.files(workload, data, pod);
         let endpoints = unit.uses.iter().map(|used| PackageFile {
@@ -108,7 +108,7 @@ impl Compiler<'_> {
         });
         if let Some(endpoints) = unless_empty(endpoints.collect()) {
             let source = self.config_map(name, &endpoints, 0o444);
-            pod.attach(FOLDERS.endpoints, source, None, true);
+            pod.attach(DIRECTORIES.endpoints, source, None, true);
         }
     }
 
@@ -123,7 +123,7 @@ impl Compiler<'_> {
         match (&declared.source, workload.kind) {
             (VolumeSource::Host, WorkloadKind::Service(service)) if service.daemon => {
                 let path = format!("/var/lib/icefield/pods/{}/{}/{volume}", self.namespace_of(name), name.name());
-                self.findings.differs("volumes", "a daemon has a folder below /var/lib/icefield/pods of each node");
+                self.findings.differs("volumes", "a daemon has a directory below /var/lib/icefield/pods of each node");
                 Some(host_path(&path, "DirectoryOrCreate"))
             }
             (VolumeSource::Host, kind) => {
@@ -163,12 +163,12 @@ impl Compiler<'_> {
         pod.attach(path, source, None, true);
     }
 
-    /// Mounts each file by itself, so that the rest of its folder stays visible.
+    /// Mounts each file by itself, so that the rest of its directory stays visible.
     fn files(&mut self, workload: &Workload<'_>, data: [&TemplateData; 2], pod: &mut PodDraft) {
         for (path, file) in &workload.unit.files {
             // The owner is root, so a file for its owner alone must be readable by the container's user.
             let mode = if file.mode == FileMode::SECRET { 0o444 } else { (file.mode.bits() & 0o777) as i32 | 0o004 };
-            let whole = if path.starts_with('/') { path.clone() } else { format!("{}/{path}", FOLDERS.files) };
+            let whole = if path.starts_with('/') { path.clone() } else { format!("{}/{path}", DIRECTORIES.files) };
             let text = match &file.content {
                 FileContent::Text { text } => text.clone(),
                 FileContent::Template { template, .. } => render_for_all(path, template, data, &mut self.findings),

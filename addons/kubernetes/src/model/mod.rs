@@ -147,12 +147,12 @@ impl SnapshotContext<'_> {
         if !pod.is_terminating {
             for term in constraints.far.iter() {
                 let others = self.services(term).into_iter().filter(|service| *service != own);
-                rules.keep_from.extend(others.map(|service| Affinity { service, label: term.label.clone() }));
+                rules.anti_affinity.extend(others.map(|service| Affinity { service, label: term.label.clone() }));
             }
         }
         if is_free {
             // Being near any one of the selected pods is enough.
-            rules.keep_with.extend(constraints.near.iter().map(|term| Affinity {
+            rules.affinity.extend(constraints.near.iter().map(|term| Affinity {
                 service: self.services(term).pop_first().unwrap_or_else(|| engine_name("no such pod").into()),
                 label: term.label.clone(),
             }));

@@ -196,7 +196,7 @@ impl JobWriter<'_> {
             Some(Wait::Hold(hold)) => hold,
             _ => Millis::new(0),
         };
-        self.findings.differ([(hold.get() > 0, "hold", "every new replica must be healthy for that long")]);
+        self.findings.differ([(hold.get() > 0, "bake_time", "every new replica must be healthy for that long")]);
         let min_healthy_time = nanos(update.healthy_for + hold);
         let healthy_deadline = nanos(update.deadline + hold).max(min_healthy_time + 1_000_000_000);
         group.update = Some(api::UpdateStrategy {
@@ -217,7 +217,7 @@ impl JobWriter<'_> {
     }
 
     fn placement(&mut self, rules: &Rules, group: &mut api::TaskGroup) {
-        let Rules { require, prefer, spread, keep_with, keep_from, talks_to, tolerate, layout, move_cost, gang } =
+        let Rules { require, prefer, spread, affinity, anti_affinity, talks_to, tolerate, layout, move_cost, gang } =
             rules;
         group.constraints = require.iter().flat_map(|(label, condition)| constraints(label, condition)).collect();
         group.affinities.extend(prefer.iter().filter(|rule| rule.weight != 0).map(|rule| api::Affinity {
@@ -240,7 +240,7 @@ impl JobWriter<'_> {
             (!require.is_empty() || !prefer.is_empty(), "require, prefer", "labels are the meta of Nomad's clients"),
             (require.contains_key(icefield_spec::CLOCK_LABEL), "require clock", "nothing sets meta.clock-error-ns"),
             (is_limited, "spread(max_skew, min_domains)", "they are only wishes"),
-            (!keep_with.is_empty() || !keep_from.is_empty(), "keep_with, keep_from", "they DO NOT HOLD"),
+            (!affinity.is_empty() || !anti_affinity.is_empty(), "affinity, anti_affinity", "they DO NOT HOLD"),
             (!tolerate.is_empty(), "tolerate", "nodes have no taints"),
             (*layout != Default::default(), "layout", "the cluster's scheduler algorithm counts"),
             (!talks_to.is_empty(), "talks_to", "it has no effect"),

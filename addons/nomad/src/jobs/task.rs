@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use icefield_platforms::workload::{
-    Folders, ReplicaFacts, Variables, Workload, closure, listening_ports, render_for_all,
+    Directories, ReplicaFacts, Variables, Workload, closure, listening_ports, render_for_all,
 };
 use icefield_spec::template::{Peer, TemplateData};
 use icefield_spec::{Container, ContainerMount, FileContent, Image, Name, Package, ReplicaIndex, Revision, Run, Unit};
@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 
 use super::{JobWriter, api, has_own_network, job_id, nanos, port_label};
 
-/// The folders of a task, as the drivers `docker` and `exec` show them.
-const FOLDERS: Folders =
-    Folders { endpoints: "/local/endpoints", package: "/local/package", volumes: "/volumes", files: "/local/files" };
+/// The directories of a task, as the drivers `docker` and `exec` show them.
+const DIRECTORIES: Directories =
+    Directories { endpoints: "/local/endpoints", package: "/local/package", volumes: "/volumes", files: "/local/files" };
 
 /// Returns a template with Nomad's own delimiters.
 fn template(dest_path: String, embedded_tmpl: String, change_mode: &'static str) -> api::Template {
@@ -59,7 +59,7 @@ impl JobWriter<'_> {
             task.resources.devices.push(api::RequestedDevice { name: name.clone(), count: amount.get() });
         }
         let [(given, data), (_, other_data)] =
-            [0, 1].map(|index| workload.surroundings(self.spec, &FOLDERS, &self.facts(workload, index)));
+            [0, 1].map(|index| workload.surroundings(self.spec, &DIRECTORIES, &self.facts(workload, index)));
         let variables = self.environment(workload, given, &mut task);
         self.files(workload, [&data, &other_data], &mut task);
         group.tasks.extend(self.program(unit, &variables, &mut task));
@@ -87,7 +87,7 @@ impl JobWriter<'_> {
                 sticky: volume.source.is_host(),
             };
             group.volumes.insert(name.to_string(), request);
-            let mounts = workload.mount_points(name, &FOLDERS).into_iter();
+            let mounts = workload.mount_points(name, &DIRECTORIES).into_iter();
             task.volume_mounts
                 .extend(mounts.map(|destination| api::VolumeMount { volume: name.to_string(), destination }));
         }
@@ -195,15 +195,15 @@ impl JobWriter<'_> {
         }
     }
 
-    fn package(&mut self, package: &Package, folder: &str, task: &mut api::Task) {
+    fn package(&mut self, package: &Package, directory: &str, task: &mut api::Task) {
         for file in Workload::files(package, self.packages, &mut self.findings) {
             let Ok(text) = std::str::from_utf8(&file.bytes) else {
                 return self
                     .findings
-                    .refuse("folder()", format!("a job can carry only text, which {} is not", file.path));
+                    .refuse("directory()", format!("a job can carry only text, which {} is not", file.path));
             };
             task.templates.push(literal(
-                format!("{folder}/{}", file.path),
+                format!("{directory}/{}", file.path),
                 text,
                 if file.is_executable { 0o755 } else { 0o644 },
             ));
@@ -242,10 +242,10 @@ impl JobWriter<'_> {
                 self.container(unit, container, variables, task);
                 return None;
             }
-            Run::Exec { .. } => self.findings.differs("exec()", "it sees only the folders of the client's chroot_env"),
+            Run::Exec { .. } => self.findings.differs("exec()", "it sees only the directories of the client's chroot_env"),
             Run::Package { package, .. } => {
                 self.package(package, "local/package", task);
-                task.config.entry("work_dir").or_insert(FOLDERS.package.into());
+                task.config.entry("work_dir").or_insert(DIRECTORIES.package.into());
                 let program = words.first_mut()?;
                 let places = [
                     format!("local/package/{}", program.trim_start_matches("./")),
@@ -313,9 +313,9 @@ impl JobWriter<'_> {
             match mount {
                 ContainerMount::Volume { .. } => {}
                 ContainerMount::Package { package } => {
-                    let folder = format!("local/folder-{number}");
-                    self.package(package, &folder, task);
-                    add_mount(task, bind(&folder, path, true));
+                    let directory = format!("local/directory-{number}");
+                    self.package(package, &directory, task);
+                    add_mount(task, bind(&directory, path, true));
                 }
                 ContainerMount::Node { path: source, writable } => add_mount(task, bind(source, path, !writable)),
             }

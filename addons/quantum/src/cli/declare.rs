@@ -126,7 +126,7 @@ impl Draft {
             match shape.nearness.clone() {
                 Locality::Anywhere => {}
                 Locality::Within(label) => {
-                    service.rules.keep_with = vec![Affinity { service: self.name.clone(), label }]
+                    service.rules.affinity = vec![Affinity { service: self.name.clone(), label }]
                 }
                 Locality::Preferably(label, value) => service.rules.prefer = vec![Prefer { label, value, weight: 100 }],
             }

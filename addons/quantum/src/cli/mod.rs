@@ -96,7 +96,7 @@ struct RunArgs {
     /// A label whose value the nodes of all replicas must share [default: they prefer one rack, or else one zone]
     #[arg(long, value_name = "LABEL", help_heading = "Placement")]
     within: Option<String>,
-    /// The processor time that is reserved for each replica. It also uses what is idle
+    /// The CPU time that is reserved for each replica. It also uses what is idle
     #[arg(long, value_name = "CORES", default_value = "1", help_heading = "Placement")]
     cpu: Cpu,
     /// The namespace whose quota the run counts towards [default: yours, if you have only one, else quantum]

@@ -11,18 +11,18 @@ use super::declare::{KEY, REPLICAS};
 use super::package::PROGRAM;
 use crate::{Gang, Replica, RunKey, Stage, Task};
 
-/// Takes part in a run, with the variables and the working folder that an agent gives a replica.
+/// Takes part in a run, with the variables and the working directory that an agent gives a replica.
 pub(super) fn run() -> Result<u8, CommandError> {
     daemon::log_to_stderr();
     open_files::allow_many_files();
-    let folder = std::env::current_dir()?;
-    // The results wait in the folder until the run is removed. An agent would restart a replica that ends.
-    while matches!(Stage::of(&folder), Stage::Done | Stage::Failed) {
+    let directory = std::env::current_dir()?;
+    // The results wait in the directory until the run is removed. An agent would restart a replica that ends.
+    while matches!(Stage::of(&directory), Stage::Done | Stage::Failed) {
         std::thread::park();
     }
     let task = task()?;
     let gang = std::env::var_os(REPLICAS).map(|_| gang()).transpose()?;
-    connect::runtime()?.block_on(Replica { task, folder, gang }.run())?;
+    connect::runtime()?.block_on(Replica { task, directory, gang }.run())?;
     // This frees all memory, and ends a simulation that has run out of time.
     Err(Command::new("/proc/self/exe").arg0(PROGRAM).args(std::env::args_os().skip(1)).exec().into())
 }

@@ -34,7 +34,7 @@ impl Gang {
     pub const PORT: &str = "shards";
 
     /// The environment that the replicas need. The library would otherwise exchange whole shards at once, which doubles their
-    /// memory, and plan its exchanges by each processor's caches, so that unlike nodes would disagree.
+    /// memory, and plan its exchanges by each CPU's caches, so that unlike nodes would disagree.
     pub const ENVIRONMENT: [(&str, &str); 3] =
         [("PRISM_DIST_EXCHANGE_CHUNK", "262144"), ("PRISM_TILE_KB", "256"), ("PRISM_MIN_TILES_PER_CPU", "0")];
 }

@@ -40,7 +40,7 @@ pub(crate) use self::text::Lowered;
 /// An OpenQASM file, and the way to read it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct QasmFile {
-    /// The file. It may include files of its folder and below.
+    /// The file. It may include files of its directory and below.
     pub path: PathBuf,
     /// The values of its `input` declarations.
     pub inputs: BTreeMap<String, f64>,

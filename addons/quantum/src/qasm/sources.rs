@@ -17,8 +17,8 @@ const STANDARD: [&str; 2] = ["stdgates.inc", "qelib1.inc"];
 /// Reads a file as tokens, with those of the included files in the place of each `include`.
 pub(super) fn read(path: &Path) -> Result<Vec<Token>, QasmError> {
     let unreadable = |error: io::Error| QasmError::new(path.display(), error.to_string());
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let root = folder.canonicalize().map_err(unreadable)?;
+    let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let root = directory.canonicalize().map_err(unreadable)?;
     let mut sources = Sources { root, bytes_left: MAX_BYTES, tokens: Vec::new() };
     let text = sources.text_of(path).map_err(unreadable)?;
     sources.add(path, &text, 0)?;
@@ -26,7 +26,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<Token>, QasmError> {
 }
 
 struct Sources {
-    /// The folder that no include may lead out of.
+    /// The directory that no include may lead out of.
     root: PathBuf,
     bytes_left: u64,
     tokens: Vec<Token>,
@@ -71,8 +71,8 @@ impl Sources {
         // One message for both cases, so that it does not tell which files exist outside.
         let Some(real) = path.canonicalize().ok().filter(|real| real.starts_with(&self.root)) else {
             return Err(include
-                .error(format!("{} is not a file in the circuit's folder", path.display()))
-                .hint("a circuit can include stdgates.inc, qelib1.inc, and the files of its own folder and below"));
+                .error(format!("{} is not a file in the circuit's directory", path.display()))
+                .hint("a circuit can include stdgates.inc, qelib1.inc, and the files of its own directory and below"));
         };
         let text = self.text_of(&real).map_err(|error| include.error(format!("{}: {error}", path.display())))?;
         self.add(path, &text, depth)

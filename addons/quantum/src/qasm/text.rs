@@ -15,7 +15,7 @@ pub(super) const LOCAL: &str = "__local";
 /// The name of the subroutine that checks the width of an argument.
 pub(super) const WIDTH_CHECK: &str = "width__local";
 
-/// Parts of the messages about common mistakes, each with its hint.
+/// Parts of the messages about common errors, each with its hint.
 const HINTS: [(&str, &str); 5] = [
     ("is already an alias", "an alias in a `for` cannot be joined with `++`"),
     ("`^` takes", "a power is written `**`"),

@@ -87,14 +87,14 @@ pub fn simulate(task: &Task) -> Result<Outcome, SimulationError> {
     run(task, &Arc::new(Links::alone()), None, &mut |_| {})
 }
 
-/// Takes part in a simulation, from the newest checkpoint in the replicas' folders.
+/// Takes part in a simulation, from the newest checkpoint in the replicas' directories.
 pub(crate) fn run(
     task: &Task,
     links: &Arc<Links>,
-    folder: Option<&Path>,
+    directory: Option<&Path>,
     report: &mut dyn FnMut(&Progress),
 ) -> Result<Outcome, SimulationError> {
-    catch_unwind(AssertUnwindSafe(|| run_steps(task, links, folder, report))).unwrap_or_else(|panic| {
+    catch_unwind(AssertUnwindSafe(|| run_steps(task, links, directory, report))).unwrap_or_else(|panic| {
         Err(match panic.downcast::<io::Error>() {
             Ok(error) => SimulationError::Interrupted(*error),
             Err(other) => {
@@ -108,7 +108,7 @@ pub(crate) fn run(
 fn run_steps(
     task: &Task,
     links: &Arc<Links>,
-    folder: Option<&Path>,
+    directory: Option<&Path>,
     report: &mut dyn FnMut(&Progress),
 ) -> Result<Outcome, SimulationError> {
     let Task { program, settings, method } = task;
@@ -117,7 +117,7 @@ fn run_steps(
         compiled => Box::new(Shots::new(task, compiled, links)),
     };
     let identity = || blake3::hash(&serde_json::to_vec(task).unwrap_or_default());
-    let checkpoints = folder.map(|folder| Checkpoints::new(folder, identity(), links));
+    let checkpoints = directory.map(|directory| Checkpoints::new(directory, identity(), links));
     let mut restored = checkpoints.as_ref().map(Checkpoints::restore).transpose()?.flatten();
     let first = restored.as_ref().map_or(0, |(step, _)| *step);
     let resumed = restored.is_some().then(|| work.share(first));

@@ -70,7 +70,7 @@ impl Shard {
         };
         let gates = expand_pauli_rotations(gates);
         let mut fused = fuse_circuit(&gates, true);
-        // The best fusion depends on the size of the processor's cache, and all replicas must apply the same gates.
+        // The best fusion depends on the size of the CPU's cache, and all replicas must apply the same gates.
         let hashes = links.gather(&[*blake3::hash(format!("{:?}", fused.instructions).as_bytes()).as_bytes()])?;
         if hashes.iter().any(|hash| *hash != hashes[0]) {
             fused = fuse_circuit_for_profile(&gates, true, gates.num_qubits, FusionProfile::Device);

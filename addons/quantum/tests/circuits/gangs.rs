@@ -32,7 +32,7 @@ fn task(source: &str) -> Task {
 
 struct Run {
     task: Task,
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
     key: RunKey,
     /// The node, the port and the runtime of each replica.
     replicas: Vec<(String, u16, Option<Runtime>)>,
@@ -42,13 +42,13 @@ impl Run {
     fn start(task: &Task, nodes: &[&str]) -> Self {
         let key = RunKey::from_pem(RunKey::generate().unwrap().as_bytes()).unwrap();
         let replicas = nodes.iter().map(|_| (String::new(), 0, None)).collect();
-        let mut run = Self { task: task.clone(), folder: tempfile::tempdir().unwrap(), key, replicas };
+        let mut run = Self { task: task.clone(), directory: tempfile::tempdir().unwrap(), key, replicas };
         nodes.iter().enumerate().for_each(|(rank, node)| run.place(rank, node));
         run
     }
 
-    fn folder_of(&self, rank: usize) -> PathBuf {
-        self.folder.path().join(format!("{}-{rank}", self.replicas[rank].0))
+    fn directory_of(&self, rank: usize) -> PathBuf {
+        self.directory.path().join(format!("{}-{rank}", self.replicas[rank].0))
     }
 
     /// Starts a replica on a node, and ends its predecessor.
@@ -60,22 +60,22 @@ impl Run {
         if let (_, _, Some(before)) = std::mem::replace(&mut self.replicas[rank], (node.into(), port, None)) {
             before.shutdown_background();
         }
-        let endpoints = self.folder.path().join("endpoints");
+        let endpoints = self.directory.path().join("endpoints");
         let size = self.replicas.len();
-        let folder = self.folder_of(rank);
+        let directory = self.directory_of(rank);
         let gang =
             Gang { rank, size, node: node.into(), listen: (address.clone(), port), endpoints, key: self.key.clone() };
-        std::fs::create_dir_all(&folder).unwrap();
+        std::fs::create_dir_all(&directory).unwrap();
         let listed = self.replicas.iter().enumerate().filter(|(_, replica)| replica.1 > 0).map(|(index, (node, port, _))| {
             serde_json::json!({"index": index, "node": node, "address": address, "ports": {Gang::PORT: port}})
         });
         std::fs::write(&gang.endpoints, serde_json::to_vec(&listed.collect::<Vec<_>>()).unwrap()).unwrap();
-        runtime.spawn(Replica { task: self.task.clone(), folder, gang: (size > 1).then_some(gang) }.run());
+        runtime.spawn(Replica { task: self.task.clone(), directory, gang: (size > 1).then_some(gang) }.run());
         self.replicas[rank].2 = Some(runtime);
     }
 
     fn address(&self) -> String {
-        let [a, b, c, ..] = *blake3::hash(self.folder.path().as_os_str().as_encoded_bytes()).as_bytes();
+        let [a, b, c, ..] = *blake3::hash(self.directory.path().as_os_str().as_encoded_bytes()).as_bytes();
         format!("127.{}.{b}.{}", a % 64 + 1, c % 250 + 1)
     }
 
@@ -83,7 +83,7 @@ impl Run {
     fn wait_for<T>(&self, wanted: impl Fn(RunState) -> Option<T>) -> T {
         let deadline = Instant::now() + Duration::from_secs(120);
         loop {
-            let json = std::fs::read(self.folder_of(0).join("state.json")).unwrap_or_default();
+            let json = std::fs::read(self.directory_of(0).join("state.json")).unwrap_or_default();
             let state: Option<RunState> = serde_json::from_slice(&json).ok();
             if let Some(found) = state.clone().and_then(&wanted) {
                 return found;
@@ -183,5 +183,5 @@ fn a_run_ends_at_its_time_limit() {
     let run = Run::start(&Task::new(program(&circuit(300, "")), settings).unwrap(), &["a"]);
     let reason = run.wait_for(|state| if let RunState::Failed(reason) = state { Some(reason) } else { None });
     assert_eq!(reason, "the simulation has not ended within 0.05 s");
-    assert_eq!(Stage::of(&run.folder_of(0)), Stage::Failed);
+    assert_eq!(Stage::of(&run.directory_of(0)), Stage::Failed);
 }

@@ -129,7 +129,7 @@ fn timing_calibrations_arrays_and_inputs_are_understood() {
 }
 
 #[test]
-fn includes_stay_in_the_folder() {
+fn includes_stay_in_the_directory() {
     let read = |source: &str, others: &[(&str, &str)]| {
         read_with(source, others, QasmFile::default())
             .map(|program| program.operations)
@@ -143,15 +143,15 @@ fn includes_stay_in_the_folder() {
     );
     for outside in ["../secret.inc", "/etc/passwd", "lib/../../secret.inc", "/dev/zero"] {
         let error = read(&format!("include \"{outside}\";"), &[("../secret.inc", "qubit q;")]).unwrap_err();
-        assert!(error.ends_with("is not a file in the circuit's folder"), "{error}");
+        assert!(error.ends_with("is not a file in the circuit's directory"), "{error}");
     }
     assert!(read("include \"main.qasm\";", &[]).unwrap_err().contains("go in a circle"));
 
-    let folder = tempfile::tempdir().unwrap();
-    std::os::unix::fs::symlink("/etc/passwd", folder.path().join("link.inc")).unwrap();
-    std::fs::write(folder.path().join("main.qasm"), "include \"link.inc\";").unwrap();
-    let error = Program::read(&QasmFile { path: folder.path().join("main.qasm"), ..QasmFile::default() }).unwrap_err();
-    assert!(error.message.ends_with("is not a file in the circuit's folder"), "{error}");
+    let directory = tempfile::tempdir().unwrap();
+    std::os::unix::fs::symlink("/etc/passwd", directory.path().join("link.inc")).unwrap();
+    std::fs::write(directory.path().join("main.qasm"), "include \"link.inc\";").unwrap();
+    let error = Program::read(&QasmFile { path: directory.path().join("main.qasm"), ..QasmFile::default() }).unwrap_err();
+    assert!(error.message.ends_with("is not a file in the circuit's directory"), "{error}");
 }
 
 #[test]

@@ -18,10 +18,10 @@ use icefield_optimizer::{
     Resource, Service, Skew, Traffic,
 };
 
-/// Reads `source` as the file `main.qasm`, beside `others`. Places in errors are given without the folder.
+/// Reads `source` as the file `main.qasm`, beside `others`. Places in errors are given without the directory.
 fn read_with(source: &str, others: &[(&str, &str)], file: QasmFile) -> Result<Program, QasmError> {
-    let folder = tempfile::tempdir().unwrap();
-    let inner = folder.path().join("circuit");
+    let directory = tempfile::tempdir().unwrap();
+    let inner = directory.path().join("circuit");
     std::fs::create_dir_all(inner.join("lib")).unwrap();
     for (name, text) in others.iter().chain(&[("main.qasm", source)]) {
         std::fs::write(inner.join(name), text).unwrap();

@@ -17,7 +17,7 @@ pub struct ClusterArgs {
 /// A source file and the variables passed into it.
 #[derive(Debug, Clone, Args)]
 pub struct SourceArgs {
-    /// A .star file, a folder with icefield.star, or a spec as JSON (`icefield check --json` prints one).
+    /// A .star file, a directory with icefield.star, or a spec as JSON (`icefield check --json` prints one).
     #[arg(value_name = "FILE", default_value = ".")]
     pub file: PathBuf,
     /// Set the value that var("NAME") has in the file; may be given several times.
@@ -42,11 +42,11 @@ pub struct JsonArgs {
     pub json: bool,
 }
 
-/// The option to accept a possibly outdated answer.
+/// The option to accept a possibly outdated response.
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct StaleArgs {
-    /// Accept the answer of a single server, even if most servers are down. It may be out of date, and says how old it is.
-    /// Without this option, the answer includes every change that was acknowledged before.
+    /// Accept the response of a single server, even if most servers are down. It may be out of date, and says how old it is.
+    /// Without this option, the response includes every change that was acknowledged before.
     #[arg(long)]
     pub(crate) stale: bool,
 }

@@ -16,15 +16,15 @@ pub(crate) struct BuildersArgs {
 }
 
 impl BuildersArgs {
-    /// Returns the selected nodes in the format of `nix --builders`; none if no label is given. `folder` is that of the store
+    /// Returns the selected nodes in the format of `nix --builders`; none if no label is given. `directory` is that of the store
     /// to build for, such as `/nix/store`.
-    pub(crate) fn find(&self, cluster: &ClusterArgs, folder: &str) -> Result<Vec<String>, CommandError> {
+    pub(crate) fn find(&self, cluster: &ClusterArgs, directory: &str) -> Result<Vec<String>, CommandError> {
         let Some((label, value)) = &self.builders else { return Ok(Vec::new()) };
         let client = connect::require(cluster)?;
         let (status, spec) = connect::runtime()?.block_on(async {
             Ok::<_, CommandError>((client.status(None, connect::NO_WAIT).await?, client.spec().await?))
         })?;
-        let found = machines(&status.nodes, spec.as_ref(), (label, value), folder);
+        let found = machines(&status.nodes, spec.as_ref(), (label, value), directory);
         if found.is_empty() {
             return Err(CommandError::new(format!("no node that is ready has the label {label}={value}"))
                 .hint("`icefield node list --json` shows the labels of all; without --builders it is built here"));
@@ -34,9 +34,9 @@ impl BuildersArgs {
 }
 
 /// Returns a line for each ready node with the label: its URL, its system and the number of parallel builds.
-fn machines(nodes: &[NodeStatus], spec: Option<&Spec>, (label, value): (&str, &str), folder: &str) -> Vec<String> {
-    // Nix assumes that a remote store is in the usual folder, unless the URL names another one.
-    let store = if folder == NixConfig::DEFAULT_FOLDER { String::new() } else { format!("?store={folder}") };
+fn machines(nodes: &[NodeStatus], spec: Option<&Spec>, (label, value): (&str, &str), directory: &str) -> Vec<String> {
+    // Nix assumes that a remote store is in the usual directory, unless the URL names another one.
+    let store = if directory == NixConfig::DEFAULT_DIRECTORY { String::new() } else { format!("?store={directory}") };
     let able = nodes
         .iter()
         .filter(|node| node.state == NodeState::Ready && node.labels.get(label).is_some_and(|is| is == value));
@@ -73,7 +73,7 @@ mod tests {
         let machine = json!({"machine": {"cpu": "4", "memory": "1GiB", "system": "aarch64-linux"}});
         let spec = json!({"schema": 1, "cluster": "shop", "nodes": {"a": machine, "bb": machine, "ccc": machine}});
         let spec: Spec = serde_json::from_value(spec).unwrap();
-        let found = |value, folder| machines(&nodes, Some(&spec), ("role", value), folder);
+        let found = |value, directory| machines(&nodes, Some(&spec), ("role", value), directory);
         assert_eq!(found("builder", "/nix/store"), ["ssh-ng://10.0.0.1 aarch64-linux - 4"]);
         assert_eq!(found("builder", "/x/store"), ["ssh-ng://10.0.0.1?store=/x/store aarch64-linux - 4"]);
         assert!(found("none", "/nix/store").is_empty());

@@ -43,7 +43,7 @@ pub(crate) struct BuildArguments {
     /// Sign the results with the secret key in this file (`nix key generate-secret` makes one)
     #[arg(long, env = "ICEFIELD_CACHE_KEY", value_name = "FILE")]
     pub(crate) key: Option<PathBuf>,
-    /// Let Nix expressions read everything that you can read, including the environment, and not only the file's folder; use it
+    /// Let Nix expressions read everything that you can read, including the environment, and not only the file's directory; use it
     /// only for files that you trust
     #[arg(long)]
     impure: bool,
@@ -84,11 +84,11 @@ pub(crate) struct NixArguments {
     nix_store: Option<String>,
 }
 
-/// The part of a spec to build, and its source folder.
+/// The part of a spec to build, and its source directory.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Scope<'a> {
-    /// The folder of the source file.
-    pub(crate) folder: &'a Path,
+    /// The directory of the source file.
+    pub(crate) directory: &'a Path,
     /// True if bases are built too.
     pub(crate) bases: bool,
 }
@@ -164,7 +164,7 @@ impl BuildArguments {
     /// Returns these options with the selected nodes of the cluster as further builders.
     pub(crate) fn on(&self, builders: &BuildersArgs, cluster: &ClusterArgs) -> Result<Self, CommandError> {
         let mut all = Self { cluster: Some(cluster.clone()), ..self.clone() };
-        all.builder.extend(builders.find(cluster, self.nix.config().store_folder())?);
+        all.builder.extend(builders.find(cluster, self.nix.config().store_directory())?);
         Ok(all)
     }
 
@@ -197,7 +197,7 @@ impl BuildArguments {
     pub(crate) fn in_sandbox(&self) -> (Self, Vec<PathBuf>) {
         let store = format!(
             "local?store={}&real=/work/nix/store&state=/work/nix/state&log=/tmp/nix",
-            self.nix.config().store_folder()
+            self.nix.config().store_directory()
         );
         let mut readable = Vec::new();
         let mut local = |text: &Path| match std::fs::canonicalize(text) {
@@ -223,9 +223,9 @@ impl BuildArguments {
         if self.evaluate_only {
             return self.with_nix(scope, listener, |scope, nix| targets(spec, scope, nix));
         }
-        let mut watched = packages::pack(spec, scope.folder)?;
+        let mut watched = packages::pack(spec, scope.directory)?;
         let sources = ImageSources {
-            folder: scope.folder,
+            directory: scope.directory,
             mirror: self.registry_mirror.as_deref(),
             cluster: self.cluster.as_ref(),
             logins: &self.logins,
@@ -255,11 +255,11 @@ impl BuildArguments {
     /// Returns the settings for evaluating the Nix expressions of `scope`.
     pub(crate) fn nix_scope(&self, scope: &Scope<'_>) -> Result<icefield_nix::Scope, BuildFailure> {
         let wanted = icefield_nix::Scope {
-            folder: scope.folder.to_path_buf(),
+            directory: scope.directory.to_path_buf(),
             nixpkgs: self.nixpkgs.clone(),
             // For Nix, an empty variable is not the same as none: it then searches nowhere.
             search_path: std::env::var("NIX_PATH").ok(),
-            lock: LockFile::read(scope.folder)?,
+            lock: LockFile::read(scope.directory)?,
             program: self.program(),
             bases: scope.bases,
             impure: self.impure,
@@ -267,7 +267,7 @@ impl BuildArguments {
             reserved: self.reserved.clone(),
         };
         if !self.impure {
-            refuse_private_folder(scope.folder)?;
+            refuse_private_directory(scope.directory)?;
         }
         Ok(wanted)
     }
@@ -288,7 +288,7 @@ impl BuildArguments {
                 lock.flakes.insert(flake.clone(), locked.clone());
             }
         }
-        if lock == scope.lock { Ok(()) } else { lock.write(&scope.folder) }
+        if lock == scope.lock { Ok(()) } else { lock.write(&scope.directory) }
     }
 
     /// Builds the targets that `choose` returns, signs the results, and copies them to the cache.
@@ -361,35 +361,35 @@ pub(crate) fn hint_for(failure: &NixError) -> Option<&'static str> {
     }
 }
 
-/// Refuses a source folder that contains the user's home folder or login file, because Nix expressions can read all of it.
-fn refuse_private_folder(folder: &Path) -> Result<(), CommandError> {
+/// Refuses a source directory that contains the user's home directory or login file, because Nix expressions can read all of it.
+fn refuse_private_directory(directory: &Path) -> Result<(), CommandError> {
     let home = variable("HOME").map(PathBuf::from);
     let login = LoginFile::path().ok();
-    let folder = std::fs::canonicalize(folder)?;
+    let directory = std::fs::canonicalize(directory)?;
     let mut own = home.into_iter().chain(login).filter_map(|path| std::fs::canonicalize(path).ok());
-    match own.find(|own| own.starts_with(&folder)) {
+    match own.find(|own| own.starts_with(&directory)) {
         None => Ok(()),
         Some(own) => Err(CommandError::new(format!(
             "the file's Nix expressions may read all of {}, and {} is in it",
-            folder.display(),
+            directory.display(),
             own.display()
         ))
-        .hint("move the file into a folder of its own; or trust it: --impure")),
+        .hint("move the file into a directory of its own; or trust it: --impure")),
     }
 }
 
 /// Builds the services of a spec that is about to be shown or applied.
-pub(crate) fn build_services(spec: &mut Spec, folder: &Path, build: &BuildArguments) -> Result<(), CommandError> {
+pub(crate) fn build_services(spec: &mut Spec, directory: &Path, build: &BuildArguments) -> Result<(), CommandError> {
     let view = BuildView::new(build.logs);
-    let scope = Scope { folder, bases: false };
+    let scope = Scope { directory, bases: false };
     build.build(spec, &scope, &view)?;
     Ok(())
 }
 
 /// Builds only what Nix builds of them.
-pub(crate) fn build_closures(spec: &mut Spec, folder: &Path, build: &BuildArguments) -> Result<(), CommandError> {
+pub(crate) fn build_closures(spec: &mut Spec, directory: &Path, build: &BuildArguments) -> Result<(), CommandError> {
     if is_needed(spec, false) {
-        let scope = Scope { folder, bases: false };
+        let scope = Scope { directory, bases: false };
         let builds = build.with_nix(&scope, &BuildView::new(build.logs), |scope, nix| targets(spec, scope, nix))?;
         fill_in(spec, &builds.built);
     }

@@ -52,7 +52,7 @@ pub(crate) fn is_development(client: &Client) -> bool {
     client.servers().iter().all(|url| url.starts_with("http://"))
 }
 
-/// Warns on standard error if an answer may be out of date.
+/// Warns on standard error if a response may be out of date.
 pub(crate) fn warn_if_stale(stale: Option<&Stale>) {
     if let Some(stale) = stale {
         output::print_to_stderr(&render::stale(stale, now()));
@@ -70,7 +70,7 @@ pub(crate) fn warn_token_end(ends: Timestamp) {
     output::print_to_stderr(&render::token_end(ends, now()));
 }
 
-/// Returns a client for a command that only reads, and that may accept a stale answer.
+/// Returns a client for a command that only reads, and that may accept a stale response.
 pub(crate) fn require_to_read(cluster: &ClusterArgs, stale: StaleArgs) -> Result<Client, CommandError> {
     Ok(require(cluster)?.stale(stale.stale))
 }
@@ -96,7 +96,7 @@ fn client_for(urls: &[String]) -> Result<Client, CommandError> {
     }
 }
 
-/// Returns a client that trusts only the authority that the token names.
+/// Returns a client that trusts only the CA that the token names.
 pub(crate) fn pinned(urls: Vec<String>, token: &UserToken) -> Client {
     anonymous(urls, token.authority()).with_token(&token.reveal()).on_token_expiry(warn_token_end)
 }
@@ -172,13 +172,13 @@ pub fn runtime() -> Result<tokio::runtime::Runtime, CommandError> {
     runtime.map_err(|error| CommandError::caused_by("cannot start", &error))
 }
 
-/// Returns the file with the authorities that this machine trusts for public servers. Nix looks for it in the same places.
+/// Returns the file with the CAs that this machine trusts for public servers. Nix looks for it in the same places.
 pub fn authorities_file() -> PathBuf {
     let found = variable("NIX_SSL_CERT_FILE").or_else(|| variable("SSL_CERT_FILE"));
     found.map_or_else(|| "/etc/ssl/certs/ca-certificates.crt".into(), PathBuf::from)
 }
 
-/// Returns an HTTP client for public servers. Their certificates must come from an authority that this machine trusts.
+/// Returns an HTTP client for public servers. Their certificates must come from a CA that this machine trusts.
 pub(crate) fn public_http(options: HttpOptions) -> Result<Http, CommandError> {
     let path = authorities_file();
     let failed = |error: &dyn std::error::Error| {

@@ -13,7 +13,7 @@ use crate::wanted::team_context;
 /// The most files of one request.
 const FILES: usize = 100;
 
-/// Evaluates files in a folder of their own and in a process with limits, as the command line does.
+/// Evaluates files in a directory of their own and in a process with limits, as the command line does.
 pub(crate) fn evaluate(request: EvaluateRequest, in_force: Option<Spec>) -> EvaluateResponse {
     try_evaluate(request, in_force)
         .unwrap_or_else(|error| EvaluateResponse { spec: None, messages: error.lines().collect::<Vec<_>>().join("\n") })
@@ -26,16 +26,16 @@ fn try_evaluate(
     let is_plain = |name: &String| !name.is_empty() && !name.starts_with('.') && !name.contains(['/', '\0']);
     if files.len() > FILES || !files.keys().all(is_plain) || !files.contains_key(&root) {
         return Err(CommandError::new(format!(
-            "give one file, or icefield.star and at most {FILES} files of the same folder"
+            "give one file, or icefield.star and at most {FILES} files of the same directory"
         )));
     }
     let no_fleet = || CommandError::new("no machines are declared yet");
     let team = declaration.map(|name| team_context(&name, in_force.ok_or_else(no_fleet)?)).transpose()?;
-    let folder = tempfile::tempdir()?;
-    files.iter().try_for_each(|(name, text)| fs::write(folder.path().join(name), text))?;
+    let directory = tempfile::tempdir()?;
+    files.iter().try_for_each(|(name, text)| fs::write(directory.path().join(name), text))?;
     let is_team = team.is_some();
     let request = Request {
-        folder: folder.path().into(),
+        directory: directory.path().into(),
         root,
         text: None,
         vars: Default::default(),

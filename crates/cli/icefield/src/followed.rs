@@ -4,7 +4,7 @@ use icefield_spec::{DeclarationName, Revision, ServiceName};
 
 use crate::progress::{Progress, progress};
 
-/// The part of a cluster that a command waits for after it has put a spec in force.
+/// The part of a cluster that a command waits for after it has applied a spec.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Followed<'a> {
     /// The declaration; `None` for the fleet's.

@@ -35,7 +35,7 @@ mod login_file;
 pub mod open_files;
 mod outage;
 pub mod output;
-mod output_folder;
+mod output_directory;
 mod own_files;
 pub mod packages;
 pub mod paint;

@@ -22,9 +22,9 @@ pub(crate) struct LoginFile {
     /// The servers, as the cluster last reported them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     known: Vec<KnownServer>,
-    /// The authorities that the cluster trusts.
+    /// The CAs that the cluster trusts.
     bundle: Bundle,
-    /// The revoked certificates, to be refused although the cluster's authority has issued them.
+    /// The revoked certificates, to be refused although the cluster's CA has issued them.
     #[serde(default, skip_serializing_if = "Revocations::is_empty")]
     revoked: Revocations,
     /// The user's token.
@@ -39,14 +39,14 @@ impl LoginFile {
 
     /// Returns the file's path: in `$ICEFIELD_HOME`, else in `$XDG_CONFIG_HOME/icefield`, else in `~/.config/icefield`.
     pub(crate) fn path() -> Result<PathBuf, CommandError> {
-        let folder = |name: &str| variable(name).map(PathBuf::from);
-        let folder = folder("ICEFIELD_HOME")
-            .or_else(|| folder("XDG_CONFIG_HOME").map(|config| config.join("icefield")))
-            .or_else(|| folder("HOME").map(|home| home.join(".config/icefield")));
-        let folder = folder.ok_or_else(|| {
-            CommandError::new("neither ICEFIELD_HOME nor HOME is set").hint("set ICEFIELD_HOME to a folder")
+        let directory = |name: &str| variable(name).map(PathBuf::from);
+        let directory = directory("ICEFIELD_HOME")
+            .or_else(|| directory("XDG_CONFIG_HOME").map(|config| config.join("icefield")))
+            .or_else(|| directory("HOME").map(|home| home.join(".config/icefield")));
+        let directory = directory.ok_or_else(|| {
+            CommandError::new("neither ICEFIELD_HOME nor HOME is set").hint("set ICEFIELD_HOME to a directory")
         })?;
-        Ok(folder.join("cluster.json"))
+        Ok(directory.join("cluster.json"))
     }
 
     /// Reads this user's login; `None` if the user is not logged in.
@@ -86,7 +86,7 @@ impl LoginFile {
         self.servers.iter().chain(known).any(|known| urls.contains(known))
     }
 
-    /// Returns a client of the cluster. When an answer says that the authorities or the servers have changed, the file is
+    /// Returns a client of the cluster. When a response says that the CAs or the servers have changed, the file is
     /// updated.
     pub(crate) fn client(self) -> Client {
         let servers = self.servers.clone();

@@ -8,7 +8,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// The silence after which people are told. An election takes less.
 const UNNOTICED: Duration = Duration::from_secs(3);
 
-/// A time without an answer from the cluster, for commands that run until Ctrl-C: they wait for it, and say so.
+/// A time without a response from the cluster, for commands that run until Ctrl-C: they wait for it, and say so.
 #[derive(Debug, Default)]
 pub(crate) struct Outage {
     since: Option<Instant>,

@@ -1,4 +1,4 @@
-//! Files and folders that control what this user's commands do, so they must not come from anybody else.
+//! Files and directories that control what this user's commands do, so they must not come from anybody else.
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, ErrorKind, Read};
@@ -10,15 +10,15 @@ use rustix::process::geteuid;
 
 use crate::command_error::CommandError;
 
-/// Creates a folder that only this user can read. If the folder exists, others lose the permission to write into it. Returns
+/// Creates a directory that only this user can read. If the directory exists, others lose the permission to write into it. Returns
 /// its path without symbolic links.
 ///
 /// # Errors
-/// The folder cannot be created, or belongs to another user.
-pub(crate) fn own_folder(path: &Path) -> Result<PathBuf, CommandError> {
-    let failed = |error| CommandError::caused_by(format!("cannot use the folder {}", path.display()), &error);
+/// The directory cannot be created, or belongs to another user.
+pub(crate) fn own_directory(path: &Path) -> Result<PathBuf, CommandError> {
+    let failed = |error| CommandError::caused_by(format!("cannot use the directory {}", path.display()), &error);
     DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed)?;
-    let found = existing_folder(path)?;
+    let found = existing_directory(path)?;
     let mode = fs::metadata(&found).map_err(failed)?.mode();
     if mode & 0o022 != 0 {
         fs::set_permissions(&found, Permissions::from_mode(mode & 0o7755)).map_err(failed)?;
@@ -26,18 +26,18 @@ pub(crate) fn own_folder(path: &Path) -> Result<PathBuf, CommandError> {
     Ok(found)
 }
 
-/// Returns the path of an existing folder without symbolic links.
+/// Returns the path of an existing directory without symbolic links.
 ///
 /// # Errors
-/// The folder does not exist, or belongs to another user.
-pub(crate) fn existing_folder(path: &Path) -> Result<PathBuf, CommandError> {
+/// The directory does not exist, or belongs to another user.
+pub(crate) fn existing_directory(path: &Path) -> Result<PathBuf, CommandError> {
     let failed = |error| CommandError::caused_by(format!("cannot find {}", path.display()), &error);
     let found = fs::canonicalize(path).map_err(failed)?;
     if fs::metadata(&found).map_err(failed)?.uid() == geteuid().as_raw() {
         return Ok(found);
     }
     Err(CommandError::new(format!("{} belongs to another user, who could change what is done there", found.display()))
-        .hint("name a folder of your own"))
+        .hint("name a directory of your own"))
 }
 
 /// Reads a file that only this user could have written.
@@ -70,15 +70,15 @@ mod tests {
     #[test]
     fn what_is_written_is_for_this_user_alone() {
         let home = tempfile::tempdir().unwrap();
-        let folder = own_folder(&home.path().join("a/b")).unwrap();
-        assert_eq!((mode(&folder), mode(folder.parent().unwrap())), (0o700, 0o700));
-        let path = folder.join("file");
+        let directory = own_directory(&home.path().join("a/b")).unwrap();
+        assert_eq!((mode(&directory), mode(directory.parent().unwrap())), (0o700, 0o700));
+        let path = directory.join("file");
         // A draft from an earlier run, which others could read.
-        fs::write(folder.join("file.new"), "old").unwrap();
+        fs::write(directory.join("file.new"), "old").unwrap();
         icefield_fs::write_private(&path, b"new").unwrap();
         assert_eq!((read_own(&path).unwrap(), mode(&path)), (b"new".to_vec(), 0o600));
-        fs::set_permissions(&folder, Permissions::from_mode(0o777)).unwrap();
-        assert_eq!(mode(&own_folder(&folder).unwrap()), 0o755);
+        fs::set_permissions(&directory, Permissions::from_mode(0o777)).unwrap();
+        assert_eq!(mode(&own_directory(&directory).unwrap()), 0o755);
     }
 
     #[test]
@@ -105,7 +105,7 @@ mod tests {
             chown(&path, Some(65_534), None).unwrap();
             assert_eq!(read_own(&path).unwrap_err().kind(), ErrorKind::PermissionDenied);
             chown(home.path(), Some(65_534), None).unwrap();
-            let error = own_folder(home.path()).unwrap_err().text();
+            let error = own_directory(home.path()).unwrap_err().text();
             assert!(error.contains("belongs to another user"), "{error}");
         }
     }

@@ -203,11 +203,11 @@ mod tests {
     /// Other modules must not use the styles of `console`: without the mark, their colour codes would be shown and not obeyed.
     #[test]
     fn all_colours_are_given_here() {
-        let mut folders = vec![std::path::PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/src"))];
-        while let Some(folder) = folders.pop() {
-            for path in std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
+        let mut directories = vec![std::path::PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/src"))];
+        while let Some(directory) = directories.pop() {
+            for path in std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
                 if path.is_dir() {
-                    folders.push(path);
+                    directories.push(path);
                 } else if !path.ends_with("src/paint.rs") {
                     let text = std::fs::read_to_string(&path).unwrap();
                     let line = text.lines().find(|line| line.contains("console::") && line.contains("style"));

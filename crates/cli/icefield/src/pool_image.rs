@@ -37,8 +37,8 @@ pub(crate) struct ImageOptions {
 pub(crate) struct PoolImage {
     /// Its name: the hash of its derivation, its pool and its format.
     pub(crate) name: String,
-    /// The folder with its files.
-    pub(crate) folder: PathBuf,
+    /// The directory with its files.
+    pub(crate) directory: PathBuf,
     pub(crate) origin: ImageOrigin,
 }
 
@@ -54,8 +54,8 @@ pub(crate) enum ImageOrigin {
     Fetched,
 }
 
-/// Returns the folder with the newest image of each pool and format that was made of a root file system.
-pub(crate) fn image_folder() -> Result<PathBuf, CommandError> {
+/// Returns the directory with the newest image of each pool and format that was made of a root file system.
+pub(crate) fn image_directory() -> Result<PathBuf, CommandError> {
     Ok(std::path::absolute(home()?.join("pool-images"))?)
 }
 
@@ -80,11 +80,11 @@ pub(crate) fn find_pool<'a>(spec: &'a Spec, name: &Name) -> Result<&'a Pool, Com
 }
 
 impl ImageOptions {
-    /// Returns the image of a pool. `folder` is that of the declaration.
+    /// Returns the image of a pool. `directory` is that of the declaration.
     pub(crate) fn get(
         &self,
         spec: &Spec,
-        folder: &Path,
+        directory: &Path,
         pool: &Name,
         format: Format,
     ) -> Result<PoolImage, CommandError> {
@@ -111,18 +111,18 @@ impl ImageOptions {
                 let time: Vec<_> = time.map(|file| (file.path, file.text)).collect();
                 self.of_root(
                     &name,
-                    RootImage { root: &folder.join(root), program: &program, time: &time, format },
+                    RootImage { root: &directory.join(root), program: &program, time: &time, format },
                     &view,
                 )
             }
-            None => self.of_nixos(spec, folder, (&name, format), (base, &machine.system)),
+            None => self.of_nixos(spec, directory, (&name, format), (base, &machine.system)),
         }
     }
 
     fn of_nixos(
         &self,
         spec: &Spec,
-        folder: &Path,
+        directory: &Path,
         (name, format): (&str, Format),
         (base, system): ((&Name, &Base), &str),
     ) -> Result<PoolImage, CommandError> {
@@ -139,10 +139,10 @@ impl ImageOptions {
         let view = BuildView::new(self.build.logs);
         let builds = self
             .build
-            .with_nix(&Scope { folder, bases: true }, &view, |scope, nix| image_target(spec, &order, scope, nix))?;
+            .with_nix(&Scope { directory, bases: true }, &view, |scope, nix| image_target(spec, &order, scope, nix))?;
         let path = &builds.built.first().expect("a build without failures has a result").path;
         let origin = if builds.known == 0 { ImageOrigin::Built } else { ImageOrigin::Unchanged };
-        Ok(PoolImage { name: path.base_name().to_owned(), folder: path.as_str().into(), origin })
+        Ok(PoolImage { name: path.base_name().to_owned(), directory: path.as_str().into(), origin })
     }
 
     fn of_root(&self, name: &str, image: RootImage<'_>, view: &BuildView) -> Result<PoolImage, CommandError> {
@@ -161,7 +161,7 @@ impl ImageOptions {
             return Err(CommandError::new("images in a cache must be signed")
                 .hint("--key FILE stores and fetches them, --trusted-key KEY only fetches"));
         }
-        let all = image_folder()?;
+        let all = image_directory()?;
         fs::create_dir_all(&all)?;
         // An image has files that only root may read, and an unpacked one has programs that are setuid root.
         fs::set_permissions(&all, Permissions::from_mode(0o700))?;
@@ -171,18 +171,18 @@ impl ImageOptions {
             view.note("waiting for another command that builds an image …");
             lock.lock()?;
         }
-        let folder = all.join(path.as_str());
+        let directory = all.join(path.as_str());
         let work = all.join(".work");
         let runtime = connect::runtime()?;
         let mut origin = ImageOrigin::Unchanged;
-        if !image.format.disk.into_iter().chain(["kernel", "initrd", "cmdline"]).all(|file| folder.join(file).exists())
+        if !image.format.disk.into_iter().chain(["kernel", "initrd", "cmdline"]).all(|file| directory.join(file).exists())
         {
-            // The tools of a killed command may still be at work, so these folders have names of their own.
+            // The tools of a killed command may still be at work, so these directories have names of their own.
             let [scratch, draft] = ["scratch", "image"].map(|name| work.join(format!("{name}-{}", std::process::id())));
             delete(&work);
             fs::create_dir_all(&scratch)?;
             let fetched =
-                cache.as_ref().map(|cache| runtime.block_on(cache.get_folder(&path, &trusted, &scratch, &draft)));
+                cache.as_ref().map(|cache| runtime.block_on(cache.get_directory(&path, &trusted, &scratch, &draft)));
             origin =
                 match fetched.transpose().map_err(|error| failed(&error).hint("without --cache, it is built here"))? {
                     Some(true) => ImageOrigin::Fetched,
@@ -202,20 +202,20 @@ impl ImageOptions {
                 .flatten()
                 .filter(|entry| entry.file_name().to_str().and_then(|name| name.get(32..)) == Some(&ending));
             earlier.for_each(|entry| delete(&entry.path()));
-            fs::rename(&draft, &folder)?;
+            fs::rename(&draft, &directory)?;
             delete(&work);
         }
         if let Some((cache, key)) = cache.zip(key) {
-            let stored = runtime.block_on(cache.put_folder(&path, &folder, &key));
+            let stored = runtime.block_on(cache.put_directory(&path, &directory, &key));
             stored.map_err(|error| CommandError::caused_by("the image is here, but not in the cache", &error))?;
         }
-        Ok(PoolImage { name: path.to_string(), folder, origin })
+        Ok(PoolImage { name: path.to_string(), directory, origin })
     }
 
     fn cache(&self) -> Result<Option<Destination>, CommandError> {
         let Some(url) = &self.build.cache else { return Ok(None) };
-        if let Some(folder) = url.strip_prefix("file://") {
-            return Ok(Some(Destination::Folder(Arc::new(open(folder.as_ref(), Some(&StoreDir::default()))?))));
+        if let Some(directory) = url.strip_prefix("file://") {
+            return Ok(Some(Destination::Directory(Arc::new(open(directory.as_ref(), Some(&StoreDir::default()))?))));
         }
         let url = connect::checked(url)?;
         let token =
@@ -224,10 +224,10 @@ impl ImageOptions {
     }
 }
 
-/// Deletes a folder, also one with read-only folders in it. What stays is deleted by the next build.
-fn delete(folder: &Path) {
-    if fs::remove_dir_all(folder).is_err() && folder.exists() {
-        let _ = std::process::Command::new("chmod").args(["-R", "u+rwX"]).arg(folder).output();
-        let _ = fs::remove_dir_all(folder);
+/// Deletes a directory, also one with read-only directories in it. What stays is deleted by the next build.
+fn delete(directory: &Path) {
+    if fs::remove_dir_all(directory).is_err() && directory.exists() {
+        let _ = std::process::Command::new("chmod").args(["-R", "u+rwX"]).arg(directory).output();
+        let _ = fs::remove_dir_all(directory);
     }
 }

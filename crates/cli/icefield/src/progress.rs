@@ -20,7 +20,7 @@ pub enum Progress {
     NeedsApproval(Vec<String>),
     /// A rollout or a job has failed. A line for each says why.
     Failed(Vec<String>),
-    /// Another spec was put in force meanwhile.
+    /// Another spec was applied meanwhile.
     Superseded,
 }
 

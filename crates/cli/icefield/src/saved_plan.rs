@@ -53,7 +53,7 @@ impl SavedPlan {
     pub(crate) fn read(path: &Path) -> Result<Option<Self>, CommandError> {
         /// The size limit of a plan's file in bytes: twice that of a spec, because the file also has the changes.
         const MOST: u64 = 512 << 20;
-        // Folders, pipes and larger files are no plans. `Source` handles them, and reports the errors.
+        // Directories, pipes and larger files are no plans. `Source` handles them, and reports the errors.
         let is_file = fs::metadata(path).is_ok_and(|metadata| metadata.is_file() && metadata.len() <= MOST);
         if !is_file {
             return Ok(None);

@@ -35,7 +35,7 @@ impl Selection {
         let source = Source::find(source)?;
         let mut file = source.load()?.spec;
         // Only packed files can be compared with those in force.
-        packages::pack(&mut file, source.folder())?;
+        packages::pack(&mut file, source.directory())?;
         let client = connect::require(cluster)?;
         let runtime = connect::runtime()?;
         if !runtime.block_on(client.call(GetCaller, [], &()))?.namespaces.is_empty() {
@@ -57,7 +57,7 @@ impl Selection {
         let left_alone = left_alone(&in_force, &file, names);
         let mut spec = merged(in_force, file, names);
         // What is in force has been built already.
-        build_services(&mut spec, source.folder(), &build.on(builders, cluster)?)?;
+        build_services(&mut spec, source.directory(), &build.on(builders, cluster)?)?;
         Ok(Self { spec, base, left_alone })
     }
 
@@ -74,7 +74,7 @@ impl Selection {
     /// Checks that the spec that `self` builds on was still in force when `plan` was made.
     ///
     /// # Errors
-    /// Another one was put in force, which this one would undo.
+    /// Another one was applied, which this one would undo.
     pub(crate) fn check_basis(&self, plan: &PlanReport) -> Result<(), CommandError> {
         if plan.basis.and_then(|basis| basis.spec).is_none_or(|spec| spec == self.base) {
             return Ok(());

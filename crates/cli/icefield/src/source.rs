@@ -14,7 +14,7 @@ use crate::commands::find_compose_file;
 use crate::output;
 use crate::paint::{mark_colours, style};
 
-/// The file that is read if a folder is named.
+/// The file that is read if a directory is named.
 pub(crate) const ROOT_FILE: &str = "icefield.star";
 /// The size limit of a JSON spec in bytes: far beyond the largest fleet that may be declared by name.
 const MAX_JSON: u64 = 256 << 20;
@@ -30,7 +30,7 @@ pub(crate) struct Source {
     text: Option<String>,
 }
 
-/// A source that was evaluated without mistakes.
+/// A source that was evaluated without errors.
 #[derive(Debug)]
 pub(crate) struct Evaluated {
     /// The spec.
@@ -41,12 +41,12 @@ pub(crate) struct Evaluated {
     pub(crate) files: Vec<PathBuf>,
 }
 
-/// The mistakes of a source.
+/// The errors of a source.
 #[derive(Debug)]
 pub(crate) struct SourceErrors {
-    /// All mistakes, as text for people.
+    /// All errors, as text for people.
     pub(crate) text: String,
-    /// The number of mistakes.
+    /// The number of errors.
     pub(crate) count: usize,
     /// Every file that was read.
     pub(crate) files: Vec<PathBuf>,
@@ -72,16 +72,16 @@ impl Source {
             )));
         }
         if metadata.is_dir() && !path.exists() {
-            return Err(CommandError::new(format!("{} is a folder without {ROOT_FILE}", given.display()))
-                .hint("name a file, or a folder that has one"));
+            return Err(CommandError::new(format!("{} is a directory without {ROOT_FILE}", given.display()))
+                .hint("name a file, or a directory that has one"));
         }
         let path = fs::canonicalize(&path).map_err(|error| missing(&path, &error))?;
         Ok(Self { path, variables: variables(&arguments.define)?, team: None, text: None })
     }
 
-    /// Creates the source of a commit's folder. With `text`, that stands for its file.
-    pub(crate) fn of_commit(folder: &Path, text: Option<String>, variables: BTreeMap<String, String>) -> Self {
-        Self { path: folder.join(ROOT_FILE), variables, team: None, text }
+    /// Creates the source of a commit's directory. With `text`, that stands for its file.
+    pub(crate) fn of_commit(directory: &Path, text: Option<String>, variables: BTreeMap<String, String>) -> Self {
+        Self { path: directory.join(ROOT_FILE), variables, team: None, text }
     }
 
     /// Sets a variable, unless the command line has.
@@ -100,8 +100,8 @@ impl Source {
         &self.path
     }
 
-    /// Returns the folder that the file is in.
-    pub(crate) fn folder(&self) -> &Path {
+    /// Returns the directory that the file is in.
+    pub(crate) fn directory(&self) -> &Path {
         self.path.parent().unwrap_or(Path::new("/"))
     }
 
@@ -112,7 +112,7 @@ impl Source {
         }
         let file_name = self.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let request = Request {
-            folder: self.folder().to_path_buf(),
+            directory: self.directory().to_path_buf(),
             root: file_name,
             vars: self.variables.clone(),
             limits: Limits::default(),
@@ -125,7 +125,7 @@ impl Source {
         for note in notes {
             output::print_to_stderr(&format!("{note}\n"));
         }
-        let files: Vec<PathBuf> = files.iter().map(|file| self.folder().join(file)).collect();
+        let files: Vec<PathBuf> = files.iter().map(|file| self.directory().join(file)).collect();
         let colour = console::colors_enabled_stderr();
         // The renderer lets no control characters of the file through.
         let rendered = diagnostics.iter().map(|diagnostic| mark_colours(&diagnostic.render(colour)));

@@ -28,8 +28,8 @@ mod tests {
 
     #[test]
     fn only_a_machine_that_has_yet_to_join_needs_the_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("token");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("token");
         let given = format!("@{}", path.display());
         let read = |is_member| join_token(Some(&given), is_member);
         assert!(read(false).unwrap_err().text().contains("cannot read"));

@@ -97,7 +97,7 @@ impl DesiredSpecArgs {
             }
             build.on(builders, cluster)?.build(
                 &mut spec,
-                &Scope { folder: source.folder(), bases },
+                &Scope { directory: source.directory(), bases },
                 &BuildView::new(build.logs),
             )?;
             if name.is_some() { spec.into_workloads() } else { spec }
@@ -116,7 +116,7 @@ pub(crate) struct DesiredSpec {
     pub(crate) infrastructure: Infrastructure,
 }
 
-/// Fetches the spec in force, which a team's declaration needs around it.
+/// Fetches the applied spec, which a team's declaration needs around it.
 pub async fn in_force(client: &Client) -> Result<Spec, CommandError> {
     client.spec().await?.ok_or_else(|| {
         CommandError::new("no machines are declared yet; an operator applies a file with node() or pool() first")
@@ -130,7 +130,7 @@ pub(crate) fn team_context(name: &DeclarationName, in_force: Spec) -> Result<Tea
     Ok(TeamContext { declaration: name.clone(), namespace, in_force })
 }
 
-/// Fetches the spec that was put in force at `version`. `declaration` gets the commit and the variables that it had.
+/// Fetches the spec that was applied at `version`. `declaration` gets the commit and the variables that it had.
 async fn past_spec(
     client: &Client,
     declaration: Option<&mut Declaration>,

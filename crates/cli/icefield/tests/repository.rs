@@ -62,9 +62,9 @@ fn links_between_documents_lead_somewhere() {
     assert!(broken.is_empty(), "these links lead nowhere:\n{}", broken.join("\n"));
 }
 
-/// Returns the Markdown files in a folder of the repository, without those in folders below.
-fn pages(folder: &str) -> Vec<PathBuf> {
-    let files = fs::read_dir(repository(folder)).unwrap().map(|entry| entry.unwrap().path());
+/// Returns the Markdown files in a directory of the repository, without those in directories below.
+fn pages(directory: &str) -> Vec<PathBuf> {
+    let files = fs::read_dir(repository(directory)).unwrap().map(|entry| entry.unwrap().path());
     files.filter(|path| path.extension().is_some_and(|ending| ending == "md")).collect()
 }
 

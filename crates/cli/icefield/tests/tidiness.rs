@@ -21,12 +21,12 @@ struct Source {
 fn sources() -> Vec<Source> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..").canonicalize().unwrap();
     let mut sources = Vec::new();
-    let mut folders: Vec<PathBuf> = ["addons", "crates", "testing", "tests"].map(|folder| root.join(folder)).into();
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(folder).unwrap() {
+    let mut directories: Vec<PathBuf> = ["addons", "crates", "testing", "tests"].map(|directory| root.join(directory)).into();
+    while let Some(directory) = directories.pop() {
+        for entry in fs::read_dir(directory).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() {
-                folders.push(path);
+                directories.push(path);
             } else if path.extension().is_some_and(|ending| ending == "rs") {
                 let text = fs::read_to_string(&path).unwrap();
                 sources.push(Source { path: path.strip_prefix(&root).unwrap().display().to_string(), text });
@@ -63,10 +63,10 @@ fn documentation_begins_with_no_question() {
 fn no_two_types_of_a_crate_have_one_name() {
     let mut types: BTreeMap<(String, String), Vec<String>> = BTreeMap::new();
     for source in sources() {
-        let Some((folder, _)) = source.path.split_once("/src/") else { continue };
+        let Some((directory, _)) = source.path.split_once("/src/") else { continue };
         for (number, line) in (1..).zip(source.text.lines()) {
             if let Some(name) = declared_type(line) {
-                let places = types.entry((folder.to_owned(), name.to_owned())).or_default();
+                let places = types.entry((directory.to_owned(), name.to_owned())).or_default();
                 places.push(format!("{}:{number}: {name}", source.path));
             }
         }

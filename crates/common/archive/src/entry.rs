@@ -10,7 +10,7 @@ pub(crate) struct EntryReader<'a, R: Read> {
     entries: Entries<'a, R>,
 }
 
-/// A file, a folder or a link of an archive.
+/// A file, a directory or a link of an archive.
 pub(crate) struct Item<'a, R: Read> {
     pub(crate) path: Vec<u8>,
     /// The target, if it is a symbolic link.

@@ -12,17 +12,17 @@ use crate::entry::EntryReader;
 const MARK: usize = 257;
 const USTAR: &[u8] = b"ustar";
 
-/// Extracts a tar archive of any origin into the folder `to`. It may be compressed with gzip, xz or Zstandard. Returns false, and
+/// Extracts a tar archive of any origin into the directory `to`. It may be compressed with gzip, xz or Zstandard. Returns false, and
 /// writes nothing, if the file is no such archive.
 ///
 /// # Errors
-/// The archive is damaged or has more than `most` bytes when it is decompressed, leads out of the folder, or is a ZIP archive, which
+/// The archive is damaged or has more than `most` bytes when it is decompressed, leads out of the directory, or is a ZIP archive, which
 /// is not supported.
 pub fn extract(file: File, to: &Path, most: u64) -> io::Result<bool> {
     open(file, most)?.map(|mut archive| archive.unpack(to)).transpose().map(|unpacked| unpacked.is_some())
 }
 
-/// Extracts a tar archive like [`extract`], but creates only plain files and folders. A link to another of its files becomes that
+/// Extracts a tar archive like [`extract`], but creates only plain files and directories. A link to another of its files becomes that
 /// file.
 ///
 /// # Errors
@@ -49,7 +49,7 @@ pub fn extract_files(file: File, to: &Path, most: u64) -> io::Result<()> {
             EntryType::Symlink => links.push((within(&name.with_file_name(target))?, path)),
             EntryType::Link => links.push((within(target)?, path)),
             EntryType::Directory | EntryType::XHeader | EntryType::XGlobalHeader => {}
-            _ => return Err(refuse("is neither a file nor a folder")),
+            _ => return Err(refuse("is neither a file nor a directory")),
         }
     }
     Err(io::Error::other(format!("it has more than {MOST_FILES} files")))
@@ -82,7 +82,7 @@ fn open(mut file: File, most: u64) -> io::Result<Option<Archive<impl Read>>> {
         [0xfd, b'7', b'z', b'X', b'Z', 0] => Box::new(liblzma::bufread::XzDecoder::new_multi_decoder(file)),
         [0x28, 0xb5, 0x2f, 0xfd, ..] => Box::new(zstd::Decoder::with_buffer(file)?),
         [b'P', b'K', 3, 4, ..] => {
-            let message = "it is a ZIP archive; take a tar archive, or unpack it and name the folder";
+            let message = "it is a ZIP archive; take a tar archive, or unpack it and name the directory";
             return Err(io::Error::new(io::ErrorKind::Unsupported, message));
         }
         _ => Box::new(file),

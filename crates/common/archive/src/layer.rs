@@ -22,7 +22,7 @@ type RecordsByKey = BTreeMap<String, Vec<u8>>;
 /// Copies a layer without its devices and named pipes, which a container engine may open outside of the container. The layer may
 /// be compressed with gzip or Zstandard, and the copy is not.
 ///
-/// All headers are written anew, so that a reader with other rules cannot find further files in the copy.
+/// All headers are written again, so that a reader with other rules cannot find further files in the copy.
 ///
 /// # Errors
 /// The layer is damaged, has more than `most` bytes when it is decompressed, or has a sparse file or a path with `..`.
@@ -72,7 +72,7 @@ fn append(copy: &mut Builder<impl Write>, item: Item<'_, impl Read>, mut records
     if number("size", Ok(content.size()))? != content.size() || path.contains(&0) || link.contains(&0) {
         return Err(refuse("has a damaged header"));
     }
-    // For Go's reader, a name that ends with a slash is that of a folder, which has no content.
+    // For Go's reader, a name that ends with a slash is that of a directory, which has no content.
     let kind = if kind == EntryType::Regular && path.ends_with(b"/") { EntryType::Directory } else { kind };
     let size = if kind == EntryType::Regular { content.size() } else { 0 };
     let mut header = Header::new_ustar();

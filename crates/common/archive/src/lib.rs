@@ -1,6 +1,6 @@
-//! Files and folders as a stream of bytes, for copies between machines that do not trust each other.
+//! Files and directories as a stream of bytes, for copies between machines that do not trust each other.
 //!
-//! [`pack`] writes a tar archive of one file or folder, even while programs change it. [`unpack`] creates the copy. Whatever the
+//! [`pack`] writes a tar archive of one file or directory, even while programs change it. [`unpack`] creates the copy. Whatever the
 //! archive contains, it writes nothing outside of the destination, and each file is there whole or not at all.
 //!
 //! [`pack_exactly`] and [`unpack_exactly`] copy the data of services with everything that belongs to it. [`extract`] takes archives

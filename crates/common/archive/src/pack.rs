@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{Mode, OFlags, open};
 use tar::{Builder, EntryType, Header};
 
-/// Writes an archive of the file or folder at `path` to `to`. If `path` itself is a symbolic link, the archive has its target.
+/// Writes an archive of the file or directory at `path` to `to`. If `path` itself is a symbolic link, the archive has its target.
 ///
 /// Files below that cannot be read are left out, and so are sockets and the like; `skipped` is called for each. A file that changes
 /// its size meanwhile is cut off or filled up with zeros.
@@ -69,7 +69,7 @@ fn add(archive: &mut Builder<impl Write>, path: &Path, name: &Path) -> Result<()
             .map_err(AddError::Archive);
     }
     if !data.is_file() {
-        return Err(AddError::Source(io::Error::other("it is neither a file nor a folder")));
+        return Err(AddError::Source(io::Error::other("it is neither a file nor a directory")));
     }
     // The file may have been replaced by a pipe, which must not hold this up.
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;

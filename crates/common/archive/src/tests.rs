@@ -37,10 +37,10 @@ fn hostile(entries: &[(&[u8], EntryType, &str)]) -> Vec<u8> {
 }
 
 #[test]
-fn a_folder_is_the_same_after_the_copy() {
-    let folder = tempfile::tempdir().unwrap();
-    let from = folder.path().join("from");
-    let to = folder.path().join("to");
+fn a_directory_is_the_same_after_the_copy() {
+    let directory = tempfile::tempdir().unwrap();
+    let from = directory.path().join("from");
+    let to = directory.path().join("to");
     let long = "n".repeat(200);
     fs::create_dir_all(from.join(&long).join("empty")).unwrap();
     fs::write(from.join(&long).join(&long), vec![7; 100_000]).unwrap();
@@ -64,7 +64,7 @@ fn a_folder_is_the_same_after_the_copy() {
     assert_eq!(fs::read_link(to.join("link")).unwrap(), Path::new("run"));
     assert!(to.join(&long).join("empty").is_dir());
 
-    // The second copy goes into the folder, because that exists now.
+    // The second copy goes into the directory, because that exists now.
     unpacked(&packed(&from.join("run")), &to.join("link")).unwrap();
     assert!(to.join("link").symlink_metadata().unwrap().is_file(), "a link is replaced and not followed");
     unpacked(&packed(&from), &to).unwrap();
@@ -76,9 +76,9 @@ fn a_folder_is_the_same_after_the_copy() {
 
 #[test]
 fn nothing_is_written_outside_of_the_destination() {
-    let folder = tempfile::tempdir().unwrap();
-    let to = folder.path().join("to");
-    let other = folder.path().join("other");
+    let directory = tempfile::tempdir().unwrap();
+    let to = directory.path().join("to");
+    let other = directory.path().join("other");
     fs::create_dir_all(to.join("x")).unwrap();
     fs::create_dir(&other).unwrap();
     let file = EntryType::Regular;
@@ -86,7 +86,7 @@ fn nothing_is_written_outside_of_the_destination() {
         let result = unpacked(&hostile(&[(path, file, "bad")]), &to);
         assert!(matches!(result, Err(UnpackError::Outside(_))), "{result:?}");
     }
-    // A link to another folder, from the archive or from before, is not followed.
+    // A link to another directory, from the archive or from before, is not followed.
     for target in [other.to_str().unwrap(), "../../other", "../y", "..", "y/../../../other"] {
         let (_, skipped) = unpacked(&hostile(&[(b"x/l", EntryType::Symlink, target)]), &to).unwrap();
         assert_eq!(skipped, ["x/l"], "{target}");
@@ -103,9 +103,9 @@ fn nothing_is_written_outside_of_the_destination() {
 
 #[test]
 fn a_copy_that_breaks_off_leaves_no_half_files() {
-    let folder = tempfile::tempdir().unwrap();
-    let from = folder.path().join("from");
-    let to = folder.path().join("to");
+    let directory = tempfile::tempdir().unwrap();
+    let from = directory.path().join("from");
+    let to = directory.path().join("to");
     fs::write(&from, vec![1; 10_000]).unwrap();
     fs::create_dir(&to).unwrap();
     fs::write(to.join("from"), "before").unwrap();

@@ -14,7 +14,7 @@ use tar::{Archive, EntryType};
 
 use crate::entry::{EntryReader, Item};
 
-/// The deepest nesting of folders. Each level needs a file descriptor.
+/// The deepest nesting of directories. Each level needs a file descriptor.
 const DEEPEST: usize = 256;
 
 /// The largest number of attempts to find an unused name.
@@ -26,7 +26,7 @@ pub enum UnpackError {
     /// The destination is missing or cannot be used.
     #[error("{}: {source}", path.display())]
     Destination {
-        /// The destination, or the folder that it should be in.
+        /// The destination, or the directory that it should be in.
         path: PathBuf,
         /// The error of the system.
         source: io::Error,
@@ -56,11 +56,11 @@ pub struct Unpacked {
     pub bytes: u64,
 }
 
-/// Unpacks an archive with one file or folder. If `destination` is a folder, the copy goes into it under its own name. Otherwise the
-/// copy gets the path `destination`, whose folder must exist. A folder that exists already keeps its other files.
+/// Unpacks an archive with one file or directory. If `destination` is a directory, the copy goes into it under its own name. Otherwise the
+/// copy gets the path `destination`, whose directory must exist. A directory that exists already keeps its other files.
 ///
 /// Modes (without setuid and the like) and times are kept, owners are not. Links that lead out of the copy are left out, and so is
-/// everything that is neither a file nor a folder; `skipped` is called with the path of each.
+/// everything that is neither a file nor a directory; `skipped` is called with the path of each.
 ///
 /// # Errors
 /// The archive is damaged or hostile, or a file cannot be written. Files that were complete before stay.
@@ -73,7 +73,7 @@ pub fn unpack(from: impl Read, destination: &Path, mut skipped: impl FnMut(&str)
         let shown = String::from_utf8_lossy(&item.path).into_owned();
         let Some(path) = tree.place(&item.path) else { return Err(UnpackError::Outside(shown)) };
         let failed = |source| UnpackError::Write { path: shown.clone(), source };
-        let (name, folders) = path.split_last().ok_or_else(|| UnpackError::Outside(shown.clone()))?;
+        let (name, directories) = path.split_last().ok_or_else(|| UnpackError::Outside(shown.clone()))?;
         match item.content.header().entry_type() {
             EntryType::Directory => {
                 tree.enter(&path).map_err(failed)?;
@@ -82,15 +82,15 @@ pub fn unpack(from: impl Read, destination: &Path, mut skipped: impl FnMut(&str)
                 }
             }
             EntryType::Regular | EntryType::Continuous => {
-                let folder = tree.enter(folders).map_err(failed)?;
-                done.bytes += write_file(folder, name, &mut item).map_err(failed)??;
+                let directory = tree.enter(directories).map_err(failed)?;
+                done.bytes += write_file(directory, name, &mut item).map_err(failed)??;
                 done.files += 1;
             }
-            EntryType::Symlink if stays_inside(folders.len(), &item.link) => {
-                let folder = tree.enter(folders).map_err(failed)?;
-                let link = |temporary: &str| symlinkat(OsStr::from_bytes(&item.link), folder, temporary);
+            EntryType::Symlink if stays_inside(directories.len(), &item.link) => {
+                let directory = tree.enter(directories).map_err(failed)?;
+                let link = |temporary: &str| symlinkat(OsStr::from_bytes(&item.link), directory, temporary);
                 let ((), temporary) = with_new_name(link).map_err(failed)?;
-                put_in_place(folder, &temporary, name).map_err(failed)?;
+                put_in_place(directory, &temporary, name).map_err(failed)?;
                 done.files += 1;
             }
             _ => skipped(&shown),
@@ -100,7 +100,7 @@ pub fn unpack(from: impl Read, destination: &Path, mut skipped: impl FnMut(&str)
     Ok(done)
 }
 
-/// The folders that lead to the current one. They stay open, so that nobody can replace one by a link to somewhere else.
+/// The directories that lead to the current one. They stay open, so that nobody can replace one by a link to somewhere else.
 struct Tree {
     base: OwnedFd,
     /// The name that the copy gets, if not its own.
@@ -110,8 +110,8 @@ struct Tree {
 
 struct Level {
     name: Vec<u8>,
-    folder: OwnedFd,
-    /// The attributes that the folder gets once everything is in it.
+    directory: OwnedFd,
+    /// The attributes that the directory gets once everything is in it.
     attributes: Option<Attributes>,
 }
 
@@ -164,42 +164,42 @@ impl Tree {
         Some(names)
     }
 
-    /// Opens the folder at `path` and creates it if necessary.
+    /// Opens the directory at `path` and creates it if necessary.
     fn enter(&mut self, path: &[Vec<u8>]) -> io::Result<&OwnedFd> {
         let common = self.levels.iter().zip(path).take_while(|(level, name)| level.name == **name).count();
         self.leave(common);
         if path.len() > DEEPEST {
-            return Err(io::Error::other("the folders are nested too deeply"));
+            return Err(io::Error::other("the directories are nested too deeply"));
         }
         for name in &path[common..] {
-            let above = self.levels.last().map_or(&self.base, |level| &level.folder);
+            let above = self.levels.last().map_or(&self.base, |level| &level.directory);
             let file = OsStr::from_bytes(name);
             match mkdirat(above, file, Mode::from_raw_mode(0o755)) {
                 Ok(()) | Err(Errno::EXIST) => {}
                 Err(error) => return Err(error.into()),
             }
             let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-            let folder = openat(above, file, flags, Mode::empty())?;
-            self.levels.push(Level { name: name.clone(), folder, attributes: None });
+            let directory = openat(above, file, flags, Mode::empty())?;
+            self.levels.push(Level { name: name.clone(), directory, attributes: None });
         }
-        Ok(self.levels.last().map_or(&self.base, |level| &level.folder))
+        Ok(self.levels.last().map_or(&self.base, |level| &level.directory))
     }
 
-    /// Leaves all folders but the first `levels`, and gives them their attributes.
+    /// Leaves all directories but the first `levels`, and gives them their attributes.
     fn leave(&mut self, levels: usize) {
         while self.levels.len() > levels {
-            if let Some(Level { folder, attributes: Some(attributes), .. }) = self.levels.pop() {
-                // The files are there; a folder of somebody else may keep its own mode.
-                let _ = attributes.apply(&folder);
+            if let Some(Level { directory, attributes: Some(attributes), .. }) = self.levels.pop() {
+                // The files are there; a directory of somebody else may keep its own mode.
+                let _ = attributes.apply(&directory);
             }
         }
     }
 }
 
 /// Writes a file under another name first, so that nobody sees half of it. The inner error is one of the archive.
-fn write_file<R: Read>(folder: &OwnedFd, name: &[u8], item: &mut Item<'_, R>) -> io::Result<Result<u64, UnpackError>> {
+fn write_file<R: Read>(directory: &OwnedFd, name: &[u8], item: &mut Item<'_, R>) -> io::Result<Result<u64, UnpackError>> {
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let create = |temporary: &str| openat(folder, temporary, flags, Mode::from_raw_mode(0o600));
+    let create = |temporary: &str| openat(directory, temporary, flags, Mode::from_raw_mode(0o600));
     let (file, temporary) = with_new_name(create)?;
     let attributes = Attributes::of(item);
     let size = item.content.header().entry_size()?;
@@ -209,9 +209,9 @@ fn write_file<R: Read>(folder: &OwnedFd, name: &[u8], item: &mut Item<'_, R>) ->
         false => Err(io::ErrorKind::UnexpectedEof.into()),
     });
     match written {
-        Ok(()) => put_in_place(folder, &temporary, name)?,
+        Ok(()) => put_in_place(directory, &temporary, name)?,
         Err(error) => {
-            let _ = unlinkat(folder, &temporary, AtFlags::empty());
+            let _ = unlinkat(directory, &temporary, AtFlags::empty());
             return match error.kind() {
                 io::ErrorKind::UnexpectedEof => Ok(Err(UnpackError::Read(error))),
                 _ => Err(error),
@@ -234,14 +234,14 @@ fn with_new_name<T>(create: impl Fn(&str) -> rustix::io::Result<T>) -> io::Resul
     Err(io::ErrorKind::AlreadyExists.into())
 }
 
-fn put_in_place(folder: &OwnedFd, temporary: &str, name: &[u8]) -> io::Result<()> {
-    renameat(folder, temporary, folder, OsStr::from_bytes(name)).map_err(|error| {
-        let _ = unlinkat(folder, temporary, AtFlags::empty());
+fn put_in_place(directory: &OwnedFd, temporary: &str, name: &[u8]) -> io::Result<()> {
+    renameat(directory, temporary, directory, OsStr::from_bytes(name)).map_err(|error| {
+        let _ = unlinkat(directory, temporary, AtFlags::empty());
         error.into()
     })
 }
 
-/// True if a link that is below `depth` folders leads to something in the copy. The first of these folders is the copy itself.
+/// True if a link that is below `depth` directories leads to something in the copy. The first of these directories is the copy itself.
 fn stays_inside(depth: usize, target: &[u8]) -> bool {
     let names = target.split(|byte| *byte == b'/').filter(|name| !name.is_empty() && *name != b".");
     let ups = names.clone().take_while(|name| *name == b"..").count();

@@ -9,7 +9,7 @@ use icefield_api::HeartbeatReply;
 /// so that agents which lost their server together do not come back together.
 #[derive(Debug, Clone, Default)]
 pub struct HeartbeatBackoff {
-    /// The lease of the last answer.
+    /// The lease of the last response.
     lease: Option<Duration>,
     /// True if heartbeats are as frequent as in a small fleet.
     is_small: bool,
@@ -20,7 +20,7 @@ pub struct HeartbeatBackoff {
 }
 
 impl HeartbeatBackoff {
-    /// The shortest and the longest timeout of an answer.
+    /// The shortest and the longest timeout of a response.
     const ANSWER: (Duration, Duration) = (Duration::from_millis(300), Duration::from_secs(8));
     /// The longest pause, unless the fleet is known to be small.
     const LONGEST: Duration = Duration::from_secs(15);
@@ -34,7 +34,7 @@ impl HeartbeatBackoff {
         every <= Self::FIRST
     }
 
-    /// Notes an answer.
+    /// Notes a response.
     pub fn answered(&mut self, reply: &HeartbeatReply) {
         let lease = reply.fence.map_or(reply.lease, |fence| fence.min(reply.lease));
         *self = Self {
@@ -105,7 +105,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns the pace after an answer with these times, in milliseconds.
+    /// Returns the pace after a response with these times, in milliseconds.
     fn answered(every: u64, lease: u64) -> HeartbeatBackoff {
         let mut pace = HeartbeatBackoff::default();
         pace.answered(&HeartbeatReply {

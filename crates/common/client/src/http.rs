@@ -10,7 +10,7 @@ use parking_lot::RwLock;
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use reqwest::redirect::Policy;
 
-/// An HTTP client whose certificate and trusted authorities can be replaced. Requests that are under way finish with the old ones.
+/// An HTTP client whose certificate and trusted CAs can be replaced. Requests that are under way finish with the old ones.
 #[derive(Clone)]
 pub struct Http {
     options: HttpOptions,
@@ -101,7 +101,7 @@ const KEEP_ALIVE: (Duration, Duration) = (Duration::from_secs(21), Duration::fro
 const BUILT: &str = "a client with a TLS configuration of ours needs nothing that could be missing";
 
 fn build(options: HttpOptions, tls: Option<ClientConfig>) -> reqwest::Client {
-    // A client with a certificate or trusted authorities must never fall back to plain HTTP, even if it is given such a URL.
+    // A client with a certificate or trusted CAs must never fall back to plain HTTP, even if it is given such a URL.
     let https_only = tls.is_some();
     builder(options, tls).https_only(https_only).build().expect(BUILT)
 }

@@ -2,11 +2,11 @@
 //!
 //! - `client` sends requests to any server that answers. [`Client`] has a method for each operation of the API.
 //! - `http` is an HTTP client whose certificates can be replaced while it is in use.
-//! - `keyring` holds a process's certificate and the authorities that it trusts, in memory and on disk.
+//! - `keyring` holds a process's certificate and the CAs that it trusts, in memory and on disk.
 //! - `untrusted` keeps servers that may be hostile from holding up the process that asks them.
 //!
 //! The types of requests and answers are in `icefield-api`. This crate knows nothing of the state of a cluster, and
-//! nothing of what servers and agents do with the answers.
+//! nothing of what servers and agents do with the responses.
 
 mod body;
 mod client;
@@ -24,7 +24,7 @@ pub use client::{
 pub use heartbeat_backoff::{HeartbeatBackoff, jitter};
 pub use http::{Http, HttpOptions};
 pub use keyring::{
-    JoiningMachine, ServerDiscovery, IdentityError, IdentityFolder, JoinError, CertRenewer, Keyring, KeyringContent, ServerList,
+    JoiningMachine, ServerDiscovery, IdentityError, IdentityDirectory, JoinError, CertRenewer, Keyring, KeyringContent, ServerList,
     SurveyResult, join,
 };
 pub use reach::reach;

@@ -10,7 +10,7 @@ use tokio_rustls::server::TlsStream;
 /// The first byte of every TLS connection.
 const HANDSHAKE: u8 = 22;
 
-/// The answer to a client that uses plain HTTP.
+/// The response to a client that uses plain HTTP.
 const PLAIN: &str = r#"{"code":"invalid","message":"this server speaks TLS alone; write https:// in its URL"}"#;
 
 /// The way in which connections are secured.

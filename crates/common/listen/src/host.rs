@@ -12,7 +12,7 @@ use crate::ConnectionSlot;
 
 /// The application behind a listener, which answers the requests.
 pub trait Host: Send + Sync + 'static {
-    /// The type of the answers' bodies.
+    /// The type of the responses' bodies.
     type Body: Body<Data: Send, Error: Into<Box<dyn Error + Send + Sync>>> + Send + 'static;
 
     /// Creates the service that answers the requests of a connection. With `None`, the connection is closed.
@@ -23,7 +23,7 @@ pub trait Host: Send + Sync + 'static {
 
     /// Returns another runtime for the connections from `address`, so that a crowd of such clients cannot delay the listener's own.
     /// Their handshakes take turns, and those that would wait for long are refused. The listener asks again after
-    /// [`Self::accept`]. If the answer is `None` then, the connection moves to the listener's own runtime.
+    /// [`Self::accept`]. If the response is `None` then, the connection moves to the listener's own runtime.
     fn crowd_runtime(&self, _address: IpAddr) -> Option<&tokio::runtime::Handle> {
         None
     }
@@ -48,7 +48,7 @@ impl<B, S> HttpService<B> for S where
 pub struct NewClient {
     /// The client's address.
     pub address: IpAddr,
-    /// The client's certificates. An authority of the cluster has issued them, and the client has proven that it has their keys.
+    /// The client's certificates. A CA of the cluster has issued them, and the client has proven that it has their keys.
     pub chain: Option<Chain>,
     /// The connection's slot in the pool.
     pub slot: Arc<ConnectionSlot>,

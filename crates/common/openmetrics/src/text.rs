@@ -1,6 +1,6 @@
 //! Reads metrics in the text format of Prometheus and in OpenMetrics, piece by piece.
 //!
-//! The libraries for this keep a whole answer in memory, and a service may send any amount. This reader keeps one line.
+//! The libraries for this keep a whole response in memory, and a service may send any amount. This reader keeps one line.
 
 use std::borrow::Cow;
 

@@ -33,14 +33,14 @@ struct Record {
 }
 
 impl Authority {
-    /// The validity of an authority: ten years.
+    /// The validity of a CA: ten years.
     pub const LIFETIME: Duration = Duration::from_secs(3652 * 24 * 3600);
     /// The time by which a certificate starts before its issue, so that clocks may differ by that much. A hardware clock in local
     /// time is up to 14 hours ahead. A machine that joined with it could not get an earlier certificate once the clock is corrected,
     /// because certificates are revoked by their start.
     pub const BACKDATE: Duration = Duration::from_secs(24 * 3600);
 
-    /// Creates an authority for `cluster`, valid for [`LIFETIME`](Self::LIFETIME) from `now`.
+    /// Creates a CA for `cluster`, valid for [`LIFETIME`](Self::LIFETIME) from `now`.
     ///
     /// # Errors
     /// The system gives no random numbers, or `now` is outside the range of a certificate's times.
@@ -54,7 +54,7 @@ impl Authority {
         Self::new(CaCertificate::from_pem(&crate::pem::write([&certificate]))?, key.to_pem())
     }
 
-    /// Combines an authority's certificate with the PEM text of its private key.
+    /// Combines a CA's certificate with the PEM text of its private key.
     ///
     /// # Errors
     /// The text contains no key, or the key of another certificate.
@@ -66,13 +66,13 @@ impl Authority {
     }
 
     /// Issues a certificate for the key of `request` that names `identity`, valid from a day before `now` until `validity` after it,
-    /// or until the authority ends.
+    /// or until the CA ends.
     ///
     /// The request's signature is checked, and only its key is used. The caller must check that the requester may be
     /// `identity`.
     ///
     /// # Errors
-    /// The request is refused, the authority is not valid at `now`, or the system gives no random numbers.
+    /// The request is refused, the CA is not valid at `now`, or the system gives no random numbers.
     pub fn issue(
         &self,
         request: &SigningRequest,

@@ -24,7 +24,7 @@ impl CaCertificate {
     /// Reads the PEM text of one certificate.
     ///
     /// # Errors
-    /// The text contains no certificate, several, or one that is not an authority's.
+    /// The text contains no certificate, several, or one that is not a CA's.
     pub fn from_pem(text: &str) -> Result<Self, PkiError> {
         let unreadable = |reason| PkiError::unreadable("the certificate authority", reason);
         let mut certificates = crate::pem::read("the authority's certificate", text)?;
@@ -53,12 +53,12 @@ impl CaCertificate {
         &self.der
     }
 
-    /// Returns the fingerprint by which tokens name the authority.
+    /// Returns the fingerprint by which tokens name the CA.
     pub fn fingerprint(&self) -> Fingerprint {
         Fingerprint::of(&self.der)
     }
 
-    /// Returns the time when it expires. Rotate the authority well before.
+    /// Returns the time when it expires. Rotate the CA well before.
     pub fn expires(&self) -> Timestamp {
         Timestamp::from_millis(u64::try_from(self.validity[1]).unwrap_or(0).saturating_mul(1000))
     }

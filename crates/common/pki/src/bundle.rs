@@ -10,9 +10,9 @@ use x509_parser::prelude::FromDer;
 
 use crate::{Authority, CaCertificate, Fingerprint, PkiError};
 
-/// The certificates of the trusted authorities: one, or two while one replaces the other. They are serialised as PEM text.
+/// The certificates of the trusted CAs: one, or two while one replaces the other. They are serialised as PEM text.
 ///
-/// A bundle is never empty. The order in which authorities are added makes no difference. Cloning is cheap.
+/// A bundle is never empty. The order in which CAs are added makes no difference. Cloning is cheap.
 #[derive(Clone)]
 pub struct Bundle {
     /// Sorted by fingerprint, each once.
@@ -24,7 +24,7 @@ impl Bundle {
     /// Reads a bundle from PEM text.
     ///
     /// # Errors
-    /// The text contains no certificate, or one that is not an authority's.
+    /// The text contains no certificate, or one that is not a CA's.
     pub fn from_pem(text: &str) -> Result<Self, PkiError> {
         Self::new(crate::pem::read("the bundle of authorities", text)?)
     }
@@ -52,27 +52,27 @@ impl Bundle {
         crate::pem::write(self.certificates.iter())
     }
 
-    /// Returns a bundle with the authorities of both, as at the start of a rotation.
+    /// Returns a bundle with the CAs of both, as at the start of a rotation.
     pub fn with(&self, other: &Bundle) -> Self {
         let both = self.certificates.iter().chain(other.certificates.iter()).cloned();
         Self::new(both.collect()).expect("what is in a bundle can be in a bundle")
     }
 
-    /// Returns the bundle without one authority, as at the end of a rotation. If the authority is not in it, nothing changes.
+    /// Returns the bundle without one CA, as at the end of a rotation. If the CA is not in it, nothing changes.
     ///
     /// # Errors
-    /// [`PkiError::EmptyBundle`], if it was the only authority.
+    /// [`PkiError::EmptyBundle`], if it was the only CA.
     pub fn without(&self, authority: Fingerprint) -> Result<Self, PkiError> {
         Self::new(self.certificates.iter().filter(|one| Fingerprint::of(one) != authority).cloned().collect())
     }
 
-    /// Returns true if the bundle contains this authority. A machine that joins must find the authority of its token in
+    /// Returns true if the bundle contains this CA. A machine that joins must find the CA of its token in
     /// the bundle that it receives.
     pub fn contains(&self, authority: Fingerprint) -> bool {
         self.authorities().any(|one| one == authority)
     }
 
-    /// Returns the fingerprints of the authorities, in ascending order.
+    /// Returns the fingerprints of the CAs, in ascending order.
     pub fn authorities(&self) -> impl Iterator<Item = Fingerprint> {
         self.certificates.iter().map(Fingerprint::of)
     }

@@ -9,9 +9,9 @@ use x509_parser::time::ASN1Time;
 
 use crate::{Fingerprint, Identity, KeyPin, PkiError};
 
-/// A certificate, followed by that of the authority that issued it. It is serialised as PEM text.
+/// A certificate, followed by that of the CA that issued it. It is serialised as PEM text.
 ///
-/// The authority's certificate is sent in each handshake, so that a machine that knows only its [`Fingerprint`] can verify the first one.
+/// The CA's certificate is sent in each handshake, so that a machine that knows only its [`Fingerprint`] can verify the first one.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Chain {
@@ -23,7 +23,7 @@ pub struct Chain {
 }
 
 impl Chain {
-    /// Reads a chain from PEM text: the certificate, then its authority's.
+    /// Reads a chain from PEM text: the certificate, then its CA's.
     ///
     /// # Errors
     /// The text is no such chain, or its first certificate names no identity. Signatures are not checked here, but by
@@ -35,10 +35,10 @@ impl Chain {
     /// Creates a chain from the certificates that a peer has sent in a handshake. TLS must have verified them.
     ///
     /// # Errors
-    /// The authority's certificate is missing or has not signed the first one, or the first one names no identity.
+    /// The CA's certificate is missing or has not signed the first one, or the first one names no identity.
     pub fn of_peer(certificates: &[CertificateDer<'_>]) -> Result<Self, PkiError> {
         let chain = Self::new(certificates.iter().map(|one| one.clone().into_owned()).collect())?;
-        // TLS accepts the signature of any trusted authority, whichever one the peer has sent.
+        // TLS accepts the signature of any trusted CA, whichever one the peer has sent.
         let parsed = |at: usize| Some(X509Certificate::from_der(&chain.certificates[at]).ok()?.1);
         let is_issued = |(leaf, authority): (X509Certificate<'_>, X509Certificate<'_>)| {
             leaf.verify_signature(Some(authority.public_key())).is_ok()
@@ -84,7 +84,7 @@ impl Chain {
         Fingerprint::of(&self.certificates[0])
     }
 
-    /// Returns the fingerprint of the authority's certificate in the chain.
+    /// Returns the fingerprint of the CA's certificate in the chain.
     pub fn authority(&self) -> Fingerprint {
         Fingerprint::of(&self.certificates[1])
     }

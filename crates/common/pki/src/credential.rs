@@ -58,7 +58,7 @@ impl Credential {
         self.chain.to_pem() + &self.key.to_pem()
     }
 
-    /// Returns the certificate and its authority's.
+    /// Returns the certificate and its CA's.
     pub fn chain(&self) -> &Chain {
         &self.chain
     }

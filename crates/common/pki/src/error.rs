@@ -20,13 +20,13 @@ pub enum PkiError {
     /// A signing request is not acceptable.
     #[error("the signing request is refused: {0}")]
     RefusedRequest(&'static str),
-    /// The authority has expired, or the clock is wrong.
+    /// The CA has expired, or the clock is wrong.
     #[error("the certificate authority is not valid at this time; check the clock, or rotate the authority")]
     AuthorityExpired,
     /// A time is outside the range of a certificate's times.
     #[error("{} ms since 1970 is outside the range of a certificate's times; check the clock", .0.millis())]
     InvalidTime(Timestamp),
-    /// The last authority of a bundle cannot be removed.
+    /// The last CA of a bundle cannot be removed.
     #[error("a bundle without an authority would trust nobody")]
     EmptyBundle,
     /// A certificate or request could not be written.

@@ -13,7 +13,7 @@ use x509_parser::prelude::FromDer;
 ///
 /// A certificate contains it as a URI (`icefield:///node/n1`), which is authoritative, and as DNS names for the checks
 /// by TLS. No resolver knows those names: `server.icefield` and `s1.server.icefield`, or `n1.node.icefield`. The
-/// subject (`O = Icefield nodes, CN = n1`) is only informative. The cluster is not part of the identity: its authority identifies it.
+/// subject (`O = Icefield nodes, CN = n1`) is only informative. The cluster is not part of the identity: its CA identifies it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Identity {
     /// A server of the cluster.
@@ -42,7 +42,7 @@ impl Identity {
     /// This does not check who issued the certificate. Call it for a peer's first certificate after the handshake.
     ///
     /// # Errors
-    /// The certificate cannot be read, or its names are not exactly those that the authority writes for one identity.
+    /// The certificate cannot be read, or its names are not exactly those that the CA writes for one identity.
     pub fn of(certificate: &CertificateDer<'_>) -> Result<Self, InvalidIdentity> {
         let (rest, parsed) = X509Certificate::from_der(certificate).map_err(|_| InvalidIdentity::NOT_A_CERTIFICATE)?;
         if !rest.is_empty() {

@@ -39,7 +39,7 @@ impl KeyPair {
     }
 
     /// Creates a request for a certificate for this key. It proves that the requester has the key, and names no
-    /// identity: the authority decides that.
+    /// identity: the CA decides that.
     ///
     /// # Errors
     /// [`PkiError::Unwritable`], if signing fails.

@@ -1,7 +1,7 @@
 //! Identities in a cluster: certificates, TLS configurations and tokens.
 //!
 //! A cluster has an [`Authority`]. It issues each server and each node a certificate that names its [`Identity`]. All
-//! of them trust the [`Bundle`] of the cluster's authorities: one, or two while one replaces the other.
+//! of them trust the [`Bundle`] of the cluster's CAs: one, or two while one replaces the other.
 //!
 //! | who | has | uses |
 //! |---|---|---|
@@ -18,7 +18,7 @@
 //! depends on the process's default. Sessions are never resumed, so that the peer's identity is checked at every
 //! connection. When a handshake fails, [`explain`] returns the reason in plain words.
 //!
-//! An authority's signature is not enough to belong to a cluster: a [`PeerPolicy`] refuses machines that were removed
+//! A CA's signature is not enough to belong to a cluster: a [`PeerPolicy`] refuses machines that were removed
 //! ([`Revocations`]) and certificates for another key than a machine's own ([`KeyPin`]).
 //!
 //! Configurations do not change. After a renewal or a rotation, create new ones and use them for the next connection.
@@ -29,7 +29,7 @@
 //! use std::time::Duration;
 //!
 //! use icefield_pki::{
-//!     Authority, Bundle, Credential, ExpectedPeer, Identity, JoinToken, KeyPair, client_config, joining_config, server_config,
+//!     CA, Bundle, Credential, ExpectedPeer, Identity, JoinToken, KeyPair, client_config, joining_config, server_config,
 //! };
 //! use icefield_spec::{Name, Timestamp};
 //!
@@ -37,27 +37,27 @@
 //! let now = Timestamp::from_millis(1_800_000_000_000);
 //! let day = Duration::from_secs(24 * 3600);
 //!
-//! // The first server creates the authority and a certificate for itself, and listens.
-//! let authority = Authority::create(&Name::new("shop")?, now)?;
-//! let bundle = Bundle::from(&authority);
+//! // The first server creates the CA and a certificate for itself, and listens.
+//! let CA = CA::create(&Name::new("shop")?, now)?;
+//! let bundle = Bundle::from(&CA);
 //! let key = KeyPair::generate()?;
-//! let chain = authority.issue(&key.request()?, &Identity::Server(Name::new("s1")?), 90 * day, now)?;
+//! let chain = CA.issue(&key.request()?, &Identity::Server(Name::new("s1")?), 90 * day, now)?;
 //! let server = Credential::new(chain, key)?;
 //! let listening = server_config(&bundle, &server);
 //!
 //! // An operator creates a token. The state stores its id and its hash.
-//! let token = JoinToken::generate(authority.fingerprint())?;
+//! let token = JoinToken::generate(CA.fingerprint())?;
 //! let (id, hash) = (token.id(), token.hash());
 //!
 //! // With the token, a machine reaches the right cluster, and sends the token and a request.
 //! let token: JoinToken = token.reveal().parse()?;
-//! let joining = joining_config(token.authority());
+//! let joining = joining_config(token.CA());
 //! let key = KeyPair::generate()?;
 //! let request = key.request()?;
 //!
 //! // A server finds the token by its id, checks it, and issues a certificate.
 //! assert!(token.id() == id && token.verify(&hash));
-//! let chain = authority.issue(&request, &Identity::Node(Name::new("n1")?), 30 * day, now)?;
+//! let chain = CA.issue(&request, &Identity::Node(Name::new("n1")?), 30 * day, now)?;
 //!
 //! // From now on the machine is a node.
 //! let node = Credential::new(chain, key)?;

@@ -8,14 +8,14 @@ use x509_parser::prelude::FromDer;
 
 use crate::{Identity, InvalidIdentity, KeyPin, Revocations};
 
-/// The rules for refusing valid certificates. An authority's signature alone does not show that a machine still belongs
+/// The rules for refusing valid certificates. A CA's signature alone does not show that a machine still belongs
 /// to the cluster, or that it is the one that the certificate names.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PeerPolicy {
     /// The revoked certificates.
     pub revoked: Revocations,
     /// The keys of the machines; an empty list for a machine whose key is not known. A certificate for another key in a
-    /// machine's name is refused, even if the authority's own key has signed it.
+    /// machine's name is refused, even if the CA's own key has signed it.
     pub keys: Arc<BTreeMap<Identity, Vec<KeyPin>>>,
     /// True if `keys` contains every server of the cluster, so that certificates of other servers are refused.
     pub has_all_servers: bool,

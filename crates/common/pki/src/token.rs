@@ -21,7 +21,7 @@ pub type JoinToken = Token<Join>;
 /// A token with which a user works with a cluster: `icefield-user.…`.
 pub type UserToken = Token<User>;
 
-/// A secret that gives its bearer access, together with the fingerprint of the cluster's authority.
+/// A secret that gives its bearer access, together with the fingerprint of the cluster's CA.
 ///
 /// Its text is `icefield-KIND.ID.SECRET.AUTHORITY.CHECK`, in letters and digits that are hard to confuse, in upper or
 /// lower case. The last part distinguishes a truncated or mistyped token from an unknown one. The state stores the id
@@ -87,7 +87,7 @@ pub enum InvalidToken {
 }
 
 impl<K: TokenKind> Token<K> {
-    /// Generates a token for the cluster of this authority, from the system's random numbers.
+    /// Generates a token for the cluster of this CA, from the system's random numbers.
     ///
     /// # Errors
     /// [`PkiError::NoRandomness`].
@@ -108,7 +108,7 @@ impl<K: TokenKind> Token<K> {
         self.id
     }
 
-    /// Returns the fingerprint of the cluster's authority.
+    /// Returns the fingerprint of the cluster's CA.
     pub fn authority(&self) -> Fingerprint {
         self.authority
     }

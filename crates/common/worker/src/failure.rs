@@ -3,7 +3,7 @@ use std::process::ExitStatus;
 
 use rustix::process::Signal;
 
-/// The reason why a worker did not finish its answer.
+/// The reason why a worker did not finish its response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
     /// The process could not be started, or its limits could not be set.
@@ -18,7 +18,7 @@ pub enum Failure {
     /// The input is nested so deeply that the worker's stack overflowed.
     #[error("it nests too deeply")]
     TooDeep,
-    /// The answer exceeds its size limit.
+    /// The response exceeds its size limit.
     #[error("its answer is too long")]
     TooLong,
     /// The worker was killed from outside, perhaps by the kernel because of a lack of memory.

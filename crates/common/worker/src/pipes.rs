@@ -32,7 +32,7 @@ impl Pipes {
         Ok(Self { input, output, errors, answer: Vec::new(), stderr: Vec::new() })
     }
 
-    /// Writes the questions and reads the answers until the worker has closed its output or has written more than
+    /// Writes the questions and reads the responses until the worker has closed its output or has written more than
     /// `most` bytes. Returns false if the worker was still busy at `deadline`.
     pub(crate) fn exchange<Q: Serialize>(
         &mut self,
@@ -66,7 +66,7 @@ impl Pipes {
                 match input.write(&question[written..]) {
                     Ok(bytes) => written += bytes,
                     Err(error) if is_for_now(&error) => {}
-                    // A worker that ends early does not read all questions. The answers that it has given until then still count.
+                    // A worker that ends early does not read all questions. The responses that it has given until then still count.
                     Err(_) => self.input = None,
                 }
             }
@@ -88,7 +88,7 @@ impl Pipes {
         }
     }
 
-    /// Closes the remaining pipes. Returns the answers and the content of standard error.
+    /// Closes the remaining pipes. Returns the responses and the content of standard error.
     pub(crate) fn close(mut self) -> (Vec<u8>, Vec<u8>) {
         // The worker may have written to standard error after it closed its output. The pipe is non-blocking, so this
         // does not wait.

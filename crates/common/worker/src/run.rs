@@ -16,10 +16,10 @@ const OVERHEAD: u64 = 128 << 20;
 pub struct Limits {
     /// The memory in bytes, in addition to what the program itself needs.
     pub memory: u64,
-    /// The longest time from the first question to the last answer. It also limits the worker's processor time, rounded
+    /// The longest time from the first question to the last response. It also limits the worker's CPU time, rounded
     /// down to whole seconds, so that a worker ends even if nobody waits for it any more.
     pub time: Duration,
-    /// The size of all answers together, in bytes.
+    /// The size of all responses together, in bytes.
     pub answer: usize,
 }
 
@@ -57,7 +57,7 @@ fn restrict(child: &Child, limits: &Limits) -> io::Result<()> {
     let seconds = limits.time.as_secs().clamp(1, 1 << 20);
     // The program's file counts as address space, and an unoptimised one is larger than `OVERHEAD`.
     let program = std::fs::metadata(format!("/proc/{}/exe", child.id())).map_or(0, |file| file.len());
-    // When the soft limit on processor time is reached, the kernel sends SIGXCPU, which tells this case apart from
+    // When the soft limit on CPU time is reached, the kernel sends SIGXCPU, which tells this case apart from
     // other reasons for being killed.
     let wanted = [
         (Resource::As, limits.memory.saturating_add(OVERHEAD.max(program + OVERHEAD / 4)), 0),

@@ -26,7 +26,7 @@ pub struct EndpointTable {
     lists: OrdMap<ServiceName, Vec<Arc<Endpoints>>>,
 }
 
-/// An answer that is written as an [`EndpointUpdate`].
+/// A response that is written as an [`EndpointUpdate`].
 #[derive(Debug, Serialize)]
 pub struct EncodedEndpointUpdate {
     #[serde(flatten)]
@@ -131,12 +131,12 @@ impl EndpointTable {
         self.directory == other.directory && self.lists.ptr_eq(&other.lists)
     }
 
-    /// Returns true if the answer to `watch` would have anything new.
+    /// Returns true if the response to `watch` would have anything new.
     pub fn has_news(&self, watch: &EndpointWatch) -> bool {
         watch.directory != Some(self.directory) || self.outdated(watch).next().is_some()
     }
 
-    /// Returns the answer to `watch`.
+    /// Returns the response to `watch`.
     pub fn news(&self, watch: &EndpointWatch) -> EncodedEndpointUpdate {
         let difference = |(service, versions): (&ServiceName, &Vec<Arc<Endpoints>>)| {
             let known = watch.services.get(service).copied().flatten();
@@ -181,7 +181,7 @@ impl EndpointTable {
         EndpointWatch { directory: Some(self.directory), services, ..EndpointWatch::default() }
     }
 
-    /// Takes the answer to [`Self::watch`].
+    /// Takes the response to [`Self::watch`].
     pub fn apply(&mut self, news: EndpointUpdate) {
         self.cluster = news.cluster;
         let names = news.names.map_or_else(|| Arc::clone(&self.names), Arc::new);

@@ -6,7 +6,7 @@
 //! - [`state`] is the replicated state. Only [`Command`]s change it, and it is the same on every server.
 //! - [`observe`] holds what the leader has observed of the nodes.
 //! - [`reconcile`] decides from both what must happen next.
-//! - [`view`] turns state and observations into the API's answers.
+//! - [`view`] turns state and observations into the API's responses.
 //! - [`access`] decides which requests a client may make.
 //! - `catalog` lists the endpoints of all services, with the changes since an earlier list.
 //! - `rate_limit` limits the rate of events.

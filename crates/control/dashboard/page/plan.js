@@ -72,7 +72,7 @@ export function planPage(signal) {
       h("p", "Drop ", h("code", "icefield.star"), " anywhere on the dashboard, with the files that it loads. Nothing changes until you apply."),
       chooser,
       h("label.row", "A team's declaration", declaration),
-      h("p.legend", "Files that need a build, a folder or a download go through ", h("code", "icefield apply"), " or ", h("code", "git push"), ".")),
+      h("p.legend", "Files that need a build, a directory or a download go through ", h("code", "icefield apply"), " or ", h("code", "git push"), ".")),
     result,
   ];
 }

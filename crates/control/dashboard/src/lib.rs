@@ -1,4 +1,4 @@
-//! The dashboard: a page without libraries and without a build step, in the folder `page`, which is part of the program.
+//! The dashboard: a page without libraries and without a build step, in the directory `page`, which is part of the program.
 //!
 //! It uses the public API and nothing else. Its files are open to all, and have no data. Their policy for the browser forbids inline
 //! scripts, all ways to turn text into markup, and requests to anywhere else.

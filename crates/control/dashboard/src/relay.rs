@@ -1,6 +1,6 @@
 //! The dashboard of a cluster on a person's own machine.
 //!
-//! No browser trusts a cluster's own authority, and none should. So this serves the page on a loopback port, and passes its requests
+//! No browser trusts a cluster's own CA, and none should. So this serves the page on a loopback port, and passes its requests
 //! on with the person's login. The page gets a token of its own, which ends with the relay.
 
 use std::sync::Arc;
@@ -72,7 +72,7 @@ async fn relay(
             .map_err(|error| ErrorBody::new(ErrorCode::Unavailable, error.to_string()))
     };
     match answered.await {
-        // The page reads each answer by the type that it expects. No answer may count as a page of this origin.
+        // The page reads each response by the type that it expects. No response may count as a page of this origin.
         Ok(answer) => {
             let headers = [(CONTENT_TYPE, "text/plain; charset=utf-8"), (X_CONTENT_TYPE_OPTIONS, "nosniff")];
             (answer.status(), headers, Body::from_stream(answer.bytes_stream())).into_response()

@@ -9,7 +9,7 @@ import { chromium } from "playwright-core";
 
 export const [DESKTOP, PHONE] = [{ width: 1280, height: 900 }, { width: 390, height: 844 }];
 
-/** The folder for screenshots. With UPDATE_PICTURES, those of the documents are replaced. */
+/** The directory for screenshots. With UPDATE_PICTURES, those of the documents are replaced. */
 const pictures = fileURLToPath(new URL(process.env.UPDATE_PICTURES ? "../../../../docs/pictures/" : "../../../../target/pictures/", import.meta.url));
 
 /** Runs `icefield`, and returns its output. */

@@ -81,7 +81,7 @@ fn bounds_up_to(limit: Millis) -> String {
     forms.join("|")
 }
 
-/// Returns the charts of the processor time and the memory of the replicas that `matchers` select.
+/// Returns the charts of the CPU time and the memory of the replicas that `matchers` select.
 pub(crate) fn resource_charts(matchers: &str, window: &str) -> Vec<(&'static str, String)> {
     vec![
         ("cpu", format!("sum(rate(container_cpu_usage_seconds_total{{{matchers}}}[{window}]))")),

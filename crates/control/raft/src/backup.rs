@@ -11,8 +11,8 @@ use icefield_spec::Timestamp;
 use openraft::EntryPayload;
 
 use super::disk::Disk;
-use super::folder::{LABEL, Label, clear_removed};
-use super::folder_error::FolderError;
+use super::directory::{LABEL, Label, clear_removed};
+use super::directory_error::DirectoryError;
 use super::group::Group;
 use super::log::{self, Change, LogFiles};
 use super::members::Member;
@@ -20,27 +20,27 @@ use super::propose::ProposeError;
 use super::snapshot::{self, Position, SnapshotFile};
 use super::types::{Membership, Vote, log_id};
 
-/// The reason why a backup could not be restored, or a folder not recovered.
+/// The reason why a backup could not be restored, or a directory not recovered.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     /// The file is not a backup, or it is damaged.
     #[error("this is not a backup that can be restored: {0}")]
     Damaged(String),
-    /// The folder already holds a server's data.
-    #[error("{path} holds the data of a server; restore into an empty folder")]
+    /// The directory already holds a server's data.
+    #[error("{path} holds the data of a server; restore into an empty directory")]
     NotEmpty {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
     },
-    /// The folder cannot be used.
+    /// The directory cannot be used.
     #[error(transparent)]
-    Folder(#[from] FolderError),
+    Directory(#[from] DirectoryError),
     /// The state of the backup cannot be used in a new group.
     #[error(transparent)]
     Refused(Box<dyn Error + Send + Sync>),
 }
 
-/// The result of restoring a backup or recovering a folder.
+/// The result of restoring a backup or recovering a directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Restored {
     /// The state's version.
@@ -51,9 +51,9 @@ pub struct Restored {
     pub left_authority: bool,
 }
 
-/// The contents of a stopped server's folder.
+/// The contents of a stopped server's directory.
 #[derive(Debug)]
-pub struct FolderContents {
+pub struct DirectoryContents {
     /// The server's name.
     pub server: String,
     /// The state's version after applying the whole log.
@@ -75,7 +75,7 @@ impl Group {
     }
 }
 
-/// Creates the folder of a new group from a backup. `me` is the group's only server. `group` is the new group's name,
+/// Creates the directory of a new group from a backup. `me` is the group's only server. `group` is the new group's name,
 /// by which the servers of the old group see that it is not theirs. `prepare` changes the state before anything is
 /// written, or refuses it.
 pub fn restore(
@@ -87,8 +87,8 @@ pub fn restore(
     prepare: impl FnOnce(&mut State) -> Result<(), RestoreError>,
 ) -> Result<Restored, RestoreError> {
     let (position, mut state) = snapshot::decode(backup).map_err(RestoreError::Damaged)?;
-    state.check_supported().map_err(FolderError::from)?;
-    let io = |source| FolderError::Io { path: disk.path(""), source };
+    state.check_supported().map_err(DirectoryError::from)?;
+    let io = |source| DirectoryError::Io { path: disk.path(""), source };
     let names = disk.names().map_err(io)?;
     let logs = log::files(&**disk).map_err(io)?;
     if names.iter().any(|name| [LABEL, SnapshotFile::NAME].contains(&name.as_str()) || logs.contains(name)) {
@@ -98,15 +98,15 @@ pub fn restore(
     prepare(&mut state)?;
     let left_authority = state.trust.left_authority();
     if left_authority && names.iter().any(|name| name == "identity.pem") {
-        // The server would take this identity for one of the new cluster, but the old authority issued it.
+        // The server would take this identity for one of the new cluster, but the old CA issued it.
         return Err(RestoreError::NotEmpty { path: disk.path("") });
     }
     write_new_group(disk, me, group, now, position.commands, state)?;
     Ok(Restored { version, unconfirmed: 0, left_authority })
 }
 
-/// Turns the folder of a server whose peers are gone for good into that of a new group with this server alone. `copy`
-/// receives an unchanged copy of the folder's files.
+/// Turns the directory of a server whose peers are gone for good into that of a new group with this server alone. `copy`
+/// receives an unchanged copy of the directory's files.
 ///
 /// Entries that a majority had committed but this server had not received are lost. Entries that this server had
 /// received but that were not committed yet come into force.
@@ -117,22 +117,22 @@ pub fn recover(
     now: Timestamp,
     copy: &dyn Disk,
 ) -> Result<Restored, RestoreError> {
-    let FolderContents { server, version, unconfirmed, commands, state, .. } = read_folder(disk)?;
-    let io = |disk: &dyn Disk, name: &str, source| FolderError::Io { path: disk.path(name), source };
+    let DirectoryContents { server, version, unconfirmed, commands, state, .. } = read_directory(disk)?;
+    let io = |disk: &dyn Disk, name: &str, source| DirectoryError::Io { path: disk.path(name), source };
     let logs = log::files(&**disk).map_err(|source| io(&**disk, "", source))?;
     for name in [LABEL, SnapshotFile::NAME].into_iter().chain(logs.iter().map(String::as_str)) {
         if let Some(content) = disk.read(name).map_err(|source| io(&**disk, name, source))? {
             copy.replace(name, &content).map_err(|source| io(copy, name, source))?;
         }
     }
-    // Without its label, the folder does not count as a server's: if this is interrupted, no server starts from the
+    // Without its label, the directory does not count as a server's: if this is interrupted, no server starts from the
     // incomplete rest.
     disk.remove(LABEL).map_err(|source| io(&**disk, LABEL, source))?;
     write_new_group(disk, Member::new(server, api), group, now, commands, state)?;
     Ok(Restored { version, unconfirmed, left_authority: false })
 }
 
-impl FolderContents {
+impl DirectoryContents {
     /// Returns the state.
     pub fn state(&self) -> &State {
         &self.state
@@ -144,11 +144,11 @@ impl FolderContents {
     }
 }
 
-/// Reads the folder of a stopped server and applies its whole log.
-pub fn read_folder(disk: &Arc<dyn Disk>) -> Result<FolderContents, FolderError> {
+/// Reads the directory of a stopped server and applies its whole log.
+pub fn read_directory(disk: &Arc<dyn Disk>) -> Result<DirectoryContents, DirectoryError> {
     let label = Label::read(&**disk)?;
     let (mut position, mut state) = SnapshotFile::new(Arc::clone(disk)).load()?;
-    let damaged = |reason: String| FolderError::Damaged { path: disk.path(""), reason };
+    let damaged = |reason: String| DirectoryError::Damaged { path: disk.path(""), reason };
     let log = LogFiles::open(Arc::clone(disk))?;
     let from = position.applied.map_or(0, |applied| applied.index + 1);
     let committed = log.committed().map_or(0, |committed| committed.index);
@@ -169,7 +169,7 @@ pub fn read_folder(disk: &Arc<dyn Disk>) -> Result<FolderContents, FolderError> 
     }
     state.check_supported()?;
     let members = position.membership.membership().nodes().count();
-    Ok(FolderContents {
+    Ok(DirectoryContents {
         server: label.server,
         version: state.version,
         unconfirmed,
@@ -184,7 +184,7 @@ pub fn new_group() -> String {
     format!("{:032x}", rand10::random::<u128>())
 }
 
-/// Writes the folder of a group with one server. The label is written last: without it, the folder does not count as a
+/// Writes the directory of a group with one server. The label is written last: without it, the directory does not count as a
 /// server's.
 fn write_new_group(
     disk: &Arc<dyn Disk>,
@@ -193,24 +193,24 @@ fn write_new_group(
     now: Timestamp,
     commands: u64,
     mut state: State,
-) -> Result<(), FolderError> {
+) -> Result<(), DirectoryError> {
     state.begin_anew(&me.name, now);
     let label = Label::alone(&me.name, group);
     let applied = log_id(1, label.number, 1);
     let members = openraft::Membership::from(BTreeMap::from([(label.number, me)]));
     let membership = Membership::new(Some(applied), members);
     let position = Position { applied: Some(applied), membership, commands };
-    clear_removed(&**disk).map_err(|source| FolderError::Io { path: disk.path(""), source })?;
+    clear_removed(&**disk).map_err(|source| DirectoryError::Io { path: disk.path(""), source })?;
     let write = |name: &str, content: io::Result<Bytes>| {
         let written = content.and_then(|content| disk.replace(name, &content));
-        written.map_err(|source| FolderError::Io { path: disk.path(name), source })
+        written.map_err(|source| DirectoryError::Io { path: disk.path(name), source })
     };
     write(SnapshotFile::NAME, snapshot::encode(&position, &state))?;
-    log::remove(&**disk).map_err(|source| FolderError::Io { path: disk.path(""), source })?;
+    log::remove(&**disk).map_err(|source| DirectoryError::Io { path: disk.path(""), source })?;
     let log = LogFiles::open(Arc::clone(disk))?;
     let changes = [Change::Vote(Vote::new(1, label.number)), Change::Purge(applied)];
     log.write(&changes, Some(applied))
-        .map_err(|error| FolderError::Damaged { path: disk.path(""), reason: error.to_string() })?;
+        .map_err(|error| DirectoryError::Damaged { path: disk.path(""), reason: error.to_string() })?;
     drop(log);
-    label.write(&**disk).map_err(|source| FolderError::Io { path: disk.path(LABEL), source })
+    label.write(&**disk).map_err(|source| DirectoryError::Io { path: disk.path(LABEL), source })
 }

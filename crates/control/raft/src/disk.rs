@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-/// The storage for one server's files: a folder of the machine, or a simulated disk.
+/// The storage for one server's files: a directory of the machine, or a simulated disk.
 pub trait Disk: Debug + Send + Sync + 'static {
     /// Returns the file's path for error messages.
     fn path(&self, name: &str) -> PathBuf;
@@ -98,22 +98,22 @@ impl DiskFile for File {
 /// The name of the file that reserves space.
 const RESERVE: &str = "reserve";
 
-/// The name of the file that is locked while a server uses the folder.
+/// The name of the file that is locked while a server uses the directory.
 const LOCK: &str = "lock";
 
-/// A folder of this machine. Only its owner can read the files, because the state contains the private keys of the
+/// A directory of this machine. Only its owner can read the files, because the state contains the private keys of the
 /// certificate authorities.
 #[derive(Debug)]
-pub struct FolderDisk {
+pub struct DirectoryDisk {
     path: PathBuf,
     /// The open files that [`Disk::overwrite_unsynced`] writes to, by name.
     unsynced: Mutex<BTreeMap<String, File>>,
 }
 
-impl FolderDisk {
-    /// Opens the folder at `path`, and creates it if it does not exist.
+impl DirectoryDisk {
+    /// Opens the directory at `path`, and creates it if it does not exist.
     pub fn open(path: PathBuf) -> io::Result<Self> {
-        // The parent folders get the default mode: an agent may have its folder there too, and its services must be
+        // The parent directories get the default mode: an agent may have its directory there too, and its services must be
         // able to pass through.
         path.parent().map_or(Ok(()), fs::create_dir_all)?;
         match DirBuilder::new().mode(0o700).create(&path) {
@@ -124,7 +124,7 @@ impl FolderDisk {
     }
 }
 
-impl Disk for FolderDisk {
+impl Disk for DirectoryDisk {
     fn path(&self, name: &str) -> PathBuf {
         self.path.join(name)
     }

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    FolderDisk, InitialMembers, Group, GroupConfig, Leader, Member, Message, ProposeError, Start, Timings, Transport,
+    DirectoryDisk, InitialMembers, Group, GroupConfig, Leader, Member, Message, ProposeError, Start, Timings, Transport,
     TransportError,
 };
 
@@ -69,7 +69,7 @@ impl Three {
             let config = GroupConfig {
                 name: name.into(),
                 start: Start::Form(InitialMembers::new(NAMES.map(|name| Member::new(name, name)).into())),
-                disk: Arc::new(FolderDisk::open(home.path().join(name)).unwrap()),
+                disk: Arc::new(DirectoryDisk::open(home.path().join(name)).unwrap()),
                 transport: Arc::new(Link(name, Arc::clone(&links))),
                 timings: Timings::default(),
             };

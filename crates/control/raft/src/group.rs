@@ -14,8 +14,8 @@ use tokio::task::JoinSet;
 
 use super::confirm::ReadBarrier;
 use super::disk::Disk;
-use super::folder::{Label, is_used};
-use super::folder_error::FolderError;
+use super::directory::{Label, is_used};
+use super::directory_error::DirectoryError;
 use super::leader::{Leader, watch_leader};
 use super::leader_contact::LeaderContact;
 use super::log::LogStore;
@@ -52,9 +52,9 @@ pub struct GroupConfig {
 /// The reason why a server could not start to take part in its group.
 #[derive(Debug, thiserror::Error)]
 pub enum GroupError {
-    /// The server's folder cannot be used.
+    /// The server's directory cannot be used.
     #[error(transparent)]
-    Folder(#[from] FolderError),
+    Directory(#[from] DirectoryError),
     /// The server is not among the group's founders.
     #[error("server {name:?} is not among the servers of the group ({}); name it there too", members.join(", "))]
     NotMember {
@@ -69,7 +69,7 @@ pub enum GroupError {
     /// The log cannot be used.
     #[error("the log in {path} cannot be continued: {reason}")]
     Log {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
         /// The cause.
         reason: String,
@@ -107,7 +107,7 @@ impl Group {
     /// The maximum size of a plain heartbeat, in bytes. A larger message contains data that must be written.
     const MAX_HEARTBEAT: usize = 512;
 
-    /// Opens the folder and starts to take part in the group.
+    /// Opens the directory and starts to take part in the group.
     ///
     /// The first start forms the group. All founders know the same members, so forming it twice is the same as forming
     /// it once. After a restart, the server continues where it was.
@@ -330,7 +330,7 @@ impl Group {
         drop(self.left.subscribe().wait_for(|left| *left).await);
     }
 
-    /// Stops taking part in the group. When this returns, another server process may use the folder.
+    /// Stops taking part in the group. When this returns, another server process may use the directory.
     pub async fn shutdown(&self) {
         const TIMEOUT: Duration = Duration::from_secs(3);
         let tasks = std::mem::take(&mut *self.tasks.lock());

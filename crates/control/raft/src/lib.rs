@@ -7,7 +7,7 @@
 //!
 //! - `log` has the log and the vote in files, and the newest entries also in memory.
 //! - `machine` has the state in memory. On the disk, the state consists of a `snapshot` and the log entries after it.
-//! - `folder` checks that a folder belongs to this server and its group. `backup` fills a folder for a new group.
+//! - `directory` checks that a directory belongs to this server and its group. `backup` fills a directory for a new group.
 //! - `space` refuses changes while the disk is nearly full.
 //!
 //! Replication:
@@ -30,8 +30,8 @@ mod confirm;
 mod disk;
 #[cfg(test)]
 mod election_tests;
-mod folder;
-mod folder_error;
+mod directory;
+mod directory_error;
 mod format;
 #[doc(hidden)]
 pub mod fuzz;
@@ -61,11 +61,11 @@ mod types;
 mod upgrade_tests;
 mod voters;
 
-pub use backup::{FolderContents, RestoreError, Restored, new_group, read_folder, recover, restore};
+pub use backup::{DirectoryContents, RestoreError, Restored, new_group, read_directory, recover, restore};
 pub use blocking::blocking;
-pub use disk::{Disk, DiskFile, DiskLock, FolderDisk};
-pub use folder::{check_format, is_used, mark_removed, was_removed};
-pub use folder_error::FolderError;
+pub use disk::{Disk, DiskFile, DiskLock, DirectoryDisk};
+pub use directory::{check_format, is_used, mark_removed, was_removed};
+pub use directory_error::DirectoryError;
 pub use group::{Group, GroupConfig, GroupError};
 pub use leader::Leader;
 pub use members::{InitialMembers, Member};

@@ -10,7 +10,7 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use tokio::sync::{RwLock, watch};
 
-use super::folder_error::FolderError;
+use super::directory_error::DirectoryError;
 use super::snapshot::{self, Position, SnapshotFile};
 use super::types::{Entry, LogId, Membership, Snapshot, SnapshotMeta, TypeConfig};
 use crate::blocking::blocking;
@@ -77,7 +77,7 @@ impl Machine {
     const MANY_NODES: usize = 500;
 
     /// Loads the state from the snapshot in `file`, or starts with an empty one if there is none.
-    pub(super) fn open(file: SnapshotFile) -> Result<Self, FolderError> {
+    pub(super) fn open(file: SnapshotFile) -> Result<Self, DirectoryError> {
         let (position, state) = file.load()?;
         Ok(Self { shared: Shared::new(state), position, file })
     }

@@ -263,7 +263,7 @@ mod tests {
 
     use super::*;
     use crate::types::{Entry, Vote, log_id};
-    use crate::{FolderDisk, GroupConfig, Start, Timings, Transport, TransportError};
+    use crate::{DirectoryDisk, GroupConfig, Start, Timings, Transport, TransportError};
 
     #[derive(Debug)]
     struct Unplugged;
@@ -280,7 +280,7 @@ mod tests {
         let config = GroupConfig {
             name: "a".into(),
             start: Start::Join { number: 4, group: "g".into() },
-            disk: Arc::new(FolderDisk::open(home.path().join("a")).unwrap()),
+            disk: Arc::new(DirectoryDisk::open(home.path().join("a")).unwrap()),
             transport: Arc::new(Unplugged),
             timings: Timings::default(),
         };

@@ -1,4 +1,4 @@
-//! The answers that servers give to others that ask for their condition.
+//! The responses that servers give to others that ask for their condition.
 
 use bytes::Bytes;
 use icefield_api::{ClusterVersion, FullDisk, ServerPresence};

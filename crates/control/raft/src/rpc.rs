@@ -73,7 +73,7 @@ pub(super) struct SnapshotHead {
     pub(super) meta: SnapshotMeta,
 }
 
-/// Processes another server's message and returns the answer.
+/// Processes another server's message and returns the response.
 pub(super) async fn answer(raft: &Raft, contact: &LeaderContact, rpc: Rpc, body: Bytes) -> Result<Vec<u8>, RpcError> {
     match rpc {
         Rpc::Append => {

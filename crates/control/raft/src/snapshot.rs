@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::disk::Disk;
-use super::folder_error::FolderError;
+use super::directory_error::DirectoryError;
 use super::format::{Mismatch, mismatch};
 use super::types::{LogId, Membership};
 use crate::blocking::blocking;
@@ -162,11 +162,11 @@ impl SnapshotFile {
     }
 
     /// Loads the snapshot, or returns an empty state if there is none.
-    pub(super) fn load(&self) -> Result<(Position, State), FolderError> {
-        let bytes = self.read().map_err(|source| FolderError::Io { path: self.path(), source })?;
+    pub(super) fn load(&self) -> Result<(Position, State), DirectoryError> {
+        let bytes = self.read().map_err(|source| DirectoryError::Io { path: self.path(), source })?;
         match bytes {
             Some(bytes) => {
-                let damaged = |reason| FolderError::Damaged { path: self.path(), reason };
+                let damaged = |reason| DirectoryError::Damaged { path: self.path(), reason };
                 let (position, state) = decode(&bytes).map_err(damaged)?;
                 state.check_supported()?;
                 *self.applied.lock() = position.applied;

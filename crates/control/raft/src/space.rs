@@ -28,7 +28,7 @@ const EVERY: Duration = Duration::from_millis(250);
 pub struct DiskFull {
     /// The server's name.
     pub server: String,
-    /// The server's folder.
+    /// The server's directory.
     pub path: PathBuf,
     /// The number of free bytes.
     pub free: u64,

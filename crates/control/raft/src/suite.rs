@@ -7,15 +7,15 @@ use std::sync::Arc;
 
 use tempfile::TempDir;
 
-use super::disk::{Disk, FolderDisk};
+use super::disk::{Disk, DirectoryDisk};
 use super::log::LogStore;
 use super::machine::Machine;
 use super::snapshot::SnapshotFile;
 use super::types::{TypeConfig, Vote};
 
-struct InTemporaryFolder;
+struct InTemporaryDirectory;
 
-impl StoreBuilder<TypeConfig, LogStore, Machine, TempDir> for InTemporaryFolder {
+impl StoreBuilder<TypeConfig, LogStore, Machine, TempDir> for InTemporaryDirectory {
     async fn build(&self) -> Result<(TempDir, LogStore, Machine), StorageError<TypeConfig>> {
         let home = tempfile::tempdir().unwrap();
         let log = LogStore::open(disk(&home)).await.unwrap();
@@ -25,12 +25,12 @@ impl StoreBuilder<TypeConfig, LogStore, Machine, TempDir> for InTemporaryFolder 
 }
 
 fn disk(home: &TempDir) -> Arc<dyn Disk> {
-    Arc::new(FolderDisk::open(home.path().to_owned()).unwrap())
+    Arc::new(DirectoryDisk::open(home.path().to_owned()).unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_storage_is_what_raft_expects() {
-    Suite::test_all(InTemporaryFolder).await.unwrap();
+    Suite::test_all(InTemporaryDirectory).await.unwrap();
 }
 
 #[tokio::test]

@@ -10,7 +10,7 @@ use super::rpc::Rpc;
 
 /// Carries messages to the other servers: over HTTP, or through a simulated network.
 pub trait Transport: Debug + Send + Sync + 'static {
-    /// Sends a message and waits at most `timeout` for its answer.
+    /// Sends a message and waits at most `timeout` for its response.
     fn ask(&self, message: Message, timeout: Duration) -> BoxFuture<'static, Result<Bytes, TransportError>>;
 }
 
@@ -27,7 +27,7 @@ pub struct Message {
     pub body: Vec<Bytes>,
 }
 
-/// The reason why a message got no answer.
+/// The reason why a message got no response.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{to}: {reason}")]
 pub struct TransportError {

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::snapshot::{self, Position};
 use crate::{
-    Disk, FolderDisk, Group, GroupConfig, Leader, Member, Message, RestoreError, Start, Timings, Transport,
+    Disk, DirectoryDisk, Group, GroupConfig, Leader, Member, Message, RestoreError, Start, Timings, Transport,
     TransportError, restore,
 };
 
@@ -30,7 +30,7 @@ impl Transport for NoPeers {
 
 /// Restores a backup with this cluster version, and returns the only server once it leads.
 async fn leader_at(data: &TempDir, cluster_version: ClusterVersion) -> Result<Group, RestoreError> {
-    let disk: Arc<dyn Disk> = Arc::new(FolderDisk::open(data.path().into()).unwrap());
+    let disk: Arc<dyn Disk> = Arc::new(DirectoryDisk::open(data.path().into()).unwrap());
     let backup = snapshot::encode(&Position::default(), &State { cluster_version, ..State::default() }).unwrap();
     restore(&disk, Member::new("a", "a"), "group".into(), Timestamp::EPOCH, &backup, |_| Ok(()))?;
     let transport = Arc::new(NoPeers);

@@ -2,14 +2,14 @@ use icefield_pki::{Authority, Fingerprint};
 
 use super::{CaRecord, ClusterKey, Sealed, VaultError};
 
-/// Returns the name under which an authority's key is sealed, so that it cannot be opened as anything else. It cannot
+/// Returns the name under which a CA's key is sealed, so that it cannot be opened as anything else. It cannot
 /// clash with a secret's name, because those have no spaces.
 fn name(authority: Fingerprint) -> String {
     format!("authority {authority}")
 }
 
 impl ClusterKey {
-    /// Seals an authority's private key.
+    /// Seals a CA's private key.
     ///
     /// # Errors
     /// The system gives no random numbers.
@@ -19,7 +19,7 @@ impl ClusterKey {
         Ok(CaRecord { certificate: authority.certificate().clone(), key: sealed })
     }
 
-    /// Opens an authority's private key.
+    /// Opens a CA's private key.
     ///
     /// # Errors
     /// The key was sealed with another cluster key, or is damaged.
@@ -29,7 +29,7 @@ impl ClusterKey {
         Authority::new(record.certificate.clone(), key).map_err(|_| VaultError::Damaged)
     }
 
-    /// Wraps the data key of an authority's private key with `next` instead.
+    /// Wraps the data key of a CA's private key with `next` instead.
     ///
     /// # Errors
     /// The same as for [`Self::open`].

@@ -9,12 +9,12 @@
 //! The private keys of the certificate authorities are sealed like values.
 //!
 //! Everything on the right side is in the replicated state. A server's private key is in a file of its own in the
-//! server's folder, and never in the log, a snapshot or a backup.
+//! server's directory, and never in the log, a snapshot or a backup.
 //!
 //! This crate knows no file, no network and no state of a cluster. Sealing draws random numbers, so no command may seal
 //! anything while it is applied: that must give the same result on every server.
 //!
-//! - `cluster_key` seals and opens values, and `authority` the private keys of authorities.
+//! - `cluster_key` seals and opens values, and `authority` the private keys of CAs.
 //! - `server_key` seals the cluster key for one server.
 //! - `recovery` is the cluster key in the form that is kept beside a backup.
 

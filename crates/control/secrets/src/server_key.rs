@@ -7,7 +7,7 @@ use zeroize::Zeroizing;
 
 use super::{VaultError, decode, encode};
 
-/// The private key with which one server opens its copy of the cluster key. It is in the server's folder and nowhere else.
+/// The private key with which one server opens its copy of the cluster key. It is in the server's directory and nowhere else.
 #[derive(Clone)]
 pub struct ServerKey(crypto_box::SecretKey);
 

@@ -1,4 +1,4 @@
-/// The way in which a new server gets into a group. A server whose folder has data is in a group already and continues there.
+/// The way in which a new server gets into a group. A server whose directory has data is in a group already and continues there.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Begin {
     /// The server forms a new group with these servers, itself included: the name and the URL of each. If the list is
@@ -11,6 +11,6 @@ pub enum Begin {
         /// The name of the server that it replaces, if any.
         replaces: Option<String>,
     },
-    /// The server continues with the data in its folder, which must not be empty.
+    /// The server continues with the data in its directory, which must not be empty.
     Resume,
 }

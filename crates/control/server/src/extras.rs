@@ -4,7 +4,7 @@ use axum::Router;
 use icefield_api::{EvaluateResponse, EvaluateRequest};
 use icefield_spec::Spec;
 
-/// Evaluates Starlark files, given the spec in force. It may block, and must be safe with any files.
+/// Evaluates Starlark files, given the applied spec. It may block, and must be safe with any files.
 pub type Evaluator = fn(EvaluateRequest, Option<Spec>) -> EvaluateResponse;
 
 /// The parts of a server that its program provides. A server works without any of them.
@@ -14,11 +14,11 @@ pub struct Extras {
     pub pages: Router,
     /// The evaluation of files that are dropped on the dashboard.
     pub evaluator: Option<Evaluator>,
-    /// A PEM file with the authorities that are trusted for servers outside the cluster.
+    /// A PEM file with the CAs that are trusted for servers outside the cluster.
     pub authorities: PathBuf,
-    /// The folders with the programs that may get alerts.
+    /// The directories with the programs that may get alerts.
     pub alert_programs: Vec<PathBuf>,
-    /// The folders with the programs that may set DNS records for certificates.
+    /// The directories with the programs that may set DNS records for certificates.
     pub dns_programs: Vec<PathBuf>,
     /// The address of the chrony that knows the error of this machine's clock.
     pub chrony: Option<std::net::SocketAddr>,

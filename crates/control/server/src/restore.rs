@@ -2,7 +2,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use icefield_cluster::State;
-use icefield_raft::{Disk, FolderError, Member, RestoreError, Restored};
+use icefield_raft::{Disk, DirectoryError, Member, RestoreError, Restored};
 use icefield_secrets::{ClusterKey, RecoveryError, RecoveryKey, ServerKey};
 
 use crate::clock::Clock;
@@ -11,19 +11,19 @@ use crate::secrets::KeyFile;
 /// The treatment of everything that is sealed in a backup: the secrets, and the private key of the certificate authority.
 #[derive(Debug, Clone, Copy)]
 pub enum RestoreSecrets<'a> {
-    /// Open it with the `secrets.key` in the new server's folder, if that belongs to a server of the backed-up cluster.
+    /// Open it with the `secrets.key` in the new server's directory, if that belongs to a server of the backed-up cluster.
     /// Restoring is refused if something is sealed and there is no such key.
     Required,
     /// Open it with this key.
     Open(&'a RecoveryKey),
-    /// Drop it. Secrets must then be set anew, there will be another authority, and machines must join again.
+    /// Drop it. Secrets must then be set again, there will be another CA, and machines must join again.
     Drop,
 }
 
-/// Creates the folder of a new group from a backup, as [`icefield_raft::restore`] does, and takes over its `secrets`.
+/// Creates the directory of a new group from a backup, as [`icefield_raft::restore`] does, and takes over its `secrets`.
 ///
 /// # Errors
-/// The backup is damaged, the folder cannot be used, or the backup's secrets cannot be opened.
+/// The backup is damaged, the directory cannot be used, or the backup's secrets cannot be opened.
 pub fn restore(
     disk: &Arc<dyn Disk>,
     me: Member,
@@ -42,14 +42,14 @@ fn refused(error: RecoveryError) -> RestoreError {
     RestoreError::Refused(Box::new(error))
 }
 
-/// Changes the `state` of a backup so that the server `name` with the folder `data` can open what is sealed in it. The
+/// Changes the `state` of a backup so that the server `name` with the directory `data` can open what is sealed in it. The
 /// servers of the backed-up cluster cannot open it any more.
 ///
 /// # Errors
-/// There is no key, it belongs to another backup, or the folder cannot be written.
+/// There is no key, it belongs to another backup, or the directory cannot be written.
 fn take_over(state: &mut State, name: &str, data: &Path, with: RestoreSecrets<'_>) -> Result<(), RestoreError> {
     let file = KeyFile::of(data);
-    let io = |source| RestoreError::from(FolderError::Io { path: file.path().to_owned(), source });
+    let io = |source| RestoreError::from(DirectoryError::Io { path: file.path().to_owned(), source });
     let Some(record) = &state.secrets.key else { return Ok(()) };
     let opened = match with {
         RestoreSecrets::Open(key) if *key.cluster_key().id() != record.id => {

@@ -10,7 +10,7 @@ use icefield_client::{Client, ClientError, Http, HttpOptions, CertRenewer};
 use icefield_cluster::RateLimits;
 use icefield_cluster::reconcile::Config;
 use icefield_pki::ExpectedPeer;
-use icefield_raft::{Disk, FolderDisk, FolderError, InitialMembers, Group, GroupConfig, GroupError, Member, Start, Timings};
+use icefield_raft::{Disk, DirectoryDisk, DirectoryError, InitialMembers, Group, GroupConfig, GroupError, Member, Start, Timings};
 use icefield_worker::TemplateWorker;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
@@ -43,11 +43,11 @@ pub struct ServerConfig {
     pub listen: SocketAddr,
     /// The server's transport security.
     pub security: Security,
-    /// The way in which it gets into a group if its folder is empty.
+    /// The way in which it gets into a group if its directory is empty.
     pub begin: Begin,
-    /// The server's folder. No other server may use it.
+    /// The server's directory. No other server may use it.
     pub data: PathBuf,
-    /// The destinations of the audit log, besides the file in the server's folder.
+    /// The destinations of the audit log, besides the file in the server's directory.
     pub audit_to: Vec<AuditSink>,
     /// The group's timeouts and intervals.
     pub timings: Timings,
@@ -90,7 +90,7 @@ pub enum StartError {
     Removed(String),
     /// The server cannot store the packages of programs.
     #[error("the packages of programs cannot be stored: {0}")]
-    Packages(#[source] icefield_cache::FolderError),
+    Packages(#[source] icefield_cache::DirectoryError),
     /// The server cannot take part in the group.
     #[error(transparent)]
     Group(#[from] GroupError),
@@ -117,7 +117,7 @@ pub enum ServerError {
         reason: String,
     },
     /// The server was removed from the cluster.
-    #[error("server {0} was removed from the cluster and ends; its folder is of no use any more")]
+    #[error("server {0} was removed from the cluster and ends; its directory is of no use any more")]
     Removed(String),
 }
 
@@ -170,7 +170,7 @@ impl Server {
         };
         let keyring = prepared.as_ref().map(|prepared| prepared.keyring.clone());
         let ServerConfig { name, data, timings, cluster, begin, audit_to, templates, extras, .. } = config;
-        let disk = FolderDisk::open(data.clone()).map_err(|source| FolderError::Io { path: data.clone(), source });
+        let disk = DirectoryDisk::open(data.clone()).map_err(|source| DirectoryError::Io { path: data.clone(), source });
         let disk: Arc<dyn Disk> = Arc::new(disk.map_err(GroupError::from)?);
         if icefield_raft::was_removed(&*disk) {
             return Err(StartError::Removed(name));
@@ -276,7 +276,7 @@ impl Server {
         }
         tasks.spawn(write_audit(Arc::clone(&group), audit, written));
         let mut admin_token = None;
-        if let Some(PreparedIdentity { keyring, folder, unwritten }) = prepared {
+        if let Some(PreparedIdentity { keyring, directory, unwritten }) = prepared {
             let (mark_sender, mark) = watch::channel(None);
             tasks.spawn(follow_trust(Arc::clone(&group), keyring.clone(), mark_sender));
             tasks.spawn(roster::keep(Arc::clone(&group), roster_sender));
@@ -285,7 +285,7 @@ impl Server {
             if let Some(credential) = keyring.content().credential {
                 tasks.spawn(show_key(Arc::clone(&group), credential.identity().clone(), client.clone()));
             }
-            tasks.spawn(CertRenewer { keyring, folder, client, mark }.run());
+            tasks.spawn(CertRenewer { keyring, directory, client, mark }.run());
             if let Some(unwritten) = unwritten {
                 admin_token = matches!(unwritten, PendingIdentity::Founding(_)).then(|| Bootstrap::admin_token(&data));
                 tasks.spawn(write_down(Arc::clone(&group), vault, clock, data, unwritten));
@@ -325,7 +325,7 @@ impl Server {
         result
     }
 
-    /// Shuts the server down in order. When this returns, its port and its folder are free.
+    /// Shuts the server down in order. When this returns, its port and its directory are free.
     pub async fn end(mut self) {
         self.ending.send_replace(true);
         // The first task to end by itself is the one that serves requests.

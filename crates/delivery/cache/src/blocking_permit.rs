@@ -16,7 +16,7 @@ pub(crate) struct BlockingPermit {
     _permits: [OwnedSemaphorePermit; 2],
 }
 
-/// Counts the pieces that a client has read, while a large part of an answer is being sent.
+/// Counts the pieces that a client has read, while a large part of a response is being sent.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ReadProgress(Arc<AtomicU64>);
 
@@ -37,7 +37,7 @@ impl BlockingPermit {
         self.progress.clone()
     }
 
-    /// Passes the next part of an answer on. If the channel is full, this thread waits as long as the client keeps
+    /// Passes the next part of a response on. If the channel is full, this thread waits as long as the client keeps
     /// reading.
     ///
     /// # Errors

@@ -6,7 +6,7 @@ use crate::store_path::{InvalidStorePath, StoreDir};
 /// The cache's description of itself: the text of `nix-cache-info`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CacheInfo {
-    /// The store folder of its paths.
+    /// The store directory of its paths.
     pub store_dir: StoreDir,
     /// True if clients may ask for many paths at once.
     pub want_mass_query: bool,

@@ -9,7 +9,7 @@ use crate::store_path::{InvalidStorePath, StoreDir, StorePath};
 /// The metadata that a cache has for a store path: the text of `HASH.narinfo`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NarInfo {
-    /// The store folder of the path and its references.
+    /// The store directory of the path and its references.
     pub store_dir: StoreDir,
     /// The path.
     pub path: StorePath,
@@ -27,7 +27,7 @@ pub struct NarInfo {
     pub nar_size: u64,
     /// The paths that it refers to, sorted. It may refer to itself.
     pub references: Vec<StorePath>,
-    /// The derivation that built it, without the store folder.
+    /// The derivation that built it, without the store directory.
     pub deriver: Option<StorePath>,
     /// The system that it was built for.
     pub system: Option<String>,
@@ -112,7 +112,7 @@ impl NarInfo {
     }
 }
 
-/// True if a text can be the name of a NAR's file. Such a name cannot lead to another folder.
+/// True if a text can be the name of a NAR's file. Such a name cannot lead to another directory.
 pub(crate) fn is_file_name(text: &str) -> bool {
     (1..=255).contains(&text.len())
         && !text.starts_with('.')

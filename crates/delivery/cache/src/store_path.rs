@@ -5,8 +5,8 @@ use std::sync::Arc;
 use crate::hash::Hash;
 use crate::nix32;
 
-/// The folder that is part of every store path, usually `/nix/store`. On this machine, the files may be in another
-/// folder.
+/// The directory that is part of every store path, usually `/nix/store`. On this machine, the files may be in another
+/// directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoreDir(Arc<str>);
 
@@ -14,11 +14,11 @@ pub struct StoreDir(Arc<str>);
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct PathHash([u8; 32]);
 
-/// A store path without its folder: `q21fflpvcd8pl7zsyj2437gljcpv3g8m-hello`.
+/// A store path without its directory: `q21fflpvcd8pl7zsyj2437gljcpv3g8m-hello`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct StorePath(String);
 
-/// The error for a text that is not a store path or not a store folder.
+/// The error for a text that is not a store path or not a store directory.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is no store path; one is like /nix/store/q21fflpvcd8pl7zsyj2437gljcpv3g8m-hello")]
 pub struct InvalidStorePath(pub String);
@@ -37,15 +37,15 @@ impl Default for StoreDir {
 }
 
 impl StoreDir {
-    /// Returns the folder that is part of the paths of all packages.
+    /// Returns the directory that is part of the paths of all packages.
     pub fn packages() -> Self {
         Self(icefield_spec::StorePath::PACKAGES.into())
     }
 
-    /// Parses a path in this folder, or a path below one: `/nix/store/HASH-hello/bin/hello` gives `HASH-hello`.
+    /// Parses a path in this directory, or a path below one: `/nix/store/HASH-hello/bin/hello` gives `HASH-hello`.
     ///
     /// # Errors
-    /// The text is not a path in this folder.
+    /// The text is not a path in this directory.
     pub fn path(&self, text: &str) -> Result<StorePath, InvalidStorePath> {
         let below = text.strip_prefix(&*self.0).and_then(|rest| rest.strip_prefix('/'));
         below.and_then(|below| below.split('/').next()).ok_or_else(|| invalid(text))?.parse()
@@ -87,7 +87,7 @@ impl StorePath {
         PathHash(letters)
     }
 
-    /// Returns the name, without the store folder.
+    /// Returns the name, without the store directory.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -102,7 +102,7 @@ impl fmt::Display for StorePath {
 impl FromStr for StorePath {
     type Err = InvalidStorePath;
 
-    /// Parses a name without the store folder.
+    /// Parses a name without the store directory.
     fn from_str(text: &str) -> Result<Self, InvalidStorePath> {
         let (hash, name) = text.split_at_checked(32).ok_or_else(|| invalid(text))?;
         hash.parse::<PathHash>()?;

@@ -18,11 +18,11 @@ pub enum InvalidCertificate {
     Tls(#[from] Error),
 }
 
-/// Returns a TLS configuration for clients of public caches. It trusts the authorities in a PEM file such as
+/// Returns a TLS configuration for clients of public caches. It trusts the CAs in a PEM file such as
 /// `/etc/ssl/certs/ca-certificates.crt`.
 ///
 /// # Errors
-/// The file has no authorities.
+/// The file has no CAs.
 pub fn public_config(authorities: &str) -> Result<ClientConfig, InvalidCertificate> {
     let mut roots = RootCertStore::empty();
     let (added, _) = roots.add_parsable_certificates(certificates(authorities)?);
@@ -36,7 +36,7 @@ pub fn public_config(authorities: &str) -> Result<ClientConfig, InvalidCertifica
     Ok(config)
 }
 
-/// Returns a TLS configuration for servers whose certificate does not come from the cluster's authority. Both arguments
+/// Returns a TLS configuration for servers whose certificate does not come from the cluster's CA. Both arguments
 /// are the texts of PEM files.
 ///
 /// # Errors

@@ -8,7 +8,7 @@ use crate::{EmitError, sandbox};
 const PROCESS: &str = "the environment or command line of a process";
 const SYSTEMD: &str = "the environment of a systemd unit";
 
-/// Checks for mistakes that no target could express: references to unknown variables, characters that no process can
+/// Checks for errors that no target could express: references to unknown variables, characters that no process can
 /// receive, and missing commands. Validated specs have few of them, but a plan may come from anywhere.
 pub(crate) fn unit(service: &ServiceName, unit: &Unit) -> Result<(), EmitError> {
     let mut known: BTreeSet<String> =
@@ -31,7 +31,7 @@ pub(crate) fn unit(service: &ServiceName, unit: &Unit) -> Result<(), EmitError> 
         text(service, argument, &known, &|| if at == 0 { "the program".into() } else { format!("argument {at}") })?;
     }
     if let Some(workdir) = &unit.process.workdir {
-        text(service, workdir, &known, &|| "the working folder".into())?;
+        text(service, workdir, &known, &|| "the working directory".into())?;
         let is_absolute = match pieces(workdir).unwrap_or_default().first() {
             Some(Piece::Text(text)) => text.starts_with('/'),
             Some(Piece::Variable(name)) => name.starts_with("VOLUME_") || unit.env.contains_key(*name),

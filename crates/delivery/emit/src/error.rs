@@ -92,7 +92,7 @@ pub enum EmitError {
         service: ServiceName,
         /// The file.
         file: String,
-        /// The mistake in the template.
+        /// The error in the template.
         source: TemplateError,
     },
     /// The target cannot pass secrets to this kind of service.
@@ -112,7 +112,7 @@ pub enum EmitError {
         service: ServiceName,
         /// The part of the service that contains the text.
         place: String,
-        /// The mistake in the reference.
+        /// The error in the reference.
         source: InvalidReference,
     },
     /// A text contains a character that is not allowed in the place where it must be written.
@@ -125,15 +125,15 @@ pub enum EmitError {
         /// The place that does not allow the character.
         holder: &'static str,
     },
-    /// The working folder of a service is below its replicas' own folders, which only agents create.
+    /// The working directory of a service is below its replicas' own directories, which only agents create.
     #[error(
-        "service {service} starts in {workdir:?}, a folder that only agents create; name a volume (\"$VOLUME_…\") or an absolute \
+        "service {service} starts in {workdir:?}, a directory that only agents create; name a volume (\"$VOLUME_…\") or an absolute \
          path as its workdir"
     )]
     Workdir {
         /// The service.
         service: ServiceName,
-        /// The working folder.
+        /// The working directory.
         workdir: String,
     },
     /// A service has no command, although its kind needs one.
@@ -159,7 +159,7 @@ pub enum EmitError {
         service: ServiceName,
         /// The package.
         package: String,
-        /// The mistake in it.
+        /// The error in it.
         reason: &'static str,
     },
     /// A base starts from a flake that is relative to the declaration, and so cannot be found from the emitted files.
@@ -180,7 +180,7 @@ pub enum EmitError {
         base: Name,
         /// The path.
         path: String,
-        /// The mistake in the path.
+        /// The error in the path.
         source: InvalidAttributePath,
     },
     /// The path is not one of a NixOS option.

@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 /// An emitted file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct File {
-    /// The file's path with `/` as separator, relative to the folder that all files are written to.
+    /// The file's path with `/` as separator, relative to the directory that all files are written to.
     pub path: String,
     /// The file's content.
     pub text: String,

@@ -5,8 +5,8 @@ use icefield_spec::{ConfigFile, FileContent, FileMode, ReplicaIndex, Run, Servic
 
 use crate::{EmitError, Target};
 
-/// Returns the folder with the files of a replica.
-pub(crate) fn folder(service: &ServiceName, index: ReplicaIndex) -> String {
+/// Returns the directory with the files of a replica.
+pub(crate) fn directory(service: &ServiceName, index: ReplicaIndex) -> String {
     format!("/etc/icefield/files/{}-{index}", service.file_name())
 }
 
@@ -15,7 +15,7 @@ pub(crate) fn emitted(service: &ServiceName, index: ReplicaIndex, path: &str) ->
     format!("{}-{index}/{}", service.file_name(), path.trim_start_matches('/'))
 }
 
-/// Returns the folder in which systemd puts the secret files while the replica runs.
+/// Returns the directory in which systemd puts the secret files while the replica runs.
 pub(crate) fn credentials(service: &ServiceName, index: ReplicaIndex) -> String {
     format!("/run/credentials/icefield-{}@{index}.service", service.file_name())
 }
@@ -43,13 +43,13 @@ pub(crate) fn on_node(
     index: ReplicaIndex,
     unit: &Unit,
 ) -> impl Iterator<Item = (String, String)> {
-    let folder = folder(service, index);
+    let directory = directory(service, index);
     let credentials = credentials(service, index);
     unit.files.iter().map(move |(path, file)| {
         let on_node = if is_secret(file) {
             format!("{credentials}/{}", credential_name(path))
         } else {
-            format!("{folder}/{}", path.trim_start_matches('/'))
+            format!("{directory}/{}", path.trim_start_matches('/'))
         };
         (path.clone(), on_node)
     })

@@ -15,7 +15,7 @@ pub(crate) struct Fleet<'a> {
     pub(crate) services: BTreeMap<(&'a ServiceName, Revision), ServiceRevision<'a>>,
     /// The current revision of each service.
     current: BTreeMap<&'a ServiceName, Revision>,
-    /// The endpoints of each service that is used by another one, by the path of their file in the folder for all of them.
+    /// The endpoints of each service that is used by another one, by the path of their file in the directory for all of them.
     endpoints: BTreeMap<String, Vec<Endpoint>>,
 }
 
@@ -115,7 +115,7 @@ impl<'a> Fleet<'a> {
     }
 }
 
-/// Returns the path of the file with the endpoints of `used`, in the folder for all such files. Each namespace has a folder
+/// Returns the path of the file with the endpoints of `used`, in the directory for all such files. Each namespace has a directory
 /// of its own, because the same name can mean another service there.
 pub(crate) fn endpoint_file(user: &ServiceName, used: &ServiceRef) -> String {
     let file = used.file_name();

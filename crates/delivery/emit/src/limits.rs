@@ -1,6 +1,6 @@
 use icefield_spec::{Cpu, Millis, RestartPolicy, Stop, StopTarget};
 
-/// Converts a CPU reservation to the weight of the unit's control group. One core has the weight 100, which is also the
+/// Converts a CPU reservation to the weight of the unit's cgroup. One core has the weight 100, which is also the
 /// kernel's default.
 ///
 /// CPU is reserved, but not capped: a replica may also use what others leave idle.

@@ -10,7 +10,7 @@ use icefield_spec::{
 use crate::fleet::ServiceRevision;
 use crate::{EmitError, files, volumes};
 
-/// The folder on a node with the endpoints of used services.
+/// The directory on a node with the endpoints of used services.
 pub(crate) const ENDPOINTS: &str = "/etc/icefield/endpoints";
 
 /// A replica of a plan, with the places of its files and volumes on its node.
@@ -44,8 +44,8 @@ impl<'a> Replica<'a> {
             unit,
             index,
             ports: &planned.ports,
-            volumes: unit.volume_paths(&volumes::folder(name, index)),
-            files: files::folder(name, index),
+            volumes: unit.volume_paths(&volumes::directory(name, index)),
+            files: files::directory(name, index),
             credentials: files::credentials(name, index),
             endpoints,
             uses: service.uses.clone(),

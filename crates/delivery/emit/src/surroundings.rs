@@ -2,8 +2,8 @@
 
 use icefield_spec::{Capability, ContainerMount, Limit, LimitedResource, ProcessSettings, Run, SystemUser, Unit};
 
-/// Returns the settings of systemd for a unit's process that are the same for all its replicas, by name. The working folder, the
-/// writable folders and the capabilities depend on the replica.
+/// Returns the settings of systemd for a unit's process that are the same for all its replicas, by name. The working directory, the
+/// writable directories and the capabilities depend on the replica.
 pub(crate) fn settings(unit: &Unit) -> Vec<(String, String)> {
     let process = &unit.process;
     let mut settings = Vec::new();
@@ -52,7 +52,7 @@ pub(crate) fn capabilities(unit: &Unit, has_low_ports: bool) -> Option<String> {
     Some(low.iter().cloned().chain(declared).collect::<Vec<_>>().join(" "))
 }
 
-/// Returns the options of `podman run` for a unit's process, except for its working folder.
+/// Returns the options of `podman run` for a unit's process, except for its working directory.
 pub(crate) fn podman_options(unit: &Unit) -> Vec<String> {
     let ProcessSettings { groups, umask, limits, capabilities, read_only_root, private_tmp, .. } = &unit.process;
     let mut options: Vec<String> = groups.iter().map(|group| format!("--group-add={group}")).collect();

@@ -45,36 +45,36 @@ pub(crate) const HARMLESS: [&str; 6] = [
 /// A temporary bare repository.
 #[derive(Debug, Clone)]
 pub struct Git {
-    folder: PathBuf,
+    directory: PathBuf,
     /// The value of `PATH` for git.
     search_path: OsString,
 }
 
 impl Git {
-    /// Creates an empty repository at `folder`.
-    pub(crate) fn create(folder: PathBuf, search_path: OsString) -> io::Result<Self> {
+    /// Creates an empty repository at `directory`.
+    pub(crate) fn create(directory: PathBuf, search_path: OsString) -> io::Result<Self> {
         for inner in ["objects/pack", "objects/info", "refs", "info"] {
-            fs::create_dir_all(folder.join(inner))?;
+            fs::create_dir_all(directory.join(inner))?;
         }
-        fs::write(folder.join("HEAD"), "ref: refs/heads/main\n")?;
-        fs::write(folder.join("config"), CONFIG)?;
-        fs::write(folder.join("info/attributes"), ATTRIBUTES)?;
-        Ok(Self { folder, search_path })
+        fs::write(directory.join("HEAD"), "ref: refs/heads/main\n")?;
+        fs::write(directory.join("config"), CONFIG)?;
+        fs::write(directory.join("info/attributes"), ATTRIBUTES)?;
+        Ok(Self { directory, search_path })
     }
 
-    pub(crate) fn folder(&self) -> &Path {
-        &self.folder
+    pub(crate) fn directory(&self) -> &Path {
+        &self.directory
     }
 
     /// Replaces all branches.
     pub(crate) fn set_branches(&self, branches: &BTreeMap<BranchName, CommitId>) -> io::Result<()> {
         let lines = branches.iter().map(|(branch, commit)| format!("{commit} refs/heads/{branch}\n"));
-        fs::write(self.folder.join("packed-refs"), lines.collect::<String>())
+        fs::write(self.directory.join("packed-refs"), lines.collect::<String>())
     }
 
     /// Replaces the list of the commits whose parents are missing.
     pub(crate) fn set_shallow(&self, commits: &BTreeSet<CommitId>) -> io::Result<()> {
-        let file = self.folder.join("shallow");
+        let file = self.directory.join("shallow");
         match commits.is_empty() {
             true if file.exists() => fs::remove_file(file),
             true => Ok(()),
@@ -82,11 +82,11 @@ impl Git {
         }
     }
 
-    /// Adds the packs and indexes in `folder`, by hard links.
-    pub(crate) fn link_packs(&self, folder: &Path) -> io::Result<()> {
-        for entry in fs::read_dir(folder)? {
+    /// Adds the packs and indexes in `directory`, by hard links.
+    pub(crate) fn link_packs(&self, directory: &Path) -> io::Result<()> {
+        for entry in fs::read_dir(directory)? {
             let entry = entry?;
-            match fs::hard_link(entry.path(), self.folder.join("objects/pack").join(entry.file_name())) {
+            match fs::hard_link(entry.path(), self.directory.join("objects/pack").join(entry.file_name())) {
                 Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
                 _ => {}
             }
@@ -97,8 +97,8 @@ impl Git {
     /// Returns a command that runs git on this repository, without the settings of this machine and its user.
     pub(crate) fn command<A: AsRef<OsStr>>(&self, arguments: impl IntoIterator<Item = A>) -> Command {
         let mut command = Command::new("git");
-        command.args(arguments).current_dir(&self.folder).env_clear().env("PATH", &self.search_path);
-        command.env("GIT_DIR", &self.folder).env("GIT_CONFIG_NOSYSTEM", "1").env("GIT_CONFIG_GLOBAL", "/dev/null");
+        command.args(arguments).current_dir(&self.directory).env_clear().env("PATH", &self.search_path);
+        command.env("GIT_DIR", &self.directory).env("GIT_CONFIG_NOSYSTEM", "1").env("GIT_CONFIG_GLOBAL", "/dev/null");
         command.env("GIT_ALLOC_LIMIT", "256m").env("GIT_NO_REPLACE_OBJECTS", "1");
         command
     }
@@ -131,7 +131,7 @@ impl Git {
         Ok(command.output()?.status.success())
     }
 
-    /// Checks the files of a commit, and writes them into the new folder `to`.
+    /// Checks the files of a commit, and writes them into the new directory `to`.
     ///
     /// # Errors
     /// They are too many or too large, or there are submodules or links that lead out.
@@ -140,11 +140,11 @@ impl Git {
         self.write_files(commit, to)
     }
 
-    /// Writes the files of a commit that has been checked into the new folder `to`.
+    /// Writes the files of a commit that has been checked into the new directory `to`.
     pub(crate) fn write_files(&self, commit: &CommitId, to: &Path) -> Result<(), PushError> {
         fs::create_dir(to)?;
         let mut command = self.command(["-c", "core.bare=false", "read-tree", "--reset", "-u", commit.as_str()]);
-        let index = tempfile::tempdir_in(&self.folder)?;
+        let index = tempfile::tempdir_in(&self.directory)?;
         command.env("GIT_WORK_TREE", to).env("GIT_INDEX_FILE", index.path().join("index"));
         run(command, &[], "write the files").map(drop)
     }

@@ -13,7 +13,7 @@ use icefield_cache::{Packages, StoreDir};
 use icefield_client::ClientError;
 use icefield_spec::{DeclarationName, Name, RepositoryName, StorePath};
 
-use crate::folders::{random, remove_tree};
+use crate::directories::{random, remove_tree};
 use crate::git::run;
 use crate::objects::{Objects, move_into_cache};
 use crate::{Lease, PushError, Session};
@@ -129,7 +129,7 @@ impl<'a> KeptRepository<'a> {
 
     /// Returns a temporary repository with all objects, and removes the packs from the cache that are no longer used.
     pub(crate) fn open(&self) -> Result<Objects, PushError> {
-        for entry in fs::read_dir(self.session.folders.packs(&self.name)?)?.flatten() {
+        for entry in fs::read_dir(self.session.directories.packs(&self.name)?)?.flatten() {
             if !self.record.packs.iter().any(|pack| entry.file_name() == pack.path.base_name()) {
                 remove_tree(&entry.path());
             }
@@ -184,7 +184,7 @@ impl<'a> KeptRepository<'a> {
         send(&path)?;
         self.change(RepositoryStep::Store { path: path.clone(), bytes, replaces, shallow })?;
         // The cache only saves a download.
-        let _ = move_into_cache(directory, &self.session.folders.packs(&self.name)?.join(path.base_name()));
+        let _ = move_into_cache(directory, &self.session.directories.packs(&self.name)?.join(path.base_name()));
         Ok(())
     }
 }
@@ -195,7 +195,7 @@ impl Drop for KeptRepository<'_> {
         let _ = self.change(RepositoryStep::Leave);
         // A repository that has not come about counts towards no quota.
         if self.record == Repository::default()
-            && let Ok(cache) = self.session.folders.packs(&self.name)
+            && let Ok(cache) = self.session.directories.packs(&self.name)
         {
             remove_tree(&cache);
         }

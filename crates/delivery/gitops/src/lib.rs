@@ -35,7 +35,7 @@
 
 mod endpoint;
 mod error;
-mod folders;
+mod directories;
 #[doc(hidden)]
 pub mod fuzz;
 mod git;
@@ -51,7 +51,7 @@ mod wire;
 
 pub use endpoint::{Developer, Endpoint, HostKey, ask_socket, serve_https, serve_rounds, serve_socket, serve_ssh};
 pub use error::PushError;
-pub use folders::{Folders, random_hex, remove_tree};
+pub use directories::{Directories, random_hex, remove_tree};
 pub use git::Git;
 pub use kept::{KeptRepository, declaration_of};
 pub use propose::{Proposal, flake_machine, propose};

@@ -35,7 +35,7 @@ impl Objects {
         let git = session.new_repository()?;
         let mut has_lost_packs = false;
         for pack in &record.packs {
-            let cached = session.folders.packs(name)?.join(pack.path.base_name());
+            let cached = session.directories.packs(name)?.join(pack.path.base_name());
             if git.link_packs(&cached).is_ok() {
                 continue;
             }

@@ -32,7 +32,7 @@ const PROGRAMS: [(&str, &str); 7] = [
     ("app.js", "node app.js"),
 ];
 
-/// The folders with the pages of a static site, each with its first page.
+/// The directories with the pages of a static site, each with its first page.
 const SITES: [(&str, &str); 4] =
     [("public/index.html", "public"), ("dist/index.html", "dist"), ("docs/index.html", "docs"), ("index.html", ".")];
 
@@ -75,7 +75,7 @@ pub fn propose(repository: &RepositoryName, files: &dyn ProjectFiles) -> Result<
         return application(found, setup.with_python_library(server).service("web", &command, ""));
     }
     match SITES.into_iter().find(|(file, _)| has(file)) {
-        Some((found, folder)) => application(found, site(&setup.name("web"), folder)),
+        Some((found, directory)) => application(found, site(&setup.name("web"), directory)),
         None => Err(PushError::refused(
             "nothing says how this runs\nadd icefield.star, compose.yaml, a Dockerfile, a Procfile, a flake.nix with \
              nixosConfigurations, a package.json with a start script, app.py or index.html",
@@ -162,13 +162,13 @@ fn container(name: &str, dockerfile: &str) -> String {
     )
 }
 
-fn site(name: &str, folder: &str) -> String {
+fn site(name: &str, directory: &str) -> String {
     format!(
         "service({name},\n    \
          run = exec([\"python3\", \"-m\", \"http.server\", \"--bind\", \"$ICEFIELD_ADDRESS\", \"$PORT_HTTP\"],\n        \
-         package = folder({}, exclude = [\".env*\"])),\n    \
+         package = directory({}, exclude = [\".env*\"])),\n    \
          ports = {{\"http\": dynamic()}}, health = http(\"/\", port = \"http\"),\n)\n",
-        quote(folder)
+        quote(directory)
     )
 }
 
@@ -253,7 +253,7 @@ impl<'a> Setup<'a> {
         let workdir = if self.steps.is_empty() { "" } else { " process = process(workdir = \".\")," };
         let script = quote(&script.replace('$', "$$"));
         format!(
-            "    run = exec([\"sh\", \"-c\", {script}],\n        package = folder(\".\")),\n    memory = \"512MiB\",{workdir}"
+            "    run = exec([\"sh\", \"-c\", {script}],\n        package = directory(\".\")),\n    memory = \"512MiB\",{workdir}"
         )
     }
 

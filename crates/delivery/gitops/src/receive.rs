@@ -13,7 +13,7 @@ use icefield_api::{BranchName, CommitId, Line, Repository};
 use icefield_cache::LARGEST_PACKAGE;
 use icefield_spec::{Bytes, DeclarationName, RepositoryName, StorePath};
 
-use crate::folders::remove_tree;
+use crate::directories::remove_tree;
 use crate::kept::read_record;
 use crate::objects::Objects;
 use crate::wire::{FLUSH, RefUpdate, UpdateRequest, Verdict, advertisement, copy_pack, packet};
@@ -64,7 +64,7 @@ pub struct Deploy<'a> {
     pub branch: &'a BranchName,
     /// Its declaration.
     pub declaration: DeclarationName,
-    /// The new commit, and the folder with its files; `None` if the branch is deleted.
+    /// The new commit, and the directory with its files; `None` if the branch is deleted.
     pub source: Option<(&'a CommitId, &'a Path)>,
     /// The options of the push.
     pub options: &'a PushOptions,
@@ -144,7 +144,7 @@ fn upload(session: &Session, request: &GitRequest, name: &RepositoryName) -> Res
             command.arg("--stateless-rpc").stdin(if gzip { Stdio::piped() } else { Stdio::inherit() });
         }
     }
-    let mut child = command.arg(git.folder()).spawn()?;
+    let mut child = command.arg(git.directory()).spawn()?;
     if let Some(mut wishes) = child.stdin.take() {
         // Git reports a request that breaks off.
         let _ = io::copy(&mut GzDecoder::new(io::stdin().lock()).take(WISHES), &mut wishes);
@@ -191,14 +191,14 @@ fn receive(
     Ok(())
 }
 
-/// Writes the pack of a push into a new folder, and returns that; `None` if the pack is empty.
+/// Writes the pack of a push into a new directory, and returns that; `None` if the pack is empty.
 fn stage(session: &Session, input: &mut dyn BufRead, deployer: &dyn Deployer) -> Result<Option<PathBuf>, PushError> {
-    let folder = session.new_path("pack");
-    fs::create_dir(&folder)?;
-    let mut file = BufWriter::with_capacity(256 << 10, File::create(folder.join("incoming.pack"))?);
+    let directory = session.new_path("pack");
+    fs::create_dir(&directory)?;
+    let mut file = BufWriter::with_capacity(256 << 10, File::create(directory.join("incoming.pack"))?);
     let objects = copy_pack(input, &mut file, deployer.storage()?.min(Bytes::new(LARGEST_PACKAGE)))?;
     file.flush()?;
-    Ok((objects > 0).then_some(folder))
+    Ok((objects > 0).then_some(directory))
 }
 
 /// Shows an error in full, and returns the verdict with its first line.
@@ -288,9 +288,9 @@ impl Push<'_> {
     ) -> Result<Verdict, PushError> {
         let declaration = declaration_of(self.name, branch)?;
         let is_below = |a: &BranchName, b: &BranchName| a.as_str().starts_with(&format!("{b}/"));
-        let folder_of = kept.record.branches.keys().find(|other| is_below(other, branch) || is_below(branch, other));
+        let directory_of = kept.record.branches.keys().find(|other| is_below(other, branch) || is_below(branch, other));
         let same = kept.branch_of(&declaration).map(|(other, _)| other).filter(|other| *other != branch);
-        if let Some(other) = same.or(folder_of) {
+        if let Some(other) = same.or(directory_of) {
             return Err(PushError::refused(format!("its name is too similar to that of the branch {other}")));
         }
         if self.session.stop.load(Ordering::Relaxed) {
@@ -302,9 +302,9 @@ impl Push<'_> {
         if !self.options.dry_run {
             kept.begin_trial(branch, to)?;
         }
-        let folder = self.session.new_path("source");
-        to.map_or(Ok(()), |commit| git.write_files(commit, &folder))?;
-        let source = to.map(|commit| (commit, folder.as_path()));
+        let directory = self.session.new_path("source");
+        to.map_or(Ok(()), |commit| git.write_files(commit, &directory))?;
+        let source = to.map(|commit| (commit, directory.as_path()));
         let deploy = Deploy {
             branch,
             declaration,
@@ -314,7 +314,7 @@ impl Push<'_> {
             progress: self.progress,
         };
         let deployed = self.deployer.deploy(&deploy);
-        remove_tree(&folder);
+        remove_tree(&directory);
         deployed?;
         if self.options.dry_run {
             return Ok(Verdict::Tried);

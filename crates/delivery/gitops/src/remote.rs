@@ -14,7 +14,7 @@ use crate::git::{HARMLESS, run};
 use crate::{Git, PushError, Sandbox, SandboxSettings, Session};
 
 /// The start of each script. Its input is the login, and `$1` the URL. No code of the repository runs in this sandbox, and it
-/// has a folder of its own.
+/// has a directory of its own.
 const LOG_IN: &str = r#"set -e
 (umask 077; cat > /tmp/login)
 export GIT_DIR=/work/repository GIT_TERMINAL_PROMPT=0 GIT_ALLOW_PROTOCOL=https:http:git:ssh
@@ -55,7 +55,7 @@ pub struct Remote<'a> {
     policy: &'a PushPolicy,
     follow: &'a Follow,
     credentials: Option<&'a SecretValue>,
-    /// The sandbox's folder, with all that was fetched.
+    /// The sandbox's directory, with all that was fetched.
     fetched: PathBuf,
     /// A temporary repository that has the fetched objects.
     pub git: Git,
@@ -65,7 +65,7 @@ impl<'a> Remote<'a> {
     /// Prepares the work with the repository that `declaration` follows.
     ///
     /// # Errors
-    /// A folder cannot be created.
+    /// A directory cannot be created.
     pub fn new(
         session: &'a Session,
         (settings, policy): (&'a SandboxSettings, &'a PushPolicy),
@@ -73,7 +73,7 @@ impl<'a> Remote<'a> {
         (follow, credentials): (&'a Follow, Option<&'a SecretValue>),
     ) -> Result<Self, PushError> {
         let git = session.new_repository()?;
-        let fetched = session.folders.fetched(declaration)?;
+        let fetched = session.directories.fetched(declaration)?;
         Ok(Self { session, settings, policy, follow, credentials, fetched, git })
     }
 
@@ -89,7 +89,7 @@ impl<'a> Remote<'a> {
         );
         let output = self.run(&script, self.follow.branch.as_str(), "fetch the branch")?;
         let objects = self.fetched.join("repository/objects");
-        fs::write(self.git.folder().join("objects/info/alternates"), objects.as_os_str().as_encoded_bytes())?;
+        fs::write(self.git.directory().join("objects/info/alternates"), objects.as_os_str().as_encoded_bytes())?;
         output
             .trim()
             .parse()
@@ -118,7 +118,7 @@ impl<'a> Remote<'a> {
             settings,
             policy,
             is_online: true,
-            source: self.git.folder(),
+            source: self.git.directory(),
             work: &self.fetched,
             scratch: &scratch,
             stop,
@@ -211,7 +211,7 @@ impl<'a> Remote<'a> {
         }
         let commit = git(&["commit-tree", "-p", parent.as_str(), &git(&["write-tree"], "")?], message)?;
         // Inside, the fetched objects are at another path.
-        fs::remove_file(self.git.folder().join("objects/info/alternates"))?;
+        fs::remove_file(self.git.directory().join("objects/info/alternates"))?;
         let script = "GIT_ALTERNATE_OBJECT_DIRECTORIES=/source/objects remote push --quiet -- \"$1\" \"$2\"";
         self.run(script, &format!("+{commit}:refs/heads/{branch}"), "push the branch for review")?;
         commit.parse().map_err(|_| PushError::Git { what: WHAT, output: commit })

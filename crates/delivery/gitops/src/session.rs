@@ -15,9 +15,9 @@ use serde::{Deserialize, Serialize};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
-use crate::{Folders, Git, PushError};
+use crate::{Directories, Git, PushError};
 
-/// The order that an endpoint leaves in the folder of a session.
+/// The order that an endpoint leaves in the directory of a session.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Ticket {
     /// The user; `None` for the developer of a cluster without users, and for a round, whose user is in the cluster's state.
@@ -148,24 +148,24 @@ pub struct Session {
     pub connections: Connections,
     /// A client with the user's rights.
     pub client: Client,
-    /// The endpoint's folders.
-    pub folders: Folders,
+    /// The endpoint's directories.
+    pub directories: Directories,
     /// Set when the work is to end: the client has gone, or a lease is lost.
     pub stop: Arc<AtomicBool>,
-    /// The temporary folder, which the endpoint removes afterwards.
-    folder: PathBuf,
+    /// The temporary directory, which the endpoint removes afterwards.
+    directory: PathBuf,
     search_path: OsString,
     runtime: Runtime,
 }
 
 impl Session {
-    /// Reads the ticket in `folder`. `search_path` is the value of `PATH` for git.
+    /// Reads the ticket in `directory`. `search_path` is the value of `PATH` for git.
     ///
     /// # Errors
     /// It cannot be read.
-    pub fn open(folder: &Path, folders: Folders, connections: Connections, search_path: OsString) -> io::Result<Self> {
-        let ticket: Ticket = serde_json::from_slice(&std::fs::read(folder.join(Ticket::FILE))?)?;
-        // Builds run as other users, who must read the files. The folders above keep everybody else out.
+    pub fn open(directory: &Path, directories: Directories, connections: Connections, search_path: OsString) -> io::Result<Self> {
+        let ticket: Ticket = serde_json::from_slice(&std::fs::read(directory.join(Ticket::FILE))?)?;
+        // Builds run as other users, who must read the files. The directories above keep everybody else out.
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
         let client = connections.client(ticket.user.as_ref().map(|user| &user.name));
         // The thread renews leases while this one waits for git or for a build.
@@ -174,9 +174,9 @@ impl Session {
             ticket,
             connections,
             client,
-            folders,
+            directories,
             stop: Arc::default(),
-            folder: folder.to_owned(),
+            directory: directory.to_owned(),
             search_path,
             runtime,
         })
@@ -187,15 +187,15 @@ impl Session {
         self.runtime.block_on(request)
     }
 
-    /// Returns a path in the session's temporary folder that nothing has yet.
+    /// Returns a path in the session's temporary directory that nothing has yet.
     pub fn new_path(&self, kind: &str) -> PathBuf {
-        let paths = (0..).map(|number| self.folder.join(format!("{kind}-{number}")));
+        let paths = (0..).map(|number| self.directory.join(format!("{kind}-{number}")));
         paths.into_iter().find(|path| path.symlink_metadata().is_err()).unwrap_or_default()
     }
 
-    /// Returns the folder of the session's packages.
+    /// Returns the directory of the session's packages.
     pub fn packages(&self) -> PathBuf {
-        self.folder.join("packages")
+        self.directory.join("packages")
     }
 
     pub(crate) fn new_repository(&self) -> io::Result<Git> {

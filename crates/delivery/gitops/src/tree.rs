@@ -1,6 +1,6 @@
 //! The limits of a commit's files, which are checked before any is written.
 //!
-//! Ten folders that each contain the next one ten times are 832 bytes in a pack, and 10^10 files on a disk. So each folder is
+//! Ten directories that each contain the next one ten times are 832 bytes in a pack, and 10^10 files on a disk. So each directory is
 //! read once, and its count is reused.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -13,13 +13,13 @@ use icefield_api::CommitId;
 use crate::git::run;
 use crate::{Git, PushError};
 
-/// The most files and folders.
+/// The most files and directories.
 const ENTRIES: u64 = 200_000;
 /// The most bytes in all files.
 const BYTES: u64 = 1 << 30;
 /// The most bytes in all paths.
 const PATHS: u64 = 32 << 20;
-/// The most folders within each other.
+/// The most directories within each other.
 const DEPTH: usize = 64;
 /// The most links that Linux follows in one path, and the longest target of one.
 const HOPS: usize = 40;
@@ -64,7 +64,7 @@ pub(crate) fn check(git: &Git, commit: &CommitId) -> Result<(), PushError> {
     }
 }
 
-/// The contents of a folder, with all folders in it.
+/// The contents of a directory, with all directories in it.
 #[derive(Debug, Clone, Copy, Default)]
 struct Extent {
     entries: u64,
@@ -73,14 +73,14 @@ struct Extent {
     depth: usize,
 }
 
-/// Returns the extent of the folder `id`, which is `above` folders deep.
+/// Returns the extent of the directory `id`, which is `above` directories deep.
 fn count(
     objects: &mut ObjectReader,
     id: &str,
     above: usize,
     known: &mut HashMap<String, Extent>,
 ) -> Result<Extent, PushError> {
-    let too_deep = || PushError::refused(format!("it has more than {DEPTH} folders within each other"));
+    let too_deep = || PushError::refused(format!("it has more than {DEPTH} directories within each other"));
     if let Some(extent) = known.get(id) {
         return if above + extent.depth > DEPTH { Err(too_deep()) } else { Ok(*extent) };
     }
@@ -99,12 +99,12 @@ fn count(
         if matches!(name, "" | "." | "..") || name.eq_ignore_ascii_case(".git") || name.contains('/') {
             return Err(PushError::refused(format!("it has a file called {name:?}")));
         }
-        let is_folder = u32::from_str_radix(mode, 8).map_err(|_| damaged())? & 0o170_000 == 0o040_000;
+        let is_directory = u32::from_str_radix(mode, 8).map_err(|_| damaged())? & 0o170_000 == 0o040_000;
         let inner =
-            if is_folder { count(objects, &HEXLOWER.encode(hash), above + 1, known)? } else { Extent::default() };
+            if is_directory { count(objects, &HEXLOWER.encode(hash), above + 1, known)? } else { Extent::default() };
         extent.entries += 1 + inner.entries;
         extent.paths += (1 + inner.entries) * (name.len() as u64 + 1) + inner.paths;
-        extent.depth = extent.depth.max(inner.depth + usize::from(is_folder));
+        extent.depth = extent.depth.max(inner.depth + usize::from(is_directory));
         if extent.entries > ENTRIES || extent.paths > PATHS {
             let most = PATHS >> 20;
             return Err(PushError::refused(format!(
@@ -174,7 +174,7 @@ impl ObjectReader {
         self.answers.read_line(&mut size)?;
         let size: u64 = size.trim().parse().map_err(|_| damaged())?;
         if size > largest {
-            return Err(PushError::refused("a folder or the target of a link is too large"));
+            return Err(PushError::refused("a directory or the target of a link is too large"));
         }
         self.bytes += size;
         // A line end follows the content.

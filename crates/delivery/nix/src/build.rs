@@ -91,7 +91,7 @@ impl Builder<'_> {
         }
         let threads = self.jobs.clamp(1, waiting.len().max(1));
         if threads > 1 {
-            // If several processes open a new store at once, they all create the same folders, and all but one fail.
+            // If several processes open a new store at once, they all create the same directories, and all but one fail.
             self.nix.open_store()?;
         }
         let waiting = Mutex::new(waiting);
@@ -131,7 +131,7 @@ impl Builder<'_> {
 
     /// Builds the target, with a single evaluation.
     fn run(&self, target: &Target, on_event: &(dyn Fn(Event<'_>) + Sync)) -> Result<Built, NixError> {
-        let folder = self.cache.write(target)?;
+        let directory = self.cache.write(target)?;
         let what = target.title();
         let warnings = Warnings::default();
         let on_line = |line: &str| {
@@ -142,7 +142,7 @@ impl Builder<'_> {
             let call = Call::new(command, &*what).timeout(self.timeout).log(self.cache.log(target));
             call.confined(confinement).on_line(&on_line).stop(self.stop).run()
         };
-        let path = target.evaluation.derivation(self.nix, folder.path(), &what, run)?;
+        let path = target.evaluation.derivation(self.nix, directory.path(), &what, run)?;
         let mut built = Built {
             kind: target.kind,
             name: target.name.clone(),
@@ -171,7 +171,7 @@ impl Builder<'_> {
     }
 }
 
-/// Returns the store path from the answer of `nix build --json`.
+/// Returns the store path from the response of `nix build --json`.
 fn output(answer: &str) -> Option<StorePath> {
     let value: Value = serde_json::from_str(answer).ok()?;
     value[0]["outputs"]["out"].as_str()?.parse().ok()

@@ -37,13 +37,13 @@ pub struct Built {
 /// ```
 #[derive(Debug, Clone)]
 pub struct BuildCache {
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl BuildCache {
-    /// Creates a record in `folder`.
-    pub fn new(folder: impl Into<PathBuf>) -> Self {
-        Self { folder: folder.into() }
+    /// Creates a record in `directory`.
+    pub fn new(directory: impl Into<PathBuf>) -> Self {
+        Self { directory: directory.into() }
     }
 
     /// Returns the earlier result for `target`. The store may have deleted it since then.
@@ -62,21 +62,21 @@ impl BuildCache {
     pub(crate) fn store(&self, target: &Target, built: &Built) -> Result<(), NixError> {
         let path = self.record(&target.key);
         let text = serde_json::to_string(built).expect("declared types can be written as JSON");
-        make_folder_of(&path)?;
+        make_directory_of(&path)?;
         icefield_fs::replace(&path, text.as_bytes(), 0o644, Durability::ThisBoot)
             .map_err(NixError::file("write", &path))
     }
 
     /// Writes the expression of `target` into a new directory, and deletes the log of its last build.
     pub(crate) fn write(&self, target: &Target) -> Result<TempDir, NixError> {
-        let work = self.folder.join("work");
+        let work = self.directory.join("work");
         let directory = fs::create_dir_all(&work)
             .and_then(|()| tempfile::tempdir_in(&work))
             .map_err(NixError::file("write", &work))?;
         write_files(directory.path(), &target.files)?;
         for (name, source) in &target.copies {
             let copy = directory.path().join(name);
-            make_folder_of(&copy)?;
+            make_directory_of(&copy)?;
             fs::copy(source, copy).map_err(NixError::file("copy", source))?;
         }
         let _ = fs::remove_file(self.log(target));
@@ -84,32 +84,32 @@ impl BuildCache {
     }
 
     pub(crate) fn log(&self, target: &Target) -> PathBuf {
-        self.folder.join("logs").join(format!("{}-{}.log", target.name.file_name(), target.key.short()))
+        self.directory.join("logs").join(format!("{}-{}.log", target.name.file_name(), target.key.short()))
     }
 
     /// Returns the path of the link that protects the result of `target` from garbage collection.
     pub(crate) fn gc_root(&self, target: &Target) -> Result<PathBuf, NixError> {
-        let root = std::path::absolute(self.folder.join("roots").join(&target.root));
-        let root = root.map_err(NixError::file("find", &self.folder))?;
-        make_folder_of(&root)?;
+        let root = std::path::absolute(self.directory.join("roots").join(&target.root));
+        let root = root.map_err(NixError::file("find", &self.directory))?;
+        make_directory_of(&root)?;
         Ok(root)
     }
 
     fn record(&self, key: &Revision) -> PathBuf {
-        self.folder.join("memo").join(format!("{key}.json"))
+        self.directory.join("memo").join(format!("{key}.json"))
     }
 }
 
-fn write_files(folder: &Path, files: &Files) -> Result<(), NixError> {
+fn write_files(directory: &Path, files: &Files) -> Result<(), NixError> {
     for (name, text) in files {
-        let path = folder.join(name);
-        make_folder_of(&path)?;
+        let path = directory.join(name);
+        make_directory_of(&path)?;
         fs::write(&path, text).map_err(NixError::file("write", &path))?;
     }
     Ok(())
 }
 
-fn make_folder_of(path: &Path) -> Result<(), NixError> {
-    let folder = path.parent().unwrap_or(path);
-    fs::create_dir_all(folder).map_err(NixError::file("create", folder))
+fn make_directory_of(path: &Path) -> Result<(), NixError> {
+    let directory = path.parent().unwrap_or(path);
+    fs::create_dir_all(directory).map_err(NixError::file("create", directory))
 }

@@ -83,7 +83,7 @@ impl<'a> Call<'a> {
         self
     }
 
-    /// Runs the program to its end, and returns its answer.
+    /// Runs the program to its end, and returns its response.
     pub(crate) fn run(mut self) -> Result<String, NixError> {
         let program = self.command.get_program().to_string_lossy().into_owned();
         let mut command = std::mem::replace(&mut self.command, Command::new(&program));
@@ -165,13 +165,13 @@ impl<'a> Call<'a> {
 
 /// The reason why a call no longer waits for output.
 enum End {
-    /// The program has ended, with this answer.
+    /// The program has ended, with this response.
     Finished(ExitStatus, String),
     /// The caller wants the program to stop.
     Stopped,
     /// The program did not end in time.
     TimedOut,
-    /// The program's answer is longer than [`MAX_ANSWER`].
+    /// The program's response is longer than [`MAX_ANSWER`].
     LongAnswer,
     /// The program has taken more memory than this limit.
     OutOfMemory(Bytes),
@@ -195,7 +195,7 @@ fn read_outputs(child: &mut Child) -> Receiver<Output> {
         std::thread::spawn(move || {
             let mut stdout = stdout.take(MAX_ANSWER + 1);
             let mut answer = Vec::new();
-            // If reading fails halfway, the answer cannot be parsed, which the caller reports.
+            // If reading fails halfway, the response cannot be parsed, which the caller reports.
             let _ = stdout.read_to_end(&mut answer);
             let _ = sender.send(match stdout.limit() {
                 0 => Output::LongAnswer,
@@ -254,8 +254,8 @@ impl Transcript {
 }
 
 fn create(path: &Path) -> Result<File, NixError> {
-    if let Some(folder) = path.parent() {
-        std::fs::create_dir_all(folder).map_err(NixError::file("create", folder))?;
+    if let Some(directory) = path.parent() {
+        std::fs::create_dir_all(directory).map_err(NixError::file("create", directory))?;
     }
     File::options().create(true).append(true).open(path).map_err(NixError::file("create", path))
 }
@@ -293,16 +293,16 @@ mod tests {
 
     #[test]
     fn an_answer_is_given_and_what_is_said_is_logged() {
-        let folder = tempfile::tempdir().unwrap();
-        let log = folder.path().join("logs/a.log");
+        let directory = tempfile::tempdir().unwrap();
+        let log = directory.path().join("logs/a.log");
         assert_eq!(sh("echo well >&2; echo 42").log(&log).run().unwrap(), "42\n");
         assert_eq!(std::fs::read_to_string(log).unwrap(), "well\n");
     }
 
     #[test]
     fn a_failure_shows_the_last_lines_and_where_the_rest_is() {
-        let folder = tempfile::tempdir().unwrap();
-        let log = folder.path().join("a.log");
+        let directory = tempfile::tempdir().unwrap();
+        let log = directory.path().join("a.log");
         let error = sh("i=0; while [ $i -lt 100 ]; do echo line $i >&2; i=$((i+1)); done; exit 1").log(&log).run();
         let text = error.unwrap_err().to_string();
         assert!(text.contains("line 99") && text.contains("line 75") && !text.contains("line 74"), "{text}");
@@ -328,8 +328,8 @@ mod tests {
     fn neither_an_answer_nor_a_log_grows_without_end() {
         let error = sh("exec cat /dev/zero").timeout(Duration::from_secs(30)).run().unwrap_err();
         assert_eq!(error.to_string(), "trying: the answer of nix is longer than 64MiB");
-        let folder = tempfile::tempdir().unwrap();
-        let log = folder.path().join("a.log");
+        let directory = tempfile::tempdir().unwrap();
+        let log = directory.path().join("a.log");
         let error = sh("head -c 140M /dev/zero >&2; echo the end >&2; exit 1").log(&log).run().unwrap_err();
         assert!(error.to_string().ends_with("the end"));
         let logged = std::fs::read(log).unwrap();

@@ -69,7 +69,7 @@ impl Nix {
     /// It cannot be evaluated, or it uses files of this machine outside of its directory without `impure`.
     pub fn configuration_names(&self, source: &str, impure: bool) -> Result<Vec<String>, NixError> {
         if !impure && !Path::new(source).is_file() {
-            let own = own_folder(source);
+            let own = own_directory(source);
             let what = format!("looking at the inputs of {source}");
             check_inputs(self, Path::new("/"), source, &own, self.confinement(Some(&with_repositories(&own)))?, &what)?;
         }
@@ -88,7 +88,7 @@ impl Nix {
     fn ask<T: DeserializeOwned>(&self, source: &str, impure: bool, function: &str, what: String) -> Result<T, NixError> {
         let hive = include_str!("../../../../nix/hive.nix");
         let mut command = self.command(["eval", "--json", "--no-write-lock-file"]);
-        let mut own = own_folder(source);
+        let mut own = own_directory(source);
         let wrapper = tempfile::tempdir().map_err(NixError::file("create a directory in", std::env::temp_dir()))?;
         if let Some(file) = own.pop_if(|path| path.is_file()) {
             own.extend(file.parent().map(Path::to_owned));
@@ -116,8 +116,8 @@ let answer = Call::new(command, &*what).confined(confinement).run()?;
     }
 }
 
-/// Returns the folder of a flake, if it is on this machine.
-fn own_folder(flake: &str) -> Vec<PathBuf> {
+/// Returns the directory of a flake, if it is on this machine.
+fn own_directory(flake: &str) -> Vec<PathBuf> {
     let path = flake.strip_prefix("path:").unwrap_or(flake);
     path.starts_with('/').then(|| path.into()).into_iter().collect()
 }

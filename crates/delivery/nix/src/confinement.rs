@@ -34,7 +34,7 @@ const SYSTEM: &str = "/bin /sbin /lib /lib32 /lib64 /usr /dev/random /dev/urando
     /etc/nix/nix.custom.conf /etc/nix/registry.json";
 /// The variables that name further files of settings.
 const SETTINGS: [&str; 5] = ["NIX_CONF_DIR", "NIX_SSL_CERT_FILE", "SSL_CERT_FILE", "GIT_SSL_CAINFO", "CURL_CA_BUNDLE"];
-/// The variables that move the folders of a store.
+/// The variables that move the directories of a store.
 const STORE: [&str; 3] = ["NIX_STORE_DIR", "NIX_STATE_DIR", "NIX_LOG_DIR"];
 /// The beginnings of the names of the variables that Nix keeps, beside those for proxies.
 const KEPT: &str = "PATH TMPDIR HOME USER LOGNAME LANG LC_ TZ TERM LD_LIBRARY_PATH NIX_ XDG_ SSL_CERT_ \
@@ -53,7 +53,7 @@ const MAX_MEMORY: u64 = 8 << 30;
 pub(crate) struct Confinement {
     readable: Vec<PathBuf>,
     writable: Vec<PathBuf>,
-    /// Its folder for temporary files, because the usual one has those of other programs. It also has its `git`.
+    /// Its directory for temporary files, because the usual one has those of other programs. It also has its `git`.
     temporary: TempDir,
     /// The user's own settings of Nix. They may have tokens, so they are passed in a variable, which no expression can read.
     settings: String,
@@ -80,7 +80,7 @@ impl Confinement {
         // Landlock can allow only what exists. If this fails, so does Nix, with a better message.
         let _ = fs::create_dir_all(&cache);
         // The cache comes first, because many machines mount /tmp with `noexec`.
-        let temporary = folder_with_git(&cache).or_else(|_| folder_with_git(&env::temp_dir()));
+        let temporary = directory_with_git(&cache).or_else(|_| directory_with_git(&env::temp_dir()));
         let temporary = temporary.map_err(NixError::file("put a program into", env::temp_dir()))?;
         let link = temporary.path().join("config/nix");
         fs::create_dir(temporary.path().join("config"))
@@ -89,7 +89,7 @@ impl Confinement {
         let mut writable = vec!["/nix".into(), "/dev/null".into(), cache, temporary.path().to_owned()];
         writable.push(xdg_directory(XDG_DATA).join("nix"));
         writable.extend(STORE.into_iter().flat_map(paths_in));
-        writable.extend(config.folders());
+        writable.extend(config.directories());
 
         let files = match env::var_os("NIX_USER_CONF_FILES") {
             Some(_) => paths_in("NIX_USER_CONF_FILES").collect(),
@@ -175,45 +175,45 @@ fn paths_in(variable: &str) -> impl Iterator<Item = PathBuf> + use<> {
     paths.into_iter().filter(|path| !path.as_os_str().is_empty())
 }
 
-/// Returns the file of a program, and the folders of libraries that belong to a `bin` with it.
+/// Returns the file of a program, and the directories of libraries that belong to a `bin` with it.
 fn installation(program: &OsStr) -> Vec<PathBuf> {
     let file = match program.as_encoded_bytes().contains(&b'/') {
         true => Some(PathBuf::from(program)),
-        false => paths_in("PATH").map(|folder| folder.join(program)).find(|file| file.is_file()),
+        false => paths_in("PATH").map(|directory| directory.join(program)).find(|file| file.is_file()),
     };
     let Some(file) = file.and_then(|file| file.canonicalize().ok()) else { return Vec::new() };
-    let prefix = file.parent().filter(|folder| folder.ends_with("bin")).and_then(Path::parent);
+    let prefix = file.parent().filter(|directory| directory.ends_with("bin")).and_then(Path::parent);
     prefix.iter().flat_map(|prefix| ["lib", "libexec"].map(|name| prefix.join(name))).chain([file.clone()]).collect()
 }
 
-/// Creates a temporary folder with `git.sh` as its `git`. Fails if that could not be run, because Nix would then find the real one.
-fn folder_with_git(parent: &Path) -> io::Result<TempDir> {
-    let folder = tempfile::tempdir_in(parent)?;
-    let git = folder.path().join("git");
+/// Creates a temporary directory with `git.sh` as its `git`. Fails if that could not be run, because Nix would then find the real one.
+fn directory_with_git(parent: &Path) -> io::Result<TempDir> {
+    let directory = tempfile::tempdir_in(parent)?;
+    let git = directory.path().join("git");
     fs::write(&git, include_str!("git.sh"))?;
     fs::set_permissions(&git, Permissions::from_mode(0o700))?;
     access(&git, Access::EXEC_OK)?;
-    Ok(folder)
+    Ok(directory)
 }
 
-/// Returns the folders of flakes with the git repositories that they are part of, because Nix takes those as a whole.
-pub(crate) fn with_repositories(folders: &[PathBuf]) -> Vec<PathBuf> {
+/// Returns the directories of flakes with the git repositories that they are part of, because Nix takes those as a whole.
+pub(crate) fn with_repositories(directories: &[PathBuf]) -> Vec<PathBuf> {
     let home = env::home_dir().unwrap_or_default();
-    folders.iter().flat_map(|folder| repository(folder, &home)).chain(folders.iter().cloned()).collect()
+    directories.iter().flat_map(|directory| repository(directory, &home)).chain(directories.iter().cloned()).collect()
 }
 
-/// Returns the folders of the repository that has `folder`; none unless that is below the user's home, or beside it.
-fn repository(folder: &Path, home: &Path) -> Vec<PathBuf> {
-    let candidates = folder.ancestors().take_while(|folder| !home.starts_with(folder));
-    let mut repositories = candidates.filter(|folder| folder.join(".git").exists());
+/// Returns the directories of the repository that has `directory`; none unless that is below the user's home, or beside it.
+fn repository(directory: &Path, home: &Path) -> Vec<PathBuf> {
+    let candidates = directory.ancestors().take_while(|directory| !home.starts_with(directory));
+    let mut repositories = candidates.filter(|directory| directory.join(".git").exists());
     let Some(own) = repositories.next() else { return Vec::new() };
     // A submodule has its objects in a repository further up.
     let modules = repositories.map(|outer| outer.join(".git/modules"));
-    [own.to_owned()].into_iter().chain(main_git_folder(own)).chain(modules).collect()
+    [own.to_owned()].into_iter().chain(main_git_directory(own)).chain(modules).collect()
 }
 
-/// Returns the git folder that has the objects of a linked work tree. Anybody can write the link, so that folder must confirm it.
-fn main_git_folder(tree: &Path) -> Option<PathBuf> {
+/// Returns the git directory that has the objects of a linked work tree. Anybody can write the link, so that directory must confirm it.
+fn main_git_directory(tree: &Path) -> Option<PathBuf> {
     let path_in = |file: &Path, prefix: &str| {
         file.metadata().ok().filter(|own| own.is_file() && (1..4_096).contains(&own.len()))?;
         let text = fs::read_to_string(file).ok()?;
@@ -230,17 +230,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn neither_a_repository_of_the_whole_home_folder_nor_a_false_link_opens_other_folders() {
+    fn neither_a_repository_of_the_whole_home_directory_nor_a_false_link_opens_other_directories() {
         let home = tempfile::tempdir().unwrap();
         let at = |name: &str| home.path().canonicalize().unwrap().join(name);
-        for folder in [".git", "alone", "work/.git/objects", "work/.git/worktrees/a", "work/shop", "linked", "false"] {
-            fs::create_dir_all(at(folder)).unwrap();
+        for directory in [".git", "alone", "work/.git/objects", "work/.git/worktrees/a", "work/shop", "linked", "false"] {
+            fs::create_dir_all(at(directory)).unwrap();
         }
         fs::write(at("work/.git/worktrees/a/gitdir"), format!("{}\n", at("linked/.git").display())).unwrap();
         for tree in ["linked/.git", "false/.git"] {
             fs::write(at(tree), "gitdir: ../work/.git/worktrees/a\n").unwrap();
         }
-        let opened = |folder| repository(&at(folder), &at(""));
+        let opened = |directory| repository(&at(directory), &at(""));
         assert_eq!(opened("work/shop"), [at("work")]);
         assert!(opened("alone").is_empty());
         assert_eq!(opened("linked"), [at("linked"), at("work/.git")]);

@@ -29,7 +29,7 @@ pub enum NixError {
     TooOld {
         /// The program.
         program: String,
-        /// Its answer to `--version`.
+        /// Its response to `--version`.
         version: String,
     },
     /// The program could not be run.
@@ -70,7 +70,7 @@ pub enum NixError {
         /// The limit.
         limit: Bytes,
     },
-    /// The program's answer is too long.
+    /// The program's response is too long.
     #[error("{what}: the answer of nix is longer than {limit}")]
     LongAnswer {
         /// The purpose of the call.
@@ -84,12 +84,12 @@ pub enum NixError {
         /// The purpose of the call.
         what: String,
     },
-    /// The program's answer could not be parsed.
+    /// The program's response could not be parsed.
     #[error("{what}: cannot parse the answer of nix: {answer}")]
     Unreadable {
         /// The purpose of the call.
         what: String,
-        /// The beginning of the answer.
+        /// The beginning of the response.
         answer: String,
     },
     /// A file is missing, or cannot be read or written.
@@ -107,7 +107,7 @@ pub enum NixError {
     Forbidden {
         /// The purpose of the call.
         what: String,
-        /// The folder that the flake uses.
+        /// The directory that the flake uses.
         path: PathBuf,
     },
     /// A part of the declaration cannot be written as a Nix expression.

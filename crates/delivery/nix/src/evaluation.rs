@@ -14,7 +14,7 @@ use crate::{Nix, NixError, Scope};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Evaluation {
     mode: EvaluationMode,
-    /// The files and folders of this machine that Nix lets expressions read, beside stores.
+    /// The files and directories of this machine that Nix lets expressions read, beside stores.
     readable: Vec<PathBuf>,
     /// Those that the kernel lets Nix read, if it is confined.
     confined_to: Option<Vec<PathBuf>>,
@@ -43,23 +43,23 @@ impl Evaluation {
         Self { mode, readable: scope.readable(), confined_to: scope.confined_to(has_flakes) }
     }
 
-    /// Has `run` evaluate the expression in `folder`, and returns its derivation.
+    /// Has `run` evaluate the expression in `directory`, and returns its derivation.
     ///
     /// # Errors
     /// Fails if the expression cannot be evaluated, or has a forbidden input. `what` describes the purpose in errors.
     pub(crate) fn derivation(
         &self,
         nix: &Nix,
-        folder: &Path,
+        directory: &Path,
         what: &str,
         run: impl FnOnce(Command, Option<Confinement>) -> Result<String, NixError>,
     ) -> Result<StorePath, NixError> {
-        let sources = self.confined_to.as_ref().map(|paths| [paths.as_slice(), &[folder.to_owned()]].concat());
+        let sources = self.confined_to.as_ref().map(|paths| [paths.as_slice(), &[directory.to_owned()]].concat());
         if self.mode == EvaluationMode::Pure {
-            check_inputs(nix, folder, "path:.", &self.readable, nix.confinement(sources.as_deref())?, what)?;
+            check_inputs(nix, directory, "path:.", &self.readable, nix.confinement(sources.as_deref())?, what)?;
         }
         let mut evaluate = self.in_sandbox(nix, &["eval", "--raw"]);
-        self.name_expression(&mut evaluate, folder);
+        self.name_expression(&mut evaluate, directory);
         let answer = run(evaluate, nix.confinement(sources.as_deref())?)?;
         answer
             .parse()
@@ -75,24 +75,24 @@ impl Evaluation {
         build
     }
 
-    /// Adds the arguments for the derivation of the expression in `folder`.
-    fn name_expression(&self, command: &mut Command, folder: &Path) {
+    /// Adds the arguments for the derivation of the expression in `directory`.
+    fn name_expression(&self, command: &mut Command, directory: &Path) {
         command.arg("--no-write-lock-file");
         if self.mode == EvaluationMode::Pure {
-            command.current_dir(folder).arg("path:.#build.drvPath");
+            command.current_dir(directory).arg("path:.#build.drvPath");
             return;
         }
         if self.mode == EvaluationMode::Restricted {
             command.args(["--option", "experimental-features", "nix-command"]);
             command.args(["--option", "restrict-eval", "true", "--option", "allowed-uris", NETWORKS]);
-            for (at, path) in with_targets(self.readable.iter().map(PathBuf::as_path).chain([folder])).enumerate() {
+            for (at, path) in with_targets(self.readable.iter().map(PathBuf::as_path).chain([directory])).enumerate() {
                 // Files on the search path may be read. The prefix prevents `<nixpkgs>` from being searched for there.
                 let mut entry = std::ffi::OsString::from(format!("icefield-{at}="));
                 entry.push(path);
                 command.arg("-I").arg(entry);
             }
         }
-        command.arg("--impure").arg("--file").arg(folder.join(ROOT)).arg("drvPath");
+        command.arg("--impure").arg("--file").arg(directory.join(ROOT)).arg("drvPath");
     }
 
     /// Returns a command of Nix whose builds cannot read the user's files, unless the expression may.
@@ -106,20 +106,20 @@ impl Evaluation {
 }
 
 /// Refuses a flake with inputs that are on this machine, but not below `allowed`. In pure mode a flake may read its
-/// inputs, and without a lock file an input can be any folder. The reference `flake` is relative to `folder`.
+/// inputs, and without a lock file an input can be any directory. The reference `flake` is relative to `directory`.
 ///
 /// # Errors
 /// Fails if there is such an input, or if the flake or an input cannot be found. `what` describes the purpose in errors.
 pub(crate) fn check_inputs(
     nix: &Nix,
-    folder: &Path,
+    directory: &Path,
     flake: &str,
     allowed: &[PathBuf],
     confinement: Option<Confinement>,
     what: &str,
 ) -> Result<(), NixError> {
     let mut command = nix.command(["flake", "metadata", "--json", "--no-write-lock-file", flake]);
-    command.current_dir(folder);
+    command.current_dir(directory);
     let answer = Call::new(command, what).confined(confinement).run()?;
     let answer: Value = serde_json::from_str(&answer)
         .map_err(|_| NixError::Unreadable { what: what.into(), answer: answer.chars().take(200).collect() })?;
@@ -128,7 +128,7 @@ pub(crate) fn check_inputs(
         let forbidden = |path| NixError::Forbidden { what: what.into(), path };
         for source in local_sources(&node["locked"]).map_err(forbidden)? {
             let source = std::fs::canonicalize(&source).unwrap_or(source);
-            // Nix takes a repository as a whole, even if the flake is in a subfolder, but only the files that git tracks.
+            // Nix takes a repository as a whole, even if the flake is in a subdirectory, but only the files that git tracks.
             let is_repository = |path: &PathBuf| node["locked"]["type"] == "git" && path.starts_with(&source);
             if !allowed.iter().any(|path| source.starts_with(path) || is_repository(path)) {
                 return Err(forbidden(source));

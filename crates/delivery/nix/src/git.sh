@@ -4,10 +4,10 @@ set -eu
 # The first entry leads to this script.
 case $PATH in *:*) PATH=${PATH#*:} ;; *) exit 127 ;; esac
 
-folder=. git_dir=
+directory=. git_dir=
 while :; do
   case ${1-} in
-    -C) folder=$2 ;;
+    -C) directory=$2 ;;
     --git-dir) git_dir=$2 ;;
     *) break ;;
   esac
@@ -16,8 +16,8 @@ done
 
 # Drivers have names of the repository's choice, so no setting of ours can override them.
 drivers='^(filter\.|extensions\.partialclone$|remote\..*\.promisor$)'
-if found=$(git -C "$folder" ${git_dir:+--git-dir "$git_dir"} config --name-only --get-regexp "$drivers" 2>/dev/null); then
-  echo "the repository $folder sets" $found", which is forbidden in a confined evaluation" >&2
+if found=$(git -C "$directory" ${git_dir:+--git-dir "$git_dir"} config --name-only --get-regexp "$drivers" 2>/dev/null); then
+  echo "the repository $directory sets" $found", which is forbidden in a confined evaluation" >&2
   exit 128
 fi
 
@@ -25,4 +25,4 @@ fi
 case ${1-} in
   diff | diff-index) command=$1 && shift && set -- "$command" --ignore-submodules=dirty --no-ext-diff --no-textconv "$@" ;;
 esac
-exec git -c core.fsmonitor= -c core.hooksPath=/dev/null -c log.showSignature=false -C "$folder" ${git_dir:+--git-dir "$git_dir"} "$@"
+exec git -c core.fsmonitor= -c core.hooksPath=/dev/null -c log.showSignature=false -C "$directory" ${git_dir:+--git-dir "$git_dir"} "$@"

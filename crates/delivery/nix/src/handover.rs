@@ -18,7 +18,7 @@ use crate::{Nix, NixError};
 const LARGEST_INFO: u64 = 1 << 20;
 
 impl Nix {
-    /// Rewrites the closures of `paths` into content-addressed ones, and copies those into the folder `to` as a binary cache.
+    /// Rewrites the closures of `paths` into content-addressed ones, and copies those into the directory `to` as a binary cache.
     /// Returns the new path for each.
     ///
     /// # Errors
@@ -38,8 +38,8 @@ impl Nix {
         Ok(rewrites)
     }
 
-    /// Copies the closures of `paths` from the folder that [`Self::export`] has written into this store. The store should be
-    /// empty: Nix asks for no proof of paths that it has already. Nobody may change the folder meanwhile.
+    /// Copies the closures of `paths` from the directory that [`Self::export`] has written into this store. The store should be
+    /// empty: Nix asks for no proof of paths that it has already. Nobody may change the directory meanwhile.
     ///
     /// # Errors
     /// A path is missing, is not content-addressed, or has other contents than its name stands for.
@@ -82,29 +82,29 @@ impl Nix {
         Call::new(command, "taking over the systems").run().map(drop)
     }
 
-    fn cache_url(&self, folder: &Path) -> String {
-        format!("file://{}?compression=none&store={}", folder.display(), self.config().store_folder())
+    fn cache_url(&self, directory: &Path) -> String {
+        format!("file://{}?compression=none&store={}", directory.display(), self.config().store_directory())
     }
 }
 
 /// Refuses a cache that would make Nix read anything but the plain files in it, or unpack them.
-fn check_cache(folder: &Path) -> std::io::Result<()> {
+fn check_cache(directory: &Path) -> std::io::Result<()> {
     let refused =
         |path: &Path| std::io::Error::other(format!("{} does not belong into a binary cache", path.display()));
     let is_nar = |url: &str| {
         let hash = url.strip_prefix("nar/").and_then(|file| file.strip_suffix(".nar"));
         hash.is_some_and(|hash| hash.bytes().all(|byte| byte.is_ascii_alphanumeric()))
     };
-    let mut folders = vec![folder.to_owned()];
-    while let Some(next) = folders.pop() {
+    let mut directories = vec![directory.to_owned()];
+    while let Some(next) = directories.pop() {
         if !fs::symlink_metadata(&next)?.is_dir() {
             return Err(refused(&next));
         }
         for entry in fs::read_dir(&next)? {
             let (found, path) = entry.and_then(|entry| Ok((entry.metadata()?, entry.path())))?;
-            if found.is_dir() && next == folder {
-                folders.push(path);
-            } else if !found.is_file() || (next == folder && found.len() > LARGEST_INFO) {
+            if found.is_dir() && next == directory {
+                directories.push(path);
+            } else if !found.is_file() || (next == directory && found.len() > LARGEST_INFO) {
                 return Err(refused(&path));
             } else if path.extension().is_some_and(|ending| ending == "narinfo") {
                 let text = fs::read_to_string(&path)?;

@@ -1,4 +1,4 @@
-# What Icefield's expressions share. It needs neither nixpkgs nor a compiler: folders are put together by Nix itself.
+# What Icefield's expressions share. It needs neither nixpkgs nor a compiler: directories are put together by Nix itself.
 { system }:
 let
   inherit (builtins)

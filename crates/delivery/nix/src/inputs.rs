@@ -19,7 +19,7 @@ use crate::fetchers;
 pub(crate) struct Inputs {
     /// The hash of each file, or another description of what is at its path.
     pub(crate) hashes: BTreeMap<String, String>,
-    /// Every file and folder that was examined.
+    /// Every file and directory that was examined.
     pub(crate) watched: BTreeSet<PathBuf>,
     /// The reason why the same files may give another result next time. If there is one, the result is not cached.
     pub(crate) uncacheable: Option<String>,
@@ -40,8 +40,8 @@ impl Inputs {
         }
         let Some(bytes) = self.file(path) else { return };
         let Ok(text) = String::from_utf8(bytes) else { return };
-        let folder = path.parent().unwrap_or(Path::new("/"));
-        self.expression(&text, folder, &path.display().to_string(), search_path);
+        let directory = path.parent().unwrap_or(Path::new("/"));
+        self.expression(&text, directory, &path.display().to_string(), search_path);
     }
 
     /// Adds everything that an expression without a file can reach.
@@ -56,7 +56,7 @@ impl Inputs {
         }
     }
 
-    fn expression(&mut self, text: &str, folder: &Path, place: &str, search_path: Option<&str>) {
+    fn expression(&mut self, text: &str, directory: &Path, place: &str, search_path: Option<&str>) {
         let (paths, impure) = literals(text);
         if let Some(function) = impure {
             self.mark_uncacheable(format!("{place} uses {function}"));
@@ -65,14 +65,14 @@ impl Inputs {
             match literal {
                 Literal::Search(name) => self.search(&name, search_path),
                 Literal::Path(path) if path.starts_with('~') => {
-                    self.mark_uncacheable(format!("{path} depends on the user's home folder"))
+                    self.mark_uncacheable(format!("{path} depends on the user's home directory"))
                 }
-                Literal::Path(path) => self.path(&normal(&folder.join(path)), search_path),
+                Literal::Path(path) => self.path(&normal(&directory.join(path)), search_path),
             }
         }
     }
 
-    /// Adds a file or a whole folder.
+    /// Adds a file or a whole directory.
     pub(crate) fn path(&mut self, path: &Path, search_path: Option<&str>) {
         let shown = path.to_string_lossy().into_owned();
         // Files in a store never change.
@@ -87,14 +87,14 @@ impl Inputs {
             Ok(metadata) if metadata.is_dir() && !is_small(path) => {
                 self.mark_uncacheable(format!("{shown} is a checkout of nixpkgs"))
             }
-            Ok(metadata) if metadata.is_dir() => self.folder(path, search_path),
+            Ok(metadata) if metadata.is_dir() => self.directory(path, search_path),
             Ok(metadata) if metadata.is_symlink() => {
                 let target = fs::read_link(path).unwrap_or_default();
                 self.watched.insert(path.to_path_buf());
                 let before = self.hashes.insert(shown, format!("link {}", target.display()));
                 if before.is_none() && !is_in_store(&target) {
-                    let folder = path.parent().unwrap_or(Path::new("/"));
-                    self.path(&normal(&folder.join(target)), search_path);
+                    let directory = path.parent().unwrap_or(Path::new("/"));
+                    self.path(&normal(&directory.join(target)), search_path);
                 }
             }
             Ok(_) if path.extension().is_some_and(|extension| extension == "nix") => self.nix_file(path, search_path),
@@ -111,9 +111,9 @@ impl Inputs {
         }
     }
 
-    fn folder(&mut self, path: &Path, search_path: Option<&str>) {
+    fn directory(&mut self, path: &Path, search_path: Option<&str>) {
         let shown = path.to_string_lossy().into_owned();
-        if self.hashes.insert(shown, "folder".into()).is_some() {
+        if self.hashes.insert(shown, "directory".into()).is_some() {
             return;
         }
         self.watched.insert(path.to_path_buf());
@@ -185,7 +185,7 @@ fn read_at_most(path: &Path, size: u64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// True unless the folder is a checkout of nixpkgs, which has tens of thousands of files.
+/// True unless the directory is a checkout of nixpkgs, which has tens of thousands of files.
 fn is_small(path: &Path) -> bool {
     !path.join("pkgs/top-level").exists()
 }
@@ -239,7 +239,7 @@ fn literals(text: &str) -> (Vec<Literal>, Option<String>) {
             _ if at > 0 && tokens[at - 1].0 == TOKEN_INTERPOL_END => {}
             TOKEN_PATH_REL | TOKEN_PATH_ABS | TOKEN_PATH_HOME => {
                 let goes_on = tokens.get(at + 1).is_some_and(|(next, _)| *next == TOKEN_INTERPOL_START);
-                let path = if goes_on { written.rsplit_once('/').map_or("", |(folder, _)| folder) } else { written };
+                let path = if goes_on { written.rsplit_once('/').map_or("", |(directory, _)| directory) } else { written };
                 found.push(Literal::Path(if path.is_empty() { "/".into() } else { path.to_owned() }));
             }
             _ => {}
@@ -266,22 +266,22 @@ fn tokens(root: &SyntaxNode) -> Vec<(SyntaxKind, String)> {
 mod tests {
     use super::*;
 
-    fn write(folder: &Path, name: &str, text: &str) {
-        let path = folder.join(name);
+    fn write(directory: &Path, name: &str, text: &str) {
+        let path = directory.join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, text).unwrap();
     }
 
-    fn gather(folder: &Path) -> (BTreeMap<String, String>, Option<String>) {
+    fn gather(directory: &Path) -> (BTreeMap<String, String>, Option<String>) {
         let mut inputs = Inputs::default();
-        inputs.nix_file(&folder.join("web.nix"), None);
+        inputs.nix_file(&directory.join("web.nix"), None);
         (inputs.hashes, inputs.uncacheable)
     }
 
     #[test]
     fn what_a_file_can_reach_goes_in_and_nothing_else() {
-        let folder = tempfile::tempdir().unwrap();
-        let at = folder.path();
+        let directory = tempfile::tempdir().unwrap();
+        let at = directory.path();
         write(at, "web.nix", "let lib = import ./lib; in derivation { src = ./src/web.sh; x = ./conf/${lib.name}; }");
         write(at, "lib/default.nix", "import ../shared.nix");
         write(at, "shared.nix", "{ name = \"a\"; }");
@@ -311,7 +311,7 @@ mod tests {
 
     #[test]
     fn what_depends_on_more_than_files_is_told() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         for (text, uncacheable) in [
             ("{ t = builtins.currentTime; }", true),
             ("builtins.getEnv \"HOME\"", true),
@@ -324,8 +324,8 @@ mod tests {
             ("import ~/x.nix", true),
             ("import ./web.nix", false),
         ] {
-            write(folder.path(), "web.nix", text);
-            assert_eq!(gather(folder.path()).1.is_some(), uncacheable, "{text}");
+            write(directory.path(), "web.nix", text);
+            assert_eq!(gather(directory.path()).1.is_some(), uncacheable, "{text}");
         }
     }
 }

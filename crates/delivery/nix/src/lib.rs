@@ -2,7 +2,7 @@
 //!
 //! All work is done by the real `nix`, which [`Nix`] represents. [`targets`] lists what has to be built for a spec: one [`Target`]
 //! for each base and each revision of a service. [`Builder`] builds several targets at once. Targets that were already built from
-//! the same input are not even evaluated again ([`BuildCache`]). The result for a service is a folder of the store that is the same on
+//! the same input are not even evaluated again ([`BuildCache`]). The result for a service is a directory of the store that is the same on
 //! every node: it has no ports, addresses or names of nodes.
 //!
 //! An agent only uses [`Nix::realise`], which neither evaluates nor builds.

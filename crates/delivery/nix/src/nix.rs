@@ -29,40 +29,40 @@ impl Default for NixConfig {
 
 impl NixConfig {
     /// The usual prefix of store paths.
-    pub const DEFAULT_FOLDER: &str = "/nix/store";
+    pub const DEFAULT_DIRECTORY: &str = "/nix/store";
 
     /// Returns the prefix of the store's paths: the one in the store's URL, or else the usual one.
-    pub fn store_folder(&self) -> &str {
+    pub fn store_directory(&self) -> &str {
         let parameters = self.store.as_deref().and_then(|store| store.split_once('?'));
-        parameters.and_then(|(_, parameters)| url_parameter(parameters, "store")).unwrap_or(Self::DEFAULT_FOLDER)
+        parameters.and_then(|(_, parameters)| url_parameter(parameters, "store")).unwrap_or(Self::DEFAULT_DIRECTORY)
     }
 
-    /// Returns the folder on this machine that contains the store's paths.
-    pub fn physical_folder(&self) -> PathBuf {
-        let inside = PathBuf::from(self.physical(&format!("{}/x", self.store_folder())));
+    /// Returns the directory on this machine that contains the store's paths.
+    pub fn physical_directory(&self) -> PathBuf {
+        let inside = PathBuf::from(self.physical(&format!("{}/x", self.store_directory())));
         inside.parent().map_or_else(PathBuf::new, Path::to_owned)
     }
 
-    /// Returns the folders of this machine that the store's URL names.
-    pub(crate) fn folders(&self) -> Vec<PathBuf> {
+    /// Returns the directories of this machine that the store's URL names.
+    pub(crate) fn directories(&self) -> Vec<PathBuf> {
         let Some(store) = &self.store else { return Vec::new() };
         let (url, parameters) = store.split_once('?').unwrap_or((store, ""));
         let root = url_parameter(parameters, "root").or_else(|| Some(url.strip_prefix("local://").unwrap_or(url)));
         let below_root = root.filter(|root| root.starts_with('/')).map(|root| Path::new(root).join("nix"));
         let named = ["state", "log"].into_iter().filter_map(|name| url_parameter(parameters, name));
-        named.map(PathBuf::from).chain(below_root).chain([self.physical_folder()]).collect()
+        named.map(PathBuf::from).chain(below_root).chain([self.physical_directory()]).collect()
     }
 
     /// True if builds run as this user, who is not root. This is the case without a daemon, in a store that the user owns.
     pub(crate) fn builds_as_user(&self) -> bool {
-        let is_own = match access(self.physical_folder(), Access::WRITE_OK) {
+        let is_own = match access(self.physical_directory(), Access::WRITE_OK) {
             Ok(()) | Err(Errno::NOENT) => true,
             Err(_) => false,
         };
         is_own && !geteuid().is_root()
     }
 
-    /// Returns the place of a store path on this machine. It differs from `path` if the store's URL names another root or folder.
+    /// Returns the place of a store path on this machine. It differs from `path` if the store's URL names another root or directory.
     pub fn physical(&self, path: &str) -> String {
         let Some(store) = &self.store else { return path.to_owned() };
         let Some((_, parameters)) = store.split_once('?') else {
@@ -71,7 +71,7 @@ impl NixConfig {
         };
         match (url_parameter(parameters, "real"), url_parameter(parameters, "root")) {
             (Some(real), _) => {
-                let inside = path.strip_prefix(self.store_folder()).and_then(|inside| inside.strip_prefix('/'));
+                let inside = path.strip_prefix(self.store_directory()).and_then(|inside| inside.strip_prefix('/'));
                 format!("{real}/{}", inside.unwrap_or_else(|| path.rsplit('/').next().unwrap_or_default()))
             }
             (None, root) => format!("{}{path}", root.unwrap_or_default()),
@@ -129,8 +129,8 @@ impl Nix {
     /// Fails if the store cannot be opened, or there is no place for temporary files.
     pub(crate) fn confinement(&self, sources: Option<&[PathBuf]>) -> Result<Option<Confinement>, NixError> {
         let Some(sources) = sources else { return Ok(None) };
-        // A confined Nix could not create the folders of a new store.
-        if self.config.store.is_some() || !self.config.physical_folder().exists() {
+        // A confined Nix could not create the directories of a new store.
+        if self.config.store.is_some() || !self.config.physical_directory().exists() {
             self.open_store()?;
         }
         Confinement::new(&self.config, sources).map(Some)
@@ -168,12 +168,12 @@ mod tests {
     }
 
     #[test]
-    fn the_folder_of_a_store_is_found() {
+    fn the_directory_of_a_store_is_found() {
         let at = |store: Option<&str>| {
             let config = NixConfig { store: store.map(str::to_owned), ..NixConfig::default() };
-            (config.store_folder().to_owned(), config.physical_folder().display().to_string())
+            (config.store_directory().to_owned(), config.physical_directory().display().to_string())
         };
-        let pair = |folder: &str, physical: &str| (folder.to_owned(), physical.to_owned());
+        let pair = |directory: &str, physical: &str| (directory.to_owned(), physical.to_owned());
         assert_eq!(at(None), pair("/nix/store", "/nix/store"));
         assert_eq!(at(Some("/mnt")), pair("/nix/store", "/mnt/nix/store"));
         assert_eq!(at(Some("local?store=/x/store&real=/mnt/x/&state=/y")), pair("/x/store", "/mnt/x"));

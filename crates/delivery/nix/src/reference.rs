@@ -5,15 +5,15 @@ use std::path::{Path, PathBuf};
 pub(crate) enum Reference {
     /// An attribute of nixpkgs: `redis`, `nixpkgs#redis`.
     Nixpkgs { attribute: String },
-    /// A flake on this machine: `.#web`, `./web`, `path:web#x`. Where nixpkgs is expected, it can be any folder or file.
+    /// A flake on this machine: `.#web`, `./web`, `path:web#x`. Where nixpkgs is expected, it can be any directory or file.
     Local { path: PathBuf, attribute: String },
     /// A flake from elsewhere: `github:o/r#name`.
     Remote { url: String, attribute: String },
 }
 
 impl Reference {
-    /// Parses a reference. Relative paths are relative to `folder`.
-    pub(crate) fn parse(text: &str, folder: &Path) -> Self {
+    /// Parses a reference. Relative paths are relative to `directory`.
+    pub(crate) fn parse(text: &str, directory: &Path) -> Self {
         let (url, attribute) = match text.split_once('#') {
             Some((url, attribute)) => (url, attribute.to_owned()),
             None => (text, String::new()),
@@ -21,7 +21,7 @@ impl Reference {
         let path = url.strip_prefix("path:").unwrap_or(url);
         let is_path = url.starts_with("path:") || path.starts_with(['.', '/']) || text.starts_with('#');
         if is_path && !path.contains('?') {
-            let path = folder.join(path);
+            let path = directory.join(path);
             return Self::Local { path: path.components().collect(), attribute };
         }
         if url == "nixpkgs" {

@@ -7,8 +7,8 @@ use crate::reference::Reference;
 /// The surroundings of a declaration.
 #[derive(Debug, Clone)]
 pub struct Scope {
-    /// The absolute path of the declaration's folder.
-    pub folder: PathBuf,
+    /// The absolute path of the declaration's directory.
+    pub directory: PathBuf,
     /// The nixpkgs for all that names none: a path or a flake reference. Without one, that is the input `nixpkgs` of the flake in
     /// the directory, or else [`Self::DEFAULT_NIXPKGS`].
     pub nixpkgs: Option<String>,
@@ -36,14 +36,14 @@ impl Scope {
         self.nixpkgs.as_deref().unwrap_or(Self::DEFAULT_NIXPKGS)
     }
 
-    /// Returns the paths of this machine that expressions may read: the declaration's folder, and the nixpkgs that the
+    /// Returns the paths of this machine that expressions may read: the declaration's directory, and the nixpkgs that the
     /// user has named.
     pub(crate) fn readable(&self) -> Vec<PathBuf> {
-        let nixpkgs = match Reference::parse(self.nixpkgs(), &self.folder) {
+        let nixpkgs = match Reference::parse(self.nixpkgs(), &self.directory) {
             Reference::Local { path, .. } => Some(path),
             Reference::Nixpkgs { .. } | Reference::Remote { .. } => None,
         };
-        std::iter::once(self.folder.clone()).chain(nixpkgs).collect()
+        std::iter::once(self.directory.clone()).chain(nixpkgs).collect()
     }
 
     /// Returns the paths to which Nix is confined; `None` if it is not.

@@ -36,8 +36,8 @@ mod tests {
 
     #[test]
     fn files_are_joined_in_the_order_in_which_nix_applies_them() {
-        let folder = tempfile::tempdir().unwrap();
-        let at = |name: &str| folder.path().join(name);
+        let directory = tempfile::tempdir().unwrap();
+        let at = |name: &str| directory.path().join(name);
         fs::write(at("first"), "cores = 1# one\n!include tokens\n!include missing\n\nmax-jobs = 2").unwrap();
         fs::write(at("second"), format!("include {}\ncores = 4\n", at("tokens").display())).unwrap();
         fs::write(at("tokens"), b"access-tokens = a=b\n# not UTF-8: \xfc\n").unwrap();

@@ -68,12 +68,12 @@ impl Nix {
     /// Fails if no source has the path, if it has no trusted signature, or if it is a derivation or not directly in this
     /// store.
     pub fn realise(&self, path: &StorePath, root: &Path, sources: &Sources) -> Result<(), NixError> {
-        let store = self.config().store_folder();
+        let store = self.config().store_directory();
         if Path::new(path.as_str()).parent() != Some(Path::new(store)) || path.as_str().ends_with(".drv") {
             return Err(NixError::NotAnOutput { path: path.clone(), store: store.to_owned() });
         }
-        if let Some(folder) = root.parent() {
-            fs::create_dir_all(folder).map_err(NixError::file("create", folder))?;
+        if let Some(directory) = root.parent() {
+            fs::create_dir_all(directory).map_err(NixError::file("create", directory))?;
         }
         // Unlike `nix build`, `nix-store` has no evaluator, and so cannot take a path for a flake.
         let sibling = Path::new(&self.config().program).with_file_name("nix-store");

@@ -50,7 +50,7 @@ pub struct Target {
     pub key: Revision,
     /// The reason why the result is not cached, if there is one.
     pub uncacheable: Option<String>,
-    /// The path of the link that protects the result from garbage collection, relative to the folder of all links.
+    /// The path of the link that protects the result from garbage collection, relative to the directory of all links.
     pub(crate) root: String,
     pub(crate) files: Files,
     /// The files that its modules refer to.
@@ -75,7 +75,7 @@ fn title(kind: Kind, name: &str, system: &str) -> String {
 pub struct Targets {
     /// The targets, without duplicates.
     pub targets: Vec<Target>,
-    /// The input files and folders. After a change of one of them, the targets must be determined again.
+    /// The input files and directories. After a change of one of them, the targets must be determined again.
     pub watched: BTreeSet<PathBuf>,
     /// The revisions of the remote flakes that they use.
     pub lock: LockFile,
@@ -148,7 +148,7 @@ fn collect(
     add: impl FnOnce(&mut Collector<'_, '_>) -> Result<(), NixError>,
 ) -> Result<Targets, NixError> {
     let mut all = Targets::default();
-    let project = Revision::of(&(scope.folder.to_string_lossy(), &nix.config().store)).short();
+    let project = Revision::of(&(scope.directory.to_string_lossy(), &nix.config().store)).short();
     let mut collector = Collector {
         writer: Writer::new(scope, nix),
         nix_version: nix.version_text(),
@@ -199,11 +199,11 @@ impl Collector<'_, '_> {
         let scope = self.writer.scope;
         for module in modules {
             match module.path {
-                Some(_) => inputs.module(module, &scope.folder, scope.search_path.as_deref()),
+                Some(_) => inputs.module(module, &scope.directory, scope.search_path.as_deref()),
                 None => self.text(what, &module.text, inputs)?,
             }
         }
-        neighbours(&scope.folder, modules, destination)
+        neighbours(&scope.directory, modules, destination)
     }
 
     fn base(&mut self, spec: &Spec, name: &Name, base: &Base) -> Result<(), NixError> {
@@ -263,7 +263,7 @@ impl Collector<'_, '_> {
         let search_path = self.writer.scope.search_path.as_deref();
         match source {
             NixSource::File(file) => {
-                let path = self.writer.scope.folder.join(&file.file);
+                let path = self.writer.scope.directory.join(&file.file);
                 std::fs::metadata(&path).map_err(NixError::file("read", &path))?;
                 inputs.nix_file(&path, search_path);
                 Ok(())
@@ -278,7 +278,7 @@ impl Collector<'_, '_> {
     fn text(&self, what: &str, text: &str, inputs: &mut Inputs) -> Result<(), NixError> {
         if let Some(path) = relative_path(text) {
             let reason = format!(
-                "{path} is relative, but an expression without a file has no folder; give a file, or an absolute path"
+                "{path} is relative, but an expression without a file has no directory; give a file, or an absolute path"
             );
             return Err(NixError::Declared { what: what.to_owned(), reason });
         }
@@ -298,7 +298,7 @@ impl Collector<'_, '_> {
             inputs.path(&source, self.writer.scope.search_path.as_deref());
         }
         let copied: Vec<_> = copies.keys().map(|path| path.to_string_lossy()).collect();
-        let store = self.writer.nix.config().store_folder();
+        let store = self.writer.nix.config().store_directory();
         let key = Revision::of(&(self.nix_version, store, system, &files, copied, &inputs.hashes));
         let evaluation = Evaluation::new(self.writer.scope, files.contains_key(FLAKE));
         self.all.watched.extend(inputs.watched);

@@ -1,4 +1,4 @@
-//! The resource types of providers and the machine types of clouds, so that mistakes are found without a cloud.
+//! The resource types of providers and the machine types of clouds, so that errors are found without a cloud.
 
 use icefield_spec::{Bytes, Cpu, nearest};
 
@@ -39,7 +39,7 @@ const PROVIDERS: [KnownProvider; 5] = [
 /// The provider that is part of Terraform itself.
 pub(crate) const BUILT_IN: &str = "terraform";
 
-/// The answer of a provider's schema about one type.
+/// The response of a provider's schema about one type.
 pub(crate) enum TypeSchema {
     /// The type exists, and needs these arguments.
     Requires(Vec<&'static str>),
@@ -84,7 +84,7 @@ fn find_line(
 /// The hardware of a machine type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MachineSize {
-    /// The number of virtual processors.
+    /// The number of vCPUs.
     pub cores: u32,
     /// The memory, in MiB.
     pub memory_mib: u64,

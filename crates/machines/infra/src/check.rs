@@ -1,4 +1,4 @@
-//! The mistakes that can be found without a cloud.
+//! The errors that can be found without a cloud.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +29,7 @@ pub enum Subject {
     Pool(Name),
 }
 
-/// A mistake in the infrastructure.
+/// An error in the infrastructure.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InfraError {
     /// The declaration that has it.
@@ -64,10 +64,10 @@ struct Checker<'a> {
 }
 
 impl Infrastructure {
-    /// The number of mistakes after which the search for more ends.
+    /// The number of errors after which the search for more ends.
     const MOST_MISTAKES: usize = 100;
 
-    /// Returns the mistakes. `spec` is that of the same file.
+    /// Returns the errors. `spec` is that of the same file.
     pub fn check(&self, spec: &Spec) -> Vec<InfraError> {
         let mut mistakes = Vec::new();
         let graph = Graph::new(&spec.cluster, self, &mut mistakes);

@@ -39,7 +39,7 @@ impl Infrastructure {
     /// Returns the schedule of the flows between the nodes of `spec` and the devices.
     ///
     /// # Errors
-    /// The network has a mistake, or its flows do not fit.
+    /// The network has an error, or its flows do not fit.
     pub fn schedule(&self, spec: &Spec) -> Result<Schedule, Rejection> {
         self.network.schedule(|name| spec.fleet_node(name.as_str()).is_some())
     }

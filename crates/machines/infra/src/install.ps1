@@ -66,9 +66,9 @@ if (Test-Path -LiteralPath $config) {
 $distributions = @(wsl.exe '--list' '--quiet')
 if ($distributions -notcontains $distribution) {
     Write-Host "Importing the distribution $distribution"
-    $folder = Join-Path $env:LOCALAPPDATA "Icefield\$distribution"
-    New-Item -ItemType Directory -Force -Path $folder | Out-Null
-    Invoke-Wsl @('--import', $distribution, $folder, $Root, '--version', '2')
+    $directory = Join-Path $env:LOCALAPPDATA "Icefield\$distribution"
+    New-Item -ItemType Directory -Force -Path $directory | Out-Null
+    Invoke-Wsl @('--import', $distribution, $directory, $Root, '--version', '2')
 }
 
 # Windows owns the network and parts of /tmp, so these units must not run.

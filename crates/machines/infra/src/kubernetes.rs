@@ -45,7 +45,7 @@ pub enum KubernetesRole {
 pub struct WorkerCredentials {
     /// The secret with a bootstrap token.
     pub token: Name,
-    /// The hash of the authority's public key: `sha256:` and 64 hexadecimal digits.
+    /// The hash of the CA's public key: `sha256:` and 64 hexadecimal digits.
     pub ca_hash: String,
 }
 

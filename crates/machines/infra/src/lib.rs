@@ -9,7 +9,7 @@
 //! | `reference` | references within the texts of settings |
 //! | `cloud` | the resources that make one machine, for each cloud |
 //! | `catalog` | the resource types of providers, and the machine types of clouds |
-//! | `check`, `graph` | mistakes, and the dependencies between resources |
+//! | `check`, `graph` | errors, and the dependencies between resources |
 //! | `terraform` | the `.tf.json` files, in groups and states |
 //! | `kubernetes` | pools of Kubernetes machines, and their NixOS modules |
 //! | `wsl` | the files for Windows machines |

@@ -25,7 +25,7 @@ pub(crate) const STATE_SIZE: u32 = 500;
 /// The first word in the names of declared resources that exist once for each machine.
 pub(crate) const EACH: &str = "each";
 
-/// One of Terraform's states, with a folder of its own.
+/// One of Terraform's states, with a directory of its own.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct State {
     /// Its name: [`State::MAIN`], or that of its first machine.
@@ -95,7 +95,7 @@ pub struct Layout<'a> {
 }
 
 impl<'a> Layout<'a> {
-    /// Divides infrastructure in which [`Infrastructure::check`] has found no mistake.
+    /// Divides infrastructure in which [`Infrastructure::check`] has found no error.
     pub fn new(spec: &'a Spec, infrastructure: &'a Infrastructure) -> Self {
         Self { spec, infrastructure, graph: Graph::new(&spec.cluster, infrastructure, &mut Vec::new()) }
     }
@@ -162,7 +162,7 @@ impl<'a> Layout<'a> {
                     writer.group = first.div_ceil(GROUP);
                     let mut settings = writer.block(block);
                     let members = first..=*numbers.end().min(&(first + GROUP - 1));
-                    // Terraform reads the text of `for_each` anew for each instance, and a local value only once.
+                    // Terraform reads the text of `for_each` again for each instance, and a local value only once.
                     let local = format!("machines_{pool}_{}", writer.group);
                     settings["for_each"] = json!(format!("${{local.{local}}}"));
                     locals[local] = members.map(|number| (format!("{pool}-{number}"), number)).collect();
@@ -187,7 +187,7 @@ impl<'a> Layout<'a> {
                 map_texts(&settings.clone().into(), &mut |text| text.replace(Backend::STATE, &state.name));
         }
         file["variable"]["seeds"] =
-            json!({"description": "The folder with the seeds of new machines.", "default": "../seeds"});
+            json!({"description": "The directory with the seeds of new machines.", "default": "../seeds"});
         for secret in &writer.secrets {
             file["variable"][secret_variable(secret)] = json!({"type": "string", "sensitive": true});
         }

@@ -28,7 +28,7 @@ appendWindowsPath=false
 ";
 
 impl Infrastructure {
-    /// Returns a folder for each Windows node or pool. `agent_ports` are the ports that every agent listens on.
+    /// Returns a directory for each Windows node or pool. `agent_ports` are the ports that every agent listens on.
     pub fn wsl_files(&self, spec: &Spec, agent_ports: &[u16]) -> Vec<NamedFile> {
         let mark = format!("# Made by Icefield from the cluster \"{}\"; edits are lost.\n", spec.cluster);
         let mut files = Vec::new();

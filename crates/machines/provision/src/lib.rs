@@ -10,7 +10,7 @@
 //! | [`local`] | the operator's computer | virtual machines in QEMU, and their network |
 //! | [`install`] | the operator's computer | installs and upgrades the program on an ordinary Linux, here or by SSH |
 //! | [`terraform`] | the operator's computer | runs OpenTofu or Terraform, and reads its plans |
-//! | [`kubernetes`] | the operator's computer | the authority of a declared Kubernetes cluster, and its nodes |
+//! | [`kubernetes`] | the operator's computer | the CA of a declared Kubernetes cluster, and its nodes |
 //!
 //! NixOS images are built by `icefield-nix`. This crate knows nothing of Nix, of the servers' state, or of what an agent does.
 //!

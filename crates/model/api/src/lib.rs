@@ -123,5 +123,5 @@ pub use workloads::rollout::{RolloutAction, RolloutResponse, RolloutEntry, Rollo
 pub use workloads::scale::{PlannedScale, Scale, ScaleResponse, ScaleRequest};
 pub use workloads::session::{SessionEnd, SessionRequest, TerminalRequest, WindowSize};
 
-/// The version of the answers' format.
+/// The version of the responses' format.
 pub const SCHEMA: u32 = 1;

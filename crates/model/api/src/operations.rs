@@ -1,7 +1,7 @@
 //! The table of the API's operations. Everything that servers, clients and the OpenAPI document know of an operation
 //! comes from its entry here.
 //!
-//! An entry has a summary, the types of the request and the answer, the method, the operation's id, its path, the
+//! An entry has a summary, the types of the request and the response, the method, the operation's id, its path, the
 //! clients that may use it, and the kind of its requests, which decides how many a server accepts at once. After that
 //! come the details that few operations have, such as query parameters.
 //!
@@ -88,11 +88,11 @@ macro_rules! schema {
 operations! {
     /// Returns the status of the cluster.
     GetStatus() -> Status = get("status", "/v1/status", Viewer, Read).query(WATCH);
-    /// Returns the spec in force.
+    /// Returns the applied spec.
     GetSpec() -> Spec = get("spec", "/v1/spec", Viewer, Read).query(READ);
     /// Shows what an apply would change; changes nothing.
     Plan(ApplyRequest) -> PlanReport = post("plan", "/v1/plan", Deployer, Compute).body(Large).works_for(300).changes_nothing();
-    /// Puts a spec in force.
+    /// Applies a spec.
     Apply(ApplyRequest) -> ApplyResponse = post("apply", "/v1/apply", Deployer, Compute).body(Large).works_for(300);
     /// Searches for a better layout and proposes it; changes nothing.
     ProposeRebalance(RebalanceRequest) -> RebalanceProposal = post("rebalance", "/v1/rebalance", DeployerOfAll, Compute)
@@ -234,7 +234,7 @@ operations! {
     CancelVolumeMove(VolumeRelease) -> Volumes =
         post("volume-cancel", "/v1/volumes/move/cancel", DeployerOfAll, Write);
 
-    /// Returns the trusted authorities, and the servers.
+    /// Returns the trusted CAs, and the servers.
     GetTrust() -> TrustResponse = get("trust", "/v1/trust", Anyone, Read).query(READ);
     /// Issues a machine's first certificate, for a join token.
     Enrol(EnrollRequest) -> EnrollResponse = post("enrol", "/v1/join", Anyone, Write);
@@ -292,7 +292,7 @@ operations! {
     RegisterServerKey(ServerKeyRequest) -> Done = post("server-key", "/v1/servers/{server}/key", Server, Write);
     /// Returns the key that opens the secrets of a backup, sealed for the client.
     GetBackupKey(BackupKeyRequest) -> BackupKeyResponse = post("backup-key", "/v1/backup/key", Admin, Write);
-    /// Sends the next part of a package, a folder of files that a program comes with.
+    /// Sends the next part of a package, a directory of files that a program comes with.
     SendPackage(FilePart) -> PackageProgress = post("package-send", "/v1/packages/{package}", Deployer, Write)
         .body(BodySize::Part)
         .changes_nothing()
@@ -406,7 +406,7 @@ operations! {
     /// Reports that the node which this one watches no longer answers. The leader then has others try it.
     ReportUnreachable(Unreachable) -> Reach =
         post("unreachable", "/v1/nodes/{node}/unreachable", Node, Report).changes_nothing();
-    /// Confirms an agent's last report with each line. An empty line repeats the last heartbeat; a number repeats the last answer at that time.
+    /// Confirms an agent's last report with each line. An empty line repeats the last heartbeat; a number repeats the last response at that time.
     StreamHeartbeats(Alive) -> Text =
         post("alive-stream", "/v1/nodes/{node}/alive/stream", Node, Report).changes_nothing().relayed().duplex();
 }

@@ -16,7 +16,7 @@ use crate::session::Session;
 use crate::value::{Builtin, ComponentRef, Placeholder};
 
 /// A value that was given to a call, or a part of such a value. Its methods read it as a certain type. If the value
-/// does not fit, they report the mistake and return `None`.
+/// does not fit, they report the error and return `None`.
 pub(crate) struct Arg<'c, 'v> {
     session: &'c Session<'c>,
     site: &'c Rc<CallSite>,
@@ -254,7 +254,7 @@ impl<'c, 'v> Arg<'c, 'v> {
         UnpackListOrTuple::<Value<'v>>::unpack_value(self.value).ok().flatten().is_some()
     }
 
-    /// Reads a list or tuple, with `read` for each item. All items are read, so that every mistake is reported.
+    /// Reads a list or tuple, with `read` for each item. All items are read, so that every error is reported.
     pub(crate) fn items<T>(&self, read: impl Fn(&Arg<'_, 'v>) -> Option<T>) -> Option<Vec<T>> {
         let Some(list) = UnpackListOrTuple::<Value<'v>>::unpack_value(self.value).ok().flatten() else {
             let lonely = self.value.unpack_str().is_some() || ComponentRef::from_value(self.value).is_some();
@@ -288,7 +288,7 @@ impl<'c, 'v> Arg<'c, 'v> {
         }))
     }
 
-    /// Returns the key of this dictionary entry, to report mistakes in the key itself.
+    /// Returns the key of this dictionary entry, to report errors in the key itself.
     pub(crate) fn key<'x>(&'x self, key: &str) -> Arg<'x, 'v> {
         match self.parent {
             Some(parent) => parent.within(Step::Key(key.to_owned()), self.value),
@@ -360,7 +360,7 @@ impl<'c, 'v> Arg<'c, 'v> {
 }
 
 /// Collects all results of `read`, or returns `None` if any of them is missing. All values are read, so that every
-/// mistake is reported.
+/// error is reported.
 fn all<T>(read: impl Iterator<Item = Option<T>>) -> Option<Vec<T>> {
     let read: Vec<Option<T>> = read.collect();
     read.into_iter().collect()

@@ -10,7 +10,7 @@ use crate::declarations::{Declarations, Kind, Origin};
 use crate::functions::FUNCTIONS;
 use crate::report::Report;
 
-/// Returns the report for `problem`, or `None` if the problem is only a consequence of a mistake that is already
+/// Returns the report for `problem`, or `None` if the problem is only a consequence of an error that is already
 /// reported. If no declaration matches the problem's path, returns the problem itself as an error.
 pub(crate) fn blame(declarations: &Declarations, problem: &Problem) -> Option<Result<Report, Problem>> {
     let Some(Culprit { kind, origin, field, key }) = culprit(declarations, &problem.path) else {
@@ -80,7 +80,7 @@ fn follows(declarations: &Declarations, kind: Option<Kind>, origin: &Origin, fie
     let of_machines =
         |field| declarations.any_broken(Kind::Nodes, field) || declarations.any_broken(Kind::Pools, field);
     let is_service = matches!(kind, Some(Kind::Services | Kind::Jobs));
-    let affinity = matches!(field, "keep_with" | "keep_from");
+    let affinity = matches!(field, "affinity" | "anti_affinity");
     let label = affinity || matches!(field, "require" | "prefer" | "spread");
     let resource = kind.is_none()
         || matches!(kind, Some(Kind::Namespaces | Kind::Services | Kind::Jobs))
@@ -112,7 +112,7 @@ fn follows(declarations: &Declarations, kind: Option<Kind>, origin: &Origin, fie
         "require" => declarations.any_broken(Kind::Bases, "time"),
         "spread" => broken(&["replicas", "daemon"]),
         "reserve" => broken(&["cpu", "memory", "resources"]),
-        "uses" | "keep_with" | "keep_from" | "talks_to" => declarations.any_broken(Kind::Services, "name"),
+        "uses" | "affinity" | "anti_affinity" | "talks_to" => declarations.any_broken(Kind::Services, "name"),
         "after" | "services" => {
             [Kind::Services, Kind::Jobs].into_iter().any(|kind| declarations.any_broken(kind, "name"))
         }

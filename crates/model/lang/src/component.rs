@@ -57,7 +57,7 @@ pub(crate) enum Component {
     Auto(Box<crate::functions::auto::Auto>),
 }
 
-/// Nix code. It comes from a file, whose path is relative to the root file's folder, or is written in the declaration.
+/// Nix code. It comes from a file, whose path is relative to the root file's directory, or is written in the declaration.
 #[derive(Debug, Clone)]
 pub(crate) struct NixCode {
     pub(crate) module: NixModule,

@@ -1,24 +1,24 @@
 use serde::{Deserialize, Serialize};
 
-/// A message to the author of a file: a mistake, its place, and advice.
+/// A message to the author of a file: an error, its place, and advice.
 ///
 /// It contains the line that it refers to, so it can be shown without the file, which may have changed since.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Diagnostic {
-    /// The severity of the mistake.
+    /// The severity of the error.
     pub level: Level,
-    /// The mistake, described in one line.
+    /// The error, described in one line.
     pub message: String,
-    /// The place of the mistake, or `None` if it belongs to no place in a file.
+    /// The place of the error, or `None` if it belongs to no place in a file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub place: Option<Place>,
     /// A short label for the underlined text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub label: Option<String>,
-    /// Advice on how to fix the mistake.
+    /// Advice on how to fix the error.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub help: Option<String>,
-    /// Related information, such as the calls that led to the mistake, or the first of two declarations.
+    /// Related information, such as the calls that led to the error, or the first of two declarations.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<Note>,
 }
@@ -27,9 +27,9 @@ pub struct Diagnostic {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Level {
-    /// A mistake that must be fixed before there is a spec.
+    /// An error that must be fixed before there is a spec.
     Error,
-    /// A probable mistake. The spec is valid nevertheless.
+    /// A probable error. The spec is valid nevertheless.
     Warning,
 }
 
@@ -46,7 +46,7 @@ pub struct Note {
 /// A range of text in a file. Lines and columns start at 1, and columns count characters.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Place {
-    /// The file's path, relative to the root file's folder.
+    /// The file's path, relative to the root file's directory.
     pub file: String,
     /// The line of the first character.
     pub line: usize,
@@ -78,7 +78,7 @@ impl Diagnostic {
         Self { level: Level::Error, message: message.into(), place: None, label: None, help: None, notes: Vec::new() }
     }
 
-    /// Returns the diagnostic with advice on how to fix the mistake.
+    /// Returns the diagnostic with advice on how to fix the error.
     #[must_use]
     pub fn with_help(mut self, help: impl Into<String>) -> Self {
         self.help = Some(help.into());
@@ -100,7 +100,7 @@ impl Diagnostic {
     const MAX_TEXT: usize = 600;
     const MAX_LINES: usize = 20;
 
-    /// True if the mistake must be fixed before there is a spec.
+    /// True if the error must be fixed before there is a spec.
     pub fn is_error(&self) -> bool {
         self.level == Level::Error
     }

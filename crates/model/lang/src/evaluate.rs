@@ -63,7 +63,7 @@ pub(crate) fn evaluate_for(
     let mut session = Session::new(loader, vars, limits);
     session.team = team;
     let ran = Modules::new(&session).module(root, None).is_some();
-    // After an early stop, declarations are missing from the spec, so validating it would report false mistakes.
+    // After an early stop, declarations are missing from the spec, so validating it would report false errors.
     let whole = ran && !session.exhausted.get();
     if whole {
         validate(&session, root);
@@ -100,7 +100,7 @@ pub(crate) fn evaluate_for(
     Evaluation { spec: good.then_some(spec), infrastructure, diagnostics, notes: session.notes.take(), files }
 }
 
-/// Reports mistakes in the spec as a whole.
+/// Reports errors in the spec as a whole.
 fn validate(session: &Session<'_>, root: &str) {
     session.declarations.borrow_mut().incomplete = session.diagnostics.borrow().iter().any(Diagnostic::is_error);
     attach_objectives(session);

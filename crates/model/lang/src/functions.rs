@@ -94,7 +94,7 @@ pub(crate) static FUNCTIONS: &[&Function] = &[
     &job::JOB,
     &job::CRON,
     &run::EXEC,
-    &package::FOLDER,
+    &package::DIRECTORY,
     &package::FETCH,
     &run::NIX,
     &run::NIXOS,

@@ -1,4 +1,4 @@
-//! The declarations beside the spec, and the way from their mistakes to the text.
+//! The declarations beside the spec, and the way from their errors to the text.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -41,7 +41,7 @@ impl DeclaredInfrastructure {
         }
     }
 
-    /// Returns the report of a mistake, unless it may follow from one that was reported.
+    /// Returns the report of an error, unless it may follow from one that was reported.
     fn report(&self, mistake: InfraError) -> Option<Report> {
         let (origin, doc) = self.origins.get(&mistake.subject).filter(|(origin, _)| origin.broken.is_empty())?;
         let parameter = |name: &str| {
@@ -60,7 +60,7 @@ impl DeclaredInfrastructure {
     }
 }
 
-/// Reports the mistakes of the infrastructure, and references in the spec, where nothing would replace them.
+/// Reports the errors of the infrastructure, and references in the spec, where nothing would replace them.
 pub(crate) fn check_infrastructure(session: &Session<'_>) {
     let declarations = session.declarations.borrow();
     if declarations.incomplete || declarations.any_broken(Kind::Pools, "machine") {

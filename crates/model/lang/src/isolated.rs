@@ -14,11 +14,11 @@ use crate::{Diagnostic, Evaluation, Limits, TeamContext};
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Request {
-    /// The folder that files are read from. The worker reads no files outside of it.
-    pub folder: PathBuf,
-    /// The path of the root file, relative to `folder`.
+    /// The directory that files are read from. The worker reads no files outside of it.
+    pub directory: PathBuf,
+    /// The path of the root file, relative to `directory`.
     pub root: String,
-    /// The text of the root file, if that does not exist in `folder`.
+    /// The text of the root file, if that does not exist in `directory`.
     pub text: Option<String>,
     /// The values for `var()`.
     pub vars: BTreeMap<String, String>,

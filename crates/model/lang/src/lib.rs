@@ -1,11 +1,11 @@
 //! Evaluation of Starlark: turns `icefield.star` and the files it loads into a [`Spec`](icefield_spec::Spec).
 //!
 //! [`evaluate`] is pure: files come from a [`Loader`] and external values from `vars`. There is no clock, no network
-//! and no environment, so the same files always give the same spec. Evaluation does not stop at the first mistake:
+//! and no environment, so the same files always give the same spec. Evaluation does not stop at the first error:
 //!
 //! - A function with an invalid argument records a [`Diagnostic`] that points at the argument, and continues.
 //! - An undefined name, a file that cannot be loaded or a value that could not be made is replaced by a placeholder.
-//!   All functions accept it silently, so each mistake is reported once and hides no other.
+//!   All functions accept it silently, so each error is reported once and hides no other.
 //! - A statement that fails in the language itself (`1 + "a"`) is reported, and evaluation continues with the next one.
 //! - Problems that [`Spec::validate`](icefield_spec::Spec::validate) finds are traced back to the call and the argument
 //!   that caused them.
@@ -28,7 +28,7 @@
 //! | `infrastructure`, `reference` | the declarations beside the spec, and values that only Terraform will know |
 //! | `diagnostic`, `render` | messages to the author, and their formatting |
 //! | `watch` | the place where a file is busy when it hits a limit |
-//! | `isolated`, `worker`, `folder` | the separate process, and access to the file system |
+//! | `isolated`, `worker`, `directory` | the separate process, and access to the file system |
 
 mod arg;
 mod blame;
@@ -43,7 +43,7 @@ mod docs;
 mod edit;
 mod evaluate;
 mod failure;
-mod folder;
+mod directory;
 mod functions;
 mod infrastructure;
 mod isolated;
@@ -68,7 +68,7 @@ pub use diagnostic::{Diagnostic, Excerpt, Level, Note, Place};
 pub use docs::{FunctionDoc, ParameterDoc, docs};
 pub use edit::{Edit, edit};
 pub use evaluate::{Evaluation, PLATFORM_VARIABLE, evaluate};
-pub use folder::FolderLoader;
+pub use directory::DirectoryLoader;
 pub use isolated::{Request, evaluate_isolated};
 pub use limits::Limits;
 pub use loader::{LoadError, Loader};

@@ -1,6 +1,6 @@
 /// A source of files.
 pub trait Loader {
-    /// Returns the text of the file at `path`, which is normalised, separated by `/`, and relative to the root file's folder.
+    /// Returns the text of the file at `path`, which is normalised, separated by `/`, and relative to the root file's directory.
     ///
     /// # Errors
     /// Fails if the text cannot be read.
@@ -13,14 +13,14 @@ pub enum LoadError {
     /// The file does not exist.
     #[error("there is no such file")]
     Missing,
-    /// The path leads to a folder.
-    #[error("it is a folder")]
-    Folder,
+    /// The path leads to a directory.
+    #[error("it is a directory")]
+    Directory,
     /// The path leads to a device, a pipe or a socket.
     #[error("it is not a regular file")]
     Special,
-    /// A symbolic link leads out of the root file's folder.
-    #[error("a symbolic link leads out of the folder")]
+    /// A symbolic link leads out of the root file's directory.
+    #[error("a symbolic link leads out of the directory")]
     Outside,
     /// The file is too large.
     #[error("it is larger than {} MiB", .limit >> 20)]
@@ -44,8 +44,8 @@ impl LoadError {
     pub(crate) fn help(&self) -> Option<&'static str> {
         match self {
             Self::Missing => Some("check the spelling; the path is relative to the file that names it"),
-            Self::Folder => Some("name a file in it"),
-            Self::Outside => Some("copy the file into the folder"),
+            Self::Directory => Some("name a file in it"),
+            Self::Outside => Some("copy the file into the directory"),
             Self::TooLarge { .. } => Some("split it, or generate what it lists by a loop"),
             Self::NotText { .. } => Some("is it really the file you mean? save it as UTF-8"),
             Self::Special | Self::Unreadable(_) => None,
@@ -71,23 +71,23 @@ pub(crate) enum InvalidPath {
     Empty,
     #[error("the path is absolute")]
     Absolute,
-    #[error("the path leads out of the folder")]
+    #[error("the path leads out of the directory")]
     Escapes,
-    #[error("the path names a folder")]
-    Folder,
+    #[error("the path names a directory")]
+    Directory,
 }
 
-/// Resolves `path`, which is written in the file `from`. The result is normalised and relative to the root file's folder.
+/// Resolves `path`, which is written in the file `from`. The result is normalised and relative to the root file's directory.
 pub(crate) fn resolve(from: &str, path: &str) -> Result<String, InvalidPath> {
     let parts = parts(from, path)?;
     if parts.is_empty() || matches!(path.rsplit('/').next(), Some("" | "." | "..")) {
-        return Err(InvalidPath::Folder);
+        return Err(InvalidPath::Directory);
     }
     Ok(parts.join("/"))
 }
 
-/// Resolves the path of a folder in the same way; `.` is the root file's folder.
-pub(crate) fn resolve_folder(from: &str, path: &str) -> Result<String, InvalidPath> {
+/// Resolves the path of a directory in the same way; `.` is the root file's directory.
+pub(crate) fn resolve_directory(from: &str, path: &str) -> Result<String, InvalidPath> {
     let parts = parts(from, path)?;
     Ok(if parts.is_empty() { ".".to_owned() } else { parts.join("/") })
 }
@@ -126,21 +126,21 @@ mod tests {
     }
 
     #[test]
-    fn paths_stay_in_the_folder() {
+    fn paths_stay_in_the_directory() {
         assert_eq!(resolve("a.star", "../b.star"), Err(InvalidPath::Escapes));
         assert_eq!(resolve("a/b.star", "../../c.star"), Err(InvalidPath::Escapes));
         assert_eq!(resolve("a.star", "b/../../c.star"), Err(InvalidPath::Escapes));
         assert_eq!(resolve("a.star", "/etc/passwd"), Err(InvalidPath::Absolute));
         assert_eq!(resolve("a.star", ""), Err(InvalidPath::Empty));
-        assert_eq!(resolve("a.star", "b/"), Err(InvalidPath::Folder));
-        assert_eq!(resolve("a/b.star", ".."), Err(InvalidPath::Folder));
+        assert_eq!(resolve("a.star", "b/"), Err(InvalidPath::Directory));
+        assert_eq!(resolve("a/b.star", ".."), Err(InvalidPath::Directory));
     }
 
     #[test]
-    fn a_folder_may_be_that_of_the_file() {
-        assert_eq!(resolve_folder("a.star", ".").as_deref(), Ok("."));
-        assert_eq!(resolve_folder("a/b.star", "..").as_deref(), Ok("."));
-        assert_eq!(resolve_folder("a/b.star", "c/").as_deref(), Ok("a/c"));
-        assert_eq!(resolve_folder("a.star", ".."), Err(InvalidPath::Escapes));
+    fn a_directory_may_be_that_of_the_file() {
+        assert_eq!(resolve_directory("a.star", ".").as_deref(), Ok("."));
+        assert_eq!(resolve_directory("a/b.star", "..").as_deref(), Ok("."));
+        assert_eq!(resolve_directory("a/b.star", "c/").as_deref(), Ok("a/c"));
+        assert_eq!(resolve_directory("a.star", ".."), Err(InvalidPath::Escapes));
     }
 }

@@ -191,9 +191,9 @@ impl<'a> Modules<'a> {
             Err(error) => {
                 let help = match error {
                     InvalidPath::Absolute | InvalidPath::Escapes => {
-                        "files can load what is in the first file's folder, or below it"
+                        "files can load what is in the first file's directory, or below it"
                     }
-                    InvalidPath::Empty | InvalidPath::Folder => "name a file, like \"lib.star\"",
+                    InvalidPath::Empty | InvalidPath::Directory => "name a file, like \"lib.star\"",
                 };
                 let message = format!("cannot load {written:?}: {error}");
                 self.session.diagnose(source.error(range(span), message).with_help(help));

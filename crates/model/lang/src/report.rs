@@ -75,7 +75,7 @@ impl Report {
 
 const MAX_CALLERS: usize = 4;
 
-/// Returns the note for a call that led to a mistake.
+/// Returns the note for a call that led to an error.
 pub(crate) fn called_from(session: &Session<'_>, caller: &FileSpan) -> Note {
     let place = session.source(caller.filename()).map(|source| source.place(range(caller.span)));
     Note { message: "called from here".into(), place }
@@ -87,7 +87,7 @@ fn place(session: &Session<'_>, location: &Location) -> Option<Place> {
     Some(source.place(source.locate(call.span, &location.steps)))
 }
 
-/// The reports of an evaluation. A mistake in a loop occurs many times, so duplicates are dropped, and only a few
+/// The reports of an evaluation. An error in a loop occurs many times, so duplicates are dropped, and only a few
 /// reports are kept for each place.
 #[derive(Default)]
 pub(crate) struct Reports {

@@ -9,12 +9,12 @@ pub struct TeamContext {
     pub declaration: DeclarationName,
     /// The namespace of everything in the file.
     pub namespace: Name,
-    /// The spec in force. The file's references and rules are checked against it.
+    /// The applied spec. The file's references and rules are checked against it.
     pub in_force: Spec,
 }
 
 impl TeamContext {
-    /// Returns the spec in force with the services, jobs and log sinks of `file` in the place of the declaration.
+    /// Returns the applied spec with the services, jobs and log sinks of `file` in the place of the declaration.
     pub(crate) fn whole(&self, file: &Spec) -> Spec {
         self.in_force.clone().with_part(Some(&self.declaration), file.clone().into_workloads())
     }
@@ -26,7 +26,7 @@ impl TeamContext {
     }
 }
 
-/// Returns a note about the declarations in a team's file that only the fleet's may have. They are no mistake: with them, the
+/// Returns a note about the declarations in a team's file that only the fleet's may have. They are no error: with them, the
 /// same file runs under `icefield dev`.
 pub(crate) fn left_out(file: &Spec, infrastructure: &Infrastructure) -> Option<String> {
     let kinds = [

@@ -3,7 +3,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::evaluate::evaluate_for;
 use crate::failure::out_of_memory;
-use crate::{Diagnostic, Evaluation, FolderLoader, LoadError, Loader, Request};
+use crate::{Diagnostic, Evaluation, DirectoryLoader, LoadError, Loader, Request};
 
 /// The stack size of the evaluation, in bytes. It is enough for any nesting that people write, and unused pages cost nothing.
 pub(crate) const STACK: usize = 256 << 20;
@@ -28,14 +28,14 @@ pub fn worker_main(input: &mut dyn Read, output: &mut dyn Write) -> i32 {
 /// The files of a request.
 struct RequestLoader<'a> {
     request: &'a Request,
-    folder: FolderLoader,
+    directory: DirectoryLoader,
 }
 
 impl Loader for RequestLoader<'_> {
     fn read(&self, path: &str) -> Result<String, LoadError> {
         match &self.request.text {
             Some(text) if path == self.request.root => Ok(text.clone()),
-            _ => self.folder.read(path),
+            _ => self.directory.read(path),
         }
     }
 }
@@ -45,7 +45,7 @@ fn on_big_stack(request: Request) -> Evaluation {
     let memory = request.limits.memory;
     let thread = std::thread::Builder::new().stack_size(STACK).spawn(move || {
         let loader =
-            RequestLoader { request: &request, folder: FolderLoader::new(&request.folder, request.limits.source) };
+            RequestLoader { request: &request, directory: DirectoryLoader::new(&request.directory, request.limits.source) };
         catch_unwind(AssertUnwindSafe(|| {
             evaluate_for(request.team.as_ref(), &request.root, &loader, &request.vars, &request.limits)
         }))

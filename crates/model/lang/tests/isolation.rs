@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
-use icefield_lang::{Evaluation, FolderLoader, Limits, Request, evaluate, evaluate_isolated, worker_main};
+use icefield_lang::{Evaluation, DirectoryLoader, Limits, Request, evaluate, evaluate_isolated, worker_main};
 use libtest_mimic::{Arguments, Trial};
 use tempfile::TempDir;
 
@@ -50,7 +50,7 @@ const TESTS: [Test; 18] = [
     ("a_long_chain_of_operators", || hits(&format!("x = 1{}\n", " + 1".repeat(900_000)), "nests too deeply")),
     ("files_that_load_each_other", files_that_load_each_other),
     ("a_hundred_megabytes", a_hundred_megabytes),
-    ("a_folder", a_folder),
+    ("a_directory", a_directory),
     ("junk", junk),
     ("nothing_there", nothing_there),
     ("a_pipe", a_pipe),
@@ -64,9 +64,9 @@ fn worker() -> Command {
     command
 }
 
-fn request(folder: &Path, limits: Limits) -> Request {
+fn request(directory: &Path, limits: Limits) -> Request {
     Request {
-        folder: folder.to_owned(),
+        directory: directory.to_owned(),
         root: "icefield.star".into(),
         vars: BTreeMap::new(),
         limits,
@@ -75,16 +75,16 @@ fn request(folder: &Path, limits: Limits) -> Request {
     }
 }
 
-fn in_folder(folder: &Path) -> Evaluation {
+fn in_directory(directory: &Path) -> Evaluation {
     // On a busy machine, the default timeout could come before the limit under test.
     let limits = Limits { time: Duration::from_secs(300), ..Limits::default() };
-    evaluate_isolated(worker(), &request(folder, limits))
+    evaluate_isolated(worker(), &request(directory, limits))
 }
 
-fn folder_with(text: impl AsRef<[u8]>) -> TempDir {
-    let folder = TempDir::new().unwrap();
-    fs::write(folder.path().join("icefield.star"), text).unwrap();
-    folder
+fn directory_with(text: impl AsRef<[u8]>) -> TempDir {
+    let directory = TempDir::new().unwrap();
+    fs::write(directory.path().join("icefield.star"), text).unwrap();
+    directory
 }
 
 fn rendered(evaluation: &Evaluation) -> String {
@@ -93,7 +93,7 @@ fn rendered(evaluation: &Evaluation) -> String {
 
 /// Checks that evaluating `text` ends soon, with one error that contains `expected` and advice.
 fn hits(text: &str, expected: &str) {
-    says(&in_folder(folder_with(text).path()), expected);
+    says(&in_directory(directory_with(text).path()), expected);
 }
 
 fn says(evaluation: &Evaluation, expected: &str) {
@@ -106,13 +106,13 @@ fn says(evaluation: &Evaluation, expected: &str) {
 fn a_good_file_gives_the_same_as_in_process() {
     let text = "cluster(\"shop\")\nprint(\"hello\")\nbase(\"a\", modules = [nix_file(\"nix/a.nix\")])\n\
                 service(\"web\", run = exec([\"true\"]), replicas = var(\"n\", default = 2))\n";
-    let folder = folder_with(text);
-    fs::create_dir(folder.path().join("nix")).unwrap();
-    fs::write(folder.path().join("nix/a.nix"), "{ }").unwrap();
-    let mut request = request(folder.path(), Limits::default());
+    let directory = directory_with(text);
+    fs::create_dir(directory.path().join("nix")).unwrap();
+    fs::write(directory.path().join("nix/a.nix"), "{ }").unwrap();
+    let mut request = request(directory.path(), Limits::default());
     request.vars.insert("n".into(), "7".into());
     let isolated = evaluate_isolated(worker(), &request);
-    let loader = FolderLoader::new(folder.path(), request.limits.source);
+    let loader = DirectoryLoader::new(directory.path(), request.limits.source);
     let direct = evaluate("icefield.star", &loader, &request.vars, &request.limits);
     assert_eq!(isolated, direct);
     assert_eq!(isolated.files, ["icefield.star", "nix/a.nix"]);
@@ -121,68 +121,68 @@ fn a_good_file_gives_the_same_as_in_process() {
 }
 
 fn a_loop_inside_the_interpreter() {
-    let folder = folder_with("x = [max(range(2147483647)) for i in range(1000)]\n");
+    let directory = directory_with("x = [max(range(2147483647)) for i in range(1000)]\n");
     let limits = Limits { time: Duration::from_secs(2), ..Limits::default() };
-    says(&evaluate_isolated(worker(), &request(folder.path(), limits)), "takes longer than 2 s");
+    says(&evaluate_isolated(worker(), &request(directory.path(), limits)), "takes longer than 2 s");
 }
 
 fn files_that_load_each_other() {
-    let folder = folder_with("load(\"b.star\", \"b\")\n");
-    fs::write(folder.path().join("b.star"), "load(\"icefield.star\", \"a\")\nb = 1\n").unwrap();
-    says(&in_folder(folder.path()), "in a circle: icefield.star → b.star → icefield.star");
+    let directory = directory_with("load(\"b.star\", \"b\")\n");
+    fs::write(directory.path().join("b.star"), "load(\"icefield.star\", \"a\")\nb = 1\n").unwrap();
+    says(&in_directory(directory.path()), "in a circle: icefield.star → b.star → icefield.star");
 }
 
 fn a_hundred_megabytes() {
-    let folder = folder_with("");
-    let file = fs::File::create(folder.path().join("icefield.star")).unwrap();
+    let directory = directory_with("");
+    let file = fs::File::create(directory.path().join("icefield.star")).unwrap();
     file.set_len(100_000_000).unwrap();
-    says(&in_folder(folder.path()), "larger than 4 MiB");
+    says(&in_directory(directory.path()), "larger than 4 MiB");
 }
 
-fn a_folder() {
-    let folder = TempDir::new().unwrap();
-    fs::create_dir(folder.path().join("icefield.star")).unwrap();
-    says(&in_folder(folder.path()), "it is a folder");
+fn a_directory() {
+    let directory = TempDir::new().unwrap();
+    fs::create_dir(directory.path().join("icefield.star")).unwrap();
+    says(&in_directory(directory.path()), "it is a directory");
 }
 
 fn junk() {
-    says(&in_folder(folder_with([b'a', b'\n', 0xff, 0xfe]).path()), "it is not UTF-8 text (byte 2)");
-    says(&in_folder(folder_with("x = 1\0").path()), "it is not UTF-8 text (byte 5)");
+    says(&in_directory(directory_with([b'a', b'\n', 0xff, 0xfe]).path()), "it is not UTF-8 text (byte 2)");
+    says(&in_directory(directory_with("x = 1\0").path()), "it is not UTF-8 text (byte 5)");
 }
 
 fn nothing_there() {
-    let folder = TempDir::new().unwrap();
-    let evaluation = in_folder(folder.path());
+    let directory = TempDir::new().unwrap();
+    let evaluation = in_directory(directory.path());
     says(&evaluation, "cannot read \"icefield.star\": there is no such file");
     assert_eq!(evaluation.files, ["icefield.star"]);
-    says(&in_folder(&folder.path().join("gone")), "there is no such file");
+    says(&in_directory(&directory.path().join("gone")), "there is no such file");
 }
 
 fn a_pipe() {
-    let folder = TempDir::new().unwrap();
-    let status = Command::new("mkfifo").arg(folder.path().join("icefield.star")).status().unwrap();
+    let directory = TempDir::new().unwrap();
+    let status = Command::new("mkfifo").arg(directory.path().join("icefield.star")).status().unwrap();
     assert!(status.success());
-    assert!(rendered(&in_folder(folder.path())).contains("it is not a regular file"));
+    assert!(rendered(&in_directory(directory.path())).contains("it is not a regular file"));
 }
 
 fn links() {
     let outside = TempDir::new().unwrap();
     fs::write(outside.path().join("secret.star"), "secret = 1\n").unwrap();
-    let folder = folder_with("load(\"out.star\", \"secret\")\nload(\"in.star\", \"x\")\ncluster(\"shop\")\n");
-    fs::write(folder.path().join("real.star"), "x = 1\n").unwrap();
-    symlink("real.star", folder.path().join("in.star")).unwrap();
-    symlink(outside.path().join("secret.star"), folder.path().join("out.star")).unwrap();
-    let evaluation = in_folder(folder.path());
-    says(&evaluation, "cannot read \"out.star\": a symbolic link leads out of the folder");
+    let directory = directory_with("load(\"out.star\", \"secret\")\nload(\"in.star\", \"x\")\ncluster(\"shop\")\n");
+    fs::write(directory.path().join("real.star"), "x = 1\n").unwrap();
+    symlink("real.star", directory.path().join("in.star")).unwrap();
+    symlink(outside.path().join("secret.star"), directory.path().join("out.star")).unwrap();
+    let evaluation = in_directory(directory.path());
+    says(&evaluation, "cannot read \"out.star\": a symbolic link leads out of the directory");
     assert_eq!(evaluation.diagnostics.len(), 1, "{}", rendered(&evaluation));
 }
 
 fn no_worker() {
-    let folder = folder_with("cluster(\"shop\")\n");
+    let directory = directory_with("cluster(\"shop\")\n");
     let with = |program: &str, argument: &str, time| {
         let mut command = Command::new(program);
         command.arg(argument);
-        rendered(&evaluate_isolated(command, &request(folder.path(), Limits { time, ..Limits::default() })))
+        rendered(&evaluate_isolated(command, &request(directory.path(), Limits { time, ..Limits::default() })))
     };
     let long = Limits::default().time;
     assert!(with("/nonexistent/worker", "", long).contains("cannot start the evaluation's process"));

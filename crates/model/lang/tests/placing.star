@@ -16,7 +16,7 @@ pool("workers", count = 3, cpu = 4, memory = "8GiB", resources = {"disk": "100Gi
 
 service("db", run = exec(["true"]), volumes = {"data": volume(size = "10GiB"), "log": "1GiB", "tmp": volume()})
 service("log", run = exec(["true"]), daemon = True, tolerate = ["gpu"])
-service("batch", run = exec(["true"]), replicas = 5, priority = -10, layout = "any", keep_from = ["batch"])
+service("batch", run = exec(["true"]), replicas = 5, priority = -10, layout = "any", anti_affinity = ["batch"])
 service("ml",
     run = exec(["true"]),
     replicas = 3,
@@ -31,8 +31,8 @@ service("ml",
         "old": absent(),
     },
     spread = [spread("zone", max = 3, max_skew = 2, min_domains = 1, weight = 50)],
-    keep_with = ["log", near("db", "zone")],
-    keep_from = [near("batch")],
+    affinity = ["log", near("db", "zone")],
+    anti_affinity = [near("batch")],
     tolerate = ["gpu"],
     move_cost = 5,
 )

@@ -9,7 +9,7 @@ use crate::{Endpoint, NodePlan, PLAN_SCHEMA, PlannedGateway, PlannedMesh, Planne
 /// The inputs of node plans, besides the placement.
 #[derive(Debug, Clone)]
 pub struct Fleet<'a> {
-    /// The spec in force.
+    /// The applied spec.
     pub spec: &'a Spec,
     /// The unit of every placed service revision. During a rollout a service has two.
     pub units: &'a BTreeMap<Revision, PlannedUnit>,

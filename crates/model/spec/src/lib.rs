@@ -3,7 +3,7 @@
 //! A [`Spec`] is the evaluated form of a source file. It is plain data: this crate reads no file and no clock, and
 //! every function in it is pure. Equal specs have the same canonical JSON text, and hence the same [`Revision`].
 //!
-//! Validation does not stop at the first mistake. [`Spec::validate`] returns every [`Problem`] with the path of the
+//! Validation does not stop at the first error. [`Spec::validate`] returns every [`Problem`] with the path of the
 //! value at fault; it lists the first hundred and counts the rest.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types, clippy::iter_over_hash_type))]

@@ -52,14 +52,14 @@ impl Spec {
                     name.clone_from(found);
                 }
             };
-            let Rules { keep_with, keep_from, talks_to, .. } = rules;
+            let Rules { affinity, anti_affinity, talks_to, .. } = rules;
             for (mut other, traffic) in std::mem::take(talks_to) {
                 complete(&services, &mut other);
                 // Two names may stand for one service.
                 let known = talks_to.entry(other).or_default();
                 *known = traffic.max(*known);
             }
-            keep_with.iter_mut().chain(keep_from).for_each(|other| complete(&services, &mut other.service));
+            affinity.iter_mut().chain(anti_affinity).for_each(|other| complete(&services, &mut other.service));
             for dependency in after {
                 match dependency {
                     Dependency::Service(name) => complete(&services, name),

@@ -45,11 +45,11 @@ pub enum Reference {
     },
 }
 
-/// A mistake in a template. It never contains data that the template was rendered with.
+/// An error in a template. It never contains data that the template was rendered with.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[error("{}{message}", line.map_or(String::new(), |line| format!("line {line}: ")))]
 pub struct TemplateError {
-    /// The description of the mistake.
+    /// The description of the error.
     pub message: String,
     /// Advice on how to fix it, if there is any.
     pub help: Option<String>,

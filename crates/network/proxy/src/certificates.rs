@@ -21,10 +21,10 @@ use crate::table::CurrentTable;
 
 /// The protocol of TLS-ALPN-01 (RFC 8737).
 pub(crate) const ACME_PROTOCOL: &[u8] = b"acme-tls/1";
-/// The file in the working folder with the self-signed certificate. A browser that has accepted it need not ask after each start.
+/// The file in the working directory with the self-signed certificate. A browser that has accepted it need not ask after each start.
 const SELF_SIGNED: &str = "self-signed.pem";
 
-/// The certificates of one configuration, and its answers to challenges.
+/// The certificates of one configuration, and its responses to challenges.
 #[derive(Default)]
 pub(crate) struct Certificates {
     /// The certificates by host name, a wildcard's without its `*`.
@@ -34,7 +34,7 @@ pub(crate) struct Certificates {
     /// The certificate for all other names.
     self_signed: Option<Arc<CertifiedKey>>,
     tls_challenges: HashMap<String, Arc<CertifiedKey>>,
-    /// The answers for HTTP-01, by token.
+    /// The responses for HTTP-01, by token.
     pub(crate) http_challenges: BTreeMap<String, String>,
 }
 

@@ -42,13 +42,13 @@ pub(crate) struct Directory {
 }
 
 impl Directory {
-    /// Begins a new table: reads the endpoints of `services` in `folder`.
-    pub(crate) fn begin(&mut self, folder: &Path, services: &BTreeSet<&ServiceName>, zone: Option<&str>) {
+    /// Begins a new table: reads the endpoints of `services` in `directory`.
+    pub(crate) fn begin(&mut self, directory: &Path, services: &BTreeSet<&ServiceName>, zone: Option<&str>) {
         self.endpoints.retain(|service, _| services.contains(service));
         self.established =
             self.endpoints.iter().filter(|(_, all)| !all.is_empty()).map(|(name, _)| name.clone()).collect();
         for &service in services {
-            let path = folder.join(format!("{}.json", ServiceRef::from(service.clone()).file_name()));
+            let path = directory.join(format!("{}.json", ServiceRef::from(service.clone()).file_name()));
             // The agent deletes the file of a service a moment before the routes to it go, so the last list stays.
             if let Some(endpoints) = fs::read(path).ok().and_then(|json| serde_json::from_slice(&json).ok()) {
                 self.endpoints.insert(service.clone(), endpoints);

@@ -19,7 +19,7 @@ use crate::limits::RateLimiter;
 use crate::mesh::{Identities, MeshTable};
 use crate::table::{CurrentTable, Table};
 
-/// The time after which the table is made anew in any case, with fresh addresses for the nodes that have host names.
+/// The time after which the table is made again in any case, with fresh addresses for the nodes that have host names.
 const REFRESH: Duration = Duration::from_secs(10);
 
 /// The facts about a file that change whenever the agent replaces it.
@@ -127,7 +127,7 @@ impl Follower {
 
 /// Asks for events about the files. Returns false if they must be polled instead.
 fn watch(events: &OwnedFd, files: &ProxyFiles) -> bool {
-    let watch = |folder: &Path| inotify::add_watch(events, folder, inotify::WatchFlags::MOVED_TO).is_ok();
+    let watch = |directory: &Path| inotify::add_watch(events, directory, inotify::WatchFlags::MOVED_TO).is_ok();
     files.config.parent().is_some_and(watch) && watch(&files.endpoints)
 }
 

@@ -51,6 +51,6 @@ pub use worker::work;
 pub struct ProxyFiles {
     /// The file with the [`icefield_spec::ProxyConfig`].
     pub config: PathBuf,
-    /// The folder with a list of endpoints for each service.
+    /// The directory with a list of endpoints for each service.
     pub endpoints: PathBuf,
 }

@@ -32,7 +32,7 @@ pub(crate) struct Slot {
     counts: Arc<Mutex<Counts>>,
     /// The address that it was taken for.
     pub(crate) address: IpAddr,
-    /// The number of its answers that wait for the client to read them.
+    /// The number of its responses that wait for the client to read them.
     pub(crate) unread: Arc<AtomicU32>,
 }
 

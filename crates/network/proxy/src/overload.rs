@@ -21,7 +21,7 @@ use crate::worker::Proxy;
 const LOOK: Duration = Duration::from_millis(50);
 /// The bytes that an unfinished handshake or head can take. All that a client holds is counted in these units.
 const UNIT: u64 = 80 << 10;
-/// The units of an answer that is not read.
+/// The units of a response that is not read.
 const UNREAD: u32 = 4;
 
 /// The tasks that serve the connections of a gateway, each with its client and its number of unread answers.

@@ -23,7 +23,7 @@ pub(crate) struct Record {
     /// The peak EWMA of the latency (as in Finagle): it jumps up at once, and decays with time. All latencies are in seconds.
     peak: f32,
     measured: Instant,
-    /// The average of the last few latencies, and its value without overload; `None` before the first answer.
+    /// The average of the last few latencies, and its value without overload; `None` before the first response.
     averages: Option<(f32, f32)>,
     failures: u32,
     next_ejection: Duration,

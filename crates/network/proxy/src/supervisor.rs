@@ -98,7 +98,7 @@ impl Supervisor {
                 _ = replace.recv() => self.replace(&mut worker, self.program.clone()),
                 status = worker.process.wait() => {
                     tracing::warn!("the worker has ended ({}); another one starts", status?);
-                    // A worker that ends again and again must not take a whole processor.
+                    // A worker that ends again and again must not take a whole CPU.
                     tokio::time::sleep(Duration::from_millis(50)).await;
                     worker = self.start(&self.program).or_else(|_| self.start(OWN_PROGRAM))?;
                 }

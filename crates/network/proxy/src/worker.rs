@@ -80,7 +80,7 @@ impl Proxy {
 }
 
 /// Serves the sockets that [`crate::supervise`] sends over standard input, until that closes it or SIGTERM comes, and then until the last
-/// connection has ended. Writes the access log to `log`, and keeps a self-signed certificate in the working folder. With a `memory`,
+/// connection has ended. Writes the access log to `log`, and keeps a self-signed certificate in the working directory. With a `memory`,
 /// it evicts clients to stay below that.
 ///
 /// # Errors

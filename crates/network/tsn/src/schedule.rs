@@ -90,7 +90,7 @@ impl Network {
     /// Finds a schedule. `is_node` tells the names of the cluster's nodes. It takes at most about a second.
     ///
     /// # Errors
-    /// The first mistake in the network, or a flow for which no windows were found.
+    /// The first error in the network, or a flow for which no windows were found.
     pub fn schedule(&self, is_node: impl Fn(&Name) -> bool) -> Result<Schedule, Rejection> {
         let topology = Topology::new(self, &is_node)?;
         let paths = search(&topology)?;

@@ -31,7 +31,7 @@ use crate::shutdown::Shutdown;
 use crate::volumes::removal;
 use crate::{AgentConfig, AgentError, DnsConfig, GuestConfig, NixConfig, ServiceUsers, format};
 
-/// The number of attempts to lock the data folder, and the pause between them.
+/// The number of attempts to lock the data directory, and the pause between them.
 const LOCK_TRIES: u32 = 20;
 const LOCK_PAUSE: Duration = Duration::from_millis(10);
 
@@ -42,7 +42,7 @@ pub struct Agent {
     shutdown: Option<oneshot::Sender<Shutdown>>,
     work: JoinHandle<()>,
     dns: Option<DnsServer>,
-    /// The lock of the data folder, held as long as the agent runs.
+    /// The lock of the data directory, held as long as the agent runs.
     _lock: File,
 }
 
@@ -50,13 +50,13 @@ impl Agent {
     /// Starts an agent. It adopts all running replicas before it returns.
     ///
     /// # Errors
-    /// If the data folder cannot be used, has another format or is used by another agent, or the agent's API cannot listen.
+    /// If the data directory cannot be used, has another format or is used by another agent, or the agent's API cannot listen.
     pub async fn start(mut config: AgentConfig) -> Result<Self, AgentError> {
         if config.shim_command.is_empty() {
             return Err(AgentError::NoShim);
         }
         format::check_format(&config.data)?;
-        let data = prepare(&config.data).map_err(|source| folder(&config.data, source))?;
+        let data = prepare(&config.data).map_err(|source| directory(&config.data, source))?;
         let home = DataDir::new(&data);
         format::mark(&home)?;
         let lock = lock(&home).await?;
@@ -64,7 +64,7 @@ impl Agent {
         icefield_runtime::data::trash::empty(&home);
         let generation = GenerationChoice::open(&home, config.node.clone(), config.timings.clone());
         if let Some(plan) = generation.plan().filter(|plan| plan.node != config.node) {
-            return Err(AgentError::OtherNode { folder: data, owner: plan.node.clone(), node: config.node });
+            return Err(AgentError::OtherNode { directory: data, owner: plan.node.clone(), node: config.node });
         }
         if let (ServiceUsers::Own { .. }, Some(path)) = (&config.users, config.base_env.get_mut("PATH")) {
             *path = access::path_for_services(path);
@@ -106,7 +106,7 @@ impl Agent {
             systemd,
         };
         let activation = match config.system.clone() {
-            Some(system) => Some(Activation::open(system, &data).map_err(|source| folder(&data, source))?),
+            Some(system) => Some(Activation::open(system, &data).map_err(|source| directory(&data, source))?),
             None => None,
         };
         let cache = match config.exchange.as_ref().map(|exchange| exchange.listen) {
@@ -123,7 +123,7 @@ impl Agent {
             None => None,
         };
         let mut agent_loop = AgentLoop::new(config, launcher, generation, discovery, activation, meter, clock);
-        agent_loop.adopt().await.map_err(|source| folder(&data, source))?;
+        agent_loop.adopt().await.map_err(|source| directory(&data, source))?;
         let alarm = || Alarm::new().map_err(AgentError::Timer);
         let alarms = Alarms { work: alarm()?, heartbeats: alarm()? };
         let (shutdown, requested) = oneshot::channel();
@@ -182,11 +182,11 @@ fn seed() -> u64 {
     RandomState::new().build_hasher().finish()
 }
 
-fn folder(data: &Path, source: io::Error) -> AgentError {
-    AgentError::Folder { folder: data.into(), source }
+fn directory(data: &Path, source: io::Error) -> AgentError {
+    AgentError::Directory { directory: data.into(), source }
 }
 
-/// Creates the data folder and returns its path. Replicas get the path, so it must be absolute and UTF-8.
+/// Creates the data directory and returns its path. Replicas get the path, so it must be absolute and UTF-8.
 fn prepare(data: &Path) -> io::Result<PathBuf> {
     fs::create_dir_all(data)?;
     let data = fs::canonicalize(data)?;
@@ -200,15 +200,15 @@ fn prepare(data: &Path) -> io::Result<PathBuf> {
 async fn lock(home: &DataDir) -> Result<File, AgentError> {
     // Anybody who can read the file could lock it.
     let open = File::options().create(true).truncate(false).write(true).mode(0o600).open(home.lock());
-    let file = open.map_err(|source| folder(home.root(), source))?;
+    let file = open.map_err(|source| directory(home.root(), source))?;
     let mut tries = LOCK_TRIES;
     loop {
         match file.try_lock() {
             Ok(()) => return Ok(file),
             // If an agent was killed while it started a process, the child holds the lock until it executes another program.
             Err(TryLockError::WouldBlock) if tries > 0 => tokio::time::sleep(LOCK_PAUSE).await,
-            Err(TryLockError::WouldBlock) => return Err(AgentError::Running { folder: home.root().into() }),
-            Err(TryLockError::Error(source)) => return Err(folder(home.root(), source)),
+            Err(TryLockError::WouldBlock) => return Err(AgentError::Running { directory: home.root().into() }),
+            Err(TryLockError::Error(source)) => return Err(directory(home.root(), source)),
         }
         tries -= 1;
     }

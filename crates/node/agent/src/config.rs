@@ -23,7 +23,7 @@ pub struct AgentConfig {
     pub servers: Vec<String>,
     /// The credentials by which the agent and the servers authenticate each other.
     pub security: Security,
-    /// The data folder. Every agent needs its own.
+    /// The data directory. Every agent needs its own.
     pub data: PathBuf,
     /// The address on which this node's replicas listen and are reached.
     pub address: Host,
@@ -33,7 +33,7 @@ pub struct AgentConfig {
     pub metrics: Option<SocketAddr>,
     /// The resources of the machine.
     pub capacity: Capacity,
-    /// The working folder of `exec` programs; without one, each replica has its own.
+    /// The working directory of `exec` programs; without one, each replica has its own.
     pub exec_dir: Option<PathBuf>,
     /// The Nix program and the store that `nix` units run from.
     pub nix: NixConfig,
@@ -46,7 +46,7 @@ pub struct AgentConfig {
     /// The users that services run as.
     pub users: ServiceUsers,
     /// The command that ends in [`crate::shim_main`]: a program and its hidden subcommand, such as `/proc/self/exe shim`. It must
-    /// work from any working folder.
+    /// work from any working directory.
     pub shim_command: Vec<OsString>,
     /// Renders the templates of replicas' files.
     pub templates: TemplateWorker,

@@ -5,14 +5,14 @@ use std::path::PathBuf;
 use icefield_dns::DnsError;
 use icefield_spec::Name;
 
-/// An error of an agent, or of clearing an agent's folder.
+/// An error of an agent, or of clearing an agent's directory.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
-    /// The folder cannot be used.
-    #[error("cannot use the folder {}: {source}", folder.display())]
-    Folder {
-        /// The folder.
-        folder: PathBuf,
+    /// The directory cannot be used.
+    #[error("cannot use the directory {}: {source}", directory.display())]
+    Directory {
+        /// The directory.
+        directory: PathBuf,
         /// The cause.
         #[source]
         source: io::Error,
@@ -41,20 +41,20 @@ pub enum AgentError {
         /// The version that this program reads.
         supported: u32,
     },
-    /// Another agent uses the folder.
-    #[error("another agent runs with the folder {}; stop it first, or give this one a folder of its own", folder.display())]
+    /// Another agent uses the directory.
+    #[error("another agent runs with the directory {}; stop it first, or give this one a directory of its own", directory.display())]
     Running {
-        /// The folder.
-        folder: PathBuf,
+        /// The directory.
+        directory: PathBuf,
     },
-    /// The folder belongs to another node.
+    /// The directory belongs to another node.
     #[error(
-        "the folder {} belongs to node {owner}, not to {node}; give this node a folder of its own", folder.display()
+        "the directory {} belongs to node {owner}, not to {node}; give this node a directory of its own", directory.display()
     )]
     OtherNode {
-        /// The folder.
-        folder: PathBuf,
-        /// The node whose folder it is.
+        /// The directory.
+        directory: PathBuf,
+        /// The node whose directory it is.
         owner: Name,
         /// The node that tried to use it.
         node: Name,
@@ -78,10 +78,10 @@ pub enum AgentError {
     #[error("the agent was not told how to start a supervisor: its shim command is empty")]
     NoShim,
     /// Replicas were killed, but still exist after the timeout.
-    #[error("{count} replicas of {} were killed and have not ended yet; try again", folder.display())]
+    #[error("{count} replicas of {} were killed and have not ended yet; try again", directory.display())]
     Lingering {
-        /// The folder.
-        folder: PathBuf,
+        /// The directory.
+        directory: PathBuf,
         /// The number of replicas that remain.
         count: usize,
     },

@@ -49,7 +49,7 @@ pub(crate) fn mark(home: &DataDir) -> Result<(), AgentError> {
 }
 
 fn unusable(home: &DataDir, error: RecordError) -> AgentError {
-    AgentError::Folder { folder: home.root().into(), source: io::Error::other(error) }
+    AgentError::Directory { directory: home.root().into(), source: io::Error::other(error) }
 }
 
 #[cfg(test)]

@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 
 use icefield_spec::{Bytes, Cpu};
 
-use super::hierarchy::{FOLDER, OwnGroups};
+use super::hierarchy::{DIRECTORY, OwnGroups};
 use super::runtime::in_all_hierarchies;
 use super::setting::{self, Setting};
 use super::tasks::task_limit;
 
-/// The control groups that an agent can create for its replicas.
+/// The cgroups that an agent can create for its replicas.
 #[derive(Debug)]
 pub struct Groups {
     unified: Option<PathBuf>,
@@ -30,16 +30,16 @@ impl Groups {
         let mut reasons = Vec::new();
         if let Some(own) = &own.unified {
             match beside_service(own, instance).map_or_else(|| delegate(own, instance), Ok) {
-                Ok(folder) => return Self { unified: Some(folder), memory: None, cpu: None, missing: None },
+                Ok(directory) => return Self { unified: Some(directory), memory: None, cpu: None, missing: None },
                 Err(error) => reasons.push(error.to_string()),
             }
         }
         let mut take = |own: Option<PathBuf>, controller: &str| match own {
             Some(own) => match make(&own, instance) {
-                Ok(folder) => {
+                Ok(directory) => {
                     // This only tests that the group can be created: a node without replicas must leave nothing behind.
-                    remove_above(&folder.join("group"));
-                    Some(folder)
+                    remove_above(&directory.join("group"));
+                    Some(directory)
                 }
                 Err(error) => {
                     reasons.push(error.to_string());
@@ -68,11 +68,11 @@ impl Groups {
         self.missing.as_deref()
     }
 
-    /// Creates the groups of one replica. Returns their folders, the one that limits memory first.
+    /// Creates the groups of one replica. Returns their directories, the one that limits memory first.
     pub fn create(&self, replica: &str, cpu: Cpu, memory: Bytes) -> io::Result<Vec<PathBuf>> {
         let mut made = Vec::new();
-        for (folder, settings) in self.settings(cpu, memory) {
-            let group = folder.join(replica);
+        for (directory, settings) in self.settings(cpu, memory) {
+            let group = directory.join(replica);
             // A group left from the previous run still counts that run's memory.
             let _ = remove_with_subgroups(&group);
             if let Err(error) = create(&group, &settings) {
@@ -90,14 +90,14 @@ impl Groups {
         groups.iter().zip(self.settings(cpu, memory)).try_for_each(|(group, (_, settings))| write(group, &settings))
     }
 
-    /// Returns the folder of each hierarchy that is used, with the settings for a group in it.
+    /// Returns the directory of each hierarchy that is used, with the settings for a group in it.
     fn settings(&self, cpu: Cpu, memory: Bytes) -> impl Iterator<Item = (&PathBuf, Vec<Setting>)> {
         let wanted = [
             (&self.unified, setting::unified(cpu, memory, task_limit(memory))),
             (&self.memory, setting::memory(memory)),
             (&self.cpu, setting::cpu(cpu)),
         ];
-        wanted.into_iter().filter_map(|(folder, settings)| Some((folder.as_ref()?, settings)))
+        wanted.into_iter().filter_map(|(directory, settings)| Some((directory.as_ref()?, settings)))
     }
 
     /// Removes the groups of a replica whose processes have ended, and the agent's own groups above them if those are empty.
@@ -107,11 +107,11 @@ impl Groups {
             if let Err(error) = remove_with_subgroups(group)
                 && error.kind() != io::ErrorKind::NotFound
             {
-                tracing::debug!(group = %group.display(), %error, "a control group stays");
+                tracing::debug!(group = %group.display(), %error, "a cgroup stays");
             }
             remove_above(group);
         }
-        // A runtime fails if the folders above are removed while it creates a group, so they stay until the last replica is gone.
+        // A runtime fails if the directories above are removed while it creates a group, so they stay until the last replica is gone.
         let is_last = groups.first().and_then(|group| group.parent()).is_some_and(|above| !above.exists());
         for group in others {
             let _ = remove_with_subgroups(&group);
@@ -134,29 +134,29 @@ fn remove_with_subgroups(group: &Path) -> io::Result<()> {
     fs::remove_dir(group)
 }
 
-/// Removes the two folders above a group, unless other replicas or agents still have groups in them.
+/// Removes the two directories above a group, unless other replicas or agents still have groups in them.
 fn remove_above(group: &Path) {
     for above in group.ancestors().skip(1).take(2) {
         let _ = fs::remove_dir(above);
     }
 }
 
-/// Creates a folder and those above it. Another agent that starts or ends may remove an empty one above at any moment, so
+/// Creates a directory and those above it. Another agent that starts or ends may remove an empty one above at any moment, so
 /// this tries several times.
-pub(crate) fn create_folders(folder: &Path) -> io::Result<()> {
+pub(crate) fn create_directories(directory: &Path) -> io::Result<()> {
     const ATTEMPTS: u32 = 1_000;
     for _ in 1..ATTEMPTS {
-        match fs::create_dir_all(folder) {
+        match fs::create_dir_all(directory) {
             // It was removed right after the attempt, or right before.
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::AlreadyExists) => {}
             result => return result,
         }
     }
-    fs::create_dir_all(folder)
+    fs::create_dir_all(directory)
 }
 
 fn create(group: &Path, settings: &[Setting]) -> io::Result<()> {
-    create_folders(group)?;
+    create_directories(group)?;
     write(group, settings)
 }
 
@@ -173,10 +173,10 @@ fn write(group: &Path, settings: &[Setting]) -> io::Result<()> {
 }
 
 fn make(own: &Path, instance: &str) -> Result<PathBuf, GroupError> {
-    let folder = own.join(FOLDER).join(instance);
-    match create_folders(&folder) {
-        Ok(()) => Ok(folder),
-        Err(source) => Err(GroupError::Create { folder, source }),
+    let directory = own.join(DIRECTORY).join(instance);
+    match create_directories(&directory) {
+        Ok(()) => Ok(directory),
+        Err(source) => Err(GroupError::Create { directory, source }),
     }
 }
 
@@ -188,15 +188,15 @@ fn beside_service(own: &Path, instance: &str) -> Option<PathBuf> {
     if own.extension().is_none_or(|kind| kind != "service") {
         return None;
     }
-    let folder = make(slice, instance).ok()?;
-    // It keeps the folders above from being removed with the last replica, which would lose their controllers.
-    fs::create_dir_all(folder.join("agent")).ok()?;
-    for above in [&slice.join(FOLDER), &folder] {
+    let directory = make(slice, instance).ok()?;
+    // It keeps the directories above from being removed with the last replica, which would lose their controllers.
+    fs::create_dir_all(directory.join("agent")).ok()?;
+    for above in [&slice.join(DIRECTORY), &directory] {
         let controllers = above.join("cgroup.subtree_control");
         let _ = fs::write(&controllers, "+pids");
         fs::write(&controllers, "+memory +cpu").ok()?;
     }
-    Some(folder)
+    Some(directory)
 }
 
 /// Delegates controllers to the agent's groups. In version 2, only a group without processes can do that, so the agent moves into a
@@ -206,30 +206,30 @@ fn delegate(own: &Path, instance: &str) -> Result<PathBuf, GroupError> {
     if !["memory", "cpu"].iter().all(|wanted| has.split_whitespace().any(|has| has == *wanted)) {
         return Err(GroupError::NoControllers(own.to_owned()));
     }
-    let folder = make(own, instance)?;
-    let agent = folder.join("agent");
+    let directory = make(own, instance)?;
+    let agent = directory.join("agent");
     let put = |path: PathBuf, text: &str| fs::write(&path, text).map_err(|error| (path, error));
     let moved = fs::create_dir_all(&agent).map_err(|error| (agent.clone(), error));
     moved
         .and_then(|()| put(agent.join("cgroup.procs"), "0"))
         .map(|()| {
             // Limits on tasks are optional: without the pids controller, the limit for each user still holds.
-            for above in [own, &own.join(FOLDER), &folder] {
+            for above in [own, &own.join(DIRECTORY), &directory] {
                 let _ = put(above.join("cgroup.subtree_control"), "+pids");
             }
         })
         .and_then(|()| put(own.join("cgroup.subtree_control"), "+memory +cpu"))
-        .and_then(|()| put(own.join(FOLDER).join("cgroup.subtree_control"), "+memory +cpu"))
-        .and_then(|()| put(folder.join("cgroup.subtree_control"), "+memory +cpu"))
+        .and_then(|()| put(own.join(DIRECTORY).join("cgroup.subtree_control"), "+memory +cpu"))
+        .and_then(|()| put(directory.join("cgroup.subtree_control"), "+memory +cpu"))
         .map_err(|(path, source)| GroupError::Delegate { path, source })?;
-    Ok(folder)
+    Ok(directory)
 }
 
-/// An error of creating the agent's control groups.
+/// An error of creating the agent's cgroups.
 #[derive(Debug, thiserror::Error)]
 enum GroupError {
-    #[error("cannot make {}: {source}", folder.display())]
-    Create { folder: PathBuf, source: io::Error },
+    #[error("cannot make {}: {source}", directory.display())]
+    Create { directory: PathBuf, source: io::Error },
     #[error("{} has no memory and cpu controllers", .0.display())]
     NoControllers(PathBuf),
     #[error("cannot hand controllers down, {}: {source}", path.display())]
@@ -240,7 +240,7 @@ enum GroupError {
 mod tests {
     use super::*;
 
-    /// Creates an ordinary folder that stands in for a control group, whose files the kernel would create.
+    /// Creates an ordinary directory that stands in for a cgroup, whose files the kernel would create.
     fn fake(controllers: &str) -> tempfile::TempDir {
         let own = tempfile::tempdir().unwrap();
         fs::write(own.path().join("cgroup.controllers"), controllers).unwrap();
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn agents_that_start_together_do_not_take_each_others_folders() {
+    fn agents_that_start_together_do_not_take_each_others_directories() {
         let own = tempfile::tempdir().unwrap();
         let start = |instance: &str| {
             for _ in 0..2_000 {

@@ -1,9 +1,9 @@
 use std::path::{Path, PathBuf};
 
-/// The folder beneath the agent's own group for all groups that Icefield creates.
-pub(crate) const FOLDER: &str = "icefield";
+/// The directory beneath the agent's own group for all groups that Icefield creates.
+pub(crate) const DIRECTORY: &str = "icefield";
 
-/// The folders of the control groups that the calling process belongs to.
+/// The directories of the cgroups that the calling process belongs to.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct OwnGroups {
     /// The group in version 2.
@@ -14,7 +14,7 @@ pub(crate) struct OwnGroups {
     pub(crate) cpu: Option<PathBuf>,
 }
 
-/// Returns the folders of the control groups that limit the process `pid`.
+/// Returns the directories of the cgroups that limit the process `pid`.
 pub fn groups_of(pid: u32) -> Vec<PathBuf> {
     let text = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let OwnGroups { unified, memory, cpu } =
@@ -27,7 +27,7 @@ impl OwnGroups {
     pub(crate) fn parse(mounts: &str, groups: &str) -> Self {
         let mut own = Self::default();
         for mount in mounts.lines().filter_map(CgroupMount::parse) {
-            let find = |controller: &str| own_folder(&mount, group_of(groups, controller)?);
+            let find = |controller: &str| own_directory(&mount, group_of(groups, controller)?);
             match mount.kind {
                 "cgroup2" => own.unified = own.unified.or_else(|| find("")),
                 "cgroup" if mount.has("memory") => own.memory = own.memory.or_else(|| find("memory")),
@@ -41,15 +41,15 @@ impl OwnGroups {
     }
 }
 
-/// Returns the folders of a process's groups in all hierarchies, from the same files as [`OwnGroups::parse`].
-pub(crate) fn own_folders(mounts: &str, groups: &str) -> Vec<PathBuf> {
+/// Returns the directories of a process's groups in all hierarchies, from the same files as [`OwnGroups::parse`].
+pub(crate) fn own_directories(mounts: &str, groups: &str) -> Vec<PathBuf> {
     let own = |mount: CgroupMount<'_>| {
         let group = match mount.kind {
             "cgroup2" => group_of(groups, ""),
             "cgroup" => mount.controllers.split(',').find_map(|controller| group_of(groups, controller)),
             _ => None,
         };
-        own_folder(&mount, group?)
+        own_directory(&mount, group?)
     };
     mounts.lines().filter_map(CgroupMount::parse).filter_map(own).collect()
 }
@@ -91,13 +91,13 @@ fn group_of<'a>(groups: &'a str, controller: &str) -> Option<&'a str> {
     })
 }
 
-/// Returns the folder of `group`, if the mount shows it: a mount may show only the part of the hierarchy below `root`.
-fn own_folder(mount: &CgroupMount<'_>, group: &str) -> Option<PathBuf> {
+/// Returns the directory of `group`, if the mount shows it: a mount may show only the part of the hierarchy below `root`.
+fn own_directory(mount: &CgroupMount<'_>, group: &str) -> Option<PathBuf> {
     let within = Path::new(group).strip_prefix(mount.root).ok()?;
     // An agent that has moved into a group of its own (see `Groups`) counts as a member of the group above.
-    let mut folder = PathBuf::from(&mount.point);
-    folder.extend(within.components().take_while(|part| part.as_os_str() != FOLDER));
-    Some(folder)
+    let mut directory = PathBuf::from(&mount.point);
+    directory.extend(within.components().take_while(|part| part.as_os_str() != DIRECTORY));
+    Some(directory)
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::{memory_kills, with_subgroups};
 
-/// The processes that a program leaves in its control groups when it has ended.
+/// The processes that a program leaves in its cgroups when it has ended.
 #[derive(Debug)]
 pub struct OrphanProcesses {
     groups: Vec<PathBuf>,

@@ -1,4 +1,4 @@
-//! Memory and CPU limits by control groups, where this process may create them. Agents limit replicas with them, and
+//! Memory and CPU limits by cgroups, where this process may create them. Agents limit replicas with them, and
 //! git endpoints builds.
 //!
 //! Groups are created beneath the agent's own, so that limits of the agent also apply to its replicas:

@@ -75,9 +75,9 @@ mod tests {
 
     #[test]
     fn only_some_groups_lose_single_processes() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let group = |name: &str, file: &str, text: &str| {
-            let group = folder.path().join(name);
+            let group = directory.path().join(name);
             fs::create_dir(&group).unwrap();
             fs::write(group.join(file), text).unwrap();
             group

@@ -5,13 +5,13 @@ use std::io;
 use std::os::unix::fs::chown;
 use std::path::{Path, PathBuf};
 
-use super::group::create_folders;
-use super::hierarchy::{OwnGroups, own_folders};
+use super::group::create_directories;
+use super::hierarchy::{OwnGroups, own_directories};
 
 /// The most groups within those of a replica that are looked at.
 const MOST: usize = 256;
 
-/// True if this machine limits memory by version 1 of control groups.
+/// True if this machine limits memory by version 1 of cgroups.
 pub fn has_version_1() -> bool {
     let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
     OwnGroups::parse(&text("/proc/self/mountinfo"), &text("/proc/self/cgroup")).memory.is_some()
@@ -31,12 +31,12 @@ pub fn path_for_runtime(groups: &[PathBuf]) -> Option<PathBuf> {
 
 /// Creates the groups of a replica in the hierarchies of version 1 in which only a runtime uses them.
 ///
-/// The runtime would create them too, but it tries only once, and another agent may remove an empty folder above just then. For
+/// The runtime would create them too, but it tries only once, and another agent may remove an empty directory above just then. For
 /// systemd's hierarchy runc ignores that failure, and can then never run a command in the container.
 pub fn prepare_for_runtime(groups: &[PathBuf]) {
     for group in groups.first().map(|group| in_all_hierarchies(group)).unwrap_or_default() {
         // The runtime reports it if it needs a group that cannot be created.
-        let _ = create_folders(&group);
+        let _ = create_directories(&group);
     }
 }
 
@@ -95,7 +95,7 @@ pub fn with_subgroups(groups: &[PathBuf]) -> Vec<PathBuf> {
     all
 }
 
-/// Returns the folders with the name of a replica's group in all hierarchies of version 1. A runtime creates them even where the
+/// Returns the directories with the name of a replica's group in all hierarchies of version 1. A runtime creates them even where the
 /// agent has none.
 pub(crate) fn in_all_hierarchies(group: &Path) -> Vec<PathBuf> {
     let Some(below) = below_own(group) else { return Vec::new() };
@@ -103,7 +103,7 @@ pub(crate) fn in_all_hierarchies(group: &Path) -> Vec<PathBuf> {
         return Vec::new();
     }
     let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
-    own_folders(&text("/proc/self/mountinfo"), &text("/proc/self/cgroup"))
+    own_directories(&text("/proc/self/mountinfo"), &text("/proc/self/cgroup"))
         .into_iter()
         .map(|own| own.join(&below))
         .collect()

@@ -1,6 +1,6 @@
 use icefield_spec::{Bytes, Cpu};
 
-/// A value for one of a control group's files.
+/// A value for one of a cgroup's files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Setting {
     pub(crate) file: &'static str,

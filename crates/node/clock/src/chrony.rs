@@ -78,7 +78,7 @@ pub(crate) async fn read(address: SocketAddr) -> io::Result<Reading> {
             _ => {}
         }
     }
-    // This comes last, because the bound is for the moment of the answer.
+    // This comes last, because the bound is for the moment of the response.
     let tracking = tracking(&session.ask(TRACKING, 0).await?);
     Ok(Reading { tracking, has_source: is_reachable, has_conflict: has_falseticker && !is_selected })
 }

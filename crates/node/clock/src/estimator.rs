@@ -1,4 +1,4 @@
-//! Makes an error bound and a grade of chrony's answers.
+//! Makes an error bound and a grade of chrony's responses.
 //!
 //! The bound is ClockBound's: |offset| + root dispersion + root delay / 2. Steps of the clock that chrony has not seen yet are
 //! added to it.

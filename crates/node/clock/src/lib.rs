@@ -5,7 +5,7 @@
 //! | module | purpose |
 //! |---|---|
 //! | `chrony` | the requests to chrony |
-//! | `estimator` | its answers over time → an error bound and a grade; no I/O |
+//! | `estimator` | its responses over time → an error bound and a grade; no I/O |
 //! | `segment` | the bound in the shared memory of ClockBound |
 //! | `sentences` | the output of a satellite receiver → samples; no I/O |
 //! | `receiver` | the serial line, and the socket by which chrony gets the samples |

@@ -1,7 +1,7 @@
 //! Compares the rate of a node's clock with that of its server's.
 //!
 //! Leases are lengths of time, so the offset of a clock cannot break them. Its rate can: they allow for a difference of 2 %.
-//! A server reads its clock between the moments at which the node asks and has the answer (Cristian, "Probabilistic clock
+//! A server reads its clock between the moments at which the node asks and has the response (Cristian, "Probabilistic clock
 //! synchronization", 1989). So delays of the network can hide a difference, but never make one.
 
 use std::time::Duration;
@@ -17,7 +17,7 @@ const WINDOW: Duration = Duration::from_secs(30);
 /// The resolution of a server's clock, in seconds.
 const TICK: f64 = 0.001;
 
-/// A request and its answer. The moments are by the node's monotonic clock.
+/// A request and its response. The moments are by the node's monotonic clock.
 #[derive(Debug, Clone, Copy)]
 struct Exchange {
     sent: Duration,
@@ -34,7 +34,7 @@ pub struct RateWatch {
 }
 
 impl RateWatch {
-    /// Notes that a request was `sent`, and its answer with the server's time `received`. Both count from any fixed moment.
+    /// Notes that a request was `sent`, and its response with the server's time `received`. Both count from any fixed moment.
     pub fn note(&mut self, sent: Duration, received: Duration, server: ServerTime) {
         let now = Exchange { sent, received, server };
         let anchors = self.anchors.filter(|[first, _]| first.server.clock == server.clock);

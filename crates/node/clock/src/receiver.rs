@@ -23,8 +23,8 @@ const SILENCE: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_secs(1);
 /// The pause after each read. It bounds the work for a line that never rests.
 const PAUSE: Duration = Duration::from_millis(2);
-/// The folders in which Linux distributions and NixOS install gpsd.
-const GPSD_FOLDERS: [&str; 5] =
+/// The directories in which Linux distributions and NixOS install gpsd.
+const GPSD_DIRECTORIES: [&str; 5] =
     ["/usr/sbin", "/usr/bin", "/usr/local/sbin", "/usr/local/bin", "/run/current-system/sw/bin"];
 
 /// The reason why chrony gets no time from the receiver.
@@ -44,7 +44,7 @@ enum ReceiverError {
 
 /// Returns true if the agent has to read this receiver, because gpsd does not.
 pub(crate) fn is_for_agent(receiver: &GpsReceiver) -> bool {
-    !receiver.gpsd || !GPSD_FOLDERS.iter().any(|folder| Path::new(folder).join("gpsd").exists())
+    !receiver.gpsd || !GPSD_DIRECTORIES.iter().any(|directory| Path::new(directory).join("gpsd").exists())
 }
 
 /// Feeds the chrony at `socket` for ever, and keeps the present problem in `problem`.

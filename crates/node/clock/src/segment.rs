@@ -43,9 +43,9 @@ impl Segment {
         if path.exists() && !lock.exists() {
             return Err(io::Error::other("another program has made it"));
         }
-        if let Some(folder) = path.parent().filter(|folder| !folder.exists()) {
-            fs::create_dir_all(folder)?;
-            fs::set_permissions(folder, Permissions::from_mode(0o755))?;
+        if let Some(directory) = path.parent().filter(|directory| !directory.exists()) {
+            fs::create_dir_all(directory)?;
+            fs::set_permissions(directory, Permissions::from_mode(0o755))?;
         }
         let mut options = File::options();
         options.read(true).write(true).create(true).mode(0o600).custom_flags(OFlags::NOFOLLOW.bits().cast_signed());
@@ -101,8 +101,8 @@ mod tests {
 
     #[test]
     fn the_reader_of_clockbound_follows_the_bound_across_agents() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("clockbound/shm0");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("clockbound/shm0");
         let mut segment = Segment::open(&path).unwrap();
         segment.write(&report(ClockState::Synchronised, Some(3_000_000)), coarse_monotonic()).unwrap();
         let mut reader = ShmReader::new(&CString::new(path.to_str().unwrap()).unwrap()).unwrap();
@@ -124,9 +124,9 @@ mod tests {
 
     #[test]
     fn the_segment_of_another_daemon_is_left_alone() {
-        let folder = tempfile::tempdir().unwrap();
-        fs::write(folder.path().join("shm0"), "theirs").unwrap();
-        assert!(Segment::open(&folder.path().join("shm0")).is_err());
-        assert_eq!(fs::read(folder.path().join("shm0")).unwrap(), b"theirs");
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join("shm0"), "theirs").unwrap();
+        assert!(Segment::open(&directory.path().join("shm0")).is_err());
+        assert_eq!(fs::read(directory.path().join("shm0")).unwrap(), b"theirs");
     }
 }

@@ -11,7 +11,7 @@ pub struct Account {
     pub uid: u32,
     /// The ID of its primary group.
     pub gid: u32,
-    /// The group of its processes, if the service declares another one than `gid`. The replica's own folders belong to `gid` all
+    /// The group of its processes, if the service declares another one than `gid`. The replica's own directories belong to `gid` all
     /// the same, so that nobody else in that group can enter them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<u32>,
@@ -20,7 +20,7 @@ pub struct Account {
     pub groups: Vec<u32>,
     /// The value of `$HOME`.
     pub home: PathBuf,
-    /// A folder with a `passwd` and a `group` file that list the user, if those of the machine do not.
+    /// A directory with a `passwd` and a `group` file that list the user, if those of the machine do not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub names: Option<PathBuf>,
 }

@@ -31,14 +31,14 @@ impl LearnedPolicy {
         Self { start, is_brisk, profile: Profile::fit(past, auto) }
     }
 
-    /// Returns the seconds after which a service's lessons are learned anew.
+    /// Returns the seconds after which a service's lessons are learned again.
     pub fn lifetime(auto: &Autoscale) -> u32 {
         seconds(auto.day).div_ceil(8)
     }
 
     /// Returns the seconds for which replicas stay after they were last needed.
-    pub fn hold(&self, auto: &Autoscale) -> u32 {
-        if self.is_brisk { (seconds(auto.hold) * 3).div_ceil(5) } else { seconds(auto.hold) }
+    pub fn scale_down_delay(&self, auto: &Autoscale) -> u32 {
+        if self.is_brisk { (seconds(auto.scale_down_delay) * 3).div_ceil(5) } else { seconds(auto.scale_down_delay) }
     }
 
     /// Returns the seconds from a rise of the load until a new replica helps: the step that measures it, and the start.

@@ -11,7 +11,7 @@
 //! ```
 //!
 //! All load is counted as *need*: the number of replicas with which each would be exactly at its target. So the rules know nothing of
-//! processors or requests.
+//! CPUs or requests.
 //!
 //! Nothing that is learned can break the guard rails of [`Scaler`]: its bounds, the limit for its growth, and that a forecast only adds.
 //!

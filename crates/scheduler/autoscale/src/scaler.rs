@@ -12,7 +12,7 @@ use crate::{LearnedPolicy, Trust};
 
 /// The share by which the load may be off its target.
 const TOLERANCE: f32 = 0.1;
-/// The number of steps in a row that may lack measurements. After more, the hold begins anew.
+/// The number of steps in a row that may lack measurements. After more, the hold begins again.
 const GAP: u32 = 2;
 
 /// The facts about a service at the end of a step.
@@ -93,7 +93,7 @@ impl Scaler {
             .unwrap_or((measured, Cause::Load));
         let grown = auto.clamp(wanted.min(replicas.saturating_mul(2).max(replicas.saturating_add(4))));
         // A trend is not held: it says nothing about the time after the next start.
-        let held = self.remember(now, measured.max(expected).max(kept).min(grown.max(replicas)), lessons.hold(auto));
+        let held = self.remember(now, measured.max(expected).max(kept).min(grown.max(replicas)), lessons.scale_down_delay(auto));
         if grown > replicas { (grown, cause) } else { (auto.clamp(held.max(wanted).min(replicas)), Cause::Load) }
     }
 
@@ -141,7 +141,7 @@ mod tests {
     use crate::{Profile, Trace};
 
     fn auto() -> Autoscale {
-        Autoscale { hold: Millis::new(3_000), day: Millis::new(60_000), ..Autoscale::new(2, 40) }
+        Autoscale { scale_down_delay: Millis::new(3_000), day: Millis::new(60_000), ..Autoscale::new(2, 40) }
     }
 
     fn seen(now: u32, replicas: u32, need: f32) -> Observation {

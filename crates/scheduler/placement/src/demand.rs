@@ -11,7 +11,7 @@ pub struct Demand {
     pub revision: Revision,
     /// The indexes of the replicas, in ascending order without duplicates.
     pub indexes: Vec<ReplicaIndex>,
-    /// The processor time that one replica needs.
+    /// The CPU time that one replica needs.
     pub cpu: Cpu,
     /// The memory that one replica needs.
     pub memory: Bytes,

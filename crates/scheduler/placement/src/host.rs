@@ -7,7 +7,7 @@ use icefield_spec::{Amount, Bytes, Cpu, FleetNode, Name, PortRange, Privilege, R
 pub struct Host {
     /// The node's name.
     pub name: Name,
-    /// The processor time that the node has for replicas, including the reserve.
+    /// The CPU time that the node has for replicas, including the reserve.
     pub cpu: Cpu,
     /// The memory that the node has for replicas, including the reserve.
     pub memory: Bytes,

@@ -19,8 +19,8 @@
 //! | quota | arriving | the namespace's replicas stay within its quota, in number and in resources |
 //! | resources | all | the node has what its replicas need together, beyond what it keeps in reserve |
 //! | ports | all | fixed ports are free, and the range has enough free ports for the dynamic ones |
-//! | keep with | all, once everything is placed | a replica of the other service is near |
-//! | keep from | all, and both services | no replica of the other service is near |
+//! | affinity | all, once everything is placed | a replica of the other service is near |
+//! | anti-affinity | all, and both services | no replica of the other service is near |
 //! | one per node | all | at most one replica of the service is on the node |
 //! | `max` of a spread | all | each domain has at most this many replicas |
 //! | `max_skew` of a spread | arriving | no domain has more than this many replicas above the domain with the fewest |

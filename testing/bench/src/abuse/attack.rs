@@ -7,7 +7,7 @@ use crate::server_group::authorization;
 /// A request that no well-behaved client sends.
 #[derive(Debug)]
 pub(super) struct Attack {
-    /// The kind of mistake in the request.
+    /// The kind of error in the request.
     pub(super) family: &'static str,
     pub(super) bytes: Vec<u8>,
     pub(super) delivery: Delivery,
@@ -16,7 +16,7 @@ pub(super) struct Attack {
 /// The way in which a request is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Delivery {
-    /// All bytes at once; then the answer is read.
+    /// All bytes at once; then the response is read.
     AtOnce,
     /// A few bytes at a time.
     Slowly,
@@ -253,11 +253,11 @@ fn foreign_page(random: &mut Random) -> Vec<u8> {
     format!("GET /v1/spec HTTP/1.1\r\nConnection: close\r\n{lines}\r\n").into_bytes()
 }
 
-/// A small spec that makes a server produce much more data: by a template that grows, or by a long list of mistakes.
+/// A small spec that makes a server produce much more data: by a template that grows, or by a long list of errors.
 fn growing_spec(random: &mut Random) -> Vec<u8> {
     let mut unit = json!({"run": {"kind": "exec", "command": ["true"]}, "cpu": "1m", "memory": "1MiB"});
     let mut tolerate = Vec::new();
-    // Servers try out templates in separate processes, whose processor time the real clients need too. So they are rare
+    // Servers try out templates in separate processes, whose CPU time the real clients need too. So they are rare
     // here.
     if random.below(8) == 0 {
         let template = "{% set n=namespace(x='aaaaaaaa') %}{% for i in range(40) %}{% set n.x=n.x~n.x %}{% endfor %}";

@@ -10,15 +10,15 @@ use super::attack::{Attack, Delivery};
 pub(super) enum Outcome {
     /// The server answered with this status.
     Answered(u16),
-    /// The server closed the connection without an answer.
+    /// The server closed the connection without a response.
     Ended,
-    /// No answer came in time, or the attacker did not wait for one.
+    /// No response came in time, or the attacker did not wait for one.
     NotAnswered,
     /// No connection could be opened.
     NotConnected,
 }
 
-/// The longest wait for an answer.
+/// The longest wait for a response.
 const ANSWER: Duration = Duration::from_secs(3);
 
 /// Attacks one server.
@@ -28,7 +28,7 @@ pub(super) async fn attack(address: &str, attack: &Attack, linger: Duration) -> 
     };
     match attack.delivery {
         Delivery::AtOnce => {
-            // The server may close the connection before it has read everything, and still have sent an answer.
+            // The server may close the connection before it has read everything, and still have sent a response.
             let _ = tokio::time::timeout(ANSWER, stream.write_all(&attack.bytes)).await;
             status(&mut stream).await
         }
@@ -49,7 +49,7 @@ pub(super) async fn attack(address: &str, attack: &Attack, linger: Duration) -> 
     }
 }
 
-/// Reads the status of the first answer.
+/// Reads the status of the first response.
 async fn status(stream: &mut TcpStream) -> Outcome {
     let mut start = [0; 12];
     match tokio::time::timeout(ANSWER, stream.read_exact(&mut start)).await {

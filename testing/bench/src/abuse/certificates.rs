@@ -50,7 +50,7 @@ impl Certificates {
 /// A client that must not be let in.
 #[derive(Debug, Clone)]
 enum Stranger {
-    /// A certificate of an authority that is not the cluster's. It may have expired, too.
+    /// A certificate of a CA that is not the cluster's. It may have expired, too.
     Certificate(&'static str, Credential),
     /// A made-up token.
     Token,
@@ -138,7 +138,7 @@ async fn attack(address: &str, bundle: &Bundle, stranger: Stranger, linger: Dura
     }
 }
 
-/// Returns certificates that have the names of cluster members but were issued by other authorities.
+/// Returns certificates that have the names of cluster members but were issued by other CAs.
 fn credentials() -> Result<Vec<(&'static str, Credential)>, Failure> {
     const MINUTE: Millis = Millis::new(60_000);
     let now = Timestamp::EPOCH + SystemTime::now().duration_since(UNIX_EPOCH)?.into();

@@ -32,7 +32,7 @@ pub(super) struct Crowds {
     idle_http2: IdleConnections,
     /// TCP connections to the agent over which nothing is sent.
     idle_tcp: IdleConnections,
-    /// Requests of a user with the role `viewer` who reads none of the answers' bodies, by status.
+    /// Requests of a user with the role `viewer` who reads none of the responses' bodies, by status.
     untaken: BTreeMap<u16, usize>,
     /// True if a node was declared lost meanwhile; goal: none is.
     node_lost: bool,
@@ -222,7 +222,7 @@ async fn idle_http2(from: Ipv4Addr, to: SocketAddr, bundle: Bundle) -> Result<()
 }
 
 /// Requests events over HTTP/2 with a flow-control window of 0 bytes, so that the server cannot send any body. Returns
-/// the number of answers by status, and a value that keeps them open.
+/// the number of responses by status, and a value that keeps them open.
 async fn take_nothing(
     to: SocketAddr,
     bundle: Bundle,

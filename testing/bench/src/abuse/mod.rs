@@ -30,7 +30,7 @@ pub(crate) struct Abuse {
     seed: u64,
     requests: usize,
     seconds: f64,
-    /// The number of requests by the status of their answer, or by the way they ended without one.
+    /// The number of requests by the status of their response, or by the way they ended without one.
     outcomes: BTreeMap<String, usize>,
     /// The same for each family of attacks.
     families: BTreeMap<&'static str, BTreeMap<String, usize>>,

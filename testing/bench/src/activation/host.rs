@@ -9,7 +9,7 @@ use crate::Failure;
 
 const SCRIPT: &str = include_str!("../../../../crates/node/agent/tests/host/host.sh");
 
-/// A simulated NixOS host in a temporary folder: with its own Nix store, system profile, boot loader and systems.
+/// A simulated NixOS host in a temporary directory: with its own Nix store, system profile, boot loader and systems.
 pub(super) struct Host {
     root: TempDir,
     environment: BTreeMap<String, String>,

@@ -15,7 +15,7 @@ use crate::Failure;
 /// The part of an agent that activates systems, in a process of its own that can be killed.
 #[derive(Debug, Args)]
 pub(crate) struct Worker {
-    /// Folder of the simulated host
+    /// Directory of the simulated host
     #[arg(long)]
     root: PathBuf,
     /// System to activate

@@ -56,7 +56,7 @@ pub(crate) struct IdleFleetFigures {
     machine: Machine,
 }
 
-/// Processor time in percent of one core, and memory in mebibytes. Those of agents are means.
+/// CPU time in percent of one core, and memory in mebibytes. Those of agents are means.
 #[derive(Debug, Serialize)]
 struct FleetCost {
     /// An agent without replicas. `idle_private_mib` is the part of its resident memory that no other process shares.
@@ -72,8 +72,8 @@ struct FleetCost {
 }
 
 pub(crate) fn measure(common: &Common, arguments: &IdleFleetArguments) -> Result<IdleFleetFigures, Failure> {
-    let folder = tempfile::tempdir()?;
-    let file = folder.path().join("icefield.star");
+    let directory = tempfile::tempdir()?;
+    let file = directory.path().join("icefield.star");
     let probing = arguments.nodes / 10;
     fs::write(&file, format!("PROBING, IDLE = {probing}, {}{FLEET}", arguments.nodes - probing))?;
     let binaries = [arguments.before.clone(), binary(common)?];

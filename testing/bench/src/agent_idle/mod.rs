@@ -27,7 +27,7 @@ pub(crate) struct AgentIdle {
     idle: UsageRate,
     /// The agent of a node with two replicas, whose health it checks over HTTP once a second each.
     probing: UsageRate,
-    /// The processor time of a thread that wakes up four times a second and does nothing, in percent of one core.
+    /// The CPU time of a thread that wakes up four times a second and does nothing, in percent of one core.
     naps_cpu_percent: f64,
     /// The mean of three serf agents, which only track their group's members, measured at the same time.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -8,9 +8,9 @@ use crate::Failure;
 /// The resources that a process has used since its start, and its present memory.
 #[derive(Debug)]
 pub(super) struct Usage {
-    /// The processor time of all its threads, also of those that have ended.
+    /// The CPU time of all its threads, also of those that have ended.
     nanoseconds: u64,
-    /// The number of times that its present threads gave up the processor to wait, so the number of wake-ups.
+    /// The number of times that its present threads gave up the CPU to wait, so the number of wake-ups.
     switches: u64,
     resident_mib: f64,
     anonymous_mib: f64,
@@ -19,7 +19,7 @@ pub(super) struct Usage {
 /// The resources that a process used during a measurement.
 #[derive(Debug, Clone, Copy, Serialize)]
 pub(super) struct UsageRate {
-    /// The processor time, in percent of one core.
+    /// The CPU time, in percent of one core.
     pub(super) cpu_percent: f64,
     /// The number of wake-ups per second.
     wakeups_per_second: f64,
@@ -65,7 +65,7 @@ impl UsageRate {
     }
 }
 
-/// Returns the processor time of a process in nanoseconds. `/proc` has it only in hundredths of a second.
+/// Returns the CPU time of a process in nanoseconds. `/proc` has it only in hundredths of a second.
 #[expect(unsafe_code, reason = "rustix cannot read the clock of another process")]
 fn process_time(pid: u64) -> Result<u64, Failure> {
     let pid = pid.try_into()?;
@@ -79,7 +79,7 @@ fn process_time(pid: u64) -> Result<u64, Failure> {
     Ok(u64::try_from(time.tv_sec)? * 1_000_000_000 + u64::try_from(time.tv_nsec)?)
 }
 
-/// Returns the processor time of a thread in nanoseconds. It is read from `schedstat`, because `stat` has hundredths of
+/// Returns the CPU time of a thread in nanoseconds. It is read from `schedstat`, because `stat` has hundredths of
 /// a second only.
 pub(super) fn time_of(task: &Path) -> Result<u64, Failure> {
     let used = fs::read_to_string(task.join("schedstat"))?;

@@ -32,7 +32,7 @@ impl WakeupBaseline {
         Ok(Self { over, thread: Some(thread), task })
     }
 
-    /// Returns the processor time that the thread has used, in nanoseconds.
+    /// Returns the CPU time that the thread has used, in nanoseconds.
     pub(super) fn time(&self) -> Result<u64, Failure> {
         time_of(&self.task)
     }

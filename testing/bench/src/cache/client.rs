@@ -1,7 +1,7 @@
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
 
-/// A minimal HTTP/1.1 client: one connection, one request at a time. It discards the bodies of answers.
+/// A minimal HTTP/1.1 client: one connection, one request at a time. It discards the bodies of responses.
 pub(crate) struct Client {
     stream: TcpStream,
     host: String,

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use icefield_cache::{
-    Cache, CacheInfo, Fetcher, Folder, Limits, Peer, Peers, PublicKey, SecretKey, Security, Server, Source, Tokens,
+    Cache, CacheInfo, Fetcher, Directory, Limits, Peer, Peers, PublicKey, SecretKey, Security, Server, Source, Tokens,
 };
 use icefield_client::{Http, HttpOptions};
 use serde::Serialize;
@@ -40,13 +40,13 @@ pub(crate) struct FanOut {
     machine: Machine,
 }
 
-/// Lets `nodes` nodes fetch a closure of `mib` MiB at the same time. Each has its own folder and server.
-pub(crate) async fn measure(nodes: usize, mib: usize, folder: &Path) -> Result<FanOut, Failure> {
+/// Lets `nodes` nodes fetch a closure of `mib` MiB at the same time. Each has its own directory and server.
+pub(crate) async fn measure(nodes: usize, mib: usize, directory: &Path) -> Result<FanOut, Failure> {
     allow_many_files();
-    let home = tempfile::tempdir_in(folder)?;
+    let home = tempfile::tempdir_in(directory)?;
     let key = SecretKey::generate("bench-1")?;
     let origin_home = home.path().join("origin");
-    let origin_folder = Arc::new(Folder::open(&origin_home, None)?);
+    let origin_directory = Arc::new(Directory::open(&origin_home, None)?);
     let mut closure = Vec::new();
     let mut file_bytes = 0;
     let mut nar_bytes = 0;
@@ -59,7 +59,7 @@ pub(crate) async fn measure(nodes: usize, mib: usize, folder: &Path) -> Result<F
         nar_bytes += path.info.nar_size;
         closure.push(path.info.path);
     }
-    let origin = Server::bind(([127, 0, 0, 1], 0).into(), cache(origin_folder, None)).await?;
+    let origin = Server::bind(([127, 0, 0, 1], 0).into(), cache(origin_directory, None)).await?;
     let (origin_url, sent) = counted(origin.address().to_string()).await?;
     tokio::spawn(origin.run_until(Security::Plain, std::future::pending()));
     let addresses: Vec<_> = (0..nodes).map(|_| icefield_lab::reserve_port()).collect::<Result<_, _>>()?;
@@ -72,10 +72,10 @@ pub(crate) async fn measure(nodes: usize, mib: usize, folder: &Path) -> Result<F
         });
         let http = Http::new(HttpOptions::default(), None);
         let peers = Peers::new(format!("n{number}"), zone(number), peers, move |_| http.clone());
-        let folder = Arc::new(Folder::open(home.path().join(format!("n{number}")), None)?);
+        let directory = Arc::new(Directory::open(home.path().join(format!("n{number}")), None)?);
         let trusted: Vec<PublicKey> = vec![key.public()];
-        let fetcher = Fetcher::new(Arc::clone(&folder), Some(peers), vec![source(&origin_url)], trusted);
-        let server = Server::bind(*address, cache(folder, Some(Arc::clone(&fetcher)))).await?;
+        let fetcher = Fetcher::new(Arc::clone(&directory), Some(peers), vec![source(&origin_url)], trusted);
+        let server = Server::bind(*address, cache(directory, Some(Arc::clone(&fetcher)))).await?;
         tokio::spawn(server.run_until(Security::Plain, std::future::pending()));
         fetchers.push(fetcher);
     }
@@ -122,13 +122,13 @@ fn source(url: &str) -> Source {
     Source::new(url, Http::new(HttpOptions::default(), None))
 }
 
-fn cache(folder: Arc<Folder>, fetcher: Option<Arc<Fetcher>>) -> Cache {
+fn cache(directory: Arc<Directory>, fetcher: Option<Arc<Fetcher>>) -> Cache {
     let info = CacheInfo::default();
     let keys = Vec::new();
     let trusted = Vec::new();
     let tokens = Tokens::default();
     let limits = Limits::default();
-    Cache { info, folder: Some(folder), store: None, fetcher, closures: None, keys, trusted, tokens, limits }
+    Cache { info, directory: Some(directory), store: None, fetcher, closures: None, keys, trusted, tokens, limits }
 }
 
 /// Starts a proxy in front of the address `to`. Returns the proxy's URL and a counter of the bytes that it sent to

@@ -82,7 +82,7 @@ struct ServerPair {
 
 impl ServerPair {
     /// Starts both servers. With harmonia, both serve a store that the real Nix created; with nginx, both serve a
-    /// folder that was filled from that store.
+    /// directory that was filled from that store.
     fn make(common: &Common, arguments: &ServeArguments) -> Result<Self, Failure> {
         let home = tempfile::tempdir()?;
         let at = |name: &str| home.path().join(name);
@@ -118,13 +118,13 @@ impl ServerPair {
                 )
             }
             None => {
-                let folder = text(&at("folder"));
+                let directory = text(&at("directory"));
                 let mut push = Command::new(crate::dev_cluster::binary(common)?);
-                push.args(["cache", "push", "--to", &folder, "--key", &key, "--store-root", &root]).args(paths.lines());
+                push.args(["cache", "push", "--to", &directory, "--key", &key, "--store-root", &root]).args(paths.lines());
                 if !push.output()?.status.success() {
-                    return Err("the folder cannot be filled".into());
+                    return Err("the directory cannot be filled".into());
                 }
-                (ServerProcess::icefield(common, &["--dir", &folder])?, nginx(home.path(), &folder)?, "nginx")
+                (ServerProcess::icefield(common, &["--dir", &directory])?, nginx(home.path(), &directory)?, "nginx")
             }
         };
         Ok(Self { icefield, peer, peer_name, narinfos, _home: home })
@@ -200,14 +200,14 @@ fn harmonia(program: &Path, home: &Path, root: &str, key: &str) -> Result<Server
     })
 }
 
-fn nginx(home: &Path, folder: &str) -> Result<ServerProcess, Failure> {
+fn nginx(home: &Path, directory: &str) -> Result<ServerProcess, Failure> {
     let config = home.join("nginx.conf");
     ServerProcess::other(|address| {
         let home = home.display();
         let text = format!(
             "worker_processes 2; daemon off; pid {home}/pid; error_log {home}/error.log; events {{}}\n\
              http {{ access_log off; sendfile on; tcp_nopush on; keepalive_requests 1000000000;\n\
-             server {{ listen {address}; root {folder}; }} }}\n"
+             server {{ listen {address}; root {directory}; }} }}\n"
         );
         fs::write(&config, text)?;
         let mut command = Command::new("nginx");

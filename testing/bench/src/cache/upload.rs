@@ -36,9 +36,9 @@ pub(crate) struct Upload {
     machine: Machine,
 }
 
-/// Measures uploads to a cache in a new folder below `folder`.
-pub(crate) fn measure(common: &Common, folder: &Path) -> Result<Upload, Failure> {
-    let home = tempfile::tempdir_in(folder)?;
+/// Measures uploads to a cache in a new directory below `directory`.
+pub(crate) fn measure(common: &Common, directory: &Path) -> Result<Upload, Failure> {
+    let home = tempfile::tempdir_in(directory)?;
     let text = |name: &str| home.path().join(name).to_string_lossy().into_owned();
     std::fs::write(text("tokens"), TOKEN)?;
     let paths: Vec<SamplePath> =

@@ -62,9 +62,9 @@ pub(crate) fn measure(common: &Common, arguments: &AdoptArguments) -> Result<Ado
     let AdoptArguments { runs, replicas, containers, microvms, ref guests } = *arguments;
     let programs =
         replicas.checked_sub(containers + microvms).ok_or("--replicas must include containers and microVMs")?;
-    let folder = workspace()?;
-    let variables = if microvms > 0 { guests.variables(folder.path())? } else { Vec::new() };
-    let mut node = Node::start(common, folder, variables)?;
+    let directory = workspace()?;
+    let variables = if microvms > 0 { guests.variables(directory.path())? } else { Vec::new() };
+    let mut node = Node::start(common, directory, variables)?;
     let guest = sleeping_guest(false);
     let mut all = Vec::new();
     for (service, count, batch) in [

@@ -115,14 +115,14 @@ pub(crate) fn measure(common: &Common, arguments: ContainerArguments) -> Result<
 
 /// Returns the start times of a closure, and the number of images on its node afterwards.
 fn measure_closure(common: &Common, runs: u32) -> Result<(TimeStatistics, usize), Failure> {
-    let folder = workspace()?;
-    fs::write(folder.path().join("busybox.nix"), BUSYBOX_NIX)?;
-    let at = folder.path().display();
+    let directory = workspace()?;
+    fs::write(directory.path().join("busybox.nix"), BUSYBOX_NIX)?;
+    let at = directory.path().display();
     let variables = vec![
         ("ICEFIELD_NIX_STORE".into(), format!("local?store={at}/store&state={at}/state&log={at}/log")),
         ("NIX_CONFIG".into(), "sandbox = false\nbuild-users-group =\nsubstitute = false\n".into()),
     ];
-    let mut node = Node::start(common, folder, variables)?;
+    let mut node = Node::start(common, directory, variables)?;
     let run = r#"container(nix(nix_file("busybox.nix"), ["sleep", "100000"]), network = "host")"#;
     node.grow(&Workload { name: "closure", run, memory_mib: 32 }, 1, 1)?;
     let times = (0..runs).map(|_| time_start(&node.replica("closure", 0))).collect::<Result<_, _>>()?;

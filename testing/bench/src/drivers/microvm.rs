@@ -23,7 +23,7 @@ pub(super) struct Guests {
     /// Number of microVMs that boot at the same time
     #[arg(long, default_value_t = 2)]
     pub(super) batch: u32,
-    /// Folder that keeps the guests' kernel, which is downloaded with apt-get
+    /// Directory that keeps the guests' kernel, which is downloaded with apt-get
     #[arg(long, value_name = "DIR", default_value = "target/tmp")]
     kernel_cache: PathBuf,
 }
@@ -89,11 +89,11 @@ pub(crate) struct MicrovmStart {
 pub(crate) fn measure(common: &Common, arguments: &MicrovmArguments) -> Result<MicrovmStart, Failure> {
     let MicrovmArguments { runs, microvms, guests } = arguments;
     let start = |from_snapshot: bool, replicas: u32| -> Result<_, Failure> {
-        let folder = workspace()?;
-        let (wrapper, path) = Wrapper::install(folder.path())?;
-        let mut variables = guests.variables(folder.path())?;
+        let directory = workspace()?;
+        let (wrapper, path) = Wrapper::install(directory.path())?;
+        let mut variables = guests.variables(directory.path())?;
         variables.push(("PATH".into(), path));
-        let mut node = Node::start(common, folder, variables)?;
+        let mut node = Node::start(common, directory, variables)?;
         let service = Workload { name: "guest", run: &sleeping_guest(from_snapshot), memory_mib: guests.guest_mib };
         node.grow(&service, 1, 1)?;
         let (executed, ready) = wrapper.time_starts(&node.replica(service.name, 0), *runs)?;
@@ -124,17 +124,17 @@ struct Wrapper {
 }
 
 impl Wrapper {
-    /// Writes the script into `folder`. Also returns a `PATH` that finds it first.
-    fn install(folder: &Path) -> Result<(Self, String), Failure> {
+    /// Writes the script into `directory`. Also returns a `PATH` that finds it first.
+    fn install(directory: &Path) -> Result<(Self, String), Failure> {
         let path = std::env::var("PATH")?;
-        let real = std::env::split_paths(&path).map(|folder| folder.join(QEMU)).find(|program| program.exists());
+        let real = std::env::split_paths(&path).map(|directory| directory.join(QEMU)).find(|program| program.exists());
         let real = real.ok_or_else(|| format!("{QEMU} is not in PATH"))?;
-        let notes = folder.join("starts");
+        let notes = directory.join("starts");
         fs::write(&notes, "")?;
         fs::set_permissions(&notes, fs::Permissions::from_mode(0o666))?;
         let script = format!("#!/bin/sh\ndate \"+$$ %s%N\" >> {notes:?}\nexec {real:?} \"$@\"\n");
-        write_script(&folder.join(QEMU), &script);
-        Ok((Self { notes }, format!("{}:{path}", folder.display())))
+        write_script(&directory.join(QEMU), &script);
+        Ok((Self { notes }, format!("{}:{path}", directory.display())))
     }
 
     /// Returns the process and the time of the latest start.

@@ -1,4 +1,4 @@
-//! The figures of containers and microVMs. Most times come from the records in the replicas' folders, so they contain
+//! The figures of containers and microVMs. Most times come from the records in the replicas' directories, so they contain
 //! no delay of the control plane.
 
 mod adopt;

@@ -18,12 +18,12 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 /// A container that only sleeps, on the network of its node.
 pub(super) const CONTAINER: &str = r#"container(archive("image.tar"), ["sleep", "100000"], network = "host")"#;
 
-/// Returns a folder for the declaration, with the image `image.tar`. The users of services can enter it.
+/// Returns a directory for the declaration, with the image `image.tar`. The users of services can enter it.
 pub(super) fn workspace() -> Result<TempDir, Failure> {
-    let folder = tempfile::tempdir()?;
-    fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755))?;
-    TestImage::busybox().write_archive(&folder.path().join("image.tar"));
-    Ok(folder)
+    let directory = tempfile::tempdir()?;
+    fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755))?;
+    TestImage::busybox().write_archive(&directory.path().join("image.tar"));
+    Ok(directory)
 }
 
 /// A dev cluster with one node, whose services are declared step by step.
@@ -31,7 +31,7 @@ pub(super) struct Node {
     // The cluster must stop before the workspace is deleted.
     pub(super) cluster: DevCluster,
     workspace: TempDir,
-    /// The agent's data folder.
+    /// The agent's data directory.
     pub(super) data: PathBuf,
     /// The declaration of each service, by name.
     services: BTreeMap<&'static str, String>,
@@ -64,7 +64,7 @@ impl Node {
     /// Grows a service to `replicas`, by `batch` at a time, and waits until all are healthy.
     pub(super) fn grow(&mut self, service: &Workload<'_>, replicas: u32, batch: u32) -> Result<(), Failure> {
         let Workload { name, run, memory_mib } = service;
-        let mut count = (0..replicas).take_while(|index| self.replica(name, *index).folder.exists()).count() as u32;
+        let mut count = (0..replicas).take_while(|index| self.replica(name, *index).directory.exists()).count() as u32;
         while count < replicas {
             count = replicas.min(count + batch.max(1));
             let declaration = format!(
@@ -80,13 +80,13 @@ impl Node {
     }
 
     pub(super) fn replica(&self, service: &str, index: u32) -> ReplicaFiles {
-        ReplicaFiles { folder: self.data.join(format!("replicas/{service}-{index}")) }
+        ReplicaFiles { directory: self.data.join(format!("replicas/{service}-{index}")) }
     }
 }
 
 /// The records that the agent keeps of a replica. All times count from 1970.
 pub(super) struct ReplicaFiles {
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl ReplicaFiles {
@@ -97,7 +97,7 @@ impl ReplicaFiles {
 
     /// Returns the time at which the current run became ready. A file's time can be early by a tick of the kernel.
     pub(super) fn ready(&self) -> Option<Duration> {
-        let file = fs::metadata(self.folder.join("ready")).ok().filter(|file| file.len() > 0)?;
+        let file = fs::metadata(self.directory.join("ready")).ok().filter(|file| file.len() > 0)?;
         file.modified().ok()?.duration_since(UNIX_EPOCH).ok()
     }
 
@@ -129,7 +129,7 @@ impl ReplicaFiles {
     }
 
     fn number(&self, file: &str, field: &str) -> Option<u64> {
-        read_json(&self.folder.join(file)).ok()?[field].as_u64()
+        read_json(&self.directory.join(file)).ok()?[field].as_u64()
     }
 }
 

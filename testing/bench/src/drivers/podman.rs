@@ -11,7 +11,7 @@ use crate::Failure;
 #[derive(Deserialize)]
 pub(super) struct Podman {
     program: PathBuf,
-    folder: PathBuf,
+    directory: PathBuf,
     memory: PathBuf,
     runtime: Option<PathBuf>,
 }
@@ -40,8 +40,8 @@ impl Podman {
     /// Runs a subcommand with the agent's global options, and returns its output.
     fn run(&self, words: &str) -> Result<String, Failure> {
         let mut command = Command::new(&self.program);
-        command.env("XDG_RUNTIME_DIR", &self.memory).env("TMPDIR", self.folder.join("tmp"));
-        command.arg("--root").arg(self.folder.join("storage")).arg("--runroot").arg(self.memory.join("run"));
+        command.env("XDG_RUNTIME_DIR", &self.memory).env("TMPDIR", self.directory.join("tmp"));
+        command.arg("--root").arg(self.directory.join("storage")).arg("--runroot").arg(self.memory.join("run"));
         command.arg("--tmpdir").arg(self.memory.join("tmp"));
         command.args(["--cgroup-manager=cgroupfs", "--events-backend=none", "--log-level=error"]);
         if let Some(runtime) = &self.runtime {

@@ -112,7 +112,7 @@ fn fail_over(fleet: &Fleet, node: &str) -> Result<Duration, Failure> {
         let healthy = replicas.filter(|replica| replica.state == ReplicaState::Healthy);
         healthy.filter(|replica| replica.node.as_ref().is_some_and(|own| own != node)).count() == 3
     };
-    // Each look starts a command, which competes for the processors. So the first comes when it can succeed.
+    // Each look starts a command, which competes for the CPUs. So the first comes when it can succeed.
     sleep(Duration::from_millis(500));
     while !is_elsewhere(fleet.read(&["status", "--json"])?) {
         if began.elapsed() > Duration::from_secs(30) {

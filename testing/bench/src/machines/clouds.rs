@@ -24,7 +24,7 @@ pool("web", count = var("count", default = 1), join = kubernetes("k8s:6443", tok
 
 #[derive(Debug, Serialize)]
 pub(super) struct CloudFigures {
-    /// The time of `compile --target terraform` into a new folder.
+    /// The time of `compile --target terraform` into a new directory.
     files: TimeStatistics,
     /// The time of `machine plan` while no machine exists.
     plan: TimeStatistics,
@@ -37,15 +37,15 @@ pub(super) struct CloudFigures {
 }
 
 pub(super) fn measure(common: &Common, terraform: &Path, count: u32) -> Result<CloudFigures, Failure> {
-    let folder = tempfile::tempdir()?;
-    let folder = folder.path();
+    let directory = tempfile::tempdir()?;
+    let directory = directory.path();
     let binary = std::path::absolute(binary(common)?)?;
-    fs::write(folder.join("icefield.star"), DECLARATION)?;
+    fs::write(directory.join("icefield.star"), DECLARATION)?;
     let resource = json!({"resource": {"terraform_data": {"web": {"count": count, "input": "web-${count.index}"}}}});
-    fs::write(folder.join("main.tf.json"), resource.to_string())?;
+    fs::write(directory.join("main.tf.json"), resource.to_string())?;
     let icefield = |arguments: &[&str], count: u32| -> Result<(Duration, Vec<u8>), Failure> {
         let mut command = Command::new(&binary);
-        command.args(arguments).arg(format!("-Dcount={count}")).current_dir(folder).env("ICEFIELD_HOME", "home");
+        command.args(arguments).arg(format!("-Dcount={count}")).current_dir(directory).env("ICEFIELD_HOME", "home");
         command.env("ICEFIELD_TERRAFORM", terraform).env("ICEFIELD_SECRET_TOKEN", "abcdef.0123456789abcdef");
         let began = Instant::now();
         let output = command.output()?;
@@ -64,7 +64,7 @@ pub(super) fn measure(common: &Common, terraform: &Path, count: u32) -> Result<C
         succeed(
             Command::new(terraform)
                 .args(["plan", "-json", "-out=plan"])
-                .current_dir(folder)
+                .current_dir(directory)
                 .envs([("CHECKPOINT_DISABLE", "1"), ("GOGC", "400")]),
         )?;
         of_count.push(began.elapsed());

@@ -60,14 +60,14 @@ pub(crate) struct Machines {
 pub(crate) async fn measure(common: &Common, arguments: &MachinesArguments) -> Result<Machines, Failure> {
     let count = arguments.machines;
     let project = tempfile::tempdir()?;
-    let folder = project.path();
-    fs::write(folder.join("nixos.nix"), icefield_lab::NIXOS)?;
-    fs::write(folder.join("icefield.star"), declaration(count, "nixpkgs = \"./nixos.nix\""))?;
+    let directory = project.path();
+    fs::write(directory.join("nixos.nix"), icefield_lab::NIXOS)?;
+    fs::write(directory.join("icefield.star"), declaration(count, "nixpkgs = \"./nixos.nix\""))?;
     let evaluations =
-        Command::new("nix").arg("--version").output().is_ok().then(|| evaluations(common, folder)).transpose()?;
+        Command::new("nix").arg("--version").output().is_ok().then(|| evaluations(common, directory)).transpose()?;
 
     let mut cluster = Secured::start(common, None).await?;
-    cluster.run(&["apply", "--yes", "--no-wait", &folder.to_string_lossy()])?;
+    cluster.run(&["apply", "--yes", "--no-wait", &directory.to_string_lossy()])?;
     let out = tempfile::tempdir()?;
     let seeds = seeds::write(&cluster, out.path(), count)?;
     let boots = seeds::serve(&cluster, out.path(), count).await?;
@@ -132,8 +132,8 @@ fn evaluations(common: &Common, project: &Path) -> Result<[usize; 2], Failure> {
             .arg(project)
             .env("ICEFIELD_HOME", home.path());
         // The stand-in's builders are programs of this machine, which a sandbox and a store below another root would hide.
-        for (name, folder) in [("NIX_STORE_DIR", "store"), ("NIX_STATE_DIR", "state"), ("NIX_LOG_DIR", "log")] {
-            command.env(name, home.path().join(folder));
+        for (name, directory) in [("NIX_STORE_DIR", "store"), ("NIX_STATE_DIR", "state"), ("NIX_LOG_DIR", "log")] {
+            command.env(name, home.path().join(directory));
         }
         succeed(command.env("NIX_CONFIG", "sandbox = false\nbuild-users-group =\nsubstituters ="))?;
         Ok(fs::read_to_string(&log)?.lines().filter(|line| line.split(' ').any(|word| word == "build")).count())

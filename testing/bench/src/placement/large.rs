@@ -45,7 +45,7 @@ pub(crate) struct Large {
     /// The time for deciding on all placements, in the median run.
     seconds: f64,
     goal_seconds: f64,
-    /// The processor time for the same. It is less than `seconds` if other programs use the machine, and more if the
+    /// The CPU time for the same. It is less than `seconds` if other programs use the machine, and more if the
     /// engine uses several cores.
     cpu_seconds: f64,
     /// The same time of every run, in ascending order.

@@ -1,4 +1,4 @@
-//! Measures the placement engine alone: its speed, and the number of its mistakes.
+//! Measures the placement engine alone: its speed, and the number of its errors.
 
 pub(crate) mod checker;
 mod fleet;

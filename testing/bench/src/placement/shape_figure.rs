@@ -49,7 +49,7 @@ pub(crate) struct ShapeFigure {
     feed_seconds: f64,
     /// The time for deciding.
     solve_seconds: f64,
-    /// The processor time for deciding. It is less than `solve_seconds` if other programs use the machine, and more if
+    /// The CPU time for deciding. It is less than `solve_seconds` if other programs use the machine, and more if
     /// the engine uses several cores.
     solve_cpu_seconds: f64,
     /// The time for telling the engine that its decisions were carried out.

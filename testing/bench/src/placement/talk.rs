@@ -14,9 +14,9 @@ use crate::random::Random;
 
 /// The goal for the reduction of the traffic between nodes, in percent.
 const GOAL: f64 = 60.0;
-/// The processor time of a node, in thousandths of a core.
+/// The CPU time of a node, in thousandths of a core.
 const NODE_CPU: u64 = 16_000;
-/// The part of the fleet's processor time that the replicas need, in percent.
+/// The part of the fleet's CPU time that the replicas need, in percent.
 const LOAD: u64 = 70;
 
 /// The services to place.
@@ -54,7 +54,7 @@ pub(crate) struct TalkFigure {
     met: bool,
 }
 
-/// The traffic of one layout, and its mistakes.
+/// The traffic of one layout, and its errors.
 #[derive(Debug, Serialize)]
 struct LayoutTraffic {
     mib_per_second_between_nodes: f64,

@@ -28,7 +28,7 @@ pub(crate) struct Timings {
     pub(crate) feed: Duration,
     /// The time for deciding.
     pub(crate) solve: Duration,
-    /// The processor time for deciding.
+    /// The CPU time for deciding.
     pub(crate) solve_cpu: Duration,
     /// The time for telling the engine that its decision was carried out.
     pub(crate) accept: Duration,
@@ -184,7 +184,7 @@ fn time<T>(sum: &mut Duration, work: impl FnOnce() -> T) -> T {
     done
 }
 
-/// Returns the processor time that this process has used, on all cores together.
+/// Returns the CPU time that this process has used, on all cores together.
 fn cpu() -> Duration {
     let used = clock_gettime(ClockId::ProcessCPUTime);
     Duration::new(used.tv_sec.unsigned_abs(), used.tv_nsec as u32)

@@ -28,7 +28,7 @@ pub(super) struct LargePush {
 pub(super) fn measure(user: &GitUser, url: &str, processes: [u32; 2], megabytes: usize) -> Result<LargePush, Failure> {
     let mut random = Random::new(1);
     for (number, size) in std::iter::once(megabytes * 500_000).chain([megabytes * 5_000; 100]).enumerate() {
-        fs::write(user.folder.join(format!("data-{number}")), random.bytes(size))?;
+        fs::write(user.directory.join(format!("data-{number}")), random.bytes(size))?;
     }
     user.commit(usize::MAX, Duration::ZERO)?;
     let memory = || [proportional_mib(processes[0]), proportional_mib(processes[0]) + tree_mib(processes[1])];

@@ -125,7 +125,7 @@ fn changes(user: &GitUser, icefield: &str, bare: &str, runs: usize) -> Result<([
     Ok(([median(0), median(1)], TimeStatistics::new(Duration::from_millis(500), beyond)))
 }
 
-/// Sends ten folders that each have the next one ten times. The time of logging in is left out.
+/// Sends ten directories that each have the next one ten times. The time of logging in is left out.
 fn bombs(user: &GitUser, address: &str, runs: usize) -> Result<(usize, TimeStatistics), Failure> {
     let mut id = user.git(&["hash-object", "-w", "--stdin"], b"x")?;
     let mut kind = "100644 blob";

@@ -8,14 +8,14 @@ use crate::Failure;
 
 /// A person with a key and a repository.
 pub(super) struct GitUser {
-    pub(super) folder: PathBuf,
+    pub(super) directory: PathBuf,
     key: String,
 }
 
 impl GitUser {
     pub(super) fn create(home: &Path, name: &str) -> Result<Self, Failure> {
-        let user = Self { folder: home.join(name), key: format!("{}/{name}.key", home.display()) };
-        fs::create_dir(&user.folder)?;
+        let user = Self { directory: home.join(name), key: format!("{}/{name}.key", home.display()) };
+        fs::create_dir(&user.directory)?;
         if !Command::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f", &user.key]).status()?.success() {
             return Err("ssh-keygen has failed".into());
         }
@@ -39,7 +39,7 @@ impl GitUser {
         command
             .args(["-c", "user.name=Tester", "-c", "user.email=tester@example.org"])
             .args(arguments)
-            .current_dir(&self.folder);
+            .current_dir(&self.directory);
         command.env("GIT_CONFIG_GLOBAL", "/dev/null").env("GIT_SSH_COMMAND", self.ssh());
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
         child.stdin.take().ok_or("git has no input")?.write_all(input)?;
@@ -58,13 +58,13 @@ impl GitUser {
     /// Commits a service whose script differs in one line for each `version`, and returns the commit.
     pub(super) fn commit(&self, version: usize, healthy_for: Duration) -> Result<String, Failure> {
         let declaration = format!(
-            "service(\"web\", run = exec([\"sh\", \"web.sh\"], package = folder(\"app\")), cpu = \"10m\", memory = \"16MiB\",\n    \
+            "service(\"web\", run = exec([\"sh\", \"web.sh\"], package = directory(\"app\")), cpu = \"10m\", memory = \"16MiB\",\n    \
              update = rolling(healthy_for = \"{}ms\"))\n",
             healthy_for.as_millis()
         );
-        fs::create_dir_all(self.folder.join("app"))?;
-        fs::write(self.folder.join("icefield.star"), declaration)?;
-        fs::write(self.folder.join("app/web.sh"), format!("echo version {version}\nexec sleep 100000\n"))?;
+        fs::create_dir_all(self.directory.join("app"))?;
+        fs::write(self.directory.join("icefield.star"), declaration)?;
+        fs::write(self.directory.join("app/web.sh"), format!("echo version {version}\nexec sleep 100000\n"))?;
         self.git(&["add", "-A"], &[])?;
         self.git(&["commit", "-q", "-m", "a change"], &[])?;
         self.git(&["rev-parse", "HEAD"], &[])

@@ -46,7 +46,7 @@ struct GraphCuts {
     vertices: usize,
     edges: usize,
     best_known_cut: i64,
-    /// The processor time that a run may take.
+    /// The CPU time that a run may take.
     limit_seconds: f64,
     /// The number of runs of each solver.
     runs: u32,
@@ -61,7 +61,7 @@ struct SolverCuts {
     solver: &'static str,
     /// The number of runs that reached the best known cut in time.
     reached: usize,
-    /// The median processor time to the best known cut; `None` if fewer than half of the runs reached it.
+    /// The median CPU time to the best known cut; `None` if fewer than half of the runs reached it.
     median_seconds: Option<f64>,
     best_cut: i64,
     median_cut: i64,
@@ -71,7 +71,7 @@ struct SolverCuts {
 #[derive(Debug, Clone, Copy)]
 struct CutRun {
     cut: i64,
-    /// The processor time to the best known cut; `None` if it was not reached.
+    /// The CPU time to the best known cut; `None` if it was not reached.
     time: Option<Duration>,
 }
 
@@ -89,7 +89,7 @@ pub(crate) fn measure_cuts(files: &[PathBuf], runs: u32) -> Result<CutsFigure, F
     if runs == 0 {
         return Err("the number of runs is 0; give at least 1".into());
     }
-    // All files are read first, so that a mistake does not show only after minutes.
+    // All files are read first, so that an error does not show only after minutes.
     let graphs = files.iter().map(|file| read(file).map_err(|error| format!("{}: {error}", file.display()).into()));
     let graphs: Vec<(CutGoal, CutGraph)> = graphs.collect::<Result<_, Failure>>()?;
     let graphs = graphs.iter().map(|(goal, graph)| compare(graph, goal, runs)).collect();
@@ -166,7 +166,7 @@ fn summarise(solver: &'static str, runs: &[CutRun]) -> SolverCuts {
     SolverCuts { solver, reached: times.len(), median_seconds, best_cut: cuts[0], median_cut: cuts[middle] }
 }
 
-/// Returns the processor time of this thread, which other work on the machine hardly changes.
+/// Returns the CPU time of this thread, which other work on the machine hardly changes.
 fn thread_time() -> Duration {
     clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }

@@ -33,7 +33,7 @@ const SOLVERS: [(&dyn Solver, Option<Control>); 3] =
 #[derive(Debug, Serialize)]
 pub(crate) struct LayoutsFigure {
     name: &'static str,
-    /// The processor time of each solver for each problem, on one thread.
+    /// The CPU time of each solver for each problem, on one thread.
     seconds: f64,
     problems: Vec<ProblemLayouts>,
     /// The machine of the measurement.
@@ -73,7 +73,7 @@ struct LayoutCase {
     traffic: i64,
 }
 
-/// Gives each solver `seconds` of processor time for each of `seeds` problems of each size.
+/// Gives each solver `seconds` of CPU time for each of `seeds` problems of each size.
 pub(crate) fn measure_layouts(seconds: f64, seeds: u32) -> Result<LayoutsFigure, Failure> {
     let limit = Duration::try_from_secs_f64(seconds).ok().filter(|limit| !limit.is_zero());
     let limit = limit.ok_or(format!("the time is {seconds} seconds; give a number above 0"))?;
@@ -109,7 +109,7 @@ fn compare((replicas, nodes): (usize, usize), seed: u64, limit: Duration) -> Res
 }
 
 impl LayoutCase {
-    /// Runs a solver on this thread for some processor time. Returns the cost and the number of steps.
+    /// Runs a solver on this thread for some CPU time. Returns the cost and the number of steps.
     fn solve_in(&self, solver: &dyn Solver, seed: u64, limit: Duration) -> Result<(i64, u64), Failure> {
         let now = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default();
         let began = now();

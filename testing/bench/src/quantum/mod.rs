@@ -32,7 +32,7 @@ pub(crate) struct QuantumArguments {
     /// Number of runs of each circuit and placement problem
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     runs: u32,
-    /// The folder of QASMBench; without it, that part is left out
+    /// The directory of QASMBench; without it, that part is left out
     #[arg(long, value_name = "DIR")]
     qasmbench: Option<PathBuf>,
     /// The files G43 and G22 of the G-set; without them, that part is left out
@@ -44,7 +44,7 @@ pub(crate) struct QuantumArguments {
     /// Time of each solver for a placement problem, in seconds
     #[arg(long, default_value_t = 3.0)]
     seconds: f64,
-    /// Be the replica with this folder, for the part split
+    /// Be the replica with this directory, for the part split
     #[arg(long, hide = true)]
     replica: Option<PathBuf>,
 }
@@ -71,8 +71,8 @@ pub(crate) struct QuantumFigures {
 
 pub(crate) async fn measure(arguments: &QuantumArguments) -> Result<QuantumFigures, Failure> {
     let QuantumArguments { only, python, qubits, runs, qasmbench, graphs, cut_runs, seconds, replica } = arguments;
-    if let Some(folder) = replica {
-        split::take_part(folder).await?;
+    if let Some(directory) = replica {
+        split::take_part(directory).await?;
         std::process::exit(0);
     }
     let is_wanted = |part| only.is_none_or(|only| only == part);
@@ -83,7 +83,7 @@ pub(crate) async fn measure(arguments: &QuantumArguments) -> Result<QuantumFigur
             Some(qubits) if is_wanted(QuantumPart::Split) => Some(split::measure(*qubits, *runs)?),
             _ => None,
         },
-        qasmbench: qasmbench.map(|folder| qasmbench::compare(python, folder)).transpose()?,
+        qasmbench: qasmbench.map(|directory| qasmbench::compare(python, directory)).transpose()?,
         cuts: (is_wanted(QuantumPart::Cuts) && !graphs.is_empty())
             .then(|| cuts::measure_cuts(graphs, *cut_runs))
             .transpose()?,

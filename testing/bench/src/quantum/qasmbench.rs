@@ -31,12 +31,12 @@ pub(super) struct Agreement {
     met: bool,
 }
 
-pub(super) fn compare(python: &Path, folder: &Path) -> Result<Agreement, Failure> {
+pub(super) fn compare(python: &Path, directory: &Path) -> Result<Agreement, Failure> {
     let mut agreement = Agreement::default();
     let mut questions = Vec::new();
-    for path in circuits(folder)? {
+    for path in circuits(directory)? {
         agreement.files += 1;
-        let name = path.strip_prefix(folder)?.display().to_string();
+        let name = path.strip_prefix(directory)?.display().to_string();
         let read = |lenient| Program::read(&QasmFile { path: path.clone(), lenient, ..QasmFile::default() });
         let program = match read(false)
             .or_else(|fault| read(true).inspect(|_| drop(agreement.lenient.insert(name.clone(), fault.message))))
@@ -61,10 +61,10 @@ pub(super) fn compare(python: &Path, folder: &Path) -> Result<Agreement, Failure
     Ok(agreement)
 }
 
-/// Returns the circuits below a folder that are not too large, in order.
-fn circuits(folder: &Path) -> Result<Vec<PathBuf>, Failure> {
+/// Returns the circuits below a directory that are not too large, in order.
+fn circuits(directory: &Path) -> Result<Vec<PathBuf>, Failure> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(directory)? {
         let (path, data) = entry.and_then(|entry| Ok((entry.path(), entry.metadata()?)))?;
         if data.is_dir() {
             found.extend(circuits(&path)?);

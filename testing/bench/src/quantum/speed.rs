@@ -12,7 +12,7 @@ use crate::Failure;
 const OWN: &str = "icefield";
 const PEERS: [&str; 3] = ["aer", "qulacs", "qulacs-fused"];
 
-/// The times for one circuit, from its gates to its shots, with all processors and in double precision.
+/// The times for one circuit, from its gates to its shots, with all CPUs and in double precision.
 #[derive(Debug, Serialize)]
 pub(super) struct CircuitTimes {
     circuit: &'static str,
@@ -26,8 +26,8 @@ pub(super) struct CircuitTimes {
 
 /// Runs each circuit on all simulators in turns.
 pub(super) fn compare(python: &Path, sizes: &[u32], runs: u32) -> Result<Vec<CircuitTimes>, Failure> {
-    let folder = tempfile::tempdir()?;
-    let path = folder.path().join("circuit.qasm");
+    let directory = tempfile::tempdir()?;
+    let path = directory.path().join("circuit.qasm");
     let mut figures = Vec::new();
     for (qubits, kind) in sizes.iter().flat_map(|qubits| KINDS.map(|kind| (*qubits, kind))) {
         let task = task(&path, kind, qubits, 0)?;

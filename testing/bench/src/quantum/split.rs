@@ -43,10 +43,10 @@ impl Drop for ReplicaProcesses {
 }
 
 pub(super) fn measure(qubits: u32, runs: u32) -> Result<Vec<SplitRun>, Failure> {
-    let folder = tempfile::tempdir()?;
+    let directory = tempfile::tempdir()?;
     let mut figures = Vec::new();
     for kind in KINDS {
-        let task = task(&folder.path().join("circuit.qasm"), kind, qubits, 64)?;
+        let task = task(&directory.path().join("circuit.qasm"), kind, qubits, 64)?;
         let mut all: Vec<(Outcome, u64)> = Vec::new();
         for size in (0..runs).flat_map(|_| [1, 2, 4]) {
             all.push(run(&task, size)?);
@@ -81,20 +81,20 @@ fn is_equal(a: &Outcome, b: &Outcome) -> bool {
 
 /// Runs a task on `size` processes. Returns its outcome, and the peak of one's memory in MiB.
 fn run(task: &Task, size: usize) -> Result<(Outcome, u64), Failure> {
-    let folder = tempfile::tempdir()?;
+    let directory = tempfile::tempdir()?;
     let listeners = (0..size).map(|_| TcpListener::bind((ADDRESS, 0))).collect::<Result<Vec<_>, _>>()?;
     let ports = listeners.into_iter().map(|own| Ok(own.local_addr()?.port())).collect::<Result<Vec<_>, Failure>>()?;
     let endpoint =
         |(index, port)| json!({"index": index, "node": "here", "address": ADDRESS, "ports": {Gang::PORT: port}});
     fs::write(
-        folder.path().join("endpoints"),
+        directory.path().join("endpoints"),
         serde_json::to_vec(&Vec::from_iter(ports.iter().enumerate().map(endpoint)))?,
     )?;
-    fs::write(folder.path().join(Task::FILE), serde_json::to_vec(task)?)?;
-    fs::write(folder.path().join("key"), RunKey::generate()?)?;
+    fs::write(directory.path().join(Task::FILE), serde_json::to_vec(task)?)?;
+    fs::write(directory.path().join("key"), RunKey::generate()?)?;
     let mut processes = ReplicaProcesses(Vec::new());
     for rank in 0..size {
-        let own = folder.path().join(rank.to_string());
+        let own = directory.path().join(rank.to_string());
         fs::create_dir(&own)?;
         let mut command = Command::new(std::env::current_exe()?);
         command.args(["quantum", "--replica"]).arg(own);
@@ -106,22 +106,22 @@ fn run(task: &Task, size: usize) -> Result<(Outcome, u64), Failure> {
     if !processes.0[0].wait()?.success() {
         return Err("the first process has failed".into());
     }
-    let peak = fs::read_to_string(folder.path().join("0/status"))?;
+    let peak = fs::read_to_string(directory.path().join("0/status"))?;
     let peak =
         peak.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB")?.parse::<u64>().ok());
     let mut states = Vec::new();
-    icefield_quantum::watch(&folder.path().join("0"), &mut states)?;
+    icefield_quantum::watch(&directory.path().join("0"), &mut states)?;
     match serde_json::from_slice(&states)? {
         RunState::Done(outcome) => Ok((*outcome, peak.unwrap_or(0) >> 10)),
         other => Err(format!("the run has not succeeded: {other:?}").into()),
     }
 }
 
-/// Is the replica whose folder is named after its rank.
-pub(super) async fn take_part(folder: &Path) -> Result<(), Failure> {
-    let run = folder.parent().ok_or("the folder is in no run")?;
+/// Is the replica whose directory is named after its rank.
+pub(super) async fn take_part(directory: &Path) -> Result<(), Failure> {
+    let run = directory.parent().ok_or("the directory is in no run")?;
     let rank: usize =
-        folder.file_name().and_then(|name| name.to_str()?.parse().ok()).ok_or("the folder names no rank")?;
+        directory.file_name().and_then(|name| name.to_str()?.parse().ok()).ok_or("the directory names no rank")?;
     let endpoints = run.join("endpoints");
     let listed: Vec<Value> = serde_json::from_slice(&fs::read(&endpoints)?)?;
     let port = listed.get(rank).and_then(|own| own["ports"][Gang::PORT].as_u64()).ok_or("the replica is not listed")?;
@@ -135,6 +135,6 @@ pub(super) async fn take_part(folder: &Path) -> Result<(), Failure> {
         key,
     };
     let task = serde_json::from_slice(&fs::read(run.join(Task::FILE))?)?;
-    Replica { task, folder: folder.into(), gang: (gang.size > 1).then_some(gang) }.run().await?;
-    Ok(fs::write(folder.join("status"), fs::read("/proc/self/status")?)?)
+    Replica { task, directory: directory.into(), gang: (gang.size > 1).then_some(gang) }.run().await?;
+    Ok(fs::write(directory.join("status"), fs::read("/proc/self/status")?)?)
 }

@@ -20,11 +20,11 @@ use crate::{Common, Failure};
 
 #[derive(Debug, Args)]
 pub(crate) struct RightSizeArguments {
-    /// A folder with traces as .csv: a title line, and then a time and a value for every five minutes; and days of PlanetLab as
+    /// A directory with traces as .csv: a title line, and then a time and a value for every five minutes; and days of PlanetLab as
     /// planetlab-DATE.csv.gz: a line for each machine, with its name and 288 percentages
     #[arg(long, value_name = "DIR")]
     traces: Option<PathBuf>,
-    /// Simulate this many failures of nodes for each share of warnings; 200 take over 15 minutes of processor time
+    /// Simulate this many failures of nodes for each share of warnings; 200 take over 15 minutes of CPU time
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     failures: Option<u32>,
     /// Run examples/rush for three of its days, and draw the last one as SVG into this file

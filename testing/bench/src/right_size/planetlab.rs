@@ -60,9 +60,9 @@ struct Pair {
     judged: Vec<Vec<f32>>,
 }
 
-/// Returns the results; none if the folder has fewer than two days.
-pub(super) fn measure(folder: &Path) -> Result<Vec<PairResults>, Failure> {
-    let days = read(folder)?;
+/// Returns the results; none if the directory has fewer than two days.
+pub(super) fn measure(directory: &Path) -> Result<Vec<PairResults>, Failure> {
+    let days = read(directory)?;
     let pair = |(first, second): (usize, usize)| {
         let both =
             days[first].iter().filter_map(|(name, cores)| Some((cores.clone(), days[second].get(name)?.clone())));
@@ -112,8 +112,8 @@ fn sum(outcomes: impl IntoIterator<Item = RuleTotals>) -> RuleTotals {
     sums
 }
 
-fn read(folder: &Path) -> Result<Vec<MachinesDay>, Failure> {
-    let mut paths: Vec<_> = fs::read_dir(folder)?.flatten().map(|entry| entry.path()).collect();
+fn read(directory: &Path) -> Result<Vec<MachinesDay>, Failure> {
+    let mut paths: Vec<_> = fs::read_dir(directory)?.flatten().map(|entry| entry.path()).collect();
     paths.retain(|path| {
         path.file_name().and_then(|name| name.to_str()).is_some_and(|name| name.starts_with("planetlab-"))
     });

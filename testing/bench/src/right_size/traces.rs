@@ -31,9 +31,9 @@ pub(super) struct TraceResults {
     met: bool,
 }
 
-pub(super) fn measure(folder: &Path) -> Result<Vec<TraceResults>, Failure> {
+pub(super) fn measure(directory: &Path) -> Result<Vec<TraceResults>, Failure> {
     let mut traces = BTreeMap::new();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(directory)? {
         let path = entry?.path();
         let Some(name) = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".csv")) else { continue };
         let value = |line: &str| line.rsplit(',').next()?.trim().parse::<f32>().ok();
@@ -42,7 +42,7 @@ pub(super) fn measure(folder: &Path) -> Result<Vec<TraceResults>, Failure> {
         traces.insert(name.to_owned(), values.iter().map(|value| value / peak * PEAK).collect());
     }
     if traces.is_empty() {
-        return Err(format!("{} has no .csv", folder.display()).into());
+        return Err(format!("{} has no .csv", directory.display()).into());
     }
     let cases = ["linear", "held"].into_iter().flat_map(|between| [15, 60, 300].map(|start| (between, start)));
     Ok(cases.map(|(between, start)| compare(&traces, between, start)).collect())

@@ -8,7 +8,7 @@ use icefield_spec::{Affinity, Amount, Bytes, Cpu, Layout, Name, ReplicaIndex, Re
 use super::instance::Instance;
 
 /// Translates an instance into the engine's terms: a machine becomes a node, a process a replica, a conflict at most
-/// one replica per node, a spread a least number of domains of the label `location`, a dependency `keep_with` in a
+/// one replica per node, a spread a least number of domains of the label `location`, a dependency `affinity` in a
 /// domain of the label `neighbourhood`, and a safety capacity a reserve whose use costs.
 pub(super) fn engine(instance: &Instance, initial: &[u32]) -> Engine {
     let mut engine = Engine::new();
@@ -82,7 +82,7 @@ fn demand(instance: &Instance, process: &super::instance::Process, index: u32) -
         ports: Default::default(),
         rules: Rules {
             spread: spread.into_iter().collect(),
-            keep_with: needs.collect(),
+            affinity: needs.collect(),
             layout: Layout::Any,
             move_cost: Some(u32::try_from(process.move_cost).unwrap_or(u32::MAX)),
             ..Rules::default()

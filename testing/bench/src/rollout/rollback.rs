@@ -33,14 +33,14 @@ service("web",
 
 /// Measures the time from the end of a bad revision's deadline until all replicas are healthy at the old revision.
 pub(crate) async fn measure(common: &Common, runs: usize) -> Result<Times, Failure> {
-    let folder = tempfile::tempdir()?;
-    let path = folder.path().join("icefield.star");
+    let directory = tempfile::tempdir()?;
+    let path = directory.path().join("icefield.star");
     std::fs::write(&path, file("v0", true))?;
     let cluster = DevCluster::of(common, &path)?;
     let mut times = Vec::new();
     for run in 0..runs {
         let event = cluster.client.events(None, Duration::ZERO).await?.events.last().map_or(0, |event| event.number);
-        let bad = folder.path().join("bad.star");
+        let bad = directory.path().join("bad.star");
         std::fs::write(&bad, file(&format!("bad {run}"), false))?;
         cluster.run(&["apply".as_ref(), bad.as_os_str(), "--yes".as_ref(), "--no-wait".as_ref()])?;
         let back = |status: &Status| {

@@ -45,7 +45,7 @@ struct AgentMemory {
     /// The number of the report that the leader has.
     reported: Option<u64>,
     is_served: bool,
-    /// True if the last heartbeat that was sent got its answer. A connection that breaks between two heartbeats leaves it true.
+    /// True if the last heartbeat that was sent got its response. A connection that breaks between two heartbeats leaves it true.
     was_answered: bool,
     has_shown_certificate: bool,
     endpoints: EndpointWatch,
@@ -56,7 +56,7 @@ struct AgentMemory {
     pace: HeartbeatBackoff,
 }
 
-/// The parts of an answer about endpoints that the next request needs. Thousands of agents share a processor here, so they skip the rest.
+/// The parts of a response about endpoints that the next request needs. Thousands of agents share a CPU here, so they skip the rest.
 #[derive(serde::Deserialize)]
 struct NewsOutline {
     on_demand: bool,
@@ -149,7 +149,7 @@ impl Agent {
                     .bundle
                     .as_ref()
                     .map(|bundle| client_config(bundle, self.credential.as_ref(), ExpectedPeer::Server));
-                // Real agents have a processor each. Here thousands of handshakes would wait for one, and time out together.
+                // Real agents have a CPU each. Here thousands of handshakes would wait for one, and time out together.
                 let _turn = self.fleet.dialling.acquire().await;
                 let open = Line::open(&self.fleet.addresses[server], self.number, tls.map(Arc::new));
                 none.insert(timeout(Self::CONNECT, Box::pin(open)).await??)

@@ -7,7 +7,7 @@ use tokio::sync::{Semaphore, watch};
 pub(super) struct SimulatedFleet {
     /// The addresses of the servers.
     pub(super) addresses: Vec<String>,
-    /// The trusted authorities; `None` without TLS.
+    /// The trusted CAs; `None` without TLS.
     pub(super) bundle: Option<Bundle>,
     /// True if the agents send samples for the history.
     pub(super) is_sampling: watch::Sender<bool>,

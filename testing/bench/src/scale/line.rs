@@ -15,7 +15,7 @@ use tokio_rustls::rustls::pki_types::ServerName;
 
 use crate::connection::Connection;
 
-/// The status and the body of an answer.
+/// The status and the body of a response.
 pub(super) type Reply = (u16, Vec<u8>);
 
 /// One connection with HTTP/2 and TLS, as in a fleet; or one for each request in progress, as under `icefield dev`.

@@ -71,7 +71,7 @@ struct Phase {
     repeated: u64,
     /// The plans and endpoints that agents have received, in MiB.
     received_mib: usize,
-    /// The processor time of each server, and then of each process of agents.
+    /// The CPU time of each server, and then of each process of agents.
     cpu_seconds: Vec<u64>,
 }
 
@@ -79,7 +79,7 @@ struct Phase {
 #[derive(Debug, Serialize)]
 struct SteadyLoad {
     seconds: f64,
-    /// The processor time of each, in percent of one core.
+    /// The CPU time of each, in percent of one core.
     cpu_percent: Vec<f64>,
     resident_mib: Vec<u64>,
 }
@@ -90,7 +90,7 @@ const GOAL: f64 = 60.0;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(1_200);
 /// The pause between the last change and the measurement of the idle servers.
 const CALM: Duration = Duration::from_secs(5);
-/// The length of a clock tick in milliseconds, the unit of processor times in `/proc`. It is 10 on all usual
+/// The length of a clock tick in milliseconds, the unit of CPU times in `/proc`. It is 10 on all usual
 /// architectures of Linux.
 const TICK_MS: u64 = 10;
 
@@ -325,7 +325,7 @@ async fn until_healthy(client: &Client, spec: &Spec) -> Result<(), Failure> {
     }
 }
 
-/// Returns the processor time that a process has used.
+/// Returns the CPU time that a process has used.
 fn cpu_time(pid: u32) -> Result<Duration, Failure> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
     let fields = stat.rsplit_once(')').map(|(_, fields)| fields.split_whitespace()).ok_or("a line without a name")?;

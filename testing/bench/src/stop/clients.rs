@@ -16,7 +16,7 @@ use crate::Failure;
 /// The number of clients, and the pause of each between two requests.
 const CLIENTS: usize = 8;
 const PAUSE: Duration = Duration::from_millis(10);
-/// The time for which a client keeps an answer of DNS: its time to live.
+/// The time for which a client keeps a response of DNS: its time to live.
 const TTL: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -88,7 +88,7 @@ fn request(replica: SocketAddr) -> Result<(), Failure> {
     if answer.ends_with("ok\n") { Ok(()) } else { Err("the answer is incomplete".into()) }
 }
 
-/// Asks for the addresses and ports of all healthy replicas. The answer is too long for UDP.
+/// Asks for the addresses and ports of all healthy replicas. The response is too long for UDP.
 fn resolve(dns: SocketAddr) -> Result<Vec<SocketAddr>, Failure> {
     let mut question = MessageBuilder::new_vec().question();
     question.push((DomainName::<Vec<u8>>::from_chars("_http._tcp.web.stop.icefield".chars())?, Rtype::SRV))?;

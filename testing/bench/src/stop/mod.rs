@@ -23,7 +23,7 @@ pub(crate) struct Stop {
     /// The time of the rollout.
     took_s: f64,
     requests: u64,
-    /// The number of requests without an answer.
+    /// The number of requests without a response.
     dropped: u64,
     /// The reason why the first of these had none.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -55,8 +55,8 @@ service("web", replicas = {replicas}, cpu = "10m", memory = "32MiB",
 pub(crate) async fn measure(common: &Common, replicas: u32) -> Result<Stop, Failure> {
     /// The time for which requests go on after the rollout.
     const AFTER: Duration = Duration::from_secs(3);
-    let folder = tempfile::tempdir()?;
-    let path = folder.path().join("icefield.star");
+    let directory = tempfile::tempdir()?;
+    let path = directory.path().join("icefield.star");
     fs::write(&path, declare("v1", replicas)?)?;
     let cluster = DevCluster::of(common, &path)?;
     cluster.until(all_healthy).await?;

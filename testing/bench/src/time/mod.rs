@@ -33,7 +33,7 @@ pub(crate) struct TimeArguments {
     /// Time that each of them has for a scenario, in seconds
     #[arg(long, default_value_t = 10)]
     seconds: u64,
-    /// Folder in which Debian's kernel is kept
+    /// Directory in which Debian's kernel is kept
     #[arg(long, value_name = "DIR", default_value = "target/tmp")]
     kernel_cache: PathBuf,
 }
@@ -73,12 +73,12 @@ pub(crate) async fn measure(common: &Common, arguments: &TimeArguments) -> Resul
 
 /// Sends 4,000 frames of `examples/press` in a guest.
 fn press(common: &Common, arguments: &TimeArguments, clock: GuestClock) -> Result<Value, Failure> {
-    let folder = tempfile::tempdir()?;
+    let directory = tempfile::tempdir()?;
     let mut compile = Command::new(binary(common)?);
-    compile.arg("compile").arg(common.examples.join("press")).args(["--target", "systemd", "--out"]).arg(folder.path());
+    compile.arg("compile").arg(common.examples.join("press")).args(["--target", "systemd", "--out"]).arg(directory.path());
     let compiled = compile.output()?;
     if !compiled.status.success() {
         return Err(String::from_utf8_lossy(&compiled.stderr).into());
     }
-    Ok(gates::run(&TestKernel::generic(&arguments.kernel_cache), folder.path(), 4_000, clock))
+    Ok(gates::run(&TestKernel::generic(&arguments.kernel_cache), directory.path(), 4_000, clock))
 }

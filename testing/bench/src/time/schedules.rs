@@ -128,10 +128,10 @@ pub(super) fn thousand_flows() -> Result<TimeStatistics, Failure> {
 }
 
 pub(super) fn compare(arguments: &TimeArguments) -> Result<PeerResults, Failure> {
-    let folder = tempfile::tempdir()?;
+    let directory = tempfile::tempdir()?;
     let mut command = Command::new(&arguments.python);
     command.args(["-c", include_str!("peer.py"), &arguments.methods.join(","), &arguments.seconds.to_string()]);
-    let mut peer = command.current_dir(folder.path()).stdout(Stdio::piped()).spawn()?;
+    let mut peer = command.current_dir(directory.path()).stdout(Stdio::piped()).spawn()?;
     let mut comparison = PeerResults::default();
     for line in BufReader::new(peer.stdout.take().ok_or("Python has no output")?).lines() {
         let scenario: TsnScenario = serde_json::from_str(&line?)?;

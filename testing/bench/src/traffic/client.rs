@@ -29,7 +29,7 @@ impl Visitor {
         Self { address, stream: None }
     }
 
-    /// Sends a request and reads its answer, which must have the status 200.
+    /// Sends a request and reads its response, which must have the status 200.
     pub(super) fn get(&mut self) -> io::Result<()> {
         let mut stream = self.stream.take().map_or_else(|| TcpStream::connect(self.address).map(BufReader::new), Ok)?;
         stream.get_ref().set_read_timeout(Some(Duration::from_secs(10)))?;

@@ -25,7 +25,7 @@ const DECLARATION: &str = r#"cluster("traffic")
 node("edge", cpu = 4, memory = "4GiB", labels = {"role": "edge"})
 pool("inner", count = 3, cpu = 4, memory = "4GiB", labels = {"role": "inner"})
 service("api", replicas = 3, require = {"role": "inner"}, spread = [spread("node")], ports = {"http": dynamic()}, health = tcp("http"),
-    run = exec(["sh", "-c", "sed s/LISTEN/$ICEFIELD_ADDRESS:$PORT_HTTP/ FOLDER/nginx.conf > own.conf; exec nginx -e stderr -p . -c own.conf"]),
+    run = exec(["sh", "-c", "sed s/LISTEN/$ICEFIELD_ADDRESS:$PORT_HTTP/ DIRECTORY/nginx.conf > own.conf; exec nginx -e stderr -p . -c own.conf"]),
     env = {"VERSION": var("version", default = "1")})
 header = var("header", default = "1")
 gateway("public", on = {"role": "edge"}, http = dynamic(), access_log = False,
@@ -46,13 +46,13 @@ pub(super) struct Disturbance {
 }
 
 pub(super) async fn measure(common: &Common) -> Result<Vec<Disturbance>, Failure> {
-    let folder = tempfile::tempdir()?;
-    std::fs::write(folder.path().join("nginx.conf"), kilobyte("LISTEN"))?;
+    let directory = tempfile::tempdir()?;
+    std::fs::write(directory.path().join("nginx.conf"), kilobyte("LISTEN"))?;
     std::fs::write(
-        folder.path().join("icefield.star"),
-        DECLARATION.replace("FOLDER", &folder.path().to_string_lossy()),
+        directory.path().join("icefield.star"),
+        DECLARATION.replace("DIRECTORY", &directory.path().to_string_lossy()),
     )?;
-    let cluster = DevCluster::of(common, folder.path())?;
+    let cluster = DevCluster::of(common, directory.path())?;
     let status = cluster.until(all_healthy).await?;
     let edge = status.nodes.iter().find(|node| node.name == "edge").and_then(|node| node.address.as_ref());
     let port = replicas(&status, "public").find_map(|replica| replica.ports.get("http"));
@@ -70,7 +70,7 @@ pub(super) async fn measure(common: &Common) -> Result<Vec<Disturbance>, Failure
         };
         let visitors: Vec<_> = (0..CLIENTS.0).map(visit).collect();
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let made = make(&cluster, change, folder.path(), &cluster.until(all_healthy).await?);
+        let made = make(&cluster, change, directory.path(), &cluster.until(all_healthy).await?);
         tokio::time::sleep(Duration::from_secs(6)).await;
         stop.store(true, Relaxed);
         made?;
@@ -99,13 +99,13 @@ fn replicas<'s>(status: &'s Status, name: &'s str) -> impl Iterator<Item = &'s R
     status.services.iter().filter(move |service| service.name.as_str() == name).flat_map(|service| &service.replicas)
 }
 
-fn make(cluster: &DevCluster, change: &str, folder: &Path, status: &Status) -> Result<(), Failure> {
+fn make(cluster: &DevCluster, change: &str, directory: &Path, status: &Status) -> Result<(), Failure> {
     let run = |words: &str| cluster.run(&Vec::from_iter(words.split(' ').map(OsStr::new))).map(drop);
     let first = replicas(status, "api").next().ok_or("the service has no replica")?;
     match change {
         "a replica killed" => kill(first.pid.ok_or("the replica has no process")?),
-        "a rollout" => run(&format!("apply {} --yes -D version=2", folder.display())),
-        "new routes and rules" => run(&format!("apply {} --yes -D version=2 -D header=2", folder.display())),
+        "a rollout" => run(&format!("apply {} --yes -D version=2", directory.display())),
+        "new routes and rules" => run(&format!("apply {} --yes -D version=2 -D header=2", directory.display())),
         "all proxies replaced" => {
             let proxies = replicas(status, "public").chain(replicas(status, "mesh"));
             Ok(proxies

@@ -19,7 +19,7 @@ use crate::{Common, Failure};
 #[derive(Debug, Serialize)]
 pub(super) struct Comparison {
     load: &'static str,
-    /// The requests for each second of the proxy's processor time, at full load.
+    /// The requests for each second of the proxy's CPU time, at full load.
     per_core: BTreeMap<&'static str, f64>,
     /// The rate at which the latency is measured: 80 % of what the slowest proxy has reached.
     rate: Option<f64>,

@@ -37,7 +37,7 @@ pub(super) struct MeshComparison {
 /// The results for one way to the service.
 #[derive(Debug, Serialize)]
 struct Way {
-    /// The latency and the processors of both proxies at 1,000 requests a second.
+    /// The latency and the CPUs of both proxies at 1,000 requests a second.
     p50_ms: f64,
     p99_ms: f64,
     cores: f64,

@@ -1,4 +1,4 @@
-//! The gateway and the mesh beside their peers. The proxies have the first processor, and the clients and the service the second one.
+//! The gateway and the mesh beside their peers. The proxies have the first CPU, and the clients and the service the second one.
 
 mod client;
 mod faults;

@@ -1,4 +1,4 @@
-//! The processes of a measurement, each on one processor of one host.
+//! The processes of a measurement, each on one CPU of one host.
 
 use std::fs::{self, File};
 use std::net::{SocketAddr, TcpStream};
@@ -25,7 +25,7 @@ pub(super) const SERVICE: u16 = 2;
 pub(super) struct Stand {
     processes: Processes,
     pub(super) hosts: Hosts,
-    folder: TempDir,
+    directory: TempDir,
     icefield: PathBuf,
 }
 
@@ -53,8 +53,8 @@ impl Stand {
     /// Creates the hosts and starts the service.
     pub(super) fn new(common: &Common) -> Result<Self, Failure> {
         let hosts = Hosts::new(SERVICE)?;
-        let folder = tempfile::tempdir()?;
-        let mut stand = Self { processes: Processes::default(), hosts, folder, icefield: binary(common)? };
+        let directory = tempfile::tempdir()?;
+        let mut stand = Self { processes: Processes::default(), hosts, directory, icefield: binary(common)? };
         let config = stand.write("service.conf", &kilobyte(&SERVICE_PORT.to_string()))?;
         stand.start((SERVICE, 1), &["nginx", "-e", "stderr", "-p", ".", "-c", &config], SERVICE_PORT)?;
         Ok(stand)
@@ -75,23 +75,23 @@ impl Stand {
 
     /// Writes a file, and returns its path.
     pub(super) fn write(&self, name: &str, text: &str) -> Result<String, Failure> {
-        let path = self.folder.path().join(name);
+        let path = self.directory.path().join(name);
         path.parent().map(fs::create_dir_all).transpose()?;
         fs::write(&path, text)?;
         Ok(path.to_string_lossy().into_owned())
     }
 
-    /// Returns the command for a program on a host and a processor.
+    /// Returns the command for a program on a host and a CPU.
     pub(super) fn command(&self, (host, processor): (u16, u8), words: &[&str]) -> Command {
         let mut command = self.hosts.command(host);
-        command.args(["taskset", "-c", &processor.to_string()]).args(words).current_dir(self.folder.path());
+        command.args(["taskset", "-c", &processor.to_string()]).args(words).current_dir(self.directory.path());
         command.stdin(Stdio::null());
         command
     }
 
     /// Starts a program, and waits until its host answers at `port`. Returns its process id.
     pub(super) fn start(&mut self, place: (u16, u8), words: &[&str], port: u16) -> Result<u32, Failure> {
-        let log = self.folder.path().join("errors");
+        let log = self.directory.path().join("errors");
         let child = self.command(place, words).stdout(Stdio::null()).stderr(File::create(&log)?).spawn()?;
         let pid = child.id();
         let began = Instant::now();
@@ -126,7 +126,7 @@ impl Stand {
         Ok(pid)
     }
 
-    /// Does something in the network of a host, on the second processor.
+    /// Does something in the network of a host, on the second CPU.
     pub(super) fn within<T: Send>(
         &self,
         host: u16,
@@ -162,7 +162,7 @@ fn status(process: u32, field: &str) -> Option<u32> {
         .ok()
 }
 
-/// Returns the processor time that these processes and their children have used, in seconds.
+/// Returns the CPU time that these processes and their children have used, in seconds.
 pub(super) fn cpu_seconds(processes: &[u32]) -> f64 {
     let threads = with_children(processes).into_iter().flat_map(|pid| fs::read_dir(format!("/proc/{pid}/task")));
     let nanoseconds = |thread: fs::DirEntry| {

@@ -23,7 +23,7 @@ pub(crate) struct Acknowledged {
     changes: Vec<(Timestamp, String)>,
 }
 
-/// A spec that was put in force.
+/// A spec that was applied.
 #[derive(Debug)]
 struct AppliedSpec {
     spec: Spec,

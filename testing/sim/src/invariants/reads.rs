@@ -2,7 +2,7 @@
 //!
 //! Each state has a version, and the log orders the versions. So a history of reads and writes is linearizable if each
 //! read returns a version at least as new as every version known when the read began, and no spec that had not been
-//! proposed before the answer. The versions of secrets in a spec are ignored, because the servers fill them in.
+//! proposed before the response. The versions of secrets in a spec are ignored, because the servers fill them in.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-# A Git server in the older format, with its data in folders beside the file.
+# A Git server in the older format, with its data in directories beside the file.
 version: "3"
 services:
   server:

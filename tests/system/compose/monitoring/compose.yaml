@@ -1,4 +1,4 @@
-# Metrics and dashboards, configured by a mounted file and a mounted folder.
+# Metrics and dashboards, configured by a mounted file and a mounted directory.
 services:
   prometheus:
     image: prom/prometheus:v3

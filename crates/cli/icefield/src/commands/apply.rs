@@ -36,7 +36,7 @@ use crate::{connect, output, packages, render};
 pub(crate) struct ApplyArgs {
     #[command(flatten)]
     wanted: DesiredSpecArgs,
-    /// Do not ask. The apply is then refused only if another spec was put in force since the plan was made, and not if nodes
+    /// Do not ask. The apply is then refused only if another spec was applied since the plan was made, and not if nodes
     /// were lost or replicas were moved meanwhile
     #[arg(short, long)]
     yes: bool,
@@ -181,7 +181,7 @@ async fn unchanged(client: &Client, scope: Followed<'_>, arguments: &ApplyArgs) 
     }
 }
 
-/// Returns an error with everything in the spec in force that has failed, was rolled back or was undone; `None` if there is
+/// Returns an error with everything in the applied spec that has failed, was rolled back or was undone; `None` if there is
 /// nothing.
 pub(crate) async fn standing_failure(
     client: &Client,

@@ -56,7 +56,7 @@ struct BuildJson<'a> {
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &BuildArgs) -> Result<u8, CommandError> {
     let source = Source::find(&arguments.source)?;
     let mut spec = source.load()?.spec;
-    let scope = Scope { folder: source.folder(), bases: !arguments.no_bases };
+    let scope = Scope { directory: source.directory(), bases: !arguments.no_bases };
     let view = BuildView::new(arguments.build.logs);
     let mut build = arguments.build.on(&arguments.builders, cluster)?;
     build.evaluate_only = arguments.dry_run;

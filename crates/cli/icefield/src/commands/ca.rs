@@ -15,17 +15,17 @@ pub(crate) struct CaArgs {
 
 #[derive(Debug, Subcommand)]
 enum CaCommand {
-    /// Shows the authorities, and the progress of a rotation
+    /// Shows the CAs, and the progress of a rotation
     Status {
         #[command(flatten)]
         json: JsonArgs,
     },
-    /// Replaces the authority while everything runs
+    /// Replaces the CA while everything runs
     ///
-    /// First every machine learns of the new authority, then each one gets a new certificate from it, then the old one is no
+    /// First every machine learns of the new CA, then each one gets a new certificate from it, then the old one is no
     /// longer trusted. The rotation goes on by itself; `icefield ca status` shows which machines it waits for.
     Rotate {
-        /// The shortest time for which the new authority is announced. People who are logged in learn of it with their next
+        /// The shortest time for which the new CA is announced. People who are logged in learn of it with their next
         /// command; those who use no command in that time must log in again
         #[arg(long, value_name = "TIME", default_value = "1h", conflicts_with = "finish")]
         spread: Millis,

@@ -7,7 +7,7 @@ use crate::paint::style;
 use crate::render::count;
 use crate::source::{Evaluated, Source};
 
-/// Checks a file for mistakes, and says what it declares
+/// Checks a file for errors, and says what it declares
 ///
 /// Needs no cluster, and changes nothing.
 #[derive(Debug, Args)]
@@ -29,7 +29,7 @@ pub(crate) fn run(arguments: &CheckArgs) -> Result<u8, CommandError> {
     if arguments.json.json {
         output::json_text(&spec.canonical_json())?;
     } else {
-        // The ports are part of the spec in force, so the revision matches only with them.
+        // The ports are part of the applied spec, so the revision matches only with them.
         let spec = spec.resolve();
         let daemons = spec.services.values().filter(|service| service.daemon).count() as u64;
         let daemons = if daemons > 0 { format!(" and {}", count(daemons, "daemon")) } else { String::new() };

@@ -19,7 +19,7 @@ use crate::args::SourceArgs;
 use crate::building::BuildArguments;
 use crate::command_error::CommandError;
 use crate::output;
-use crate::output_folder::OutputFolder;
+use crate::output_directory::OutputDirectory;
 use crate::paint::style;
 use crate::platform::{CompileTask, Delegation, KubernetesArgs, Platform, SpecSource, Task};
 use crate::render::count;
@@ -29,7 +29,7 @@ use crate::source::{Evaluated, Source};
 ///
 /// Nodes get files for NixOS or for any Linux with systemd. Evaluates FILE and places its replicas on the machines that it
 /// declares; no cluster is needed. Equal input gives equal files, byte for byte. Files of an earlier run that are no longer
-/// needed are removed; nothing else in the folder is touched.
+/// needed are removed; nothing else in the directory is touched.
 #[derive(Debug, Args)]
 pub(crate) struct CompileArgs {
     #[command(flatten)]
@@ -37,7 +37,7 @@ pub(crate) struct CompileArgs {
     /// The format to write
     #[arg(long, value_parser = formats())]
     target: CompileFormat,
-    /// The folder to write to
+    /// The directory to write to
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
     /// Write the other replicas even if some fit nowhere
@@ -178,10 +178,10 @@ fn write_nodes(
     let schedule = super::plan::schedule_of(&spec, &infrastructure, false)?;
     let emitter =
         Emitter::new(target, &spec, &plans, icefield_template::render).map_err(inexpressible)?.with_schedule(schedule);
-    let mut artefacts = OutputFolder::open(&arguments.out)?;
+    let mut artefacts = OutputDirectory::open(&arguments.out)?;
     let mut shared = emitter.shared().map_err(inexpressible)?;
     if target == Target::Nix {
-        complete_flake(&spec, Source::find(&arguments.source)?.folder(), &mut shared, &mut artefacts)?;
+        complete_flake(&spec, Source::find(&arguments.source)?.directory(), &mut shared, &mut artefacts)?;
         warn_of_gaps(&spec);
     }
     artefacts.write(shared)?;
@@ -200,13 +200,13 @@ fn write_nodes(
             .chunks(share)
             .map(|plans| {
                 let emitter = &emitter;
-                let folder = artefacts.folder();
+                let directory = artefacts.directory();
                 let is_new = artefacts.is_new();
                 scope.spawn(move || {
                     let mut paths = Vec::new();
                     for plan in plans {
                         let files = emitter.node(plan).map_err(inexpressible)?;
-                        paths.extend(OutputFolder::write_files(folder, files, is_new)?);
+                        paths.extend(OutputDirectory::write_files(directory, files, is_new)?);
                     }
                     Ok::<_, CommandError>(paths)
                 })
@@ -233,7 +233,7 @@ fn complete_flake(
     spec: &Spec,
     directory: &Path,
     files: &mut [File],
-    artefacts: &mut OutputFolder,
+    artefacts: &mut OutputDirectory,
 ) -> Result<(), CommandError> {
     let failed = |error| CommandError::caused_by("cannot compile", &error);
     if let Some(flake) = files.iter_mut().find(|file| file.path == "flake.nix") {
@@ -304,12 +304,12 @@ fn warn(text: &str) {
 }
 
 /// Writes the files that the calls of `function` give.
-pub(crate) fn write_texts(files: Vec<NamedText>, folder: &Path, function: &str) -> Result<(), CommandError> {
-    let mut artefacts = OutputFolder::open(folder)?;
+pub(crate) fn write_texts(files: Vec<NamedText>, directory: &Path, function: &str) -> Result<(), CommandError> {
+    let mut artefacts = OutputDirectory::open(directory)?;
     artefacts.write(files.into_iter().map(|(path, text)| File { path, text }).collect())?;
     match artefacts.finish()? {
         0 => output::line(&format!("wrote no files: the file declares no {function}")),
-        written => output::line(&format!("wrote {} to {}", count(written as u64, "file"), folder.display())),
+        written => output::line(&format!("wrote {} to {}", count(written as u64, "file"), directory.display())),
     }
 }
 

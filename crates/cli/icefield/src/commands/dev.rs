@@ -20,7 +20,7 @@ use crate::source::Source;
 pub(crate) struct DevArgs {
     #[command(flatten)]
     source: SourceArgs,
-    /// Keep the cluster's state in this folder; the next start with the same folder continues from it
+    /// Keep the cluster's state in this directory; the next start with the same directory continues from it
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
     /// Start agents for only N of the declared nodes, some of every kind
@@ -53,7 +53,7 @@ pub(crate) struct DevArgs {
     /// This is the background process of --detach
     #[arg(long, hide = true)]
     background: bool,
-    /// Remove the data folder when the cluster ends
+    /// Remove the data directory when the cluster ends
     #[arg(long, hide = true)]
     temporary: bool,
     #[command(subcommand)]
@@ -71,7 +71,7 @@ enum DevCommand {
     ///   curl -H "Authorization: Bearer $(icefield dev token)" http://127.0.0.1:PORT/v1/status
     #[command(verbatim_doc_comment)]
     Token {
-        /// The cluster's data folder, if several clusters run
+        /// The cluster's data directory, if several clusters run
         #[arg(long, value_name = "DIR")]
         data: Option<PathBuf>,
     },
@@ -82,7 +82,7 @@ enum DevCommand {
 struct DevNodeArgs {
     /// The node
     name: String,
-    /// The cluster's data folder, if several clusters run
+    /// The cluster's data directory, if several clusters run
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
 }
@@ -102,7 +102,7 @@ pub(crate) fn run(mut arguments: DevArgs) -> Result<u8, CommandError> {
         rustix::process::setsid().map_err(|error| CommandError::caused_by("cannot leave the terminal", &error))?;
     }
     let git = arguments.push.then(|| DevGit::new(&arguments.ssh_key)).transpose()?;
-    // The file in this folder is the one that will be pushed.
+    // The file in this directory is the one that will be pushed.
     if git.is_some() && arguments.source.file.as_os_str() == "." {
         arguments.source.file = DevGit::fleet()?;
     }

@@ -100,7 +100,7 @@ async fn follow(client: &Client, node: &Name, limit: Option<Duration>) -> Result
             let error = CommandError::new(message).code(apply::UNFINISHED).hint(hint);
             return Err(printed.into_iter().fold(error, CommandError::cause));
         }
-        // The larger the fleet, the more work the answer is for the leader. It is asked less often then.
+        // The larger the fleet, the more work the response is for the leader. It is asked less often then.
         tokio::time::sleep((asked.elapsed() * 10).max(MIN_PAUSE).min(left)).await;
     }
 }

@@ -27,13 +27,13 @@ pub(crate) struct FollowBranchArgs {
     /// The branch
     #[arg(long, default_value = "main", requires = "url")]
     branch: BranchName,
-    /// The folder of the repository with the declaration
+    /// The directory of the repository with the declaration
     #[arg(long, value_name = "PATH", requires = "url")]
-    folder: Option<String>,
+    directory: Option<String>,
     /// The time between two fetches, at least 5s. The webhook that this command prints starts one at once
     #[arg(long, value_name = "TIME", default_value = "1m", requires = "url")]
     every: Millis,
-    /// The answer to changes by other means, such as `apply` and `scale`
+    /// The response to changes by other means, such as `apply` and `scale`
     #[arg(long, value_enum, default_value_t = Drift::Heal, requires = "url")]
     drift: Drift,
     /// Apply only commits that are signed by a key in this file, of SSH or OpenPGP; may be given several times
@@ -111,7 +111,7 @@ impl FollowBranchArgs {
         Ok(Follow {
             url: url.clone(),
             branch: self.branch.clone(),
-            folder: self.folder.as_deref().unwrap_or_default().trim_end_matches('/').to_owned(),
+            directory: self.directory.as_deref().unwrap_or_default().trim_end_matches('/').to_owned(),
             every: self.every,
             heal: self.drift == Drift::Heal,
             signers,

@@ -52,7 +52,7 @@ struct ImageJson<'a> {
     schema: u32,
     #[serde(flatten)]
     image: &'a PoolImage,
-    /// The names of the files in the image's folder that a machine boots from.
+    /// The names of the files in the image's directory that a machine boots from.
     files: &'a [&'a str],
 }
 
@@ -66,9 +66,9 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ImageArgs) -> Result<u8, Co
     let declared = find_pool(&spec, pool)?.machine.base.as_ref().and_then(|base| spec.bases.get(base)?.image.clone());
     let format = chosen.or_else(|| declared.map(format)).unwrap_or(Format::QCOW2);
     options.build.evaluate_only = *dry_run;
-    let image = options.get(&spec, source.folder(), pool, format)?;
+    let image = options.get(&spec, source.directory(), pool, format)?;
     if *dry_run {
-        return output::line(&image.folder.to_string_lossy()).map(|()| 0);
+        return output::line(&image.directory.to_string_lossy()).map(|()| 0);
     }
     let files = format.disk.map_or_else(|| vec!["kernel", "initrd", "cmdline"], |disk| vec![disk]);
     if json.json {
@@ -77,7 +77,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ImageArgs) -> Result<u8, Co
     }
     output::print_to_stderr(&format!("{}\n", summary(pool, &image)));
     for file in files {
-        output::line(&image.folder.join(file).to_string_lossy())?;
+        output::line(&image.directory.join(file).to_string_lossy())?;
     }
     Ok(0)
 }

@@ -22,7 +22,7 @@ use crate::platform::{Delegation, ManifestImport, OnArgs, Task};
 /// that configuration, with the agent added.
 #[derive(Debug, Args)]
 pub(crate) struct ImportArgs {
-    /// A Compose file, manifests of Kubernetes (- for standard input), a folder with those or with a flake, a hive.nix, or a flake
+    /// A Compose file, manifests of Kubernetes (- for standard input), a directory with those or with a flake, a hive.nix, or a flake
     /// reference like github:me/infra
     #[arg(value_name = "SOURCE", default_value = ".")]
     flake: String,
@@ -70,8 +70,8 @@ pub(crate) fn run(arguments: &ImportArgs) -> Result<u8, CommandError> {
         return Ok(0);
     }
     let failed = |error: NixError| with_cause(CommandError::new("cannot import"), &error);
-    let folder = folder(&arguments.flake)?;
-    let flake = folder.as_ref().map_or_else(|| arguments.flake.clone(), |folder| folder.display().to_string());
+    let directory = directory(&arguments.flake)?;
+    let flake = directory.as_ref().map_or_else(|| arguments.flake.clone(), |directory| directory.display().to_string());
     let nix = Nix::find(arguments.nix.config()).map_err(failed)?;
     let names = nix.configuration_names(&flake, arguments.impure).map_err(failed)?;
     if names.is_empty() {
@@ -94,7 +94,7 @@ pub(crate) fn run(arguments: &ImportArgs) -> Result<u8, CommandError> {
     let cluster = arguments.cluster.clone().or_else(|| name_of(last_part(flake.trim_end_matches("hive.nix"))));
     let imported = Imported {
         cluster: cluster.ok_or_else(|| CommandError::new("the cluster needs a name").hint("--cluster NAME"))?,
-        flake: named(&arguments.flake, folder.as_deref(), out)?,
+        flake: named(&arguments.flake, directory.as_deref(), out)?,
         cpu: arguments.cpu,
         memory: arguments.memory,
         configurations,
@@ -140,8 +140,8 @@ fn evaluate(nix: &Nix, flake: &str, names: &[String], impure: bool) -> Vec<(Stri
     done.into_inner()
 }
 
-/// Returns the flake's folder; `None` if it is not on this machine.
-fn folder(flake: &str) -> Result<Option<PathBuf>, CommandError> {
+/// Returns the flake's directory; `None` if it is not on this machine.
+fn directory(flake: &str) -> Result<Option<PathBuf>, CommandError> {
     let path = flake.strip_prefix("path:").unwrap_or(flake);
     // A bare word is more likely a mistyped path than an entry of Nix's registry, which `flake:NAME` names.
     if flake.contains(':') && !(flake.starts_with("path:") || path.starts_with(['.', '/'])) {
@@ -158,19 +158,19 @@ fn folder(flake: &str) -> Result<Option<PathBuf>, CommandError> {
     Ok(Some(found.map_err(|error| CommandError::caused_by(format!("cannot read {path}"), &error))?))
 }
 
-/// Returns the flake's reference for the declaration: a relative path if the flake is in the declaration's folder or below it.
-fn named(given: &str, folder: Option<&Path>, out: Option<&Path>) -> Result<String, CommandError> {
-    let Some(folder) = folder else { return Ok(given.to_owned()) };
+/// Returns the flake's reference for the declaration: a relative path if the flake is in the declaration's directory or below it.
+fn named(given: &str, directory: Option<&Path>, out: Option<&Path>) -> Result<String, CommandError> {
+    let Some(directory) = directory else { return Ok(given.to_owned()) };
     let beside = match out.and_then(Path::parent) {
         Some(beside) if beside != Path::new("") => beside,
         _ => Path::new("."),
     };
     let beside = std::fs::canonicalize(beside)
         .map_err(|error| CommandError::caused_by(format!("cannot read {}", beside.display()), &error))?;
-    Ok(match folder.strip_prefix(&beside) {
+    Ok(match directory.strip_prefix(&beside) {
         Ok(below) if below == Path::new("") => ".".to_owned(),
         Ok(below) => format!("./{}", below.display()),
-        Err(_) => folder.display().to_string(),
+        Err(_) => directory.display().to_string(),
     })
 }
 

@@ -10,10 +10,10 @@ use icefield_compose::compose::{LARGEST_FILE, ProjectEntry, ProjectFiles};
 use crate::command_error::CommandError;
 use crate::output;
 
-/// The names of a Compose file in a folder, the preferred one first.
+/// The names of a Compose file in a directory, the preferred one first.
 const FILE_NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];
 
-/// Returns the Compose file that `given` means: a YAML file, or one in a folder that has no flake.
+/// Returns the Compose file that `given` means: a YAML file, or one in a directory that has no flake.
 pub(crate) fn find_compose_file(given: &Path) -> Option<PathBuf> {
     if !given.is_dir() {
         return given.extension().is_some_and(|ending| ending == "yaml" || ending == "yml").then(|| given.to_owned());
@@ -24,20 +24,20 @@ pub(crate) fn find_compose_file(given: &Path) -> Option<PathBuf> {
     FILE_NAMES.iter().map(|name| given.join(name)).find(|file| file.is_file())
 }
 
-/// Returns the declaration for a Compose file, and prints the notes. Fails if `out` is in another folder.
+/// Returns the declaration for a Compose file, and prints the notes. Fails if `out` is in another directory.
 pub(super) fn declaration(file: &Path, out: Option<&Path>, cluster: Option<&str>) -> Result<String, CommandError> {
     let text =
         read_small(file).map_err(|error| CommandError::caused_by(format!("cannot read {}", file.display()), &error))?;
-    let folder = folder_of(file)?;
+    let directory = directory_of(file)?;
     if let Some(out) = out
-        && folder_of(out)? != folder
+        && directory_of(out)? != directory
     {
         return Err(CommandError::new(format!("{} is not beside {}", out.display(), file.display()))
-            .cause("paths in the declaration are relative to the folder of the Compose file")
+            .cause("paths in the declaration are relative to the directory of the Compose file")
             .hint(format!("--out {}", file.with_file_name("icefield.star").display())));
     }
-    let project = folder.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    let conversion = icefield_compose::compose::convert(&text, &project, cluster, &ComposeFolder(folder))
+    let project = directory.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let conversion = icefield_compose::compose::convert(&text, &project, cluster, &ComposeDirectory(directory))
         .map_err(|error| CommandError::caused_by(format!("cannot import {}", file.display()), &error))?;
     for note in &conversion.notes {
         output::print_to_stderr(&format!("note: {note}\n"));
@@ -45,10 +45,10 @@ pub(super) fn declaration(file: &Path, out: Option<&Path>, cluster: Option<&str>
     Ok(conversion.declaration)
 }
 
-fn folder_of(file: &Path) -> Result<PathBuf, CommandError> {
-    let folder = file.parent().filter(|folder| *folder != Path::new("")).unwrap_or(Path::new("."));
-    fs::canonicalize(folder)
-        .map_err(|error| CommandError::caused_by(format!("cannot read {}", folder.display()), &error))
+fn directory_of(file: &Path) -> Result<PathBuf, CommandError> {
+    let directory = file.parent().filter(|directory| *directory != Path::new("")).unwrap_or(Path::new("."));
+    fs::canonicalize(directory)
+        .map_err(|error| CommandError::caused_by(format!("cannot read {}", directory.display()), &error))
 }
 
 /// Reads a text of at most [`LARGEST_FILE`] bytes. Refuses pipes and devices, which could block forever.
@@ -60,16 +60,16 @@ fn read_small(path: &Path) -> io::Result<String> {
     io::read_to_string(fs::File::open(path)?.take(LARGEST_FILE as u64))
 }
 
-/// The canonical path of the folder of a Compose file.
-pub(crate) struct ComposeFolder(pub(crate) PathBuf);
+/// The canonical path of the directory of a Compose file.
+pub(crate) struct ComposeDirectory(pub(crate) PathBuf);
 
-impl ProjectFiles for ComposeFolder {
+impl ProjectFiles for ComposeDirectory {
     fn kind(&self, path: &str) -> ProjectEntry {
         let path = self.0.join(path);
         match fs::metadata(&path) {
             Ok(found) if found.is_file() && found.permissions().mode() & 0o100 != 0 => ProjectEntry::Program,
             Ok(found) if !found.is_dir() => ProjectEntry::File,
-            Ok(_) if fs::read_dir(&path).is_ok_and(|mut entries| entries.next().is_some()) => ProjectEntry::Folder,
+            Ok(_) if fs::read_dir(&path).is_ok_and(|mut entries| entries.next().is_some()) => ProjectEntry::Directory,
             _ => ProjectEntry::Empty,
         }
     }

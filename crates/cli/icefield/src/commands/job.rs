@@ -152,7 +152,7 @@ async fn ended(client: &Client, job: &ServiceName, run: u64) -> Result<u8, Comma
     Ok(u8::from(ended.outcome != Some(RunOutcome::Succeeded)))
 }
 
-/// Returns the answer. The error for an unknown job suggests one that exists.
+/// Returns the response. The error for an unknown job suggests one that exists.
 async fn known<T>(client: &Client, answer: Result<T, ClientError>, job: &ServiceName) -> Result<T, CommandError> {
     match answer {
         Err(ClientError::Refused(body)) if body.code == ErrorCode::NotFound => {

@@ -10,7 +10,7 @@ use crate::{connect, output, render};
 
 /// Makes, lists or revokes tokens for machines that join
 ///
-/// Each token is valid for a short time, and for one machine or for several of a pool. It names the cluster's authority, so
+/// Each token is valid for a short time, and for one machine or for several of a pool. It names the cluster's CA, so
 /// that a machine cannot be lured into another cluster.
 #[derive(Debug, Args)]
 pub(crate) struct JoinTokenArgs {

@@ -26,7 +26,7 @@ pub(crate) fn run(arguments: &LockArgs) -> Result<u8, CommandError> {
     let mut spec = source.load()?.spec;
     // Their images use the lock file.
     spec.bases.values_mut().for_each(|base| base.unmanaged = false);
-    let mut scope = arguments.build.nix_scope(&Scope { folder: source.folder(), bases: true })?;
+    let mut scope = arguments.build.nix_scope(&Scope { directory: source.directory(), bases: true })?;
     let mut lock = scope.lock.clone();
     if arguments.update {
         scope.lock = LockFile::default();
@@ -43,7 +43,7 @@ pub(crate) fn run(arguments: &LockArgs) -> Result<u8, CommandError> {
     }
     // The other entries may be for other values of -D.
     lock.flakes.extend(changed.clone());
-    lock.write(source.folder()).map_err(failed)?;
+    lock.write(source.directory()).map_err(failed)?;
     changed.iter().try_for_each(|(flake, locked)| output::line(&format!("pinned {flake} to {locked}")))?;
     Ok(0)
 }

@@ -34,7 +34,7 @@ enum MetricsCommand {
     },
     /// Writes the configuration of a Prometheus that finds all servers, nodes and services by itself
     Prometheus {
-        /// The folder to write prometheus.yml to
+        /// The directory to write prometheus.yml to
         #[arg(long, value_name = "DIR")]
         out: PathBuf,
         /// Scrape nodes at this port, which `icefield agent --metrics` opens, and not through the servers
@@ -71,21 +71,21 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &MetricsArgs) -> Result<u8, 
     })
 }
 
-async fn configure(client: &Client, folder: &Path, agent_port: Option<u16>) -> Result<(), CommandError> {
+async fn configure(client: &Client, directory: &Path, agent_port: Option<u16>) -> Result<(), CommandError> {
     let servers: Vec<String> =
         client.call(ListServers, [], &()).await?.servers.into_iter().map(|server| server.api).collect();
-    let cannot = |error| CommandError::caused_by(format!("cannot write to {}", folder.display()), &error);
-    let config = folder.join("prometheus.yml");
-    let token = folder.join("token");
+    let cannot = |error| CommandError::caused_by(format!("cannot write to {}", directory.display()), &error);
+    let config = directory.join("prometheus.yml");
+    let token = directory.join("token");
     let text = prometheus_config(&servers, agent_port);
     if fs::read_to_string(&config).is_ok_and(|before| before.lines().next() != text.lines().next()) {
         return Err(CommandError::new(format!("{} is not Icefield's", config.display()))
-            .hint("name another folder, and copy the jobs from there"));
+            .hint("name another directory, and copy the jobs from there"));
     }
-    fs::create_dir_all(folder).and_then(|()| fs::write(&config, text)).map_err(cannot)?;
+    fs::create_dir_all(directory).and_then(|()| fs::write(&config, text)).map_err(cannot)?;
     let mut next = Vec::new();
     if servers.iter().any(|server| server.starts_with("https:")) {
-        fs::write(folder.join("authority.pem"), client.trust().await?.bundle.to_pem()).map_err(cannot)?;
+        fs::write(directory.join("authority.pem"), client.trust().await?.bundle.to_pem()).map_err(cannot)?;
         next.extend(
             (!token.exists())
                 .then(|| format!("(umask 077; icefield token create prometheus --role viewer > {})", token.display())),
@@ -97,7 +97,7 @@ async fn configure(client: &Client, folder: &Path, agent_port: Option<u16>) -> R
     next.push(format!(
         "prometheus --config.file {} --storage.tsdb.path {}",
         config.display(),
-        folder.join("data").display()
+        directory.join("data").display()
     ));
     output::line(&format!("wrote {}; next:\n  {}", config.display(), next.join("\n  ")))
 }

@@ -62,4 +62,4 @@ mod volume_move;
 pub(crate) mod watch;
 pub(crate) mod xds;
 
-pub(crate) use import_compose::{ComposeFolder, find_compose_file};
+pub(crate) use import_compose::{ComposeDirectory, find_compose_file};

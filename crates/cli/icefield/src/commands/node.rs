@@ -167,7 +167,7 @@ async fn history(client: &Client, node: &Name) -> Result<NodeHistory, CommandErr
     explained(client, node, client.node_history(node).await).await
 }
 
-/// Returns the answer. The error for an unknown node suggests one that exists.
+/// Returns the response. The error for an unknown node suggests one that exists.
 pub(super) async fn explained<T>(
     client: &Client,
     node: &Name,

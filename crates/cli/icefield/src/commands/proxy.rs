@@ -12,7 +12,7 @@ use crate::{daemon, open_files};
 pub(crate) struct ProxyArgs {
     /// The file with the routes
     config: PathBuf,
-    /// The folder with the endpoints of the services
+    /// The directory with the endpoints of the services
     endpoints: PathBuf,
     /// The node's address. Without it, this is the worker of another proxy
     address: Option<String>,

@@ -3,7 +3,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::Args;
-use icefield_raft::{Disk, FolderDisk};
+use icefield_raft::{Disk, DirectoryDisk};
 use icefield_server::Clock;
 
 use crate::command_error::CommandError;
@@ -22,10 +22,10 @@ Once it runs, join others to it.";
 
 /// Makes a new cluster from one server if the others are lost
 ///
-/// Only for the case that most servers are lost at once. The server must be stopped. Its old files are kept beside the folder.
+/// Only for the case that most servers are lost at once. The server must be stopped. Its old files are kept beside the directory.
 #[derive(Debug, Args)]
 pub(crate) struct RecoverArgs {
-    /// The server's folder
+    /// The server's directory
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
     /// The address and port that the server will listen on
@@ -41,9 +41,9 @@ pub(crate) fn run(arguments: &RecoverArgs) -> Result<u8, CommandError> {
     let failed =
         |error: &dyn std::error::Error| CommandError::caused_by(format!("cannot recover {}", data.display()), error);
     icefield_raft::check_format(data).map_err(|error| failed(&error))?;
-    let disk: Arc<dyn Disk> = Arc::new(FolderDisk::open(data.clone()).map_err(|error| failed(&error))?);
+    let disk: Arc<dyn Disk> = Arc::new(DirectoryDisk::open(data.clone()).map_err(|error| failed(&error))?);
     if !yes {
-        let known = icefield_raft::read_folder(&disk).map_err(|error| failed(&error))?;
+        let known = icefield_raft::read_directory(&disk).map_err(|error| failed(&error))?;
         output::line(RISK)?;
         output::line("")?;
         output::line(&format!(
@@ -55,7 +55,7 @@ pub(crate) fn run(arguments: &RecoverArgs) -> Result<u8, CommandError> {
         return Err(CommandError::new("nothing has been done").hint("--yes does it"));
     }
     let aside = free_name(data);
-    let kept = FolderDisk::open(aside.clone()).map_err(|error| failed(&error))?;
+    let kept = DirectoryDisk::open(aside.clone()).map_err(|error| failed(&error))?;
     let api = format!("https://{listen}");
     let recovered = icefield_raft::recover(&disk, &api, icefield_raft::new_group(), Clock::start().now(), &kept)
         .map_err(|error| failed(&error))?;
@@ -73,7 +73,7 @@ pub(crate) fn run(arguments: &RecoverArgs) -> Result<u8, CommandError> {
     Ok(0)
 }
 
-/// Returns the first free name for a folder beside `data`.
+/// Returns the first free name for a directory beside `data`.
 fn free_name(data: &std::path::Path) -> PathBuf {
     let name = |number: u32| data.with_extension(format!("before-recovery-{number}"));
     (1..).map(name).find(|path| !path.exists()).unwrap_or_else(|| data.with_extension("before-recovery"))

@@ -3,7 +3,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::Args;
-use icefield_raft::{Disk, FolderDisk, Member};
+use icefield_raft::{Disk, DirectoryDisk, Member};
 use icefield_secrets::RecoveryKey;
 use icefield_server::RestoreSecrets;
 
@@ -12,7 +12,7 @@ use crate::output;
 
 /// Makes a new cluster from a backup
 ///
-/// Creates the data folder of its first server. Then start the server with the same --name, --listen and --data, and join
+/// Creates the data directory of its first server. Then start the server with the same --name, --listen and --data, and join
 /// others to it. Changes that were made after the backup are not in it. No server of the old cluster may run any more, or
 /// agents would get instructions from both.
 #[derive(Debug, Args)]
@@ -25,11 +25,11 @@ pub(crate) struct RestoreArgs {
     /// The address and port that the server will listen on
     #[arg(long, value_name = "ADDRESS:PORT")]
     listen: SocketAddr,
-    /// The server's data folder; must be empty
+    /// The server's data directory; must be empty
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
     /// The key that decrypts the backup's secrets and its certificate authority: the file of `icefield backup --key-out`. Not
-    /// needed if the data folder has the `secrets.key` of the old cluster
+    /// needed if the data directory has the `secrets.key` of the old cluster
     #[arg(long, value_name = "FILE", conflicts_with = "without_secrets")]
     key: Option<PathBuf>,
     /// Leave out the secrets and the certificate authority: secrets must be set again, and every machine must join again
@@ -56,7 +56,7 @@ pub(crate) fn run(arguments: &RestoreArgs) -> Result<u8, CommandError> {
         None if *without_secrets => RestoreSecrets::Drop,
         None => RestoreSecrets::Required,
     };
-    let disk: Arc<dyn Disk> = Arc::new(FolderDisk::open(data.clone()).map_err(|error| failed(&error))?);
+    let disk: Arc<dyn Disk> = Arc::new(DirectoryDisk::open(data.clone()).map_err(|error| failed(&error))?);
     let me = Member::new(name, format!("https://{listen}"));
     let restored = icefield_server::restore(&disk, me, icefield_raft::new_group(), &content, secrets);
     let restored = restored.map_err(|error| failed(&error))?;

@@ -26,7 +26,7 @@ enum SecurityCommand {
     /// Exit codes: 0 nothing fails; 1 something does.
     #[command(verbatim_doc_comment)]
     Check {
-        /// Also check this data folder of a server or an agent that is not running; may be given several times
+        /// Also check this data directory of a server or an agent that is not running; may be given several times
         #[arg(long, value_name = "DIR")]
         data: Vec<PathBuf>,
         #[command(flatten)]

@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use icefield_api::is_local_url;
-use icefield_client::{Http, HttpOptions, IdentityFolder};
+use icefield_client::{Http, HttpOptions, IdentityDirectory};
 use icefield_cluster::reconcile::Config;
-use icefield_raft::{FolderDisk, Timings};
+use icefield_raft::{DirectoryDisk, Timings};
 use icefield_server::{AuditSink, Begin, Clock, Security, Server, ServerConfig, ServerError, StartError};
 use icefield_spec::Millis;
 
@@ -21,7 +21,7 @@ use crate::{connect, dev, output};
 ///
 /// Servers keep the cluster's state. A cluster has one to seven of them. It survives the loss of any one of three, or of any
 /// two of five. Start the first server with --new-cluster, and the others with --join. Later starts need neither: each server
-/// continues from its data folder.
+/// continues from its data directory.
 #[derive(Debug, Args)]
 pub(crate) struct ServerArgs {
     /// The server's name; no two servers of a cluster may share one
@@ -33,10 +33,10 @@ pub(crate) struct ServerArgs {
     /// The URL that others reach this server by, if it is not https://ADDRESS:PORT
     #[arg(long, value_name = "URL")]
     advertise: Option<String>,
-    /// Form a new cluster, if the folder is empty
+    /// Form a new cluster, if the directory is empty
     #[arg(long, conflicts_with_all = ["join", "peer"], help_heading = "Joining a cluster")]
     new_cluster: bool,
-    /// Join the cluster of this server, if the folder is empty; may be given several times
+    /// Join the cluster of this server, if the directory is empty; may be given several times
     #[arg(
         long,
         value_name = "URL",
@@ -68,17 +68,17 @@ pub(crate) struct ServerArgs {
     /// @FILE with one of these; may be given several times
     #[arg(long, env = "ICEFIELD_AUDIT_TO", hide_env_values = true, value_name = "SINK")]
     audit_to: Vec<String>,
-    /// The folder with the programs that telemetry() may name for alerts
+    /// The directory with the programs that telemetry() may name for alerts
     #[arg(long, value_name = "DIR", default_value = "/etc/icefield/alerts")]
     alert_programs: PathBuf,
-    /// The folder with the programs that acme() may name for DNS records
+    /// The directory with the programs that acme() may name for DNS records
     #[arg(long, value_name = "DIR", default_value = "/etc/icefield/dns")]
     dns_programs: PathBuf,
     /// The time between a leader's heartbeats, from 75ms to 1s. A round trip between servers must take well under four times that, so
     /// raise it on all of them if they are far apart. A dead leader is replaced after six to ten times as long
     #[arg(long, env = "ICEFIELD_HEARTBEAT", value_name = "TIME", default_value = "75ms", value_parser = heartbeat)]
     heartbeat: Millis,
-    /// The folder for the server's state; no two servers may share one
+    /// The directory for the server's state; no two servers may share one
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
     #[command(flatten)]
@@ -201,9 +201,9 @@ fn extras(
 ) -> icefield_server::Extras {
     let is_local = matches!(security, Security::Plain(_));
     // The developer who may change the file of a cluster without TLS may run any program anyway.
-    let programs = |folder: PathBuf| match is_local {
+    let programs = |directory: PathBuf| match is_local {
         true => std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect(),
-        false => vec![folder],
+        false => vec![directory],
     };
     icefield_server::Extras {
         pages: icefield_dashboard::pages(),
@@ -219,10 +219,10 @@ fn extras(
 /// The exit code of a server that was removed from its cluster: starting it again is of no use.
 const REMOVED: u8 = 5;
 
-/// Returns true if the server with the folder `data` has joined its cluster, or was restored from a backup.
+/// Returns true if the server with the directory `data` has joined its cluster, or was restored from a backup.
 fn is_member(data: &Path) -> bool {
-    IdentityFolder::new(data).identity().exists()
-        || FolderDisk::open(data.to_owned()).is_ok_and(|disk| icefield_raft::is_used(&disk))
+    IdentityDirectory::new(data).identity().exists()
+        || DirectoryDisk::open(data.to_owned()).is_ok_and(|disk| icefield_raft::is_used(&disk))
 }
 
 /// Parses a destination of the audit log.

@@ -5,7 +5,7 @@ use icefield_api::operations::SetSshKeys;
 use icefield_api::{
     AdminTokenRequest, Role, SshKeys, TokenProof, UserTokenRequest, UserTokenRotation, UserTokens, Validity,
 };
-use icefield_client::{Client, HttpOptions, IdentityFolder, Keyring};
+use icefield_client::{Client, HttpOptions, IdentityDirectory, Keyring};
 use icefield_pki::{ExpectedPeer, TokenId, UserToken};
 use icefield_spec::{Millis, Name};
 
@@ -74,13 +74,13 @@ enum TokenCommand {
     },
     /// Makes a new token for an admin and prints it, on a server's own machine: for when no admin has a valid one
     ///
-    /// It uses the server's certificate instead of a token, so it needs the permission to read the server's data folder. The
+    /// It uses the server's certificate instead of a token, so it needs the permission to read the server's data directory. The
     /// server must be running, and --server names it. The admin's other tokens end at once.
     Recover {
         /// The admin's name; a new admin is created if there is none of that name
         #[arg(default_value = "admin")]
         name: Name,
-        /// The server's data folder
+        /// The server's data directory
         #[arg(long, value_name = "DIR")]
         data: PathBuf,
     },
@@ -151,7 +151,7 @@ fn print_expiry(tokens: &UserTokens, name: &Name, id: TokenId) {
     }
 }
 
-/// Makes a new token for an admin. The certificate of the server with the folder `data` authorizes that.
+/// Makes a new token for an admin. The certificate of the server with the directory `data` authorizes that.
 fn recover(cluster: &ClusterArgs, name: &Name, data: &Path) -> Result<u8, CommandError> {
     if cluster.server.is_empty() {
         return Err(
@@ -162,10 +162,10 @@ fn recover(cluster: &ClusterArgs, name: &Name, data: &Path) -> Result<u8, Comman
     let failed = |error: &dyn std::error::Error| {
         CommandError::caused_by(format!("cannot use the identity in {}", data.display()), error)
     };
-    let held = IdentityFolder::new(data).load().map_err(|error| failed(&error))?;
+    let held = IdentityDirectory::new(data).load().map_err(|error| failed(&error))?;
     let held = held.ok_or_else(|| {
         CommandError::new(format!("{} has no identity of a server", data.display()))
-            .hint("--data names the server's folder")
+            .hint("--data names the server's directory")
     })?;
     let client = Client::over(Keyring::new(held).http(HttpOptions::default(), ExpectedPeer::Server), servers);
     connect::runtime()?.block_on(async {
@@ -179,7 +179,7 @@ fn recover(cluster: &ClusterArgs, name: &Name, data: &Path) -> Result<u8, Comman
     })
 }
 
-/// Returns a new token, bound to the authority that issues certificates now, and the data that verifies it.
+/// Returns a new token, bound to the CA that issues certificates now, and the data that verifies it.
 async fn new_token(client: &Client) -> Result<(UserToken, TokenProof), CommandError> {
     let authority = client.trust().await?.signer;
     let token =

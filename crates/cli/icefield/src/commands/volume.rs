@@ -183,7 +183,7 @@ async fn resume(client: &Client, yes: bool) -> Result<(), CommandError> {
     output::line("the recovery is over: replicas with volumes follow the spec again")
 }
 
-/// Asks a person for confirmation; an error if the answer is no.
+/// Asks a person for confirmation; an error if the response is no.
 pub(super) fn agreed(question: &str) -> Result<(), CommandError> {
     if apply::confirmed(question)? { Ok(()) } else { Err(CommandError::new("nothing was changed")) }
 }

@@ -73,7 +73,7 @@ pub(crate) struct XdsArgs {
 struct DiscoveryRequest {
     version_info: String,
     resource_names: Vec<String>,
-    /// Envoy's reason for refusing the last answer.
+    /// Envoy's reason for refusing the last response.
     error_detail: Option<Value>,
 }
 

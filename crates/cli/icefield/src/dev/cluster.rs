@@ -135,7 +135,7 @@ impl DevCluster {
     /// Starts agents for those `wanted` nodes that have none yet.
     pub(super) fn start_nodes(&mut self, wanted: &[Name]) -> Result<(), CommandError> {
         let missing: Vec<&Name> = wanted.iter().filter(|name| !self.nodes.contains_key(*name)).collect();
-        let folder = self.file.parent().unwrap_or(&self.file).to_path_buf();
+        let directory = self.file.parent().unwrap_or(&self.file).to_path_buf();
         let mut specs = Vec::new();
         for name in missing {
             let (address, ports) = self.slots.node(name.as_str())?;
@@ -145,7 +145,7 @@ impl DevCluster {
             arguments.extend(["--ports".into(), ports.to_string().into()]);
             let dns = SocketAddr::from((address, self.slots.dns()?));
             arguments.extend(["--dns".into(), dns.to_string().into()]);
-            arguments.extend(["--exec-dir".into(), folder.clone().into()]);
+            arguments.extend(["--exec-dir".into(), directory.clone().into()]);
             arguments.extend(["--data".into(), self.layout.node(name.as_str()).into()]);
             arguments.extend(self.nix.arguments());
             for url in self.urls() {
@@ -174,8 +174,8 @@ impl DevCluster {
         let gone: Vec<Name> = self.nodes.keys().filter(|name| !wanted.contains(name)).cloned().collect();
         let agents: Vec<_> = gone.iter().filter_map(|name| self.nodes.remove(name)).collect();
         stop_all(agents.into_iter().map(|(_, agent)| agent)).await;
-        let folders: Vec<PathBuf> = gone.iter().map(|name| self.layout.node(name.as_str())).collect();
-        kill_replicas(&folders);
+        let directories: Vec<PathBuf> = gone.iter().map(|name| self.layout.node(name.as_str())).collect();
+        kill_replicas(&directories);
     }
 
     /// Returns the first arguments of a process that ends with this one. The token is passed in a file, because other users can

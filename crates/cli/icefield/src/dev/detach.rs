@@ -32,7 +32,7 @@ pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration)
     for line in leave_out_unrunnable(&mut spec, &options.build.nix)? {
         output::line(&line)?;
     }
-    build_services(&mut spec, options.source.folder(), &options.build)?;
+    build_services(&mut spec, options.source.directory(), &options.build)?;
     spec.make_gateways_local();
     let spec = spec.resolve();
     nodes_to_start(&spec, options.sample)?;
@@ -44,7 +44,7 @@ pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration)
     let log = layout.root().join("dev.log");
     let file = File::create(&log)
         .map_err(|error| CommandError::caused_by(format!("cannot write {}", log.display()), &error))?;
-    // A cluster that fails removes its folder, and with it the name of the log.
+    // A cluster that fails removes its directory, and with it the name of the log.
     let mut written = File::open(&log)?;
     keep_open_files();
     let mut child = Command::new(crate::own_binary())
@@ -112,7 +112,7 @@ pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration)
     })
 }
 
-/// Returns the revision in force if it is that of `spec`, apart from the versions of secrets and the numbers that services were
+/// Returns the applied revision if it is that of `spec`, apart from the versions of secrets and the numbers that services were
 /// scaled to.
 async fn in_force(client: &Client, spec: &Spec) -> Option<Revision> {
     let status = client.status(None, connect::NO_WAIT).await.ok()?;

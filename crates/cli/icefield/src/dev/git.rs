@@ -13,7 +13,7 @@ use crate::command_error::CommandError;
 use crate::commands::git::check_programs;
 use crate::environment::variable;
 use crate::home::home;
-use crate::own_files::own_folder;
+use crate::own_files::own_directory;
 use crate::source::ROOT_FILE;
 use crate::ssh_keys::read_ssh_keys;
 
@@ -47,7 +47,7 @@ impl DevGit {
         if keys.is_empty() {
             let own = variable("HOME").and_then(|home| fs::read_dir(PathBuf::from(home).join(".ssh")).ok());
             let own = own.into_iter().flatten().flatten().map(|entry| entry.path());
-            // The folder may also have the keys of other people, but not their private halves.
+            // The directory may also have the keys of other people, but not their private halves.
             let is_own = |file: &PathBuf| {
                 file.extension().is_some_and(|ending| ending == "pub") && file.with_extension("").exists()
             };
@@ -78,7 +78,7 @@ impl DevGit {
         build: &BuildArguments,
     ) -> Result<Vec<OsString>, CommandError> {
         // With one host key for all dev clusters of a user, ssh does not take the next one for an attacker.
-        let secret = own_folder(&home()?.join("push"))?.join("host-secret");
+        let secret = own_directory(&home()?.join("push"))?.join("host-secret");
         if !secret.exists() {
             write_private(&secret, icefield_gitops::random_hex()?.as_bytes())?;
         }

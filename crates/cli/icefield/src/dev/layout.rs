@@ -14,29 +14,29 @@ use serde::{Deserialize, Serialize};
 
 use super::git::RunningGit;
 use crate::command_error::CommandError;
-use crate::own_files::{own_folder, read_own};
+use crate::own_files::{own_directory, read_own};
 
 /// The name of the file with the list of running processes.
 const RUNNING: &str = "dev.json";
 /// The name of the file that `icefield dev` locks.
 const LOCK: &str = "dev.lock";
 
-/// The files and folders of a dev cluster, all below its data folder.
+/// The files and directories of a dev cluster, all below its data directory.
 #[derive(Debug, Clone)]
 pub(crate) struct Layout {
     root: PathBuf,
 }
 
-/// Lets all users pass through a folder of root's, without listing it.
-fn open_to_pass(folder: &Path) -> io::Result<()> {
-    let found = fs::metadata(folder)?;
+/// Lets all users pass through a directory of root's, without listing it.
+fn open_to_pass(directory: &Path) -> io::Result<()> {
+    let found = fs::metadata(directory)?;
     match found.uid() == 0 && found.mode() & 0o001 == 0 {
-        true => fs::set_permissions(folder, Permissions::from_mode(found.mode() & 0o7777 | 0o011)),
+        true => fs::set_permissions(directory, Permissions::from_mode(found.mode() & 0o7777 | 0o011)),
         false => Ok(()),
     }
 }
 
-/// The processes of a dev cluster, as listed in `dev.json` in its data folder.
+/// The processes of a dev cluster, as listed in `dev.json` in its data directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Running {
     /// The version of the file format.
@@ -45,9 +45,9 @@ pub(crate) struct Running {
     pub(crate) pid: u32,
     /// The source file that is applied.
     pub(crate) file: PathBuf,
-    /// The data folder.
+    /// The data directory.
     pub(crate) data: PathBuf,
-    /// True if the data folder is removed when the cluster ends.
+    /// True if the data directory is removed when the cluster ends.
     pub(crate) temporary: bool,
     /// The servers.
     pub(crate) servers: Vec<RunningServer>,
@@ -107,7 +107,7 @@ impl Layout {
         Self { root }
     }
 
-    /// Returns the data folder itself.
+    /// Returns the data directory itself.
     pub(crate) fn root(&self) -> &Path {
         &self.root
     }
@@ -127,12 +127,12 @@ impl Layout {
         self.root.join("logs").join(format!("{process}.log"))
     }
 
-    /// Returns the folder with a server's state.
+    /// Returns the directory with a server's state.
     pub(crate) fn server(&self, name: &str) -> PathBuf {
         self.root.join("servers").join(name)
     }
 
-    /// Returns the folder with an agent's state.
+    /// Returns the directory with an agent's state.
     pub(crate) fn node(&self, name: &str) -> PathBuf {
         self.root.join("nodes").join(name)
     }
@@ -142,7 +142,7 @@ impl Layout {
         self.root.join("unplugged").join(name)
     }
 
-    /// Returns the state folders of all nodes that have one here.
+    /// Returns the state directories of all nodes that have one here.
     pub(crate) fn nodes(&self) -> Vec<PathBuf> {
         let entries = fs::read_dir(self.root.join("nodes")).into_iter().flatten().flatten();
         entries.map(|entry| entry.path()).collect()
@@ -164,41 +164,41 @@ impl Layout {
         Ok(())
     }
 
-    /// Creates the data folder `path` if it does not exist. Only this user can list it. If that is root, replicas may run as
-    /// other users, who must be able to pass through it to their own folders.
+    /// Creates the data directory `path` if it does not exist. Only this user can list it. If that is root, replicas may run as
+    /// other users, who must be able to pass through it to their own directories.
     ///
     /// # Errors
-    /// The folder cannot be created, belongs to another user, or holds data in another format.
+    /// The directory cannot be created, belongs to another user, or holds data in another format.
     pub(crate) fn prepare(path: &Path) -> Result<Self, CommandError> {
         Self::new(path.into()).check_formats()?;
         if geteuid().is_root() {
             // If this fails, the next step says why.
             let _ = DirBuilder::new().recursive(true).mode(0o711).create(path);
         }
-        let root = own_folder(path)?;
+        let root = own_directory(path)?;
         if geteuid().is_root() {
-            // An earlier command may have created the folder above for this user alone.
-            for folder in [root.parent(), Some(&root)].into_iter().flatten() {
-                open_to_pass(folder).map_err(|error| {
-                    CommandError::caused_by(format!("cannot open {} to users of replicas", folder.display()), &error)
+            // An earlier command may have created the directory above for this user alone.
+            for directory in [root.parent(), Some(&root)].into_iter().flatten() {
+                open_to_pass(directory).map_err(|error| {
+                    CommandError::caused_by(format!("cannot open {} to users of replicas", directory.display()), &error)
                 })?;
             }
         }
         Ok(Self::new(root))
     }
 
-    /// Creates the folders in it.
+    /// Creates the directories in it.
     pub(crate) fn create(&self) -> Result<(), CommandError> {
-        for (folder, mode) in [("logs", 0o700), ("servers", 0o700), ("nodes", 0o711), ("unplugged", 0o700)] {
-            let folder = self.root.join(folder);
-            let created = DirBuilder::new().recursive(true).mode(mode).create(&folder);
-            created.map_err(|error| CommandError::caused_by(format!("cannot create {}", folder.display()), &error))?;
+        for (directory, mode) in [("logs", 0o700), ("servers", 0o700), ("nodes", 0o711), ("unplugged", 0o700)] {
+            let directory = self.root.join(directory);
+            let created = DirBuilder::new().recursive(true).mode(mode).create(&directory);
+            created.map_err(|error| CommandError::caused_by(format!("cannot create {}", directory.display()), &error))?;
         }
         Ok(())
     }
 
-    /// Removes the data folder. The lock and the list of processes go last: if something cannot be removed, the list still says
-    /// that the folder is temporary, and a later attempt removes the rest.
+    /// Removes the data directory. The lock and the list of processes go last: if something cannot be removed, the list still says
+    /// that the directory is temporary, and a later attempt removes the rest.
     pub(crate) fn remove(&self) -> io::Result<()> {
         for entry in fs::read_dir(&self.root)? {
             let entry = entry?;
@@ -215,7 +215,7 @@ impl Layout {
         fs::remove_dir_all(&self.root)
     }
 
-    /// Locks the data folder for this process; `None` if another process has locked it. The lock ends with the process.
+    /// Locks the data directory for this process; `None` if another process has locked it. The lock ends with the process.
     pub(crate) fn lock(&self) -> Result<Option<File>, CommandError> {
         let path = self.root.join(LOCK);
         let file = File::options().create(true).truncate(false).write(true).open(&path);
@@ -231,7 +231,7 @@ impl Layout {
         Ok(None)
     }
 
-    /// Returns true if a process has locked the data folder.
+    /// Returns true if a process has locked the data directory.
     pub(crate) fn is_locked(&self) -> bool {
         let Ok(file) = File::open(self.root.join(LOCK)) else { return false };
         flock(&file, FlockOperation::NonBlockingLockShared) == Err(rustix::io::Errno::WOULDBLOCK)

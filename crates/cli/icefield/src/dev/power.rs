@@ -60,9 +60,9 @@ fn kill_agent(layout: &Layout, name: &str, pid: u32) {
     else {
         return;
     };
-    let folder = layout.node(name);
+    let directory = layout.node(name);
     let command = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    if command.split(|byte| *byte == 0).any(|argument| argument == folder.as_os_str().as_encoded_bytes()) {
+    if command.split(|byte| *byte == 0).any(|argument| argument == directory.as_os_str().as_encoded_bytes()) {
         // The process may have ended by itself meanwhile.
         let _ = pidfd_send_signal(&process, Signal::KILL);
     }

@@ -9,15 +9,15 @@ use serde::{Deserialize, Serialize};
 use super::layout::{Layout, Running, write_json};
 use crate::command_error::CommandError;
 use crate::home::home;
-use crate::own_files::{existing_folder, own_folder, read_own};
+use crate::own_files::{existing_directory, own_directory, read_own};
 
 /// The list of this user's dev clusters, which lets commands find them by themselves.
 #[derive(Debug)]
 pub(crate) struct Registry {
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
-/// An entry of the registry: the data folder of a dev cluster.
+/// An entry of the registry: the data directory of a dev cluster.
 #[derive(Debug, Serialize, Deserialize)]
 struct Entry {
     data: PathBuf,
@@ -26,21 +26,21 @@ struct Entry {
 impl Registry {
     /// Opens this user's registry.
     pub(crate) fn open() -> Result<Self, CommandError> {
-        Ok(Self { folder: home()?.join("dev") })
+        Ok(Self { directory: home()?.join("dev") })
     }
 
-    /// Returns a data folder for a cluster whose data is not kept.
+    /// Returns a data directory for a cluster whose data is not kept.
     pub(crate) fn temporary_data(&self) -> PathBuf {
         // An agent of root's may run replicas as other users, who usually cannot enter root's home.
-        let is_closed = |folder: &Path| fs::metadata(folder).is_ok_and(|found| found.mode() & 0o001 == 0);
-        let is_out_of_reach = geteuid().is_root() && self.folder.ancestors().skip(1).any(is_closed);
-        let folder = if is_out_of_reach { Path::new("/var/lib/icefield-dev") } else { &self.folder };
-        folder.join(format!("data-{}", std::process::id()))
+        let is_closed = |directory: &Path| fs::metadata(directory).is_ok_and(|found| found.mode() & 0o001 == 0);
+        let is_out_of_reach = geteuid().is_root() && self.directory.ancestors().skip(1).any(is_closed);
+        let directory = if is_out_of_reach { Path::new("/var/lib/icefield-dev") } else { &self.directory };
+        directory.join(format!("data-{}", std::process::id()))
     }
 
     /// Adds a cluster.
     pub(crate) fn add(&self, data: &Path) -> Result<(), CommandError> {
-        own_folder(&self.folder)?;
+        own_directory(&self.directory)?;
         write_json(&self.entry(data), &Entry { data: data.to_path_buf() })
     }
 
@@ -52,7 +52,7 @@ impl Registry {
 
     /// Returns all known clusters, whether they are running or not.
     pub(crate) fn layouts(&self) -> Vec<Layout> {
-        let entries = fs::read_dir(&self.folder).into_iter().flatten().flatten();
+        let entries = fs::read_dir(&self.directory).into_iter().flatten().flatten();
         let mut known: Vec<PathBuf> = entries
             .filter(|entry| entry.path().extension().is_some_and(|extension| extension == "json"))
             .filter_map(|entry| Some(serde_json::from_slice::<Entry>(&read_own(&entry.path()).ok()?).ok()?.data))
@@ -84,7 +84,7 @@ impl Registry {
     /// Returns the running cluster with its data in `data`; without `data`, the only one that is running.
     pub(crate) fn find(&self, data: Option<&Path>) -> Result<Option<Running>, CommandError> {
         let Some(data) = data else { return self.only_running() };
-        let layout = Layout::new(existing_folder(data)?);
+        let layout = Layout::new(existing_directory(data)?);
         let Some(running) = layout.read_running() else { return Ok(None) };
         Ok(layout.is_locked().then_some(running))
     }
@@ -97,6 +97,6 @@ impl Registry {
 
     fn entry(&self, data: &Path) -> PathBuf {
         let data = fs::canonicalize(data).unwrap_or_else(|_| data.to_path_buf());
-        self.folder.join(format!("{}.json", Revision::of(&data.to_string_lossy()).short()))
+        self.directory.join(format!("{}.json", Revision::of(&data.to_string_lossy()).short()))
     }
 }

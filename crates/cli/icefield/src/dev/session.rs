@@ -35,9 +35,9 @@ use crate::source::{Evaluated, SourceErrors, Source};
 pub(crate) struct Options {
     /// The source file to apply.
     pub(crate) source: Source,
-    /// The data folder.
+    /// The data directory.
     pub(crate) data: PathBuf,
-    /// True if the data folder is removed when the cluster ends.
+    /// True if the data directory is removed when the cluster ends.
     pub(crate) temporary: bool,
     /// The number of nodes that get an agent; all if `None`.
     pub(crate) sample: Option<u32>,
@@ -63,7 +63,7 @@ pub(crate) fn run(options: &Options) -> Result<u8, CommandError> {
         crate::output::line(&line)?;
     }
     let view = BuildView::new(options.build.logs);
-    let scope = Scope { folder: options.source.folder(), bases: false };
+    let scope = Scope { directory: options.source.directory(), bases: false };
     let Builds { watched, .. } = options.build.build(&mut evaluated.spec, &scope, &view)?;
     evaluated.files.extend(watched);
     let nodes = nodes_to_start(&evaluated.spec, options.sample)?;
@@ -98,20 +98,20 @@ pub(crate) fn run(options: &Options) -> Result<u8, CommandError> {
     result
 }
 
-/// Returns the error for a data folder that another cluster is using.
+/// Returns the error for a data directory that another cluster is using.
 pub(super) fn already_running(layout: &Layout) -> CommandError {
     let pid = layout.read_running().map_or(String::new(), |running: Running| format!(" (process {})", running.pid));
     CommandError::new(format!("a dev cluster already runs with the data in {}{pid}", layout.root().display()))
         .hint(format!("`icefield dev --stop --data {}` ends it", layout.root().display()))
 }
 
-/// Refuses to start a cluster for a file that has one already, unless a data folder was named. Commands could not tell them apart.
+/// Refuses to start a cluster for a file that has one already, unless a data directory was named. Commands could not tell them apart.
 pub(super) fn refuse_second(options: &Options) -> Result<(), CommandError> {
     let running = if options.temporary { Registry::open()?.running() } else { Vec::new() };
     match running.into_iter().find(|running| running.file == options.source.path()) {
         Some(running) => {
             let error = already_running(&Layout::new(running.data));
-            Err(error.hint("`icefield apply` changes it; with --data FOLDER, another one starts beside it"))
+            Err(error.hint("`icefield apply` changes it; with --data DIRECTORY, another one starts beside it"))
         }
         None => Ok(()),
     }
@@ -254,7 +254,7 @@ impl Session<'_> {
                 Ok(evaluated) => evaluated,
                 Err(mistakes) => return Ok(Err(mistakes)),
             };
-            let scope = Scope { folder: source.folder(), bases: false };
+            let scope = Scope { directory: source.directory(), bases: false };
             let listener = BuildLines { lines, stop };
             let built = leave_out_unrunnable(&mut evaluated.spec, &build.nix).map_err(BuildFailure::from).and_then(
                 |left_out| {
@@ -281,7 +281,7 @@ impl Session<'_> {
         }
     }
 
-    /// Applies the file again after a change. A file with mistakes leaves the cluster as it is.
+    /// Applies the file again after a change. A file with errors leaves the cluster as it is.
     async fn apply_anew(
         &mut self,
         client: &Client,
@@ -307,7 +307,7 @@ impl Session<'_> {
         let live = &mut self.live;
         let secrets = &self.options.secrets;
         let start = Instant::now();
-        // The revision in force may differ from the one that was sent, because it includes the versions of secrets.
+        // The applied revision may differ from the one that was sent, because it includes the versions of secrets.
         let applied = match apply(client, evaluated.spec, secrets, |made| note_random_secrets(live, made)).await {
             Ok(applied) => applied,
             Err(error) => return self.reject(&error),

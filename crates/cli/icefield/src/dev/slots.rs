@@ -44,7 +44,7 @@ impl Slots {
         match fs::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| {
                 CommandError::caused_by(format!("{} is damaged", path.display()), &error)
-                    .hint("start with another --data, or remove the folder to start afresh")
+                    .hint("start with another --data, or remove the directory to start afresh")
             }),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Self::new(&layout.root().to_string_lossy())),
             Err(error) => Err(CommandError::caused_by(format!("cannot read {}", path.display()), &error)),

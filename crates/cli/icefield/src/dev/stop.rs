@@ -7,7 +7,7 @@ use super::layout::Layout;
 use super::registry::Registry;
 use crate::command_error::CommandError;
 use crate::output;
-use crate::own_files::existing_folder;
+use crate::own_files::existing_directory;
 
 /// The longest time for a cluster to end.
 const TIMEOUT: Timespec = Timespec { tv_sec: 30, tv_nsec: 0 };
@@ -17,7 +17,7 @@ pub(crate) fn stop(data: Option<PathBuf>) -> Result<u8, CommandError> {
     let registry = Registry::open()?;
     let layout = match data {
         Some(data) => {
-            let layout = Layout::new(existing_folder(&data)?);
+            let layout = Layout::new(existing_directory(&data)?);
             if layout.read_running().is_none() {
                 return Err(CommandError::new(format!("{} holds no dev cluster", layout.root().display())));
             }
@@ -46,7 +46,7 @@ pub(crate) fn stop(data: Option<PathBuf>) -> Result<u8, CommandError> {
     Ok(0)
 }
 
-/// Ends the process that has locked the data folder, and waits until it is gone.
+/// Ends the process that has locked the data directory, and waits until it is gone.
 fn end(layout: &Layout) -> Result<(), CommandError> {
     let fail = |error: &dyn std::error::Error| CommandError::caused_by("cannot end the dev cluster", error);
     let running = layout.read_running();
@@ -83,8 +83,8 @@ fn clear(registry: &Registry, layout: &Layout) {
     remove_traces(registry, layout, is_temporary);
 }
 
-/// Removes the data folder of a cluster that has ended, if it is temporary, and then its entry in the registry. The entry stays
-/// if the folder cannot be removed, so that the next sweep tries again.
+/// Removes the data directory of a cluster that has ended, if it is temporary, and then its entry in the registry. The entry stays
+/// if the directory cannot be removed, so that the next sweep tries again.
 pub(super) fn remove_traces(registry: &Registry, layout: &Layout, is_temporary: bool) {
     if is_temporary && let Err(error) = layout.remove() {
         output::print_to_stderr(&format!("cannot remove {}: {error}\n", layout.root().display()));
@@ -93,7 +93,7 @@ pub(super) fn remove_traces(registry: &Registry, layout: &Layout, is_temporary: 
     registry.remove(layout.root());
 }
 
-/// Kills the remaining replicas of the nodes with these folders.
+/// Kills the remaining replicas of the nodes with these directories.
 pub(super) fn kill_replicas(nodes: &[PathBuf]) {
     for node in nodes {
         if let Err(error) = icefield_agent::kill_all(node) {

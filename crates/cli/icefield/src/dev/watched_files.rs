@@ -5,7 +5,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use icefield_spec::Revision;
 
-/// Files and folders that are checked for changes from time to time. A folder changes when it gets or loses an entry.
+/// Files and directories that are checked for changes from time to time. A directory changes when it gets or loses an entry.
 #[derive(Debug)]
 pub(super) struct WatchedFiles {
     files: Vec<(PathBuf, Option<Stamp>)>,
@@ -93,9 +93,9 @@ mod tests {
 
     #[test]
     fn a_change_while_nobody_looked_is_not_missed() {
-        let folder = tempfile::tempdir().unwrap();
-        let old = folder.path().join("old.star");
-        let new = folder.path().join("new.star");
+        let directory = tempfile::tempdir().unwrap();
+        let old = directory.path().join("old.star");
+        let new = directory.path().join("new.star");
         fs::write(&old, "1").unwrap();
         let mut watched = WatchedFiles::new([old.clone()]);
         fs::write(&old, "22").unwrap();
@@ -106,10 +106,10 @@ mod tests {
 
     #[test]
     fn tells_a_change_once() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("a.star");
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("a.star");
         fs::write(&file, "1").unwrap();
-        let mut watched = WatchedFiles::new([file.clone(), folder.path().join("missing.star")]);
+        let mut watched = WatchedFiles::new([file.clone(), directory.path().join("missing.star")]);
         assert!(!watched.have_changed());
         fs::write(&file, "22").unwrap();
         assert!(watched.have_changed());
@@ -123,11 +123,11 @@ mod tests {
     }
 
     #[test]
-    fn a_new_file_changes_its_folder() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut watched = WatchedFiles::new([folder.path().to_owned()]);
+    fn a_new_file_changes_its_directory() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut watched = WatchedFiles::new([directory.path().to_owned()]);
         assert!(!watched.have_changed());
-        fs::write(folder.path().join("a"), "").unwrap();
+        fs::write(directory.path().join("a"), "").unwrap();
         assert!(watched.have_changed() && !watched.have_changed());
     }
 }

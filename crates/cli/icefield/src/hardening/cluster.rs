@@ -12,16 +12,16 @@ fn days(duration: Millis) -> u64 {
     duration.get() / DAY.get()
 }
 
-/// The cluster's answers that the checks use.
+/// The cluster's responses that the checks use.
 #[derive(Debug, Clone)]
 pub(crate) struct ClusterFacts {
     /// The tokens of people and programs.
     pub(crate) tokens: Vec<UserTokenStatus>,
     /// The tokens that machines join with.
     pub(crate) join_tokens: Vec<JoinTokenStatus>,
-    /// The authorities, and the state of a rotation.
+    /// The CAs, and the state of a rotation.
     pub(crate) authorities: CaStatus,
-    /// The spec in force.
+    /// The applied spec.
     pub(crate) spec: Option<Spec>,
     /// The number of secrets.
     pub(crate) secrets: usize,

@@ -9,47 +9,47 @@ use super::{Finding, Outcome, Program};
 
 /// The permissions of everybody except the owner.
 const OTHERS: u32 = 0o077;
-/// The permission to reach a file in a folder by its name, without listing the folder. Services need it for their own files.
+/// The permission to reach a file in a directory by its name, without listing the directory. Services need it for their own files.
 const THROUGH: u32 = 0o011;
 
-/// Checks the files of `programs`, the data folders `also`, and this user's login file.
+/// Checks the files of `programs`, the data directories `also`, and this user's login file.
 pub(crate) fn check(programs: &[Program], also: &[PathBuf], login: Option<&Path>) -> Vec<Finding> {
-    let mut folders: Vec<PathBuf> = programs.iter().filter_map(Program::data).chain(also.iter().cloned()).collect();
-    folders.sort();
-    folders.dedup();
-    if folders.is_empty() {
+    let mut directories: Vec<PathBuf> = programs.iter().filter_map(Program::data).chain(also.iter().cloned()).collect();
+    directories.sort();
+    directories.dedup();
+    if directories.is_empty() {
         let reason =
-            "no server, agent or cache of Icefield was seen here; run this as root, or name its folder with --data";
+            "no server, agent or cache of Icefield was seen here; run this as root, or name its directory with --data";
         return vec![Finding::skipped("1", "Files with keys are closed to others", reason), login_file(login)];
     }
     vec![
-        data_folders(&folders),
-        keys(&folders),
-        admin_token(&folders),
+        data_directories(&directories),
+        keys(&directories),
+        admin_token(&directories),
         tokens_on_command_lines(programs),
         token_files(programs),
         login_file(login),
     ]
 }
 
-fn data_folders(folders: &[PathBuf]) -> Finding {
-    let is_open = |folder: &PathBuf| {
-        let open = fs::metadata(folder).ok()?.permissions().mode() & OTHERS & !THROUGH;
-        (open != 0).then(|| format!("{} can be listed or written by others ({})", folder.display(), mode(folder)))
+fn data_directories(directories: &[PathBuf]) -> Finding {
+    let is_open = |directory: &PathBuf| {
+        let open = fs::metadata(directory).ok()?.permissions().mode() & OTHERS & !THROUGH;
+        (open != 0).then(|| format!("{} can be listed or written by others ({})", directory.display(), mode(directory)))
     };
     Finding::new(
         "1.1",
-        "Data folders are closed to other users",
+        "Data directories are closed to other users",
         Outcome::Fail,
-        folders.iter().filter_map(is_open).collect(),
-        "chmod go-rw FOLDER",
+        directories.iter().filter_map(is_open).collect(),
+        "chmod go-rw DIRECTORY",
     )
 }
 
-fn keys(folders: &[PathBuf]) -> Finding {
+fn keys(directories: &[PathBuf]) -> Finding {
     let mut open = Vec::new();
-    for folder in folders {
-        for (path, metadata) in files(folder) {
+    for directory in directories {
+        for (path, metadata) in files(directory) {
             if metadata.permissions().mode() & OTHERS != 0 && holds_keys(&path) {
                 open.push(format!("{} is readable for others ({})", path.display(), mode(&path)));
             }
@@ -65,8 +65,8 @@ fn holds_keys(path: &Path) -> bool {
     named.contains(&&*name) || name.starts_with("log-")
 }
 
-fn admin_token(folders: &[PathBuf]) -> Finding {
-    let left = folders.iter().map(|folder| folder.join("admin-token")).filter(|path| path.exists());
+fn admin_token(directories: &[PathBuf]) -> Finding {
+    let left = directories.iter().map(|directory| directory.join("admin-token")).filter(|path| path.exists());
     Finding::new(
         "1.3",
         "The first admin's token is not left on its server",
@@ -116,9 +116,9 @@ fn login_file(login: Option<&Path>) -> Finding {
     Finding::new("1.6", TITLE, Outcome::Fail, details.into_iter().collect(), "chmod 600 FILE")
 }
 
-/// Returns the files directly in `folder`; none if it cannot be read.
-fn files(folder: &Path) -> impl Iterator<Item = (PathBuf, Metadata)> {
-    let entries = fs::read_dir(folder).into_iter().flatten().filter_map(Result::ok);
+/// Returns the files directly in `directory`; none if it cannot be read.
+fn files(directory: &Path) -> impl Iterator<Item = (PathBuf, Metadata)> {
+    let entries = fs::read_dir(directory).into_iter().flatten().filter_map(Result::ok);
     entries.filter_map(|entry| Some((entry.path(), entry.metadata().ok()?)))
 }
 
@@ -136,23 +136,23 @@ mod tests {
 
     #[test]
     fn open_files_are_found_and_closed_ones_pass() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let set = |name: &str, mode| {
-            let path = folder.path().join(name);
+            let path = directory.path().join(name);
             fs::write(&path, "x").unwrap();
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
             path
         };
-        fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o711)).unwrap();
+        fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o711)).unwrap();
         let login = set("cluster.json", 0o600);
         set("identity.pem", 0o600);
         set("notes", 0o644);
         let token = format!("@{}", set("token", 0o600).display());
-        let data = folder.path().to_str().unwrap();
+        let data = directory.path().to_str().unwrap();
         let program = Program::sample(Role::Agent, &["agent", "--data", data, "--join", &token]);
         assert_eq!(failed(&check(std::slice::from_ref(&program), &[], Some(&login))), [""; 0]);
 
-        fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755)).unwrap();
+        fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755)).unwrap();
         set("cluster.json", 0o644);
         set("log-1", 0o640);
         set("admin-token", 0o600);

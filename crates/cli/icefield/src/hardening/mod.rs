@@ -1,6 +1,6 @@
 //! The hardening list: checks that this machine and its cluster are set up securely.
 //!
-//! Facts are gathered first (`program` for this machine, the API's answers for the cluster). The checks are pure functions of
+//! Facts are gathered first (`program` for this machine, the API's responses for the cluster). The checks are pure functions of
 //! them, in a file for each section of the list. Nothing is changed.
 
 mod cluster;

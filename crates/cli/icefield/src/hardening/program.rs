@@ -118,7 +118,7 @@ impl Program {
         apart.chain(joined)
     }
 
-    /// Returns the folder with its state.
+    /// Returns the directory with its state.
     pub(crate) fn data(&self) -> Option<PathBuf> {
         self.option("--data").next().map(PathBuf::from)
     }

@@ -22,7 +22,7 @@ pub(crate) fn check(programs: &[Program]) -> Vec<Finding> {
             "Servers and caches have no powers of root's",
             Outcome::Warn,
             named(servers().filter(|program| program.privileged).collect(), "has privileges"),
-            "CapabilityBoundingSet= in its unit, or User= if the data folder belongs to that user",
+            "CapabilityBoundingSet= in its unit, or User= if the data directory belongs to that user",
         ),
         Finding::new(
             "2.2",
@@ -39,7 +39,7 @@ pub(crate) fn check(programs: &[Program]) -> Vec<Finding> {
                 servers().filter(|program| !(program.no_new_privileges && program.system_is_read_only)).collect(),
                 "has the system's files mounted for writing, or could gain privileges",
             ),
-            "NoNewPrivileges=yes, ProtectSystem=strict and ReadWritePaths=FOLDER in its unit, as nix/module.nix has it",
+            "NoNewPrivileges=yes, ProtectSystem=strict and ReadWritePaths=DIRECTORY in its unit, as nix/module.nix has it",
         ),
         listeners(programs),
         Finding::new(
@@ -58,7 +58,7 @@ pub(crate) fn check(programs: &[Program]) -> Vec<Finding> {
                     .iter()
                     .filter(|one| one.role == Role::Server && one.option("--audit-to").next().is_none())
                     .collect(),
-                "keeps it in its own folder alone",
+                "keeps it in its own directory alone",
             ),
             "icefield server … --audit-to SINK",
         ),

@@ -33,11 +33,11 @@ pub(super) fn read_archive(store: &ImageStore<'_>, archive: &Path) -> Result<Sto
             return Err(io::Error::other("it is no file"));
         }
         store.image(&(archive, found.ino(), found.len(), found.ctime(), found.ctime_nsec()), || {
-            let folder = store.scratch()?;
-            icefield_archive::extract_files(File::open(archive)?, folder.path(), LARGEST_ARCHIVE)?;
-            match (folder.path().join("index.json").exists(), folder.path().join("manifest.json").exists()) {
-                (true, _) => read_layout(store, folder.path()),
-                (false, true) => read_docker(store, folder.path()),
+            let directory = store.scratch()?;
+            icefield_archive::extract_files(File::open(archive)?, directory.path(), LARGEST_ARCHIVE)?;
+            match (directory.path().join("index.json").exists(), directory.path().join("manifest.json").exists()) {
+                (true, _) => read_layout(store, directory.path()),
+                (false, true) => read_docker(store, directory.path()),
                 (false, false) => Err(io::Error::other("it has no image; `podman save` or `docker save` writes one")),
             }
         })
@@ -45,9 +45,9 @@ pub(super) fn read_archive(store: &ImageStore<'_>, archive: &Path) -> Result<Sto
     read().map_err(|error| CommandError::caused_by(format!("cannot use the image in {}", archive.display()), &error))
 }
 
-/// Stores the image in a folder with an OCI image layout. The folder must have no links.
-pub(super) fn read_layout(store: &ImageStore<'_>, folder: &Path) -> io::Result<StoredImage> {
-    let image = store_image(store, &mut LayoutFolder(folder), &read_document(&folder.join("index.json"))?)?;
+/// Stores the image in a directory with an OCI image layout. The directory must have no links.
+pub(super) fn read_layout(store: &ImageStore<'_>, directory: &Path) -> io::Result<StoredImage> {
+    let image = store_image(store, &mut LayoutDirectory(directory), &read_document(&directory.join("index.json"))?)?;
     Ok(named_by_content(image))
 }
 
@@ -57,15 +57,15 @@ fn named_by_content(image: StoredImage) -> StoredImage {
     StoredImage { digest: digest_of(Hash::of(&files)), ..image }
 }
 
-fn read_docker(store: &ImageStore<'_>, folder: &Path) -> io::Result<StoredImage> {
-    let images: Vec<DockerImage> = serde_json::from_slice(&read_document(&folder.join("manifest.json"))?)?;
+fn read_docker(store: &ImageStore<'_>, directory: &Path) -> io::Result<StoredImage> {
+    let images: Vec<DockerImage> = serde_json::from_slice(&read_document(&directory.join("manifest.json"))?)?;
     let image = images.first().filter(|image| image.layers.len() <= ImageFiles::MOST_LAYERS);
     let image = image.ok_or_else(|| io::Error::other("it has no image, or one with too many layers"))?;
     let file = |name: &str| match Path::new(name)
         .components()
         .all(|part| matches!(part, Component::Normal(_) | Component::CurDir))
     {
-        true => Ok(folder.join(name)),
+        true => Ok(directory.join(name)),
         false => Err(io::Error::other(format!("it names {name:?}, which is outside of it"))),
     };
     let pack = |name: &String| store.blob(None, |to| fs::hard_link(file(name)?, to));
@@ -91,9 +91,9 @@ fn open(file: &Path) -> io::Result<File> {
     File::open(file).map_err(|error| io::Error::other(format!("cannot read its part {name}: {error}")))
 }
 
-struct LayoutFolder<'a>(&'a Path);
+struct LayoutDirectory<'a>(&'a Path);
 
-impl Blobs for LayoutFolder<'_> {
+impl Blobs for LayoutDirectory<'_> {
     fn manifest(&mut self, digest: &str) -> io::Result<Vec<u8>> {
         read_document(&self.0.join("blobs").join(digest.replace(':', "/")))
     }

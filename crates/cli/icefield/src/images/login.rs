@@ -31,7 +31,7 @@ pub(super) fn find(
             return Ok(Some(connect::runtime()?.block_on(client.registry_login(&request))?));
         }
     }
-    let below = |name: &str, file: &str| variable(name).map(|folder| PathBuf::from(folder).join(file));
+    let below = |name: &str, file: &str| variable(name).map(|directory| PathBuf::from(directory).join(file));
     let files = [
         variable("REGISTRY_AUTH_FILE").map(PathBuf::from),
         below("XDG_RUNTIME_DIR", "containers/auth.json"),

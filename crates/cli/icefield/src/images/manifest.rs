@@ -15,7 +15,7 @@ pub(super) const LARGEST_DOCUMENT: u64 = 4 << 20;
 /// The deepest nesting of indexes.
 const DEEPEST: u32 = 3;
 
-/// A registry or a folder that has the parts of an image. Nothing that it gives is trusted.
+/// A registry or a directory that has the parts of an image. Nothing that it gives is trusted.
 pub(super) trait Blobs {
     /// Returns the manifest or the index with this digest.
     fn manifest(&mut self, digest: &str) -> io::Result<Vec<u8>>;
@@ -52,7 +52,7 @@ impl ImagePlatform {
     }
 }
 
-/// Returns the name that images have for the processor of a system type such as `x86_64-linux`.
+/// Returns the name that images have for the CPU of a system type such as `x86_64-linux`.
 pub(super) fn architecture(system: &str) -> &str {
     match system.trim_end_matches("-linux") {
         "x86_64" => "amd64",

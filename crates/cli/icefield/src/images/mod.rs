@@ -25,8 +25,8 @@ use crate::command_error::CommandError;
 
 /// The settings for getting images.
 pub(crate) struct ImageSources<'a> {
-    /// The folder of the source file.
-    pub(crate) folder: &'a Path,
+    /// The directory of the source file.
+    pub(crate) directory: &'a Path,
     /// The URL of a registry that is asked instead of all others.
     pub(crate) mirror: Option<&'a str>,
     /// The cluster that has the secrets with logins, if there is one yet.
@@ -84,8 +84,8 @@ fn get(
             registry::pull(&store, &reference, secret, sources)
         }
         Image::Archive { archive } => {
-            watched.push(sources.folder.join(archive));
-            layout::read_archive(&store, &crate::packages::within(sources.folder, archive)?)
+            watched.push(sources.directory.join(archive));
+            layout::read_archive(&store, &crate::packages::within(sources.directory, archive)?)
         }
         Image::Dockerfile(dockerfile) => podman::build(&store, dockerfile, sources, watched),
         Image::Nix { .. } => Err(CommandError::new("a closure has no image")),

@@ -30,9 +30,9 @@ pub(super) fn build(
     sources: &ImageSources<'_>,
     watched: &mut Vec<PathBuf>,
 ) -> Result<StoredImage, CommandError> {
-    watched.push(sources.folder.join(&dockerfile.context));
-    let context = within(sources.folder, &dockerfile.context)?;
-    let file = dockerfile.file.as_ref().map(|file| within(sources.folder, file)).transpose()?;
+    watched.push(sources.directory.join(&dockerfile.context));
+    let context = within(sources.directory, &dockerfile.context)?;
+    let file = dockerfile.file.as_ref().map(|file| within(sources.directory, file)).transpose()?;
     watched.extend(files_below(&context).into_iter().chain(file.clone()));
     let build_for = |system: &String| {
         let id = store.scratch()?;
@@ -80,9 +80,9 @@ fn failure(message: String, error: &io::Error) -> CommandError {
 fn export(store: &ImageStore<'_>, id: &str, sources: &ImageSources<'_>) -> io::Result<StoredImage> {
     let id = id.trim_start_matches("sha256:");
     store.image(&("podman", id), || {
-        let folder = store.scratch()?;
-        run(Command::new("podman").args(["push", "--quiet", id, "oci:image"]).current_dir(folder.path()), sources)?;
-        read_layout(store, &folder.path().join("image"))
+        let directory = store.scratch()?;
+        run(Command::new("podman").args(["push", "--quiet", id, "oci:image"]).current_dir(directory.path()), sources)?;
+        read_layout(store, &directory.path().join("image"))
     })
 }
 
@@ -128,7 +128,7 @@ fn run(command: &mut Command, sources: &ImageSources<'_>) -> io::Result<String> 
     }
 }
 
-/// Returns the files and folders below `top`, outer ones first, without hidden ones.
+/// Returns the files and directories below `top`, outer ones first, without hidden ones.
 fn files_below(top: &Path) -> Vec<PathBuf> {
     let mut found = vec![top.to_owned()];
     let mut at = 0;

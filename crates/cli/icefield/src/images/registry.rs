@@ -26,7 +26,7 @@ use crate::connect;
 
 /// The longest silence of a registry.
 const PAUSE: Duration = Duration::from_secs(10);
-/// The lowest speed in bytes per second, after the first half minute of an answer.
+/// The lowest speed in bytes per second, after the first half minute of a response.
 const SLOWEST: u64 = 16 << 10;
 
 const MANIFESTS: &str = "application/vnd.oci.image.index.v1+json, application/vnd.oci.image.manifest.v1+json, \
@@ -51,7 +51,7 @@ pub(super) fn pull(
     let mut registry = RegistryClient {
         runtime: connect::runtime()?,
         plain: icefield_client::Http::new(options, None).client(),
-        // A machine without authorities can still use a registry of its own.
+        // A machine without CAs can still use a registry of its own.
         tls: connect::public_http(options).map(|http| http.client()).map_err(|error| error.text()),
         base: format!("{}/v2/{}", base.as_str().trim_end_matches('/'), reference.repository),
         repository: reference.repository.clone(),
@@ -184,7 +184,7 @@ impl RegistryClient {
         sent.map_err(|_| silence())?.map_err(unreachable)
     }
 
-    /// Reads the body of an answer, of at most `largest` bytes.
+    /// Reads the body of a response, of at most `largest` bytes.
     fn read(&self, mut answer: Response, largest: u64, to: &mut impl Write) -> io::Result<()> {
         self.runtime.block_on(async {
             let started = tokio::time::Instant::now();

@@ -19,7 +19,7 @@ const KEEP: Duration = Duration::from_secs(14 * 24 * 3600);
 /// The images and layers that this user's commands have packed, so that none is pulled twice.
 pub(super) struct ImageStore<'a> {
     packages: Packages,
-    /// The folder with a record for each image and each layer.
+    /// The directory with a record for each image and each layer.
     records: PathBuf,
     /// The system types of the cluster's nodes.
     pub(super) systems: &'a BTreeSet<String>,
@@ -32,7 +32,7 @@ fn records() -> Result<PathBuf, CommandError> {
 /// Returns the packages of the images that were used lately, and forgets all others.
 pub(crate) fn recently_used() -> Vec<icefield_cache::StorePath> {
     let mut used = Vec::new();
-    for entry in records().into_iter().filter_map(|folder| fs::read_dir(folder).ok()).flatten().flatten() {
+    for entry in records().into_iter().filter_map(|directory| fs::read_dir(directory).ok()).flatten().flatten() {
         let age = entry.metadata().and_then(|record| record.modified()).ok().and_then(|at| at.elapsed().ok());
         if age.is_some_and(|age| age > KEEP) {
             let _ = fs::remove_file(entry.path()).or_else(|_| fs::remove_dir_all(entry.path()));
@@ -56,7 +56,7 @@ impl<'a> ImageStore<'a> {
         Ok(Self { packages, records, systems })
     }
 
-    /// Returns a folder for files on their way, on the disk that they end on.
+    /// Returns a directory for files on their way, on the disk that they end on.
     pub(super) fn scratch(&self) -> io::Result<TempDir> {
         tempfile::tempdir_in(&self.records)
     }
@@ -90,13 +90,13 @@ impl<'a> ImageStore<'a> {
         if let Some(path) = record.as_deref().and_then(read_record).filter(|path| self.has(path)) {
             return Ok(path);
         }
-        let folder = self.scratch()?;
-        let file = folder.path().join(ImageFiles::BLOB);
+        let directory = self.scratch()?;
+        let file = directory.path().join(ImageFiles::BLOB);
         write(&file)?;
         if let Some(digest) = digest {
             verify(digest, Hash::read(File::open(&file)?)?)?;
         }
-        let packed = self.packages.pack(folder.path(), &mut |_| true)?;
+        let packed = self.packages.pack(directory.path(), &mut |_| true)?;
         let path: StorePath = StoreDir::packages().join(&packed).parse().map_err(io::Error::other)?;
         if let Some(record) = record {
             let _ = fs::write(record, serde_json::to_vec(&path)?);

@@ -31,8 +31,8 @@ pub(crate) fn local_manifest(
     is_system: bool,
 ) -> Result<Option<ClosureManifest>, NixError> {
     let config = nix.config();
-    let directory = config.physical_folder().join(root.base_name());
-    if !root.as_str().starts_with(config.store_folder()) || directory.symlink_metadata().is_err() {
+    let directory = config.physical_directory().join(root.base_name());
+    if !root.as_str().starts_with(config.store_directory()) || directory.symlink_metadata().is_err() {
         return Ok(None);
     }
     let paths = nix.closure(root)?.paths.into_iter();

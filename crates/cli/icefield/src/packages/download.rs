@@ -58,7 +58,7 @@ pub(super) fn pack(packages: &Packages, url: &str, sha256: Option<&str>) -> Resu
         fs::rename(&file, &program)?;
         fs::set_permissions(&program, Permissions::from_mode(0o755))?;
     }
-    let path = packages.pack(only_folder(&files)?.as_deref().unwrap_or(&files), &mut |_| true);
+    let path = packages.pack(only_directory(&files)?.as_deref().unwrap_or(&files), &mut |_| true);
     let path = path.map_err(|error| failed(&error))?;
     // The record only saves a download.
     let _ = fs::write(record(hash), path.as_str());
@@ -107,9 +107,9 @@ fn program_name(url: &str) -> String {
     if matches!(name, "" | "." | "..") { "program".to_owned() } else { name.to_owned() }
 }
 
-/// Returns the folder that contains all files, if there is one. Most archives are made so that they fill no folder with their files.
+/// Returns the directory that contains all files, if there is one. Most archives are made so that they fill no directory with their files.
 /// Only `bin` stays, because programs are looked for there.
-fn only_folder(files: &Path) -> io::Result<Option<std::path::PathBuf>> {
+fn only_directory(files: &Path) -> io::Result<Option<std::path::PathBuf>> {
     let entries: Vec<_> = fs::read_dir(files)?.collect::<Result<_, _>>()?;
     match &entries[..] {
         [entry] if entry.file_type()?.is_dir() && entry.file_name() != "bin" => Ok(Some(entry.path())),

@@ -1,8 +1,8 @@
-//! The files that programs come with: packed from folders and downloads, and sent to the cluster.
+//! The files that programs come with: packed from directories and downloads, and sent to the cluster.
 
 mod closures;
 mod download;
-mod folder;
+mod directory;
 mod send;
 
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use icefield_cache::{Packages, StoreDir};
 use icefield_spec::{Package, Spec, StorePath, Unit};
 
 pub(crate) use self::closures::{closures_of, local_manifest, publish};
-pub(crate) use self::folder::within;
+pub(crate) use self::directory::within;
 pub(crate) use self::send::send_from;
 pub use self::send::{SendError, send};
 use crate::building::BuildFailure;
@@ -24,13 +24,13 @@ const KEEP: Duration = Duration::from_secs(3600);
 
 /// Opens the packages that this user's commands have packed.
 pub fn open() -> Result<Packages, CommandError> {
-    let folder = home()?.join("packages");
-    Packages::open(folder).map_err(|error| CommandError::caused_by("the files of programs cannot be packed", &error))
+    let directory = home()?.join("packages");
+    Packages::open(directory).map_err(|error| CommandError::caused_by("the files of programs cannot be packed", &error))
 }
 
-/// Packs the folders and downloads that `spec` names, and replaces them by the paths of their contents. `folder` is that of the
-/// source file. Returns the files and folders that were packed.
-pub(crate) fn pack(spec: &mut Spec, folder: &Path) -> Result<Vec<PathBuf>, BuildFailure> {
+/// Packs the directories and downloads that `spec` names, and replaces them by the paths of their contents. `directory` is that of the
+/// source file. Returns the files and directories that were packed.
+pub(crate) fn pack(spec: &mut Spec, directory: &Path) -> Result<Vec<PathBuf>, BuildFailure> {
     let services = spec.services.iter_mut().map(|(name, service)| (name, &mut service.unit));
     let units = services.chain(spec.jobs.iter_mut().map(|(name, job)| (name, &mut job.unit)));
     let mut unpacked: Vec<_> =
@@ -47,8 +47,8 @@ pub(crate) fn pack(spec: &mut Spec, folder: &Path) -> Result<Vec<PathBuf>, Build
             Some((_, path)) => path.clone(),
             None => {
                 let packed = match &**package {
-                    Package::Folder { path, exclude } => folder::pack(&packages, folder, path, exclude, &mut watched),
-                    Package::File { path } => folder::pack_file(&packages, folder, path, &mut watched),
+                    Package::Directory { path, exclude } => directory::pack(&packages, directory, path, exclude, &mut watched),
+                    Package::File { path } => directory::pack_file(&packages, directory, path, &mut watched),
                     Package::Download { url, sha256 } => download::pack(&packages, url, sha256.as_deref()),
                     Package::Stored { .. } => continue,
                 };

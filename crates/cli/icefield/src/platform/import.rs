@@ -13,7 +13,7 @@ use crate::commands::find_compose_file;
 /// The limit on the total size of imported manifests, in bytes.
 pub const LARGEST_INPUT: usize = 32 << 20;
 
-/// The most levels of folders that are searched for manifests.
+/// The most levels of directories that are searched for manifests.
 const DEPTH: usize = 3;
 
 /// The options of `import`.
@@ -75,13 +75,13 @@ fn read(from: impl Read, most: usize) -> io::Result<String> {
     if text.len() > most { Err(io::Error::other(format!("it has more than {LARGEST_INPUT} bytes"))) } else { Ok(text) }
 }
 
-/// Reads the manifests in a file, or below a folder in the order of their paths.
+/// Reads the manifests in a file, or below a directory in the order of their paths.
 fn manifests(source: &Path) -> io::Result<Vec<String>> {
     let mut open = vec![(source.to_owned(), 0)];
     let mut texts = Vec::new();
     let mut left = LARGEST_INPUT;
     while let Some((path, depth)) = open.pop() {
-        // Links in a folder are not followed: they could bring in any file of this machine.
+        // Links in a directory are not followed: they could bring in any file of this machine.
         let Ok(found) = (if depth == 0 { fs::metadata(&path) } else { fs::symlink_metadata(&path) }) else { continue };
         let is_hidden = depth > 0 && path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
         if found.is_dir() && depth < DEPTH && !is_hidden {

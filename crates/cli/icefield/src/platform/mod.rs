@@ -108,14 +108,14 @@ impl SpecSource<'_> {
         let Self { platform, source, build } = self;
         let source = Source::find(source)?.with_default(PLATFORM_VARIABLE, platform.name());
         let mut spec = source.load()?.spec;
-        packages::pack(&mut spec, source.folder())?;
+        packages::pack(&mut spec, source.directory())?;
         // Closures are built for the systems of the declared machines, and a file for another platform may have none.
         let has_machines = spec.node_count() > 0;
         if !has_machines {
             spec.nodes
                 .insert(spec.cluster.clone(), Node { address: None, machine: Machine::new(Cpu::MAX, Bytes::MAX) });
         }
-        build_closures(&mut spec, source.folder(), build)?;
+        build_closures(&mut spec, source.directory(), build)?;
         if !has_machines {
             spec.nodes.clear();
         }

@@ -28,13 +28,13 @@ pub(super) struct Commit<'a> {
     /// The declaration; `None` for the fleet's.
     pub(super) declaration: Option<&'a DeclarationName>,
     pub(super) branch: &'a BranchName,
-    /// The folder with all files, and the path in it that has the declaration.
+    /// The directory with all files, and the path in it that has the declaration.
     pub(super) source: (&'a Path, &'a str),
     pub(super) variables: &'a BTreeMap<String, String>,
 }
 
 impl Pipeline<'_> {
-    /// Returns the spec of a commit. Its packages are in the session's folder, and its closures where nodes find them.
+    /// Returns the spec of a commit. Its packages are in the session's directory, and its closures where nodes find them.
     pub(super) fn build(&self, commit: &Commit<'_>, is_tried: bool) -> Result<Spec, CommandError> {
         let session = self.session;
         let in_force = session.wait(in_force(self.client));
@@ -45,7 +45,7 @@ impl Pipeline<'_> {
             }
         };
         let step = BuildStep::Evaluate { team, branch: commit.branch.clone(), variables: commit.variables.clone() };
-        let mut job = BuildJob { folder: commit.source.1.to_owned(), policy, step };
+        let mut job = BuildJob { directory: commit.source.1.to_owned(), policy, step };
         let mut scratch = session.new_path("scratch");
         let mut answer = self.run(&job, commit.source.0, &session.new_path("work"), &scratch)?;
         if answer.packages.is_none() {
@@ -56,13 +56,13 @@ impl Pipeline<'_> {
             job.step = BuildStep::Build { logins: logins.collect::<Result<_, _>>()?, spec: Box::new(answer.spec) };
             let team = commit.declaration.map(DeclarationName::team);
             let waiting = || (self.say)("… waiting for other builds on this server");
-            // A team's folder has one user at a time. That also keeps one team from taking all builders.
+            // A team's directory has one user at a time. That also keeps one team from taking all builders.
             let lock = format!("team.{}", team.map_or("", |team| team.as_str()));
-            let _team = session.folders.lock(&lock, 1, &session.stop, waiting)?;
+            let _team = session.directories.lock(&lock, 1, &session.stop, waiting)?;
             let builders = std::thread::available_parallelism().map_or(2, usize::from).max(2);
-            let _builder = session.folders.lock("builder", builders, &session.stop, waiting)?;
+            let _builder = session.directories.lock("builder", builders, &session.stop, waiting)?;
             scratch = session.new_path("scratch");
-            answer = self.run(&job, commit.source.0, &session.folders.builds(team)?, &scratch)?;
+            answer = self.run(&job, commit.source.0, &session.directories.builds(team)?, &scratch)?;
         }
         let BuildResponse { spec, packages } = answer;
         // This drops all bases, whose systems are taken over unchecked.
@@ -107,7 +107,7 @@ impl Pipeline<'_> {
             .run(&command, &input, self.say, |output| receive(output, &packages, job.policy.build_disk.get()))?
         {
             (Ok(answer), true) => Ok(answer),
-            // The worker ends with an error, too, if its answer is not read to the end.
+            // The worker ends with an error, too, if its response is not read to the end.
             (Err(error), _) if error.kind() != io::ErrorKind::UnexpectedEof => {
                 Err(CommandError::caused_by("the result of the build cannot be used", &error))
             }
@@ -116,7 +116,7 @@ impl Pipeline<'_> {
         }
     }
 
-    /// Checks the closures that a sandbox has left in the folder `from`, and copies them to where nodes find them.
+    /// Checks the closures that a sandbox has left in the directory `from`, and copies them to where nodes find them.
     fn take_closures(&self, spec: &Spec, from: &Path) -> Result<(), CommandError> {
         let closures = spec.units().filter_map(|(_, unit)| unit.run.closures());
         let services: Vec<StorePath> = closures.flat_map(|closures| closures.values().cloned()).collect();
@@ -132,9 +132,9 @@ impl Pipeline<'_> {
         }
         let build = &self.workshop.build;
         let own = build.nix.config();
-        let folder = self.session.new_path("store").display().to_string();
+        let directory = self.session.new_path("store").display().to_string();
         let store =
-            format!("local?store={}&real={folder}/store&state={folder}/state&log={folder}/log", own.store_folder());
+            format!("local?store={}&real={directory}/store&state={directory}/state&log={directory}/log", own.store_directory());
         let failed = |error| CommandError::caused_by("what was built cannot be taken over", &error);
         let nix = Nix::find(NixConfig { store: Some(store), ..own.clone() }).map_err(failed)?;
         if !services.is_empty() {
@@ -176,7 +176,7 @@ fn wanted_logins(spec: &mut Spec) -> Vec<RegistryLoginRequest> {
     wanted
 }
 
-/// Reads the answer of a worker, and stores its packages, which may have `most` bytes together. Each is checked against its name.
+/// Reads the response of a worker, and stores its packages, which may have `most` bytes together. Each is checked against its name.
 fn receive(output: &mut dyn Read, packages: &Packages, most: u64) -> io::Result<BuildResponse> {
     let mut output = BufReader::new(output.take(most));
     let mut line = String::new();

@@ -63,8 +63,8 @@ impl Pipeline<'_> {
             };
         }
         let spec = match source {
-            Some((_, folder)) => self.build(
-                &Commit { declaration: Some(name), branch, source: (folder, ""), variables: &variables },
+            Some((_, directory)) => self.build(
+                &Commit { declaration: Some(name), branch, source: (directory, ""), variables: &variables },
                 options.dry_run,
             )?,
             None => Spec::empty(self.session.wait(in_force(self.client))?.cluster),

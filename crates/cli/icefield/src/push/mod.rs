@@ -49,7 +49,7 @@ pub(crate) fn run(session: &Session, workshop: &BuildSettings) -> Result<u8, Com
     }
 }
 
-fn open_packages(folder: &Path) -> Result<icefield_cache::Packages, CommandError> {
-    icefield_cache::Packages::open(folder)
+fn open_packages(directory: &Path) -> Result<icefield_cache::Packages, CommandError> {
+    icefield_cache::Packages::open(directory)
         .map_err(|error| CommandError::caused_by("the files of programs cannot be stored", &error))
 }

@@ -1,4 +1,4 @@
-//! Puts a spec in force, tells how its replicas come up, and takes it back if they do not.
+//! Applies a spec, tells how its replicas come up, and takes it back if they do not.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

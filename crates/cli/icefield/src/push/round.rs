@@ -152,9 +152,9 @@ impl Round<'_> {
     ) -> Result<(), CommandError> {
         let pipeline = self.pipeline;
         let follow = self.follow;
-        let folder = pipeline.session.new_path("source");
-        remote.git.check_out(&commit, &folder)?;
-        let source = (folder.as_path(), follow.folder.as_str());
+        let directory = pipeline.session.new_path("source");
+        remote.git.check_out(&commit, &directory)?;
+        let source = (directory.as_path(), follow.directory.as_str());
         let variables = &follow.variables;
         let mut spec = pipeline
             .build(&Commit { declaration: self.declaration, branch: &follow.branch, source, variables }, false)?;
@@ -200,7 +200,7 @@ impl Round<'_> {
             self.report.compared = self.report.compared.max(Some(version));
         }
         details.extend(
-            self.propose(remote, &commit, &folder, &edits)
+            self.propose(remote, &commit, &directory, &edits)
                 .unwrap_or_else(|error| Some(error.lines().collect::<Vec<_>>().join(": "))),
         );
         self.report.details = details.into_iter().map(Into::into).collect();
@@ -222,7 +222,7 @@ impl Round<'_> {
         if edits.is_empty() {
             return Ok(None);
         }
-        let files = declaration_files(source, Path::new(&self.follow.folder));
+        let files = declaration_files(source, Path::new(&self.follow.directory));
         let (mut changed, mut lines): (BTreeMap<PathBuf, String>, Vec<String>) = Default::default();
         for change in edits {
             let edited = files
@@ -288,20 +288,20 @@ fn pinned_digests(spec: &mut Spec) -> Vec<Edit> {
     pinned.collect()
 }
 
-/// Returns the texts of the Starlark files in `folder` and below, by their paths within `source`. No link is followed.
-fn declaration_files(source: &Path, folder: &Path) -> BTreeMap<PathBuf, String> {
+/// Returns the texts of the Starlark files in `directory` and below, by their paths within `source`. No link is followed.
+fn declaration_files(source: &Path, directory: &Path) -> BTreeMap<PathBuf, String> {
     /// The most bytes that are read in all.
     const MOST: u64 = 16 << 20;
     let mut files = BTreeMap::new();
-    let mut folders = vec![PathBuf::new()];
+    let mut directories = vec![PathBuf::new()];
     let mut bytes = 0;
-    while let Some(next) = folders.pop() {
+    while let Some(next) = directories.pop() {
         for entry in fs::read_dir(source.join(&next)).into_iter().flatten().flatten() {
             let (path, Ok(found)) = (next.join(entry.file_name()), entry.metadata()) else { continue };
             if found.is_dir() {
-                folders.push(path);
+                directories.push(path);
             } else if found.is_file()
-                && path.starts_with(folder)
+                && path.starts_with(directory)
                 && path.extension().is_some_and(|ending| ending == "star")
             {
                 bytes += found.len();

@@ -16,18 +16,18 @@ use serde::{Deserialize, Serialize};
 use crate::build_view::BuildView;
 use crate::building::{BuildArguments, Scope};
 use crate::command_error::CommandError;
-use crate::commands::ComposeFolder;
+use crate::commands::ComposeDirectory;
 use crate::source::{ROOT_FILE, Source};
 use crate::{output, packages};
 
-/// The folder within `/tmp` that gets the closures, as a binary cache.
+/// The directory within `/tmp` that gets the closures, as a binary cache.
 pub(super) const CLOSURES: &str = "closures";
 
 /// The order for a sandbox.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct BuildJob {
-    /// The folder of the commit with the declaration.
-    pub(super) folder: String,
+    /// The directory of the commit with the declaration.
+    pub(super) directory: String,
     pub(super) policy: PushPolicy,
     pub(super) step: BuildStep,
 }
@@ -69,12 +69,12 @@ fn say(line: &str) {
     output::print_to_stderr(&format!("{line}\n"));
 }
 
-fn answer(BuildJob { folder, policy, step }: BuildJob, mut build: BuildArguments) -> Result<(), CommandError> {
-    let folder = packages::within(Path::new("/source"), &folder)?;
+fn answer(BuildJob { directory, policy, step }: BuildJob, mut build: BuildArguments) -> Result<(), CommandError> {
+    let directory = packages::within(Path::new("/source"), &directory)?;
     let mut spec = match step {
         BuildStep::Evaluate { team, branch, variables } => {
             let is_team = team.is_some();
-            let evaluated = find_source(&folder, team.map(|team| *team), &branch, variables, &policy)?.evaluate()?;
+            let evaluated = find_source(&directory, team.map(|team| *team), &branch, variables, &policy)?.evaluate()?;
             let mut spec = evaluated
                 .inspect_err(|mistakes| say(mistakes.text.trim_end()))
                 .map_err(|_| CommandError::silent())?
@@ -99,7 +99,7 @@ fn answer(BuildJob { folder, policy, step }: BuildJob, mut build: BuildArguments
     };
     build.build_timeout = policy.build_time;
     build.sandboxed = true;
-    build.build(&mut spec, &Scope { folder: &folder, bases: true }, &BuildView::new(build.logs))?;
+    build.build(&mut spec, &Scope { directory: &directory, bases: true }, &BuildView::new(build.logs))?;
     export_systems(&spec, &build)?;
     export_closures(&mut spec, &build)?;
     let packed = packages::open()?;
@@ -120,18 +120,18 @@ fn write(answer: &BuildResponse) -> Result<(), CommandError> {
 
 /// Returns the commit's declaration, or one that is proposed for it, and says which.
 fn find_source(
-    folder: &Path,
+    directory: &Path,
     team: Option<TeamContext>,
     branch: &BranchName,
     variables: BTreeMap<String, String>,
     policy: &PushPolicy,
 ) -> Result<Source, CommandError> {
-    if folder.join(ROOT_FILE).exists() {
+    if directory.join(ROOT_FILE).exists() {
         say(&format!("found {ROOT_FILE}"));
-        return Ok(Source::of_commit(folder, None, variables).of_team(team));
+        return Ok(Source::of_commit(directory, None, variables).of_team(team));
     }
     let mut team = team.ok_or_else(|| CommandError::new(format!("the branch has no {ROOT_FILE}")))?;
-    let text = match propose(&team.declaration.repository, &ComposeFolder(PathBuf::from(folder)))? {
+    let text = match propose(&team.declaration.repository, &ComposeDirectory(PathBuf::from(directory)))? {
         Proposal::Flake => {
             let name = team
                 .declaration
@@ -153,7 +153,7 @@ fn find_source(
             declaration
         }
     };
-    Ok(Source::of_commit(folder, Some(text), variables).of_team(Some(team)))
+    Ok(Source::of_commit(directory, Some(text), variables).of_team(Some(team)))
 }
 
 /// Adds the operator's module to all NixOS guests.
@@ -205,7 +205,7 @@ fn export_closures(spec: &mut Spec, build: &BuildArguments) -> Result<(), Comman
     Ok(())
 }
 
-/// Writes the settings with which Podman builds here: without control groups, networks and a runtime of its own.
+/// Writes the settings with which Podman builds here: without cgroups, networks and a runtime of its own.
 fn configure_podman() -> io::Result<()> {
     const OVERLAYFS: i64 = 0x794c_7630;
     // Layers cannot be stacked on a file system that is a stack itself.

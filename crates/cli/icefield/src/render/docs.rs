@@ -44,7 +44,7 @@ pub(crate) fn docs_markdown(docs: &[FunctionDoc]) -> String {
          `icefield docs --markdown`.\n\n\
          Editors with Pyright or Pylance, such as VS Code, complete and explain these functions, if you give them a stub file:\n\n\
          ```sh\nicefield docs --stubs > __builtins__.pyi\n```\n\n\
-         Keep it in the folder that you open in the editor, and tell the editor that `*.star` files are Python. In VS Code, that is\n\
+         Keep it in the directory that you open in the editor, and tell the editor that `*.star` files are Python. In VS Code, that is\n\
          the setting `\"files.associations\": {\"*.star\": \"python\"}`.\n",
     );
     for function in docs {

@@ -29,7 +29,7 @@ pub(crate) fn event(event: &Event, width: usize, dated: bool) -> String {
     )
 }
 
-/// Returns a line for each spec that was put in force.
+/// Returns a line for each spec that was applied.
 pub(crate) fn history(history: &History, releases: &[Release]) -> String {
     let mut table = Table::new(["VERSION", "WHEN", "REVISION", "BY", "SERVICES"]);
     for entry in &history.entries {

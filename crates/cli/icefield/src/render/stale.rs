@@ -1,7 +1,7 @@
 use icefield_api::Stale;
 use icefield_spec::{Millis, Timestamp};
 
-/// Returns a line that warns of an answer that may be out of date, with its version.
+/// Returns a line that warns of a response that may be out of date, with its version.
 pub(crate) fn stale(stale: &Stale, now: Timestamp) -> String {
     let heard = match stale.leader_heard {
         Some(heard) => {

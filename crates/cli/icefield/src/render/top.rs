@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::render::{Table, amount, count};
 
-/// The processor time and memory that replicas use, between two measurements.
+/// The CPU time and memory that replicas use, between two measurements.
 #[derive(Debug, Serialize)]
 pub(crate) struct Top {
     schema: u32,
@@ -22,7 +22,7 @@ struct TopReplica {
     #[serde(skip)]
     service: ServiceName,
     node: Name,
-    /// The processor time, in thousandths of a core.
+    /// The CPU time, in thousandths of a core.
     cpu_millis: u64,
     /// The memory in bytes, and its limit.
     memory: u64,
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn processor_time_is_that_between_two_measurements() {
+    fn cpu_time_is_that_between_two_measurements() {
         let before = usage(10_000, &[("web/0", 1, 5_000_000), ("web/1", 1, 9_000_000)]);
         let now = usage(12_000, &[("web/0", 1, 5_500_000), ("web/1", 2, 100), ("web/2", 1, 100)]);
         let top = Top::new(&before, &now, &[]);

@@ -7,7 +7,7 @@ use crate::paint::style;
 
 const TIME: &str = "%Y-%m-%d %H:%M:%S";
 
-/// Returns the cluster's authorities, and the progress of a rotation.
+/// Returns the cluster's CAs, and the progress of a rotation.
 pub(crate) fn authorities(status: &CaStatus) -> String {
     let mut table = Table::new(["AUTHORITY", "STATE", "ENDS"]);
     for authority in &status.authorities {

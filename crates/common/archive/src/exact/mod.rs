@@ -1,4 +1,4 @@
-//! Exact copies of folders: with owners, modes, times, links, holes and extended attributes.
+//! Exact copies of directories: with owners, modes, times, links, holes and extended attributes.
 //!
 //! The archive is a plain tar archive that other programs can read. Its last entry has a checksum of everything before, as a comment.
 

@@ -24,7 +24,7 @@ fn unpacked(archive: &[u8], to: &Path) -> Result<UnpackedExactly, ExactUnpackErr
     unpack_exactly(archive, to, Some(&NAMES.map(str::to_owned)))
 }
 
-/// Fills a folder with everything that a copy must keep.
+/// Fills a directory with everything that a copy must keep.
 fn fill(data: &Path) {
     let long = "n".repeat(200);
     fs::create_dir_all(data.join(&long).join("empty")).unwrap();
@@ -44,7 +44,7 @@ fn fill(data: &Path) {
     fs::set_permissions(data.join(&long), Permissions::from_mode(0o2550)).unwrap();
 }
 
-/// Checks that two folders have equal files, by what the kernel says about them.
+/// Checks that two directories have equal files, by what the kernel says about them.
 fn assert_equal(one: &Path, other: &Path) {
     let a = one.symlink_metadata().unwrap();
     let b = other.symlink_metadata().unwrap();
@@ -68,9 +68,9 @@ fn assert_equal(one: &Path, other: &Path) {
 
 #[test]
 fn a_copy_equals_the_original_in_everything() {
-    let folder = tempfile::tempdir().unwrap();
-    let from = folder.path().join("from");
-    let to = folder.path().join("to");
+    let directory = tempfile::tempdir().unwrap();
+    let from = directory.path().join("from");
+    let to = directory.path().join("to");
     fill(&from.join("data"));
     let archive = packed(&from);
     assert!(archive.len() < 1 << 20, "holes take no space: {}", archive.len());
@@ -89,47 +89,47 @@ fn a_copy_equals_the_original_in_everything() {
 
 #[test]
 fn other_programs_read_the_archive_and_theirs_is_read() {
-    let folder = tempfile::tempdir().unwrap();
-    let from = folder.path().join("from");
-    let to = folder.path().join("to");
+    let directory = tempfile::tempdir().unwrap();
+    let from = directory.path().join("from");
+    let to = directory.path().join("to");
     fill(&from.join("data"));
-    fs::write(folder.path().join("data.tar"), packed(&from)).unwrap();
+    fs::write(directory.path().join("data.tar"), packed(&from)).unwrap();
     fs::create_dir(&to).unwrap();
     let tar = |arguments: &[&str]| {
-        let ended = Command::new("tar").args(arguments).current_dir(folder.path()).output().unwrap();
+        let ended = Command::new("tar").args(arguments).current_dir(directory.path()).output().unwrap();
         assert!(ended.status.success() && ended.stderr.is_empty(), "{}", String::from_utf8_lossy(&ended.stderr));
     };
     tar(&["-xpf", "data.tar", "-C", "to"]);
     assert_equal(&from.join("data"), &to.join("data"));
 
     tar(&["-cSf", "theirs.tar", "-C", "from", "./data"]);
-    let done = unpacked(&fs::read(folder.path().join("theirs.tar")).unwrap(), &folder.path().join("back")).unwrap();
+    let done = unpacked(&fs::read(directory.path().join("theirs.tar")).unwrap(), &directory.path().join("back")).unwrap();
     assert!(!done.has_checksum);
-    assert_eq!(fs::read(folder.path().join("back/data/secret")).unwrap(), b"x");
+    assert_eq!(fs::read(directory.path().join("back/data/secret")).unwrap(), b"x");
 }
 
 #[test]
 fn a_damaged_copy_is_noticed() {
-    let folder = tempfile::tempdir().unwrap();
-    let from = folder.path().join("from");
+    let directory = tempfile::tempdir().unwrap();
+    let from = directory.path().join("from");
     fs::create_dir_all(from.join("data")).unwrap();
     fs::write(from.join("data/file"), vec![1; 10_000]).unwrap();
     let archive = packed(&from);
     let mut changed = archive.clone();
     let at = changed.windows(8).position(|bytes| bytes == [1; 8]).unwrap();
     changed[at + 5_000] = 2;
-    let result = unpacked(&changed, &folder.path().join("changed"));
+    let result = unpacked(&changed, &directory.path().join("changed"));
     assert!(matches!(result, Err(ExactUnpackError::Checksum)), "{result:?}");
     for length in [0, 700, 6_000, archive.len() - 2_048] {
-        let result = unpacked(&archive[..length], &folder.path().join(length.to_string()));
+        let result = unpacked(&archive[..length], &directory.path().join(length.to_string()));
         assert!(!result.is_ok_and(|done| done.has_checksum), "cut off at {length}");
     }
 }
 
 #[test]
 fn a_hostile_archive_reaches_nothing_else() {
-    let folder = tempfile::tempdir().unwrap();
-    let other = folder.path().join("other");
+    let directory = tempfile::tempdir().unwrap();
+    let other = directory.path().join("other");
     fs::create_dir(&other).unwrap();
     let hostile = |entries: &[(&str, EntryType, &str)]| {
         let mut archive = Builder::new(Vec::new());
@@ -166,12 +166,12 @@ fn a_hostile_archive_reaches_nothing_else() {
         &[("elsewhere/a", file, "x")],
     ];
     for (number, entries) in attempts.iter().enumerate() {
-        let result = unpacked(&hostile(entries), &folder.path().join(format!("to{number}")));
+        let result = unpacked(&hostile(entries), &directory.path().join(format!("to{number}")));
         assert!(result.is_err(), "{number}: {result:?}");
     }
     assert_eq!(fs::read_dir(&other).unwrap().count(), 0);
-    unpacked(&hostile(&[("data/run", file, "x")]), &folder.path().join("to")).unwrap();
-    assert_eq!(fs::metadata(folder.path().join("to/data/run")).unwrap().mode() & 0o7777, 0o777, "no setuid");
+    unpacked(&hostile(&[("data/run", file, "x")]), &directory.path().join("to")).unwrap();
+    assert_eq!(fs::metadata(directory.path().join("to/data/run")).unwrap().mode() & 0o7777, 0o777, "no setuid");
     let endless = hostile(&[("data/x", EntryType::GNULongName, &"x".repeat(8 << 20))]);
-    assert!(matches!(unpacked(&endless, &folder.path().join("endless")), Err(ExactUnpackError::Read(_))));
+    assert!(matches!(unpacked(&endless, &directory.path().join("endless")), Err(ExactUnpackError::Read(_))));
 }

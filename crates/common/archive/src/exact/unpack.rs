@@ -15,8 +15,8 @@ use super::attributes;
 use super::checksum::{ReadState, SummedReader, read_checksum};
 use super::records::Records;
 
-/// The most bytes that the paths of all folders may have together. Their modes and times are set at the end.
-const FOLDERS: usize = 256 << 20;
+/// The most bytes that the paths of all directories may have together. Their modes and times are set at the end.
+const DIRECTORIES: usize = 256 << 20;
 
 /// The result of unpacking an exact copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,11 +37,11 @@ pub enum ExactUnpackError {
     #[error("the archive is damaged: its checksum differs")]
     Checksum,
     /// The archive has something that does not belong there.
-    #[error("the archive has {path:?}, which does not belong there{}", folders(.expected))]
+    #[error("the archive has {path:?}, which does not belong there{}", directories(.expected))]
     Unexpected {
         /// The path in the archive.
         path: String,
-        /// The names of the folders.
+        /// The names of the directories.
         expected: Vec<String>,
     },
     /// A file cannot be written.
@@ -54,8 +54,8 @@ pub enum ExactUnpackError {
     },
 }
 
-/// Unpacks an exact copy into the folder `to`, which must be empty and open to nobody else. If `names` are given, the archive may have
-/// only folders with these names.
+/// Unpacks an exact copy into the directory `to`, which must be empty and open to nobody else. If `names` are given, the archive may have
+/// only directories with these names.
 ///
 /// Only root can set owners. Programs do not get the right to run as their owner (setuid), and devices are left out, because the
 /// archive may come from anybody.
@@ -74,7 +74,7 @@ pub fn unpack_exactly(
     archive.set_preserve_mtime(false);
     archive.set_overwrite(false);
     archive.set_mask(0o6000);
-    let mut unpacker = Unpacker { to, names, state, folders: Vec::new(), path_bytes: 0 };
+    let mut unpacker = Unpacker { to, names, state, directories: Vec::new(), path_bytes: 0 };
     let mut done = UnpackedExactly { bytes: 0, has_checksum: false };
     let mut entries = archive.entries().map_err(ExactUnpackError::Read)?;
     loop {
@@ -98,25 +98,25 @@ pub fn unpack_exactly(
         // The rest of an entry is no header.
         io::copy(&mut entry, &mut io::sink()).map_err(ExactUnpackError::Read)?;
     }
-    unpacker.finish_folders()?;
+    unpacker.finish_directories()?;
     Ok(done)
 }
 
-fn folders(expected: &[String]) -> String {
-    if expected.is_empty() { String::new() } else { format!("; it may have the folders {}", expected.join(", ")) }
+fn directories(expected: &[String]) -> String {
+    if expected.is_empty() { String::new() } else { format!("; it may have the directories {}", expected.join(", ")) }
 }
 
 struct Unpacker<'a> {
     to: &'a Path,
     names: Option<&'a [String]>,
     state: Rc<RefCell<ReadState>>,
-    folders: Vec<Folder>,
-    /// The length of all paths in `folders`.
+    directories: Vec<Directory>,
+    /// The length of all paths in `directories`.
     path_bytes: usize,
 }
 
-/// A folder whose mode and time are set when its files are there.
-struct Folder {
+/// A directory whose mode and time are set when its files are there.
+struct Directory {
     path: PathBuf,
     mode: u32,
     changed: Timespec,
@@ -131,14 +131,14 @@ impl Unpacker<'_> {
         let path = entry.path().ok().and_then(|path| plain(&path)).ok_or_else(unexpected)?;
         let Some(first) = path.components().next() else { return Ok(0) };
         let is = |name: &String| first.as_os_str().as_bytes() == name.as_bytes();
-        let is_in_folder = path.components().nth(1).is_some() || entry.header().entry_type() == EntryType::Directory;
-        if self.names.is_some_and(|names| !is_in_folder || !names.iter().any(is)) {
+        let is_in_directory = path.components().nth(1).is_some() || entry.header().entry_type() == EntryType::Directory;
+        if self.names.is_some_and(|names| !is_in_directory || !names.iter().any(is)) {
             return Err(unexpected());
         }
         self.check_parents(&path).map_err(|source| ExactUnpackError::Write { path: shown.clone(), source })?;
         let target = self.to.join(&path);
         let done = match entry.header().entry_type() {
-            EntryType::Directory => self.make_folder(entry, records, &target),
+            EntryType::Directory => self.make_directory(entry, records, &target),
             EntryType::Fifo => self.make_pipe(entry, records, &target),
             EntryType::Block | EntryType::Char => return Ok(0),
             _ => self.make_file(entry, records, &target),
@@ -165,7 +165,7 @@ impl Unpacker<'_> {
         Ok(if kind == EntryType::Symlink { 0 } else { size })
     }
 
-    fn make_folder(&mut self, entry: &Entry<'_, impl Read>, records: &Records, target: &Path) -> io::Result<u64> {
+    fn make_directory(&mut self, entry: &Entry<'_, impl Read>, records: &Records, target: &Path) -> io::Result<u64> {
         match DirBuilder::new().mode(0o700).create(target) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists && target.symlink_metadata()?.is_dir() => {}
             created => created?,
@@ -173,12 +173,12 @@ impl Unpacker<'_> {
         write_attributes(target, records)?;
         set_owner(entry, target)?;
         self.path_bytes += target.as_os_str().len();
-        if self.path_bytes > FOLDERS {
-            return Err(io::Error::other("the archive has too many folders"));
+        if self.path_bytes > DIRECTORIES {
+            return Err(io::Error::other("the archive has too many directories"));
         }
         let mode = entry.header().mode()? & 0o3777;
         let changed = changed(entry, records)?;
-        self.folders.push(Folder { path: target.to_owned(), mode, changed });
+        self.directories.push(Directory { path: target.to_owned(), mode, changed });
         Ok(0)
     }
 
@@ -205,8 +205,8 @@ impl Unpacker<'_> {
         Ok(())
     }
 
-    fn finish_folders(self) -> Result<(), ExactUnpackError> {
-        for Folder { path, mode, changed } in self.folders.into_iter().rev() {
+    fn finish_directories(self) -> Result<(), ExactUnpackError> {
+        for Directory { path, mode, changed } in self.directories.into_iter().rev() {
             let set = fs::set_permissions(&path, Permissions::from_mode(mode)).and_then(|()| set_time(&path, changed));
             set.map_err(|source| ExactUnpackError::Write { path: path.display().to_string(), source })?;
         }

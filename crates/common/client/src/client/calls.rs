@@ -31,7 +31,7 @@ impl Client {
         self.answer(self.prepare(GetStatus, [], &())?.wait(after, wait)).await
     }
 
-    /// Returns the spec in force; `None` before the first apply.
+    /// Returns the applied spec; `None` before the first apply.
     pub async fn spec(&self) -> Result<Option<Spec>, ClientError> {
         absent_is_none(self.call(GetSpec, [], &()).await)
     }
@@ -41,7 +41,7 @@ impl Client {
         self.answer(self.prepare(Plan, [], request)?.placing(&request.spec)).await
     }
 
-    /// Puts a spec in force.
+    /// Applies a spec.
     pub async fn apply(&self, request: &ApplyRequest) -> Result<ApplyResponse, ClientError> {
         self.answer(self.prepare(Apply, [], request)?.placing(&request.spec)).await
     }
@@ -81,7 +81,7 @@ impl Client {
         self.call(GetHistory, [], &()).await
     }
 
-    /// Returns the spec that was put in force at `version`.
+    /// Returns the spec that was applied at `version`.
     pub async fn past_spec(&self, version: StateVersion) -> Result<Spec, ClientError> {
         self.call(GetPastSpec, [&version], &()).await
     }

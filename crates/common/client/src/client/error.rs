@@ -18,12 +18,12 @@ pub enum ClientError {
     /// The request cannot be written as JSON.
     #[error("the request cannot be written as JSON: {0}")]
     Unwritable(String),
-    /// A server's answer does not follow the API.
+    /// A server's response does not follow the API.
     #[error("{server} gave an answer that does not follow Icefield's API: {reason}")]
     Foreign {
         /// The server.
         server: String,
-        /// The problem of the answer.
+        /// The problem of the response.
         reason: String,
     },
 }

@@ -33,7 +33,7 @@ impl HeartbeatStream {
     /// The time after the end of a stream in which no other is opened.
     const PAUSE: Duration = Duration::from_secs(5);
 
-    /// Does the same as [`Client::alive`]. If the future is dropped, the stream ends, so no answer is taken for that of a later heartbeat.
+    /// Does the same as [`Client::alive`]. If the future is dropped, the stream ends, so no response is taken for that of a later heartbeat.
     ///
     /// # Errors
     /// As for [`Client::alive`].
@@ -79,10 +79,10 @@ impl HeartbeatStream {
 }
 
 impl OpenStream {
-    /// The most bytes of an answer. Those in a stream have no endpoints.
+    /// The most bytes of a response. Those in a stream have no endpoints.
     const LONGEST: usize = 16 << 10;
 
-    /// Reads the answer to the last heartbeat; `None` if the stream has ended, or has anything else.
+    /// Reads the response to the last heartbeat; `None` if the stream has ended, or has anything else.
     async fn read_answer(&mut self) -> Option<HeartbeatReply> {
         let mut line = Vec::new();
         while !line.ends_with(b"\n") {

@@ -46,7 +46,7 @@ pub struct Client {
     token: Option<Arc<str>>,
     /// The keyring that is kept up to date with the trust settings from answers.
     follows: Option<Keyring>,
-    /// The authority that the token names, if removed servers must be recognised without a keyring.
+    /// The CA that the token names, if removed servers must be recognised without a keyring.
     authority: Option<Fingerprint>,
     /// The URLs of servers that the user has named; see [`Keyring::survey`].
     named: Arc<[String]>,
@@ -71,10 +71,10 @@ pub struct Client {
 }
 
 impl Client {
-    /// The timeout of an answer, beyond the time that it was asked to wait. Also the default time for which an
+    /// The timeout of a response, beyond the time that it was asked to wait. Also the default time for which an
     /// unanswered request is repeated.
     const ANSWER: Duration = Duration::from_secs(10);
-    /// The timeout of a large answer.
+    /// The timeout of a large response.
     const LONG: Duration = Duration::from_secs(600);
 
     /// Creates a client of the servers with these URLs (`http://127.0.0.1:7700`). There must be at least one.

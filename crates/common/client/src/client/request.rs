@@ -18,7 +18,7 @@ use super::{Client, ClientError};
 /// The bytes of a streamed body that may wait to be sent.
 const STREAM_BUFFER: usize = 64 << 10;
 
-/// A call of the operation `O`, which decides the type of the answer.
+/// A call of the operation `O`, which decides the type of the response.
 #[derive(Debug)]
 pub(super) struct Call<O> {
     pub(super) request: Request,
@@ -87,7 +87,7 @@ impl<O> Call<O> {
         }
     }
 
-    /// Waits up to `wait` for an index greater than `after`. Without `after`, the answer comes at once.
+    /// Waits up to `wait` for an index greater than `after`. Without `after`, the response comes at once.
     pub(super) fn wait(self, after: Option<impl Display>, wait: Duration) -> Self {
         let call = self.timeout(Some(Client::ANSWER + wait));
         match after {
@@ -102,7 +102,7 @@ impl<O> Call<O> {
         self
     }
 
-    /// Sets the timeout for an answer for which the leader places the replicas of `spec`: five minutes for a million. A server that
+    /// Sets the timeout for a response for which the leader places the replicas of `spec`: five minutes for a million. A server that
     /// stands still must not hold up a small spec for so long.
     pub(super) fn placing(self, spec: &icefield_spec::Spec) -> Self {
         let work = Duration::from_micros(spec.replica_count().saturating_mul(300)).min(self.request.operation.work);

@@ -31,7 +31,7 @@ impl Client {
         self.answer(self.prepare(operation, path, body)?).await
     }
 
-    /// Creates a call. If this client accepts outdated answers, the call does too, unless the operation has none.
+    /// Creates a call. If this client accepts outdated responses, the call does too, unless the operation has none.
     pub(super) fn prepare<O, const N: usize>(
         &self,
         operation: O,
@@ -46,7 +46,7 @@ impl Client {
         Ok(if stale { call.query("stale", true) } else { call })
     }
 
-    /// Sends the request of a call until it is answered or its time for retries is over, and reads the answer.
+    /// Sends the request of a call until it is answered or its time for retries is over, and reads the response.
     pub(super) async fn answer<O>(&self, call: Call<O>) -> Result<O::Response, ClientError>
     where
         O: TypedOperation<Response: DeserializeOwned>,
@@ -55,7 +55,7 @@ impl Client {
         serde_json::from_slice(&body).map_err(|error| ClientError::Foreign { server, reason: error.to_string() })
     }
 
-    /// Sends a request until it is answered or its time for retries is over. Returns the answer as `read` reads it, and the
+    /// Sends a request until it is answered or its time for retries is over. Returns the response as `read` reads it, and the
     /// server that gave it.
     pub(super) async fn repeat<T, F>(
         &self,
@@ -79,7 +79,7 @@ impl Client {
         }
     }
 
-    /// Sends another program's request to the first server that can be reached, and returns its answer, whatever that is.
+    /// Sends another program's request to the first server that can be reached, and returns its response, whatever that is.
     ///
     /// # Errors
     /// No server answers.
@@ -112,14 +112,14 @@ impl Client {
         Err(last)
     }
 
-    /// Reads the body of an answer.
+    /// Reads the body of a response.
     pub(super) async fn whole(response: Response) -> Result<Bytes, reqwest::Error> {
-        /// The most bytes of an answer: several times the size of the largest fleet's status.
+        /// The most bytes of a response: several times the size of the largest fleet's status.
         const LARGEST: usize = 512 << 20;
         read_body(response, LARGEST).await
     }
 
-    /// Sends the request to one server after the other until one accepts it. `read` reads the answer.
+    /// Sends the request to one server after the other until one accepts it. `read` reads the response.
     ///
     /// A server that is unavailable, for example because it knows no leader, is skipped like one that cannot be reached.
     pub(super) async fn try_each_server<T, F>(
@@ -223,7 +223,7 @@ impl Client {
     }
 }
 
-/// Returns the index of the leader that an answer names, if it is one of `servers`.
+/// Returns the index of the leader that a response names, if it is one of `servers`.
 fn leader(response: &Response, servers: &[String]) -> Option<usize> {
     let leader = response.headers().get(ServerStatus::LEADER_HEADER)?.to_str().ok()?;
     servers.iter().position(|server| server == leader)

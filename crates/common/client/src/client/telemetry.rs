@@ -75,7 +75,7 @@ impl Client {
         self.answer(self.prepare(GetBlock, [&key], &())?.query("from", from)).await
     }
 
-    /// Puts a spec in force, as a part of the trace of `parent`.
+    /// Applies a spec, as a part of the trace of `parent`.
     pub async fn apply_within(
         &self,
         request: &ApplyRequest,

@@ -17,7 +17,7 @@ use crate::body::{TRUST, read_body};
 
 /// Requests for certificates, tokens and the audit log.
 impl Client {
-    /// Returns the trusted authorities, the revoked certificates, and the servers.
+    /// Returns the trusted CAs, the revoked certificates, and the servers.
     pub async fn trust(&self) -> Result<TrustResponse, ClientError> {
         self.call(GetTrust, [], &()).await
     }
@@ -27,7 +27,7 @@ impl Client {
         self.call(Enrol, [], request).await
     }
 
-    /// Reports which authorities this machine trusts, and asks for its next certificate.
+    /// Reports which CAs this machine trusts, and asks for its next certificate.
     pub async fn renew(&self, request: &RenewRequest) -> Result<RenewResponse, ClientError> {
         self.call(RenewCertificate, [], request).await
     }
@@ -87,7 +87,7 @@ impl Client {
         self.answer(self.prepare(GetAuditLog, [], &())?.query("after", after)).await
     }
 
-    /// Reports once that this client's token expires soon, if an answer says so.
+    /// Reports once that this client's token expires soon, if a response says so.
     pub(super) fn report_token_expiry(&self, response: &reqwest::Response) {
         let Some(on_expiry) = self.token_ends else { return };
         let ends = response.headers().get(UserTokenStatus::ENDS_HEADER);
@@ -99,7 +99,7 @@ impl Client {
         }
     }
 
-    /// Returns true if an answer shows that the cluster's trust settings differ from this client's: another bundle, or
+    /// Returns true if a response shows that the cluster's trust settings differ from this client's: another bundle, or
     /// other revoked certificates.
     pub(super) fn is_outdated(&self, response: &reqwest::Response) -> bool {
         let Some(keyring) = &self.follows else { return false };

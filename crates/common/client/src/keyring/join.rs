@@ -7,16 +7,16 @@ use icefield_fs::write_private;
 use icefield_pki::{Credential, Identity, JoinToken, KeyPair, PkiError, SigningRequest, joining_config};
 use icefield_spec::MachineFacts;
 
-use super::{IdentityError, IdentityFolder, KeyringContent};
+use super::{IdentityError, IdentityDirectory, KeyringContent};
 use crate::{Client, ClientError, Http, HttpOptions};
 
 /// The reason why a machine has not joined.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    /// The folder belongs to another machine, or to another role of this one.
-    #[error("{path} is the folder of {found}, and this is {identity}; give each a folder of its own")]
+    /// The directory belongs to another machine, or to another role of this one.
+    #[error("{path} is the directory of {found}, and this is {identity}; give each a directory of its own")]
     Foreign {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
         /// Its owner.
         found: Identity,
@@ -60,29 +60,29 @@ impl From<Identity> for JoiningMachine {
     }
 }
 
-/// Joins a cluster with a token, and stores the new certificate in `folder`.
+/// Joins a cluster with a token, and stores the new certificate in `directory`.
 ///
-/// The key and the request are stored before they are sent. If the answer is lost, the same request gets it again,
+/// The key and the request are stored before they are sent. If the response is lost, the same request gets it again,
 /// although the token has been used.
 ///
 /// # Errors
 /// The cluster refuses, or a file cannot be written.
 pub async fn join(
-    folder: &IdentityFolder,
+    directory: &IdentityDirectory,
     servers: &[String],
     token: &JoinToken,
     JoiningMachine { identity, facts }: JoiningMachine,
 ) -> Result<KeyringContent, JoinError> {
     // A damaged identity must not keep the machine from joining.
-    let former = folder.load().ok().flatten().and_then(|content| content.credential);
+    let former = directory.load().ok().flatten().and_then(|content| content.credential);
     if let Some(identity) = identity.clone()
         && let Some(found) = former.as_ref().map(Credential::identity).filter(|found| **found != identity)
     {
-        let path = folder.path.clone();
+        let path = directory.path.clone();
         let found = found.clone();
         return Err(JoinError::Foreign { path, found, identity });
     }
-    let path = folder.joining();
+    let path = directory.joining();
     let (key, request) = match begun(&path) {
         Some(begun) => begun,
         None => begin(&path)?,
@@ -96,8 +96,8 @@ pub async fn join(
         return Err(JoinError::Unpinned);
     }
     let content = KeyringContent::new(bundle, Some(Credential::new(chain, key)?));
-    folder.save(&content)?;
-    folder.note_token(token.id())?;
+    directory.save(&content)?;
+    directory.note_token(token.id())?;
     // The request is no longer needed. If the machine joins again, it makes a new one.
     drop(fs::remove_file(path));
     Ok(content)
@@ -106,9 +106,9 @@ pub async fn join(
 fn begin(path: &Path) -> Result<(KeyPair, SigningRequest), JoinError> {
     let key = KeyPair::generate()?;
     let request = key.request()?;
-    let folder = path.parent().map_or(Ok(()), fs::create_dir_all);
+    let directory = path.parent().map_or(Ok(()), fs::create_dir_all);
     let text = format!("{}{}", key.to_pem(), request.as_pem());
-    folder
+    directory
         .and_then(|()| write_private(path, text.as_bytes()))
         .map_err(|source: io::Error| JoinError::Identity(IdentityError::Io { path: path.to_owned(), source }))?;
     Ok((key, request))

@@ -1,7 +1,7 @@
-//! A process's certificate and the authorities that it trusts, in memory and on disk.
+//! A process's certificate and the CAs that it trusts, in memory and on disk.
 
 mod due;
-mod folder;
+mod directory;
 mod join;
 mod renewer;
 mod survey;
@@ -18,7 +18,7 @@ use icefield_pki::{
 };
 use parking_lot::{Mutex, RwLock};
 
-pub use self::folder::{IdentityError, IdentityFolder};
+pub use self::directory::{IdentityError, IdentityDirectory};
 pub use self::join::{JoiningMachine, JoinError, join};
 pub use self::renewer::CertRenewer;
 pub(crate) use self::survey::without_removed;
@@ -46,7 +46,7 @@ struct Inner {
 /// The content of a [`Keyring`].
 #[derive(Debug, Clone)]
 pub struct KeyringContent {
-    /// The certificates of the trusted authorities.
+    /// The certificates of the trusted CAs.
     pub bundle: Bundle,
     /// The process's certificate and private key, if it has them.
     pub credential: Option<Credential>,
@@ -160,7 +160,7 @@ impl Keyring {
         Arc::new(move || keyring.server_config())
     }
 
-    /// Returns true if an authority is trusted now. A connection outlasts the trust that it was opened with.
+    /// Returns true if a CA is trusted now. A connection outlasts the trust that it was opened with.
     pub fn trusts(&self, authority: Fingerprint) -> bool {
         self.inner.content.read().bundle.contains(authority)
     }

@@ -7,17 +7,17 @@ use icefield_spec::{Revision, Timestamp};
 use tokio::sync::watch;
 
 use super::due::{KeyringTask, LastExchange, due};
-use super::{IdentityFolder, Keyring, KeyringContent};
+use super::{IdentityDirectory, Keyring, KeyringContent};
 use crate::Client;
 
 /// Keeps a machine's certificate and bundle up to date: renews the certificate in time, follows rotations of the
-/// authority, and reports to the cluster which bundle the machine has.
+/// CA, and reports to the cluster which bundle the machine has.
 #[derive(Debug)]
 pub struct CertRenewer {
     /// The keyring to keep up to date.
     pub keyring: Keyring,
-    /// The folder where it is stored.
-    pub folder: IdentityFolder,
+    /// The directory where it is stored.
+    pub directory: IdentityDirectory,
     /// A client that authenticates as this machine.
     pub client: Client,
     /// The cluster's announcements of its trust settings.
@@ -82,7 +82,7 @@ impl CertRenewer {
         }
     }
 
-    /// Reports this machine's bundle, and stores the bundle and certificate from the answer. Returns the bundle that
+    /// Reports this machine's bundle, and stores the bundle and certificate from the response. Returns the bundle that
     /// was reported; `None` after a renewal, because a new report must then show that the new certificate works.
     async fn ask(&self, renew: bool) -> Result<Option<Revision>, RenewalError> {
         let content = self.keyring.content();
@@ -104,7 +104,7 @@ impl CertRenewer {
             let policy = PeerPolicy { revoked, ..content.policy };
             let content = KeyringContent { bundle: answer.bundle, credential, policy, servers: content.servers };
             // It is written to the disk first, because it would be lost at the next start otherwise.
-            self.folder.save(&content)?;
+            self.directory.save(&content)?;
             self.keyring.update(|now| {
                 now.bundle = content.bundle;
                 now.credential = content.credential;

@@ -21,12 +21,12 @@ impl Keyring {
     /// Asks all known servers which servers the cluster has and which were removed. Remembers the former, and refuses
     /// the latter from then on. A removed server would not report its own removal, and it could be the first to get the next request.
     ///
-    /// `named` are the URLs that the user gave. [`SurveyResult`] describes how the answers are combined.
+    /// `named` are the URLs that the user gave. [`SurveyResult`] describes how the responses are combined.
     ///
     /// Returns the URLs of all servers that may be asked now, beginning with those that have answered.
     ///
     /// # Errors
-    /// A majority have certificates that are not trusted here, because the cluster has another authority by now.
+    /// A majority have certificates that are not trusted here, because the cluster has another CA by now.
     pub async fn survey(&self, named: &[String]) -> Result<Vec<String>, reqwest::Error> {
         let content = self.content();
         let result = SurveyResult::of_all(self, &content.servers, named).await?;

@@ -23,11 +23,11 @@ pub struct ServerList {
 
 /// The means to ask servers for the list of the cluster's servers: over HTTP, or through a simulated network.
 pub trait ServerDiscovery: Sync {
-    /// The error if no answer can be trusted.
+    /// The error if no response can be trusted.
     type Error: Display;
 
-    /// Returns the answers of all `servers` (URLs) that answer in time, the fastest first. Once `most` have answered,
-    /// it need not wait for the others if the answers contain nothing new.
+    /// Returns the responses of all `servers` (URLs) that answer in time, the fastest first. Once `most` have answered,
+    /// it need not wait for the others if the responses contain nothing new.
     fn ask(&self, servers: &[String], most: usize)
     -> impl Future<Output = Result<Vec<ServerList>, Self::Error>> + Send;
 }
@@ -40,15 +40,15 @@ pub struct SurveyResult {
     /// True if enough servers have answered: a majority of the known ones, or a majority of the servers on one list that
     /// all answer with this list.
     pub by_majority: bool,
-    /// The servers that this majority names. If fewer have answered, the servers that all answers name.
+    /// The servers that this majority names. If fewer have answered, the servers that all responses name.
     pub servers: Vec<KnownServer>,
     /// The log index of the last change of servers that `servers` includes.
     pub as_of: LogIndex,
     /// The URLs of the servers that any answer names. A false server may have made them up.
     pub mentioned: BTreeSet<String>,
-    /// The number of answers that is enough.
+    /// The number of responses that is enough.
     most: usize,
-    /// The revoked certificates, from each answer.
+    /// The revoked certificates, from each response.
     revoked: Vec<Revocations>,
 }
 
@@ -57,7 +57,7 @@ impl SurveyResult {
     /// `known`, or if none of the known ones answers.
     ///
     /// # Errors
-    /// No answer can be trusted.
+    /// No response can be trusted.
     pub async fn of_all<A: ServerDiscovery>(asked: &A, known: &[KnownServer], named: &[String]) -> Result<Self, A::Error> {
         let urls = if known.is_empty() { named.to_vec() } else { KnownServer::urls(known, &[]) };
         // A server may be known at several addresses.
@@ -69,7 +69,7 @@ impl SurveyResult {
     /// Asks the servers with the URLs `known`, or `others` if none of those answers.
     ///
     /// # Errors
-    /// No answer can be trusted.
+    /// No response can be trusted.
     pub async fn of<A: ServerDiscovery>(asked: &A, known: &[String], others: &[String]) -> Result<Self, A::Error> {
         Self::of_some(asked, known, known.len(), others).await
     }
@@ -77,7 +77,7 @@ impl SurveyResult {
     /// Asks the servers with the URLs `known`, or `others` if none of those answers. A majority of `count` servers is enough.
     ///
     /// # Errors
-    /// No answer can be trusted.
+    /// No response can be trusted.
     pub async fn of_some<A: ServerDiscovery>(
         asked: &A,
         known: &[String],
@@ -117,7 +117,7 @@ impl SurveyResult {
 
     /// Returns the servers to remember from now on. `known` are those remembered so far.
     ///
-    /// If fewer than a majority have answered, no server is forgotten. But servers that all answers name are added, so
+    /// If fewer than a majority have answered, no server is forgotten. But servers that all responses name are added, so
     /// that a machine that was away while most servers were replaced still finds the cluster.
     pub fn remembered(&self, known: &[KnownServer]) -> Vec<KnownServer> {
         let servers = if self.by_majority { self.servers.clone() } else { joined(known, &self.servers) };
@@ -144,7 +144,7 @@ pub(super) fn member_urls(answers: Vec<ServerList>, named: &[String], most: usiz
     named.iter().filter(is_member).cloned().collect()
 }
 
-/// Keeps only the first answer of each server. A false server could name many URLs and answer at all of them.
+/// Keeps only the first response of each server. A false server could name many URLs and answer at all of them.
 fn first_per_server(mut answers: Vec<ServerList>) -> Vec<ServerList> {
     let mut names = BTreeSet::new();
     answers.retain(|answer| names.insert(answer.name.clone()));

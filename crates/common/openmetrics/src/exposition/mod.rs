@@ -80,7 +80,7 @@ impl Exposition<'_> {
 
     /// Writes the usual metrics of a process.
     pub fn process(&mut self, process: ProcessCounters) -> fmt::Result {
-        self.counter("process_cpu_seconds", "The processor time of this process.")?
+        self.counter("process_cpu_seconds", "The CPU time of this process.")?
             .add(&[], process.cpu_time as f64 / 1e6)?;
         self.gauge("process_resident_memory_bytes", "The memory of this process.")?.add(&[], process.memory as f64)
     }

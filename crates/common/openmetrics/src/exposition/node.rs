@@ -29,7 +29,7 @@ pub fn expose_node(out: &mut Exposition<'_>, node: &str, counters: &NodeCounters
             value(replica).map_or(Ok(()), |value| family.add_pod(pod(&replica.replica), &labels, value))
         })
     };
-    each(out.counter("container_cpu_usage_seconds", "The processor time of a replica's run.")?, &|replica| {
+    each(out.counter("container_cpu_usage_seconds", "The CPU time of a replica's run.")?, &|replica| {
         Some(replica.process?.cpu_time as f64 / 1e6)
     })?;
     each(

@@ -12,7 +12,7 @@ use super::client::config;
 use super::{provider, refused};
 use crate::{Chain, ExpectedPeer, Fingerprint};
 
-/// Returns the configuration of a client that has nothing but a token. It trusts only the authority with this
+/// Returns the configuration of a client that has nothing but a token. It trusts only the CA with this
 /// fingerprint, whose certificate the server sends along with its own.
 pub fn joining_config(authority: Fingerprint) -> ClientConfig {
     config(Arc::new(PinVerifier { pinned: authority, earliest: None, provider: provider() }), None)

@@ -10,7 +10,7 @@ use crate::{Bundle, Credential};
 /// Returns the configuration for listening as `credential`, that of a server or a node.
 ///
 /// A client need not have a certificate, because it may have a token. But if it sends one, the certificate must be
-/// valid and issued by an authority in `bundle`, or the handshake fails. [`Identity::of`](crate::Identity::of) returns
+/// valid and issued by a CA in `bundle`, or the handshake fails. [`Identity::of`](crate::Identity::of) returns
 /// the identity that it names. HTTP/2 is preferred to HTTP/1.1.
 pub fn server_config(bundle: &Bundle, credential: &Credential) -> Arc<ServerConfig> {
     let verifier = WebPkiClientVerifier::builder_with_provider(bundle.roots(), provider())

@@ -23,7 +23,7 @@ pub(crate) fn authority() -> Authority {
     Authority::create(&name("shop"), NOW).unwrap()
 }
 
-/// A cluster with one authority.
+/// A cluster with one CA.
 pub(crate) struct Cluster {
     pub(crate) authority: Authority,
     pub(crate) bundle: Bundle,

@@ -221,7 +221,7 @@ fn the_pinned_authority_must_be_sent_and_have_issued_the_certificate() {
     let alone = sending(&ours, &real, vec![leaf(&real)]);
     assert_refused(shake(joining(), alone), "client", "PinMismatch");
 
-    // The real authority's certificate is public, so anyone can send it along.
+    // The real CA's certificate is public, so anyone can send it along.
     let borrowed = vec![leaf(&fake), ours.authority.certificate().der().clone()];
     assert_refused(shake(joining(), sending(&theirs, &fake, borrowed)), "client", "BadSignature");
 
@@ -246,7 +246,7 @@ fn a_rotation_needs_no_pause() {
             assert_eq!(shake(client, server_config(&both, server)), Ok(Some(node.identity().clone())));
         }
     }
-    // Then the old authority is removed.
+    // Then the old CA is removed.
     let to = |node: &Credential, server: &Credential| {
         shake(client_config(&after, Some(node), ExpectedPeer::Server), server_config(&after, server))
     };

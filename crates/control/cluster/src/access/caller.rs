@@ -47,13 +47,13 @@ pub enum Credentials {
     Plain,
     /// No certificate.
     Nothing,
-    /// A certificate that an authority of the cluster has issued.
+    /// A certificate that a CA of the cluster has issued.
     Certificate {
         /// The machine that the certificate names.
         identity: Identity,
         /// Start of the certificate's validity.
         starts: Timestamp,
-        /// The authority that issued the certificate.
+        /// The CA that issued the certificate.
         authority: Fingerprint,
         /// The key that the certificate is for.
         key: KeyPin,
@@ -86,7 +86,7 @@ impl Caller {
                 _ if !trust.trusts(*authority) => Self::Nobody(
                     "the authority of this machine's certificate was replaced; join again with a new token",
                 ),
-                // A server has the authority's key, so acting for a user gives it no power that it lacks.
+                // A server has the CA's key, so acting for a user gives it no power that it lacks.
                 Identity::Server(name) => match token.and_then(|token| token.strip_prefix(GitUser::ACTING)) {
                     None => Self::Server(name.clone()),
                     Some(user) => match trust.valid_user(user, now) {

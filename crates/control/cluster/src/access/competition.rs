@@ -39,8 +39,8 @@ fn any_service(namespaces: &'static [Option<&'static str>]) -> impl Strategy<Val
                 service.unit.volumes.insert(name("data"), Volume::default());
             }
             let company = |(other, label): (&str, &str)| Affinity { service: name(other), label: label.into() };
-            service.rules.keep_from.extend(from.map(company));
-            service.rules.keep_with.extend(with.map(company));
+            service.rules.anti_affinity.extend(from.map(company));
+            service.rules.affinity.extend(with.map(company));
             service
         },
     )
@@ -62,14 +62,14 @@ fn declared(services: BTreeMap<&'static str, Service>) -> Spec {
     }
     let there: BTreeSet<ServiceName> = services.keys().map(|text| name(text)).collect();
     for (text, mut service) in services {
-        service.rules.keep_from.retain(|company| there.contains(&company.service));
-        service.rules.keep_with.retain(|company| there.contains(&company.service));
+        service.rules.anti_affinity.retain(|company| there.contains(&company.service));
+        service.rules.affinity.retain(|company| there.contains(&company.service));
         spec.services.insert(name(text), service);
     }
     spec
 }
 
-/// Carries out everything that follows from the spec in force, and returns the replicas that have no place then.
+/// Carries out everything that follows from the applied spec, and returns the replicas that have no place then.
 fn settle(sample: &mut Sample) -> Vec<Unplaced> {
     for _ in 0..100 {
         let solution = solve(&sample.state, UnjoinedNodes::Absent);
@@ -147,9 +147,9 @@ proptest! {
                 // A service with a rule about another one has chosen to depend on its place. So services of other
                 // namespaces have no such rules here about the deployer's services, and are not kept with services of
                 // low priority, which may have to give way.
-                service.rules.keep_from.retain(|company| !own_names.contains(&company.service));
-                service.rules.keep_with.retain(|company| !own_names.contains(&company.service));
-                service.rules.keep_with.retain(|company| !lower_names.contains(&company.service));
+                service.rules.anti_affinity.retain(|company| !own_names.contains(&company.service));
+                service.rules.affinity.retain(|company| !own_names.contains(&company.service));
+                service.rules.affinity.retain(|company| !lower_names.contains(&company.service));
             } else {
                 // High priorities that were allowed before are not the subject of this test.
                 service.priority = service.priority.min(0);
@@ -170,8 +170,8 @@ proptest! {
             }
             let there: BTreeSet<ServiceName> = after.services.keys().cloned().collect();
             for service in after.services.values_mut().filter(|service| !is_foreign(service)) {
-                service.rules.keep_from.retain(|company| there.contains(&company.service));
-                service.rules.keep_with.retain(|company| there.contains(&company.service));
+                service.rules.anti_affinity.retain(|company| there.contains(&company.service));
+                service.rules.affinity.retain(|company| there.contains(&company.service));
             }
         }
         let before = qualified(&before);
@@ -197,7 +197,7 @@ proptest! {
             }
             for reason in reasons.iter() {
                 let Some((other, _)) = reason.rule.split_once(" keeps from it by ") else { continue };
-                let keeps_away = |service: &Service| service.rules.keep_from.iter().any(|own| own.service.name() == replica.service.name());
+                let keeps_away = |service: &Service| service.rules.anti_affinity.iter().any(|own| own.service.name() == replica.service.name());
                 prop_assert!(before.services.get(other).is_some_and(keeps_away), "{replica} is kept away by {other}");
             }
         }

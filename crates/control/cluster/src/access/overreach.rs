@@ -12,7 +12,7 @@ const MAX_SHUTDOWN: Millis = Millis::new(360_000);
 /// author who may change all of them.
 ///
 /// # Errors
-/// The answer to send, which says what the spec affects.
+/// The response to send, which says what the spec affects.
 pub fn check_overreach(state: &State, spec: &Spec, namespaces: &BTreeSet<Name>) -> Result<(), ErrorBody> {
     if namespaces.is_empty() {
         return Ok(());
@@ -73,7 +73,7 @@ pub fn check_rollback(
 /// many replicas, privileges without a grant, and rules that keep away services of other namespaces. One line each, empty if there
 /// is nothing.
 ///
-/// The spec in force was checked when it was applied, so the parts that it already has are allowed.
+/// The applied spec was checked when it was applied, so the parts that it already has are allowed.
 fn overreach(state: &State, after: &Spec, namespaces: &BTreeSet<Name>) -> Vec<String> {
     let before = state.spec.as_deref();
     // Changes outside the author's own namespaces are found by `outside`.
@@ -94,7 +94,7 @@ fn overreach(state: &State, after: &Spec, namespaces: &BTreeSet<Name>) -> Vec<St
             found.extend(missing_grants(&quota, rules, unit).into_iter().map(|what| format!("{kind} {name} {what}")));
         }
         let before = before.map(|(rules, _)| rules);
-        let kept_away = newly_kept_away(rules, before).map(|other| (other, "keep away", "keep_from"));
+        let kept_away = newly_kept_away(rules, before).map(|other| (other, "keep away", "anti_affinity"));
         let attracted = newly_attracted(rules, before).map(|other| (other, "attract", "talks_to"));
         for (other, effect, rule) in kept_away.chain(attracted) {
             let Some(service) = after.services.get(other) else { continue };
@@ -163,10 +163,10 @@ fn missing_grants(quota: &Quota, rules: &Rules, unit: &Unit) -> Vec<String> {
     missing
 }
 
-/// Returns the services that `rules` keep away (`keep_from`) and that the same rules did not keep away before.
+/// Returns the services that `rules` keep away (`anti_affinity`) and that the same rules did not keep away before.
 fn newly_kept_away<'a>(rules: &'a Rules, before: Option<&'a Rules>) -> impl Iterator<Item = &'a ServiceName> {
-    let known = move |company| before.is_some_and(|before| before.keep_from.contains(company));
-    rules.keep_from.iter().filter(move |company| !known(company)).map(|company| &company.service)
+    let known = move |company| before.is_some_and(|before| before.anti_affinity.contains(company));
+    rules.anti_affinity.iter().filter(move |company| !known(company)).map(|company| &company.service)
 }
 
 /// Returns the services with which `rules` declare more traffic (`talks_to`) than the same rules did before.
@@ -182,8 +182,8 @@ mod tests {
     use super::*;
     use crate::state::sample::{Sample, name, service, spec};
 
-    /// Returns a spec with "shop/web", "shop/api", "bank/vault" and "log". "shop/web" has these `keep_from` rules.
-    fn declared(keep_from: &[&str]) -> Spec {
+    /// Returns a spec with "shop/web", "shop/api", "bank/vault" and "log". "shop/web" has these `anti_affinity` rules.
+    fn declared(anti_affinity: &[&str]) -> Spec {
         let mut spec = spec(&["n1"], &[("log", "a", 1)]);
         for (text, namespace) in [("shop/web", "shop"), ("shop/api", "shop"), ("bank/vault", "bank")] {
             spec.namespaces.entry(name(namespace)).or_default();
@@ -192,7 +192,7 @@ mod tests {
             spec.services.insert(name(text), service);
         }
         let company = |text: &&str| Affinity { service: name(text), label: Affinity::same_node() };
-        spec.services.get_mut("shop/web").unwrap().rules.keep_from = keep_from.iter().map(company).collect();
+        spec.services.get_mut("shop/web").unwrap().rules.anti_affinity = anti_affinity.iter().map(company).collect();
         spec
     }
 
@@ -200,12 +200,12 @@ mod tests {
     fn a_service_keeps_away_those_of_its_authors_namespaces_alone() {
         let shop = BTreeSet::from([name("shop")]);
         let sample = Sample::with(&["n1"], &declared(&["log"]));
-        let found = |keep_from: &[&str]| overreach(&sample.state, &declared(keep_from), &shop);
+        let found = |anti_affinity: &[&str]| overreach(&sample.state, &declared(anti_affinity), &shop);
         assert_eq!(found(&["shop/api", "shop/web"]), [""; 0]);
         assert_eq!(found(&["log"]), [""; 0], "an operator has let it");
         assert_eq!(
             found(&["log", "bank/vault"]),
-            ["service shop/web would keep away service bank/vault, of namespace bank, wherever it is (keep_from)"]
+            ["service shop/web would keep away service bank/vault, of namespace bank, wherever it is (anti_affinity)"]
         );
         let both = BTreeSet::from([name("shop"), name("bank")]);
         assert_eq!(overreach(&sample.state, &declared(&["bank/vault"]), &both), [""; 0]);

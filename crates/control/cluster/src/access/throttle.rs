@@ -8,7 +8,7 @@ use crate::rate_limit::{Rate, RateLimit};
 ///
 /// Each known caller has an allowance of its own. All unknown callers share one, so nobody hides the refusals of others
 /// by causing many. Rejected certificates share one for all nodes and one for all servers, because whoever has an
-/// authority's key can make them for any number of names. Within an allowance, each operation is limited too, so that a
+/// CA's key can make them for any number of names. Within an allowance, each operation is limited too, so that a
 /// program that keeps asking for one thing does not hide that its bearer tried another.
 #[derive(Debug, Default)]
 pub struct RejectionThrottle {

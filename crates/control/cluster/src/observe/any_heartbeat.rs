@@ -36,7 +36,7 @@ fn whole() -> Heartbeat {
         log_sinks: vec![LogSinkFailure::none("central".parse().unwrap())],
         ended_logs: vec!["web/1".parse().unwrap()],
         boot: Some("1b4e28ba".into()),
-        folder: Some([2_049, 17]),
+        directory: Some([2_049, 17]),
         copies: Vec::new(),
         system: Some(SystemReport { message: "why".into(), drift: vec!["a link".into()], ..SystemReport::default() }),
         ..heartbeat(vec![replica])

@@ -29,8 +29,8 @@ pub(crate) struct NodeObservation {
     pub(super) started: Timestamp,
     /// The boot id of its machine, if the agent reports it.
     pub(super) boot: Option<Line>,
-    /// The device and the inode of its agent's folder, if the agent reports them.
-    pub(super) folder: Option<[u64; 2]>,
+    /// The device and the inode of its agent's directory, if the agent reports them.
+    pub(super) directory: Option<[u64; 2]>,
     pub(super) predecessors: Predecessors,
     /// The number of the agent's last full report.
     pub(super) number: u64,
@@ -44,7 +44,7 @@ pub(crate) struct NodeObservation {
     pub(crate) drift: Vec<Line>,
     /// The agent's report of its NixOS system, if it activates any.
     pub(crate) system: Option<SystemReport>,
-    /// The disk of its agent's folder, if it is nearly full.
+    /// The disk of its agent's directory, if it is nearly full.
     pub(crate) disk: Option<FullDisk>,
     /// The dynamic ports that programs outside the cluster use.
     pub(crate) foreign_ports: BTreeSet<u16>,
@@ -90,7 +90,7 @@ impl NodeObservation {
             promised: before.map_or(Timestamp::EPOCH, |before| before.promised),
             started: heartbeat.started,
             boot: heartbeat.boot,
-            folder: heartbeat.folder,
+            directory: heartbeat.directory,
             predecessors,
             number: heartbeat.number,
             cache: heartbeat.cache,

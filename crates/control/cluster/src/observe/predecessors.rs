@@ -6,13 +6,13 @@ use super::node_observation::NodeObservation;
 
 /// The agents that have reported for a node before its current one.
 ///
-/// A copied machine, or a copied folder of an agent, comes back under the same name. Then two agents report for one node, and both
+/// A copied machine, or a copied directory of an agent, comes back under the same name. Then two agents report for one node, and both
 /// would run its replicas. Only the one that came last is listened to.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(super) struct Predecessors {
     /// The times when they were started, the last one at the end.
     started: Vec<Timestamp>,
-    /// The time until which singletons were promised to one on another machine, or with another folder.
+    /// The time until which singletons were promised to one on another machine, or with another directory.
     promised: Option<Timestamp>,
     /// True once an event says that one of them still runs.
     reported: bool,
@@ -37,8 +37,8 @@ impl Predecessors {
         if all.started.len() > Self::MOST {
             all.started.remove(0);
         }
-        // A new agent with the same folder on the same machine takes over what still runs. Any other would start it a second time.
-        if differ(heartbeat.boot.as_ref(), before.boot.as_ref()) || differ(heartbeat.folder, before.folder) {
+        // A new agent with the same directory on the same machine takes over what still runs. Any other would start it a second time.
+        if differ(heartbeat.boot.as_ref(), before.boot.as_ref()) || differ(heartbeat.directory, before.directory) {
             all.promised = all.promised.max(Some(before.promised));
         }
         Self { reported: false, ..all }
@@ -114,7 +114,7 @@ mod tests {
         seen.promise("n1", time(3_000));
         seen.heartbeat(&n1, beat(7, "a"), time(200));
         assert_eq!(seen.promised_elsewhere("n1"), None);
-        seen.heartbeat(&n1, Heartbeat { folder: Some([1, 2]), ..beat(8, "a") }, time(300));
+        seen.heartbeat(&n1, Heartbeat { directory: Some([1, 2]), ..beat(8, "a") }, time(300));
         assert_eq!(seen.promised_elsewhere("n1"), None, "the previous agent reported no directory");
     }
 }

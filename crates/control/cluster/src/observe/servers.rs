@@ -54,7 +54,7 @@ impl ServerObservation {
 }
 
 impl Observations {
-    /// Stores the answers of all servers: each one's name, true if it votes, and its answer, or `None` if it gave none.
+    /// Stores the responses of all servers: each one's name, true if it votes, and its response, or `None` if it gave none.
     pub fn survey(&mut self, answers: impl IntoIterator<Item = (Name, bool, Option<ServerPresence>)>, now: Timestamp) {
         let mut before = std::mem::take(&mut self.watch.servers);
         let observed = |(name, votes, answer): (Name, bool, Option<ServerPresence>)| {

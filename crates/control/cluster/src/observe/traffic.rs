@@ -12,7 +12,7 @@ const STEPS: f64 = 30.0;
 const LEAST: f64 = (1 << 20) as f64;
 /// The most that counts for each replica of the smaller service. It is half of what outweighs a wish to spread.
 const MOST: f64 = 64.0 * LEAST;
-/// The factor by which a rate must differ from the recorded one to be recorded anew.
+/// The factor by which a rate must differ from the recorded one to be recorded again.
 const CHANGE: f64 = 1.5;
 /// The most flows that are recorded, and the most changes of one step.
 const FLOWS: usize = 20_000;

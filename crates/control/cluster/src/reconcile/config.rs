@@ -55,7 +55,7 @@ impl Config {
     /// The longest time between heartbeats, however large the fleet is.
     const RAREST: Millis = Millis::new(30_000);
 
-    /// Returns these settings with the lease that the spec in force declares. The longest lease is then at least three
+    /// Returns these settings with the lease that the applied spec declares. The longest lease is then at least three
     /// times as long.
     pub fn declared(&self, state: &State) -> Self {
         let Some(lease) = state.spec.as_ref().and_then(|spec| spec.lease) else { return *self };

@@ -99,7 +99,7 @@ impl DesiredReplicas {
 /// Returns the node of each replica of the daemon `name`. `engine` must have the nodes and the present placement of the
 /// daemon.
 ///
-/// A replica with volumes gets the index that it had on its node before, because its folders are there.
+/// A replica with volumes gets the index that it had on its node before, because its directories are there.
 pub(super) fn nodes_of(
     engine: &Engine,
     state: &State,

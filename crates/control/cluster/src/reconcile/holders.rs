@@ -50,7 +50,7 @@ fn may_run_elsewhere(seen: &Observations, config: &Config, node: &Name, now: Tim
 /// Promises `node`, which has just sent a heartbeat, that it may run its singletons for the returned time. Returns
 /// `None` if nothing can be promised, because the node does not have its newest generation yet: it may be about to
 /// start a singleton that another node has by now. The same holds while an earlier agent of the node may run them on another
-/// machine or from another folder.
+/// machine or from another directory.
 ///
 /// `state` must have been confirmed after the heartbeat. Otherwise another server may lead, and count the wait from an
 /// earlier time.
@@ -141,13 +141,13 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_with_another_folder_neither_gets_nor_gives_up_what_the_one_before_may_still_run() {
+    fn an_agent_with_another_directory_neither_gets_nor_gives_up_what_the_one_before_may_still_run() {
         let mut sample = removed();
         let mut seen = Observations::new(time(0));
         let hear = |sample: &Sample, seen: &mut Observations, agent: u64, now| {
             let generation = GenerationNumber::new(sample.generation("n1"));
             let report =
-                Heartbeat { generation, started: time(agent), folder: Some([1, agent]), ..heartbeat(Vec::new()) };
+                Heartbeat { generation, started: time(agent), directory: Some([1, agent]), ..heartbeat(Vec::new()) };
             seen.heartbeat(&name("n1"), report, time(now));
             promise(&sample.state, seen, &Config::default(), &name("n1"), time(now)).is_some()
         };

@@ -174,7 +174,7 @@ impl IncrementalPlanner {
         changes.iter().filter_map(as_move).collect()
     }
 
-    /// Returns the changes if `replicas` were placed anew with the memory that their services want. The engine stays as it was.
+    /// Returns the changes if `replicas` were placed again with the memory that their services want. The engine stays as it was.
     fn place_with_wanted_memory(&mut self, state: &State, replicas: &BTreeSet<ReplicaId>) -> Vec<Change> {
         let mut records: BTreeMap<&ServiceName, ServiceRecord> = BTreeMap::new();
         for replica in replicas {
@@ -237,7 +237,7 @@ impl IncrementalPlanner {
     fn sync(&mut self, state: &State) {
         let Some(spec) = state.spec.clone() else { return };
         let before = self.spec.replace(Arc::clone(&spec));
-        // Every spec that is put in force is a new allocation, so the pointers are enough to compare.
+        // Every spec that is applied is a new allocation, so the pointers are enough to compare.
         let spec_changed = !before.as_ref().is_some_and(|before| Arc::ptr_eq(before, &spec));
         let due = self.changed_nodes.take(state, self.suspects.iter().chain(self.foreign_ports.keys()));
         let hosts_changed = if spec_changed {
@@ -262,7 +262,7 @@ impl IncrementalPlanner {
         }
     }
 
-    /// Updates the nodes after another spec was put in force. Returns true if any has changed.
+    /// Updates the nodes after another spec was applied. Returns true if any has changed.
     fn sync_fleet(&mut self, state: &State, before: Option<&Spec>, spec: &Spec) -> bool {
         let mut changed = false;
         let gone: Vec<Name> =

@@ -11,11 +11,11 @@ use super::host::{UnjoinedNodes, host};
 use super::objective::objective;
 use crate::State;
 
-/// The resource as which the engine knows the measured use of processors, in thousandths of a core.
+/// The resource as which the engine knows the measured use of CPUs, in thousandths of a core.
 const USE: &str = "cpu-in-use";
 /// The amount of it that every node has. No node runs out of it, so it only costs points.
 const PLENTY: u64 = 1 << 40;
-/// The percentage of a node's processors that can be in use at no cost.
+/// The percentage of a node's CPUs that can be in use at no cost.
 const COMFORT: u64 = 70;
 /// The cost of each thousandth of a core beyond that, in billionths of a point: 100 points for a core.
 const OVERLOAD: Weight = Weight { factor: 100_000_000, shift: 0 };
@@ -23,7 +23,7 @@ const OVERLOAD: Weight = Weight { factor: 100_000_000, shift: 0 };
 /// The facts that only the leader's history knows.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Forecasts {
-    /// The mean use of processors by one replica of each service.
+    /// The mean use of CPUs by one replica of each service.
     pub usage: BTreeMap<ServiceName, Cpu>,
     /// The number of further replicas that each service is expected to need before [`Self::until`].
     pub expected: BTreeMap<ServiceName, u32>,
@@ -36,7 +36,7 @@ pub struct Forecasts {
 pub(super) struct Placeholders(BTreeMap<ReplicaId, Size>);
 
 impl Forecasts {
-    /// Makes it a cost in `engine` that a node's replicas use nearly all of its processors, whatever they have declared.
+    /// Makes it a cost in `engine` that a node's replicas use nearly all of its CPUs, whatever they have declared.
     pub(super) fn price_usage(&self, engine: &mut Engine, state: &State, spec: &Spec) {
         if self.usage.is_empty() {
             return;

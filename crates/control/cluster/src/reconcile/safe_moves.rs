@@ -142,7 +142,7 @@ pub(super) struct PendingMoves<K> {
 }
 
 impl<K: PartialEq> PendingMoves<K> {
-    /// Decides the moves anew, unless they were decided from `from`.
+    /// Decides the moves again, unless they were decided from `from`.
     pub(super) fn update(&mut self, from: K, decide: impl FnOnce() -> Vec<Change>) {
         if self.from.as_ref() != Some(&from) {
             self.from = Some(from);

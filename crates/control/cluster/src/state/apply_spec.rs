@@ -43,7 +43,7 @@ impl State {
         }
     }
 
-    /// Returns the nodes whose plans may differ between `before` and the spec in force. A change of a service does not
+    /// Returns the nodes whose plans may differ between `before` and the applied spec. A change of a service does not
     /// matter here: a plan only lists the replicas that are placed on its node.
     fn declared_anew(&self, before: Option<&Spec>) -> Vec<Name> {
         let Some(spec) = self.spec.as_deref() else { return Vec::new() };
@@ -94,7 +94,7 @@ impl State {
             .collect()
     }
 
-    /// Puts a spec in force without updating the nodes' plans. Returns the events that the caller must log.
+    /// Applies a spec without updating the nodes' plans. Returns the events that the caller must log.
     pub(crate) fn take_up(&mut self, version: StateVersion, at: Timestamp, spec: ResolvedSpec) -> EventBatch {
         let spec = spec.into_spec();
         let mut events = EventBatch::new(at);

@@ -10,7 +10,7 @@ use super::{
 };
 
 impl State {
-    /// Updates the records of bases after a spec was put in force. A base without a system leaves its nodes alone.
+    /// Updates the records of bases after a spec was applied. A base without a system leaves its nodes alone.
     pub(super) fn declare_bases(
         &mut self,
         version: StateVersion,

@@ -18,7 +18,7 @@ use super::{
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "command", rename_all = "kebab-case")]
 pub enum Command {
-    /// Puts the fleet's spec in force. The declarations of teams stay.
+    /// Puts the fleet's applied spec. The declarations of teams stay.
     Apply {
         /// The time.
         at: Timestamp,
@@ -28,7 +28,7 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         expect: Option<ExpectedState>,
     },
-    /// Puts the spec of a team's declaration in force.
+    /// Puts the spec of a team's applied declaration.
     Declare {
         /// The time.
         at: Timestamp,
@@ -276,7 +276,7 @@ pub enum Command {
         /// The events: the kind, the subject and the message of each.
         notes: Vec<(EventKind, String, String)>,
     },
-    /// Changes the cluster's authorities, machines or tokens.
+    /// Changes the cluster's CAs, machines or tokens.
     Trust {
         /// The time.
         at: Timestamp,

@@ -8,7 +8,7 @@ use crate::count::count;
 /// The state that a spec was planned against.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExpectedState {
-    /// The revision of the spec in force; `None` if there was none yet.
+    /// The revision of the applied spec; `None` if there was none yet.
     pub spec: Option<Revision>,
     /// The basis of the state; `None` if only the spec must be the same.
     pub basis: Option<StateVersion>,

@@ -21,7 +21,7 @@ impl State {
         }
     }
 
-    /// Returns the nodes that run a gateway of the spec in force, or of the spec `before` it.
+    /// Returns the nodes that run a gateway of the applied spec, or of the spec `before` it.
     pub(super) fn gateway_nodes(&self, before: Option<&Spec>) -> Vec<Name> {
         let gateways = self.spec.as_deref().into_iter().chain(before).flat_map(Spec::gateways);
         let replicas = gateways.flat_map(|(name, _)| self.placed.placement().service(name.as_str()));

@@ -168,7 +168,7 @@ impl State {
         self.tidy_job(name);
     }
 
-    /// Updates the records of jobs after a spec was put in force; `before` is the previous spec.
+    /// Updates the records of jobs after a spec was applied; `before` is the previous spec.
     pub(super) fn declare_jobs(&mut self, at: Timestamp, before: Option<&Spec>) {
         let Some(spec) = self.spec.clone() else { return };
         for (name, job) in &spec.jobs {

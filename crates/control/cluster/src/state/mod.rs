@@ -142,9 +142,9 @@ pub struct State {
     /// The last version with a change that placement depends on: of the spec, a node, a rollout or the placement itself.
     /// Never more than [`Self::version`].
     pub basis: StateVersion,
-    /// The spec in force.
+    /// The applied spec.
     pub spec: Option<Arc<Spec>>,
-    /// A longer lease than that of the spec in force, which nodes may still rely on.
+    /// A longer lease than that of the applied spec, which nodes may still rely on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former_lease: Option<FormerLease>,
     /// The record of each service. That of a service that is gone stays while replicas of it are placed.
@@ -227,7 +227,7 @@ pub struct State {
     pub routine: VecDeque<EventRecord>,
     /// The number of the newest event.
     pub last_event: u64,
-    /// The authorities, machines and tokens that the cluster trusts.
+    /// The CAs, machines and tokens that the cluster trusts.
     #[serde(default, skip_serializing_if = "no_trust")]
     pub trust: Arc<Trust>,
     /// The sealed secrets.

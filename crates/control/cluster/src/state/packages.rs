@@ -7,7 +7,7 @@ use icefield_spec::{ServiceName, Spec, StorePath, Unit};
 use super::State;
 
 impl State {
-    /// Returns the packages that a node may need: those of the spec in force, of kept specs, and of the revisions that services and
+    /// Returns the packages that a node may need: those of the applied spec, of kept specs, and of the revisions that services and
     /// jobs can go back to. The objects of repositories and the manifests of closures are packages, too.
     pub fn packages(&self) -> BTreeSet<&StorePath> {
         let packs = self.repositories.values().flat_map(|repository| &repository.packs).map(|pack| &pack.path);

@@ -1,4 +1,4 @@
-//! Past specs, which can be put in force again.
+//! Past specs, which can be applied again.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -54,7 +54,7 @@ impl RetainedSpecs {
     }
 }
 
-/// The spec in force before a command.
+/// The applied spec before a command.
 pub(super) struct PreviousSpec {
     version: StateVersion,
     spec: Arc<Spec>,
@@ -62,7 +62,7 @@ pub(super) struct PreviousSpec {
 }
 
 impl State {
-    /// Returns the spec in force, for [`Self::keep_spec`] after the next command.
+    /// Returns the applied spec, for [`Self::keep_spec`] after the next command.
     pub(super) fn before(&self) -> Option<PreviousSpec> {
         let version = self.history.back()?.version;
         let spec = Arc::clone(self.spec.as_ref()?);

@@ -100,7 +100,7 @@ impl State {
         }
     }
 
-    /// Ends the rebalancing early, for a `reason` or because another spec was put in force. Returns false if none is
+    /// Ends the rebalancing early, for a `reason` or because another spec was applied. Returns false if none is
     /// under way.
     pub(super) fn end_rebalance(&mut self, reason: Option<String>, events: &mut EventBatch) -> bool {
         let Some(rebalance) = self.rebalance.take() else { return false };

@@ -78,7 +78,7 @@ pub(super) struct NewRelease {
 }
 
 impl State {
-    /// Returns the spec in force with `new` in the place of a part, and with the numbers of replicas of the files.
+    /// Returns the applied spec with `new` in the place of a part, and with the numbers of replicas of the files.
     ///
     /// # Errors
     /// The part is a team's, and the fleet has not been declared yet.

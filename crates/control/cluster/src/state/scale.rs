@@ -1,6 +1,6 @@
 //! Numbers of replicas that users have set without changing the file.
 //!
-//! They are written into the spec in force, so that placement, rollouts, quotas, discovery and views need not know of
+//! They are written into the applied spec, so that placement, rollouts, quotas, discovery and views need not know of
 //! them.
 
 use std::collections::BTreeMap;
@@ -30,7 +30,7 @@ impl Scales {
         self.0.get(service)
     }
 
-    /// Returns the scales that last when `spec` is put in force. It must have the numbers of its file.
+    /// Returns the scales that last when `spec` is applied. It must have the numbers of its file.
     pub(super) fn lasting(&self, spec: &Spec) -> Self {
         let lasts = |(name, scale): &(&ServiceName, &Scale)| {
             let service = spec.services.get(*name).filter(|service| !service.daemon);
@@ -73,7 +73,7 @@ impl Scales {
 }
 
 impl State {
-    /// Returns the spec in force with another number of replicas for `service`; `None` stands for the number in the
+    /// Returns the applied spec with another number of replicas for `service`; `None` stands for the number in the
     /// file.
     ///
     /// # Errors

@@ -11,7 +11,7 @@ use super::{Effect, State};
 pub type TrafficTable = BTreeMap<ServiceName, BTreeMap<ServiceName, Bytes>>;
 
 impl State {
-    /// Returns true if the spec in force has the mesh measure traffic.
+    /// Returns true if the applied spec has the mesh measure traffic.
     pub fn measures_traffic(&self) -> bool {
         self.spec.as_ref().and_then(|spec| spec.mesh.as_ref()).is_some_and(|mesh| mesh.locality)
     }

@@ -102,7 +102,7 @@ pub fn is_heard_of(state: &State, seen: &Observations) -> bool {
     })
 }
 
-/// Returns the endpoints that differ from the revisions that an agent knows. They are sent in the answer to its heartbeat.
+/// Returns the endpoints that differ from the revisions that an agent knows. They are sent in the response to its heartbeat.
 pub fn changed_endpoints(
     state: &State,
     seen: &Observations,

@@ -20,7 +20,7 @@ pub struct MovableVolumes {
 /// Checks that the volumes of `owner` can move to `node`, and that their replica can run there.
 ///
 /// # Errors
-/// The answer to send, with the rules that keep the replica off the node.
+/// The response to send, with the rules that keep the replica off the node.
 pub fn movable_volumes(state: &State, owner: &VolumeOwner, node: &Name) -> Result<MovableVolumes, ErrorBody> {
     let checked = state.check_move(owner, node);
     let (replica, from) = checked.map_err(|refusal| ErrorBody::new(ErrorCode::Conflict, refusal.to_string()))?;

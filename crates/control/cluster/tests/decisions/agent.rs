@@ -116,7 +116,7 @@ impl Agent {
         Said::All(Box::new(heartbeat))
     }
 
-    /// Receives the answer to the message that was sent at `sent`.
+    /// Receives the response to the message that was sent at `sent`.
     pub(crate) fn hear(
         &mut self,
         sent: u64,

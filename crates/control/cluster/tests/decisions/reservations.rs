@@ -12,7 +12,7 @@ use icefield_spec::{Cpu, Millis, Service, Spec};
 use crate::declare::{name, service, spec};
 use crate::world::World;
 
-/// Returns a service whose replicas each take this many tenths of a node's processors.
+/// Returns a service whose replicas each take this many tenths of a node's CPUs.
 fn tenths(replicas: u32, tenths: u64) -> Service {
     let node = spec(1, &[]).fleet().next().unwrap().machine.cpu;
     let mut service = service("v1", replicas);

@@ -74,7 +74,7 @@ fn a_retry_starts_what_is_not_restarted_any_more() {
     world.apply(&next);
     world.until(2_000, |world| world.rollout() == RolloutState::Failed);
     assert!(matches!(world.steer(RolloutAction::Retry), Applied::Done(_)));
-    // The other replicas end once, too, because each is placed anew.
+    // The other replicas end once, too, because each is placed again.
     for _ in 0..4 {
         world.until(10_000, |world| world.rollout() != RolloutState::Progressing);
         world.steer(RolloutAction::Retry);

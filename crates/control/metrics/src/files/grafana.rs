@@ -33,7 +33,7 @@ pub fn grafana_dashboards(spec: &Spec) -> Vec<NamedText> {
 
 fn resources(matchers: &str) -> Vec<Panel> {
     let charts = resource_charts(matchers, WINDOW).into_iter();
-    [("Processor time", "none"), ("Memory", "bytes")]
+    [("CPU time", "none"), ("Memory", "bytes")]
         .into_iter()
         .zip(charts)
         .map(|((title, unit), chart)| (title, unit, vec![chart]))

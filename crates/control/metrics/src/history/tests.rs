@@ -5,8 +5,8 @@ use super::*;
 /// The midnight at which the tests begin.
 const START: u32 = 20_000 * DAY;
 
-fn open(folder: &tempfile::TempDir, name: &str) -> History {
-    History::open(&folder.path().join(name)).unwrap()
+fn open(directory: &tempfile::TempDir, name: &str) -> History {
+    History::open(&directory.path().join(name)).unwrap()
 }
 
 fn record(history: &History, time: Interval, value: f32) {
@@ -25,8 +25,8 @@ fn copy(from: &History, to: &History) {
 
 #[test]
 fn points_get_coarser_with_age_and_go_after_thirty_days() {
-    let folder = tempfile::tempdir().unwrap();
-    let history = open(&folder, "a");
+    let directory = tempfile::tempdir().unwrap();
+    let history = open(&directory, "a");
     let end = START + 40 * DAY;
     // Two points every twelve hours, and then in each half hour.
     for start in (START..end - 2 * DAY).step_by(43_200).chain((end - 2 * DAY..end).step_by(1_800)) {
@@ -35,7 +35,7 @@ fn points_get_coarser_with_age_and_go_after_thirty_days() {
         history.compact(start).unwrap();
     }
     drop(history);
-    let history = open(&folder, "a");
+    let history = open(&directory, "a");
     let day = history.read("web", DAY, end).unwrap();
     assert_eq!((day.times.len(), day.over_last("requests_total", DAY)), (96, Some(240.0)));
     let all = history.read("web", 99 * DAY, end).unwrap();
@@ -46,8 +46,8 @@ fn points_get_coarser_with_age_and_go_after_thirty_days() {
 
 #[test]
 fn a_clock_in_the_future_removes_nothing() {
-    let folder = tempfile::tempdir().unwrap();
-    let history = open(&folder, "a");
+    let directory = tempfile::tempdir().unwrap();
+    let history = open(&directory, "a");
     for time in [START, START + 4_000 * DAY, START + 4_001 * DAY, START + 10] {
         record(&history, (time, 10), 1.0);
         history.compact(time).unwrap();
@@ -57,11 +57,11 @@ fn a_clock_in_the_future_removes_nothing() {
 
 #[test]
 fn a_file_of_something_else_is_damage() {
-    let folder = tempfile::tempdir().unwrap();
-    fs::write(folder.path().join("a"), [7; 9_000]).unwrap();
-    assert!(History::open(&folder.path().join("a")).unwrap_err().is_damage());
-    let _first = open(&folder, "b");
-    assert!(!History::open(&folder.path().join("b")).unwrap_err().is_damage());
+    let directory = tempfile::tempdir().unwrap();
+    fs::write(directory.path().join("a"), [7; 9_000]).unwrap();
+    assert!(History::open(&directory.path().join("a")).unwrap_err().is_damage());
+    let _first = open(&directory, "b");
+    assert!(!History::open(&directory.path().join("b")).unwrap_err().is_damage());
 }
 
 proptest! {
@@ -70,8 +70,8 @@ proptest! {
     /// Whichever server leads, and whenever they compact and copy, all end up with each point once.
     #[test]
     fn servers_end_up_with_the_same_history(steps in prop::collection::vec((0..3_usize, 0..3_usize, 0..3_usize, 1..9_u8), 1..16)) {
-        let folder = tempfile::tempdir().unwrap();
-        let servers = ["a", "b", "c"].map(|name| open(&folder, name));
+        let directory = tempfile::tempdir().unwrap();
+        let servers = ["a", "b", "c"].map(|name| open(&directory, name));
         let mut now = START;
         for (leader, from, to, value) in &steps {
             record(&servers[*leader], (now, 600), f32::from(*value));

@@ -44,12 +44,12 @@ fn parse(content: &[u8]) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::FolderDisk;
+    use crate::disk::DirectoryDisk;
 
     #[test]
     fn a_damaged_mark_counts_as_unknown() {
         let home = tempfile::tempdir().unwrap();
-        let disk = FolderDisk::open(home.path().to_owned()).unwrap();
+        let disk = DirectoryDisk::open(home.path().to_owned()).unwrap();
         assert_eq!((get(&disk).unwrap(), is_set(&disk).unwrap()), (None, false));
         for write in [7, u64::MAX, 3] {
             set(&disk, write).unwrap();

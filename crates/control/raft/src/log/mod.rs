@@ -37,7 +37,7 @@ pub(super) struct LogFiles {
     disk: Arc<dyn Disk>,
     tail: Mutex<Tail>,
     contents: Mutex<Contents>,
-    /// The lock that keeps other servers from using the folder.
+    /// The lock that keeps other servers from using the directory.
     _lock: Box<dyn DiskLock>,
 }
 

@@ -9,20 +9,20 @@ use super::frame::Frame;
 use super::tail::{LastFile, Tail};
 use super::{LogFiles, mark, name, numbers, record};
 use crate::disk::Disk;
-use crate::folder_error::FolderError;
+use crate::directory_error::DirectoryError;
 
 impl LogFiles {
     /// Opens the log, or creates it if there is none.
-    pub(crate) fn open(disk: Arc<dyn Disk>) -> Result<Self, FolderError> {
-        let unusable = |file: &str, source| FolderError::Io { path: disk.path(file), source };
+    pub(crate) fn open(disk: Arc<dyn Disk>) -> Result<Self, DirectoryError> {
+        let unusable = |file: &str, source| DirectoryError::Io { path: disk.path(file), source };
         let lock = disk.lock().map_err(|source| match source.kind() {
-            io::ErrorKind::WouldBlock => FolderError::InUse { path: disk.path("") },
+            io::ErrorKind::WouldBlock => DirectoryError::InUse { path: disk.path("") },
             _ => unusable("", source),
         })?;
         let (contents, mut tail) = read(&*disk).map_err(|error| match error {
-            LogError::Damaged { file, reason } => FolderError::Damaged { path: disk.path(&file), reason },
+            LogError::Damaged { file, reason } => DirectoryError::Damaged { path: disk.path(&file), reason },
             LogError::Io(source) => unusable("", source),
-            LogError::TooLarge => FolderError::Damaged { path: disk.path(""), reason: error.to_string() },
+            LogError::TooLarge => DirectoryError::Damaged { path: disk.path(""), reason: error.to_string() },
         })?;
         let contents = Mutex::new(contents);
         if tail.file.is_none() {

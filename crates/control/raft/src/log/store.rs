@@ -14,7 +14,7 @@ use super::writer::LogWriter;
 use super::{Change, LogError, LogFiles};
 use crate::blocking::blocking;
 use crate::disk::Disk;
-use crate::folder_error::FolderError;
+use crate::directory_error::DirectoryError;
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 
 /// The log as Raft uses it: all entries are on the disk, and the newest ones also in memory.
@@ -35,12 +35,12 @@ impl LogStore {
     const MAX_MESSAGE: usize = 4 << 20;
 
     /// Opens the log, or creates it if there is none.
-    pub(crate) async fn open(disk: Arc<dyn Disk>) -> Result<Self, FolderError> {
+    pub(crate) async fn open(disk: Arc<dyn Disk>) -> Result<Self, DirectoryError> {
         let log = {
             let disk = Arc::clone(&disk);
             blocking(move || LogFiles::open(disk)).await
         };
-        let io = |source| FolderError::Io { path: disk.path(""), source };
+        let io = |source| DirectoryError::Io { path: disk.path(""), source };
         let log = Arc::new(log.map_err(|error| io(io::Error::other(error)))??);
         let (_, last) = log.last_ids().map_err(|error| io(io::Error::other(error)))?;
         let last = last.map_or(0, |id| id.index);

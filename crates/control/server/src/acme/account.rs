@@ -1,4 +1,4 @@
-//! The cluster's accounts at authorities.
+//! The cluster's accounts at CAs.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -16,10 +16,10 @@ use super::{AcmeError, load, store};
 use crate::http::App;
 use crate::monitoring::ExternalError;
 
-/// The largest answer of an authority, in bytes. A chain of certificates has about 4 KiB.
+/// The largest answer of a CA, in bytes. A chain of certificates has about 4 KiB.
 const MAX_ANSWER: usize = 16 << 10;
 
-/// Returns the account for an authority and an address, and opens it if there is none.
+/// Returns the account for a CA and an address, and opens it if there is none.
 pub(super) async fn of(app: &Arc<App>, acme: &Acme) -> Result<Account, AcmeError> {
     let name = Name::new(Acme::SECRET).map_err(|_| AcmeError::Cluster)?;
     let mut accounts: BTreeMap<String, serde_json::Value> = load(app, &name).await?;

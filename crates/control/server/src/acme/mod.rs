@@ -1,7 +1,7 @@
 //! The leader's orders and renewals of the certificates of gateways (RFC 8555).
 //!
 //! Everything that must outlive a leader is a secret: the accounts, and for each gateway its certificates with the open challenges. So
-//! they are sealed, are in backups, and reach the gateway's nodes like any secret. An order that an election interrupts is made anew.
+//! they are sealed, are in backups, and reach the gateway's nodes like any secret. An order that an election interrupts is made again.
 
 mod account;
 mod order;
@@ -121,7 +121,7 @@ impl Round<'_> {
             // The status of a large cluster is too expensive to be asked for all the time.
             return sleep(Duration::from_secs(3)).await;
         }
-        // The certificate of a route that is gone is kept for a while, because authorities limit how often they issue the same one.
+        // The certificate of a route that is gone is kept for a while, because CAs limit how often they issue the same one.
         let mut room = Acme::MAX_HOSTS / 2;
         issued.certificates.retain(|host, known| {
             let is_kept = known.renew > self.app.clock.now() && room > 0;
@@ -169,7 +169,7 @@ impl Round<'_> {
         Ok(())
     }
 
-    /// True if a replica can answer challenges, and all that run have their node's newest plan. Authorities limit failed attempts.
+    /// True if a replica can answer challenges, and all that run have their node's newest plan. CAs limit failed attempts.
     async fn is_ready(&self) -> bool {
         if matches!(self.acme.challenge, AcmeChallenge::Dns(_)) {
             return true;

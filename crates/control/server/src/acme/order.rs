@@ -13,7 +13,7 @@ use crate::monitoring::{ExternalError, run_program};
 
 /// The longest time for the program that sets a DNS record. It waits until the record can be seen.
 const DNS_HOOK_TIMEOUT: Duration = Duration::from_secs(300);
-/// The longest wait for each of an authority's decisions.
+/// The longest wait for each of a CA's decisions.
 const POLLING: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(90));
 
 /// An order for one host name. Each has its own, so that a name that cannot be proved keeps no other from its certificate.
@@ -34,7 +34,7 @@ impl HostOrder {
         let mut order = account.new_order(&NewOrder::new(&[Identifier::Dns(host.into())])).await?;
         let mut authorizations = order.authorizations();
         let mut authorization = authorizations.next().await.ok_or(AcmeError::Unexpected("asks for no proof"))??;
-        // An authority remembers a recent proof.
+        // A CA remembers a recent proof.
         if authorization.status == AuthorizationStatus::Valid {
             return Ok(Self { order, record: None });
         }
@@ -56,7 +56,7 @@ impl HostOrder {
         Ok(Self { order, record })
     }
 
-    /// Lets the authority check the challenge, and fetches the certificate.
+    /// Lets the CA check the challenge, and fetches the certificate.
     pub(super) async fn finish(mut self, app: &App, acme: &Acme) -> Result<IssuedCertificate, AcmeError> {
         self.change_record(app, acme, "present").await?;
         let proved = self.prove(acme).await;

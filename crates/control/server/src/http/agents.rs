@@ -20,17 +20,17 @@ use super::response::Streaming;
 
 /// The client for a node's agent, which is asked on behalf of people.
 ///
-/// A node may be compromised. So only the requested content of its answers is passed on: a log as plain text, or a
-/// value of the expected type. The status, the headers and the redirects of its answers are not.
+/// A node may be compromised. So only the requested content of its responses is passed on: a log as plain text, or a
+/// value of the expected type. The status, the headers and the redirects of its responses are not.
 pub(crate) struct AgentClient {
     node: Name,
     url: AgentUrl,
     http: reqwest::Client,
 }
 
-/// The maximum size of an error answer, in bytes.
+/// The maximum size of an error response, in bytes.
 const MAX_ERROR: usize = 16 << 10;
-/// The longest pause within an answer, unless a log is followed.
+/// The longest pause within a response, unless a log is followed.
 const PAUSE: Duration = Duration::from_secs(30);
 
 impl AgentClient {
@@ -80,7 +80,7 @@ impl AgentClient {
         Ok(response)
     }
 
-    /// Returns another value that the agent knows. The answer must start within `patience`, be complete after the same
+    /// Returns another value that the agent knows. The response must start within `patience`, be complete after the same
     /// time again, and have at most `most` bytes.
     pub(crate) async fn json<T>(&self, path: &str, patience: Duration, most: usize) -> Result<T, ApiError>
     where
@@ -89,7 +89,7 @@ impl AgentClient {
         body::json(self.bytes(path, patience, most).await?).await.map_err(|_| self.unreadable())
     }
 
-    /// Does the same for an answer that is not JSON.
+    /// Does the same for a response that is not JSON.
     pub(crate) async fn bytes(&self, path: &str, patience: Duration, most: usize) -> Result<Bytes, ApiError> {
         read(self.get(path, patience).await?, most, patience).await.ok_or_else(|| self.unreadable())
     }
@@ -106,7 +106,7 @@ impl AgentClient {
         self.ask(Method::DELETE, path, patience).await.map(drop)
     }
 
-    /// Opens a session with a replica. `body` goes on as long as the answer does.
+    /// Opens a session with a replica. `body` goes on as long as the response does.
     pub(crate) async fn session(
         &self,
         path: &str,
@@ -146,7 +146,7 @@ impl AgentClient {
         }
     }
 
-    /// Converts the agent's error answer into this server's own.
+    /// Converts the agent's error response into this server's own.
     async fn refusal(&self, answer: reqwest::Response, patience: Duration) -> ApiError {
         let status = answer.status();
         let node = &self.node;
@@ -161,7 +161,7 @@ impl AgentClient {
     }
 }
 
-/// Reads an answer up to `most` bytes. Returns `None` if it takes longer than `patience`, or breaks off.
+/// Reads a response up to `most` bytes. Returns `None` if it takes longer than `patience`, or breaks off.
 async fn read(answer: reqwest::Response, most: usize, patience: Duration) -> Option<Bytes> {
     tokio::time::timeout(patience, read_body(answer, most)).await.ok()?.ok()
 }

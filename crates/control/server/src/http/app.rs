@@ -44,7 +44,7 @@ pub(crate) struct App {
     pub(crate) timings: Timings,
     /// The URL at which this server is reached.
     pub(crate) api: String,
-    /// This server's certificate and key, and the authorities that it trusts; `None` without TLS.
+    /// This server's certificate and key, and the CAs that it trusts; `None` without TLS.
     pub(crate) keyring: Option<Keyring>,
     /// The token that every request must have without TLS; `None` with TLS.
     pub(crate) local: Option<LocalToken>,
@@ -115,7 +115,7 @@ pub(crate) struct App {
 }
 
 impl App {
-    /// The limit on a machine's reports about its certificate. It sends three for each authority, and one every two
+    /// The limit on a machine's reports about its certificate. It sends three for each CA, and one every two
     /// weeks.
     pub(crate) const RENEWALS: Rate = Rate { burst: 20, refill: Millis::new(300_000) };
 
@@ -176,7 +176,7 @@ impl App {
         if let Some(author) = &mut author {
             let state = self.group.state().await;
             // The state checks this again, because it may change in between. The check here refuses the command before
-            // it is replicated. A request that was carried out before gets its first answer. Looking for that is
+            // it is replicated. A request that was carried out before gets its first response. Looking for that is
             // expensive, so it comes last.
             if let Err(refusal) = state.check_author(&command, author)
                 && state.requests.outcome(&request).is_none()
@@ -223,14 +223,14 @@ impl App {
         state.requests.outcome(&write.request(self.clock.now()))
     }
 
-    /// Returns the age of an answer that this server makes from its own `state`.
+    /// Returns the age of a response that this server makes from its own `state`.
     pub(crate) fn stale(&self, state: &State) -> Stale {
         let leading = self.group.since_quorum_ack().map(|ago| self.clock.now() - Millis::from(ago));
         let heard = || Some(self.leader_heard.load(Ordering::Relaxed)).filter(|heard| *heard > 0);
         Stale { version: state.version, leader_heard: leading.or_else(|| heard().map(Timestamp::from_millis)) }
     }
 
-    /// Returns the list of the servers for answers.
+    /// Returns the list of the servers for responses.
     pub(crate) fn servers(&self) -> view::Group {
         let leader = match &*self.group.leader().borrow() {
             Leader::Nobody => None,

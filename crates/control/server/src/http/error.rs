@@ -8,7 +8,7 @@ use icefield_raft::ProposeError;
 
 use super::limits;
 
-/// Marks the answer of a server that could not complete a request because it does not lead, or no longer led when the
+/// Marks the response of a server that could not complete a request because it does not lead, or no longer led when the
 /// request was done. The request may be sent again, because its idempotency key ensures that it is carried out only
 /// once. The header's value says if it may have been carried out already.
 const RETRY: HeaderName = HeaderName::from_static("icefield-again");
@@ -100,7 +100,7 @@ fn reason(trouble: &NodeCondition) -> Option<String> {
     }
 }
 
-/// Returns true if the request that got this answer may be sent again.
+/// Returns true if the request that got this response may be sent again.
 pub(crate) fn is_retryable(headers: &HeaderMap) -> bool {
     headers.contains_key(RETRY)
 }
@@ -141,7 +141,7 @@ impl From<ProposeError> for ApiError {
     }
 }
 
-/// Copies the mark from the headers of another server's answer to those of `answer`, which passes it on.
+/// Copies the mark from the headers of another server's response to those of `answer`, which passes it on.
 pub(crate) fn repeat_mark(from: &HeaderMap, answer: &mut HeaderMap) {
     if let Some(mark) = from.get(RETRY) {
         answer.insert(RETRY, mark.clone());

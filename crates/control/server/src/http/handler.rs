@@ -66,7 +66,7 @@ impl Reads<FilePart> for Bytes {}
 impl<T> Reads<T> for JsonWrite<T> {}
 impl<T> Reads<T> for JsonBody<T> {}
 
-/// The answer of a handler, if its body has the type `T`.
+/// The response of a handler, if its body has the type `T`.
 pub(super) trait Returns<T> {}
 
 impl<T> Returns<T> for Json<T> {}

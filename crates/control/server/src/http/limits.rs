@@ -41,10 +41,10 @@ pub(crate) const fn body_limit(size: BodySize) -> usize {
 /// The maximum size of a message between servers, in bytes: it may be a snapshot of the largest state.
 pub(crate) const PEER_BODY: usize = 4 << 30;
 
-/// The timeout for a client that does not take the next part of an answer.
+/// The timeout for a client that does not take the next part of a response.
 pub(crate) const ANSWER_PAUSE: Duration = Duration::from_secs(30);
 
-/// The memory for answers that wait for their clients, in bytes. When it gets full, the clients with most of them get
+/// The memory for responses that wait for their clients, in bytes. When it gets full, the clients with most of them get
 /// no more.
 pub(crate) const ANSWERS: usize = 512 << 20;
 
@@ -54,7 +54,7 @@ pub(crate) const OWN_ANSWERS: usize = 8 << 20;
 /// The minimum that a waiting answer is charged with, in bytes.
 pub(crate) const LEAST_ANSWER: usize = 4 << 10;
 
-/// The maximum size of an answer, in bytes, that is read from another server to its end before it is passed on, so that
+/// The maximum size of a response, in bytes, that is read from another server to its end before it is passed on, so that
 /// the connection to that server is free again.
 pub(crate) const BUFFERED_ANSWER: u64 = 256 << 10;
 

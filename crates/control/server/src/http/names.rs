@@ -10,7 +10,7 @@ use super::auth::sender::Sender;
 use super::error::ApiError;
 
 /// Returns the service or job that a path names: `shop.web`, `shop%2Fweb` or just `web`. Someone who may change only
-/// `namespaces` means those first. A name that nothing has is returned as it is, for the answer to name it.
+/// `namespaces` means those first. A name that nothing has is returned as it is, for the response to name it.
 ///
 /// # Errors
 /// The text is not a name, or several namespaces have it.

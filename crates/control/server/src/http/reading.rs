@@ -18,19 +18,19 @@ use super::watch::query;
 #[derive(Debug, Clone, Copy, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ReadQuery {
-    /// True if the answer may come from this server's own state.
+    /// True if the response may come from this server's own state.
     #[serde(default)]
     pub(crate) stale: bool,
 }
 
-/// The state from which an answer is made.
+/// The state from which a response is made.
 pub(crate) struct Read {
     pub(crate) state: Arc<State>,
     /// The age of the state, if it may be out of date.
     pub(crate) stale: Option<Stale>,
 }
 
-/// An answer that may be out of date. If so, it also has a header that says so.
+/// A response that may be out of date. If so, it also has a header that says so.
 pub(crate) struct ReadResponse<T> {
     pub(crate) body: T,
     pub(crate) stale: Option<Stale>,
@@ -58,27 +58,27 @@ impl Read {
         Self::new(app, stale).await
     }
 
-    /// Creates an answer that was made from this state.
+    /// Creates a response that was made from this state.
     pub(crate) fn answer<T>(&self, body: T) -> ReadResponse<T> {
         ReadResponse { body, stale: self.stale }
     }
 }
 
-/// An answer that is already written as JSON. It has a value of type `T`.
+/// A response that is already written as JSON. It has a value of type `T`.
 pub(crate) struct Encoded<T> {
     response: Response,
     value: PhantomData<fn() -> T>,
 }
 
 impl<T: Serialize> ReadResponse<T> {
-    /// Writes the answer as JSON now, instead of when the handler has returned.
+    /// Writes the response as JSON now, instead of when the handler has returned.
     pub(crate) fn encode(self) -> Encoded<T> {
         Encoded { response: self.into_response(), value: PhantomData }
     }
 }
 
 impl<T> Encoded<T> {
-    /// Creates the answer that there is nothing new.
+    /// Creates the response that there is nothing new.
     pub(crate) fn nothing() -> Self {
         Self { response: axum::http::StatusCode::NO_CONTENT.into_response(), value: PhantomData }
     }
@@ -102,7 +102,7 @@ impl<T: Serialize> IntoResponse for ReadResponse<T> {
     }
 }
 
-/// Adds a header with the answer's age, if it may be out of date.
+/// Adds a header with the response's age, if it may be out of date.
 pub(crate) fn add_age_header(stale: Option<Stale>, mut response: Response) -> Response {
     if let Some(value) = stale.and_then(|stale| HeaderValue::from_str(&stale.header()).ok()) {
         response.headers_mut().insert(HeaderName::from_static(Stale::HEADER), value);
@@ -110,7 +110,7 @@ pub(crate) fn add_age_header(stale: Option<Stale>, mut response: Response) -> Re
     response
 }
 
-/// Returns true if a request accepts an answer from this server's own state. Mistakes in its query are reported by its
+/// Returns true if a request accepts a response from this server's own state. Mistakes in its query are reported by its
 /// handler.
 pub(crate) fn is_stale(operation: &Operation, parts: &Parts) -> bool {
     operation.is_local || asks_for_stale(&parts.method, &parts.uri)

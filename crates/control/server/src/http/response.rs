@@ -11,11 +11,11 @@ use super::fairness::shares::Share;
 /// even if the client has asked for a single byte.
 const MAX_CHUNK: usize = 64 << 10;
 
-/// Marks an answer that is still arriving from another machine while it is sent.
+/// Marks a response that is still arriving from another machine while it is sent.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Streaming;
 
-/// The body of an answer. Its requester is charged for it until it has received all of it.
+/// The body of a response. Its requester is charged for it until it has received all of it.
 pub(crate) struct ChargedBody {
     body: Body,
     /// The rest of the last frame.

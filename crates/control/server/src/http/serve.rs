@@ -178,7 +178,7 @@ impl Service<Request<Incoming>> for Requests {
     }
 }
 
-/// Returns the answer to a request whose handler has panicked.
+/// Returns the response to a request whose handler has panicked.
 fn panicked(path: &str) -> Response<Body> {
     tracing::error!(path, "a request could not be handled; this is a mistake in icefield");
     ApiError::new(ErrorCode::Internal, "this server made a mistake; its log says more").into_response()

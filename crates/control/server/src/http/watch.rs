@@ -22,7 +22,7 @@ pub(crate) const LONGEST_OF_AGENTS: Duration = Duration::from_secs(300);
 pub(crate) struct Watch {
     after: Option<u64>,
     wait: Option<u64>,
-    /// True if the answer may come from this server's own state.
+    /// True if the response may come from this server's own state.
     #[serde(default)]
     pub(crate) stale: bool,
 }
@@ -43,7 +43,7 @@ pub(crate) fn query<T: DeserializeOwned>(uri: &Uri) -> Result<T, ApiError> {
 }
 
 impl Watch {
-    /// Returns the number that the index must exceed, or `None` if the answer is wanted at once.
+    /// Returns the number that the index must exceed, or `None` if the response is wanted at once.
     pub(crate) fn after(&self) -> Option<u64> {
         self.after
     }
@@ -88,7 +88,7 @@ impl Watch {
     }
 }
 
-/// Returns the time for which a server that forwards a request waits for the head of the answer.
+/// Returns the time for which a server that forwards a request waits for the head of the response.
 pub(crate) fn forward_timeout(operation: &Operation, uri: &Uri) -> Duration {
     const ANSWER: Duration = Duration::from_secs(10);
     let wait = Query::<Wait>::try_from_uri(uri).ok().and_then(|query| query.0.wait).unwrap_or(0);

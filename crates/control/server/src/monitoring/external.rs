@@ -19,7 +19,7 @@ use crate::http::App;
 /// The time for a whole request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The reason why a request has failed. It has nothing of the answer's body, which may repeat a secret, or come from a port that
+/// The reason why a request has failed. It has nothing of the response's body, which may repeat a secret, or come from a port that
 /// only this machine should reach.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ExternalError {
@@ -118,7 +118,7 @@ impl ExternalClients {
     }
 }
 
-/// Sends a request, and reads an answer of at most a megabyte.
+/// Sends a request, and reads a response of at most a megabyte.
 pub(crate) async fn read_json<T: DeserializeOwned>(request: RequestBuilder) -> Result<T, ExternalError> {
     let answer = send_untrusted(request).await?;
     if !answer.status().is_success() {

@@ -94,7 +94,7 @@ impl Monitoring {
         skews.extend(symptoms::clock_skew(node, theirs, ours).map(|condition| (node.clone(), condition)));
     }
 
-    /// Creates it for the server with the folder `data`. `authorities` are those for servers outside the cluster.
+    /// Creates it for the server with the directory `data`. `authorities` are those for servers outside the cluster.
     pub(crate) fn new(data: &Path, authorities: &Path) -> Self {
         Self {
             data: data.to_owned(),

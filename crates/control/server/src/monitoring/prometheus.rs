@@ -15,7 +15,7 @@ use crate::http::App;
 /// The time after which the cluster's own history is shown instead.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The answer of `/api/v1/query_range`.
+/// The response of `/api/v1/query_range`.
 #[derive(Deserialize)]
 struct RangeResponse {
     data: Matrix,

@@ -117,7 +117,7 @@ pub(super) fn near_limits(state: &State, frame: &Frame) -> Vec<SizeChange> {
     state.services.iter().filter_map(|(name, record)| change(name, record.target_unit()?)).collect()
 }
 
-/// Learns during one term, with at most a fifth of a processor.
+/// Learns during one term, with at most a fifth of a CPU.
 pub(super) async fn learn(app: &Arc<App>) {
     let mut last = Instant::now();
     let mut learned = Vec::new();

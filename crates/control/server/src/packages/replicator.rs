@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use icefield_api::ClosureManifest;
-use icefield_cache::{FolderError, Packages, PathHash, Source, StoreDir, StorePath, manifest_narinfos};
+use icefield_cache::{DirectoryError, Packages, PathHash, Source, StoreDir, StorePath, manifest_narinfos};
 use icefield_client::Http;
 use icefield_raft::{Group, MemberInfo, blocking};
 use parking_lot::{Mutex, MutexGuard};
@@ -40,8 +40,8 @@ impl PackageReplicator {
     /// The time for which a request waits until this server and others have a package.
     const REPLICATION_TIMEOUT: Duration = Duration::from_secs(3);
 
-    /// Opens the store in the server's folder `data`.
-    pub(crate) fn open(data: &Path, group: Arc<Group>, http: Http) -> Result<Self, FolderError> {
+    /// Opens the store in the server's directory `data`.
+    pub(crate) fn open(data: &Path, group: Arc<Group>, http: Http) -> Result<Self, DirectoryError> {
         let packages = Packages::open(data.join("packages"))?;
         Ok(Self {
             packages,
@@ -191,7 +191,7 @@ impl PackageReplicator {
     /// hour at least.
     pub(crate) async fn obtain(&self, hash: PathHash) -> bool {
         let mut arrived = self.arrived.subscribe();
-        // A folder that cannot be written is noticed when the package is.
+        // A directory that cannot be written is noticed when the package is.
         if self.packages.renew(hash).unwrap_or(false) {
             return true;
         }

@@ -1,4 +1,4 @@
-//! The leader's answers to the messages of agents.
+//! The leader's responses to the messages of agents.
 
 use std::sync::Arc;
 

@@ -62,7 +62,7 @@ impl Relay {
         tasks.spawn_on(endpoints::keep(Arc::clone(app)), &runtimes.crowd);
     }
 
-    /// Returns the leader's answer to a message of `bytes` bytes.
+    /// Returns the leader's response to a message of `bytes` bytes.
     pub(crate) async fn pass_on(
         &self,
         app: &App,
@@ -72,7 +72,7 @@ impl Relay {
     ) -> Result<NodeResponse, ApiError> {
         let queue = if matches!(message, NodeMessage::Alive(_)) { &self.leases } else { &self.reports };
         let answer = queue.push(node, message, bytes)?;
-        // An agent without an answer takes its server for dead and connects to another one, which only adds to the load.
+        // An agent without a response takes its server for dead and connects to another one, which only adds to the load.
         let answer = match longest_wait(app).await {
             Some(longest) => timeout(longest, answer).await.map_err(|_| match *app.group.leader().borrow() {
                 Leader::Nobody => ApiError::leaderless(&app.peer_reports.silent()),
@@ -104,7 +104,7 @@ impl Relay {
     }
 }
 
-/// Returns the time within which the agents of a large fleet need an answer; `None` in a small one. They wait for a quarter of
+/// Returns the time within which the agents of a large fleet need a response; `None` in a small one. They wait for a quarter of
 /// their lease, and new ones for three seconds.
 async fn longest_wait(app: &App) -> Option<Duration> {
     let state = app.group.state().await;
@@ -148,7 +148,7 @@ async fn pass_on_reports(app: Arc<App>, http: Http) {
     }
 }
 
-/// Gives the agents their answers. After a failure, their messages wait for the next leader, but not for long.
+/// Gives the agents their responses. After a failure, their messages wait for the next leader, but not for long.
 async fn finish(
     app: &App,
     queue: &MessageQueue,

@@ -24,7 +24,7 @@ struct QueueContent {
     counts: HashMap<Name, usize>,
 }
 
-/// An agent's request that waits for the leader's answer.
+/// An agent's request that waits for the leader's response.
 pub(super) struct Pending {
     pub(super) since: Instant,
     bytes: usize,
@@ -59,7 +59,7 @@ impl MessageQueue {
     /// The most messages of one node, and the most bytes of all.
     const OF_NODE: usize = 4;
     const BYTES: usize = 128 << 20;
-    /// The wait of the oldest message from which new ones are refused. Agents would give up before the answer came.
+    /// The wait of the oldest message from which new ones are refused. Agents would give up before the response came.
     const LONGEST: Duration = Duration::from_secs(1);
     /// The most messages of a batch, and its size in bytes. A larger message goes alone.
     const BATCH: (usize, usize) = (1_024, 1 << 20);

@@ -16,7 +16,7 @@ pub(super) struct DelegatedNodes {
     session: u64,
     /// The leader that has answered the last batch, and the time of that.
     accepted: Option<(Leader, Instant)>,
-    /// The time between heartbeats and the lease, from the leader's last answer.
+    /// The time between heartbeats and the lease, from the leader's last response.
     every: Millis,
     lease: Millis,
     nodes: HashMap<Name, DelegatedNode>,
@@ -50,14 +50,14 @@ impl Default for DelegatedNodes {
 impl DelegatedNodes {
     /// The delay after which a heartbeat is overdue.
     const LATE: Duration = Duration::from_millis(300);
-    /// The longest time for which the leader's answer is used.
+    /// The longest time for which the leader's response is used.
     const REFRESH: Duration = Duration::from_secs(300);
 
     pub(super) fn is_empty(&self) -> bool {
         self.nodes.is_empty()
     }
 
-    /// Notes a heartbeat and returns its answer, if it needs no other one by `leader`.
+    /// Notes a heartbeat and returns its response, if it needs no other one by `leader`.
     pub(super) fn hear(&mut self, node: &Name, alive: &Alive, leader: &Leader, now: Instant) -> Option<HeartbeatReply> {
         // The agents of a server that cannot reach the leader must learn that in time to find another one.
         self.accepted.as_ref().filter(|(by, at)| by == leader && now - *at < self.lease.duration() / 8)?;
@@ -90,7 +90,7 @@ impl DelegatedNodes {
         LivenessReport { session: self.session, heard_within: (allowed + super::VOUCH_EVERY).into(), overdue }
     }
 
-    /// Takes the answer of `leader` to a batch with these messages, each with the time of its arrival.
+    /// Takes the response of `leader` to a batch with these messages, each with the time of its arrival.
     pub(super) fn accept(
         &mut self,
         leader: Leader,

@@ -77,7 +77,7 @@ pub(crate) async fn keep(group: Arc<Group>, roster: watch::Sender<Option<Arc<Mem
     }
 }
 
-/// The answers that a server without a leader got from the other servers.
+/// The responses that a server without a leader got from the other servers.
 #[derive(Debug, Default)]
 pub struct PeerReports(Mutex<PeerResponses>);
 

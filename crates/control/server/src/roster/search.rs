@@ -7,7 +7,7 @@ use tokio::time::timeout;
 
 use super::{PeerReports, key};
 
-/// Looks for the other servers while this one hears from no leader, or leads and gets no answers.
+/// Looks for the other servers while this one hears from no leader, or leads and gets no responses.
 ///
 /// A server that was away knows the members as of then. The current leader may have joined since or have another key.
 /// This server may even have been removed, which nobody tells a leader that was cut off. So it asks the servers that it
@@ -107,7 +107,7 @@ impl<A: ServerDiscovery> Search<A> {
         }
     }
 
-    /// Asks the servers with the URLs `known`, and then also the new ones that their answers name.
+    /// Asks the servers with the URLs `known`, and then also the new ones that their responses name.
     async fn ask_twice(&self, mut known: Vec<String>) -> Result<SurveyResult, A::Error> {
         let result = SurveyResult::of(self, &known, &self.named).await?;
         let count = known.len();

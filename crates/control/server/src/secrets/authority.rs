@@ -6,7 +6,7 @@ use icefield_secrets::{ClusterKey, Sealed, VaultError};
 
 use super::SecretStore;
 
-/// Wraps the data keys of the authorities' private keys in `state` with `next` instead of `key`.
+/// Wraps the data keys of the CAs' private keys in `state` with `next` instead of `key`.
 pub(super) fn rewrap_authorities(
     key: &ClusterKey,
     state: &State,
@@ -20,10 +20,10 @@ pub(super) fn rewrap_authorities(
 }
 
 impl SecretStore {
-    /// Opens the authority that issues certificates; `None` in a cluster without certificates.
+    /// Opens the CA that issues certificates; `None` in a cluster without certificates.
     ///
     /// # Errors
-    /// This server was not granted the cluster key yet, or no server has the key any more that the authority's key is sealed with.
+    /// This server was not granted the cluster key yet, or no server has the key any more that the CA's key is sealed with.
     pub(crate) fn signer(&self, state: &State) -> Result<Option<Authority>, VaultError> {
         let Some(record) = state.trust.signer() else { return Ok(None) };
         let key = self.cluster_key(state)?.filter(|key| *key.id() == record.key.key).ok_or(VaultError::Lost)?;

@@ -7,13 +7,13 @@ use icefield_secrets::ServerKey;
 use icefield_spec::Revision;
 use zeroize::Zeroizing;
 
-/// The file in a server's folder with the server's private key. It is nowhere else.
+/// The file in a server's directory with the server's private key. It is nowhere else.
 ///
 /// Any bytes are a valid key, and a lone server cannot replace its own. So the file has the key twice, each time with a checksum.
 pub(crate) struct KeyFile(PathBuf);
 
 impl KeyFile {
-    /// Uses the file in the server's folder `data`.
+    /// Uses the file in the server's directory `data`.
     pub(crate) fn of(data: &Path) -> Self {
         Self(data.join("secrets.key"))
     }
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_key_stays_in_its_folder_for_its_owner_alone() {
+    fn the_key_stays_in_its_directory_for_its_owner_alone() {
         let home = tempfile::tempdir().unwrap();
         let file = KeyFile::of(home.path());
         let key = file.open().unwrap();

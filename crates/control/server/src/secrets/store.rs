@@ -33,7 +33,7 @@ enum KeyTask {
 }
 
 impl SecretStore {
-    /// Opens the vault of the server `server`, whose folder is `data`.
+    /// Opens the vault of the server `server`, whose directory is `data`.
     pub(crate) fn of(data: &Path, server: &str) -> io::Result<Self> {
         Ok(Self { server: server.to_owned(), key: KeyFile::of(data).open()? })
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use icefield_api::{TokenProof, Validity};
-use icefield_client::{IdentityFolder, KeyringContent};
+use icefield_client::{IdentityDirectory, KeyringContent};
 use icefield_cluster::state::{Secret, TrustStep, VALIDITY};
 use icefield_cluster::{Applied, Command, State};
 use icefield_fs::write_private;
@@ -20,7 +20,7 @@ use super::SecurityError;
 use crate::clock::Clock;
 use crate::secrets::{SecretStore, seats};
 
-/// The authority and the identities that the first server makes before there is a state to store them in. They stay in
+/// The CA and the identities that the first server makes before there is a state to store them in. They stay in
 /// a file until the state has them, so that a crash in between loses nothing.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Bootstrap {
@@ -51,10 +51,10 @@ impl Bootstrap {
         serde_json::from_slice(&text).map(Some).map_err(|error| SecurityError::Io { path, source: error.into() })
     }
 
-    /// Creates an authority, this server's identity, and the first admin's token. All are on the disk when it returns.
+    /// Creates a CA, this server's identity, and the first admin's token. All are on the disk when it returns.
     pub(crate) fn begin(
         data: &Path,
-        folder: &IdentityFolder,
+        directory: &IdentityDirectory,
         name: &Name,
         now: Timestamp,
     ) -> Result<KeyringContent, SecurityError> {
@@ -75,7 +75,7 @@ impl Bootstrap {
         write(Self::admin_token(data), format!("{}\n", token.reveal()).as_bytes())?;
         let text = serde_json::to_vec(&founding).map_err(io::Error::from);
         let text = text.map_err(|source| SecurityError::Io { path: Self::path(data), source })?;
-        folder.save(&content)?;
+        directory.save(&content)?;
         write(Self::path(data), &text)?;
         Ok(content)
     }
@@ -83,7 +83,7 @@ impl Bootstrap {
 
 /// The part of this server's identity that the state does not have yet.
 pub(crate) enum PendingIdentity {
-    /// The authority and the identities that the first server has made.
+    /// The CA and the identities that the first server has made.
     Founding(Box<Bootstrap>),
     /// The certificate that a restored server has issued to itself.
     Adoption(Chain),
@@ -118,7 +118,7 @@ impl PendingIdentity {
     }
 }
 
-/// Stores in the state the authority that the first server has made, or the certificate that a restored server has issued to itself.
+/// Stores in the state the CA that the first server has made, or the certificate that a restored server has issued to itself.
 pub(crate) async fn write_down(
     group: Arc<Group>,
     vault: Arc<SecretStore>,

@@ -73,17 +73,17 @@ pub enum SecurityError {
     NoToken,
     /// The server has no identity and no way to get one.
     #[error(
-        "there is no identity in {0}, and no certificate authority to issue one: the folder is that of a cluster without \
+        "there is no identity in {0}, and no certificate authority to issue one: the directory is that of a cluster without \
          certificates, or its server was never started"
     )]
     NoIdentity(PathBuf),
     /// The server's identity is gone, and the other servers accept no other.
     #[error(
         "there is no identity in {data}, and the other servers admit only the key that was in it; remove this server \
-         (`icefield member remove {name}`), move the folder away, and join it anew"
+         (`icefield member remove {name}`), move the directory away, and join it anew"
     )]
     LostIdentity {
-        /// The folder.
+        /// The directory.
         data: PathBuf,
         /// The server's name.
         name: String,
@@ -91,10 +91,10 @@ pub enum SecurityError {
     /// The sealed private key of the certificate authority cannot be opened.
     #[error(
         "{data} has the certificate authority's private key sealed, and it cannot be opened ({source}); if other servers run, \
-         remove this one (`icefield member remove`), move the folder away, and join it anew"
+         remove this one (`icefield member remove`), move the directory away, and join it anew"
     )]
     Sealed {
-        /// The folder.
+        /// The directory.
         data: PathBuf,
         /// The cause.
         #[source]
@@ -106,10 +106,10 @@ pub enum SecurityError {
     /// The cluster has refused the server.
     #[error(transparent)]
     Join(#[from] JoinError),
-    /// The certificate in the folder names another machine.
+    /// The certificate in the directory names another machine.
     #[error("{path} belongs to {found}, and this is server {name}; correct --name or --data")]
     Other {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
         /// The identity in the certificate.
         found: String,
@@ -118,7 +118,7 @@ pub enum SecurityError {
     },
 }
 
-/// Follows the state's trust settings for this server: sends changes of the trusted authorities to `mark`, for the
+/// Follows the state's trust settings for this server: sends changes of the trusted CAs to `mark`, for the
 /// keeper of its identity, and updates the policy of `keyring`, so that it connects only to servers whose keys the
 /// state has. Returns when the group has ended.
 pub(crate) async fn follow_trust(group: Arc<Group>, keyring: Keyring, mark: watch::Sender<Option<TrustRevisions>>) {

@@ -3,31 +3,31 @@ use std::sync::Arc;
 
 use icefield_cluster::state::VALIDITY;
 use icefield_pki::{Authority, Bundle, Chain, Identity, SigningRequest};
-use icefield_raft::{Disk, FolderContents, FolderDisk};
+use icefield_raft::{Disk, DirectoryContents, DirectoryDisk};
 use icefield_spec::{Name, Timestamp};
 
 use super::SecurityError;
 use crate::secrets::SecretStore;
 
-/// The cluster's certificate authority, opened from the server's own folder. The server issues its own certificate with
+/// The cluster's certificate authority, opened from the server's own directory. The server issues its own certificate with
 /// it when no other server can or would.
 pub(super) struct LocalCa {
     signer: Authority,
     identity: Identity,
-    /// The trusted authorities.
+    /// The trusted CAs.
     pub(super) bundle: Bundle,
 }
 
-/// Reads the state from a server's folder while the server is not running.
-pub(super) fn known(data: &Path) -> Result<FolderContents, SecurityError> {
+/// Reads the state from a server's directory while the server is not running.
+pub(super) fn known(data: &Path) -> Result<DirectoryContents, SecurityError> {
     let none = |_| SecurityError::NoIdentity(data.to_owned());
-    let disk: Arc<dyn Disk> = Arc::new(FolderDisk::open(data.to_owned()).map_err(|error| none(error.to_string()))?);
-    icefield_raft::read_folder(&disk).map_err(|error| none(error.to_string()))
+    let disk: Arc<dyn Disk> = Arc::new(DirectoryDisk::open(data.to_owned()).map_err(|error| none(error.to_string()))?);
+    icefield_raft::read_directory(&disk).map_err(|error| none(error.to_string()))
 }
 
 impl LocalCa {
-    /// Opens the authority with the cluster key that was granted to this server. Its private key is in the folder, too.
-    pub(super) fn open(known: &FolderContents, data: &Path, name: &Name) -> Result<Self, SecurityError> {
+    /// Opens the CA with the cluster key that was granted to this server. Its private key is in the directory, too.
+    pub(super) fn open(known: &DirectoryContents, data: &Path, name: &Name) -> Result<Self, SecurityError> {
         if known.server != name.as_str() {
             let found = format!("server {}", known.server);
             return Err(SecurityError::Other { path: data.to_owned(), found, name: name.to_string() });

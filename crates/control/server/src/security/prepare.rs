@@ -1,8 +1,8 @@
 use std::path::Path;
 
-use icefield_client::{IdentityFolder, Keyring, KeyringContent, join};
+use icefield_client::{IdentityDirectory, Keyring, KeyringContent, join};
 use icefield_pki::{Credential, Identity, JoinToken, KeyPair};
-use icefield_raft::FolderDisk;
+use icefield_raft::DirectoryDisk;
 use icefield_spec::{Name, Timestamp};
 
 use super::own_authority::{LocalCa, known};
@@ -12,12 +12,12 @@ use crate::begin::Begin;
 /// A server's identity, ready to use.
 pub(crate) struct PreparedIdentity {
     pub(crate) keyring: Keyring,
-    pub(crate) folder: IdentityFolder,
+    pub(crate) directory: IdentityDirectory,
     /// The part of the identity that the state does not have yet.
     pub(crate) unwritten: Option<PendingIdentity>,
 }
 
-/// Loads a server's identity from its folder, or gets a new one. The first server creates the cluster's authority. A
+/// Loads a server's identity from its directory, or gets a new one. The first server creates the cluster's CA. A
 /// server that joins asks the cluster with its token. A server that is alone with the state after a restore issues its own certificate.
 pub(crate) async fn prepare(
     data: &Path,
@@ -27,13 +27,13 @@ pub(crate) async fn prepare(
     now: Timestamp,
 ) -> Result<PreparedIdentity, SecurityError> {
     let name = Name::new(name).map_err(|_| SecurityError::Name(name.to_owned()))?;
-    // This creates the folder with access for its owner only.
-    FolderDisk::open(data.to_owned()).map_err(|source| SecurityError::Io { path: data.to_owned(), source })?;
-    let folder = IdentityFolder::new(data);
+    // This creates the directory with access for its owner only.
+    DirectoryDisk::open(data.to_owned()).map_err(|source| SecurityError::Io { path: data.to_owned(), source })?;
+    let directory = IdentityDirectory::new(data);
     let token = token.map(str::parse::<JoinToken>).transpose()?;
     let joins = matches!(begin, Begin::Join { .. });
-    let anew = joins && token.as_ref().is_some_and(|token| !folder.is_of(token.id()));
-    if let Some(content) = folder.load()?
+    let anew = joins && token.as_ref().is_some_and(|token| !directory.is_of(token.id()));
+    if let Some(content) = directory.load()?
         && !anew
     {
         check(&content, &name, data)?;
@@ -45,14 +45,14 @@ pub(crate) async fn prepare(
                 |own: Credential| own.renewed(authority.issue(&own.request()?, now)?).map_err(SecurityError::from);
             let credential = content.credential.clone().map(renew).transpose()?;
             let content = KeyringContent { bundle: authority.bundle, credential, ..content };
-            folder.save(&content)?;
-            return Ok(PreparedIdentity { keyring: Keyring::new(content), folder, unwritten: None });
+            directory.save(&content)?;
+            return Ok(PreparedIdentity { keyring: Keyring::new(content), directory, unwritten: None });
         }
         let unwritten = Bootstrap::begun(data)?.map(|founding| PendingIdentity::Founding(founding.into()));
-        return Ok(PreparedIdentity { keyring: Keyring::new(content), folder, unwritten });
+        return Ok(PreparedIdentity { keyring: Keyring::new(content), directory, unwritten });
     }
     let found = || {
-        let content = Bootstrap::begin(data, &folder, &name, now)?;
+        let content = Bootstrap::begin(data, &directory, &name, now)?;
         Ok::<_, SecurityError>((
             content,
             Bootstrap::begun(data)?.map(|founding| PendingIdentity::Founding(founding.into())),
@@ -77,16 +77,16 @@ pub(crate) async fn prepare(
         Begin::Form(_) => found()?,
         Begin::Join { servers, .. } => {
             let token = token.ok_or(SecurityError::NoToken)?;
-            (join(&folder, servers, &token, Identity::Server(name).into()).await?, None)
+            (join(&directory, servers, &token, Identity::Server(name).into()).await?, None)
         }
         Begin::Resume => return Err(SecurityError::NoIdentity(data.to_owned())),
     };
-    folder.save(&content)?;
-    Ok(PreparedIdentity { keyring: Keyring::new(content), folder, unwritten })
+    directory.save(&content)?;
+    Ok(PreparedIdentity { keyring: Keyring::new(content), directory, unwritten })
 }
 
 fn is_used(data: &Path) -> bool {
-    FolderDisk::open(data.to_owned()).is_ok_and(|disk| icefield_raft::is_used(&disk))
+    DirectoryDisk::open(data.to_owned()).is_ok_and(|disk| icefield_raft::is_used(&disk))
 }
 
 fn is_invalid(content: &KeyringContent, now: Timestamp) -> bool {

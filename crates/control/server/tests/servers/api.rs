@@ -1,4 +1,4 @@
-//! Tests of the HTTP API's answers, also to bad requests.
+//! Tests of the HTTP API's responses, also to bad requests.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -16,7 +16,7 @@ fn name<N: std::str::FromStr<Err = icefield_spec::InvalidName>>(text: &str) -> N
     text.parse().unwrap()
 }
 
-/// Sends a request, and returns the answer's status and body.
+/// Sends a request, and returns the response's status and body.
 async fn send(url: String, method: &str, body: Option<Vec<u8>>) -> (u16, String) {
     let mut request = http().request(method.parse().unwrap(), url);
     if let Some(body) = body {

@@ -56,7 +56,7 @@ fn try_start(group: &Group, config: &ServerConfig) -> Outcome {
 }
 
 /// Returns the configuration of an ended server that has acknowledged some applies, and its history.
-fn folder() -> (Group, ServerConfig, History) {
+fn directory() -> (Group, ServerConfig, History) {
     let mut group = Group::start(1);
     for replicas in 0..12 {
         group.block_on(group.client().apply(&request(replicas))).unwrap();
@@ -67,12 +67,12 @@ fn folder() -> (Group, ServerConfig, History) {
     (group, config, history)
 }
 
-/// The content of a folder's files, to restore them.
+/// The content of a directory's files, to restore them.
 struct Files(Vec<(PathBuf, Vec<u8>)>);
 
 impl Files {
-    fn read(folder: &Path) -> Self {
-        let files = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    fn read(directory: &Path) -> Self {
+        let files = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
         Self(files.filter(|path| path.is_file()).map(|path| (path.clone(), fs::read(path).unwrap())).collect())
     }
 
@@ -102,7 +102,7 @@ fn last_record(file: &[u8]) -> std::ops::RangeInclusive<usize> {
 
 #[test]
 fn a_log_that_was_cut_short_is_repaired_or_refused() {
-    let (group, config, history) = folder();
+    let (group, config, history) = directory();
     let log = config.data.join("log-00000001");
     let whole = fs::read(&log).unwrap();
     let files = Files::read(&config.data);
@@ -128,7 +128,7 @@ fn a_log_that_was_cut_short_is_repaired_or_refused() {
 
 #[test]
 fn a_log_with_flipped_bits_is_repaired_or_refused() {
-    let (group, config, history) = folder();
+    let (group, config, history) = directory();
     let log = config.data.join("log-00000001");
     let whole = fs::read(&log).unwrap();
     let files = Files::read(&config.data);

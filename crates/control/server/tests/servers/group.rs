@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use icefield_api::{ApplyRequest, NodeAction};
-use icefield_raft::{Disk, FolderDisk, Timings, read_folder};
+use icefield_raft::{Disk, DirectoryDisk, Timings, read_directory};
 use icefield_spec::Name;
 
 use crate::harness::{Group, heartbeat, request, wait_until};
@@ -114,14 +114,14 @@ fn a_server_that_was_away_too_long_is_filled_from_a_snapshot() {
 }
 
 #[test]
-fn a_server_that_lost_its_folder_is_filled_from_the_others() {
+fn a_server_that_lost_its_directory_is_filled_from_the_others() {
     let mut group = Group::start(3);
     let lost = (group.leader() + 1) % 3;
     group.block_on(group.client().apply(&request(1))).unwrap();
     group.kill(lost);
-    let disk: Arc<dyn Disk> = Arc::new(FolderDisk::open(group.data(lost)).unwrap());
+    let disk: Arc<dyn Disk> = Arc::new(DirectoryDisk::open(group.data(lost)).unwrap());
     wait_until("its directory is unlocked", || {
-        !read_folder(&disk).is_err_and(|error| error.to_string().contains("in use"))
+        !read_directory(&disk).is_err_and(|error| error.to_string().contains("in use"))
     });
     std::fs::remove_dir_all(group.data(lost)).unwrap();
     group.restart(lost);

@@ -60,11 +60,11 @@ impl Group {
         Self::start_in(count, timings, |_| None)
     }
 
-    /// Starts a group. Servers for which `folder` returns a path store their data there.
-    pub(crate) fn start_in(count: usize, timings: Timings, folder: impl Fn(usize) -> Option<PathBuf>) -> Self {
+    /// Starts a group. Servers for which `directory` returns a path store their data there.
+    pub(crate) fn start_in(count: usize, timings: Timings, directory: impl Fn(usize) -> Option<PathBuf>) -> Self {
         Self::start_adjusted(count, |at, config| {
             config.timings = timings;
-            if let Some(data) = folder(at) {
+            if let Some(data) = directory(at) {
                 config.data = data;
             }
         })
@@ -174,7 +174,7 @@ impl Group {
 
     /// Starts a server, again or for the first time.
     pub(crate) fn restart(&mut self, at: usize) {
-        // A killed server releases its port and its folder a moment later.
+        // A killed server releases its port and its directory a moment later.
         let until = Instant::now() + TIMEOUT;
         loop {
             let runtime = runtime();
@@ -283,7 +283,7 @@ pub(crate) fn credentials() -> String {
     format!("Host: 127.0.0.1\r\nAuthorization: Bearer {}\r\n", token().reveal())
 }
 
-/// A server's answer.
+/// A server's response.
 pub(crate) struct Answered {
     pub(crate) status: u16,
     pub(crate) head: reqwest::header::HeaderMap,
@@ -302,7 +302,7 @@ pub(crate) async fn send_with(url: String, method: &str, body: &str, headers: &[
     Answered { status, head, text: answer.text().await.unwrap() }
 }
 
-/// Parses the body of an error answer.
+/// Parses the body of an error response.
 pub(crate) fn error_body(text: &str) -> ErrorBody {
     serde_json::from_str(text).unwrap_or_else(|error| panic!("not an error body ({error}): {text}"))
 }

@@ -64,7 +64,7 @@ fn too_many_watches_are_refused_at_once_and_keep_nothing_else_from_being_done() 
         client.note("still here").await.unwrap();
         client.apply(&request(2)).await.unwrap();
         client.status(None, Duration::ZERO).await.unwrap();
-        // The client waits and tries again as the answer says, and is accepted once there is room.
+        // The client waits and tries again as the response says, and is accepted once there is room.
         let waiting = tokio::spawn(async move { client.events(Some(0), Duration::from_secs(5)).await });
         tokio::time::sleep(Duration::from_millis(200)).await;
         assert!(!waiting.is_finished());

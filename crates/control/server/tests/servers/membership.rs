@@ -47,7 +47,7 @@ fn a_group_grows_from_one_and_survives_the_loss_of_the_first() {
     group.restart(0);
     group.wait_for(|status| status.revision == Some(last.revision));
     assert_eq!(group.block_on(group.client().history()).unwrap().entries.len(), 2);
-    // Each server's folder is enough to continue.
+    // Each server's directory is enough to continue.
     for at in 0..3 {
         group.kill(at);
     }
@@ -141,7 +141,7 @@ fn a_name_that_is_taken_and_an_eighth_server_are_refused() {
 
 #[test]
 fn a_backup_becomes_a_cluster_that_agents_believe() {
-    use icefield_raft::{Disk, FolderDisk, Member, RestoreError};
+    use icefield_raft::{Disk, DirectoryDisk, Member, RestoreError};
     use icefield_server::RestoreSecrets;
     let mut group = Group::start(3);
     let node = icefield_spec::Name::new("n1").unwrap();
@@ -161,7 +161,7 @@ fn a_backup_becomes_a_cluster_that_agents_believe() {
         group.kill(at);
     }
     let data = group.data(0).with_file_name("restored");
-    let disk: std::sync::Arc<dyn Disk> = std::sync::Arc::new(FolderDisk::open(data.clone()).unwrap());
+    let disk: std::sync::Arc<dyn Disk> = std::sync::Arc::new(DirectoryDisk::open(data.clone()).unwrap());
     for damage in [&backup[..backup.len() / 2], b"junk"] {
         let refused =
             icefield_server::restore(&disk, Member::new("s0", ""), "g".into(), damage, RestoreSecrets::Required);
@@ -185,7 +185,7 @@ fn a_backup_becomes_a_cluster_that_agents_believe() {
     group.wait_for_voters(&[0, 1]);
 }
 
-/// Does `work` with a folder once no process uses it. A killed server releases its folder a moment later, and a process
+/// Does `work` with a directory once no process uses it. A killed server releases its directory a moment later, and a process
 /// that another test starts just then may hold it for a moment, too.
 fn once_free<T, E: std::fmt::Display>(work: impl Fn() -> Result<T, E>) -> T {
     let until = Instant::now() + Duration::from_secs(10);
@@ -199,7 +199,7 @@ fn once_free<T, E: std::fmt::Display>(work: impl Fn() -> Result<T, E>) -> T {
 
 #[test]
 fn one_server_that_is_left_of_three_recovers_what_it_knows() {
-    use icefield_raft::{Disk, FolderDisk};
+    use icefield_raft::{Disk, DirectoryDisk};
     use icefield_server::Clock;
     let mut group = Group::start(3);
     let applied = group.block_on(group.client().apply(&request(2))).unwrap();
@@ -208,9 +208,9 @@ fn one_server_that_is_left_of_three_recovers_what_it_knows() {
     for at in 0..3 {
         group.kill(at);
     }
-    let disk: std::sync::Arc<dyn Disk> = std::sync::Arc::new(FolderDisk::open(group.data(left)).unwrap());
-    let aside = FolderDisk::open(group.data(left).with_file_name("aside")).unwrap();
-    let known = once_free(|| icefield_raft::read_folder(&disk));
+    let disk: std::sync::Arc<dyn Disk> = std::sync::Arc::new(DirectoryDisk::open(group.data(left)).unwrap());
+    let aside = DirectoryDisk::open(group.data(left).with_file_name("aside")).unwrap();
+    let known = once_free(|| icefield_raft::read_directory(&disk));
     assert_eq!(known.server, format!("s{left}"));
     assert!(known.version >= applied.version);
     let recovered = once_free(|| {

@@ -41,7 +41,7 @@ fn a_port_that_is_taken() {
 }
 
 #[test]
-fn a_folder_that_another_server_uses() {
+fn a_directory_that_another_server_uses() {
     let group = Group::start(1);
     let config = ServerConfig { listen: "127.0.0.1:0".parse().unwrap(), ..group.configs[0].clone() };
     let refusal = refusal(&group, config);
@@ -49,7 +49,7 @@ fn a_folder_that_another_server_uses() {
 }
 
 #[test]
-fn a_folder_of_another_server_or_group() {
+fn a_directory_of_another_server_or_group() {
     let (group, config) = ended();
     let peers = vec![("other".to_owned(), "127.0.0.1:1".to_owned())];
     let refused = refusal(&group, ServerConfig { name: "other".into(), begin: Begin::Form(peers), ..config.clone() });
@@ -65,7 +65,7 @@ fn a_folder_of_another_server_or_group() {
 }
 
 #[test]
-fn a_folder_of_a_newer_version() {
+fn a_directory_of_a_newer_version() {
     let (group, config) = ended();
     fs::write(config.data.join("server.json"), r#"{"format_version": 99}"#).unwrap();
     let refusal = refusal(&group, config);
@@ -73,7 +73,7 @@ fn a_folder_of_a_newer_version() {
 }
 
 #[test]
-fn a_folder_of_a_version_before_the_first_release() {
+fn a_directory_of_a_version_before_the_first_release() {
     let (group, config) = ended();
     fs::write(config.data.join("server.json"), r#"{"format": 2}"#).unwrap();
     let refusal = refusal(&group, config);
@@ -92,7 +92,7 @@ fn ended_with_snapshot() -> (Group, ServerConfig) {
 }
 
 #[test]
-fn a_folder_that_a_recovery_left_half_way_is_none_to_begin_with() {
+fn a_directory_that_a_recovery_left_half_way_is_none_to_begin_with() {
     let (group, config) = ended_with_snapshot();
     let names = fs::read_dir(&config.data).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
     let of_log = names.filter(|name| name.starts_with("log-")).collect::<Vec<_>>();

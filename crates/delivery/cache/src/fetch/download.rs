@@ -12,7 +12,7 @@ use super::source::{Refused, Source, with_causes};
 use super::{FetchError, Fetcher};
 use crate::checker::{Checker, FileHashes};
 use crate::compression::Compression;
-use crate::folder::{Draft, Folder};
+use crate::directory::{Draft, Directory};
 use crate::hash::Hash;
 use crate::narinfo::NarInfo;
 
@@ -56,9 +56,9 @@ struct Partial {
 }
 
 impl Partial {
-    fn begin(folder: &Folder, info: NarInfo, unpack: bool) -> io::Result<Self> {
+    fn begin(directory: &Directory, info: NarInfo, unpack: bool) -> io::Result<Self> {
         let mut checker = Checker::new(&info.compression, info.nar_size)?;
-        let draft = folder.draft()?;
+        let draft = directory.draft()?;
         if unpack {
             checker = checker.unpacking(draft.reader()?);
         }
@@ -197,7 +197,7 @@ impl Download {
                 None => {
                     progress.round += 1;
                     fetcher.check_space(info.nar_size)?;
-                    Partial::begin(&fetcher.folder, info.clone(), self.unpack)?
+                    Partial::begin(&fetcher.directory, info.clone(), self.unpack)?
                 }
             };
             let mixed = partial.mixed;
@@ -297,14 +297,14 @@ impl Download {
 
     /// Verifies the complete download and stores it.
     async fn verify_and_store(&self, fetcher: &Fetcher, partial: Partial, round: usize) -> Result<(), Interrupted> {
-        let folder = Arc::clone(&fetcher.folder);
+        let directory = Arc::clone(&fetcher.directory);
         let info = Arc::clone(&self.info);
         let stored = tokio::task::spawn_blocking(move || {
             let hashes = partial.checker.finish().map_err(Interrupted::from_error)?;
             if let Some(problem) = hashes.mismatch(&partial.info) {
                 return Err(Interrupted::BadData(problem));
             }
-            publish(&folder, &info, partial.draft, hashes, partial.unpack).map_err(Interrupted::LocalFailure)
+            publish(&directory, &info, partial.draft, hashes, partial.unpack).map_err(Interrupted::LocalFailure)
         });
         let (file, size) = stored.await.unwrap_or_else(|_| Err(Interrupted::cancelled()))?;
         self.state.send_replace(State::Complete { round, file, size });
@@ -325,7 +325,7 @@ impl Download {
 
 /// Moves the downloaded file to its place and publishes its path. Returns the file and its size.
 fn publish(
-    folder: &Folder,
+    directory: &Directory,
     info: &NarInfo,
     draft: Draft,
     hashes: FileHashes,
@@ -337,13 +337,13 @@ fn publish(
         false => (hashes.file_hash, hashes.file_size),
     };
     let name = format!("{}.nar{}", hash.base32(), info.compression.extension());
-    draft.place(&folder.nar_path(&name))?;
-    if let Some(nar) = folder.nar(&name)? {
-        folder.note_verified(&name, nar.stamp);
+    draft.place(&directory.nar_path(&name))?;
+    if let Some(nar) = directory.nar(&name)? {
+        directory.note_verified(&name, nar.stamp);
     }
     let kept = NarInfo { url: format!("nar/{name}"), file_hash: Some(hash), file_size: Some(size), ..info.clone() };
     // The paths that it refers to are fetched when somebody asks for them.
-    folder.publish(&kept, None, None, &|_| true)?.map_err(io::Error::other)?;
+    directory.publish(&kept, None, None, &|_| true)?.map_err(io::Error::other)?;
     Ok((file, size))
 }
 

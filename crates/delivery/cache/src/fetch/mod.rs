@@ -24,7 +24,7 @@ pub(crate) use self::download::Reader;
 pub use self::peers::{Peer, Peers};
 pub use self::source::Source;
 pub(crate) use self::source::with_causes;
-use crate::folder::Folder;
+use crate::directory::Directory;
 use crate::narinfo::NarInfo;
 use crate::packages::LARGEST_PACKAGE;
 use crate::signature::PublicKey;
@@ -47,9 +47,9 @@ const POSITIVE_TTL: Duration = Duration::from_secs(600);
 /// The number of paths whose narinfos are remembered.
 const REMEMBERED: usize = 20_000;
 
-/// Fetches paths from other caches and keeps them in a folder.
+/// Fetches paths from other caches and keeps them in a directory.
 pub struct Fetcher {
-    folder: Arc<Folder>,
+    directory: Arc<Directory>,
     peers: Option<Peers>,
     upstreams: Vec<Arc<Source>>,
     trusted: Vec<PublicKey>,
@@ -125,20 +125,20 @@ pub enum FetchError {
 
 impl Fetcher {
     /// Creates a fetcher that asks the peers first, if there are any, and then the upstreams in this order. It keeps
-    /// paths in `folder`, and accepts only paths that one of the trusted keys has signed.
+    /// paths in `directory`, and accepts only paths that one of the trusted keys has signed.
     pub fn new(
-        folder: Arc<Folder>,
+        directory: Arc<Directory>,
         peers: Option<Peers>,
         upstreams: Vec<Source>,
         trusted: Vec<PublicKey>,
     ) -> Arc<Self> {
-        Self::with(FetchOptions::default(), folder, peers, upstreams, trusted)
+        Self::with(FetchOptions::default(), directory, peers, upstreams, trusted)
     }
 
     /// Like [`new`](Self::new), with options.
     pub fn with(
         options: FetchOptions,
-        folder: Arc<Folder>,
+        directory: Arc<Directory>,
         peers: Option<Peers>,
         upstreams: Vec<Source>,
         trusted: Vec<PublicKey>,
@@ -149,7 +149,7 @@ impl Fetcher {
             downloads_at_once: Semaphore::new(options.at_once.max(1)),
             reserve: options.reserve,
             complaints: Mutex::default(),
-            folder,
+            directory,
             peers,
             upstreams: upstreams.into_iter().map(Arc::new).collect(),
             trusted,
@@ -166,9 +166,9 @@ impl Fetcher {
         self.pinned.lock().extend(by_hash);
     }
 
-    /// Returns the folder that keeps the fetched paths.
-    pub fn folder(&self) -> &Arc<Folder> {
-        &self.folder
+    /// Returns the directory that keeps the fetched paths.
+    pub fn directory(&self) -> &Arc<Directory> {
+        &self.directory
     }
 
     /// Returns the misbehaviour of sources that was noticed since the last call.
@@ -187,16 +187,16 @@ impl Fetcher {
     }
 
     fn store_dir(&self) -> &StoreDir {
-        &self.folder.info().store_dir
+        &self.directory.info().store_dir
     }
 
-    /// Fetches a path, unless the folder has it already. Afterwards its NAR is in the folder. Returns `None` if no
+    /// Fetches a path, unless the directory has it already. Afterwards its NAR is in the directory. Returns `None` if no
     /// source has the path.
     ///
     /// # Errors
     /// No source could be asked, or their data is wrong.
     pub async fn fetch(self: &Arc<Self>, hash: PathHash) -> Result<Option<Arc<NarInfo>>, FetchError> {
-        let here = || self.folder.narinfo(hash).ok().flatten().map(|kept| Arc::clone(&kept.info));
+        let here = || self.directory.narinfo(hash).ok().flatten().map(|kept| Arc::clone(&kept.info));
         if let Some(info) = here() {
             return Ok(Some(info));
         }
@@ -211,7 +211,7 @@ impl Fetcher {
         hash: PathHash,
         via: Option<&str>,
     ) -> Result<Option<Arc<NarInfo>>, FetchError> {
-        if let Ok(Some(kept)) = self.folder.narinfo(hash) {
+        if let Ok(Some(kept)) = self.directory.narinfo(hash) {
             return Ok(Some(Arc::clone(&kept.info)));
         }
         if let Some(info) = self.pinned.lock().get(&hash) {
@@ -300,7 +300,7 @@ impl Fetcher {
 
     /// Fails like a full disk if `size` more bytes do not leave enough free space.
     fn check_space(&self, size: u64) -> io::Result<()> {
-        match self.reserve > 0 && self.folder.free()? < size.saturating_add(self.reserve) {
+        match self.reserve > 0 && self.directory.free()? < size.saturating_add(self.reserve) {
             true => Err(rustix::io::Errno::NOSPC.into()),
             false => Ok(()),
         }

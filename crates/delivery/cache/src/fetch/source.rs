@@ -80,7 +80,7 @@ impl Source {
         self.peer
     }
 
-    /// Returns the timeout of a request. A peer's timeout is shorter the more peers wait for its answer, since it must
+    /// Returns the timeout of a request. A peer's timeout is shorter the more peers wait for its response, since it must
     /// give up before they do.
     fn patience(&self, usual: Duration, via: Option<&str>) -> Duration {
         if !self.peer {
@@ -161,7 +161,7 @@ impl Source {
         "it does not answer".into()
     }
 
-    /// Starts to download a NAR from the byte `from` on. Returns the answer, and the position of its first byte: 0 if
+    /// Starts to download a NAR from the byte `from` on. Returns the response, and the position of its first byte: 0 if
     /// the source does not support ranges.
     pub(super) async fn nar(&self, url: &str, via: Option<&str>, from: u64) -> Result<(Response, u64), Refused> {
         let ask = tokio::time::timeout(self.patience(PAUSE, via), self.get(url, via, from));

@@ -3,11 +3,11 @@ use std::io::{self, Write};
 use super::parse::Event;
 
 /// Writes the listing of a NAR (the JSON of `HASH.ls`) while the NAR is read. Its memory use depends only on the depth
-/// of the folders.
+/// of the directories.
 #[derive(Debug)]
 pub(crate) struct Listing<W> {
     out: W,
-    /// For each open folder: true if it has an entry already.
+    /// For each open directory: true if it has an entry already.
     open: Vec<bool>,
 }
 

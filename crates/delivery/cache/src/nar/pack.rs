@@ -30,15 +30,15 @@ pub trait Sink {
     }
 }
 
-/// Writes the NAR of the file, folder or link at `path`.
+/// Writes the NAR of the file, directory or link at `path`.
 ///
 /// # Errors
-/// Something cannot be read, is neither a file nor a folder nor a link, or changes meanwhile; or the sink fails.
+/// Something cannot be read, is neither a file nor a directory nor a link, or changes meanwhile; or the sink fails.
 pub fn pack(path: &Path, sink: &mut impl Sink) -> io::Result<()> {
     pack_selected(path, sink, &mut |_| true)
 }
 
-/// Like [`pack`], but takes only those entries of folders for whose paths `is_wanted` returns true.
+/// Like [`pack`], but takes only those entries of directories for whose paths `is_wanted` returns true.
 pub(crate) fn pack_selected(
     path: &Path,
     sink: &mut impl Sink,
@@ -81,7 +81,7 @@ impl<S: Sink> Packer<'_, S> {
         } else if kind.is_dir() {
             self.directory(path)?;
         } else {
-            return Err(io::Error::other(format!("{} is neither a file nor a folder nor a link", path.display())));
+            return Err(io::Error::other(format!("{} is neither a file nor a directory nor a link", path.display())));
         }
         self.text(b")")
     }

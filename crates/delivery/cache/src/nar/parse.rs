@@ -3,11 +3,11 @@ use std::io;
 /// A part of a NAR's contents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Event<'a> {
-    /// A folder begins. Its entries follow.
+    /// A directory begins. Its entries follow.
     Directory,
-    /// The name of the next entry in the open folder. The entry itself follows.
+    /// The name of the next entry in the open directory. The entry itself follows.
     Entry(&'a [u8]),
-    /// The open folder ends.
+    /// The open directory ends.
     Leave,
     /// A symbolic link to this target.
     Symlink(&'a [u8]),
@@ -40,7 +40,7 @@ impl From<InvalidNar> for io::Error {
     }
 }
 
-/// The largest depth of nested folders.
+/// The largest depth of nested directories.
 const DEEPEST: usize = 512;
 /// The longest name of an entry, in bytes.
 const LONGEST_NAME: u64 = 255;
@@ -50,14 +50,14 @@ const LONGEST_TARGET: u64 = 4095;
 const LONGEST_WORD: u64 = 16;
 
 /// Parses a NAR piece by piece, and rejects everything that Nix would not have written. It needs memory only for one
-/// name in each open folder.
+/// name in each open directory.
 #[derive(Debug)]
 pub struct Parser {
     expects: NextToken,
     part: TokenPart,
     /// The received part of a length or of a text.
     text: Vec<u8>,
-    /// The last name in each open folder.
+    /// The last name in each open directory.
     open: Vec<Vec<u8>>,
     executable: bool,
     offset: u64,
@@ -233,7 +233,7 @@ impl Parser {
             (NextToken::Type, b"symlink") => NextToken::TargetWord,
             (NextToken::Type, b"directory") => {
                 if self.open.len() == DEEPEST {
-                    return Err(self.invalid("its folders are too deep"));
+                    return Err(self.invalid("its directories are too deep"));
                 }
                 self.open.push(Vec::new());
                 on_event(Event::Directory)?;
@@ -273,7 +273,7 @@ impl Parser {
         })
     }
 
-    /// Ends a node: the root, or an entry of the open folder.
+    /// Ends a node: the root, or an entry of the open directory.
     fn close(&self) -> NextToken {
         if self.open.is_empty() { NextToken::Nothing } else { NextToken::EntryClose }
     }
@@ -284,7 +284,7 @@ impl Parser {
         }
         match self.open.last_mut() {
             Some(last) if name > last.as_slice() => *last = name.to_vec(),
-            _ => return Err(self.invalid("the entries of a folder are not sorted")),
+            _ => return Err(self.invalid("the entries of a directory are not sorted")),
         }
         Ok(())
     }

@@ -78,7 +78,7 @@ impl Packages {
 
     pub(super) fn write_nar(&self, write: impl FnOnce(&mut NarWriter) -> io::Result<()>) -> io::Result<StorePath> {
         let checker = Checker::new(&Compression::None, u64::MAX)?;
-        let mut writer = NarWriter { draft: BufWriter::new(self.folder.draft()?), checker };
+        let mut writer = NarWriter { draft: BufWriter::new(self.directory.draft()?), checker };
         write(&mut writer)?;
         let hashes = writer.checker.finish()?;
         self.place(writer.draft.into_inner().map_err(io::IntoInnerError::into_error)?, hashes)

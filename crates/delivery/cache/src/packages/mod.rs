@@ -1,6 +1,6 @@
 //! Packages: the files that come with a program.
 //!
-//! A package is the NAR of a folder. Its store path is made of the hash of that NAR, so whoever knows the path can check the
+//! A package is the NAR of a directory. Its store path is made of the hash of that NAR, so whoever knows the path can check the
 //! contents, and no signature is needed. [`Packages`] keeps packed ones: those that a user sends, and those that servers and nodes
 //! pass on. [`UnpackedPackages`] keeps those whose programs run here.
 
@@ -24,7 +24,7 @@ pub use self::unpacked::UnpackedPackages;
 use crate::checker::{Checker, FileHashes};
 use crate::compression::Compression;
 use crate::fetch::{FetchError, FetchOptions, Fetcher, Source};
-use crate::folder::{Draft, Folder, FolderError, GcOptions};
+use crate::directory::{Draft, Directory, DirectoryError, GcOptions};
 use crate::nar::{self, Sink};
 use crate::narinfo::NarInfo;
 use crate::store_path::{PathHash, StoreDir, StorePath};
@@ -33,44 +33,44 @@ use crate::store_path::{PathHash, StoreDir, StorePath};
 pub const LARGEST_PACKAGE: u64 = 1 << 30;
 /// The free space in bytes that a package must leave on the disk of a server. Whoever else uses the disk needs it more.
 const RESERVE: u64 = 256 << 20;
-/// The most files, folders and links in a package.
+/// The most files, directories and links in a package.
 const MOST_ENTRIES: usize = 250_000;
 
-/// A folder with packed packages. Its functions block while they access the disk, except for [`fetch`](Self::fetch).
+/// A directory with packed packages. Its functions block while they access the disk, except for [`fetch`](Self::fetch).
 #[derive(Debug, Clone)]
 pub struct Packages {
-    folder: Arc<Folder>,
+    directory: Arc<Directory>,
     /// Locked while a part of a package is written.
     receiving: Arc<Mutex<()>>,
 }
 
 impl Packages {
-    /// Opens the folder at `path`, or creates it. This process must not be writing to it already.
+    /// Opens the directory at `path`, or creates it. This process must not be writing to it already.
     ///
     /// # Errors
     /// It cannot be used.
-    pub fn open(path: impl Into<PathBuf>) -> Result<Self, FolderError> {
-        let folder = Folder::open(path, Some(&StoreDir::packages()))?;
+    pub fn open(path: impl Into<PathBuf>) -> Result<Self, DirectoryError> {
+        let directory = Directory::open(path, Some(&StoreDir::packages()))?;
         // Processes that have ended may have left parts of files. If this fails, the next process tries it again.
-        drop(folder.sweep());
-        Ok(Self::over(Arc::new(folder)))
+        drop(directory.sweep());
+        Ok(Self::over(Arc::new(directory)))
     }
 
-    /// Uses a folder that is open already. It must be a cache of packages.
-    pub fn over(folder: Arc<Folder>) -> Self {
-        Self { folder, receiving: Arc::default() }
+    /// Uses a directory that is open already. It must be a cache of packages.
+    pub fn over(directory: Arc<Directory>) -> Self {
+        Self { directory, receiving: Arc::default() }
     }
 
-    /// Packs the files of a folder, except for the entries for whose paths `is_wanted` returns false. Equal files give the same
+    /// Packs the files of a directory, except for the entries for whose paths `is_wanted` returns false. Equal files give the same
     /// path on every machine: neither times nor owners matter, and of the permissions only the one to execute a file.
     ///
     /// # Errors
-    /// Something cannot be read or written, or the folder is too large.
+    /// Something cannot be read or written, or the directory is too large.
     pub fn pack(&self, from: &Path, is_wanted: &mut dyn FnMut(&Path) -> bool) -> io::Result<StorePath> {
         if !std::fs::metadata(from)?.is_dir() {
             return Err(io::ErrorKind::NotADirectory.into());
         }
-        // The folder itself may be named by a link, which a NAR would contain as such.
+        // The directory itself may be named by a link, which a NAR would contain as such.
         let from = std::fs::canonicalize(from)?;
         self.write_nar(|writer| {
             let mut entries = 0;
@@ -92,8 +92,8 @@ impl Packages {
     fn place(&self, draft: Draft, hashes: FileHashes) -> io::Result<StorePath> {
         let info = info(&hashes);
         if !self.renew(info.path.hash())? {
-            draft.place(&self.folder.nar_path(&file_name(&hashes)))?;
-            self.folder.publish(&info, None, None, &|_| true)?.map_err(io::Error::other)?;
+            draft.place(&self.directory.nar_path(&file_name(&hashes)))?;
+            self.directory.publish(&info, None, None, &|_| true)?.map_err(io::Error::other)?;
         }
         Ok(info.path)
     }
@@ -104,21 +104,21 @@ impl Packages {
     /// It cannot be fetched or stored.
     pub async fn fetch(&self, hash: PathHash, sources: Vec<Source>) -> Result<bool, FetchError> {
         let options = FetchOptions { unpack: true, packages: true, at_once: 1, reserve: RESERVE };
-        let fetcher = Fetcher::with(options, Arc::clone(&self.folder), None, sources, Vec::new());
+        let fetcher = Fetcher::with(options, Arc::clone(&self.directory), None, sources, Vec::new());
         Ok(fetcher.fetch(hash).await?.is_some())
     }
 
     /// Returns true if a package is here.
     pub fn has(&self, hash: PathHash) -> bool {
-        self.folder.has(hash)
+        self.directory.has(hash)
     }
 
     /// Makes a package as young as a new one, for [`Self::remove_others`]. Returns false if it is not here.
     ///
     /// # Errors
-    /// The folder cannot be written.
+    /// The directory cannot be written.
     pub fn renew(&self, hash: PathHash) -> io::Result<bool> {
-        self.folder.renew(hash)
+        self.directory.renew(hash)
     }
 
     /// Returns the narinfo of a package as text, or `None` if the package is not here.
@@ -126,7 +126,7 @@ impl Packages {
     /// # Errors
     /// It cannot be read.
     pub fn narinfo(&self, hash: PathHash) -> io::Result<Option<String>> {
-        Ok(self.folder.narinfo(hash)?.map(|kept| kept.info.to_string()))
+        Ok(self.directory.narinfo(hash)?.map(|kept| kept.info.to_string()))
     }
 
     /// Opens the NAR with this file name, as narinfos have it. Returns it with its size in bytes.
@@ -134,7 +134,7 @@ impl Packages {
     /// # Errors
     /// It cannot be read.
     pub fn nar(&self, name: &str) -> io::Result<Option<(File, u64)>> {
-        Ok(self.folder.nar(name)?.map(|nar| (nar.file, nar.size)))
+        Ok(self.directory.nar(name)?.map(|nar| (nar.file, nar.size)))
     }
 
     /// Opens the NAR of a package. Returns it with its size in bytes, or `None` if the package is not here.
@@ -142,7 +142,7 @@ impl Packages {
     /// # Errors
     /// It cannot be read.
     pub fn open_nar(&self, path: &StorePath) -> io::Result<Option<(File, u64)>> {
-        let info = self.folder.narinfo(path.hash())?;
+        let info = self.directory.narinfo(path.hash())?;
         info.and_then(|kept| self.nar(kept.info.file_name()?).transpose()).transpose()
     }
 
@@ -150,16 +150,16 @@ impl Packages {
     /// were never sent to their ends. Returns the number of removed packages.
     ///
     /// # Errors
-    /// The folder cannot be read or written.
+    /// The directory cannot be read or written.
     pub fn remove_others(&self, needed: impl IntoIterator<Item = StorePath>, grace: Duration) -> io::Result<usize> {
         let roots = Some(needed.into_iter().map(|path| path.hash()).collect());
-        let removed = self.folder.collect(&GcOptions { roots, older_than: grace, dry_run: false })?.removed;
+        let removed = self.directory.collect(&GcOptions { roots, older_than: grace, dry_run: false })?.removed;
         self.remove_unfinished(|file| file.modified().is_ok_and(|at| is_older(at, receive::UNFINISHED)))?;
         Ok(removed.len())
     }
 
     fn remove_unfinished(&self, is_old: impl Fn(&Metadata) -> bool) -> io::Result<()> {
-        for entry in std::fs::read_dir(self.folder.incoming(""))? {
+        for entry in std::fs::read_dir(self.directory.incoming(""))? {
             let entry = entry?;
             let is_part = entry.file_name().to_str().is_some_and(|name| name.ends_with(receive::ENDING));
             if is_part && entry.metadata().is_ok_and(|file| is_old(&file)) {

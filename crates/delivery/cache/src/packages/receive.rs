@@ -7,7 +7,7 @@ use icefield_fs::untrusted::remove_tree;
 
 use super::{LARGEST_PACKAGE, Packages, RESERVE, info};
 use crate::compression::Compression;
-use crate::folder::check_file;
+use crate::directory::check_file;
 use crate::store_path::StorePath;
 
 /// The time for which the parts of a package that nobody completes are kept.
@@ -64,7 +64,7 @@ impl Packages {
         if size > LARGEST_PACKAGE {
             return Err(ReceiveError::TooLarge(LARGEST_PACKAGE));
         }
-        let name = self.folder.incoming(&format!("{path}{sender}{ENDING}"));
+        let name = self.directory.incoming(&format!("{path}{sender}{ENDING}"));
         let here = fs::metadata(&name).map_or(0, |file| file.len());
         if here >= size {
             // These bytes were never verified, so they must not pass for the package.
@@ -79,7 +79,7 @@ impl Packages {
             return Err(ReceiveError::TooLarge(size));
         }
         // Other packages may have taken the space since the first part.
-        let free = self.folder.free()?;
+        let free = self.directory.free()?;
         if free < (size - here).saturating_add(RESERVE) {
             return Err(ReceiveError::Full { size, free });
         }
@@ -113,6 +113,6 @@ impl Packages {
             return Ok(fs::remove_file(name)?);
         }
         file.sync_all()?;
-        Ok(self.folder.publish(&info, Some(name.to_owned()), None, &|_| true)?.map_err(io::Error::other)?)
+        Ok(self.directory.publish(&info, Some(name.to_owned()), None, &|_| true)?.map_err(io::Error::other)?)
     }
 }

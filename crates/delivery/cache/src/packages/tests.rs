@@ -5,14 +5,14 @@ use std::path::Path;
 use super::*;
 use crate::hash::Hash;
 
-/// Creates a folder with a program, a file and a link.
-fn sample(folder: &Path) {
-    fs::create_dir_all(folder.join("bin")).unwrap();
-    fs::write(folder.join("bin/tool"), "#!/bin/sh\n").unwrap();
-    fs::set_permissions(folder.join("bin/tool"), Permissions::from_mode(0o755)).unwrap();
-    fs::write(folder.join("data"), vec![7; 300_000]).unwrap();
-    fs::write(folder.join("empty"), "").unwrap();
-    symlink("/etc/passwd", folder.join("link")).unwrap();
+/// Creates a directory with a program, a file and a link.
+fn sample(directory: &Path) {
+    fs::create_dir_all(directory.join("bin")).unwrap();
+    fs::write(directory.join("bin/tool"), "#!/bin/sh\n").unwrap();
+    fs::set_permissions(directory.join("bin/tool"), Permissions::from_mode(0o755)).unwrap();
+    fs::write(directory.join("data"), vec![7; 300_000]).unwrap();
+    fs::write(directory.join("empty"), "").unwrap();
+    symlink("/etc/passwd", directory.join("link")).unwrap();
 }
 
 fn all(_: &Path) -> bool {
@@ -37,12 +37,12 @@ fn equal_files_have_the_same_path_and_are_unpacked_as_they_were() {
     let unpacked = UnpackedPackages::new(home.path().join("unpacked"));
     let (nar, _) = packages.open_nar(&path).unwrap().unwrap();
     unpacked.add(path.as_str(), nar).unwrap();
-    let folder = unpacked.path(path.as_str());
-    assert_eq!(fs::read(folder.join("data")).unwrap(), vec![7; 300_000]);
-    assert_eq!(fs::read_link(folder.join("link")).unwrap(), Path::new("/etc/passwd"));
-    let mode = |name: &str| fs::metadata(folder.join(name)).unwrap().permissions().mode() & 0o777;
+    let directory = unpacked.path(path.as_str());
+    assert_eq!(fs::read(directory.join("data")).unwrap(), vec![7; 300_000]);
+    assert_eq!(fs::read_link(directory.join("link")).unwrap(), Path::new("/etc/passwd"));
+    let mode = |name: &str| fs::metadata(directory.join(name)).unwrap().permissions().mode() & 0o777;
     assert_eq!([mode("bin/tool"), mode("data"), mode("bin"), mode("")], [0o555, 0o444, 0o555, 0o555]);
-    assert_eq!(packages.pack(&folder, &mut all).unwrap(), path, "it can be passed on");
+    assert_eq!(packages.pack(&directory, &mut all).unwrap(), path, "it can be passed on");
     assert_eq!(unpacked.names(), [path.as_str()]);
     unpacked.take_out(path.as_str()).unwrap();
     assert!(unpacked.names().is_empty());
@@ -81,10 +81,10 @@ fn what_is_needed_or_young_stays() {
     let home = tempfile::tempdir().unwrap();
     let packages = Packages::open(home.path().join("packed")).unwrap();
     let add = |text: &str| {
-        let folder = home.path().join("files");
-        fs::create_dir_all(&folder).unwrap();
-        fs::write(folder.join("text"), text).unwrap();
-        packages.pack(&folder, &mut all).unwrap()
+        let directory = home.path().join("files");
+        fs::create_dir_all(&directory).unwrap();
+        fs::write(directory.join("text"), text).unwrap();
+        packages.pack(&directory, &mut all).unwrap()
     };
     let [one, two] = ["one", "two"].map(add);
     packages.remove_others([], Duration::from_secs(600)).unwrap();
@@ -130,8 +130,8 @@ fn nothing_is_written_outside_of_a_package() {
         assert!(unpacked.add("p", nar(&texts).as_slice()).is_err());
     }
     assert!(unpacked.add("p", &nar(&head)[..]).is_err(), "it breaks off");
-    for folder in [&other, &home.path().join("unpacked")] {
-        assert_eq!(fs::read_dir(folder).unwrap().count(), 0);
+    for directory in [&other, &home.path().join("unpacked")] {
+        assert_eq!(fs::read_dir(directory).unwrap().count(), 0);
     }
     let good = [&head[..], &file(b"b"), &[b")", b")"]].concat();
     unpacked.add("p", nar(&good).as_slice()).unwrap();

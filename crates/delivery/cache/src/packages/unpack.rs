@@ -11,15 +11,15 @@ use crate::nar::{Event, Parser};
 /// The number of bytes that are read at a time.
 const PIECE: usize = 256 << 10;
 
-/// The permissions of folders and programs, and those of other files: everybody can read them, and nobody can write.
+/// The permissions of directories and programs, and those of other files: everybody can read them, and nobody can write.
 const EXECUTABLE: u32 = 0o555;
 const READABLE: u32 = 0o444;
 
-/// Creates the folder `to` with the files of a NAR. Nothing is written outside of it, whatever the NAR contains: the parser allows
-/// each name only once in a folder and no name that leads elsewhere, so no link of the package is ever followed.
+/// Creates the directory `to` with the files of a NAR. Nothing is written outside of it, whatever the NAR contains: the parser allows
+/// each name only once in a directory and no name that leads elsewhere, so no link of the package is ever followed.
 ///
 /// # Errors
-/// The NAR is not valid or not that of a folder, or a file cannot be written. The folder then has a part of the files.
+/// The NAR is not valid or not that of a directory, or a file cannot be written. The directory then has a part of the files.
 pub(crate) fn unpack(mut nar: impl Read, to: &Path) -> io::Result<()> {
     let mut unpacker = Unpacker { at: to.to_owned(), depth: 0, entries: 0, file: None };
     let mut parser = Parser::default();
@@ -38,7 +38,7 @@ pub(crate) fn unpack(mut nar: impl Read, to: &Path) -> io::Result<()> {
 struct Unpacker {
     /// The path of the entry that is being created.
     at: PathBuf,
-    /// The number of open folders.
+    /// The number of open directories.
     depth: usize,
     entries: usize,
     file: Option<OpenFile>,
@@ -55,7 +55,7 @@ struct OpenFile {
 impl Unpacker {
     fn take(&mut self, event: Event<'_>) -> io::Result<()> {
         if self.depth == 0 && event != Event::Directory {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "it is no folder"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "it is no directory"));
         }
         match event {
             Event::Directory => {

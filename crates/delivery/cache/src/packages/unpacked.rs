@@ -9,26 +9,26 @@ use super::unpack::unpack;
 /// The ending of the names of packages whose files are to be deleted.
 const TAKEN_OUT: &str = ".old";
 
-/// A folder with unpacked packages, each in a read-only folder with the package's name. Only one process may change it.
+/// A directory with unpacked packages, each in a read-only directory with the package's name. Only one process may change it.
 #[derive(Debug, Clone)]
 pub struct UnpackedPackages {
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl UnpackedPackages {
-    /// Uses `folder`, which is created with the first package.
-    pub fn new(folder: impl Into<PathBuf>) -> Self {
-        Self { folder: folder.into() }
+    /// Uses `directory`, which is created with the first package.
+    pub fn new(directory: impl Into<PathBuf>) -> Self {
+        Self { directory: directory.into() }
     }
 
-    /// Returns the folder with all packages.
-    pub fn folder(&self) -> &Path {
-        &self.folder
+    /// Returns the directory with all packages.
+    pub fn directory(&self) -> &Path {
+        &self.directory
     }
 
-    /// Returns the folder of the package with this name, whether it is here or not.
+    /// Returns the directory of the package with this name, whether it is here or not.
     pub fn path(&self, name: &str) -> PathBuf {
-        self.folder.join(name)
+        self.directory.join(name)
     }
 
     /// Returns the names of all packages.
@@ -41,7 +41,7 @@ impl UnpackedPackages {
     /// # Errors
     /// The NAR is not valid, or a file cannot be written.
     pub fn add(&self, name: &str, nar: impl Read) -> io::Result<()> {
-        fs::create_dir_all(&self.folder)?;
+        fs::create_dir_all(&self.directory)?;
         let draft = self.draft(name);
         delete(&draft)?;
         let unpacked = unpack(nar, &draft).and_then(|()| {
@@ -54,13 +54,13 @@ impl UnpackedPackages {
             let _ = delete(&draft);
         }
         unpacked?;
-        File::open(&self.folder)?.sync_all()
+        File::open(&self.directory)?.sync_all()
     }
 
     /// Takes a package out, which is quick. [`Self::delete_taken_out`] deletes its files, which may take long.
     ///
     /// # Errors
-    /// The folder cannot be written.
+    /// The directory cannot be written.
     pub fn take_out(&self, name: &str) -> io::Result<()> {
         let mut number = 0;
         // The package may be added again, and taken out again, before the files are deleted.
@@ -92,22 +92,22 @@ impl UnpackedPackages {
 
     /// Returns the temporary path of a package that is being added.
     fn draft(&self, name: &str) -> PathBuf {
-        self.folder.join(format!(".{name}"))
+        self.directory.join(format!(".{name}"))
     }
 
     fn taken_out(&self, name: &str, number: u32) -> PathBuf {
-        self.folder.join(format!(".{name}-{number}{TAKEN_OUT}"))
+        self.directory.join(format!(".{name}-{number}{TAKEN_OUT}"))
     }
 
     fn entries(&self) -> Vec<String> {
-        let entries = fs::read_dir(&self.folder).into_iter().flatten().flatten();
+        let entries = fs::read_dir(&self.directory).into_iter().flatten().flatten();
         entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
     }
 }
 
-/// Deletes a folder whose folders are read-only. It may be gone, or somebody else may be deleting it.
-fn delete(folder: &Path) -> io::Result<()> {
-    match remove_tree(folder) {
+/// Deletes a directory whose directories are read-only. It may be gone, or somebody else may be deleting it.
+fn delete(directory: &Path) -> io::Result<()> {
+    match remove_tree(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         deleted => deleted,
     }

@@ -9,14 +9,14 @@ use icefield_client::{Http, read_body};
 use reqwest::{Body, Method, RequestBuilder, StatusCode};
 
 use super::PushError;
-use crate::folder::Folder;
+use crate::directory::Directory;
 use crate::narinfo::NarInfo;
 use crate::store_path::PathHash;
 
 /// The number of bytes that are read at a time.
 const PIECE: u64 = 256 << 10;
 
-/// The most bytes of an answer: a narinfo, or the reason of a refusal.
+/// The most bytes of a response: a narinfo, or the reason of a refusal.
 const MAX_ANSWER: usize = 4 << 20;
 
 /// The destination of copied paths.
@@ -31,14 +31,14 @@ pub enum Destination {
         /// The token for uploads, if the cache requires one.
         token: Option<String>,
     },
-    /// A folder on this machine.
-    Folder(Arc<Folder>),
+    /// A directory on this machine.
+    Directory(Arc<Directory>),
 }
 
 impl Destination {
     pub(super) async fn has(&self, hash: PathHash) -> Result<bool, PushError> {
         match self {
-            Self::Folder(folder) => Ok(folder.has(hash)),
+            Self::Directory(directory) => Ok(directory.has(hash)),
             Self::Url { .. } => {
                 let name = format!("{hash}.narinfo");
                 match self.send(&name, Method::HEAD, |request| request).await? {
@@ -52,8 +52,8 @@ impl Destination {
 
     pub(super) async fn put_nar(&self, info: &NarInfo, file: File, size: u64) -> Result<(), PushError> {
         let failed = |source| PushError::Pack { path: info.path.clone(), source };
-        if let (Self::Folder(folder), Some(name)) = (self, info.file_name()) {
-            let to = Arc::clone(folder);
+        if let (Self::Directory(directory), Some(name)) = (self, info.file_name()) {
+            let to = Arc::clone(directory);
             let name = name.to_owned();
             let kept = tokio::task::spawn_blocking(move || {
                 let mut draft = to.draft()?;
@@ -93,7 +93,7 @@ impl Destination {
         let name = format!("{}.narinfo", info.path.hash());
         match self {
             Self::Url { .. } => self.put(&name, |request| request.body(info.to_string())).await,
-            Self::Folder(folder) => match folder.publish(info, None, None, &|_| false) {
+            Self::Directory(directory) => match directory.publish(info, None, None, &|_| false) {
                 Ok(Ok(())) => Ok(()),
                 Ok(Err(missing)) => Err(PushError::Refused { path: name, problem: missing.to_string() }),
                 Err(source) => Err(PushError::Pack { path: info.path.clone(), source }),

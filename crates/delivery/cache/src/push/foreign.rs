@@ -1,4 +1,4 @@
-//! Folders that Nix has not built, as paths of a cache. Their names stand for their inputs, so only a signature proves their content.
+//! Directories that Nix has not built, as paths of a cache. Their names stand for their inputs, so only a signature proves their content.
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _};
@@ -9,7 +9,7 @@ use super::pack::{Packed, pack};
 use super::{Destination, PushError};
 use crate::checker::Checker;
 use crate::fetch::{Fetcher, Source};
-use crate::folder::Folder;
+use crate::directory::Directory;
 use crate::narinfo::NarInfo;
 use crate::packages::unpack;
 use crate::signature::{PublicKey, SecretKey};
@@ -19,12 +19,12 @@ use crate::store_path::{StoreDir, StorePath};
 const LEVEL: i32 = 3;
 
 impl Destination {
-    /// Stores the folder `from` as `path`, signed with `key`. Returns false if the cache has the path already. It blocks while it
-    /// packs the folder.
+    /// Stores the directory `from` as `path`, signed with `key`. Returns false if the cache has the path already. It blocks while it
+    /// packs the directory.
     ///
     /// # Errors
-    /// The folder cannot be read, or the cache refuses it.
-    pub async fn put_folder(&self, path: &StorePath, from: &Path, key: &SecretKey) -> Result<bool, PushError> {
+    /// The directory cannot be read, or the cache refuses it.
+    pub async fn put_directory(&self, path: &StorePath, from: &Path, key: &SecretKey) -> Result<bool, PushError> {
         if self.has(path.hash()).await? {
             return Ok(false);
         }
@@ -50,34 +50,34 @@ impl Destination {
         self.publish(&info).await.map(|()| true)
     }
 
-    /// Creates the folder `to` with the content of `path`. Returns false if the cache lacks the path. `scratch` is an empty folder
+    /// Creates the directory `to` with the content of `path`. Returns false if the cache lacks the path. `scratch` is an empty directory
     /// for the download. It blocks while it unpacks.
     ///
     /// # Errors
     /// The cache cannot be read, none of the `trusted` keys has signed the path, or its content is not what was signed.
-    pub async fn get_folder(
+    pub async fn get_directory(
         &self,
         path: &StorePath,
         trusted: &[PublicKey],
         scratch: &Path,
         to: &Path,
     ) -> io::Result<bool> {
-        let folder = match self {
-            Self::Folder(folder) => Arc::clone(folder),
+        let directory = match self {
+            Self::Directory(directory) => Arc::clone(directory),
             Self::Url { url, http, .. } => {
-                let folder = Arc::new(Folder::open(scratch, Some(&StoreDir::default())).map_err(io::Error::other)?);
+                let directory = Arc::new(Directory::open(scratch, Some(&StoreDir::default())).map_err(io::Error::other)?);
                 let sources = vec![Source::new(url, http.clone())];
-                let fetcher = Fetcher::new(Arc::clone(&folder), None, sources, trusted.to_vec());
+                let fetcher = Fetcher::new(Arc::clone(&directory), None, sources, trusted.to_vec());
                 fetcher.fetch(path.hash()).await.map_err(io::Error::other)?;
-                folder
+                directory
             }
         };
-        let Some(kept) = folder.narinfo(path.hash())? else { return Ok(false) };
+        let Some(kept) = directory.narinfo(path.hash())? else { return Ok(false) };
         let info = &kept.info;
         if info.path != *path || !info.is_signed_by(trusted) {
             return Err(io::Error::other(format!("{path} is not signed by a trusted key")));
         }
-        let packed = info.file_name().map(|name| folder.nar(name)).transpose()?.flatten();
+        let packed = info.file_name().map(|name| directory.nar(name)).transpose()?.flatten();
         let mut nar = tempfile::tempfile_in(scratch)?;
         decompress(
             &packed.ok_or_else(|| io::Error::other(format!("the cache lacks the file {}", info.url)))?.file,

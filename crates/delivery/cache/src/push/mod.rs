@@ -64,7 +64,7 @@ pub enum PushError {
     Refused {
         /// The file.
         path: String,
-        /// The cache's answer.
+        /// The cache's response.
         problem: String,
     },
 }

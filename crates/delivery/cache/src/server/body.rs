@@ -17,7 +17,7 @@ use super::buffers::{Buffers, PIECE};
 use crate::blocking_permit::ReadProgress;
 use crate::store::Part;
 
-/// The body of an answer.
+/// The body of a response.
 pub(crate) enum Body {
     /// Bytes in memory.
     Whole(Bytes),

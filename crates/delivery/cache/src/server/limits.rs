@@ -17,7 +17,7 @@ pub struct Limits {
     /// True if metadata of the store is dropped from memory when the last connection ends. It suits caches that are
     /// rarely used.
     pub clear_when_idle: bool,
-    /// The longest time for which a client may read nothing of an answer, send nothing of a body, or not answer a PING.
+    /// The longest time for which a client may read nothing of a response, send nothing of a body, or not answer a PING.
     pub stall_timeout: Duration,
 }
 

@@ -25,7 +25,7 @@ pub use self::limits::Limits;
 pub use self::token::Tokens;
 use crate::cache_info::CacheInfo;
 use crate::fetch::Fetcher;
-use crate::folder::Folder;
+use crate::directory::Directory;
 use crate::signature::{PublicKey, SecretKey};
 use crate::store::NixStore;
 use crate::store_path::PathHash;
@@ -35,8 +35,8 @@ use crate::store_path::PathHash;
 pub struct Cache {
     /// The cache's description of itself.
     pub info: CacheInfo,
-    /// The folder that it serves. It also receives uploads and the paths fetched from other caches.
-    pub folder: Option<Arc<Folder>>,
+    /// The directory that it serves. It also receives uploads and the paths fetched from other caches.
+    pub directory: Option<Arc<Directory>>,
     /// The Nix store that it serves.
     pub store: Option<Arc<NixStore>>,
     /// Fetches paths that are in neither of them from other caches.

@@ -17,7 +17,7 @@ use super::response::{HttpResponse, Rejection, answer, text};
 use super::route::{Service, Target};
 use crate::blocking_permit::BlockingPermit;
 use crate::fetch::{CLOSURE, FetchError, Fetcher, VIA};
-use crate::folder::{Folder, NarFile, NarInfoResponse};
+use crate::directory::{Directory, NarFile, NarInfoResponse};
 use crate::hash::{Hash, Hasher};
 use crate::narinfo::NarInfo;
 use crate::store_path::PathHash;
@@ -70,7 +70,7 @@ impl Service {
                 }))
             }
             Target::Extra(name) => {
-                let found = self.cache.folder.as_ref().map_or(Ok(None), |folder| folder.extra(name))?;
+                let found = self.cache.directory.as_ref().map_or(Ok(None), |directory| directory.extra(name))?;
                 let found = found.ok_or_else(|| Rejection::not_found("no such thing"))?;
                 let kind = if name.starts_with("log/") { "text/plain; charset=utf-8" } else { "application/json" };
                 Ok(answer(StatusCode::OK, kind, Body::Whole(found.into())))
@@ -78,11 +78,11 @@ impl Service {
         }
     }
 
-    /// Returns the narinfo to send: from the folder, else from the store, else from other caches.
+    /// Returns the narinfo to send: from the directory, else from the store, else from other caches.
     async fn narinfo(&self, hash: PathHash, headers: &HeaderMap) -> Result<Option<NarInfoResponse>, Rejection> {
         let cache = &self.cache;
-        if let Some(folder) = &cache.folder
-            && let Some(kept) = folder.narinfo(hash)?
+        if let Some(directory) = &cache.directory
+            && let Some(kept) = directory.narinfo(hash)?
         {
             return Ok(Some(kept.response.get_or_init(|| self.response(&kept.info)).clone()));
         }
@@ -123,7 +123,7 @@ impl Service {
 
     async fn listing(&self, hash: PathHash) -> Result<HttpResponse, Rejection> {
         let cache = &self.cache;
-        let mut found = cache.folder.as_ref().map_or(Ok(None), |folder| folder.extra(&format!("{hash}.ls")))?;
+        let mut found = cache.directory.as_ref().map_or(Ok(None), |directory| directory.extra(&format!("{hash}.ls")))?;
         if let (None, Some(store)) = (&found, &cache.store)
             && let Some(path) = store.narinfo(hash).await.map_err(unavailable)?
         {
@@ -134,7 +134,7 @@ impl Service {
         Ok(answer(StatusCode::OK, "application/json", Body::Whole(found.into())))
     }
 
-    /// Sends a NAR: from the folder, else from the store, else from other caches. With `ahead`, one thread reads the
+    /// Sends a NAR: from the directory, else from the store, else from other caches. With `ahead`, one thread reads the
     /// next piece while another one sends the piece before.
     async fn nar(
         &self,
@@ -145,10 +145,10 @@ impl Service {
         client: &ClientLimits,
     ) -> Result<HttpResponse, Rejection> {
         let cache = &self.cache;
-        if let Some(folder) = &cache.folder
-            && let Some(nar) = folder.nar(name)?
+        if let Some(directory) = &cache.directory
+            && let Some(nar) = directory.nar(name)?
         {
-            return self.nar_file(folder, name, nar, headers, ahead, client).await;
+            return self.nar_file(directory, name, nar, headers, ahead, client).await;
         }
         let not_found = || Rejection::not_found("no such NAR");
         let hash = hash.ok_or_else(not_found)?;
@@ -167,8 +167,8 @@ impl Service {
             && let Some(info) = fetcher.narinfo(hash, via(headers)).await.map_err(bad_gateway)?
             && info.file_name() == Some(name)
         {
-            if let Some(nar) = fetcher.folder().nar(name)? {
-                return self.nar_file(fetcher.folder(), name, nar, headers, ahead, client).await;
+            if let Some(nar) = fetcher.directory().nar(name)? {
+                return self.nar_file(fetcher.directory(), name, nar, headers, ahead, client).await;
             }
             let reader = fetcher.nar(&info, via(headers)).await.map_err(bad_gateway)?;
             return Ok(match info.file_size {
@@ -185,15 +185,15 @@ impl Service {
     /// last piece is held back until the hash is known to be right.
     async fn nar_file(
         &self,
-        folder: &Arc<Folder>,
+        directory: &Arc<Directory>,
         name: &str,
         nar: NarFile,
         headers: &HeaderMap,
         ahead: bool,
         client: &ClientLimits,
     ) -> Result<HttpResponse, Rejection> {
-        let folder = Arc::clone(folder);
-        if folder.is_verified(name, nar.stamp) {
+        let directory = Arc::clone(directory);
+        if directory.is_verified(name, nar.stamp) {
             if !ahead {
                 return Ok(send(name, nar.size, headers, |from, to| Body::file(nar.file, from, to)));
             }
@@ -215,7 +215,7 @@ impl Service {
                     Ok(())
                 })?;
                 compare(&owned, hasher.finish(), hash)?;
-                folder.note_verified(&owned, stamp);
+                directory.note_verified(&owned, stamp);
                 Ok(nar.file)
             })
             .await?;
@@ -232,7 +232,7 @@ impl Service {
             });
             let sound = sent.and_then(|()| compare(&owned, hasher.finish(), hash));
             if sound.is_ok() {
-                folder.note_verified(&owned, stamp);
+                directory.note_verified(&owned, stamp);
             }
             match (sound, last) {
                 (Ok(()), Some(last)) => {

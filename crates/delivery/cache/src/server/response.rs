@@ -84,7 +84,7 @@ impl From<io::Error> for Rejection {
     }
 }
 
-/// Returns an answer with a message for people.
+/// Returns a response with a message for people.
 pub(super) fn text(status: StatusCode, text: impl Into<Bytes>) -> HttpResponse {
     answer(status, "text/plain; charset=utf-8", Body::Whole(text.into()))
 }

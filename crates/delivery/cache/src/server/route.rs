@@ -26,7 +26,7 @@ pub(super) struct Service {
     reading: Arc<Semaphore>,
     /// The limits of each client.
     pub(super) clients: ClientLimitTable,
-    /// If more permits of `sending` than this are free, fewer NARs are being sent than there are processors.
+    /// If more permits of `sending` than this are free, fewer NARs are being sent than there are CPUs.
     pub(super) idle_above: usize,
     pub(super) counts: RequestCounts,
 }
@@ -52,7 +52,7 @@ pub(super) enum Target<'a> {
     Extra(&'a str),
 }
 
-/// The folders of other files that Nix uploads to a cache.
+/// The directories of other files that Nix uploads to a cache.
 const EXTRAS: [&str; 4] = ["log/", "realisations/", "build-trace-v2/", "debuginfo/"];
 
 impl<'a> Target<'a> {
@@ -75,7 +75,7 @@ impl<'a> Target<'a> {
         if let Some(hash) = name.strip_suffix(".ls") {
             return Some(Self::Listing(hash.parse().ok()?));
         }
-        let rest = EXTRAS.iter().find_map(|folder| name.strip_prefix(folder))?;
+        let rest = EXTRAS.iter().find_map(|directory| name.strip_prefix(directory))?;
         let parts: Vec<&str> = rest.split('/').collect();
         // The names of realisations contain `!`, `:` or `^`.
         let fits = |part: &&str| is_file_name(&part.replace(['!', ':', '^'], "-"));
@@ -164,9 +164,9 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// No request path leads out of the folder that it names.
+        /// No request path leads out of the directory that it names.
         #[test]
-        fn no_path_leads_out_of_its_folder(path in "/(nar/|log/|realisations/|debuginfo/)?([.]{0,3}|/|[a-z0-9!:%^~-]{1,4}|\\PC){0,8}") {
+        fn no_path_leads_out_of_its_directory(path in "/(nar/|log/|realisations/|debuginfo/)?([.]{0,3}|/|[a-z0-9!:%^~-]{1,4}|\\PC){0,8}") {
             if let Some(Target::Nar(name, _) | Target::Extra(name)) = Target::of(&path, None) {
                 let parts: Vec<&str> = name.split('/').collect();
                 prop_assert!(parts.iter().all(|part| !part.is_empty() && !part.starts_with('.')), "{name}");

@@ -18,7 +18,7 @@ use super::response::{HttpResponse, Rejection, text};
 use super::route::{Service, Target};
 use crate::checker::{Checker, FileHashes};
 use crate::compression::Compression;
-use crate::folder::{Folder, check_file};
+use crate::directory::{Directory, check_file};
 use crate::hash::Hash;
 use crate::narinfo::{LARGEST_NARINFO, NarInfo};
 use crate::store_path::PathHash;
@@ -39,7 +39,7 @@ impl Service {
     ) -> Result<HttpResponse, Rejection> {
         let taken = self.take_body(target, headers, &mut body).await;
         if taken.is_err() && !headers.contains_key(EXPECT) {
-            // Many clients send the whole body before they read the answer. They would not see the reason if the
+            // Many clients send the whole body before they read the response. They would not see the reason if the
             // connection was closed now.
             drop(tokio::time::timeout(DRAIN_TIME, drain(&mut body)).await);
         }
@@ -53,8 +53,8 @@ impl Service {
         body: &mut Incoming,
     ) -> Result<HttpResponse, Rejection> {
         let cache = &self.cache;
-        let folder = match cache.folder.clone() {
-            Some(folder) if !cache.tokens.is_empty() => folder,
+        let directory = match cache.directory.clone() {
+            Some(directory) if !cache.tokens.is_empty() => directory,
             _ => {
                 return Err(Rejection::new(StatusCode::FORBIDDEN, "this cache takes no uploads"));
             }
@@ -74,14 +74,14 @@ impl Service {
             let message = format!("the body is larger than {largest} bytes");
             return Err(Rejection::new(StatusCode::PAYLOAD_TOO_LARGE, message));
         }
-        if folder.free()? < announced.saturating_add(SPARE) {
+        if directory.free()? < announced.saturating_add(SPARE) {
             return Err(Rejection::new(StatusCode::INSUFFICIENT_STORAGE, "the cache's disk has no room for it"));
         }
         match *target {
-            Target::Nar(name, _) => self.take_nar(folder, name, body).await?,
+            Target::Nar(name, _) => self.take_nar(directory, name, body).await?,
             Target::NarInfo(hash) => {
                 let body = self.small(body, LARGEST_NARINFO).await?;
-                self.take_narinfo(folder, hash, &body).await?;
+                self.take_narinfo(directory, hash, &body).await?;
             }
             // Both are ignored: the listing is made here from the NAR, and the cache's own description stays.
             Target::Listing(_) | Target::CacheInfo => {
@@ -91,13 +91,13 @@ impl Service {
                 let body = self.small(body, EXTRA).await?;
                 let name = name.to_owned();
                 let write = move || {
-                    if folder.conflicts_with_record(&name, &body)? {
+                    if directory.conflicts_with_record(&name, &body)? {
                         return Ok(Err(Rejection::new(
                             StatusCode::CONFLICT,
                             format!("{name} is here with another path"),
                         )));
                     }
-                    folder.write(&name, &body).map(Ok)
+                    directory.write(&name, &body).map(Ok)
                 };
                 blocking(write).await??;
             }
@@ -108,12 +108,12 @@ impl Service {
 
     /// True if a NAR has been uploaded completely and waits for its narinfo. Only clients that may upload are told so.
     pub(super) fn waits(&self, name: &str, headers: &HeaderMap) -> bool {
-        let folder = if self.cache.tokens.admits(headers) { self.cache.folder.as_ref() } else { None };
-        folder.is_some_and(|folder| folder.incoming(name).exists())
+        let directory = if self.cache.tokens.admits(headers) { self.cache.directory.as_ref() } else { None };
+        directory.is_some_and(|directory| directory.incoming(name).exists())
     }
 
     /// Receives a NAR. It stays invisible until its narinfo arrives.
-    async fn take_nar(&self, folder: Arc<Folder>, name: &str, body: &mut Incoming) -> Result<(), Rejection> {
+    async fn take_nar(&self, directory: Arc<Directory>, name: &str, body: &mut Incoming) -> Result<(), Rejection> {
         let compression = Compression::of_file(name).ok_or_else(|| {
             Rejection::new(
                 StatusCode::UNSUPPORTED_MEDIA_TYPE,
@@ -128,7 +128,7 @@ impl Service {
         let owned = name.to_owned();
         let largest = self.limits().largest_nar;
         let receiving =
-            tokio::task::spawn_blocking(move || receive(&folder, &owned, &compression, hash, largest, receiver));
+            tokio::task::spawn_blocking(move || receive(&directory, &owned, &compression, hash, largest, receiver));
         let mut came = Ok(());
         loop {
             match tokio::time::timeout(self.limits().stall_timeout, body.frame()).await {
@@ -161,7 +161,7 @@ impl Service {
     }
 
     /// Receives a narinfo. If it matches the uploaded NAR, its path becomes visible.
-    async fn take_narinfo(&self, folder: Arc<Folder>, hash: PathHash, body: &[u8]) -> Result<(), Rejection> {
+    async fn take_narinfo(&self, directory: Arc<Directory>, hash: PathHash, body: &[u8]) -> Result<(), Rejection> {
         let cache = &self.cache;
         let invalid = |message: String| Rejection::new(StatusCode::UNPROCESSABLE_ENTITY, message);
         let text = std::str::from_utf8(body).map_err(|_| invalid("a narinfo is text".into()))?;
@@ -185,7 +185,7 @@ impl Service {
         if Compression::of_file(&name).as_ref() != Some(&info.compression) {
             return Err(invalid(format!("{name} is not what a file compressed by {} is called", info.compression)));
         }
-        // Clients look into the folder first, so an upload must not hide a path of the store that has the same hash but
+        // Clients look into the directory first, so an upload must not hide a path of the store that has the same hash but
         // other contents.
         if let Some(store) = &cache.store
             && let Some(found) = store.narinfo(hash).await.map_err(unavailable)?
@@ -196,8 +196,8 @@ impl Service {
         let cache = Arc::clone(cache);
         blocking(move || {
             // Two paths may share a NAR, so only one path is published at a time.
-            let _alone = folder.publishing();
-            let published = match folder.narinfo(hash) {
+            let _alone = directory.publishing();
+            let published = match directory.narinfo(hash) {
                 Ok(published) => published,
                 // A new upload replaces a damaged narinfo.
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => None,
@@ -213,7 +213,7 @@ impl Service {
             for key in &cache.keys {
                 info.sign(key);
             }
-            let Some((hashes, waiting)) = find(&folder, &name, &info)? else {
+            let Some((hashes, waiting)) = find(&directory, &name, &info)? else {
                 let message = format!("{} has not been uploaded, or not as a whole; send it again", info.url);
                 return Ok(Err(invalid(message)));
             };
@@ -222,9 +222,9 @@ impl Service {
             }
             let elsewhere = |hash| cache.store.as_ref().is_some_and(|store| store.may_have(hash));
             let (nar, listing) = waiting.map_or((None, None), |[nar, listing]| (Some(nar), Some(listing)));
-            let published = folder.publish(&info, nar, listing, &elsewhere)?;
+            let published = directory.publish(&info, nar, listing, &elsewhere)?;
             if published.is_ok() {
-                discard(&folder.incoming(&format!("{name}.json")));
+                discard(&directory.incoming(&format!("{name}.json")));
             }
             Ok(published.map_err(|missing| invalid(missing.to_string())))
         })
@@ -275,15 +275,15 @@ async fn drain(body: &mut Incoming) {
 
 /// Stores an uploaded NAR while it is checked, and moves it to the place where it waits for its narinfo.
 fn receive(
-    folder: &Folder,
+    directory: &Directory,
     name: &str,
     compression: &Compression,
     hash: Hash,
     largest: u64,
     mut pieces: mpsc::Receiver<Option<Bytes>>,
 ) -> io::Result<()> {
-    let mut nar = folder.draft()?;
-    let listing = Arc::new(folder.draft()?);
+    let mut nar = directory.draft()?;
+    let listing = Arc::new(directory.draft()?);
     let listed = BufWriter::new(listing.reader()?);
     let mut checker = Checker::new(compression, largest)?.listing(listed)?;
     loop {
@@ -302,27 +302,27 @@ fn receive(
         return Err(io::Error::new(io::ErrorKind::InvalidData, message));
     }
     let listing = Arc::into_inner(listing).ok_or_else(ended)?;
-    listing.place(&folder.incoming(&format!("{name}.ls")))?;
+    listing.place(&directory.incoming(&format!("{name}.ls")))?;
     let text = serde_json::to_vec(&hashes)?;
-    folder.write(&format!(".incoming/{name}.json"), &text)?;
+    directory.write(&format!(".incoming/{name}.json"), &text)?;
     // The NAR comes last, so that its listing and its hashes exist whenever it does.
-    nar.place(&folder.incoming(name))
+    nar.place(&directory.incoming(name))
 }
 
 /// Returns the hashes and sizes of a NAR's file. If the NAR is still waiting, also returns the paths of the NAR and of
 /// its listing.
-fn find(folder: &Folder, name: &str, info: &NarInfo) -> io::Result<Option<(FileHashes, Option<[PathBuf; 2]>)>> {
-    let waiting = folder.incoming(name);
-    match fs::read(folder.incoming(&format!("{name}.json"))) {
+fn find(directory: &Directory, name: &str, info: &NarInfo) -> io::Result<Option<(FileHashes, Option<[PathBuf; 2]>)>> {
+    let waiting = directory.incoming(name);
+    match fs::read(directory.incoming(&format!("{name}.json"))) {
         Ok(text) if waiting.exists() => {
             let hashes = serde_json::from_slice(&text)?;
-            return Ok(Some((hashes, Some([waiting, folder.incoming(&format!("{name}.ls"))]))));
+            return Ok(Some((hashes, Some([waiting, directory.incoming(&format!("{name}.ls"))]))));
         }
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
     // The NAR is in its place already: another path has the same contents, or this path was uploaded before.
-    let Some(nar) = folder.nar(name)? else { return Ok(None) };
+    let Some(nar) = directory.nar(name)? else { return Ok(None) };
     Ok(Some((check_file(&nar.file, &info.compression, info.nar_size)?, None)))
 }
 

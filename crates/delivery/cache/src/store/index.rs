@@ -5,35 +5,35 @@ use std::time::{Duration, SystemTime};
 
 use crate::store_path::{PathHash, StorePath};
 
-/// The precision of file times. If a folder changed less than this before it was read, a later change may have the same
+/// The precision of file times. If a directory changed less than this before it was read, a later change may have the same
 /// time and go unnoticed.
 const COARSE: Duration = Duration::from_millis(50);
 
-/// The names in a store's folder, by their hash.
+/// The names in a store's directory, by their hash.
 #[derive(Debug, Default)]
 pub(super) struct Index {
     names: HashMap<PathHash, StorePath>,
-    /// The folder's modification time when it was last read. `None` if it was so recent that a later change could have
+    /// The directory's modification time when it was last read. `None` if it was so recent that a later change could have
     /// the same time.
     as_of: Option<SystemTime>,
 }
 
 impl Index {
-    /// Returns the path with this hash, if the folder has one.
-    pub(super) fn find(&mut self, folder: &Path, hash: PathHash) -> io::Result<Option<StorePath>> {
+    /// Returns the path with this hash, if the directory has one.
+    pub(super) fn find(&mut self, directory: &Path, hash: PathHash) -> io::Result<Option<StorePath>> {
         if let Some(found) = self.names.get(&hash) {
             // If the path has been removed, the caller notices that when it reads the path's metadata.
             return Ok(Some(found.clone()));
         }
-        let modified = match std::fs::metadata(folder) {
+        let modified = match std::fs::metadata(directory) {
             Ok(metadata) => metadata.modified()?,
-            // Nix creates the folder with the first path.
+            // Nix creates the directory with the first path.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error),
         };
         if self.as_of != Some(modified) {
             self.names.clear();
-            for entry in std::fs::read_dir(folder)? {
+            for entry in std::fs::read_dir(directory)? {
                 if let Some(path) = entry?.file_name().to_str().and_then(|name| name.parse::<StorePath>().ok())
                     && !path.as_str().ends_with(".lock")
                 {

@@ -1,4 +1,4 @@
-//! Read-only access to a real Nix store. The store's folder tells which paths exist, the `nix` program has their
+//! Read-only access to a real Nix store. The store's directory tells which paths exist, the `nix` program has their
 //! metadata, and NARs are made by reading the paths.
 
 mod index;
@@ -21,7 +21,7 @@ pub use self::query::{Nix, QueryError};
 use crate::blocking_permit::BlockingPermit;
 use crate::checker::Checker;
 use crate::compression::Compression;
-use crate::folder::{NarInfoResponse, Stamp};
+use crate::directory::{NarInfoResponse, Stamp};
 use crate::hash::{Hash, Hasher};
 use crate::nar::{Sink, pack};
 use crate::narinfo::NarInfo;
@@ -41,7 +41,7 @@ const LARGE: u64 = 256 << 10;
 pub struct NixStore {
     nix: Arc<Nix>,
     dir: StoreDir,
-    /// The folder on this machine that has the paths.
+    /// The directory on this machine that has the paths.
     real: PathBuf,
     index: Mutex<Index>,
     remembered: Mutex<HashMap<PathHash, Arc<StoreEntry>>>,
@@ -59,12 +59,12 @@ pub(crate) struct StoreEntry {
 }
 
 impl NixStore {
-    /// Creates a store whose paths have names in `dir` and whose files are in the folder `real`.
+    /// Creates a store whose paths have names in `dir` and whose files are in the directory `real`.
     pub fn new(nix: Nix, dir: StoreDir, real: PathBuf) -> Self {
         Self { nix: Arc::new(nix), dir, real, index: Mutex::default(), remembered: Mutex::default() }
     }
 
-    /// Returns the folder that is part of its paths' names.
+    /// Returns the directory that is part of its paths' names.
     pub fn dir(&self) -> &StoreDir {
         &self.dir
     }
@@ -85,7 +85,7 @@ impl NixStore {
         self.real.join(info.path.as_str())
     }
 
-    /// True if there is a file or folder with this hash. It may be incomplete.
+    /// True if there is a file or directory with this hash. It may be incomplete.
     pub(crate) fn may_have(&self, hash: PathHash) -> bool {
         let found = self.index.lock().find(&self.real, hash);
         found.is_ok_and(|found| found.is_some())
@@ -132,7 +132,7 @@ impl NixStore {
     /// the hash that the store recorded, an error comes in place of the last piece.
     ///
     /// With `ahead`, one thread reads the next piece while another one sends the piece before. That is faster for a
-    /// single client. If there are more clients than processors, the thread that sends a file should read it as well.
+    /// single client. If there are more clients than CPUs, the thread that sends a file should read it as well.
     pub(crate) fn nar(
         self: &Arc<Self>,
         found: Arc<StoreEntry>,

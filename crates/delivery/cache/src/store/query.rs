@@ -35,7 +35,7 @@ type Reply = oneshot::Sender<Result<Option<NarInfo>, QueryError>>;
 /// The reasons why Nix does not return metadata.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum QueryError {
-    /// The program cannot be started, or the store's folder cannot be read.
+    /// The program cannot be started, or the store's directory cannot be read.
     #[error("the store cannot be asked: {0}; is Nix installed, and may this user read the store?")]
     Io(Arc<io::Error>),
     /// The program takes too long.
@@ -174,7 +174,7 @@ fn read(dir: &StoreDir, json: &[u8]) -> Result<HashMap<StorePath, NarInfo>, Quer
 
 fn narinfo(dir: &StoreDir, path: &str, info: PathInfo) -> Result<NarInfo, QueryError> {
     let strange = |error: &dyn std::error::Error| QueryError::Strange(format!("{path}: {error}"));
-    // The newest versions of Nix leave out the store folder.
+    // The newest versions of Nix leave out the store directory.
     let store_path = |text: &str| {
         let path = if text.starts_with('/') { dir.path(text) } else { text.parse() };
         path.map_err(|error| strange(&error))
@@ -217,7 +217,7 @@ mod tests {
     }
 
     /// Creates a replacement for `nix` that knows every path. It answers query N once the file `answer-N` exists.
-    fn stand_in(folder: &Path) -> Arc<Nix> {
+    fn stand_in(directory: &Path) -> Arc<Nix> {
         const SCRIPT: &str = r#"#!/bin/sh
 cd "${0%/*}"
 number=1
@@ -233,7 +233,7 @@ for word; do
 done
 printf '}'
 "#;
-        let program = folder.join("nix");
+        let program = directory.join("nix");
         std::fs::write(&program, SCRIPT).unwrap();
         std::fs::set_permissions(&program, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
         Arc::new(Nix::new(program, None))
@@ -241,26 +241,26 @@ printf '}'
 
     #[tokio::test]
     async fn one_that_leaves_takes_nobody_s_answer_along() {
-        let folder = tempfile::tempdir().unwrap();
-        let nix = stand_in(folder.path());
+        let directory = tempfile::tempdir().unwrap();
+        let nix = stand_in(directory.path());
         let ask = |number: u32| {
             let nix = Arc::clone(&nix);
             let path = format!("{number:0>32}-x").parse().unwrap();
             tokio::spawn(async move { nix.info(&StoreDir::default(), path).await })
         };
         let first = ask(1);
-        until(|| folder.path().join("asked-1").exists()).await;
+        until(|| directory.path().join("asked-1").exists()).await;
         // Both wait for the next query. The client that came first sends it for both.
         let leaving = ask(2);
         until(|| nix.waiting().len() == 1).await;
         let staying = ask(3);
         until(|| nix.waiting().len() == 2).await;
-        std::fs::write(folder.path().join("answer-1"), "").unwrap();
+        std::fs::write(directory.path().join("answer-1"), "").unwrap();
         assert!(first.await.unwrap().unwrap().is_some());
-        until(|| folder.path().join("asked-2").exists()).await;
+        until(|| directory.path().join("asked-2").exists()).await;
         leaving.abort();
         leaving.await.unwrap_err();
-        std::fs::write(folder.path().join("answer-2"), "").unwrap();
+        std::fs::write(directory.path().join("answer-2"), "").unwrap();
         assert!(staying.await.unwrap().unwrap().is_some());
     }
 

@@ -6,7 +6,7 @@ use crate::serving::{SamplePath, Serving, client, noise};
 #[tokio::test]
 async fn a_damaged_file_is_never_served_as_whole() {
     let home = tempdir().unwrap();
-    let serving = Serving::folder(home.path(), &StoreDir::default()).await;
+    let serving = Serving::directory(home.path(), &StoreDir::default()).await;
     for (number, length) in [(1, 100), (2, 256 << 10), (3, 3 << 20)] {
         let path = SamplePath::new(number, &noise(number.into(), length), &[]);
         path.write(home.path());
@@ -33,7 +33,7 @@ async fn a_damaged_file_is_never_served_as_whole() {
 #[tokio::test]
 async fn a_damaged_narinfo_is_the_server_s_fault() {
     let home = tempdir().unwrap();
-    let serving = Serving::folder(home.path(), &StoreDir::default()).await;
+    let serving = Serving::directory(home.path(), &StoreDir::default()).await;
     let path = SamplePath::new(1, b"one", &[]);
     path.write(home.path());
     let text = path.info.to_string();
@@ -48,7 +48,7 @@ async fn a_damaged_narinfo_is_the_server_s_fault() {
 #[tokio::test]
 async fn parts_and_heads_are_as_http_has_them() {
     let home = tempdir().unwrap();
-    let serving = Serving::folder(home.path(), &StoreDir::default()).await;
+    let serving = Serving::directory(home.path(), &StoreDir::default()).await;
     let path = SamplePath::new(1, &noise(1, 1 << 20), &[]);
     path.write(home.path());
     let url = format!("{}/{}", serving.url, path.info.url);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use icefield_cache::{
-    Cache, Closures, Compression, FetchOptions, Fetcher, Folder, Limits, PathHash, Peers, PublicKey, Source, StoreDir,
+    Cache, Closures, Compression, FetchOptions, Fetcher, Directory, Limits, PathHash, Peers, PublicKey, Source, StoreDir,
 };
 use icefield_client::{Http, HttpOptions};
 use parking_lot::Mutex;
@@ -16,7 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
 use crate::fetching::between;
-use crate::serving::{SamplePath, Serving, cache, client, folder, key, noise};
+use crate::serving::{SamplePath, Serving, cache, client, directory, key, noise};
 
 /// The closure that all these tests fetch.
 const CLOSURE: &str = "00000000000000000000000000000009";
@@ -30,11 +30,11 @@ fn http() -> Http {
 }
 
 /// Returns the fetcher of one node, with its peers and upstreams.
-fn fetcher(folder: Arc<Folder>, name: &str, peers: &[&str], upstreams: &[&str], trusted: &[PublicKey]) -> Arc<Fetcher> {
+fn fetcher(directory: Arc<Directory>, name: &str, peers: &[&str], upstreams: &[&str], trusted: &[PublicKey]) -> Arc<Fetcher> {
     let peers = Peers::given(name, peers.iter().map(|url| Source::peer(*url, http(), closure())));
     let upstreams = upstreams.iter().map(|url| Source::new(*url, http())).collect();
     let options = FetchOptions { unpack: true, at_once: 4, ..FetchOptions::default() };
-    Fetcher::with(options, folder, Some(peers), upstreams, trusted.to_vec())
+    Fetcher::with(options, directory, Some(peers), upstreams, trusted.to_vec())
 }
 
 /// The fetcher of the closure, once the node fetches it.
@@ -62,7 +62,7 @@ impl Node {
 
     async fn limited(name: &str, peers: &[&str], upstreams: &[&str], trusted: &[PublicKey], limits: Limits) -> Self {
         let home = tempdir().unwrap();
-        let fetcher = fetcher(folder(home.path(), &StoreDir::default()), name, peers, upstreams, trusted);
+        let fetcher = fetcher(directory(home.path(), &StoreDir::default()), name, peers, upstreams, trusted);
         let closures = Arc::new(ClosureFetcher(Mutex::new(Some(Arc::clone(&fetcher)))));
         let serving = Serving::start(Cache { closures: Some(closures), limits, ..cache(None) }).await;
         Self { fetcher, serving, _home: home }
@@ -76,11 +76,11 @@ impl Node {
     }
 }
 
-/// Starts a cache with one path. Also returns the path, the trusted keys and the cache's folder.
+/// Starts a cache with one path. Also returns the path, the trusted keys and the cache's directory.
 async fn origin(size: usize) -> (Serving, SamplePath, Vec<PublicKey>, TempDir) {
     let (secret, trusted) = key();
     let home = tempdir().unwrap();
-    let serving = Serving::folder(home.path(), &StoreDir::default()).await;
+    let serving = Serving::directory(home.path(), &StoreDir::default()).await;
     let path = SamplePath::new(1, &noise(1, size), &[]).signed(&secret);
     path.write(home.path());
     (serving, path, trusted, home)

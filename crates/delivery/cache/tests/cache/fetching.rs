@@ -3,7 +3,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use icefield_cache::{
-    Compression, FetchError, FetchOptions, Fetcher, Folder, Peer, Peers, PublicKey, Source, StoreDir,
+    Compression, FetchError, FetchOptions, Fetcher, Directory, Peer, Peers, PublicKey, Source, StoreDir,
 };
 use icefield_client::{Http, HttpOptions};
 use tempfile::tempdir;
@@ -11,16 +11,16 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::exchanging::pretender;
-use crate::serving::{SamplePath, Serving, client, fetching, folder, key, noise};
+use crate::serving::{SamplePath, Serving, client, fetching, directory, key, noise};
 
 fn source(url: &str) -> Source {
     Source::new(url, Http::new(HttpOptions::default(), None))
 }
 
-fn fetcher(home: &Path, upstreams: &[&str], trusted: &[PublicKey]) -> (Arc<Folder>, Arc<Fetcher>) {
-    let folder = folder(home, &StoreDir::default());
+fn fetcher(home: &Path, upstreams: &[&str], trusted: &[PublicKey]) -> (Arc<Directory>, Arc<Fetcher>) {
+    let directory = directory(home, &StoreDir::default());
     let upstreams = upstreams.iter().map(|url| source(url)).collect();
-    (Arc::clone(&folder), Fetcher::new(folder, None, upstreams, trusted.to_vec()))
+    (Arc::clone(&directory), Fetcher::new(directory, None, upstreams, trusted.to_vec()))
 }
 
 /// Starts a proxy between a cache and its clients. It counts the bytes that the cache sends, and once cuts the
@@ -67,11 +67,11 @@ async fn what_others_have_comes_through_and_stays() {
     let origin_home = tempdir().unwrap();
     let home = tempdir().unwrap();
     let (secret, trusted) = key();
-    let origin = Serving::folder(origin_home.path(), &StoreDir::default()).await;
+    let origin = Serving::directory(origin_home.path(), &StoreDir::default()).await;
     let path = SamplePath::new(1, &noise(1, 2 << 20), &[]).signed(&secret);
     path.write(origin_home.path());
-    let (folder, fetcher) = fetcher(home.path(), &[&origin.url], &trusted);
-    let serving = Serving::start(fetching(Arc::clone(&folder), fetcher)).await;
+    let (directory, fetcher) = fetcher(home.path(), &[&origin.url], &trusted);
+    let serving = Serving::start(fetching(Arc::clone(&directory), fetcher)).await;
     let info = serving.narinfo(path.hash()).await.unwrap();
     assert_eq!(info.url, format!("{}?hash={}", path.info.url, path.hash()));
     assert!(info.is_signed_by(&trusted));
@@ -79,7 +79,7 @@ async fn what_others_have_comes_through_and_stays() {
     drop(origin);
     assert_eq!(serving.narinfo(path.hash()).await.unwrap(), path.info);
     assert_eq!(serving.body(&path.info.url).await.unwrap(), path.file);
-    assert!(folder.verify(&trusted, false).unwrap().bad.is_empty());
+    assert!(directory.verify(&trusted, false).unwrap().bad.is_empty());
     let missing = SamplePath::new(2, b"", &[]);
     assert_eq!(serving.status(&missing.narinfo_name()).await, 502, "nobody can say whether it is there");
 }
@@ -89,12 +89,12 @@ async fn many_who_ask_at_once_are_one_request() {
     let origin_home = tempdir().unwrap();
     let home = tempdir().unwrap();
     let (secret, trusted) = key();
-    let origin = Serving::folder(origin_home.path(), &StoreDir::default()).await;
+    let origin = Serving::directory(origin_home.path(), &StoreDir::default()).await;
     let path = SamplePath::new(1, &noise(1, 4 << 20), &[]).signed(&secret);
     path.write(origin_home.path());
     let (url, sent) = between(&origin.url, None).await;
-    let (folder, fetcher) = fetcher(home.path(), &[&url], &trusted);
-    let serving = Arc::new(Serving::start(fetching(folder, fetcher)).await);
+    let (directory, fetcher) = fetcher(home.path(), &[&url], &trusted);
+    let serving = Arc::new(Serving::start(fetching(directory, fetcher)).await);
     let clients: Vec<_> = (0..20)
         .map(|_| {
             let serving = Arc::clone(&serving);
@@ -117,12 +117,12 @@ async fn a_source_that_lies_or_ends_early_is_replaced_by_the_next() {
     let (secret, trusted) = key();
     let path = SamplePath::new(1, &noise(1, 3 << 20), &[]).signed(&secret);
     let good_home = tempdir().unwrap();
-    let good = Serving::folder(good_home.path(), &StoreDir::default()).await;
+    let good = Serving::directory(good_home.path(), &StoreDir::default()).await;
     path.write(good_home.path());
 
-    // This cache has a damaged file, so it ends its answer early.
+    // This cache has a damaged file, so it ends its response early.
     let bad_home = tempdir().unwrap();
-    let bad = Serving::folder(bad_home.path(), &StoreDir::default()).await;
+    let bad = Serving::directory(bad_home.path(), &StoreDir::default()).await;
     path.write(bad_home.path());
     let mut damaged = path.file.clone();
     damaged[1_000_000] ^= 1;
@@ -130,25 +130,25 @@ async fn a_source_that_lies_or_ends_early_is_replaced_by_the_next() {
 
     // This cache has a path that no trusted key has signed.
     let forged_home = tempdir().unwrap();
-    let forged = Serving::folder(forged_home.path(), &StoreDir::default()).await;
+    let forged = Serving::directory(forged_home.path(), &StoreDir::default()).await;
     SamplePath::new(1, b"forged", &[]).signed(&key().0).write(forged_home.path());
 
     let (cut, _) = between(&good.url, Some(1_500_000)).await;
     for sources in [vec![&bad.url, &good.url], vec![&forged.url, &good.url], vec![&cut], vec![&bad.url, &cut]] {
         let home = tempdir().unwrap();
         let urls: Vec<&str> = sources.iter().map(|url| url.as_str()).collect();
-        let (folder, fetcher) = fetcher(home.path(), &urls, &trusted);
+        let (directory, fetcher) = fetcher(home.path(), &urls, &trusted);
         let info = fetcher.fetch(path.hash()).await.unwrap().unwrap();
         assert_eq!(info.nar_hash, path.info.nar_hash, "{urls:?}");
-        assert!(folder.verify(&trusted, false).unwrap().bad.is_empty());
+        assert!(directory.verify(&trusted, false).unwrap().bad.is_empty());
         assert_eq!(std::fs::read(home.path().join(&info.url)).unwrap(), path.file);
     }
     for sources in [vec![&bad.url], vec![&forged.url]] {
         let home = tempdir().unwrap();
         let urls: Vec<&str> = sources.iter().map(|url| url.as_str()).collect();
-        let (folder, fetcher) = fetcher(home.path(), &urls, &trusted);
+        let (directory, fetcher) = fetcher(home.path(), &urls, &trusted);
         fetcher.fetch(path.hash()).await.unwrap_err();
-        let serving = Serving::start(fetching(folder, fetcher)).await;
+        let serving = Serving::start(fetching(directory, fetcher)).await;
         let url = format!("{}?hash={}", path.info.url, path.hash());
         let whole = serving.body(&url).await.is_ok_and(|body| body.len() == path.file.len());
         assert!(!whole, "{urls:?}");
@@ -179,8 +179,8 @@ async fn a_source_cannot_say_afterwards_that_a_path_is_larger() {
         let home = tempdir().unwrap();
         let upstreams = vec![source(&liar.await)];
         let options = FetchOptions { unpack, ..FetchOptions::default() };
-        let folder = folder(home.path(), &StoreDir::default());
-        Fetcher::with(options, folder, None, upstreams, trusted.clone()).fetch(path.hash()).await.unwrap_err();
+        let directory = directory(home.path(), &StoreDir::default());
+        Fetcher::with(options, directory, None, upstreams, trusted.clone()).fetch(path.hash()).await.unwrap_err();
         assert_eq!(sent.load(Ordering::SeqCst), 0, "nothing is got from there");
     }
 }
@@ -194,15 +194,15 @@ async fn a_source_that_has_it_in_a_form_that_is_not_read_is_passed_over() {
     other.url = other.url.replace(".zst", ".bz2");
     let strange = pretender(move |_| Some(other.to_string().into_bytes())).await;
     let good_home = tempdir().unwrap();
-    let good = Serving::folder(good_home.path(), &StoreDir::default()).await;
+    let good = Serving::directory(good_home.path(), &StoreDir::default()).await;
     path.write(good_home.path());
     for unpack in [false, true] {
         let home = tempdir().unwrap();
         let get = async |urls: &[&str]| {
             let upstreams = urls.iter().map(|url| source(url)).collect();
             let options = FetchOptions { unpack, ..FetchOptions::default() };
-            let folder = folder(home.path(), &StoreDir::default());
-            let fetcher = Fetcher::with(options, folder, None, upstreams, trusted.clone());
+            let directory = directory(home.path(), &StoreDir::default());
+            let fetcher = Fetcher::with(options, directory, None, upstreams, trusted.clone());
             let info = fetcher.fetch(path.hash()).await.unwrap();
             assert!(fetcher.complaints().is_empty(), "that is no fault");
             info
@@ -217,10 +217,10 @@ async fn that_it_cannot_be_kept_here_is_no_source_s_fault() {
     let origin_home = tempdir().unwrap();
     let home = tempdir().unwrap();
     let (secret, trusted) = key();
-    let origin = Serving::folder(origin_home.path(), &StoreDir::default()).await;
+    let origin = Serving::directory(origin_home.path(), &StoreDir::default()).await;
     let path = SamplePath::new(1, &noise(1, 1000), &[]).signed(&secret);
     path.write(origin_home.path());
-    let (folder, fetcher) = fetcher(home.path(), &[&origin.url], &trusted);
+    let (directory, fetcher) = fetcher(home.path(), &[&origin.url], &trusted);
     let nars = home.path().join("nar");
     std::fs::remove_dir(&nars).unwrap();
     std::fs::write(&nars, "in its way").unwrap();
@@ -230,7 +230,7 @@ async fn that_it_cannot_be_kept_here_is_no_source_s_fault() {
     std::fs::remove_file(&nars).unwrap();
     std::fs::create_dir(&nars).unwrap();
     assert!(fetcher.fetch(path.hash()).await.unwrap().is_some());
-    assert!(folder.verify(&trusted, false).unwrap().bad.is_empty());
+    assert!(directory.verify(&trusted, false).unwrap().bad.is_empty());
 }
 
 #[tokio::test]
@@ -238,7 +238,7 @@ async fn nodes_get_it_from_each_other() {
     const NODES: usize = 16;
     let (secret, trusted) = key();
     let origin_home = tempdir().unwrap();
-    let origin = Serving::folder(origin_home.path(), &StoreDir::default()).await;
+    let origin = Serving::directory(origin_home.path(), &StoreDir::default()).await;
     let paths: Vec<SamplePath> =
         (1..=4).map(|n| SamplePath::new(n, &noise(n.into(), 500_000), &[]).signed(&secret)).collect();
     for path in &paths {
@@ -258,11 +258,11 @@ async fn nodes_get_it_from_each_other() {
         let peers = Peers::new(format!("n{number}"), format!("z{}", number % 2), peers, |_| {
             Http::new(HttpOptions::default(), None)
         });
-        let folder = folder(home.path(), &StoreDir::default());
-        let fetcher = Fetcher::new(Arc::clone(&folder), Some(peers), vec![source(&url)], trusted.clone());
+        let directory = directory(home.path(), &StoreDir::default());
+        let fetcher = Fetcher::new(Arc::clone(&directory), Some(peers), vec![source(&url)], trusted.clone());
         // Two nodes are missing. The nodes below them in the tree must ask the next one above.
         if number >= 2 {
-            let server = icefield_cache::Server::bind(*address, fetching(folder, Arc::clone(&fetcher))).await.unwrap();
+            let server = icefield_cache::Server::bind(*address, fetching(directory, Arc::clone(&fetcher))).await.unwrap();
             tokio::spawn(server.run_until(icefield_cache::Security::Plain, std::future::pending()));
         }
         nodes.push((home, fetcher));

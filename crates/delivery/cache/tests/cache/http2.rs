@@ -3,14 +3,14 @@ use icefield_cache::{Security, StoreDir, certificate_config, public_config};
 use icefield_client::{Http, HttpOptions};
 use tempfile::tempdir;
 
-use crate::serving::{SamplePath, Serving, TOKEN, cache, certificates, folder, noise};
+use crate::serving::{SamplePath, Serving, TOKEN, cache, certificates, directory, noise};
 
 #[tokio::test]
 async fn one_connection_of_http_2_has_all_that_clients_ask_at_once() {
     let home = tempdir().unwrap();
     let [authority, chain, key] = certificates();
     let security = Security::Certificate(certificate_config(&chain, &key).unwrap());
-    let serving = Serving::secured(cache(Some(folder(home.path(), &StoreDir::default()))), security).await;
+    let serving = Serving::secured(cache(Some(directory(home.path(), &StoreDir::default()))), security).await;
     let client = Http::new(HttpOptions::default(), Some(public_config(&authority).unwrap())).client();
     let url = |name: &str| format!("{}/{name}", serving.url);
 

@@ -3,7 +3,7 @@
 mod damage;
 mod exchanging;
 mod fetching;
-mod folder;
+mod directory;
 mod http2;
 mod nix;
 mod serving;

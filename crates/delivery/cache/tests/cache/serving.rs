@@ -2,7 +2,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use icefield_cache::{
-    Cache, CacheInfo, Fetcher, Folder, Hash, Limits, NarInfo, PathHash, PublicKey, SecretKey, Security, Server,
+    Cache, CacheInfo, Fetcher, Directory, Hash, Limits, NarInfo, PathHash, PublicKey, SecretKey, Security, Server,
     StoreDir, StorePath, Tokens,
 };
 use icefield_client::{Http, HttpOptions};
@@ -32,9 +32,9 @@ impl Serving {
         Self { url, _ending: ending }
     }
 
-    /// Serves a folder, with [`TOKEN`] for uploads.
-    pub(crate) async fn folder(path: &Path, store: &StoreDir) -> Self {
-        Self::start(cache(Some(folder(path, store)))).await
+    /// Serves a directory, with [`TOKEN`] for uploads.
+    pub(crate) async fn directory(path: &Path, store: &StoreDir) -> Self {
+        Self::start(cache(Some(directory(path, store)))).await
     }
 
     pub(crate) async fn get(&self, name: &str) -> reqwest::Response {
@@ -56,14 +56,14 @@ impl Serving {
         Some(String::from_utf8(text).unwrap().parse().unwrap())
     }
 
-    /// Uploads something, and returns the status and the text of the answer.
+    /// Uploads something, and returns the status and the text of the response.
     pub(crate) async fn put(&self, name: &str, body: impl Into<reqwest::Body>) -> (u16, String) {
         let request = client().put(format!("{}/{name}", self.url)).bearer_auth(TOKEN).body(body);
         let answer = request.send().await.unwrap();
         (answer.status().as_u16(), answer.text().await.unwrap())
     }
 
-    /// Uploads a path, and returns the answer to its narinfo, or to its NAR if that is refused.
+    /// Uploads a path, and returns the response to its narinfo, or to its NAR if that is refused.
     pub(crate) async fn put_path(&self, path: &SamplePath) -> (u16, String) {
         let (status, message) = self.put(&path.info.url, path.file.clone()).await;
         if status != 200 {
@@ -77,15 +77,15 @@ pub(crate) fn client() -> reqwest::Client {
     Http::new(HttpOptions::default(), None).client()
 }
 
-pub(crate) fn folder(path: &Path, store: &StoreDir) -> Arc<Folder> {
-    Arc::new(Folder::open(path, Some(store)).unwrap())
+pub(crate) fn directory(path: &Path, store: &StoreDir) -> Arc<Directory> {
+    Arc::new(Directory::open(path, Some(store)).unwrap())
 }
 
-pub(crate) fn cache(folder: Option<Arc<Folder>>) -> Cache {
-    let info = folder.as_ref().map_or_else(CacheInfo::default, |folder| folder.info().clone());
+pub(crate) fn cache(directory: Option<Arc<Directory>>) -> Cache {
+    let info = directory.as_ref().map_or_else(CacheInfo::default, |directory| directory.info().clone());
     Cache {
         info,
-        folder,
+        directory,
         store: None,
         fetcher: None,
         closures: None,
@@ -97,8 +97,8 @@ pub(crate) fn cache(folder: Option<Arc<Folder>>) -> Cache {
 }
 
 /// Returns a cache that fetches missing paths with `fetcher`.
-pub(crate) fn fetching(folder: Arc<Folder>, fetcher: Arc<Fetcher>) -> Cache {
-    Cache { fetcher: Some(fetcher), ..cache(Some(folder)) }
+pub(crate) fn fetching(directory: Arc<Directory>, fetcher: Arc<Fetcher>) -> Cache {
+    Cache { fetcher: Some(fetcher), ..cache(Some(directory)) }
 }
 
 /// A store path that was not made by Nix.
@@ -153,10 +153,10 @@ impl SamplePath {
         format!("{}.narinfo", self.hash())
     }
 
-    /// Writes the path into a cache's folder, as Nix would.
-    pub(crate) fn write(&self, folder: &Path) {
-        std::fs::write(folder.join(&self.info.url), &self.file).unwrap();
-        std::fs::write(folder.join(self.narinfo_name()), self.info.to_string()).unwrap();
+    /// Writes the path into a cache's directory, as Nix would.
+    pub(crate) fn write(&self, directory: &Path) {
+        std::fs::write(directory.join(&self.info.url), &self.file).unwrap();
+        std::fs::write(directory.join(self.narinfo_name()), self.info.to_string()).unwrap();
     }
 }
 
@@ -178,13 +178,13 @@ pub(crate) fn key() -> (SecretKey, Vec<PublicKey>) {
     (key, vec![public])
 }
 
-/// Returns an authority, a certificate that it has issued for 127.0.0.1, and the certificate's key, all as PEM texts.
+/// Returns a CA, a certificate that it has issued for 127.0.0.1, and the certificate's key, all as PEM texts.
 pub(crate) fn certificates() -> [String; 3] {
     let own = rcgen::KeyPair::generate().unwrap();
     let key = rcgen::KeyPair::generate().unwrap();
     let mut authority = rcgen::CertificateParams::new(Vec::<String>::new()).unwrap();
     authority.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-    // Without a name of its own, the authority would have the same name as the certificate, and they would be confused.
+    // Without a name of its own, the CA would have the same name as the certificate, and they would be confused.
     authority.distinguished_name.push(rcgen::DnType::CommonName, "an authority");
     let authority_text = authority.self_signed(&own).unwrap().pem();
     let issuer = rcgen::Issuer::new(authority, own);

@@ -12,13 +12,13 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-use crate::serving::{SamplePath, Serving, cache, certificates, client, folder, noise};
+use crate::serving::{SamplePath, Serving, cache, certificates, client, directory, noise};
 
-/// Makes a folder with a large path that does not fit into the buffers between server and client, and with a smaller
+/// Makes a directory with a large path that does not fit into the buffers between server and client, and with a smaller
 /// one. Their files are not verified yet, so a thread sends each of them.
 fn filled() -> (TempDir, SamplePath, SamplePath) {
     let home = tempdir().unwrap();
-    folder(home.path(), &StoreDir::default());
+    directory(home.path(), &StoreDir::default());
     let large = SamplePath::new(1, &noise(1, 24 << 20), &[]);
     let small = SamplePath::new(2, &noise(2, 2 << 20), &[]);
     large.write(home.path());
@@ -50,7 +50,7 @@ async fn a_stream_of_which_nothing_is_taken_holds_no_thread() {
     let (home, large, small) = filled();
     let [authority, chain, key] = certificates();
     let security = Security::Certificate(certificate_config(&chain, &key).unwrap());
-    let mut served = cache(Some(folder(home.path(), &StoreDir::default())));
+    let mut served = cache(Some(directory(home.path(), &StoreDir::default())));
     served.limits.stall_timeout = Duration::from_secs(2);
     served.limits.reading = 1;
     let serving = Serving::secured(served, security).await;
@@ -76,7 +76,7 @@ async fn a_stream_of_which_nothing_is_taken_holds_no_thread() {
 #[tokio::test]
 async fn whoever_comes_while_all_threads_wait_for_clients_waits_for_a_turn() {
     let (home, large, small) = filled();
-    let mut served = cache(Some(folder(home.path(), &StoreDir::default())));
+    let mut served = cache(Some(directory(home.path(), &StoreDir::default())));
     served.limits.reading = 1;
     let serving = Serving::start(served).await;
     let first = serving.get(&large.info.url).await;
@@ -91,7 +91,7 @@ async fn whoever_comes_while_all_threads_wait_for_clients_waits_for_a_turn() {
 #[tokio::test]
 async fn whoever_takes_nothing_holds_only_its_own_threads() {
     let (home, large, small) = filled();
-    let mut served = cache(Some(folder(home.path(), &StoreDir::default())));
+    let mut served = cache(Some(directory(home.path(), &StoreDir::default())));
     served.limits.reading = 4;
     served.limits.stall_timeout = Duration::from_secs(3_600);
     let serving = Serving::start(served).await;

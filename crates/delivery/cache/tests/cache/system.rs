@@ -4,7 +4,7 @@ use std::sync::Arc;
 use icefield_cache::{Cache, Destination, Push, Security};
 
 use crate::nix::RealNix;
-use crate::serving::{Serving, TOKEN, cache, certificates, client, folder, key};
+use crate::serving::{Serving, TOKEN, cache, certificates, client, directory, key};
 
 /// Copies from a cache into an empty store that accepts only signed paths.
 async fn copy_back(nix: &RealNix, url: &str, trusted: &str, name: &str) -> (bool, String) {
@@ -78,14 +78,14 @@ async fn nix_copies_from_a_store_that_is_served() {
 }
 
 #[tokio::test]
-async fn nix_copies_to_a_folder_and_back() {
+async fn nix_copies_to_a_directory_and_back() {
     let nix = RealNix::find().await;
     let netrc = nix.path("netrc");
     std::fs::write(&netrc, format!("machine 127.0.0.1 login anyone password {TOKEN}\n")).unwrap();
     for compression in ["xz", "zstd", "none"] {
         let home = nix.path(&format!("cache-{compression}"));
         let (secret, trusted) = key();
-        let kept = folder(&home, &nix.dir());
+        let kept = directory(&home, &nix.dir());
         let served = Cache { keys: vec![secret], ..cache(Some(Arc::clone(&kept))) };
         let serving = Serving::start(served).await;
         let to = format!("{}?compression={compression}", serving.url);
@@ -106,7 +106,7 @@ async fn nix_copies_to_a_folder_and_back() {
 async fn a_push_brings_all_and_nix_takes_it() {
     let nix = RealNix::find().await;
     let home = nix.path("cache");
-    let serving = Serving::folder(&home, &nix.dir()).await;
+    let serving = Serving::directory(&home, &nix.dir()).await;
     let (secret, trusted) = key();
     let http = icefield_client::Http::new(icefield_client::HttpOptions::default(), None);
     let to = Destination::Url { url: serving.url.clone(), http, token: Some(TOKEN.into()) };
@@ -118,13 +118,13 @@ async fn a_push_brings_all_and_nix_takes_it() {
     sent.clear();
     push.run(std::slice::from_ref(&nix.top), &mut |pushed| sent.push(pushed)).await.unwrap();
     assert!(sent.iter().all(|one| matches!(one, icefield_cache::Pushed::AlreadyPresent(_))));
-    assert_eq!(folder(&home, &nix.dir()).verify(&trusted, false).unwrap().bad.len(), 0);
+    assert_eq!(directory(&home, &nix.dir()).verify(&trusted, false).unwrap().bad.len(), 0);
     let (done, message) = copy_back(&nix, &serving.url, &trusted[0].to_string(), "one").await;
     assert!(done, "{message}");
     check_top(&nix, "one");
-    // A folder that Nix reads directly.
+    // A directory that Nix reads directly.
     let files = nix.path("files");
-    let push = Push { to: Destination::Folder(folder(&files, &nix.dir())), ..push };
+    let push = Push { to: Destination::Directory(directory(&files, &nix.dir())), ..push };
     push.run(std::slice::from_ref(&nix.top), &mut |_| {}).await.unwrap();
     let (done, message) = copy_back(&nix, &format!("file://{}", files.display()), &trusted[0].to_string(), "two").await;
     assert!(done, "{message}");
@@ -136,7 +136,7 @@ async fn nix_uploads_and_fetches_over_tls() {
     let [authority, chain, key_text] = certificates();
     let config = icefield_cache::certificate_config(&chain, &key_text).unwrap();
     let (secret, trusted) = key();
-    let kept = folder(&nix.path("cache"), &nix.dir());
+    let kept = directory(&nix.path("cache"), &nix.dir());
     let served = Cache { keys: vec![secret], ..cache(Some(kept)) };
     let serving = Serving::secured(served, Security::Certificate(config)).await;
     let netrc = nix.path("netrc");
@@ -152,7 +152,7 @@ async fn nix_uploads_and_fetches_over_tls() {
     let keys = trusted[0].to_string();
     let download = ["--from", &serving.url, "--to", &other, "--option", "trusted-public-keys", &keys];
     for options in [&upload[..], &download[..]] {
-        // Without the variable, Nix trusts the system's authorities, which do not include this one.
+        // Without the variable, Nix trusts the system's CAs, which do not include this one.
         for trusts in [false, true] {
             let mut copy = nix.command("nix");
             // Nix caches the narinfos that it has uploaded, which lack the cache's signatures.

@@ -5,12 +5,12 @@ use tempfile::tempdir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::serving::{SamplePath, Serving, TOKEN, cache, client, folder, key, noise};
+use crate::serving::{SamplePath, Serving, TOKEN, cache, client, directory, key, noise};
 
 #[tokio::test]
 async fn a_path_is_there_when_all_of_it_is() {
     let home = tempdir().unwrap();
-    let serving = Serving::folder(home.path(), &StoreDir::default()).await;
+    let serving = Serving::directory(home.path(), &StoreDir::default()).await;
     let below = SamplePath::new(1, &noise(1, 300_000), &[]);
     let above = SamplePath::new(2, b"above", &[&below]);
     let (status, message) = serving.put_path(&above).await;
@@ -38,7 +38,7 @@ async fn a_path_is_there_when_all_of_it_is() {
 #[tokio::test]
 async fn a_published_path_is_not_replaced() {
     let home = tempdir().unwrap();
-    let mut served = cache(Some(folder(home.path(), &StoreDir::default())));
+    let mut served = cache(Some(directory(home.path(), &StoreDir::default())));
     let (secret, trusted) = key();
     served.keys = vec![secret];
     let serving = Serving::start(served).await;
@@ -64,7 +64,7 @@ async fn a_published_path_is_not_replaced() {
 #[tokio::test]
 async fn what_is_not_true_is_not_taken() {
     let home = tempdir().unwrap();
-    let serving = Serving::folder(home.path(), &StoreDir::default()).await;
+    let serving = Serving::directory(home.path(), &StoreDir::default()).await;
     let path = SamplePath::new(1, &noise(1, 10_000), &[]);
     let mut other_file = path.file.clone();
     other_file[100] ^= 1;
@@ -105,7 +105,7 @@ async fn what_is_not_true_is_not_taken() {
 async fn uploads_need_a_token_and_a_signature_that_is_trusted() {
     let home = tempdir().unwrap();
     let (secret, trusted) = key();
-    let mut served = cache(Some(folder(home.path(), &StoreDir::default())));
+    let mut served = cache(Some(directory(home.path(), &StoreDir::default())));
     served.trusted = trusted;
     let serving = Serving::start(served).await;
     let path = SamplePath::new(1, b"one", &[]);
@@ -122,7 +122,7 @@ async fn uploads_need_a_token_and_a_signature_that_is_trusted() {
     assert!(status == 403 && message.contains("signed by one of test-1"), "{status} {message}");
     assert_eq!(serving.put_path(&path.signed(&secret)).await.0, 200);
     // Without any tokens, a cache accepts no uploads.
-    let mut closed = cache(Some(folder(home.path(), &StoreDir::default())));
+    let mut closed = cache(Some(directory(home.path(), &StoreDir::default())));
     closed.tokens = icefield_cache::Tokens::default();
     assert_eq!(Serving::start(closed).await.put("nar/x.nar", "").await.0, 403);
 }
@@ -130,7 +130,7 @@ async fn uploads_need_a_token_and_a_signature_that_is_trusted() {
 #[tokio::test]
 async fn what_is_too_large_or_too_slow_is_not_taken() {
     let home = tempdir().unwrap();
-    let mut served = cache(Some(folder(home.path(), &StoreDir::default())));
+    let mut served = cache(Some(directory(home.path(), &StoreDir::default())));
     served.limits.largest_nar = 50_000;
     served.limits.stall_timeout = Duration::from_secs(2);
     let serving = Serving::start(served).await;
@@ -152,7 +152,7 @@ async fn what_is_too_large_or_too_slow_is_not_taken() {
 #[tokio::test]
 async fn what_is_small_may_come_slowly_too() {
     let home = tempdir().unwrap();
-    let mut served = cache(Some(folder(home.path(), &StoreDir::default())));
+    let mut served = cache(Some(directory(home.path(), &StoreDir::default())));
     served.limits.stall_timeout = Duration::from_millis(1500);
     let serving = Serving::start(served).await;
     let path = SamplePath::new(1, b"one", &[]);
@@ -170,7 +170,7 @@ async fn what_is_small_may_come_slowly_too() {
 #[tokio::test]
 async fn two_may_upload_the_same_at_once() {
     let home = tempdir().unwrap();
-    let serving = Serving::folder(home.path(), &StoreDir::default()).await;
+    let serving = Serving::directory(home.path(), &StoreDir::default()).await;
     let path = SamplePath::new(1, b"one", &[]);
     assert_eq!(serving.put(&path.info.url, path.file.clone()).await.0, 200);
     // Another client's narinfo arrived just before this one, and moved the listing to its place.
@@ -197,7 +197,7 @@ async fn begin(serving: &Serving, path: &SamplePath) -> TcpStream {
 #[tokio::test]
 async fn an_upload_that_is_cut_off_leaves_nothing() {
     let home = tempdir().unwrap();
-    let serving = Serving::folder(home.path(), &StoreDir::default()).await;
+    let serving = Serving::directory(home.path(), &StoreDir::default()).await;
     let path = SamplePath::new(1, &noise(1, 1_000_000), &[]);
     let incoming = || std::fs::read_dir(home.path().join(".incoming")).unwrap().count();
     for cut in [0, 1, 500_000, path.file.len() - 1] {
@@ -216,11 +216,11 @@ async fn an_upload_that_is_cut_off_leaves_nothing() {
     for process in [4_194_999, 1] {
         std::fs::write(home.path().join(format!(".incoming/{process}-1.part")), "half").unwrap();
     }
-    let folder = folder(home.path(), &StoreDir::default());
-    let lock = folder.sweep().unwrap();
+    let directory = directory(home.path(), &StoreDir::default());
+    let lock = directory.sweep().unwrap();
     assert!(!home.path().join(".incoming/4194999-1.part").exists());
     assert!(home.path().join(".incoming/1-1.part").exists(), "another process may be writing it");
-    assert!(folder.sweep().unwrap_err().to_string().contains("another process"));
+    assert!(directory.sweep().unwrap_err().to_string().contains("another process"));
     drop(lock);
-    folder.sweep().unwrap();
+    directory.sweep().unwrap();
 }

@@ -18,7 +18,7 @@ pub use project::convert;
 /// The largest Compose file, and the largest file beside it that is worth reading, in bytes.
 pub const LARGEST_FILE: usize = 1 << 20;
 
-/// The folder of a Compose file. Paths are relative to it and contain no `..`.
+/// The directory of a Compose file. Paths are relative to it and contain no `..`.
 pub trait ProjectFiles {
     /// Returns the kind of thing at a path.
     fn kind(&self, path: &str) -> ProjectEntry;
@@ -29,10 +29,10 @@ pub trait ProjectFiles {
 /// The kind of thing at a path of a project.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProjectEntry {
-    /// Nothing, or a folder without entries.
+    /// Nothing, or a directory without entries.
     Empty,
-    /// A folder with entries.
-    Folder,
+    /// A directory with entries.
+    Directory,
     /// A file that is not executable.
     File,
     /// An executable file.

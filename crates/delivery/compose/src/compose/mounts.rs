@@ -14,7 +14,7 @@ struct MountTable {
     targets: BTreeSet<String>,
     /// The name of each volume, by its source in the Compose file.
     volumes: BTreeMap<String, String>,
-    /// The paths at which the image has what a folder of the project would have covered.
+    /// The paths at which the image has what a directory of the project would have covered.
     in_image: Vec<String>,
     mounts: SourceList,
     files: Vec<String>,
@@ -44,7 +44,7 @@ impl MountTable {
 impl ServiceReader<'_> {
     pub(crate) fn mounts(&mut self) -> Result<(), ComposeError> {
         let mut table = MountTable::default();
-        // Anonymous volumes come last, because they depend on the folders that they lie in.
+        // Anonymous volumes come last, because they depend on the directories that they lie in.
         let mut volumes = self.list("volumes");
         volumes.sort_by_key(|item| matches!(item, Yaml::Text(text) if !text.contains(':')));
         for item in volumes {
@@ -146,30 +146,30 @@ impl ServiceReader<'_> {
         table: &mut MountTable,
     ) -> Result<(), ComposeError> {
         let Some(path) = project_path(source) else {
-            self.note(format!("{source} is outside the project's folder, so {target} is an empty volume"));
+            self.note(format!("{source} is outside the project's directory, so {target} is an empty volume"));
             table.add_volume(source, target);
             return Ok(());
         };
         let is_data = !read_only && (target.starts_with("/var/lib/") || target.ends_with("data"));
         match self.files.kind(&path) {
-            ProjectEntry::Folder if !is_data && self.draft.copied_folder.as_ref() == Some(&path) => {
+            ProjectEntry::Directory if !is_data && self.draft.copied_directory.as_ref() == Some(&path) => {
                 self.note(format!(
                     "{source} is not mounted: the image has it, and `icefield dev` builds it after each change"
                 ));
                 table.in_image.push(target.to_owned());
             }
-            ProjectEntry::Folder if !is_data => {
-                table.mounts.entry(target, format!("folder({})", quote(&path)));
+            ProjectEntry::Directory if !is_data => {
+                table.mounts.entry(target, format!("directory({})", quote(&path)));
                 if path == "." || self.files.read(&format!("{path}/.env")).is_some() {
                     self.note(format!(
-                        "all files of {source} go to the cluster; name secret ones in folder(exclude = […])"
+                        "all files of {source} go to the cluster; name secret ones in directory(exclude = […])"
                     ));
                 }
                 if !read_only {
                     self.note(format!("{target} is a read-only copy of {source}; `icefield apply` brings changes"));
                 }
             }
-            ProjectEntry::Folder | ProjectEntry::Empty => {
+            ProjectEntry::Directory | ProjectEntry::Empty => {
                 self.note(format!("{source} becomes a volume, which starts empty"));
                 table.add_volume(&path, target);
                 self.draft.storage.insert(source.to_owned());
@@ -192,7 +192,7 @@ impl ServiceReader<'_> {
                 self.draft.texts.push(text);
                 table.add_file(target, &format!("text_file({})", quote(&path)), mode);
             }
-            None => self.note(format!("{source} is left out: it is not a small text file in the project's folder")),
+            None => self.note(format!("{source} is left out: it is not a small text file in the project's directory")),
         }
         Ok(())
     }
@@ -208,8 +208,8 @@ impl ServiceReader<'_> {
         });
         let mode = mode.map(|bits| format!("{:04o}", bits & 0o777));
         self.report_unread(&item, &format!("{section}."));
-        let folder = if section == "secrets" { "/run/secrets/" } else { "/" };
-        let target = if target.starts_with('/') { target } else { format!("{folder}{target}") };
+        let directory = if section == "secrets" { "/run/secrets/" } else { "/" };
+        let target = if target.starts_with('/') { target } else { format!("{directory}{target}") };
         let Some(target) = self.claim(&target, table) else { return Ok(()) };
         let definition = self.root.get(section).and_then(|all| all.get(&source));
         let field = |key: &str| match definition?.get(key)? {

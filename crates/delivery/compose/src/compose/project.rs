@@ -45,7 +45,7 @@ pub fn convert(
     for (compose_name, keys) in services {
         let name = unique_name(&compose_name, |name| name != compose_name && names.contains(name));
         names.insert(name.clone());
-        let missing = format!("the service {name} is left out: it has no image, and no build in this folder");
+        let missing = format!("the service {name} is left out: it has no image, and no build in this directory");
         let draft = ServiceDraft { compose_name, name, ..ServiceDraft::default() };
         match (ServiceReader { files, variables: &mut variables, root: &root, keys, draft }).read()? {
             Some(draft) => drafts.push(draft),
@@ -62,7 +62,7 @@ pub fn convert(
     let jobs = relate(&mut drafts, &mut notes);
     let variables = variables.declarations(&mut notes);
     let machines = machines(&drafts, &mut notes);
-    let mut declaration = "# Imported from a Compose file. Paths are relative to its folder.\n".to_owned();
+    let mut declaration = "# Imported from a Compose file. Paths are relative to its directory.\n".to_owned();
     declaration.extend(notes.iter().map(|note| comment(note)));
     let separator = if variables.is_empty() { "" } else { "\n" };
     declaration += &format!("\ncluster({})\n{separator}{variables}\n{machines}\n", quote(&cluster));

@@ -17,8 +17,8 @@ pub(crate) struct ServiceDraft {
     pub(crate) compose_name: String,
     pub(crate) name: String,
     pub(crate) image: String,
-    /// The folder of the project that its build copies into the image as a whole.
-    pub(crate) copied_folder: Option<String>,
+    /// The directory of the project that its build copies into the image as a whole.
+    pub(crate) copied_directory: Option<String>,
     /// The arguments of `container()`.
     pub(crate) container: SourceList,
     /// The arguments of `service()` or `job()`.
@@ -32,7 +32,7 @@ pub(crate) struct ServiceDraft {
     pub(crate) dependencies: Vec<(String, String)>,
     /// The texts in which it may name other services: variables, commands and files.
     pub(crate) texts: Vec<String>,
-    /// The volumes and writable folders that another service could have, too.
+    /// The volumes and writable directories that another service could have, too.
     pub(crate) storage: BTreeSet<String>,
     pub(crate) replicas: u64,
     pub(crate) millicores: u64,
@@ -194,7 +194,7 @@ impl ServiceReader<'_> {
         };
         let context = self.text(context, "build").unwrap_or_else(|| ".".to_owned());
         let Some(context) = project_path(&context).filter(|path| !path.contains(':')) else {
-            self.note(format!("build is left out: {context} is not in the folder of the Compose file"));
+            self.note(format!("build is left out: {context} is not in the directory of the Compose file"));
             return image.map(|image| self.variables.expression(&image, "$"));
         };
         if image.is_some() {
@@ -204,7 +204,7 @@ impl ServiceReader<'_> {
         let file = self.setting("build.dockerfile", |file| project_path(&format!("{context}/{file}")));
         file.iter().for_each(|file| build.set("file", quote(file)));
         let instructions = self.files.read(&file.unwrap_or_else(|| format!("{context}/Dockerfile")));
-        self.draft.copied_folder = instructions.is_some_and(|text| copies_context(&text)).then_some(context);
+        self.draft.copied_directory = instructions.is_some_and(|text| copies_context(&text)).then_some(context);
         if let Some(target) = self.setting("build.target", |target| Some(quote(target))) {
             build.set("target", target);
         }
@@ -246,7 +246,7 @@ impl ServiceReader<'_> {
             self.report_unread(&item, "env_file.");
             let Some(path) = self.text(path, "env_file") else { continue };
             let Some(text) = project_path(&path).and_then(|path| self.files.read(&path)) else {
-                self.note(format!("env_file {path} is left out: it cannot be read in the folder of the Compose file"));
+                self.note(format!("env_file {path} is left out: it cannot be read in the directory of the Compose file"));
                 continue;
             };
             self.variables.spend(text.len())?;
@@ -294,7 +294,7 @@ pub(crate) fn left_out(key: &str) -> String {
     format!("{key} is not carried over{consequence}")
 }
 
-/// Returns a path without `.` and `..`; `None` if it leaves the project's folder. The folder itself is `.`.
+/// Returns a path without `.` and `..`; `None` if it leaves the project's directory. The directory itself is `.`.
 pub(crate) fn project_path(path: &str) -> Option<String> {
     if path.starts_with(['/', '~']) {
         return None;

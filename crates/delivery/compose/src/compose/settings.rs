@@ -49,8 +49,8 @@ impl ServiceReader<'_> {
             self.draft.container.set("init", "True");
         }
         let mut process = SourceList::default();
-        if let Some(folder) = self.setting("working_dir", |folder| Some(folder.replace('$', "$$"))) {
-            process.set("workdir", quote(&folder));
+        if let Some(directory) = self.setting("working_dir", |directory| Some(directory.replace('$', "$$"))) {
+            process.set("workdir", quote(&directory));
         }
         if self.flag("read_only") {
             process.set("read_only_root", "True");

@@ -5,12 +5,12 @@ use proptest::prelude::*;
 
 use super::*;
 
-struct FixtureFolder(PathBuf);
+struct FixtureDirectory(PathBuf);
 
-impl ProjectFiles for FixtureFolder {
+impl ProjectFiles for FixtureDirectory {
     fn kind(&self, path: &str) -> ProjectEntry {
         match fs::metadata(self.0.join(path)) {
-            Ok(found) if found.is_dir() => ProjectEntry::Folder,
+            Ok(found) if found.is_dir() => ProjectEntry::Directory,
             Ok(_) => ProjectEntry::File,
             Err(_) => ProjectEntry::Empty,
         }
@@ -22,7 +22,7 @@ impl ProjectFiles for FixtureFolder {
 }
 
 fn converted(text: &str) -> Result<String, ComposeError> {
-    convert(text, "test", None, &FixtureFolder("/nonexistent".into())).map(|conversion| conversion.declaration)
+    convert(text, "test", None, &FixtureDirectory("/nonexistent".into())).map(|conversion| conversion.declaration)
 }
 
 /// Returns a declaration without its comments and the contents of its strings.
@@ -41,7 +41,7 @@ fn the_ten_projects_have_these_declarations() {
     let projects = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../tests/system/compose")).unwrap();
     for project in projects.map(Result::unwrap) {
         let name = project.file_name().into_string().unwrap();
-        let files = FixtureFolder(project.path());
+        let files = FixtureDirectory(project.path());
         let declaration = convert(&files.read("compose.yaml").unwrap(), &name, None, &files).unwrap().declaration;
         insta::assert_snapshot!(name, declaration);
     }
@@ -69,18 +69,18 @@ fn keys_are_carried_over_or_noted() {
 
 #[test]
 fn a_built_image_is_shared_and_its_sources_are_not_mounted_over_it() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let text =
         "services: {web: {build: ., image: shop, volumes: [/app/node_modules, '.:/app']}, worker: {image: shop}}";
     let declaration = |instructions: &str| {
-        fs::write(folder.path().join("Dockerfile"), instructions).unwrap();
-        convert(text, "test", None, &FixtureFolder(folder.path().into())).unwrap().declaration
+        fs::write(directory.path().join("Dockerfile"), instructions).unwrap();
+        convert(text, "test", None, &FixtureDirectory(directory.path().into())).unwrap().declaration
     };
     let copied = declaration("FROM node\nCOPY --chown=node . /app\n");
     assert_eq!(copied.matches(r#"container(dockerfile("."))"#).count(), 2, "{copied}");
     let mounted = declaration("FROM node\nCOPY --from=build . /app\n");
     assert!(
-        mounted.contains(r#""/app": folder(".")"#) && mounted.contains("all files of . go to the cluster"),
+        mounted.contains(r#""/app": directory(".")"#) && mounted.contains("all files of . go to the cluster"),
         "{mounted}"
     );
 }

@@ -1,4 +1,4 @@
-//! A gateway as resources of Envoy's API (version 3), in their JSON form. The same resources make a static file, and the answers of an
+//! A gateway as resources of Envoy's API (version 3), in their JSON form. The same resources make a static file, and the responses of an
 //! xDS server.
 
 mod clusters;
@@ -127,7 +127,7 @@ impl EnvoyGateway<'_> {
     }
 }
 
-/// Returns the path of a secret, from Envoy's working folder. The cluster gives its secrets only to its nodes.
+/// Returns the path of a secret, from Envoy's working directory. The cluster gives its secrets only to its nodes.
 fn secret_file(secret: &Name) -> String {
     format!("secrets/{secret}")
 }

@@ -119,7 +119,7 @@ impl EnvoyGateway<'_> {
             "retry_on": "connect-failure,refused-stream,reset-before-request",
             "num_retries": 2,
             "retry_host_predicate": [{"name": "others", "typed_config": others}],
-            // Unlike the timeout of a route, this one ends with the head of the answer.
+            // Unlike the timeout of a route, this one ends with the head of the response.
             "per_try_timeout": seconds(route.timeout.unwrap_or(Route::TIMEOUT)),
         });
         json!({"weighted_clusters": self.weighted(backends, is_http2), "timeout": "0s", "retry_policy": retries, "regex_rewrite": rewrite(route)})

@@ -12,19 +12,19 @@ let
 
   cfg = config.icefield;
 
-  endpointsFolder = "/etc/icefield/endpoints";
+  endpointsDirectory = "/etc/icefield/endpoints";
 
   # Where the files of a replica are, under /etc, and those that are secrets as long as it runs.
-  filesFolder = service: index: "icefield/files/${service.name}-${index}";
-  credentialsFolder = service: index: "/run/credentials/icefield-${service.name}@${index}.service";
+  filesDirectory = service: index: "icefield/files/${service.name}-${index}";
+  credentialsDirectory = service: index: "/run/credentials/icefield-${service.name}@${index}.service";
   credentialName = path: builtins.replaceStrings [ "/" ] [ "_" ] (lib.removePrefix "/" path);
 
   # Where it is noted that a revision of a job has succeeded, under /var/lib.
-  jobsFolder = "icefield/jobs";
-  done = service: "${jobsFolder}/${service.name}.${builtins.substring 0 10 service.revision}";
+  jobsDirectory = "icefield/jobs";
+  done = service: "${jobsDirectory}/${service.name}.${builtins.substring 0 10 service.revision}";
 
   # Where the volumes of a replica are, under /var/lib.
-  volumesFolder = service: index: "icefield/volumes/${service.name}-${index}";
+  volumesDirectory = service: index: "icefield/volumes/${service.name}-${index}";
 
   # Commands and environments are either plain or functions of a replica's variables.
   orFunction = type: types.either (types.functionTo type) type;
@@ -69,7 +69,7 @@ let
         };
         cpu = mkOption {
           type = types.ints.unsigned;
-          description = "Processor time reserved for one replica, in thousandths of a core.";
+          description = "CPU time reserved for one replica, in thousandths of a core.";
         };
         memory = mkOption {
           type = types.ints.positive;
@@ -93,7 +93,7 @@ let
         workdir = mkOption {
           type = types.nullOr (orFunction types.str);
           default = null;
-          description = "The folder that it starts in, or a function from a replica's variables to it.";
+          description = "The directory that it starts in, or a function from a replica's variables to it.";
         };
         podmanOptions = mkOption {
           type = types.listOf types.str;
@@ -191,7 +191,7 @@ let
         volumes = mkOption {
           type = types.listOf types.str;
           default = [ ];
-          description = "Folders of each replica that outlive it, by name.";
+          description = "Directories of each replica that outlive it, by name.";
         };
         mounts = mkOption {
           type = types.attrsOf types.raw;
@@ -274,8 +274,8 @@ let
         volumes = mkOption {
           type = types.listOf types.str;
           readOnly = true;
-          description = "The folders of the replica's volumes.";
-          default = map (volume: "/var/lib/${volumesFolder service name}/${volume}") (
+          description = "The directories of the replica's volumes.";
+          default = map (volume: "/var/lib/${volumesDirectory service name}/${volume}") (
             service.volumes ++ builtins.attrNames service.mounts
           );
         };
@@ -291,16 +291,16 @@ let
               }) (builtins.attrNames config.ports);
               volumes = map (volume: {
                 name = "VOLUME_" + inCapitals volume;
-                value = "/var/lib/${volumesFolder service name}/${volume}";
+                value = "/var/lib/${volumesDirectory service name}/${volume}";
               }) (service.volumes ++ builtins.attrNames service.mounts);
-              file = folder: path: {
+              file = directory: path: {
                 name = fileVariable path;
-                value = if lib.hasPrefix "/" path then path else folder path;
+                value = if lib.hasPrefix "/" path then path else directory path;
               };
-              files = map (file (path: "/etc/${filesFolder service name}/${path}")) (
+              files = map (file (path: "/etc/${filesDirectory service name}/${path}")) (
                 builtins.attrNames config.files
               );
-              secrets = map (file (path: "${credentialsFolder service name}/${credentialName path}")) (
+              secrets = map (file (path: "${credentialsDirectory service name}/${credentialName path}")) (
                 builtins.attrNames service.secretFiles
               );
               given = service.discoveryEnvironment // builtins.listToAttrs (ports ++ volumes ++ files ++ secrets) // {
@@ -313,7 +313,7 @@ let
                 ICEFIELD_ADDRESS = if cfg.address == cfg.node || service.kind == "nixos" then "0.0.0.0" else cfg.address;
                 ICEFIELD_REVISION = service.revision;
                 ICEFIELD_ENDPOINTS =
-                  endpointsFolder + lib.optionalString (service.namespace != null) "/${service.namespace}";
+                  endpointsDirectory + lib.optionalString (service.namespace != null) "/${service.namespace}";
               };
             in
             given // resolve service.environment given;
@@ -380,21 +380,21 @@ let
     environmentFiles = lib.optional (service.secretEnvironment != null) service.secretEnvironment;
     volumes =
       # One by one: the files are links that lead nowhere inside the container.
-      map (used: "${endpointsFolder}/${used}.json:${endpointsFolder}/${used}.json:ro") (
+      map (used: "${endpointsDirectory}/${used}.json:${endpointsDirectory}/${used}.json:ro") (
         builtins.attrNames service.uses
       )
-      ++ map (path: "/etc/${filesFolder service index}/${lib.removePrefix "/" path}:${path}:ro") (
+      ++ map (path: "/etc/${filesDirectory service index}/${lib.removePrefix "/" path}:${path}:ro") (
         builtins.attrNames replica.files
       )
-      ++ map (path: "${credentialsFolder service index}/${credentialName path}:${path}:ro") (
+      ++ map (path: "${credentialsDirectory service index}/${credentialName path}:${path}:ro") (
         builtins.attrNames service.secretFiles
       )
-      ++ map (folder: "${folder}:${folder}") replica.volumes
+      ++ map (directory: "${directory}:${directory}") replica.volumes
       ++ lib.mapAttrsToList (
-        path: volume: "/var/lib/${volumesFolder service index}/${volume}:${path}"
+        path: volume: "/var/lib/${volumesDirectory service index}/${volume}:${path}"
       ) service.volumePaths;
     extraOptions = [
-      # The container stays in the unit's control group, so that the unit's limits hold.
+      # The container stays in the unit's cgroup, so that the unit's limits hold.
       "--cgroups=split"
       "--network=host"
     ]
@@ -477,7 +477,7 @@ let
           StartLimitIntervalSec = 0;
         }
         // lib.optionalAttrs (service.mounts != { }) {
-          RequiresMountsFor = map (volume: "/var/lib/${volumesFolder service index}/${volume}") (
+          RequiresMountsFor = map (volume: "/var/lib/${volumesDirectory service index}/${volume}") (
             builtins.attrNames service.mounts
           );
         }
@@ -528,7 +528,7 @@ let
           KillMode = service.killMode;
         }
         // lib.optionalAttrs (isJob && !isTimed) {
-          StateDirectory = jobsFolder;
+          StateDirectory = jobsDirectory;
           # As root, whoever the job runs as.
           ExecStartPost = "+${pkgs.coreutils}/bin/touch /var/lib/${done service}";
         }
@@ -551,16 +551,16 @@ let
         // lib.optionalAttrs (service.workdir != null && !isContainer) {
           WorkingDirectory = escapePercent (resolve service.workdir replica.environment);
         }
-        # systemd leaves the folders of StateDirectory writable by itself.
+        # systemd leaves the directories of StateDirectory writable by itself.
         // lib.optionalAttrs (service.process ? ProtectSystem && service.mounts != { }) {
-          ReadWritePaths = map (volume: "/var/lib/${volumesFolder service index}/${volume}") (
+          ReadWritePaths = map (volume: "/var/lib/${volumesDirectory service index}/${volume}") (
             builtins.attrNames service.mounts
           );
         }
         // lib.optionalAttrs (service.volumes != [ ]) {
-          # systemd makes the folders before the replica starts, and keeps them.
+          # systemd makes the directories before the replica starts, and keeps them.
           StateDirectory = lib.concatMapStringsSep " " (
-            volume: "${volumesFolder service index}/${volume}"
+            volume: "${volumesDirectory service index}/${volume}"
           ) service.volumes;
           StateDirectoryMode = "0700";
         }
@@ -638,7 +638,7 @@ in
           volume: mount:
           mount
           // {
-            where = "/var/lib/${volumesFolder service index}/${volume}";
+            where = "/var/lib/${volumesDirectory service index}/${volume}";
             wants = [ "network-online.target" ];
             after = [ "network-online.target" ];
           }
@@ -646,8 +646,8 @@ in
       ) (builtins.attrNames service.replicas)
     ) services;
 
-    # No unit of ours makes the folders of what runs otherwise.
-    systemd.tmpfiles.rules = lib.concatMap (folder: [ "d ${folder} 0700 - - -" ]) (
+    # No unit of ours makes the directories of what runs otherwise.
+    systemd.tmpfiles.rules = lib.concatMap (directory: [ "d ${directory} 0700 - - -" ]) (
       builtins.concatLists (eachReplica [ "microvm" "nixos" ] (_: _: replica: replica.volumes))
     );
 
@@ -688,7 +688,7 @@ in
         ++ lib.concatMap (
           index:
           lib.mapAttrsToList (path: file: {
-            name = "${filesFolder service index}/${lib.removePrefix "/" path}";
+            name = "${filesDirectory service index}/${lib.removePrefix "/" path}";
             value = {
               source = file;
             }

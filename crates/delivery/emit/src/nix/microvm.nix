@@ -48,11 +48,11 @@ let
           }
         ];
         # A volume is at the same path in the guest and on the node.
-        shares = lib.imap0 (at: folder: {
+        shares = lib.imap0 (at: directory: {
           proto = "virtiofs";
           tag = "volume-${toString at}";
-          source = folder;
-          mountPoint = folder;
+          source = directory;
+          mountPoint = directory;
         }) replica.volumes;
         # A port of the guest is the same port of the node.
         forwardPorts = map (port: {

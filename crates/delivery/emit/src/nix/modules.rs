@@ -37,13 +37,13 @@ pub(super) fn file_names(modules: &[NixModule]) -> Vec<String> {
     modules.iter().map(name).collect()
 }
 
-/// Returns the modules as files in `folder`.
-pub fn files(folder: &str, modules: &[NixModule]) -> Vec<File> {
+/// Returns the modules as files in `directory`.
+pub fn files(directory: &str, modules: &[NixModule]) -> Vec<File> {
     let names = file_names(modules);
     modules
         .iter()
         .zip(names)
-        .map(|(module, name)| File::new(format!("{folder}/{name}"), module.text.as_str()))
+        .map(|(module, name)| File::new(format!("{directory}/{name}"), module.text.as_str()))
         .collect()
 }
 

@@ -40,7 +40,7 @@ pub(super) fn text(cluster: &Name, service: &ServiceRevision<'_>, inputs: &Input
     }
     process(&mut out, unit).map_err(|source| EmitError::Reference {
         service: service.service.clone(),
-        place: "the working folder".into(),
+        place: "the working directory".into(),
         source,
     })?;
     let _ = writeln!(out, "    stopTimeout = \"{}\";", stop_timeout(unit.stop_grace));
@@ -218,7 +218,7 @@ fn file_options(out: &mut String, service: &ServiceName, unit: &Unit) {
     }
 }
 
-/// Writes the volumes that must be mounted because they are not folders on the node.
+/// Writes the volumes that must be mounted because they are not directories on the node.
 fn mounts(out: &mut String, unit: &Unit) {
     let mut elsewhere = unit.volumes.iter().filter(|(_, volume)| !volume.source.is_host()).peekable();
     if elsewhere.peek().is_none() {

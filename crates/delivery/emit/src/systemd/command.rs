@@ -11,7 +11,7 @@ use crate::package::Package;
 use crate::replica::ENDPOINTS;
 use crate::{files, sandbox, secrets, surroundings, volumes};
 
-/// The search path for programs: first the folder of a Nix that was installed on another Linux distribution, then
+/// The search path for programs: first the directory of a Nix that was installed on another Linux distribution, then
 /// systemd's defaults.
 pub(super) const NIX_PATH: &str =
     "/nix/var/nix/profiles/default/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -63,7 +63,7 @@ pub(super) fn start(
     })
 }
 
-/// Returns the working folder that a service declares, with all references expanded.
+/// Returns the working directory that a service declares, with all references expanded.
 pub(super) fn workdir(
     service: &ServiceName,
     unit: &Unit,
@@ -72,7 +72,7 @@ pub(super) fn workdir(
     let expanded = |text: &String| expand(text, &|name| variables.get(name).cloned());
     unit.process.workdir.as_ref().map(expanded).transpose().map_err(|source| EmitError::Reference {
         service: service.clone(),
-        place: "the working folder".into(),
+        place: "the working directory".into(),
         source,
     })
 }
@@ -88,7 +88,7 @@ fn podman_options(
     let mut argv = vec!["--network=host".to_owned()];
     argv.extend(unit.user.iter().map(|user| format!("--user={user}")));
     argv.extend(surroundings::podman_options(unit));
-    argv.extend(workdir.map(|folder| format!("--workdir={folder}")));
+    argv.extend(workdir.map(|directory| format!("--workdir={directory}")));
     argv.extend(variables.iter().map(|(name, value)| format!("--env={name}={value}")));
     if !unit.secret_env.is_empty() {
         argv.push(format!("--env-file={}", secrets::environment_file(service)));
@@ -100,7 +100,7 @@ fn podman_options(
     argv.extend(files::on_node(service, index, unit).map(|(path, on_node)| format!("--volume={on_node}:{path}:ro")));
     argv.extend(volumes::paths(service, index, unit).map(|path| format!("--volume={path}:{path}")));
     for (volume, path) in sandbox::mounted_volumes(unit) {
-        argv.push(format!("--volume={}/{volume}:{path}", volumes::folder(service, index)));
+        argv.push(format!("--volume={}/{volume}:{path}", volumes::directory(service, index)));
     }
     argv
 }
@@ -121,8 +121,8 @@ fn nix(
                 return Err(EmitError::Program { service: service.clone(), program, reason });
             };
             if let Some(program) = command.first_mut().filter(|program| !program.starts_with('/')) {
-                let folder = if program.contains('/') { "" } else { "bin/" };
-                *program = format!("{closure}/{folder}{program}");
+                let directory = if program.contains('/') { "" } else { "bin/" };
+                *program = format!("{closure}/{directory}{program}");
             }
             return Ok(command);
         }
@@ -134,7 +134,7 @@ fn nix(
             service: service.clone(),
             program: program.clone(),
             reason: "is a path within its package, which the target systemd cannot know; name a program of its bin \
-                     folder, or use the target nix",
+                     directory, or use the target nix",
         });
     }
     let nix = ["/usr/bin/env", "nix", "--extra-experimental-features", "nix-command flakes", "shell"];

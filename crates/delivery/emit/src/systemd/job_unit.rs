@@ -7,7 +7,7 @@ use icefield_spec::{Job, Revision, ServiceName};
 
 use crate::calendar::calendar;
 
-/// The folder below `/var/lib` in which successful revisions of jobs are recorded.
+/// The directory below `/var/lib` in which successful revisions of jobs are recorded.
 const DONE: &str = "icefield/jobs";
 
 /// Writes the section `[Unit]`.

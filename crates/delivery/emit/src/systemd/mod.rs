@@ -77,9 +77,9 @@ impl TargetWriter for Systemd<'_> {
                     let path = files::emitted(service.service, *index, path);
                     written.push(File::new(format!("nodes/{node}/files/{path}"), text));
                 }
-                for (folder, source) in volumes::mounted(service.service, *index, service.unit) {
-                    let text = mount::text(plan, service.service, *index, &folder, source);
-                    written.push(File::new(format!("nodes/{node}/systemd/system/{}", mount::name(&folder)), text));
+                for (directory, source) in volumes::mounted(service.service, *index, service.unit) {
+                    let text = mount::text(plan, service.service, *index, &directory, source);
+                    written.push(File::new(format!("nodes/{node}/systemd/system/{}", mount::name(&directory)), text));
                 }
                 if let Some(text) = group.service.job.and_then(|job| job_unit::timer(plan, group.service.service, job))
                 {

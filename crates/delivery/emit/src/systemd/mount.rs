@@ -1,4 +1,4 @@
-//! `.mount` units for volumes that are not folders on the node.
+//! `.mount` units for volumes that are not directories on the node.
 
 use std::fmt::Write;
 
@@ -7,10 +7,10 @@ use icefield_spec::{ReplicaIndex, ServiceName, VolumeSource};
 
 use super::word::unquoted;
 
-/// Returns the name that systemd requires for the unit of a mount at `folder`.
-pub(super) fn name(folder: &str) -> String {
+/// Returns the name that systemd requires for the unit of a mount at `directory`.
+pub(super) fn name(directory: &str) -> String {
     let mut name = String::new();
-    for byte in folder.trim_matches('/').bytes() {
+    for byte in directory.trim_matches('/').bytes() {
         match byte {
             b'/' => name.push('-'),
             b'_' | b'.' | b':' => name.push(char::from(byte)),
@@ -27,7 +27,7 @@ pub(super) fn text(
     plan: &NodePlan,
     service: &ServiceName,
     index: ReplicaIndex,
-    folder: &str,
+    directory: &str,
     source: &VolumeSource,
 ) -> String {
     let mut out = format!("# Made by Icefield from the cluster \"{}\"; edits are lost.\n", plan.cluster);
@@ -36,7 +36,7 @@ pub(super) fn text(
     }
     let _ = write!(out, "\n[Unit]\nDescription=A volume of replica {index} of {service}\n");
     out.push_str("Wants=network-online.target\nAfter=network-online.target\n");
-    let _ = write!(out, "\n[Mount]\nWhat={}\nWhere={folder}\n", unquoted(&source.device()));
+    let _ = write!(out, "\n[Mount]\nWhat={}\nWhere={directory}\n", unquoted(&source.device()));
     let _ = writeln!(out, "Type={}", source.filesystem());
     let _ = writeln!(out, "Options={}", unquoted(&source.options()));
     out
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn is_called_by_its_folder() {
+    fn is_called_by_its_directory() {
         assert_eq!(name("/var/lib/db-0/data"), "var-lib-db\\x2d0-data.mount");
     }
 }

@@ -8,7 +8,7 @@ use icefield_tsn::NodeSetup;
 use crate::File;
 use crate::time::{WAIT_FOR_SYNC, chrony_config, daemons};
 
-/// The place of chrony's configuration. AppArmor lets chrony read only this folder.
+/// The place of chrony's configuration. AppArmor lets chrony read only this directory.
 const CONFIG: &str = "chrony/icefield.conf";
 const FLOWS: &str = "icefield-flows.service";
 const RESTARTS: &str = "Restart=always\nRestartSec=2s\n";
@@ -42,8 +42,8 @@ pub fn time_files(cluster: &Name, time: &TimeSync) -> Vec<File> {
         let mut head = format!("Description={}\nAfter=icefield-chrony.service\n", daemon.description);
         if daemon.program == "gpsd" {
             head.push_str("Conflicts=gpsd.service gpsd.socket\n# Without gpsd, the agent reads the receiver.\n");
-            for folder in ["/usr/sbin", "/usr/bin", "/usr/local/sbin", "/usr/local/bin"] {
-                let _ = writeln!(head, "ConditionPathExists=|{folder}/gpsd");
+            for directory in ["/usr/sbin", "/usr/bin", "/usr/local/sbin", "/usr/local/bin"] {
+                let _ = writeln!(head, "ConditionPathExists=|{directory}/gpsd");
             }
         }
         let wait = if daemon.serves { format!("ExecStartPre=chronyc {WAIT_FOR_SYNC}\n") } else { String::new() };

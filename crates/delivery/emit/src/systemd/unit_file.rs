@@ -44,7 +44,7 @@ pub(super) fn text(
         let interval = health.interval;
         let _ = writeln!(out, "# Its health check (every {interval}) is made by Icefield's agent; systemd has none.");
     }
-    let mounts: Vec<String> = volumes::mounted(name, index, unit).map(|(folder, _)| folder).collect();
+    let mounts: Vec<String> = volumes::mounted(name, index, unit).map(|(directory, _)| directory).collect();
     match service.job {
         Some(job) => job_unit::head(&mut out, name, revision, job),
         None => {
@@ -78,8 +78,8 @@ pub(super) fn text(
         let _ = writeln!(out, "LoadCredential={}:{source}", credential_name(path));
     }
     if unit.is_tied() {
-        let folders: Vec<String> = volumes::state_directories(name, index, unit).collect();
-        let _ = writeln!(out, "StateDirectory={}\nStateDirectoryMode=0700", folders.join(" "));
+        let directories: Vec<String> = volumes::state_directories(name, index, unit).collect();
+        let _ = writeln!(out, "StateDirectory={}\nStateDirectoryMode=0700", directories.join(" "));
     }
     match service.job {
         Some(job) => job_unit::restart(&mut out, name, revision, job),
@@ -107,7 +107,7 @@ fn commands(out: &mut String, service: &ServiceRevision<'_>, index: ReplicaIndex
         _ => out.push_str("\n[Service]\nType=exec\n"),
     }
     for (path, mode) in files::special_modes(unit) {
-        let path = format!("{}/{}", files::folder(name, index), path.trim_start_matches('/'));
+        let path = format!("{}/{}", files::directory(name, index), path.trim_start_matches('/'));
         // The `+` runs these commands as root, whichever user the service has.
         if let Some(user) = &unit.user {
             let _ = writeln!(out, "ExecStartPre=+/usr/bin/env chown {user} {path}");
@@ -124,13 +124,13 @@ fn commands(out: &mut String, service: &ServiceRevision<'_>, index: ReplicaIndex
     }
 }
 
-/// Writes the commands that run a container in the unit's control group, so that the unit's limits apply to it.
+/// Writes the commands that run a container in the unit's cgroup, so that the unit's limits apply to it.
 fn container(out: &mut String, run: &PodmanRun) {
     let name = &run.name;
     let _ = write!(out, "ExecStart=/usr/bin/env podman run --name={name} --replace --rm --cgroups=split ");
     word::arguments(out, &[&run.options[..], std::slice::from_ref(&run.image), &run.command].concat());
     let _ = writeln!(out, "ExecStopPost=-/usr/bin/env podman rm --force --ignore {name}");
-    // podman forwards the signal to the container. After the stop timeout, the rest of the control group is killed.
+    // podman forwards the signal to the container. After the stop timeout, the rest of the cgroup is killed.
     out.push_str("Delegate=yes\nKillMode=mixed\n");
 }
 
@@ -158,9 +158,9 @@ fn process(
         let _ = writeln!(out, "WorkingDirectory={}", word::unquoted(&workdir));
     }
     if unit.process.read_only_root {
-        // systemd leaves the folders of StateDirectory= writable by itself.
-        for (folder, _) in volumes::mounted(service.service, index, unit) {
-            let _ = writeln!(out, "ReadWritePaths={folder}");
+        // systemd leaves the directories of StateDirectory= writable by itself.
+        for (directory, _) in volumes::mounted(service.service, index, unit) {
+            let _ = writeln!(out, "ReadWritePaths={directory}");
         }
     }
     Ok(())

@@ -64,16 +64,16 @@ fn programs_that_cannot_be_started() {
 
 #[test]
 fn files_that_only_agents_give_to_nodes() {
-    let package = Package::Folder { path: "app".into(), exclude: Vec::new() };
+    let package = Package::Directory { path: "app".into(), exclude: Vec::new() };
     let message = refused_of_web(|unit| unit.run = Run::Package { package, command: vec!["./web".into()] });
     assert_snapshot!(message, @"service web comes with its own files, which only the agents of a cluster give to nodes; have Nix build it (run = nix(…)), or install it on the nodes and leave out package");
 }
 
 #[test]
-fn a_working_folder_that_only_agents_create() {
+fn a_working_directory_that_only_agents_create() {
     let of_web = |workdir: &str| refused_of_web(|unit| unit.process.workdir = Some(workdir.into()));
-    assert_snapshot!(of_web("data"), @r#"service web starts in "data", a folder that only agents create; name a volume ("$VOLUME_…") or an absolute path as its workdir"#);
-    assert_snapshot!(of_web("/$NOPE"), @"the working folder of service web: unknown variable $NOPE");
+    assert_snapshot!(of_web("data"), @r#"service web starts in "data", a directory that only agents create; name a volume ("$VOLUME_…") or an absolute path as its workdir"#);
+    assert_snapshot!(of_web("/$NOPE"), @"the working directory of service web: unknown variable $NOPE");
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn a_path_within_a_package_needs_the_nix_target() {
     let unit = &mut spec.services.get_mut("cow").expect("it is declared").unit;
     unit.run = nix("cowsay", "share/cow");
     let error = emit(Target::Systemd, &spec, &plans(&spec)).expect_err("the store path is not known");
-    assert_snapshot!(error, @r#"service cow cannot be started: its program "share/cow" is a path within its package, which the target systemd cannot know; name a program of its bin folder, or use the target nix"#);
+    assert_snapshot!(error, @r#"service cow cannot be started: its program "share/cow" is a path within its package, which the target systemd cannot know; name a program of its bin directory, or use the target nix"#);
     emit(Target::Nix, &spec, &plans(&spec)).expect("Nix knows the path");
 }
 

@@ -58,12 +58,12 @@ fn every_replica_is_a_unit_with_its_command_and_variables() {
             assert!(argv.ends_with(&command), "{argv:?}");
             let assigned: Vec<String> = values(text, "Environment").flat_map(|line| split(line, false)).collect();
             let wanted = variables.iter().map(|(name, value)| format!("{name}={value}"));
-            let folder = format!("icefield/volumes/{}-{}", id.service, id.index);
+            let directory = format!("icefield/volumes/{}-{}", id.service, id.index);
             let volumes = plan.unit(id).expect("it is planned").unit.volumes.iter();
             let volumes = volumes.filter(|(_, volume)| volume.source.is_host()).map(|(name, _)| name);
-            let mut folders: Vec<String> = volumes.map(|volume| format!("{folder}/{volume}")).collect();
-            folders.extend((id.service.as_str() == "migrate").then(|| "icefield/jobs".to_owned()));
-            assert_eq!(values(text, "StateDirectory").next().unwrap_or_default(), folders.join(" "));
+            let mut directories: Vec<String> = volumes.map(|volume| format!("{directory}/{volume}")).collect();
+            directories.extend((id.service.as_str() == "migrate").then(|| "icefield/jobs".to_owned()));
+            assert_eq!(values(text, "StateDirectory").next().unwrap_or_default(), directories.join(" "));
             match plan.unit(id).expect("it is planned").unit.run {
                 Run::Container { .. } => {
                     assert!(assigned.is_empty());
@@ -88,8 +88,8 @@ fn a_job_starts_after_its_volumes_are_mounted() {
     spec.jobs.get_mut("migrate").expect("it is declared").unit.volumes.insert(name("db"), volume);
     let tree = emit(Target::Systemd, &spec, &plans(&spec)).expect("the shop can be written");
     let (head, _) = unit(&tree, "metal-1", "icefield-migrate@0").split_once("[Service]").expect("a unit of a service");
-    let folders: Vec<&str> = values(head, "RequiresMountsFor").collect();
-    assert_eq!(folders, ["/var/lib/icefield/volumes/migrate-0/db"]);
+    let directories: Vec<&str> = values(head, "RequiresMountsFor").collect();
+    assert_eq!(directories, ["/var/lib/icefield/volumes/migrate-0/db"]);
 }
 
 #[test]
@@ -170,17 +170,17 @@ mod system {
     #[test]
     fn systemd_finds_no_fault() {
         require::program("systemd-analyze");
-        let folder = tempfile::TempDir::new().expect("a folder for the test");
+        let directory = tempfile::TempDir::new().expect("a directory for the test");
         let tree = emitted(Target::Systemd);
         // `systemd-analyze` verifies a timer together with the unit that it starts.
         let files =
             || tree.iter().filter(|(path, _)| [".service", ".timer", ".mount"].iter().any(|end| path.ends_with(end)));
         for (path, text) in files() {
-            std::fs::write(folder.path().join(path.rsplit('/').next().expect("it has a name")), text)
+            std::fs::write(directory.path().join(path.rsplit('/').next().expect("it has a name")), text)
                 .expect("it can be written");
         }
         for (path, text) in files() {
-            let file = folder.path().join(path.rsplit('/').next().expect("it has a name"));
+            let file = directory.path().join(path.rsplit('/').next().expect("it has a name"));
             let output = Command::new("systemd-analyze")
                 .args(["verify", "--man=no"])
                 .arg(&file)

@@ -29,7 +29,7 @@ use crate::{GitPhase, GitRequest, GitService, Task};
 
 type HttpResponse = Response<UnsyncBoxBody<Bytes, io::Error>>;
 
-/// The longest pause of a client that sends a body or reads an answer.
+/// The longest pause of a client that sends a body or reads a response.
 const PAUSE: Duration = Duration::from_secs(60);
 
 const LIMITS: Limits = Limits {
@@ -108,7 +108,7 @@ async fn answer(endpoint: &Endpoint, slot: &ConnectionSlot, request: Request<Inc
     let output = session.child.stdout.take();
     let received = tokio::spawn(pass_body(body, input, 2 * LARGEST_PACKAGE as usize));
     tokio::spawn(session.wait());
-    // The answer ends only after the request, because git shows no verdict if its upload is cut off.
+    // The response ends only after the request, because git shows no verdict if its upload is cut off.
     let frames = futures_util::stream::unfold((output, received), |(mut output, received)| async move {
         let mut buffer = BytesMut::with_capacity(64 << 10);
         if output.as_mut()?.read_buf(&mut buffer).await.is_ok_and(|read| read > 0) {

@@ -25,8 +25,8 @@ pub use self::https::serve_https;
 pub use self::rounds::serve_rounds;
 pub use self::socket::{ask_socket, serve_socket};
 pub use self::ssh::{HostKey, serve_ssh};
-use crate::folders::remove_tree;
-use crate::{Folders, Task, Ticket, random_hex};
+use crate::directories::remove_tree;
+use crate::{Directories, Task, Ticket, random_hex};
 
 /// The most sessions at once, and the most of one user.
 const SESSIONS: usize = 128;
@@ -57,11 +57,11 @@ pub struct Endpoint {
     /// A client with the server's identity.
     client: Client,
     developer: Option<Developer>,
-    /// The command that runs a session, without its last argument: the session's folder.
+    /// The command that runs a session, without its last argument: the session's directory.
     command: Vec<OsString>,
-    folders: Folders,
+    directories: Directories,
     sessions: Shares<Option<Name>>,
-    /// Keeps a second endpoint out of the folders.
+    /// Keeps a second endpoint out of the directories.
     _lock: std::fs::File,
 }
 
@@ -70,22 +70,22 @@ impl Endpoint {
     /// because sessions end with the thread that has started them.
     ///
     /// # Errors
-    /// Another endpoint uses the folders.
+    /// Another endpoint uses the directories.
     pub fn new(
         client: Client,
         developer: Option<Developer>,
         command: Vec<OsString>,
-        folders: Folders,
+        directories: Directories,
     ) -> io::Result<Arc<Self>> {
-        let lock = std::fs::File::open(folders.sessions())?;
-        lock.try_lock().map_err(|_| io::Error::other("another git endpoint uses this folder"))?;
-        std::fs::read_dir(folders.sessions())?.flatten().for_each(|entry| remove_tree(&entry.path()));
+        let lock = std::fs::File::open(directories.sessions())?;
+        lock.try_lock().map_err(|_| io::Error::other("another git endpoint uses this directory"))?;
+        std::fs::read_dir(directories.sessions())?.flatten().for_each(|entry| remove_tree(&entry.path()));
         let of_user = if developer.is_some() { SESSIONS } else { SESSIONS_OF_USER };
         Ok(Arc::new(Self {
             client,
             developer,
             command,
-            folders,
+            directories,
             sessions: Shares::new(SESSIONS, of_user),
             _lock: lock,
         }))
@@ -119,20 +119,20 @@ impl Endpoint {
     fn start(&self, visitor: &Principal, task: Task, [input, output, errors]: [Stdio; 3]) -> io::Result<Started> {
         let busy = || io::Error::other("this server has too many sessions, of yours or in all; try again in a moment");
         let share = self.sessions.take(visitor.name()).ok_or_else(busy)?;
-        let folder = SessionFolder(self.folders.sessions().join(random_hex()?));
-        std::fs::create_dir(&folder.0)?;
-        std::fs::write(folder.0.join(Ticket::FILE), serde_json::to_vec(&Ticket { user: visitor.0.clone(), task })?)?;
+        let directory = SessionDirectory(self.directories.sessions().join(random_hex()?));
+        std::fs::create_dir(&directory.0)?;
+        std::fs::write(directory.0.join(Ticket::FILE), serde_json::to_vec(&Ticket { user: visitor.0.clone(), task })?)?;
         let (program, arguments) = self.command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
         let child =
-            Command::new(program).args(arguments).arg(&folder.0).stdin(input).stdout(output).stderr(errors).spawn()?;
-        Ok(Started { child, _folder: folder, _share: share })
+            Command::new(program).args(arguments).arg(&directory.0).stdin(input).stdout(output).stderr(errors).spawn()?;
+        Ok(Started { child, _directory: directory, _share: share })
     }
 }
 
 /// A running session. It is never killed: one that has changed the cluster goes on to its verdict without its client.
 struct Started {
     child: Child,
-    _folder: SessionFolder,
+    _directory: SessionDirectory,
     _share: Share<Option<Name>>,
 }
 
@@ -144,13 +144,13 @@ impl Started {
     }
 }
 
-/// The folder of a session, which is removed with this value.
-struct SessionFolder(PathBuf);
+/// The directory of a session, which is removed with this value.
+struct SessionDirectory(PathBuf);
 
-impl Drop for SessionFolder {
+impl Drop for SessionDirectory {
     fn drop(&mut self) {
-        let folder = std::mem::take(&mut self.0);
-        std::thread::spawn(move || remove_tree(&folder));
+        let directory = std::mem::take(&mut self.0);
+        std::thread::spawn(move || remove_tree(&directory));
     }
 }
 

@@ -11,7 +11,7 @@ use icefield_spec::{DeclarationName, Name};
 
 use super::{Endpoint, Shares, Principal};
 use crate::Task;
-use crate::folders::random;
+use crate::directories::random;
 
 /// The most rounds at once, in all and of one team.
 const ROUNDS: (usize, usize) = (12, 4);
@@ -28,8 +28,8 @@ pub async fn serve_rounds(endpoint: Arc<Endpoint>) {
             Err(error) => tracing::debug!(%error, "the followed branches are not known"),
         }
         if cleaned.is_none_or(|at| at.elapsed() > CLEANING) {
-            let folders = endpoint.folders.clone();
-            tokio::task::spawn_blocking(move || folders.remove_unused());
+            let directories = endpoint.directories.clone();
+            tokio::task::spawn_blocking(move || directories.remove_unused());
             cleaned = Some(Instant::now());
         }
         tokio::time::sleep(Duration::from_secs(1)).await;

@@ -190,7 +190,7 @@ impl Handler for Connection {
         session.channel_success(channel)
     }
 
-    // The answer is the list of commands.
+    // The response is the list of commands.
     async fn shell_request(&mut self, channel: ChannelId, session: &mut Session) -> Result<(), Self::Error> {
         session.channel_success(channel)
     }

@@ -1,4 +1,4 @@
-//! The control group of a build. It counts the memory that no process has mapped, such as files in memory and buffers of sockets.
+//! The cgroup of a build. It counts the memory that no process has mapped, such as files in memory and buffers of sockets.
 
 use std::fs;
 use std::io;
@@ -18,7 +18,7 @@ impl BuildGroup {
         let group = Self(Groups::detect("git").create(&format!("build-{first}"), Cpu::from_millis(100), limit)?);
         let children = fs::read_to_string(format!("/proc/{first}/task/{first}/children"))?;
         for process in children.split_whitespace().chain([first.to_string().as_str()]) {
-            group.0.iter().try_for_each(|folder| fs::write(folder.join("cgroup.procs"), process))?;
+            group.0.iter().try_for_each(|directory| fs::write(directory.join("cgroup.procs"), process))?;
         }
         Ok(group)
     }

@@ -11,7 +11,7 @@ use rustix::process::geteuid;
 use super::entry::FIRST_USER;
 use super::{Network, Sandbox};
 
-/// The folders with the machine's programs. Some are links.
+/// The directories with the machine's programs. Some are links.
 const PROGRAMS: [&str; 7] = ["/usr", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/libx32"];
 
 /// The parts of `/etc` that programs need. The rest may have secrets.
@@ -35,13 +35,13 @@ const NIX_STORE: &str = "/nix/store";
 /// The address at which `slirp4netns` answers DNS.
 const RESOLVER: &str = "nameserver 10.0.2.3\n";
 
-/// Returns the command up to the program that runs inside, and prepares the folders.
+/// Returns the command up to the program that runs inside, and prepares the directories.
 pub(super) fn command(sandbox: &Sandbox<'_>, network: Network) -> io::Result<Command> {
     let is_root = geteuid().is_root();
-    for folder in [sandbox.work, sandbox.scratch] {
-        fs::create_dir_all(folder)?;
+    for directory in [sandbox.work, sandbox.scratch] {
+        fs::create_dir_all(directory)?;
         if is_root {
-            std::os::unix::fs::chown(folder, Some(FIRST_USER), Some(FIRST_USER))?;
+            std::os::unix::fs::chown(directory, Some(FIRST_USER), Some(FIRST_USER))?;
         }
     }
     let mut layout = Layout(Command::new("bwrap"));
@@ -56,8 +56,8 @@ pub(super) fn command(sandbox: &Sandbox<'_>, network: Network) -> io::Result<Com
         layout.add(["--unshare-net"]);
     }
     layout.add(["--proc", "/proc", "--dev", "/dev", "--ro-bind", "/sys", "/sys"]);
-    for folder in ["/dev/shm", "/run"] {
-        layout.add(["--perms", "1777", "--size", "16777216", "--tmpfs", folder]);
+    for directory in ["/dev/shm", "/run"] {
+        layout.add(["--perms", "1777", "--size", "16777216", "--tmpfs", directory]);
     }
     layout.bind("--bind", sandbox.scratch, "/tmp");
     layout.bind("--bind", sandbox.scratch, "/var/tmp");
@@ -100,33 +100,33 @@ impl Layout {
     }
 
     fn bind(&mut self, kind: &str, outside: &Path, inside: impl AsRef<Path>) {
-        // Otherwise only root could pass through the folders above it.
+        // Otherwise only root could pass through the directories above it.
         let inside = inside.as_ref();
-        for folder in inside.ancestors().skip(1).collect::<Vec<_>>().into_iter().rev().skip(1) {
-            self.0.args(["--perms", "0755", "--dir"]).arg(folder);
+        for directory in inside.ancestors().skip(1).collect::<Vec<_>>().into_iter().rev().skip(1) {
+            self.0.args(["--perms", "0755", "--dir"]).arg(directory);
         }
         self.0.arg(kind).arg(outside).arg(inside);
     }
 
-    /// Adds the machine's programs, and sets `PATH` to those folders of `search_path` that are among them.
+    /// Adds the machine's programs, and sets `PATH` to those directories of `search_path` that are among them.
     fn programs(&mut self, search_path: &OsStr) -> io::Result<()> {
-        for folder in PROGRAMS {
-            match fs::read_link(folder) {
-                Ok(target) => drop(self.0.arg("--symlink").arg(target).arg(folder)),
-                Err(_) => self.add(["--ro-bind-try", folder, folder]),
+        for directory in PROGRAMS {
+            match fs::read_link(directory) {
+                Ok(target) => drop(self.0.arg("--symlink").arg(target).arg(directory)),
+                Err(_) => self.add(["--ro-bind-try", directory, directory]),
             }
         }
-        let folders =
+        let directories =
             std::env::split_paths(search_path).chain(["/usr/sbin", "/usr/bin", "/sbin", "/bin"].map(PathBuf::from));
-        let is_inside = |folder: &PathBuf| PROGRAMS.iter().chain([&NIX_STORE]).any(|top| folder.starts_with(top));
-        let folders: Vec<PathBuf> =
-            folders.filter_map(|folder| fs::canonicalize(folder).ok()).filter(is_inside).collect();
-        if folders.iter().any(|folder| folder.starts_with(NIX_STORE)) {
+        let is_inside = |directory: &PathBuf| PROGRAMS.iter().chain([&NIX_STORE]).any(|top| directory.starts_with(top));
+        let directories: Vec<PathBuf> =
+            directories.filter_map(|directory| fs::canonicalize(directory).ok()).filter(is_inside).collect();
+        if directories.iter().any(|directory| directory.starts_with(NIX_STORE)) {
             self.bind("--ro-bind", Path::new(NIX_STORE), NIX_STORE);
             // On NixOS, the files in /etc/ssl are links to these.
             self.bind("--ro-bind-try", Path::new("/etc/static/ssl"), "/etc/static/ssl");
         }
-        self.0.args(["--setenv", "PATH"]).arg(std::env::join_paths(folders).map_err(io::Error::other)?);
+        self.0.args(["--setenv", "PATH"]).arg(std::env::join_paths(directories).map_err(io::Error::other)?);
         Ok(())
     }
 }

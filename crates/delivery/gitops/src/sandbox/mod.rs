@@ -1,6 +1,6 @@
 //! The sandbox in which a stranger's files are evaluated and built.
 //!
-//! Bubblewrap gives it namespaces of its own, and a file system with the machine's programs and three folders:
+//! Bubblewrap gives it namespaces of its own, and a file system with the machine's programs and three directories:
 //!
 //! | path | content |
 //! |---|---|
@@ -31,7 +31,7 @@ pub use self::entry::enter_sandbox;
 use self::group::BuildGroup;
 use self::watchdog::Watchdog;
 use crate::PushError;
-use crate::folders::remove_tree;
+use crate::directories::remove_tree;
 
 /// The network of a sandbox.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,7 +54,7 @@ pub struct SandboxSettings {
     pub search_path: OsString,
     /// The network of builds that need one.
     pub network: Network,
-    /// Further files and folders that can be read inside, under the same paths.
+    /// Further files and directories that can be read inside, under the same paths.
     pub readable: Vec<PathBuf>,
     /// Further environment variables.
     pub variables: Vec<(String, OsString)>,
@@ -69,11 +69,11 @@ pub struct Sandbox<'a> {
     pub policy: &'a PushPolicy,
     /// True if it gets the network of the settings.
     pub is_online: bool,
-    /// The folder that is `/source`.
+    /// The directory that is `/source`.
     pub source: &'a Path,
-    /// The folder that is `/work`. It is emptied if it grows beyond the limit.
+    /// The directory that is `/work`. It is emptied if it grows beyond the limit.
     pub work: &'a Path,
-    /// The folder that is `/tmp`. It is created.
+    /// The directory that is `/tmp`. It is created.
     pub scratch: &'a Path,
     /// The flag that ends it.
     pub stop: &'a AtomicBool,

@@ -1,6 +1,6 @@
 //! Measures a sandbox from outside, and ends it at a limit.
 //!
-//! Not every endpoint may create a control group, and disk quotas need a file system that not every server has.
+//! Not every endpoint may create a cgroup, and disk quotas need a file system that not every server has.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -101,14 +101,14 @@ impl<'a> Watchdog<'a> {
     fn measure_disk(&self, gives_up: impl Fn() -> bool) {
         /// The least that an entry counts, so that the number of files is limited, too.
         const ENTRY: u64 = 4 << 10;
-        let mut folders: Vec<PathBuf> = [self.sandbox.work, self.sandbox.scratch].map(Path::to_owned).into();
+        let mut directories: Vec<PathBuf> = [self.sandbox.work, self.sandbox.scratch].map(Path::to_owned).into();
         let mut bytes = self.deleted_bytes();
         let exceeded = || self.is_disk_exceeded.store(true, Ordering::Relaxed);
-        while let Some(folder) = folders.pop()
+        while let Some(directory) = directories.pop()
             && !gives_up()
             && !self.sandbox.stop.load(Ordering::Relaxed)
         {
-            let entries = match fs::read_dir(folder) {
+            let entries = match fs::read_dir(directory) {
                 // Any amount could be hidden below a path that is too long to read.
                 Err(error) if error.kind() == io::ErrorKind::InvalidFilename => return exceeded(),
                 entries => entries,
@@ -117,7 +117,7 @@ impl<'a> Watchdog<'a> {
                 let Ok(found) = entry.metadata() else { continue };
                 bytes += (found.blocks() * 512).max(ENTRY);
                 if found.is_dir() {
-                    folders.push(entry.path());
+                    directories.push(entry.path());
                 }
                 if bytes > self.sandbox.policy.build_disk.get() {
                     return exceeded();

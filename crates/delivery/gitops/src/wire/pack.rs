@@ -77,7 +77,7 @@ impl PackReader<'_> {
             BLOB => check_size("a file", size, FILE)?,
             OFFSET_DELTA => number(|| Ok(self.bytes::<1>()?[0])).and_then(|_| check_size("a delta", size, DELTA))?,
             NAMED_DELTA => self.bytes::<20>().and_then(|_| check_size("a delta", size, DELTA))?,
-            _ => check_size("a commit or a folder", size, METADATA)?,
+            _ => check_size("a commit or a directory", size, METADATA)?,
         }
         let start = self.inflate(size)?;
         if kind >= OFFSET_DELTA {

@@ -13,7 +13,7 @@ const KEEP_ALIVE: Duration = Duration::from_millis(200);
 const REPORT: u8 = 1;
 const MESSAGES: u8 = 2;
 
-/// The answer to a push on standard output: lines that git shows after `remote:`, and at last the verdicts.
+/// The response to a push on standard output: lines that git shows after `remote:`, and at last the verdicts.
 #[derive(Debug, Clone)]
 pub struct Progress {
     /// True if the client takes lines beside the verdicts.
@@ -25,7 +25,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Begins the answer.
+    /// Begins the response.
     pub(crate) fn start(has_bands: bool, stop: Arc<AtomicBool>) -> Self {
         let progress = Self { has_bands, is_finished: Arc::default(), stop };
         let alive = progress.clone();
@@ -45,7 +45,7 @@ impl Progress {
         }
     }
 
-    /// Sends the verdicts, which end the answer.
+    /// Sends the verdicts, which end the response.
     pub(crate) fn finish(&self, report: &[u8]) {
         match self.has_bands {
             true => self.write(&[&in_band(REPORT, report), FLUSH].concat(), true),

@@ -1,4 +1,4 @@
-//! The expressions that Nix evaluates, with one folder of files for each target.
+//! The expressions that Nix evaluates, with one directory of files for each target.
 
 mod nixos;
 
@@ -15,7 +15,7 @@ use crate::source::flake_url;
 use crate::store::FlakeMetadata;
 use crate::{LockFile, Nix, NixError};
 
-/// The text of each file by its path within the folder. Nix builds `build.nix`.
+/// The text of each file by its path within the directory. Nix builds `build.nix`.
 pub(crate) type Files = BTreeMap<String, String>;
 
 /// The file that Nix builds.
@@ -79,14 +79,14 @@ impl<'a> Writer<'a> {
     fn package(&mut self, what: &str, source: &NixSource, files: &mut Files) -> Result<String, NixError> {
         match source {
             NixSource::File(file) => {
-                let path = self.scope.folder.join(&file.file);
+                let path = self.scope.directory.join(&file.file);
                 from_file(what, &absolute(&path)?, &file.attribute)
             }
             NixSource::Text(text) => {
                 files.insert("package.nix".into(), text.text.clone());
                 from_file(what, "./package.nix", &text.attribute)
             }
-            NixSource::Reference(reference) => match Reference::parse(reference, &self.scope.folder) {
+            NixSource::Reference(reference) => match Reference::parse(reference, &self.scope.directory) {
                 Reference::Nixpkgs { attribute } => Ok(format!(
                     "icefield.fromNixpkgs {{ what = {}; nixpkgs = {}; attribute = {}; }}",
                     nix_string(what),
@@ -111,7 +111,7 @@ impl<'a> Writer<'a> {
             return Ok(format!("{input}.legacyPackages.${{system}}"));
         }
         let own = self.scope.nixpkgs().to_owned();
-        Ok(match Reference::parse(&own, &self.scope.folder) {
+        Ok(match Reference::parse(&own, &self.scope.directory) {
             Reference::Local { path, .. } => {
                 self.sources.push(path.clone());
                 format!("(import ({}) {{ inherit system; config = {{ }}; overlays = [ ]; }})", absolute(&path)?)
@@ -196,7 +196,7 @@ impl<'a> Writer<'a> {
 
     /// Returns the URL of the flake beside the declaration, if there is one.
     fn project(&mut self) -> Result<Option<String>, NixError> {
-        let directory = &self.scope.folder;
+        let directory = &self.scope.directory;
         directory.join(FLAKE).exists().then(|| self.local_flake(directory)).transpose()
     }
 

@@ -124,7 +124,7 @@ impl Writer<'_> {
     fn plain(&mut self, nixpkgs: Option<&str>) -> Result<String, NixError> {
         let of_project = if nixpkgs.is_none() { self.project_nixpkgs()? } else { None };
         let wanted = nixpkgs.unwrap_or(self.scope.nixpkgs());
-        let flake = match (of_project, Reference::parse(wanted, &self.scope.folder)) {
+        let flake = match (of_project, Reference::parse(wanted, &self.scope.directory)) {
             (Some(input), _) => input,
             (None, Reference::Local { path, .. }) if !path.join(FLAKE).exists() => {
                 let file = if path.is_dir() { path.join("nixos/lib/eval-config.nix") } else { path.clone() };
@@ -145,7 +145,7 @@ impl Writer<'_> {
         (source, name): (&str, &str),
         reserved: &[String],
     ) -> Result<String, NixError> {
-        let (configurations, name) = match (Reference::parse(source, &self.scope.folder), name.strip_prefix("colmena."))
+        let (configurations, name) = match (Reference::parse(source, &self.scope.directory), name.strip_prefix("colmena."))
         {
             (Reference::Local { path, .. }, _) if path.is_file() => {
                 let nodes = format!("import ./icefield/hive.nix {{ colmena = import ({}); }}", absolute(&path)?);
@@ -170,7 +170,7 @@ impl Writer<'_> {
 
     /// Returns the expression for the outputs of the flake `reference`.
     fn flake(&mut self, reference: &str) -> Result<String, NixError> {
-        let url = match Reference::parse(reference, &self.scope.folder) {
+        let url = match Reference::parse(reference, &self.scope.directory) {
             Reference::Local { path, .. } => self.local_flake(&path)?,
             Reference::Remote { url, .. } => self.lock(&url)?,
             Reference::Nixpkgs { .. } => self.lock(reference)?,

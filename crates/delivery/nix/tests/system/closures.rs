@@ -12,7 +12,7 @@ fn a_node_fetches_only_what_is_signed_and_keeps_it_by_a_link() {
     let project = Project::new();
     let path = project.service(nix(json!({"name": "web", "text": derivation("web", "signed")}))).unwrap();
     let path = path.to_str().unwrap().parse().unwrap();
-    let at = |name: &str| project.folder.path().join(name);
+    let at = |name: &str| project.directory.path().join(name);
     let key = Command::new(program())
         .args(["--extra-experimental-features", "nix-command", "key", "generate-secret", "--key-name", "shop-1"])
         .output()
@@ -24,7 +24,7 @@ fn a_node_fetches_only_what_is_signed_and_keeps_it_by_a_link() {
         .output()
         .unwrap();
     let public = String::from_utf8(public.stdout).unwrap().trim().to_owned();
-    // If a cache uses another store folder than the usual one, its URL must say so.
+    // If a cache uses another store directory than the usual one, its URL must say so.
     let cache = format!("file://{}?store={}", at("cache").display(), at("store").display());
     project.nix.sign(std::slice::from_ref(&path), &at("key")).unwrap();
     project.nix.copy_to(std::slice::from_ref(&path), &cache).unwrap();
@@ -70,9 +70,9 @@ fn only_paths_that_are_named_by_their_contents_are_taken_from_a_stranger() {
     let project = Project::new();
     let built = project.service(nix(json!({"name": "web", "text": derivation("web", "honest")}))).unwrap();
     let built = [built.to_str().unwrap().parse().unwrap()];
-    let at = |name: &str| project.folder.path().join(name);
+    let at = |name: &str| project.directory.path().join(name);
     let import = |paths: &[_], cache: &str| {
-        let own = tempfile::tempdir_in(project.folder.path()).unwrap().keep();
+        let own = tempfile::tempdir_in(project.directory.path()).unwrap().keep();
         let store =
             format!("local?store={}&real={1}/store&state={1}/state&log={1}/log", at("store").display(), own.display());
         let nix =

@@ -7,9 +7,9 @@ use crate::project::{Project, derivation, nix};
 
 /// Checking or planning a stranger's file must not reveal what is on the disk.
 #[test]
-fn expressions_read_nothing_outside_of_their_folder() {
+fn expressions_read_nothing_outside_of_their_directory() {
     let mut project = Project::new();
-    let home = project.folder.path().join("home");
+    let home = project.directory.path().join("home");
     fs::create_dir_all(&home).unwrap();
     fs::write(home.join("token"), "hunter2").unwrap();
     for arguments in [&["init"][..], &["add", "token"], &["-c", "user.name=a", "-c", "user.email=a@b", "commit", "-m."]]
@@ -17,20 +17,20 @@ fn expressions_read_nothing_outside_of_their_folder() {
         assert!(Command::new("git").args(arguments).current_dir(&home).output().unwrap().status.success());
     }
     let home = home.display().to_string();
-    let shop = project.folder.path().join("shop").display().to_string();
+    let shop = project.directory.path().join("shop").display().to_string();
     fs::create_dir_all(&shop).unwrap();
     std::os::unix::fs::symlink(&home, format!("{shop}/link")).unwrap();
     let system = format!("{}-linux", std::env::consts::ARCH);
     let flake =
         |inputs: &str, text: &str| format!("{{ {inputs} outputs = flakes: {{ packages.{system}.web = {text}; }}; }}");
-    let read = |folder: &str| format!("throw (builtins.readFile ({folder} + \"/token\"))");
-    for (folder, url) in [
+    let read = |directory: &str| format!("throw (builtins.readFile ({directory} + \"/token\"))");
+    for (directory, url) in [
         ("inner", format!("path:{home}")),
         ("one-slash", format!("git+file:{home}")),
         ("encoded", format!("git+file://{shop}/%2e%2e/home")),
     ] {
         let input = format!("inputs.home = {{ url = \"{url}\"; flake = false; }};");
-        project.write(&format!("{folder}/flake.nix"), &flake(&input, &read("flakes.home")));
+        project.write(&format!("{directory}/flake.nix"), &flake(&input, &read("flakes.home")));
     }
     project.write("read.nix", &read(&home));
     project.write("link.nix", &read("./link"));
@@ -71,7 +71,7 @@ fn expressions_read_nothing_outside_of_their_folder() {
         let error = project.service(nix(case.clone())).unwrap_err();
         assert!(!error.contains("hunter2"), "{case}: {error}");
         // All users of the machine can read the store.
-        let copies = Command::new("grep").args(["-rl", "hunter2"]).arg(project.folder.path().join("store")).output();
+        let copies = Command::new("grep").args(["-rl", "hunter2"]).arg(project.directory.path().join("store")).output();
         assert_eq!(String::from_utf8_lossy(&copies.unwrap().stdout), "", "{case}");
     }
     // The user can allow what was refused above.
@@ -82,31 +82,31 @@ fn expressions_read_nothing_outside_of_their_folder() {
     }
 }
 
-/// Runs git in a folder of the declaration.
-fn git(project: &Project, folder: &str, arguments: &[&str]) {
+/// Runs git in a directory of the declaration.
+fn git(project: &Project, directory: &str, arguments: &[&str]) {
     let mut command = Command::new("git");
     command.args(["-c", "user.name=a", "-c", "user.email=a@b"]).args(arguments);
-    assert!(command.current_dir(project.folder.path().join("shop").join(folder)).output().unwrap().status.success());
+    assert!(command.current_dir(project.directory.path().join("shop").join(directory)).output().unwrap().status.success());
 }
 
 #[test]
 fn a_repository_cannot_make_git_run_its_programs() {
     let project = Project::new();
     // A confined Nix can write there.
-    let trace = project.folder.path().join("state/trace");
+    let trace = project.directory.path().join("state/trace");
     for (at, (setting, attribute)) in [("core.fsmonitor", ""), ("filter.x.clean", "filter=x")].into_iter().enumerate() {
-        for (folder, nested) in [(format!("top{at}"), "."), (format!("outer{at}"), "nested")] {
-            let own = format!("{folder}/{nested}");
+        for (directory, nested) in [(format!("top{at}"), "."), (format!("outer{at}"), "nested")] {
+            let own = format!("{directory}/{nested}");
             project.write(&format!("{own}/.gitattributes"), &format!("* {attribute}"));
-            for folder in [&own, &folder] {
-                project.write(&format!("{folder}/file"), "old");
+            for directory in [&own, &directory] {
+                project.write(&format!("{directory}/file"), "old");
                 for arguments in [&["init"][..], &["add", "."], &["commit", "--allow-empty", "-m."]] {
-                    git(&project, folder, arguments);
+                    git(&project, directory, arguments);
                 }
             }
             git(&project, &own, &["config", setting, &format!("touch {}; cat", trace.display())]);
             project.write(&format!("{own}/file"), "new");
-            project.write("web.nix", &format!("throw (builtins.readFile (builtins.fetchGit ./{folder} + \"/file\"))"));
+            project.write("web.nix", &format!("throw (builtins.readFile (builtins.fetchGit ./{directory} + \"/file\"))"));
             let error = project.service(nix(json!({"file": "web.nix"}))).unwrap_err();
             assert!(!trace.exists(), "{setting} in {own}: {error}");
         }

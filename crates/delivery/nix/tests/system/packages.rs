@@ -94,7 +94,7 @@ fn lines_are_passed_on_while_it_is_built() {
     let cache = project.cache();
     let scope = Scope {
         reserved: Vec::new(),
-        folder: project.folder.path().join("shop"),
+        directory: project.directory.path().join("shop"),
         nixpkgs: Some("x".into()),
         lock: Default::default(),
         program: "/bin/true".into(),

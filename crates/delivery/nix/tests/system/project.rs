@@ -11,9 +11,9 @@ use icefield_spec::Spec;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-/// A folder with a declaration, and a store.
+/// A directory with a declaration, and a store.
 pub(crate) struct Project {
-    pub(crate) folder: TempDir,
+    pub(crate) directory: TempDir,
     pub(crate) nix: Nix,
     pub(crate) nixpkgs: String,
     pub(crate) impure: bool,
@@ -39,34 +39,34 @@ impl Project {
     /// Creates an empty project.
     pub(crate) fn new() -> Self {
         require::program("nix");
-        let folder = tempfile::tempdir().unwrap();
-        fs::create_dir(folder.path().join("shop")).unwrap();
-        let at = |name: &str| folder.path().join(name).display().to_string();
+        let directory = tempfile::tempdir().unwrap();
+        fs::create_dir(directory.path().join("shop")).unwrap();
+        let at = |name: &str| directory.path().join(name).display().to_string();
         let store = format!("local?store={}&state={}&log={}", at("store"), at("state"), at("log"));
-        let nix = Nix::find(NixConfig { program: wrapper(folder.path(), "substitute = false\n"), store: Some(store) })
+        let nix = Nix::find(NixConfig { program: wrapper(directory.path(), "substitute = false\n"), store: Some(store) })
             .unwrap();
-        Self { folder, nix, nixpkgs: "./nixpkgs".into(), impure: false }
+        Self { directory, nix, nixpkgs: "./nixpkgs".into(), impure: false }
     }
 
-    /// Returns a Nix whose store imitates that of another machine with the same store folder.
+    /// Returns a Nix whose store imitates that of another machine with the same store directory.
     pub(crate) fn node(&self, settings: &str) -> Nix {
-        let at = |name: &str| self.folder.path().join(name).display().to_string();
+        let at = |name: &str| self.directory.path().join(name).display().to_string();
         let store = at("store");
         let real = at("node/store");
         let state = at("node/state");
         let store = format!("local?store={store}&real={real}&state={state}&log={}", at("node/log"));
-        let program = wrapper(&self.folder.path().join("node"), settings);
+        let program = wrapper(&self.directory.path().join("node"), settings);
         Nix::find(NixConfig { program, store: Some(store) }).unwrap()
     }
 
     pub(crate) fn write(&self, name: &str, text: &str) {
-        let path = self.folder.path().join("shop").join(name);
+        let path = self.directory.path().join("shop").join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, text).unwrap();
     }
 
     pub(crate) fn cache(&self) -> BuildCache {
-        BuildCache::new(self.folder.path().join("memo"))
+        BuildCache::new(self.directory.path().join("memo"))
     }
 
     pub(crate) fn build(&self, spec: &mut Spec) -> Result<Build, String> {
@@ -74,7 +74,7 @@ impl Project {
         let cache = self.cache();
         let scope = Scope {
             reserved: Vec::new(),
-            folder: self.folder.path().join("shop"),
+            directory: self.directory.path().join("shop"),
             nixpkgs: Some(self.nixpkgs.clone()),
             lock: Default::default(),
             program: "/bin/true".into(),
@@ -112,14 +112,14 @@ impl Project {
 }
 
 /// Creates a `nix` program that needs no build users, no sandbox and no network.
-fn wrapper(folder: &Path, settings: &str) -> OsString {
-    fs::create_dir_all(folder).unwrap();
+fn wrapper(directory: &Path, settings: &str) -> OsString {
+    fs::create_dir_all(directory).unwrap();
     let config = format!("sandbox = false\nbuild-users-group =\n{settings}");
     let nix = PathBuf::from(program());
     for (name, real) in [("nix-store", nix.with_file_name("nix-store")), ("nix", nix)] {
-        write_script(&folder.join(name), &format!("#!/bin/sh\nNIX_CONFIG='{config}' exec {} \"$@\"\n", real.display()));
+        write_script(&directory.join(name), &format!("#!/bin/sh\nNIX_CONFIG='{config}' exec {} \"$@\"\n", real.display()));
     }
-    folder.join("nix").into()
+    directory.join("nix").into()
 }
 
 pub(crate) fn spec(services: &Value, bases: &Value) -> Spec {

@@ -24,7 +24,7 @@ const MAX_ERROR: Duration = Duration::from_secs(1_800);
 pub struct ClockCheck {
     /// The URLs of the servers.
     pub servers: Vec<String>,
-    /// The authority that proves them.
+    /// The CA that proves them.
     pub authority: Fingerprint,
     /// A time that has passed. A server whose certificate had ended by then is not believed.
     pub earliest: Timestamp,

@@ -35,7 +35,7 @@ pub(super) struct KubeadmRun<'a> {
 }
 
 impl KubeadmRun<'_> {
-    /// Founds or joins the cluster, unless the machine has done that. Returns true if it has just now. `data` is a folder of its own.
+    /// Founds or joins the cluster, unless the machine has done that. Returns true if it has just now. `data` is a directory of its own.
     pub(super) fn once(&self, data: &Path) -> io::Result<bool> {
         let done = data.join("kubeadm.done");
         let file = data.join("kubeadm.yaml");
@@ -86,7 +86,7 @@ impl KubeadmRun<'_> {
             "timeouts": {"discovery": "30s"}, "nodeRegistration": self.registration()})
     }
 
-    /// Puts the authority in place, and returns the configuration.
+    /// Puts the CA in place, and returns the configuration.
     fn prepare_init(&self, plane: &ControlPlaneSeed) -> io::Result<Vec<Value>> {
         fs::create_dir_all(PKI).context(format_args!("create {PKI}"))?;
         write_private(&Path::new(PKI).join("ca.key"), plane.key.as_bytes())?;
@@ -98,7 +98,7 @@ impl KubeadmRun<'_> {
         Ok(vec![
             json!({"apiVersion": API, "kind": "InitConfiguration", "bootstrapTokens": [token],
                 "localAPIEndpoint": {"advertiseAddress": self.address, "bindPort": port}, "nodeRegistration": self.registration()}),
-            // Nothing renews these certificates, so they last as long as the authority.
+            // Nothing renews these certificates, so they last as long as the CA.
             json!({"apiVersion": API, "kind": "ClusterConfiguration", "kubernetesVersion": version,
                 "controlPlaneEndpoint": self.endpoint(), "certificateValidityPeriod": "87600h",
                 "networking": {"podSubnet": plane.pods, "serviceSubnet": plane.services}}),

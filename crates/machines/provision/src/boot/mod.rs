@@ -15,7 +15,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use icefield_client::{JoiningMachine, IdentityError, IdentityFolder, JoinError};
+use icefield_client::{JoiningMachine, IdentityError, IdentityDirectory, JoinError};
 use icefield_fs::write_private;
 use icefield_pki::{Identity, JoinToken};
 use icefield_spec::Name;
@@ -33,13 +33,13 @@ use crate::system::{Context as _, now, read_small};
 pub struct Boot {
     /// The file with the seed; `None` to look wherever a machine can get one.
     pub seed: Option<PathBuf>,
-    /// The agent's folder.
+    /// The agent's directory.
     pub data: PathBuf,
     /// The address for replicas; `None` for that of the seed, or else the one that leads to the servers.
     pub address: Option<IpAddr>,
     /// True if the machine's host name, network, SSH keys and clock are set.
     pub sets_up: bool,
-    /// The folder in which the kernel shows the machine's DMI data.
+    /// The directory in which the kernel shows the machine's DMI data.
     pub dmi: PathBuf,
 }
 
@@ -102,7 +102,7 @@ impl BootError {
     }
 }
 
-/// The circumstances of the last boot, in the agent's folder.
+/// The circumstances of the last boot, in the agent's directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct BootRecord {
     /// The seed's instance id.
@@ -159,7 +159,7 @@ impl Boot {
             }
             Err(error) => return Err(error),
         };
-        let identity = IdentityFolder::new(&self.data).load()?.and_then(|content| content.credential);
+        let identity = IdentityDirectory::new(&self.data).load()?.and_then(|content| content.credential);
         let chain = identity.ok_or_else(|| io::Error::other("the node's identity is gone"))?.chain().clone();
         let node = chain.identity().name().clone();
         if is_new || before.seed != record.seed {
@@ -203,36 +203,36 @@ impl Boot {
         }
     }
 
-    async fn join(&self, folder: &Path, seed: &Seed, token: &JoinToken) -> Result<(), BootError> {
+    async fn join(&self, directory: &Path, seed: &Seed, token: &JoinToken) -> Result<(), BootError> {
         if self.sets_up {
             let check = ClockCheck { servers: seed.servers.clone(), authority: token.authority(), earliest: seed.made };
             // If no server answers, joining fails as well, and says why.
             let _ = check.correct().await;
         }
-        fs::create_dir_all(folder).context(format_args!("create {}", folder.display()))?;
+        fs::create_dir_all(directory).context(format_args!("create {}", directory.display()))?;
         // A repeated request gets the same name. So the copies of a disk that was about to join must each make their own.
-        let mark = folder.join("joining-on");
+        let mark = directory.join("joining-on");
         let hardware = facts::hardware(&self.dmi).unwrap_or_default();
         if !fs::read_to_string(&mark).is_ok_and(|known| known == hardware) {
-            IdentityFolder::new(folder).forget_request()?;
+            IdentityDirectory::new(directory).forget_request()?;
             write_private(&mark, hardware.as_bytes()).context("begin to join")?;
         }
-        let facts = Some(facts::measure(folder, seed)?);
+        let facts = Some(facts::measure(directory, seed)?);
         let applicant = JoiningMachine { identity: seed.node.clone().map(Identity::Node), facts };
-        icefield_client::join(&IdentityFolder::new(folder), &seed.servers, token, applicant).await?;
+        icefield_client::join(&IdentityDirectory::new(directory), &seed.servers, token, applicant).await?;
         Ok(())
     }
 
-    /// Puts a new identity in place of the old one, if there is one. The old folder is kept, because it may have volumes.
+    /// Puts a new identity in place of the old one, if there is one. The old directory is kept, because it may have volumes.
     fn finish_replacing(&self) -> io::Result<()> {
         let new = self.beside("joining");
-        if !IdentityFolder::new(&new).identity().exists() {
+        if !IdentityDirectory::new(&new).identity().exists() {
             return Ok(());
         }
         if self.data.exists() {
             let old = self.beside(&format!("before-{}", now().millis() / 1_000));
             fs::rename(&self.data, &old).context(format_args!("move {} aside", self.data.display()))?;
-            tracing::warn!("this machine is another node now; the folder of the earlier one is {}", old.display());
+            tracing::warn!("this machine is another node now; the directory of the earlier one is {}", old.display());
         }
         fs::rename(&new, &self.data).context(format_args!("create {}", self.data.display()))
     }

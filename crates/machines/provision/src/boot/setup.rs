@@ -46,7 +46,7 @@ pub(super) fn set_host_name(node: &Name) -> io::Result<()> {
     Ok(())
 }
 
-/// Writes the key. The SSH server reads it anew for each connection.
+/// Writes the key. The SSH server reads it again for each connection.
 fn write_host_key(key: &HostKey) -> io::Result<()> {
     fs::create_dir_all("/etc/ssh")?;
     write_private(Path::new("/etc/ssh/ssh_host_ed25519_key"), key.private.as_bytes())?;
@@ -75,14 +75,14 @@ fn open_console() -> io::Result<()> {
 fn configure(network: &Network) -> io::Result<()> {
     let has_address = UdpSocket::bind((network.address.addr(), 0)).is_ok();
     if !has_address && put(NETWORK_FILE, &network.for_networkd())? {
-        // The next attempt begins anew if this one fails.
+        // The next attempt begins again if this one fails.
         run(Command::new("systemctl").args(["restart", "systemd-networkd"]))
             .inspect_err(|_| drop(fs::remove_file(NETWORK_FILE)))?;
     }
     Ok(())
 }
 
-/// Writes a file and its folders. Returns false if it has this text already.
+/// Writes a file and its directories. Returns false if it has this text already.
 fn put(path: &str, text: &str) -> io::Result<bool> {
     if fs::read_to_string(path).is_ok_and(|known| known == text) {
         return Ok(false);

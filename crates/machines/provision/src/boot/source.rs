@@ -8,7 +8,7 @@ use icefield_client::{Http, HttpOptions, read_body};
 use icefield_fs::write_private;
 
 use super::{Boot, BootError};
-use crate::seed::{CREDENTIAL, SEED_FILE, Seed, SeedFolder};
+use crate::seed::{CREDENTIAL, SEED_FILE, Seed, SeedDirectory};
 use crate::system::{Context as _, read_small};
 
 /// The time that the seed's server has to answer.
@@ -21,7 +21,7 @@ pub(super) struct SeedSources {
     credential: Option<PathBuf>,
     /// The file that cloud-init writes.
     file: PathBuf,
-    /// The copy in the agent's folder, which is the only disk of a machine that boots by network.
+    /// The copy in the agent's directory, which is the only disk of a machine that boots by network.
     copy: PathBuf,
     /// The URL of the seed, and the seed's id at its end.
     url: Option<(String, String)>,
@@ -35,7 +35,7 @@ impl SeedSources {
         Self {
             credential: boot.seed.is_none().then(|| Path::new("/run/credentials/@system").join(CREDENTIAL)),
             file: boot.seed.clone().unwrap_or_else(|| SEED_FILE.into()),
-            copy: boot.data.join(SeedFolder::JSON),
+            copy: boot.data.join(SeedDirectory::JSON),
             url: named,
         }
     }
@@ -78,7 +78,7 @@ fn read(path: &Path) -> io::Result<Option<Seed>> {
 async fn fetch(url: &str) -> io::Result<Seed> {
     let http = Http::new(HttpOptions::default(), None).client();
     let get = async {
-        let answer = http.get(format!("{url}{}", SeedFolder::JSON)).timeout(TIMEOUT).send().await?;
+        let answer = http.get(format!("{url}{}", SeedDirectory::JSON)).timeout(TIMEOUT).send().await?;
         read_body(answer.error_for_status()?, Seed::LARGEST).await
     };
     // The URL is a secret.

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use icefield_client::{IdentityError, IdentityFolder};
+use icefield_client::{IdentityError, IdentityDirectory};
 use icefield_pki::JoinToken;
 use icefield_spec::Name;
 
@@ -15,18 +15,18 @@ pub(super) struct Membership {
     pub(super) node: Name,
     /// True if the identity was issued for this token.
     has_used_token: bool,
-    /// True if the token names an authority that the machine trusts.
+    /// True if the token names a CA that the machine trusts.
     knows_cluster: bool,
 }
 
 impl Membership {
-    /// Reads the identity in the agent's folder; `None` if there is none.
+    /// Reads the identity in the agent's directory; `None` if there is none.
     pub(super) fn read(data: &Path, token: &JoinToken) -> Result<Option<Self>, IdentityError> {
-        let folder = IdentityFolder::new(data);
-        Ok(folder.load()?.and_then(|content| {
+        let directory = IdentityDirectory::new(data);
+        Ok(directory.load()?.and_then(|content| {
             Some(Self {
                 node: content.credential?.identity().name().clone(),
-                has_used_token: folder.is_of(token.id()),
+                has_used_token: directory.is_of(token.id()),
                 knows_cluster: content.bundle.contains(token.authority()),
             })
         }))

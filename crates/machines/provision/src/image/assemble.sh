@@ -1,8 +1,8 @@
-# Makes an image of a root file system, in an empty working folder that has the agent's unit.
+# Makes an image of a root file system, in an empty working directory that has the agent's unit.
 #
 #   assemble.sh FORMAT DISK ROOT PROGRAM OUT
 #
-# DISK is the name of the disk's file in the folder OUT, and empty for machines that boot by network.
+# DISK is the name of the disk's file in the directory OUT, and empty for machines that boot by network.
 set -eu
 format=$1 disk=$2 source=$3 program=$4 out=$5
 PATH=$PATH:/usr/sbin:/sbin
@@ -55,9 +55,9 @@ fi
 
 # Prints the path of a file of the root. A link in there must not lead us to the files of this computer.
 inside() {
-  folder=$(realpath -m "root/$(dirname "$1")")
-  case $folder/ in
-    "$root"/*) echo "$folder/$(basename "$1")" ;;
+  directory=$(realpath -m "root/$(dirname "$1")")
+  case $directory/ in
+    "$root"/*) echo "$directory/$(basename "$1")" ;;
     *) fail "/$(dirname "$1") of the root file system is a link that leads out of it; make the link relative" ;;
   esac
 }

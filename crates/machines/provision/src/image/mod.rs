@@ -1,6 +1,6 @@
 //! The images that the machines of a pool boot from.
 //!
-//! An image is a folder with `kernel`, `initrd` and `cmdline`, and with a disk unless its machines boot by network. NixOS makes its
+//! An image is a directory with `kernel`, `initrd` and `cmdline`, and with a disk unless its machines boot by network. NixOS makes its
 //! own; [`RootImage`] makes one of any other root file system.
 
 mod root;

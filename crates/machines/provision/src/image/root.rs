@@ -14,7 +14,7 @@ const ASSEMBLE: &str = include_str!("assemble.sh");
 /// The inputs of an image that is made of a root file system.
 #[derive(Debug, Clone, Copy)]
 pub struct RootImage<'a> {
-    /// The root file system: a tar archive, compressed or not, or a folder. It needs systemd, udev and a kernel with its initrd.
+    /// The root file system: a tar archive, compressed or not, or a directory. It needs systemd, udev and a kernel with its initrd.
     pub root: &'a Path,
     /// The program `icefield` for the machines.
     pub program: &'a Path,
@@ -42,7 +42,7 @@ impl RootImage<'_> {
         Ok(all.finalize().into())
     }
 
-    /// Builds the image as the new folder `out`, and uses the empty folder `work` for that. It mounts nothing, runs no program of the
+    /// Builds the image as the new directory `out`, and uses the empty directory `work` for that. It mounts nothing, runs no program of the
     /// root file system, and needs no privileges.
     ///
     /// # Errors
@@ -75,7 +75,7 @@ fn hash_of_root(root: &Path) -> io::Result<blake3::Hash> {
     match fs::metadata(root)? {
         found if found.is_file() => hash_of(File::open(root)?),
         found if found.is_dir() => {
-            // Times are left out, so that a copy of the folder is the same input.
+            // Times are left out, so that a copy of the directory is the same input.
             let mut tar = Command::new("tar");
             tar.args(["-c", "--sort=name", "--mtime=@0", "--pax-option=exthdr.name=%d/%f,delete=atime,delete=ctime"]);
             tar.args(["--xattrs", "--xattrs-include=security.capability", "--numeric-owner", "--one-file-system"]);
@@ -84,6 +84,6 @@ fn hash_of_root(root: &Path) -> io::Result<blake3::Hash> {
             let hash = hash_of(tar.stdout.take().expect("it is piped"));
             if tar.wait()?.success() { hash } else { Err(io::Error::other("tar cannot read all of it")) }
         }
-        _ => Err(io::Error::other("it is neither an archive nor a folder")),
+        _ => Err(io::Error::other("it is neither an archive nor a directory")),
     }
 }

@@ -19,9 +19,9 @@ pub use self::unit::Unit;
 pub const PROGRAM: &str = "/usr/local/bin/icefield";
 /// The path of a program that a package manager has installed.
 const PACKAGED: &str = "/usr/bin/icefield";
-/// The server's folder.
+/// The server's directory.
 pub const SERVER_DATA: &str = "/var/lib/icefield/server";
-/// The agent's folder.
+/// The agent's directory.
 pub const AGENT_DATA: &str = "/var/lib/icefield/agent";
 /// The server's port.
 pub const SERVER_PORT: u16 = 7700;

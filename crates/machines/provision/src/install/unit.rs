@@ -7,7 +7,7 @@ use super::{AGENT_DATA, GIT_PORT, PROGRAM, SERVER_DATA, SERVER_PORT};
 /// The user that the server runs as.
 pub(super) const SERVER_USER: &str = "icefield-server";
 
-/// A server needs its folder and its port, and nothing else of the machine.
+/// A server needs its directory and its port, and nothing else of the machine.
 const SERVER_SETTINGS: &str = "\
 # A server that was removed from the cluster exits with 5.
 RestartPreventExitStatus=5
@@ -42,7 +42,7 @@ SystemCallFilter=@system-service
 
 /// An agent cannot be confined like a server: its replicas would inherit that.
 const AGENT_SETTINGS: &str = "\
-# The users of services pass through it to their own folders.
+# The users of services pass through it to their own directories.
 StateDirectory=icefield
 StateDirectoryMode=0711
 # Its memory holds keys and secrets. Services can raise the limit for themselves.
@@ -161,7 +161,7 @@ WantedBy=multi-user.target
 }
 
 /// Returns the path of the file with what only a unit's first start needs: the order to form a cluster, or a join token. A
-/// machine that has lost its folder must not form a second cluster at its next boot, so the file is never on a disk.
+/// machine that has lost its directory must not form a second cluster at its next boot, so the file is never on a disk.
 pub(super) fn first_start_file(unit: &str) -> String {
     format!("/run/{unit}.first-start")
 }

@@ -24,14 +24,14 @@ use crate::system::{Context as _, now};
 /// It is made here and not on the control plane, so that the seeds of workers can name it before any machine exists.
 ///
 /// ```text
-/// authority.json  the certificate and its key
+/// CA.json  the certificate and its key
 /// token.json      the newest bootstrap token
 /// admin.conf      a kubeconfig with all rights
 /// ```
 #[derive(Serialize, Deserialize)]
 pub struct KubernetesCa {
     #[serde(skip)]
-    folder: PathBuf,
+    directory: PathBuf,
     /// The certificate, in PEM.
     pub certificate: String,
     /// Its key, in PEM.
@@ -68,35 +68,35 @@ impl BootstrapToken {
 }
 
 impl KubernetesCa {
-    /// The name of the kubeconfig in the authority's folder.
+    /// The name of the kubeconfig in the CA's directory.
     pub const KUBECONFIG: &str = "admin.conf";
 
-    /// Reads the authority in `folder`; `None` if there is none.
+    /// Reads the CA in `directory`; `None` if there is none.
     ///
     /// # Errors
     /// It is damaged.
-    pub fn read(folder: &Path) -> io::Result<Option<Self>> {
-        let path = folder.join("authority.json");
+    pub fn read(directory: &Path) -> io::Result<Option<Self>> {
+        let path = directory.join("authority.json");
         if !path.exists() {
             return Ok(None);
         }
         let read = fs::read(&path).and_then(|json| Ok(serde_json::from_slice::<Self>(&json)?));
-        Ok(Some(Self { folder: folder.into(), ..read.context(format_args!("read {}", path.display()))? }))
+        Ok(Some(Self { directory: directory.into(), ..read.context(format_args!("read {}", path.display()))? }))
     }
 
-    /// Makes an authority for ten years in `folder`.
+    /// Makes a CA for ten years in `directory`.
     ///
     /// # Errors
     /// It cannot be written.
-    pub fn create(folder: &Path) -> io::Result<Self> {
+    pub fn create(directory: &Path) -> io::Result<Self> {
         let key = KeyPair::generate().map_err(io::Error::other)?;
         let mut parameters = parameters("kubernetes", 3_650);
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         parameters.key_usages.push(KeyUsagePurpose::KeyCertSign);
         let certificate = parameters.self_signed(&key).map_err(io::Error::other)?.pem();
-        let authority = Self { folder: folder.into(), certificate, key: key.serialize_pem() };
-        DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-        write_private(&folder.join("authority.json"), &serde_json::to_vec(&authority)?)?;
+        let authority = Self { directory: directory.into(), certificate, key: key.serialize_pem() };
+        DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+        write_private(&directory.join("authority.json"), &serde_json::to_vec(&authority)?)?;
         Ok(authority)
     }
 
@@ -132,7 +132,7 @@ impl KubernetesCa {
             "users": [{"name": "admin", "user": {"client-certificate-data": certificate, "client-key-data": key}}],
             "contexts": [{"name": "admin", "context": {"cluster": "kubernetes", "user": "admin"}}],
         });
-        let path = self.folder.join(Self::KUBECONFIG);
+        let path = self.directory.join(Self::KUBECONFIG);
         write_private(&path, format!("{config:#}\n").as_bytes()).map(|()| path)
     }
 
@@ -142,7 +142,7 @@ impl KubernetesCa {
     /// # Errors
     /// The control plane cannot be reached.
     pub fn token(&self, running: Option<&Kubectl>) -> io::Result<BootstrapToken> {
-        let path = self.folder.join("token.json");
+        let path = self.directory.join("token.json");
         let known = fs::read(&path).ok().and_then(|json| serde_json::from_slice::<BootstrapToken>(&json).ok());
         if let Some(known) = known.filter(|known| now() < known.made + BootstrapToken::FRESH) {
             return Ok(known);

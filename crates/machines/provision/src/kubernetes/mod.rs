@@ -1,4 +1,4 @@
-//! The operator's side of Kubernetes machines: the authority of a declared control plane, and `kubectl`.
+//! The operator's side of Kubernetes machines: the CA of a declared control plane, and `kubectl`.
 
 mod authority;
 mod kubectl;

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::system::{Context as _, read_small, tail};
 
-/// A process that outlives the command that started it. Its files are `NAME.process` and `NAME.log` in a folder.
+/// A process that outlives the command that started it. Its files are `NAME.process` and `NAME.log` in a directory.
 #[derive(Debug, Clone)]
 pub struct Detached {
     files: PathBuf,
@@ -34,9 +34,9 @@ impl ProcessIdentity {
 }
 
 impl Detached {
-    /// Stands for the process `name` of a folder, whether it runs or not.
-    pub fn new(folder: &Path, name: &str) -> Self {
-        Self { files: folder.join(name) }
+    /// Stands for the process `name` of a directory, whether it runs or not.
+    pub fn new(directory: &Path, name: &str) -> Self {
+        Self { files: directory.join(name) }
     }
 
     /// Returns its process id; `None` if it does not run.

@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use super::qemu::{self, CONSOLE, CONSOLE_LOG, DISK};
 use super::{Bridge, Detached};
-use crate::seed::SeedFolder;
+use crate::seed::SeedDirectory;
 use crate::system::{Context as _, read_small, run, tail};
 
-/// The file with a machine's settings. It is written last, so a folder without it is no machine.
+/// The file with a machine's settings. It is written last, so a directory without it is no machine.
 const SETTINGS: &str = "machine.json";
 
 /// The way in which a virtual machine gets its seed.
@@ -44,13 +44,13 @@ impl SeedForm {
 pub struct MachineSettings {
     /// Its pool.
     pub pool: Name,
-    /// The folder of its image, which must stay as long as the machine does.
+    /// The directory of its image, which must stay as long as the machine does.
     pub image: PathBuf,
     /// Its network.
     pub bridge: Bridge,
     /// Its place in the network.
     pub slot: u8,
-    /// The number of its processors.
+    /// The number of its CPUs.
     pub cores: u64,
     /// The size of its memory.
     pub memory: Bytes,
@@ -64,49 +64,49 @@ pub struct MachineSettings {
     pub arguments: Vec<String>,
 }
 
-/// A virtual machine on this computer, with a folder of its own. It may be off.
+/// A virtual machine on this computer, with a directory of its own. It may be off.
 #[derive(Debug, Clone)]
 pub struct LocalMachine {
     /// The name of its node.
     pub name: Name,
     /// Its hardware.
     pub settings: MachineSettings,
-    pub(super) folder: PathBuf,
+    pub(super) directory: PathBuf,
 }
 
 impl LocalMachine {
-    /// Creates a machine in the folder `all`, with a disk that holds only its differences from the image.
+    /// Creates a machine in the directory `all`, with a disk that holds only its differences from the image.
     ///
     /// # Errors
     /// The disk is smaller than the image, or cannot be written.
     pub fn create(all: &Path, name: Name, settings: MachineSettings) -> io::Result<Self> {
-        let folder = all.join(name.as_str());
-        fs::create_dir_all(&folder)?;
+        let directory = all.join(name.as_str());
+        fs::create_dir_all(&directory)?;
         let mut command = Command::new("qemu-img");
         command.args(["create", "-q", "-f", "qcow2", "-F", "qcow2", "-b"]).arg(settings.image.join("disk.qcow2"));
-        run(command.arg(DISK).current_dir(&folder)).context("create a disk")?;
+        run(command.arg(DISK).current_dir(&directory)).context("create a disk")?;
         let mut command = Command::new("qemu-img");
         command.args(["resize", "-q", DISK, &settings.disk.get().next_multiple_of(1 << 20).to_string()]);
         let too_small = |_| {
             io::Error::other(format!("a disk of {} cannot be made; it must be larger than the image", settings.disk))
         };
-        run(command.current_dir(&folder)).map_err(too_small)?;
-        icefield_fs::write_private(&folder.join(SETTINGS), &serde_json::to_vec_pretty(&settings)?)?;
-        Ok(Self { name, settings, folder })
+        run(command.current_dir(&directory)).map_err(too_small)?;
+        icefield_fs::write_private(&directory.join(SETTINGS), &serde_json::to_vec_pretty(&settings)?)?;
+        Ok(Self { name, settings, directory })
     }
 
-    /// Returns the machines in the folder `all`, in the order of their addresses.
+    /// Returns the machines in the directory `all`, in the order of their addresses.
     ///
     /// # Errors
     /// One of them cannot be read.
     pub fn all(all: &Path) -> io::Result<Vec<Self>> {
         let mut machines = Vec::new();
-        for folder in fs::read_dir(all).into_iter().flatten().flatten().map(|entry| entry.path()) {
-            let name = folder.file_name().and_then(|name| Name::new(name.to_str()?).ok());
-            if let Some((name, json)) = name.zip(read_small(&folder.join(SETTINGS), 1 << 20)?) {
+        for directory in fs::read_dir(all).into_iter().flatten().flatten().map(|entry| entry.path()) {
+            let name = directory.file_name().and_then(|name| Name::new(name.to_str()?).ok());
+            if let Some((name, json)) = name.zip(read_small(&directory.join(SETTINGS), 1 << 20)?) {
                 let settings = serde_json::from_slice(&json)
-                    .context(format_args!("read the settings in {}", folder.display()))?;
-                machines.push(Self { name, settings, folder });
+                    .context(format_args!("read the settings in {}", directory.display()))?;
+                machines.push(Self { name, settings, directory });
             }
         }
         machines.sort_by_key(|machine| machine.settings.slot);
@@ -115,19 +115,19 @@ impl LocalMachine {
 
     /// Returns its emulator. Killing that cuts the machine's power.
     pub fn process(&self) -> Detached {
-        Detached::new(&self.folder, "qemu")
+        Detached::new(&self.directory, "qemu")
     }
 
     /// Switches it on, unless it runs. `seeds` has its seed, and `url` is where they are served.
     ///
     /// # Errors
     /// Its network or QEMU cannot be started.
-    pub fn start(&self, seeds: &SeedFolder, url: &str) -> io::Result<()> {
+    pub fn start(&self, seeds: &SeedDirectory, url: &str) -> io::Result<()> {
         if self.process().pid().is_some() {
             return Ok(());
         }
         let port = self.settings.bridge.plug(self.settings.slot)?;
-        self.process().start(qemu::command(self, &port, seeds, url)?.current_dir(&self.folder))
+        self.process().start(qemu::command(self, &port, seeds, url)?.current_dir(&self.directory))
     }
 
     /// Switches it off, and deletes it with its disk.
@@ -137,12 +137,12 @@ impl LocalMachine {
     pub fn destroy(&self) -> io::Result<()> {
         self.process().kill()?;
         self.settings.bridge.unplug(self.settings.slot)?;
-        fs::remove_dir_all(&self.folder).context(format_args!("delete {}", self.folder.display()))
+        fs::remove_dir_all(&self.directory).context(format_args!("delete {}", self.directory.display()))
     }
 
     /// Returns the last `most` bytes that it has written to its serial console since it was switched on.
     pub fn console_log(&self, most: u64) -> String {
-        File::open(self.folder.join(CONSOLE_LOG)).and_then(|log| tail(&log, most)).unwrap_or_default()
+        File::open(self.directory.join(CONSOLE_LOG)).and_then(|log| tail(&log, most)).unwrap_or_default()
     }
 
     /// Connects to its serial console.
@@ -151,7 +151,7 @@ impl LocalMachine {
     /// It is off.
     pub fn console(&self) -> io::Result<UnixStream> {
         // The path of a socket has at most 107 bytes.
-        let folder = File::open(&self.folder)?;
-        UnixStream::connect(format!("/proc/self/fd/{}/{CONSOLE}", folder.as_raw_fd()))
+        let directory = File::open(&self.directory)?;
+        UnixStream::connect(format!("/proc/self/fd/{}/{CONSOLE}", directory.as_raw_fd()))
     }
 }

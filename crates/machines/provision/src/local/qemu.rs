@@ -1,4 +1,4 @@
-//! The command line of QEMU. Paths in it are relative to the machine's folder.
+//! The command line of QEMU. Paths in it are relative to the machine's directory.
 
 use std::fs;
 use std::io;
@@ -8,7 +8,7 @@ use data_encoding::BASE64;
 use icefield_fs::write_private;
 
 use super::{LocalMachine, SeedForm};
-use crate::seed::{CREDENTIAL, SeedFolder};
+use crate::seed::{CREDENTIAL, SeedDirectory};
 use crate::system::run;
 
 const PROGRAM: &str = "qemu-system-x86_64";
@@ -26,7 +26,7 @@ pub fn has_kvm() -> bool {
 }
 
 /// Returns the command for a machine whose second interface is the tap device `port`.
-pub(super) fn command(machine: &LocalMachine, port: &str, seeds: &SeedFolder, url: &str) -> io::Result<Command> {
+pub(super) fn command(machine: &LocalMachine, port: &str, seeds: &SeedDirectory, url: &str) -> io::Result<Command> {
     let name = &machine.name;
     let settings = &machine.settings;
     let seed = seeds.read(name.as_str())?.ok_or_else(|| io::Error::other(format!("the seed of {name} is gone")))?;
@@ -54,10 +54,10 @@ pub(super) fn command(machine: &LocalMachine, port: &str, seeds: &SeedFolder, ur
         "-device",
         &format!("virtio-net-pci,netdev=cluster,romfile=,mac={}", settings.bridge.mac(settings.slot)),
     ]);
-    let hand_over = |content: &[u8]| write_private(&machine.folder.join(HANDED_OVER), content);
+    let hand_over = |content: &[u8]| write_private(&machine.directory.join(HANDED_OVER), content);
     match settings.form {
         SeedForm::Volume => {
-            hand_over(&fs::read(seeds.path().join(name.as_str()).join(SeedFolder::VOLUME))?)?;
+            hand_over(&fs::read(seeds.path().join(name.as_str()).join(SeedDirectory::VOLUME))?)?;
             command.args(["-drive", &format!("if=virtio,format=raw,readonly=on,file={HANDED_OVER}")])
         }
         SeedForm::Kernel => {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct KubernetesSeed {
-    /// The hash of the public key of the cluster's authority.
+    /// The hash of the public key of the cluster's CA.
     pub ca_hash: String,
     /// The node's labels.
     pub labels: BTreeMap<String, String>,
@@ -26,8 +26,8 @@ pub struct ControlPlaneSeed {
     pub pods: String,
     /// The addresses of services.
     pub services: String,
-    /// The authority's certificate, in PEM.
+    /// The CA's certificate, in PEM.
     pub certificate: String,
-    /// The authority's key, in PEM.
+    /// The CA's key, in PEM.
     pub key: String,
 }

@@ -3,7 +3,7 @@
 //! A [`Seed`] is one JSON document. cloud-init carries it in its user data, systemd as the credential [`CREDENTIAL`], and
 //! [`serve`] hands it out by HTTP. Reading a seed changes nothing: its token is spent by joining.
 
-mod folder;
+mod directory;
 mod host_key;
 mod kubernetes;
 mod network;
@@ -18,7 +18,7 @@ use icefield_spec::{MachineFacts, Name, Timestamp};
 use ring::rand::{SecureRandom as _, SystemRandom};
 use serde::{Deserialize, Serialize};
 
-pub use self::folder::SeedFolder;
+pub use self::directory::SeedDirectory;
 pub use self::host_key::{HostKey, authorized_keys};
 pub use self::kubernetes::{ControlPlaneSeed, KubernetesSeed};
 pub use self::network::{Interface, InvalidInterface, Network};
@@ -75,7 +75,7 @@ pub enum InvalidSeed {
     /// It is not the JSON of a seed.
     #[error("it is not the JSON of a seed (line {line}, column {column})")]
     Syntax {
-        /// The line of the first mistake.
+        /// The line of the first error.
         line: usize,
         /// Its column.
         column: usize,

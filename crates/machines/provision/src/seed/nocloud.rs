@@ -53,7 +53,7 @@ impl Seed {
     fn user_data(&self, delivery: Delivery) -> Value {
         let mut files = vec![json!({"path": SEED_FILE, "permissions": "0600", "content": self.to_json()})];
         if delivery == Delivery::Fetched {
-            // Otherwise cloud-init asks again at every boot. Without an answer it waits, and then forgets who the machine is.
+            // Otherwise cloud-init asks again at every boot. Without a response it waits, and then forgets who the machine is.
             files.push(json!({"path": "/var/lib/cloud/instance/manual-clean", "content": ""}));
         }
         // Images grow by themselves. Making a locale or further kinds of keys would take longer than all the rest.
@@ -71,7 +71,7 @@ impl Seed {
 
     /// Returns a FAT file system with the label `CIDATA` and the files.
     pub(super) fn volume(&self) -> io::Result<Vec<u8>> {
-        /// The room for the tables and the root folder, and for the unused ends of clusters.
+        /// The room for the tables and the root directory, and for the unused ends of clusters.
         const OVERHEAD: usize = 48 << 10;
         let files = FILES.map(|name| (name, self.nocloud_file(name, Delivery::Attached).unwrap_or_default()));
         let size = files.iter().map(|(_, text)| text.len()).sum::<usize>() + OVERHEAD;

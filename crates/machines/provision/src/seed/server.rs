@@ -1,4 +1,4 @@
-//! The HTTP server for the seeds of a folder.
+//! The HTTP server for the seeds of a directory.
 //!
 //! `GET /ID/FILE` returns a file of NoCloud or `seed.json`. `DELETE /ID/` says that the machine has joined: every program on it can
 //! read the URL in `/proc/cmdline`, so from then on the seed is no longer handed out. A seed that many machines share stays
@@ -20,7 +20,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpListener;
 
 use super::nocloud::Delivery;
-use super::{Seed, SeedFolder};
+use super::{Seed, SeedDirectory};
 use crate::system::now;
 
 const LIMITS: Limits = Limits {
@@ -34,12 +34,12 @@ const LIMITS: Limits = Limits {
     http2: None,
 };
 
-/// The time after which the folder is read again, for seeds that were written since.
+/// The time after which the directory is read again, for seeds that were written since.
 const REFRESH: Duration = Duration::from_secs(1);
 
 /// The seeds that are handed out.
 struct SeedServer {
-    folder: SeedFolder,
+    directory: SeedDirectory,
     index: Mutex<SeedIndex>,
 }
 
@@ -47,16 +47,16 @@ struct SeedServer {
 struct SeedIndex {
     /// The names of the seeds by their ids.
     names: HashMap<String, String>,
-    /// The earliest time for reading the folder again.
+    /// The earliest time for reading the directory again.
     next: Option<Instant>,
 }
 
-/// Hands out the seeds of `folder` until `end` completes. Seeds can be added and deleted meanwhile.
+/// Hands out the seeds of `directory` until `end` completes. Seeds can be added and deleted meanwhile.
 ///
 /// # Errors
-/// The folder cannot be read.
-pub async fn serve(listener: TcpListener, folder: SeedFolder, end: impl Future<Output = ()>) -> io::Result<()> {
-    let server = SeedServer { folder, index: Mutex::default() };
+/// The directory cannot be read.
+pub async fn serve(listener: TcpListener, directory: SeedDirectory, end: impl Future<Output = ()>) -> io::Result<()> {
+    let server = SeedServer { directory, index: Mutex::default() };
     server.refresh(&mut server.index())?;
     icefield_listen::serve(listener, Security::Plain, LIMITS, Arc::new(SeedHost(Arc::new(server))), end).await;
     Ok(())
@@ -69,9 +69,9 @@ impl SeedServer {
 
     fn refresh(&self, index: &mut SeedIndex) -> io::Result<()> {
         let began = Instant::now();
-        let names = self.folder.names()?.into_iter();
-        index.names = names.filter_map(|name| Some((self.folder.read(&name).ok()??.id, name))).collect();
-        // Requests for unknown ids must not keep the server reading a large folder.
+        let names = self.directory.names()?.into_iter();
+        index.names = names.filter_map(|name| Some((self.directory.read(&name).ok()??.id, name))).collect();
+        // Requests for unknown ids must not keep the server reading a large directory.
         index.next = Some(Instant::now() + REFRESH.max(began.elapsed() * 20));
         Ok(())
     }
@@ -86,22 +86,22 @@ impl SeedServer {
             tracing::warn!("{error}");
         }
         let name = index.names.get(id)?.clone();
-        let seed = self.folder.read(&name).ok()?.filter(|seed| seed.id == id && !self.folder.is_spent(&name))?;
+        let seed = self.directory.read(&name).ok()?.filter(|seed| seed.id == id && !self.directory.is_spent(&name))?;
         seed.ends.is_none_or(|ends| now() < ends).then_some((name, seed))
     }
 
     fn answer(&self, method: &Method, path: &str) -> Result<String, StatusCode> {
         let (id, file) = path.trim_start_matches('/').split_once('/').ok_or(StatusCode::NOT_FOUND)?;
         let (name, seed) = self.find(id).ok_or(StatusCode::NOT_FOUND)?;
-        if matches!(file, "user-data" | SeedFolder::JSON) {
+        if matches!(file, "user-data" | SeedDirectory::JSON) {
             tracing::info!("{file} of {name} is asked for");
         }
         match (method, file) {
-            (&Method::GET, SeedFolder::JSON) => Ok(seed.to_json()),
+            (&Method::GET, SeedDirectory::JSON) => Ok(seed.to_json()),
             (&Method::GET, _) => seed.nocloud_file(file, Delivery::Fetched).ok_or(StatusCode::NOT_FOUND),
             (&Method::DELETE, "") if seed.node.is_none() => Ok(String::new()),
             (&Method::DELETE, "") => {
-                self.folder.spend(&name).map_err(|error| {
+                self.directory.spend(&name).map_err(|error| {
                     tracing::error!(%error, "the seed of {name} cannot be marked as spent");
                     StatusCode::INTERNAL_SERVER_ERROR
                 })?;
@@ -141,15 +141,15 @@ mod tests {
     #[test]
     fn a_seed_is_spent_by_joining_and_not_by_reading() {
         let home = tempfile::tempdir().unwrap();
-        let folder = SeedFolder::new(home.path());
+        let directory = SeedDirectory::new(home.path());
         let own = sample(Some("web-1"), b"a");
         let shared = sample(None, b"a");
-        folder.write("web-1", &own, None).unwrap();
-        folder.write("web", &shared, None).unwrap();
-        assert!(folder.write("web", &own, None).is_err(), "a seed is not overwritten");
+        directory.write("web-1", &own, None).unwrap();
+        directory.write("web", &shared, None).unwrap();
+        assert!(directory.write("web", &own, None).is_err(), "a seed is not overwritten");
         let expired = Seed { ends: Some(now()), ..sample(None, b"a") };
-        folder.write("db", &expired, None).unwrap();
-        let start = || SeedServer { folder: folder.clone(), index: Mutex::default() };
+        directory.write("db", &expired, None).unwrap();
+        let start = || SeedServer { directory: directory.clone(), index: Mutex::default() };
         let server = start();
         for file in FILES.into_iter().chain(FILES) {
             server.answer(&Method::GET, &format!("/{}/{file}", own.id)).unwrap();

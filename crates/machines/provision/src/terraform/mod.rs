@@ -1,4 +1,4 @@
-//! Runs OpenTofu or Terraform in the folders of its states.
+//! Runs OpenTofu or Terraform in the directories of its states.
 //!
 //! Terraform forgets what it is making at the moment when it is killed. So it writes to files and not to pipes, ignores a closed
 //! terminal, and goes on if this process is killed. Ctrl-C reaches it as usual, and lets it stop in order.
@@ -30,7 +30,7 @@ const LOCK_FILE: &str = ".terraform.lock.hcl";
 /// The reason why Terraform has not done its work.
 #[derive(Debug, thiserror::Error)]
 pub enum TerraformError {
-    /// Another command works in the same folder.
+    /// Another command works in the same directory.
     #[error("another command, or the Terraform that it has started, works in {}", .0.display())]
     Busy(PathBuf),
     /// The backend has locked the state for somebody else.
@@ -56,37 +56,37 @@ pub enum TerraformError {
     Io(#[from] io::Error),
 }
 
-/// The program, and the folder with a folder for each state. Only one at a time can have a folder.
+/// The program, and the directory with a directory for each state. Only one at a time can have a directory.
 pub struct Terraform {
     program: PathBuf,
-    folder: PathBuf,
+    directory: PathBuf,
     /// The environment variables that it gets besides ours. They hold secrets.
     variables: Vec<(String, String)>,
     lock: File,
 }
 
 impl Terraform {
-    /// Takes `folder`, which only its owner can read. `variables` are Terraform's, by name.
+    /// Takes `directory`, which only its owner can read. `variables` are Terraform's, by name.
     ///
     /// # Errors
-    /// The folder cannot be made, or is in use.
+    /// The directory cannot be made, or is in use.
     pub fn open(
         program: PathBuf,
-        folder: &Path,
+        directory: &Path,
         variables: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Self, TerraformError> {
-        let folder = std::path::absolute(folder)?;
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(folder.join("providers"));
-        let lock = made.and_then(|()| File::options().append(true).create(true).read(true).open(folder.join(".lock")));
-        let lock = lock.context(format_args!("use {}", folder.display()))?;
-        lock.try_lock().map_err(|_| TerraformError::Busy(folder.clone()))?;
+        let directory = std::path::absolute(directory)?;
+        let made = DirBuilder::new().recursive(true).mode(0o700).create(directory.join("providers"));
+        let lock = made.and_then(|()| File::options().append(true).create(true).read(true).open(directory.join(".lock")));
+        let lock = lock.context(format_args!("use {}", directory.display()))?;
+        lock.try_lock().map_err(|_| TerraformError::Busy(directory.clone()))?;
         let variables = variables.into_iter().map(|(name, value)| (format!("TF_VAR_{name}"), value)).collect();
-        Ok(Self { program, folder, variables, lock })
+        Ok(Self { program, directory, variables, lock })
     }
 
-    /// Returns the folder of a state.
-    pub fn folder(&self, state: &str) -> PathBuf {
-        self.folder.join(state)
+    /// Returns the directory of a state.
+    pub fn directory(&self, state: &str) -> PathBuf {
+        self.directory.join(state)
     }
 
     /// Writes a state's configuration and the values from the main state, and installs its providers if they have changed.
@@ -94,23 +94,23 @@ impl Terraform {
     /// # Errors
     /// A provider or the backend cannot be reached.
     pub fn configure(&self, state: &str, configuration: &str, shared: Option<&Value>) -> Result<(), TerraformError> {
-        let folder = self.folder(state);
-        fs::create_dir_all(folder.join(".terraform"))?;
-        fs::write(folder.join(State::FILE), configuration)?;
-        let values = folder.join("shared.auto.tfvars.json");
+        let directory = self.directory(state);
+        fs::create_dir_all(directory.join(".terraform"))?;
+        fs::write(directory.join(State::FILE), configuration)?;
+        let values = directory.join("shared.auto.tfvars.json");
         match shared {
             Some(shared) => write_private(&values, shared.to_string().as_bytes())?,
             None => drop(fs::remove_file(values)),
         }
         let needs = serde_json::from_str::<Value>(configuration).map_err(io::Error::other)?["terraform"].take();
         let needs = format!("{}\n{needs}\n", self.program.display());
-        let mark = folder.join(".terraform/icefield");
+        let mark = directory.join(".terraform/icefield");
         if fs::read_to_string(&mark).is_ok_and(|known| known == needs) {
             return Ok(());
         }
         // All states use the versions that the main one has chosen, and so the same copy of each provider.
         let has_versions =
-            state != State::MAIN && fs::copy(self.folder(State::MAIN).join(LOCK_FILE), folder.join(LOCK_FILE)).is_ok();
+            state != State::MAIN && fs::copy(self.directory(State::MAIN).join(LOCK_FILE), directory.join(LOCK_FILE)).is_ok();
         self.run(
             state,
             &["init", "-input=false", if has_versions { "-upgrade=false" } else { "-upgrade" }],
@@ -119,7 +119,7 @@ impl Terraform {
         Ok(fs::write(mark, needs)?)
     }
 
-    /// Plans a state, and keeps the plan for [`Terraform::apply`]. The resources at the addresses in `replace` are made anew.
+    /// Plans a state, and keeps the plan for [`Terraform::apply`]. The resources at the addresses in `replace` are made again.
     ///
     /// # Errors
     /// The configuration is refused, the state is locked, or a cloud does not answer.
@@ -143,7 +143,7 @@ impl Terraform {
 
     /// Deletes the last plan of a state, which holds the values of secrets.
     pub fn forget_plan(&self, state: &str) {
-        let _ = fs::remove_file(self.folder(state).join(PLAN));
+        let _ = fs::remove_file(self.directory(state).join(PLAN));
     }
 
     /// Reads an output of the main state.
@@ -168,19 +168,19 @@ impl Terraform {
         arguments: &[&str],
         completed: &mut dyn FnMut(Completed),
     ) -> Result<PathBuf, TerraformError> {
-        let folder = self.folder(state);
+        let directory = self.directory(state);
         let subcommand = arguments[0];
-        let [log, errors] = ["log", "errors"].map(|ending| folder.join(format!("{subcommand}.{ending}")));
+        let [log, errors] = ["log", "errors"].map(|ending| directory.join(format!("{subcommand}.{ending}")));
         let mut command = Command::new("nohup");
-        command.arg(&self.program).args([subcommand, "-no-color"]).args(&arguments[1..]).current_dir(&folder);
+        command.arg(&self.program).args([subcommand, "-no-color"]).args(&arguments[1..]).current_dir(&directory);
         command.envs(self.variables.iter().cloned()).env("TF_IN_AUTOMATION", "1").env("CHECKPOINT_DISABLE", "1");
         command
-            .env("TF_PLUGIN_CACHE_DIR", self.folder.join("providers"))
+            .env("TF_PLUGIN_CACHE_DIR", self.directory.join("providers"))
             .env_remove("TF_DATA_DIR")
             .env_remove("TF_WORKSPACE");
         // With Go's default, a third of a plan's time is spent on collecting garbage.
         command.env("GOGC", "400").env("GOMEMLIMIT", "2GiB");
-        // With the lock as its input, the folder stays taken until it has ended, even after this process.
+        // With the lock as its input, the directory stays taken until it has ended, even after this process.
         command.stdin(self.lock.try_clone()?).stdout(File::create(&log)?).stderr(File::create(&errors)?);
         let mut child = command.spawn().context(format_args!("start {}", self.program.display()))?;
         let secrets =

@@ -20,7 +20,7 @@ pub enum Action {
     Create,
     /// It is changed in place.
     Update,
-    /// It is destroyed and made anew.
+    /// It is destroyed and made again.
     Replace,
     /// It is destroyed.
     Destroy,

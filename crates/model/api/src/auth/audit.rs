@@ -15,7 +15,7 @@ pub struct AuditFacts {
     pub operation: String,
     /// The path of the request.
     pub subject: String,
-    /// The revision of the spec that was put in force.
+    /// The revision of the spec that was applied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<Revision>,
     /// `done`, or the reason why it was not done.
@@ -40,7 +40,7 @@ pub struct AuditEntry {
 /// A part of the audit log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AuditLog {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The entries, oldest first; the cluster keeps the last ten thousand.
     pub entries: Vec<AuditEntry>,

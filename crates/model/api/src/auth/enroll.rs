@@ -30,17 +30,17 @@ impl fmt::Debug for EnrollRequest {
 /// A machine's certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EnrollResponse {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The machine's identity.
     pub identity: Identity,
     /// Its certificate.
     pub chain: Chain,
-    /// The certificates of the trusted authorities.
+    /// The certificates of the trusted CAs.
     pub bundle: Bundle,
 }
 
-/// Reports which authorities a machine trusts, and asks for its next certificate if it needs one.
+/// Reports which CAs a machine trusts, and asks for its next certificate if it needs one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RenewRequest {
@@ -54,14 +54,14 @@ pub struct RenewRequest {
 /// A machine's next certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RenewResponse {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The certificate, if the machine asked for one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chain: Option<Chain>,
-    /// The certificates of the trusted authorities.
+    /// The certificates of the trusted CAs.
     pub bundle: Bundle,
-    /// The revoked certificates, which must be refused although a trusted authority has issued them.
+    /// The revoked certificates, which must be refused although a trusted CA has issued them.
     #[serde(default, skip_serializing_if = "Revocations::is_empty")]
     pub revoked: Revocations,
 }

@@ -86,7 +86,7 @@ impl JoinTokenStatus {
 /// The join tokens: the valid ones, and some that have been used or have expired.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JoinTokens {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The tokens.
     pub tokens: Vec<JoinTokenStatus>,

@@ -12,7 +12,7 @@ use crate::{ErrorBody, ErrorCode};
 /// here. So requests with host names of other machines and from pages of other origins are refused, whatever token they carry.
 ///
 /// # Errors
-/// The request is refused. The error is the answer to send, which says what is missing.
+/// The request is refused. The error is the response to send, which says what is missing.
 pub fn admit_local(token: &LocalToken, headers: &HeaderMap) -> Result<(), ErrorBody> {
     let forbidden = |message: &str| Err(ErrorBody::new(ErrorCode::Forbidden, message));
     let mut hosts = headers.get_all(HOST).iter().map(HeaderValue::to_str);
@@ -35,7 +35,7 @@ pub fn admit_local(token: &LocalToken, headers: &HeaderMap) -> Result<(), ErrorB
     };
     let message = format!(
         "this cluster obeys only the user who started it, and {problem}; that user finds it in the file `token` of the \
-         cluster's data folder"
+         cluster's data directory"
     );
     Err(ErrorBody::new(ErrorCode::Unauthenticated, message))
 }

@@ -16,11 +16,11 @@ pub struct ServiceCertificateRequest {
 /// The certificate of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ServiceCertificate {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The certificate, as PEM text.
     pub certificate: String,
-    /// The authorities that the mesh trusts.
+    /// The CAs that the mesh trusts.
     pub bundle: Bundle,
 }
 

@@ -22,7 +22,7 @@ pub struct RegistryLoginRequest {
 /// The login for a registry of images.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RegistryLogin {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The text `USER:PASSWORD`.
     pub auth: SecretValue,

@@ -12,7 +12,7 @@ pub enum Role {
     Viewer,
     /// Apply specs. If the token is limited to namespaces, the specs may change only services in those.
     Deployer,
-    /// Everything: nodes, servers, tokens, the authority.
+    /// Everything: nodes, servers, tokens, the CA.
     Admin,
 }
 

@@ -83,10 +83,10 @@ pub struct SecretRequest {
     pub value: SecretValue,
 }
 
-/// The answer to a [`SecretRequest`].
+/// The response to a [`SecretRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SecretResponse {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The number of the version with this value. All secrets share one sequence of numbers.
     pub version: SecretVersion,
@@ -119,7 +119,7 @@ pub struct SecretStatus {
 /// All secrets, without their values.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SecretList {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The secrets, by namespace and name.
     pub secrets: Vec<SecretStatus>,
@@ -128,7 +128,7 @@ pub struct SecretList {
 /// The secrets that a node's plan names. Only the node's agent gets them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeSecrets {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The values, by the numbers of their versions.
     pub values: BTreeMap<SecretVersion, SecretValue>,
@@ -146,23 +146,23 @@ pub struct ServerKeyRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BackupKeyRequest {
-    /// An X25519 public key, in base64. The answer is sealed for the owner of its private key.
+    /// An X25519 public key, in base64. The response is sealed for the owner of its private key.
     pub public: String,
 }
 
 /// The key that opens secrets, sealed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupKeyResponse {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The key in base64, sealed for the public key in the request; none if there are no secrets yet.
     pub sealed: Option<String>,
 }
 
-/// The answer to a request that succeeded and returns no data.
+/// The response to a request that succeeded and returns no data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Done {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
 }
 

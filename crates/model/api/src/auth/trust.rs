@@ -6,12 +6,12 @@ use serde::{Deserialize, Serialize};
 use crate::{KnownServer, LogIndex};
 
 /// The revisions of the cluster's trust settings. A machine with another bundle should fetch the current one, and a
-/// machine with a certificate of another authority should renew it.
+/// machine with a certificate of another CA should renew it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TrustRevisions {
     /// The revision of the bundle.
     pub bundle: Revision,
-    /// The authority that issues certificates.
+    /// The CA that issues certificates.
     pub signer: Fingerprint,
     /// The revision of the list of revoked certificates; absent while the list is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -19,22 +19,22 @@ pub struct TrustRevisions {
 }
 
 impl TrustRevisions {
-    /// The header of every answer that carries the bundle's revision.
+    /// The header of every response that carries the bundle's revision.
     pub const HEADER: &'static str = "icefield-bundle";
     /// The header that carries [`TrustRevisions::revoked`].
     pub const REVOKED_HEADER: &'static str = "icefield-revoked";
 }
 
-/// The cluster's trusted authorities, revoked certificates, and servers.
+/// The cluster's trusted CAs, revoked certificates, and servers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TrustResponse {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
-    /// The certificates of the authorities.
+    /// The certificates of the CAs.
     pub bundle: Bundle,
-    /// The authority that issues certificates.
+    /// The CA that issues certificates.
     pub signer: Fingerprint,
-    /// The revoked certificates, which must be refused although a trusted authority has issued them.
+    /// The revoked certificates, which must be refused although a trusted CA has issued them.
     #[serde(default, skip_serializing_if = "Revocations::is_empty")]
     pub revoked: Revocations,
     /// The cluster's servers, by name.
@@ -44,43 +44,43 @@ pub struct TrustResponse {
     pub servers_as_of: LogIndex,
 }
 
-/// The phase of a change from one authority to another.
+/// The phase of a change from one CA to another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum RotationPhase {
-    /// All machines and users learn of the new authority. The old one still issues certificates.
+    /// All machines and users learn of the new CA. The old one still issues certificates.
     Spreading,
-    /// The new authority issues certificates, and all machines renew theirs.
+    /// The new CA issues certificates, and all machines renew theirs.
     Renewing,
 }
 
-/// An authority of the cluster.
+/// A CA of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CaCertificateStatus {
-    /// The authority's fingerprint.
+    /// The CA's fingerprint.
     pub fingerprint: Fingerprint,
     /// The time when it expires, in milliseconds since 1970 (UTC).
     pub expires: Timestamp,
-    /// True if it issues certificates. An authority that does not is only trusted.
+    /// True if it issues certificates. A CA that does not is only trusted.
     pub signs: bool,
 }
 
-/// The cluster's authorities, and the progress of a rotation.
+/// The cluster's CAs, and the progress of a rotation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CaStatus {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
-    /// The authorities.
+    /// The CAs.
     pub authorities: Vec<CaCertificateStatus>,
     /// The phase of the rotation; absent if none is under way.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<RotationPhase>,
-    /// The time until which the new authority is at least announced before it issues certificates, in milliseconds since 1970 (UTC).
+    /// The time until which the new CA is at least announced before it issues certificates, in milliseconds since 1970 (UTC).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until: Option<Timestamp>,
     /// The machines that the rotation waits for.
     pub waits_for: Vec<Identity>,
-    /// The users whose tokens name an authority that is no longer trusted. The tokens still work where the user is
+    /// The users whose tokens name a CA that is no longer trusted. The tokens still work where the user is
     /// logged in, but not for a new login.
     pub outdated_tokens: Vec<String>,
 }
@@ -92,7 +92,7 @@ pub struct RotateRequest {
     /// True to continue without the machines that the rotation waits for, which locks them out.
     #[serde(default)]
     pub finish: bool,
-    /// The shortest time for which the new authority is announced before it issues certificates, so that logged-in
+    /// The shortest time for which the new CA is announced before it issues certificates, so that logged-in
     /// users learn of it: each does with the first command within that time.
     #[serde(default = "no_time")]
     pub spread: Millis,

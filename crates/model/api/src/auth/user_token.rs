@@ -105,7 +105,7 @@ impl UserTokenStatus {
 /// The tokens of users and programs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UserTokens {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The tokens, by name.
     pub tokens: Vec<UserTokenStatus>,

@@ -14,9 +14,9 @@ pub struct Follow {
     pub url: GitUrl,
     /// The branch.
     pub branch: BranchName,
-    /// The folder of the repository with the declaration; empty for its top.
+    /// The directory of the repository with the declaration; empty for its top.
     #[serde(default)]
-    pub folder: String,
+    pub directory: String,
     /// The time between two fetches.
     pub every: Millis,
     /// True if drift is undone. Otherwise it is only reported.
@@ -129,7 +129,7 @@ impl FollowOutcome {
 /// All followed branches.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Follows {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The time by the leader's clock, in milliseconds since 1970 (UTC).
     pub now: Timestamp,
@@ -164,7 +164,7 @@ pub enum RoundStep {
     },
 }
 
-/// The answer to a [`RoundStep`].
+/// The response to a [`RoundStep`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RoundResponse {
     /// The branch, after a claim.

@@ -13,7 +13,7 @@ impl FilePart {
 /// The progress of sending a package to the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PackageProgress {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The number of bytes that have arrived. The next part begins there.
     pub received: u64,

@@ -108,13 +108,13 @@ pub struct SystemEntry {
 /// The systems that a node was told to run, newest first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeHistory {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The node.
     pub node: Name,
     /// The outcomes; the cluster keeps the last twenty.
     pub entries: Vec<SystemEntry>,
-    /// The state that an outdated answer is from; absent unless the request allowed one (`stale=true`).
+    /// The state that an outdated response is from; absent unless the request allowed one (`stale=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale: Option<Stale>,
 }
@@ -151,10 +151,10 @@ impl BaseStatus {
     }
 }
 
-/// The answer to a [`crate::RolloutAction`] on a base.
+/// The response to a [`crate::RolloutAction`] on a base.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BaseRolloutResponse {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The base.
     pub base: Name,
@@ -165,7 +165,7 @@ pub struct BaseRolloutResponse {
 /// The rollouts of a base.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BaseHistory {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The base.
     pub base: Name,
@@ -173,7 +173,7 @@ pub struct BaseHistory {
     pub systems: BTreeMap<Revision, StorePath>,
     /// The last rollouts, newest first. The first one is under way, or was the last.
     pub rollouts: Vec<RolloutEntry>,
-    /// The state that an outdated answer is from; absent unless the request allowed one (`stale=true`).
+    /// The state that an outdated response is from; absent unless the request allowed one (`stale=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale: Option<Stale>,
 }

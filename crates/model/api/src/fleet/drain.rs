@@ -8,7 +8,7 @@ use crate::NodeState;
 /// A preview of the drain of a node, or the rest of one that is under way.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DrainReport {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The node.
     pub node: Name,

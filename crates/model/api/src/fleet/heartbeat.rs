@@ -58,7 +58,7 @@ pub struct Heartbeat {
     /// The report about the node's NixOS system; absent if the agent activates none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub system: Option<SystemReport>,
-    /// The disk of the agent's folder, if it is nearly full.
+    /// The disk of the agent's directory, if it is nearly full.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<FullDisk>,
     /// The dynamic ports of replicas that programs outside the cluster use. The replicas get other ports.
@@ -86,9 +86,9 @@ pub struct Heartbeat {
     /// The id that the machine's kernel chose when it booted. It tells whether two agents run on the same machine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot: Option<Line>,
-    /// The device and the inode of the agent's folder. Agents on one machine take over each other's replicas only if they share it.
+    /// The device and the inode of the agent's directory. Agents on one machine take over each other's replicas only if they share it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub folder: Option<[u64; 2]>,
+    pub directory: Option<[u64; 2]>,
     /// The data on the node; absent until the agent has read its disk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inventory: Option<VolumeInventory>,
@@ -159,7 +159,7 @@ impl Heartbeat {
             killed: Vec::new(),
             ended_logs: Vec::new(),
             boot: None,
-            folder: None,
+            directory: None,
             inventory: None,
             copies: Vec::new(),
             log_sinks: Vec::new(),
@@ -194,7 +194,7 @@ impl Alive {
 /// A machine's resources.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Capacity {
-    /// Its processors.
+    /// Its CPUs.
     pub cpu: Cpu,
     /// Its memory.
     pub memory: Bytes,
@@ -255,7 +255,7 @@ pub struct Exit {
     pub took: Millis,
 }
 
-/// A server's answer to a [`Heartbeat`] and to an [`Alive`].
+/// A server's response to a [`Heartbeat`] and to an [`Alive`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct HeartbeatReply {
     /// The number of the node's newest generation; 0 for none.

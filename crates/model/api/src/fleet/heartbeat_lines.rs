@@ -8,7 +8,7 @@ use crate::{Alive, HeartbeatReply, ServerTime};
 /// Writes and reads the lines at one end of a stream of heartbeats.
 ///
 /// A line is an [`Alive`] or a [`HeartbeatReply`] as JSON. Nearly all would equal the one before, so there are short forms: an empty
-/// line repeats the last heartbeat, and a number repeats the last answer with that as [`ServerTime::now`].
+/// line repeats the last heartbeat, and a number repeats the last response with that as [`ServerTime::now`].
 #[derive(Debug, Default)]
 pub struct HeartbeatLines {
     heartbeat: Option<Alive>,
@@ -35,7 +35,7 @@ impl HeartbeatLines {
         }
     }
 
-    /// Returns the line for an answer.
+    /// Returns the line for a response.
     ///
     /// # Errors
     /// It cannot be written as JSON.
@@ -46,7 +46,7 @@ impl HeartbeatLines {
         }
     }
 
-    /// Reads the line of an answer.
+    /// Reads the line of a response.
     ///
     /// # Errors
     /// It is none.
@@ -59,7 +59,7 @@ impl HeartbeatLines {
         Ok(self.reply.insert(serde_json::from_slice(line)?).clone())
     }
 
-    /// Sets the time of the last answer and returns the answer; `None` if there is none with a time.
+    /// Sets the time of the last response and returns the response; `None` if there is none with a time.
     fn repeat_at(&mut self, now: Timestamp) -> Option<&HeartbeatReply> {
         let last = self.reply.as_mut()?;
         last.time.as_mut()?.now = now;

@@ -44,7 +44,7 @@ pub enum NodeConditionKind {
 pub struct FullDisk {
     /// The free space in bytes, rounded down to whole MiB, so that it does not change with every write.
     pub free: Bytes,
-    /// The path of the machine's data folder, which is on this disk.
+    /// The path of the machine's data directory, which is on this disk.
     pub path: Line,
 }
 

@@ -30,7 +30,7 @@ pub struct Unreachable {
 pub enum Reach {
     /// The machine's kernel has accepted or refused the connection.
     Answers,
-    /// There was no answer in time, or there is no way to the machine.
+    /// There was no response in time, or there is no way to the machine.
     Silent,
     /// No handshake could be tried, for example because the machine's name is not known.
     Unknown,

@@ -40,24 +40,24 @@ pub enum NodeMessage {
     Sample(Box<NodeSample>),
 }
 
-/// The leader's answer to a [`RelayBatch`].
+/// The leader's response to a [`RelayBatch`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct RelayResponse {
-    /// The answers, in the order of the messages.
+    /// The responses, in the order of the messages.
     pub answers: Vec<NodeResponse>,
     /// False if the leader has forgotten the nodes of the batch's session, so that the server must begin another.
     pub continues: bool,
 }
 
-/// The leader's answer to a [`NodeMessage`].
+/// The leader's response to a [`NodeMessage`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum NodeResponse {
-    /// The answer to a heartbeat.
+    /// The response to a heartbeat.
     Heard(Box<HeartbeatReply>),
-    /// The same, for a node that the server vouches for from now on. It may give this answer again.
+    /// The same, for a node that the server vouches for from now on. It may give this response again.
     Vouched(Box<HeartbeatReply>),
-    /// The answer to measurements.
+    /// The response to measurements.
     Sampled(SampleResponse),
     /// A refusal.
     Refused(ErrorBody),

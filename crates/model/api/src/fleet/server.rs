@@ -7,7 +7,7 @@ use crate::{Condition, FullDisk};
 /// The servers of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Servers {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The servers, by name.
     pub servers: Vec<ServerEntry>,
@@ -31,7 +31,7 @@ pub struct ServerEntry {
     pub answers: bool,
 }
 
-/// A server's answer when the leader asks for its condition.
+/// A server's response when the leader asks for its condition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServerPresence {
     /// The newest cluster version that it supports.
@@ -54,10 +54,10 @@ pub struct JoinRequest {
     pub replaces: Option<String>,
 }
 
-/// The answer to a [`JoinRequest`]. The new server then receives the state, and gets its vote when it has caught up.
+/// The response to a [`JoinRequest`]. The new server then receives the state, and gets its vote when it has caught up.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JoinResponse {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The new server's number in the group.
     pub number: u64,

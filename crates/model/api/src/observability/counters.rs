@@ -55,7 +55,7 @@ pub struct ReplicaCounters {
 /// The resources of one or several processes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ProcessCounters {
-    /// The processor time since their start, in microseconds.
+    /// The CPU time since their start, in microseconds.
     pub cpu_time: u64,
     /// The memory, in bytes.
     pub memory: u64,

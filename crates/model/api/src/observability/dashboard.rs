@@ -36,10 +36,10 @@ pub struct LiveNode {
     pub zone: Option<String>,
     /// Its state.
     pub state: NodeState,
-    /// The processor time and the memory that its replicas use, and the use of its disk, in percent; absent until measured.
+    /// The CPU time and the memory that its replicas use, and the use of its disk, in percent; absent until measured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load: Option<[u8; 3]>,
-    /// The processor time and the memory that its replicas reserve, in percent.
+    /// The CPU time and the memory that its replicas reserve, in percent.
     pub reserved: [u8; 2],
     /// The number of its replicas in each state.
     pub replicas: BTreeMap<ReplicaState, u32>,
@@ -107,7 +107,7 @@ pub struct CallerStatus {
 pub struct EvaluateRequest {
     /// The name of the file to begin with.
     pub root: String,
-    /// The texts of all files, by their names without a folder.
+    /// The texts of all files, by their names without a directory.
     pub files: BTreeMap<String, String>,
     /// The declaration that they are, if that is not the fleet's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -117,8 +117,8 @@ pub struct EvaluateRequest {
 /// The result of an evaluation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct EvaluateResponse {
-    /// The spec; absent if the files have mistakes.
+    /// The spec; absent if the files have errors.
     pub spec: Option<Spec>,
-    /// The mistakes and the warnings, as the command line shows them.
+    /// The errors and the warnings, as the command line shows them.
     pub messages: String,
 }

@@ -30,7 +30,7 @@ pub struct Event {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum EventKind {
-    /// A spec was put in force.
+    /// A spec was applied.
     Apply,
     /// A replica was placed, moved or removed.
     Placement,
@@ -113,10 +113,10 @@ impl NoteRequest {
     pub const LONGEST: usize = 1_024;
 }
 
-/// The answer to a note.
+/// The response to a note.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NoteResponse {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The first version of the state that contains the note.
     pub version: StateVersion,
@@ -125,11 +125,11 @@ pub struct NoteResponse {
 /// Events in the order they happened.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Events {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The events. The cluster keeps the last thousand, and also the last three hundred about successful scheduled runs.
     pub events: Vec<Event>,
-    /// The state that an outdated answer is from; absent unless the request allowed one (`stale=true`).
+    /// The state that an outdated response is from; absent unless the request allowed one (`stale=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale: Option<Stale>,
 }

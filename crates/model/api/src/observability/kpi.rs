@@ -11,7 +11,7 @@ use crate::Line;
 /// The key performance indicators of services.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Kpis {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The time over which they are taken. Objectives have their own.
     pub window: Millis,

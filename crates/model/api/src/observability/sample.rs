@@ -31,7 +31,7 @@ pub struct NodeSample {
     #[serde(default, deserialize_with = "bounded::first::<_, _, { Heartbeat::REPLICAS }>")]
     #[schemars(with = "Vec<(String, Millis)>")]
     pub starts: Vec<(ReplicaId, Millis)>,
-    /// The used share of the disk with the agent's folder, from 0 to 1.
+    /// The used share of the disk with the agent's directory, from 0 to 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<f32>,
     /// The round trips to another node.
@@ -83,7 +83,7 @@ pub struct RoundTrips {
     pub jitter: f32,
 }
 
-/// The leader's answer to a [`NodeSample`].
+/// The leader's response to a [`NodeSample`].
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct SampleResponse {
     /// The time until the next sample is due.

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 /// The measurements of one subject over time.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TimeSeries {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The source of the values.
     pub source: SeriesSource,

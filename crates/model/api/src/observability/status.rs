@@ -14,7 +14,7 @@ use crate::{
 /// The status of the cluster.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Status {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The index, which rises with every change of the status. A watch waits for one greater than a given index.
     /// Outdated answers have a separate index.
@@ -25,7 +25,7 @@ pub struct Status {
     pub api: String,
     /// The name of the leading server, if there is one.
     pub leader: Option<String>,
-    /// The revision of the spec in force.
+    /// The revision of the applied spec.
     pub revision: Option<Revision>,
     /// The servers.
     pub servers: Vec<ServerStatus>,
@@ -54,7 +54,7 @@ pub struct Status {
     /// The declaration of each service, job and log sink that is not the fleet's.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub declared_by: BTreeMap<ServiceName, DeclarationName>,
-    /// The state that an outdated answer is from; absent unless the request allowed one (`stale=true`).
+    /// The state that an outdated response is from; absent unless the request allowed one (`stale=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale: Option<Stale>,
 }
@@ -221,7 +221,7 @@ pub enum ReplicaState {
     CrashLoop,
     /// Its process has succeeded and is not started again. This is how attempts of jobs end.
     Completed,
-    /// It is placed, and only the leader knows its state, but another server gave the answer.
+    /// It is placed, and only the leader knows its state, but another server gave the response.
     Unknown,
 }
 
@@ -266,9 +266,9 @@ pub struct NodeStatus {
     /// The time when its agent was started, by the node's own clock, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started: Option<Timestamp>,
-    /// The processor time that replicas may reserve on it in total.
+    /// The CPU time that replicas may reserve on it in total.
     pub cpu: Cpu,
-    /// The processor time that its replicas reserve.
+    /// The CPU time that its replicas reserve.
     pub cpu_used: Cpu,
     /// The memory that replicas may reserve on it in total.
     pub memory: Bytes,

@@ -9,7 +9,7 @@ use crate::protocol::bounded;
 /// The resources that the replicas of some nodes use.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Usage {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The nodes whose agents have answered.
     pub nodes: Vec<NodeUsage>,
@@ -36,9 +36,9 @@ pub struct ReplicaUsage {
     /// The replica.
     #[schemars(with = "String")]
     pub replica: ReplicaId,
-    /// The number of its run. After a restart, the processor time begins at zero again.
+    /// The number of its run. After a restart, the CPU time begins at zero again.
     pub run: u64,
-    /// The processor time that its processes have used, in microseconds.
+    /// The CPU time that its processes have used, in microseconds.
     pub cpu_time: u64,
     /// The memory that its processes use, without files that the kernel could drop.
     pub memory: Bytes,

@@ -29,15 +29,15 @@ pub struct Operation {
     pub is_local: bool,
     /// True if the server that an agent asks answers it, and passes on to the leader only what that needs.
     pub is_relayed: bool,
-    /// True if the body of a request is a stream that goes on while the answer is sent. Such a request cannot be repeated.
+    /// True if the body of a request is a stream that goes on while the response is sent. Such a request cannot be repeated.
     pub is_duplex: bool,
-    /// The longest time that a server works on an answer, if that is more than a few seconds.
+    /// The longest time that a server works on a response, if that is more than a few seconds.
     pub work: Duration,
     /// The query parameters, each with its description.
     pub query: &'static [(&'static str, &'static str)],
     /// The schema of the request's body; `None` without a body.
     pub request: Option<BodySchema>,
-    /// The schema of the answer's body; `None` for [`Text`].
+    /// The schema of the response's body; `None` for [`Text`].
     pub response: Option<BodySchema>,
 }
 
@@ -48,13 +48,13 @@ pub type BodySchema = fn(&mut SchemaGenerator) -> Schema;
 pub trait TypedOperation {
     /// The body of a request; `()` without a body.
     type Request;
-    /// The body of an answer.
+    /// The body of a response.
     type Response;
     /// The description of the operation.
     const OPERATION: &'static Operation;
 }
 
-/// The body of an answer that is a plain stream of text, and no JSON value.
+/// The body of a response that is a plain stream of text, and no JSON value.
 #[derive(Debug, Clone, Copy)]
 pub struct Text;
 
@@ -119,7 +119,7 @@ impl Operation {
         self
     }
 
-    /// Sets the longest time that a server works on an answer, in seconds.
+    /// Sets the longest time that a server works on a response, in seconds.
     pub(crate) const fn works_for(mut self, seconds: u64) -> Self {
         self.work = Duration::from_secs(seconds);
         self
@@ -131,7 +131,7 @@ impl Operation {
         self
     }
 
-    /// Declares that the body of a request goes on while the answer is sent.
+    /// Declares that the body of a request goes on while the response is sent.
     pub(crate) const fn duplex(mut self) -> Self {
         self.is_duplex = true;
         self

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::StateVersion;
 
-/// The state that an answer is from which a server gave on its own, without asking the others. It may be out of date.
+/// The state that a response is from which a server gave on its own, without asking the others. It may be out of date.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Stale {
     /// The version of the server's state.
@@ -15,7 +15,7 @@ pub struct Stale {
 }
 
 impl Stale {
-    /// The header of every answer that may be out of date. Its value is `version=N`, followed by `;
+    /// The header of every response that may be out of date. Its value is `version=N`, followed by `;
     /// leader-heard=MILLISECONDS` if the server has heard from a leader.
     pub const HEADER: &str = "icefield-stale";
 

@@ -112,7 +112,7 @@ pub enum ForecastUse {
 /// The load that a service has had and is expected to have, and what the cluster does about it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Forecast {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The service.
     pub service: ServiceName,
@@ -127,7 +127,7 @@ pub struct Forecast {
     /// The reason why it has another number.
     pub hindrance: Option<ScalingBlocker>,
     /// The time for which its rule keeps replicas after they were last needed.
-    pub hold: Millis,
+    pub scale_down_delay: Millis,
     /// True if its rule adds replicas while the load rises.
     pub follows_trend: bool,
     /// The time within which 99 % of its replicas have started.
@@ -171,7 +171,7 @@ pub struct ExpectedLoad {
 /// The results of all rules on a service's own history.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Replay {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The service.
     pub service: ServiceName,

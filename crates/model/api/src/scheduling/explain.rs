@@ -8,13 +8,13 @@ use crate::Stale;
 /// The reasons why each replica of a service is where it is.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ServiceExplanation {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The service.
     pub service: ServiceName,
     /// Its replicas, by index.
     pub replicas: Vec<ExplainedReplica>,
-    /// The state that an outdated answer is from; absent unless the request allowed one (`stale=true`).
+    /// The state that an outdated response is from; absent unless the request allowed one (`stale=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale: Option<Stale>,
 }

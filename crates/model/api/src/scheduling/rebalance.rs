@@ -85,7 +85,7 @@ pub struct RebalanceLayout {
 /// A proposal for a better layout. Nothing moves until it is started.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct RebalanceProposal {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The version of the state that it was made from.
     pub version: StateVersion,
@@ -125,7 +125,7 @@ pub struct SolverOutcome {
 /// The numbers of measurements that a proposal has taken into account.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct MeasuredInputs {
-    /// The services whose use of processors is known.
+    /// The services whose use of CPUs is known.
     pub usage: u32,
     /// The services with measured traffic.
     pub traffic: u32,
@@ -172,10 +172,10 @@ pub struct RebalanceStart {
 #[serde(deny_unknown_fields)]
 pub struct RebalanceStop {}
 
-/// The answer to a start or a stop.
+/// The response to a start or a stop.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RebalanceResponse {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The rebalancing that is under way now, if there is one.
     pub rebalance: Option<RebalanceStatus>,

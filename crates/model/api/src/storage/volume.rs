@@ -12,11 +12,11 @@ use crate::{CopyProgress, Stale, VolumeFault};
 /// The volumes on nodes' own disks: those that replicas use, and orphaned ones.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Volumes {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The volumes, by owner.
     pub volumes: Vec<VolumeStatus>,
-    /// The state that an outdated answer is from; absent unless the request allowed one (`stale=true`).
+    /// The state that an outdated response is from; absent unless the request allowed one (`stale=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale: Option<Stale>,
 }
@@ -142,7 +142,7 @@ pub struct VolumeSize {
 /// The facts about a move of volumes that is possible.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VolumeMovePreview {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The node that has the volumes.
     pub from: Name,

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Declaration, PlanReport, Stale, StateVersion};
 
-/// Puts a spec in force.
+/// Applies a spec.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ApplyRequest {
@@ -14,7 +14,7 @@ pub struct ApplyRequest {
     #[serde(default)]
     pub allow_unplaced: bool,
     /// The basis of the plan that was made for this spec. If the basis has changed, the apply is refused, and the
-    /// answer says what has changed. Without it, the spec is put in force whatever has changed.
+    /// answer says what has changed. Without it, the spec is applied whatever has changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expect: Option<PlanBasis>,
     /// The declaration that the spec replaces. Without it, that is the fleet's. All others stay as they are.
@@ -77,14 +77,14 @@ pub struct History {
     pub schema: u32,
     /// The entries; the cluster keeps the last hundred.
     pub entries: Vec<HistoryEntry>,
-    /// The versions whose specs are kept and can be put in force again, newest first.
+    /// The versions whose specs are kept and can be applied again, newest first.
     pub kept: Vec<StateVersion>,
     /// The state that an outdated answer is from; absent unless the request allowed one (`stale=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale: Option<Stale>,
 }
 
-/// One spec that was put in force.
+/// One spec that was applied.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct HistoryEntry {
     /// The version of the state that the apply led to.

@@ -55,7 +55,7 @@ pub struct Release {
 /// The releases of a declaration.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Releases {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The last releases, the one in force first. Empty if there is no such declaration.
     pub releases: Vec<Release>,

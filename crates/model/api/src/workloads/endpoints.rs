@@ -22,7 +22,7 @@ pub struct ServiceEndpoints {
 /// The endpoints of all services, or the changes of them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EndpointChanges {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The cluster's name; absent before the first apply.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -64,7 +64,7 @@ impl EndpointWatch {
     pub const SERVICES: usize = 50_000;
 }
 
-/// The answer to an [`EndpointWatch`].
+/// The response to an [`EndpointWatch`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EndpointUpdate {
     /// The cluster's name; absent before the first apply.

@@ -135,11 +135,11 @@ pub enum AttemptOutcome {
 /// All jobs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Jobs {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The jobs, by name.
     pub jobs: Vec<JobStatus>,
-    /// The state that an outdated answer is from; absent unless the request allowed one (`stale=true`).
+    /// The state that an outdated response is from; absent unless the request allowed one (`stale=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale: Option<Stale>,
 }
@@ -147,13 +147,13 @@ pub struct Jobs {
 /// A job and its past runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JobHistory {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The job.
     pub job: JobStatus,
     /// The runs that have ended, newest first; the cluster keeps the last ten.
     pub runs: Vec<JobRun>,
-    /// The state that an outdated answer is from; absent unless the request allowed one (`stale=true`).
+    /// The state that an outdated response is from; absent unless the request allowed one (`stale=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale: Option<Stale>,
 }
@@ -163,10 +163,10 @@ pub struct JobHistory {
 #[serde(deny_unknown_fields)]
 pub struct JobRunRequest {}
 
-/// The answer to a [`JobRunRequest`].
+/// The response to a [`JobRunRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JobRunResponse {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The number of the run.
     pub run: u64,

@@ -10,7 +10,7 @@ use crate::{PlanBasis, PlannedScale};
 /// The changes that an apply would make.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PlanReport {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The changes: first those of declarations, then those of replicas.
     pub changes: Vec<PlannedChange>,

@@ -50,10 +50,10 @@ impl RolloutAction {
     }
 }
 
-/// The answer to a [`RolloutAction`].
+/// The response to a [`RolloutAction`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RolloutResponse {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The service.
     pub service: ServiceName,
@@ -64,7 +64,7 @@ pub struct RolloutResponse {
 /// The rollouts of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RolloutHistory {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The service.
     pub service: ServiceName,
@@ -72,7 +72,7 @@ pub struct RolloutHistory {
     pub rollouts: Vec<RolloutEntry>,
     /// The revisions that an undo can go back to, newest first.
     pub kept: Vec<Revision>,
-    /// The state that an outdated answer is from; absent unless the request allowed one (`stale=true`).
+    /// The state that an outdated response is from; absent unless the request allowed one (`stale=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale: Option<Stale>,
 }

@@ -30,7 +30,7 @@ pub struct Scale {
 /// The number of replicas of a service after a [`ScaleRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ScaleResponse {
-    /// The version of the answer's format.
+    /// The version of the response's format.
     pub schema: u32,
     /// The service.
     pub service: ServiceName,

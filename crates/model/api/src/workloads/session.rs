@@ -7,7 +7,7 @@ use crate::Line;
 
 /// Begins a session with a running replica. It is the first line of the request's body.
 ///
-/// Everything after that line, and the whole answer, is an HTTP/2 connection between the client and the node's agent. Servers only
+/// Everything after that line, and the whole response, is an HTTP/2 connection between the client and the node's agent. Servers only
 /// pass it on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
@@ -23,14 +23,14 @@ pub enum SessionRequest {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         terminal: Option<TerminalRequest>,
     },
-    /// Sends a file or folder as a tar archive on the output. Its path is relative to the replica's working folder.
+    /// Sends a file or directory as a tar archive on the output. Its path is relative to the replica's working directory.
     Pack {
         /// The path.
         path: String,
     },
-    /// Creates a file or folder from the tar archive on the input.
+    /// Creates a file or directory from the tar archive on the input.
     Unpack {
-        /// The path of the copy, or of the folder that it goes into.
+        /// The path of the copy, or of the directory that it goes into.
         path: String,
     },
     /// Forwards connections to a port that the replica has declared.

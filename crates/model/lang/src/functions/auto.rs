@@ -21,7 +21,7 @@ pub(crate) struct Auto {
     max: Option<String>,
     start: Option<String>,
     target: Option<LoadTarget>,
-    hold: Option<Millis>,
+    scale_down_delay: Option<Millis>,
     learn: Option<bool>,
     day: Millis,
     recommend: bool,
@@ -54,7 +54,7 @@ pub(crate) static AUTO: Function = Function {
                  name of an \"slo\", or the value of an own metric such as \"queue_length\". Of several, the one that needs most decides.",
             ),
             optional(
-                "hold",
+                "scale_down_delay",
                 "\"15m\"",
                 "\"5m\"",
                 "The longest time for which replicas stay after they were last needed.",
@@ -76,7 +76,7 @@ pub(crate) static AUTO: Function = Function {
             max: call.field("max", written),
             start: call.field("start", written),
             target: call.field("target", target),
-            hold: call.field("hold", |arg| arg.millis()),
+            scale_down_delay: call.field("scale_down_delay", |arg| arg.millis()),
             learn: call.field("learn", |arg| arg.flag()),
             day: call.field_or("day", Autoscale::DAY, |arg| arg.millis()),
             recommend: call.field_or("mode", false, |arg| arg.choice(&[("act", false), ("recommend", true)])),
@@ -116,7 +116,7 @@ pub(super) fn replicas(arg: &Arg<'_, '_>) -> Option<Autoscale> {
     let usual = Autoscale::new(number("min", auto.min.as_deref().unwrap_or("1"))?, number("max", max)?);
     Some(Autoscale {
         target: auto.target.unwrap_or(usual.target),
-        hold: auto.hold.unwrap_or(usual.hold),
+        scale_down_delay: auto.scale_down_delay.unwrap_or(usual.scale_down_delay),
         learn: auto.learn.unwrap_or(usual.learn),
         day: auto.day,
         recommend: auto.recommend,
@@ -131,8 +131,8 @@ where
     T: FromStr<Err: Display> + Ord + Copy,
 {
     let auto = auto(arg, "an amount")?;
-    if auto.target.is_some() || auto.hold.is_some() || auto.learn.is_some() {
-        return arg.refuse("target, hold and learn of auto() are for replicas", "leave them out here".to_owned());
+    if auto.target.is_some() || auto.scale_down_delay.is_some() || auto.learn.is_some() {
+        return arg.refuse("target, scale_down_delay and learn of auto() are for replicas", "leave them out here".to_owned());
     }
     let read = |name: &str, text: &Option<String>| match text.as_deref().map(T::from_str).transpose() {
         Ok(amount) => Some(amount),

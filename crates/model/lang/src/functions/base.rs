@@ -40,7 +40,7 @@ pub(crate) static BASE: Function = Function {
                 "root",
                 "\"debian.tar\"",
                 "None",
-                "The root file system of another Linux to make images of, instead of NixOS: a tar archive or a folder. Such a base has no other settings but time.",
+                "The root file system of another Linux to make images of, instead of NixOS: a tar archive or a directory. Such a base has no other settings but time.",
             ),
             optional(
                 "image",

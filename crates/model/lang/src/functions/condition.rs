@@ -8,8 +8,8 @@ use crate::call::Call;
 use crate::component::Component;
 use crate::docs::{FunctionDoc, ParameterDoc, positional};
 
-const LEAST: ParameterDoc = positional("least", "3", "The lowest allowed number.");
-const MOST: ParameterDoc = positional("most", "7", "The highest allowed number.");
+const MIN: ParameterDoc = positional("min", "3", "The lowest allowed number.");
+const MAX: ParameterDoc = positional("max", "7", "The highest allowed number.");
 
 pub(crate) static EXISTS: Function = Function {
     doc: FunctionDoc {
@@ -49,11 +49,11 @@ pub(crate) static AT_LEAST: Function = Function {
     doc: FunctionDoc {
         name: "at_least",
         summary: "A condition of require: the label's value is a whole number, and not below this.",
-        parameters: &[LEAST],
+        parameters: &[MIN],
         example: "require = {\"generation\": at_least(3)}",
     },
     call: |call| {
-        let at_least = number(call, "least");
+        let at_least = number(call, "min");
         let condition = at_least.map(|_| Condition { at_least, ..Condition::default() });
         Outcome::component(condition.map(Component::Condition))
     },
@@ -64,14 +64,14 @@ pub(crate) static AT_MOST: Function = Function {
         name: "at_most",
         summary: "A condition of require: the label's value is a whole number, and not above this. For \"clock\", it is the \
                   largest error that the node's clock may have: \"1ms\", \"200us\" or another step of 1, 2 and 5.",
-        parameters: &[MOST],
+        parameters: &[MAX],
         example: "require = {\"generation\": at_most(7)}",
     },
     call: |call| {
-        if call.given("most").and_then(|most| most.unpack_str()).is_some_and(|most| most.ends_with('s')) {
-            return Outcome::component(call.field("most", |arg| arg.nanos()).map(Component::ClockError));
+        if call.given("max").and_then(|most| most.unpack_str()).is_some_and(|most| most.ends_with('s')) {
+            return Outcome::component(call.field("max", |arg| arg.nanos()).map(Component::ClockError));
         }
-        let at_most = number(call, "most");
+        let at_most = number(call, "max");
         let condition = at_most.map(|_| Condition { at_most, ..Condition::default() });
         Outcome::component(condition.map(Component::Condition))
     },
@@ -81,12 +81,12 @@ pub(crate) static BETWEEN: Function = Function {
     doc: FunctionDoc {
         name: "between",
         summary: "A condition of require: the label's value is a whole number from one to the other, both included.",
-        parameters: &[LEAST, MOST],
+        parameters: &[MIN, MAX],
         example: "require = {\"generation\": between(3, 7)}",
     },
     call: |call| {
-        let at_least = number(call, "least");
-        let at_most = number(call, "most");
+        let at_least = number(call, "min");
+        let at_most = number(call, "max");
         let condition = at_least.zip(at_most).map(|_| Condition { at_least, at_most, ..Condition::default() });
         Outcome::component(condition.map(Component::Condition))
     },

@@ -9,13 +9,13 @@ use crate::arg::Arg;
 use crate::call::Call;
 use crate::component::Component;
 use crate::docs::{FunctionDoc, optional, optional_positional, positional};
-use crate::loader::{resolve, resolve_folder};
+use crate::loader::{resolve, resolve_directory};
 
 pub(crate) static CONTAINER: Function = Function {
     doc: FunctionDoc {
         name: "container",
         summary: "Runs a container. `icefield apply` pulls or builds its image, pins the digest, and gives it to the cluster. \
-                  Limits, a read-only root and the working folder are in process().",
+                  Limits, a read-only root and the working directory are in process().",
         parameters: &[
             positional(
                 "image",
@@ -36,9 +36,9 @@ pub(crate) static CONTAINER: Function = Function {
                 "mounts",
                 "{\"/var/lib/data\": \"data\"}",
                 "{}",
-                "Folders by their path in the container: the name of a volume, folder(), fetch() or node_path().",
+                "Directories by their path in the container: the name of a volume, directory(), fetch() or node_path().",
             ),
-            optional("tmpfs", "[\"/tmp\"]", "[]", "Empty folders in memory."),
+            optional("tmpfs", "[\"/tmp\"]", "[]", "Empty directories in memory."),
             optional("devices", "[\"/dev/fuse\"]", "[]", "Devices of the node. The service needs user = \"root\"."),
             optional("init", "True", "False", "Start a small init first, which passes signals on and reaps orphans."),
             optional(
@@ -76,13 +76,13 @@ pub(crate) static DOCKERFILE: Function = Function {
             positional(
                 "context",
                 "\"app\"",
-                "The folder with the build's files, relative to the file that calls this.",
+                "The directory with the build's files, relative to the file that calls this.",
             ),
             optional(
                 "file",
                 "\"app/Dockerfile.prod\"",
                 "None",
-                "The instructions, if they are not in `Containerfile` or `Dockerfile` of that folder.",
+                "The instructions, if they are not in `Containerfile` or `Dockerfile` of that directory.",
             ),
             optional("target", "\"release\"", "None", "The stage to build, if not the last one."),
             optional("args", "{\"VERSION\": \"1.2\"}", "{}", "The values of the build's arguments."),
@@ -93,7 +93,7 @@ pub(crate) static DOCKERFILE: Function = Function {
         let from = call.site.call.filename().to_owned();
         let context = call.field("context", |arg| {
             let path = arg.text()?;
-            resolve_folder(&from, &path).map_err(|error| refuse_path(arg, &path, &error)).ok()
+            resolve_directory(&from, &path).map_err(|error| refuse_path(arg, &path, &error)).ok()
         });
         let file = call.field("file", |arg| file_beside(arg, &from));
         let target = call.field("target", |arg| arg.text());
@@ -121,7 +121,7 @@ pub(crate) static ARCHIVE: Function = Function {
 pub(crate) static NODE_PATH: Function = Function {
     doc: FunctionDoc {
         name: "node_path",
-        summary: "A file or folder of the node, for the mounts of container(). The service needs user = \"root\".",
+        summary: "A file or directory of the node, for the mounts of container(). The service needs user = \"root\".",
         parameters: &[
             positional("path", "\"/var/log\"", "Its path on the node."),
             optional("writable", "True", "False", "Let the container change it."),
@@ -194,11 +194,11 @@ fn mount(target: &str, arg: &Arg<'_, '_>) -> Option<ContainerMount> {
             arg.refuse("the path in the container comes first", format!("write {path:?}: {target:?}"))
         }
         Some(path) if path.starts_with(['/', '.']) => {
-            let function = if path.starts_with('/') { "node_path" } else { "folder" };
+            let function = if path.starts_with('/') { "node_path" } else { "directory" };
             arg.refuse("a text here is the name of a volume", format!("write {function}({path:?})"))
         }
         Some(_) => arg.name().map(|volume| ContainerMount::Volume { volume }),
-        None => arg.component("the name of a volume, or made by folder(), fetch() or node_path()", |made| match made {
+        None => arg.component("the name of a volume, or made by directory(), fetch() or node_path()", |made| match made {
             Component::Package(package) => Some(ContainerMount::Package { package }),
             Component::Mount(mount) => Some(mount),
             _ => None,
@@ -212,13 +212,13 @@ pub(super) fn published(arg: &Arg<'_, '_>) -> Option<BTreeMap<Name, u16>> {
     Some(entries.into_iter().map(|(_, port)| port).collect())
 }
 
-/// Reads the path of a file, which is relative to the file `from`. Returns it relative to the folder of the first file.
+/// Reads the path of a file, which is relative to the file `from`. Returns it relative to the directory of the first file.
 pub(super) fn file_beside(arg: &Arg<'_, '_>, from: &str) -> Option<String> {
     let path = arg.text()?;
     resolve(from, &path).map_err(|error| refuse_path(arg, &path, &error)).ok()
 }
 
 fn refuse_path(arg: &Arg<'_, '_>, path: &str, error: &dyn std::fmt::Display) {
-    let help = "name something in the folder of the first file, or below it";
+    let help = "name something in the directory of the first file, or below it";
     arg.refuse::<()>(format!("cannot use {path:?}: {error}"), help.to_owned());
 }

@@ -12,7 +12,7 @@ use crate::value::ComponentRef;
 pub(crate) static FILE: Function = Function {
     doc: FunctionDoc {
         name: "file",
-        summary: "A file that each replica gets. Its path is relative to a folder of the replica, and the program \
+        summary: "A file that each replica gets. Its path is relative to a directory of the replica, and the program \
                   finds it by a variable: $FILE_APP_TOML for \"app.toml\". In a container, the path is absolute \
                   (\"/etc/app.toml\").",
         parameters: &[

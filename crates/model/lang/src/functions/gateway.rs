@@ -66,7 +66,7 @@ pub(crate) static GATEWAY: Function = Function {
                 "\"icefield\"",
                 "\"envoy\" if your own Envoy serves the routes, by `icefield xds`. Then no node runs the gateway.",
             ),
-            optional("cpu", "1", "\"100m\"", "The processor time that is reserved on each node."),
+            optional("cpu", "1", "\"100m\"", "The CPU time that is reserved on each node."),
             optional("memory", "\"1GiB\"", "\"256MiB\"", "The memory on each node, which is also its limit."),
             rule::TOLERATE,
             steering::PRIORITY,

@@ -48,7 +48,7 @@ pub(crate) static LOG_SINK: Function = Function {
         let to = call.field("to", target);
         let services = call.field_or("services", Vec::new(), |arg| arg.items(pattern));
         let namespace = steering::namespace(call);
-        // A placeholder, which is never used: the mistake in "to" has been reported.
+        // A placeholder, which is never used: the error in "to" has been reported.
         let to = to.unwrap_or(SinkTarget::Command { command: vec!["true".into()] });
         let sink = LogSink { namespace, services, to, secrets: BTreeMap::new() };
         call.session.declarations.borrow_mut().insert(call, name, Declared::LogSink(sink));

@@ -227,7 +227,7 @@ fn base_and_role(call: &mut Call<'_, '_>) -> (Option<Name>, Option<KubernetesRol
     (base, plane.or(worker))
 }
 
-/// Looks up the machine type. An unknown one is a mistake, unless the pool gives its size: clouds add types all the time.
+/// Looks up the machine type. An unknown one is an error, unless the pool gives its size: clouds add types all the time.
 fn size(call: &mut Call<'_, '_>, cloud: &CloudMachine) -> Option<MachineSize> {
     let unknown = match cloud.size()? {
         Ok(size) => return Some(size),

@@ -44,7 +44,7 @@ pub(crate) static MESH: Function = Function {
                 "False",
                 "True to place services near those that they are measured to talk to.",
             ),
-            optional("cpu", "1", "\"50m\"", "The processor time that is reserved on each node."),
+            optional("cpu", "1", "\"50m\"", "The CPU time that is reserved on each node."),
             optional(
                 "memory",
                 "\"512MiB\"",

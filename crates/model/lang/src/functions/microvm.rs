@@ -18,7 +18,7 @@ pub(super) const VM_PARAMETERS: [ParameterDoc; 3] = [
         "\"qemu\"",
         "The program that runs the virtual machine: \"qemu\" or \"firecracker\".",
     ),
-    optional("vcpus", "2", "None", "The number of virtual processors; by default the service's cpu, rounded up."),
+    optional("vcpus", "2", "None", "The number of vCPUs; by default the service's cpu, rounded up."),
     optional("boot_timeout", "\"30s\"", "\"2m\"", "The longest time until the guest is ready."),
 ];
 
@@ -41,7 +41,7 @@ pub(crate) static MICROVM: Function = Function {
                 "root",
                 "\"root.ext4\"",
                 "None",
-                "The root file system: a file with a raw disk, folder(), or fetch(). Each start gets a fresh copy.",
+                "The root file system: a file with a raw disk, directory(), or fetch(). Each start gets a fresh copy.",
             ),
             optional("cmdline", "\"init=/sbin/init\"", "\"\"", "Further words for the kernel's command line."),
             optional(
@@ -95,7 +95,7 @@ fn boot_file(arg: &Arg<'_, '_>, from: &str) -> Option<Package> {
     if arg.value().unpack_str().is_some() {
         return file_beside(arg, from).map(|path| Package::File { path });
     }
-    arg.component("the path of a file, or made by folder() or fetch()", |component| match component {
+    arg.component("the path of a file, or made by directory() or fetch()", |component| match component {
         Component::Package(package) => Some(package),
         _ => None,
     })

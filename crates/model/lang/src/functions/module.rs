@@ -51,7 +51,7 @@ pub(crate) static NIX_TEXT: Function = Function {
 
 /// A file that has been read.
 pub(super) struct FileText {
-    /// The path, relative to the root file's folder.
+    /// The path, relative to the root file's directory.
     pub(super) path: String,
     /// The last part of the path.
     pub(super) name: String,
@@ -66,7 +66,7 @@ pub(super) fn read_file(call: &mut Call<'_, '_>) -> Option<FileText> {
         let path = arg.text()?;
         let resolved = resolve(&from, &path);
         let Ok(resolved) = resolved.map_err(|error| {
-            let help = "name a file in the folder of the first file, or below it";
+            let help = "name a file in the directory of the first file, or below it";
             arg.refuse::<()>(format!("cannot read {path:?}: {error}"), help.to_owned());
         }) else {
             return None;

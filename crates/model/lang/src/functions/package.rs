@@ -4,42 +4,42 @@ use super::{Function, Outcome};
 use crate::arg::Arg;
 use crate::component::Component;
 use crate::docs::{FunctionDoc, optional, positional};
-use crate::loader::resolve_folder;
+use crate::loader::resolve_directory;
 
-pub(crate) static FOLDER: Function = Function {
+pub(crate) static DIRECTORY: Function = Function {
     doc: FunctionDoc {
-        name: "folder",
-        summary: "The files of a folder, for a program that exec() runs. Nodes get a read-only copy, and a changed file is a new \
+        name: "directory",
+        summary: "The files of a directory, for a program that exec() runs. Nodes get a read-only copy, and a changed file is a new \
                   revision. Left out are `*.star`, `__pycache__`, `.DS_Store` and what Git and its like keep (`.git`).",
         parameters: &[
             positional(
                 "path",
                 "\"app\"",
-                "The folder, relative to the file that calls this; \".\" is the one of that file.",
+                "The directory, relative to the file that calls this; \".\" is the one of that file.",
             ),
             optional(
                 "exclude",
                 "[\".venv\", \"*.log\", \"docs/*.pdf\"]",
                 "[]",
-                "What else to leave out: names of files and folders at any depth, or paths in the folder. `*` and `?` stand for \
+                "What else to leave out: names of files and directories at any depth, or paths in the directory. `*` and `?` stand for \
                  other characters.",
             ),
         ],
-        example: "exec([\"python3\", \"app.py\"], package = folder(\"app\", exclude = [\".venv\"]))",
+        example: "exec([\"python3\", \"app.py\"], package = directory(\"app\", exclude = [\".venv\"]))",
     },
     call: |call| {
         let from = call.site.call.filename().to_owned();
         let path = call.field("path", |arg| {
             let path = arg.text()?;
-            let help = "name a folder in the folder of the first file, or below it";
-            match resolve_folder(&from, &path) {
+            let help = "name a directory in the directory of the first file, or below it";
+            match resolve_directory(&from, &path) {
                 Ok(resolved) => Some(resolved),
                 Err(error) => arg.refuse(format!("cannot pack {path:?}: {error}"), help.to_owned()),
             }
         });
         let exclude = call.field_or("exclude", Vec::new(), |arg| arg.items(|item| item.text()));
         let path = call.if_valid(path);
-        Outcome::component(path.map(|path| Component::Package(Package::Folder { path, exclude })))
+        Outcome::component(path.map(|path| Component::Package(Package::Directory { path, exclude })))
     },
 };
 
@@ -48,7 +48,7 @@ pub(crate) static FETCH: Function = Function {
         name: "fetch",
         summary: "The files of an archive (tar, also with gzip, xz or Zstandard) or a single program from the web, for a program \
                   that exec() runs. `icefield` downloads it once and gives it to the nodes. If all files of an archive are in one \
-                  folder, the package has the contents of that folder.",
+                  directory, the package has the contents of that directory.",
         parameters: &[
             positional("url", "\"https://example.org/tool-1.2.tar.gz\"", "The address."),
             optional(
@@ -73,10 +73,10 @@ pub(crate) static FETCH: Function = Function {
 /// Reads the files that a program comes with.
 pub(super) fn package(arg: &Arg<'_, '_>) -> Option<Package> {
     if let Some(path) = arg.value().unpack_str() {
-        let function = if path.contains("://") { "fetch" } else { "folder" };
-        return arg.refuse("a package is made by folder() or fetch()", format!("write {function}({path:?})"));
+        let function = if path.contains("://") { "fetch" } else { "directory" };
+        return arg.refuse("a package is made by directory() or fetch()", format!("write {function}({path:?})"));
     }
-    arg.component("made by folder() or fetch()", |component| match component {
+    arg.component("made by directory() or fetch()", |component| match component {
         Component::Package(package) => Some(package),
         _ => None,
     })

@@ -24,7 +24,7 @@ pub(crate) static PROCESS: Function = Function {
                 "workdir",
                 "\"$VOLUME_DATA\"",
                 "None",
-                "The folder that it starts in. It may refer to variables. A relative path is below the replica's own folder, \
+                "The directory that it starts in. It may refer to variables. A relative path is below the replica's own directory, \
                  and is created.",
             ),
             optional("umask", "\"077\"", "None", "The permission bits that new files do not get, in octal."),
@@ -40,13 +40,13 @@ pub(crate) static PROCESS: Function = Function {
                 "read_only_root",
                 "True",
                 "False",
-                "True if it can write only to its own folder, its volumes, and its own /tmp if it has one.",
+                "True if it can write only to its own directory, its volumes, and its own /tmp if it has one.",
             ),
             optional(
                 "private_tmp",
                 "True",
                 "False",
-                "True if /tmp and /var/tmp are folders of its own, which are empty at each start.",
+                "True if /tmp and /var/tmp are directories of its own, which are empty at each start.",
             ),
             optional(
                 "capabilities",
@@ -100,7 +100,7 @@ fn umask(arg: &Arg<'_, '_>) -> Option<FileMode> {
 
 fn nice(arg: &Arg<'_, '_>) -> Option<u8> {
     if arg.value().get_type() == "int" && arg.value().to_str().starts_with('-') {
-        let message = "a negative \"nice\" would take processor time from other services";
+        let message = "a negative \"nice\" would take CPU time from other services";
         return arg.refuse(message, "reserve more for this one: cpu = \"2\"".to_owned());
     }
     arg.whole(0, ProcessSettings::MAX_NICE.into())

@@ -73,7 +73,7 @@ pub(crate) static NEAR: Function = Function {
             positional("service", "\"db\"", "The other service; it may be the same one."),
             optional_positional("label", "\"zone\"", "\"node\"", "The label; \"node\" means the same node."),
         ],
-        example: "keep_with = [near(\"db\", \"zone\")]",
+        example: "affinity = [near(\"db\", \"zone\")]",
     },
     call: |call| {
         let service = call.field("service", |arg| arg.service_name());
@@ -92,14 +92,14 @@ pub(super) const REQUIRE: ParameterDoc = optional(
 );
 pub(super) const PREFERENCES: ParameterDoc =
     optional("prefer", "[prefer(\"zone\", \"a\")]", "[]", "Soft: labels of nodes to prefer.");
-pub(super) const KEEP_WITH: ParameterDoc = optional(
-    "keep_with",
+pub(super) const AFFINITY: ParameterDoc = optional(
+    "affinity",
     "[\"db\"]",
     "[]",
     "Hard: each of these services must have a replica on the same node; near() allows other labels.",
 );
-pub(super) const KEEP_FROM: ParameterDoc = optional(
-    "keep_from",
+pub(super) const ANTI_AFFINITY: ParameterDoc = optional(
+    "anti_affinity",
     "[near(\"batch\", \"zone\")]",
     "[]",
     "Hard: none of these services may have a replica on the same node; near() allows other labels.",
@@ -119,8 +119,8 @@ pub(super) fn rules(call: &mut Call<'_, '_>) -> Rules {
         require: call.field_or("require", BTreeMap::new(), require),
         prefer: call.field_or("prefer", Vec::new(), |arg| arg.items(prefer)),
         spread: call.field_or("spread", Vec::new(), |arg| arg.items(spread)),
-        keep_with: call.field_or("keep_with", Vec::new(), |arg| arg.items(company)),
-        keep_from: call.field_or("keep_from", Vec::new(), |arg| arg.items(company)),
+        affinity: call.field_or("affinity", Vec::new(), |arg| arg.items(company)),
+        anti_affinity: call.field_or("anti_affinity", Vec::new(), |arg| arg.items(company)),
         talks_to: call.field_or("talks_to", BTreeMap::new(), traffic),
         tolerate: call.field_or("tolerate", Vec::new(), |arg| arg.items(|item| item.text())),
         layout: call.field_or("layout", Layout::default(), |arg| {

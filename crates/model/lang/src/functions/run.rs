@@ -19,9 +19,9 @@ pub(crate) static EXEC: Function = Function {
             positional("command", "[\"python3\", \"-m\", \"http.server\"]", "The program and its arguments."),
             optional(
                 "package",
-                "folder(\"app\")",
+                "directory(\"app\")",
                 "None",
-                "The program's own files, from folder() or fetch(). The program starts in their folder, which is also $PACKAGE, and \
+                "The program's own files, from directory() or fetch(). The program starts in their directory, which is also $PACKAGE, and \
                  is looked for there first.",
             ),
         ],

@@ -48,8 +48,8 @@ pub(crate) static SERVICE: Function = Function {
             rule::REQUIRE,
             rule::PREFERENCES,
             optional("spread", "[spread(\"zone\")]", "[]", "Labels to spread the replicas over."),
-            rule::KEEP_WITH,
-            rule::KEEP_FROM,
+            rule::AFFINITY,
+            rule::ANTI_AFFINITY,
             rule::TALKS_TO,
             rule::TOLERATE,
             optional(
@@ -68,7 +68,7 @@ pub(crate) static SERVICE: Function = Function {
                 "gang",
                 "True",
                 "False",
-                "Hard: the replicas are placed all at once, or not at all. With the service itself in keep_with, they are \
+                "Hard: the replicas are placed all at once, or not at all. With the service itself in affinity, they are \
                  also near each other.",
             ),
             steering::PRIORITY,

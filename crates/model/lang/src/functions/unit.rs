@@ -52,8 +52,8 @@ pub(super) const VOLUMES: ParameterDoc = optional(
     "volumes",
     "{\"data\": \"10GiB\"}",
     "{}",
-    "Folders that outlive the program, by name: nfs(), rbd(), or volume() or a size, which tie it to its node. Each \
-     replica has its own folders; all runs of a job share them.",
+    "Directories that outlive the program, by name: nfs(), rbd(), or volume() or a size, which tie it to its node. Each \
+     replica has its own directories; all runs of a job share them.",
 );
 pub(super) const PORTS: ParameterDoc = optional(
     "ports",

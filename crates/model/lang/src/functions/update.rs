@@ -59,7 +59,7 @@ pub(crate) static CANARY: Function = Function {
         parameters: &[
             optional("count", "1", "1", "The number of replicas to update first."),
             optional("percent", "10", "None", "The percentage to update first, instead of a number; at least one."),
-            optional("hold", "\"10m\"", "\"30s\"", "The time that they must stay healthy before the others follow."),
+            optional("bake_time", "\"10m\"", "\"30s\"", "The time that they must stay healthy before the others follow."),
             optional(
                 "traffic",
                 "5",
@@ -73,7 +73,7 @@ pub(crate) static CANARY: Function = Function {
             DEADLINE,
             ROLLBACK,
         ],
-        example: "update = canary(percent = 10, hold = \"10m\")",
+        example: "update = canary(percent = 10, bake_time = \"10m\")",
     },
     call: |call| {
         const DEFAULT_HOLD: Millis = Millis::new(30_000);
@@ -95,7 +95,7 @@ pub(crate) static BLUE_GREEN: Function = Function {
         name: "blue_green",
         summary: "Starts all new replicas beside the old ones; once all have proved themselves, discovery switches to them.",
         parameters: &[
-            optional("hold", "\"10m\"", "\"0s\"", "The time that the new ones must stay healthy before the switch."),
+            optional("bake_time", "\"10m\"", "\"0s\"", "The time that the new ones must stay healthy before the switch."),
             CONFIRM,
             optional(
                 "keep",
@@ -151,10 +151,10 @@ fn steps(call: &mut Call<'_, '_>, update: Update) -> Update {
 }
 
 fn wait(call: &mut Call<'_, '_>, default: Millis) -> Wait {
-    let hold = call.field("hold", |arg| arg.millis());
+    let hold = call.field("bake_time", |arg| arg.millis());
     let confirm = call.field_or("confirm", false, |arg| arg.flag());
     if confirm && hold.is_some() {
-        report_both(call, "hold", "it waits either for a time or for someone who confirms");
+        report_both(call, "bake_time", "it waits either for a time or for someone who confirms");
     }
     if confirm { Wait::Confirm } else { Wait::Hold(hold.unwrap_or(default)) }
 }

@@ -12,7 +12,7 @@ use crate::report::Report;
 pub(crate) static VOLUME: Function = Function {
     doc: FunctionDoc {
         name: "volume",
-        summary: "A folder on the node that outlives the replica, and ties it to the node that it was first placed \
+        summary: "A directory on the node that outlives the replica, and ties it to the node that it was first placed \
                   on. A size alone means the same.",
         parameters: &[
             optional(
@@ -42,7 +42,7 @@ pub(crate) static VOLUME: Function = Function {
 pub(crate) static NFS: Function = Function {
     doc: FunctionDoc {
         name: "nfs",
-        summary: "A folder that a server exports by NFS, mounted for the replica. It does not tie the replica to a \
+        summary: "A directory that a server exports by NFS, mounted for the replica. It does not tie the replica to a \
                   node. Unless it is shared, another node gets it only after the last one has certainly released it.",
         parameters: &[
             positional("server", "\"10.0.0.5\"", "The server."),

@@ -61,7 +61,7 @@ fn every_parameter_takes_what_it_says_it_takes() {
     // say the same.
     let excluded: [&[&str]; 2] = [
         &["daemon", "percent", "confirm", "flake"],
-        &["replicas", "spread", "singleton", "gang", "count", "hold", "nixpkgs"],
+        &["replicas", "spread", "singleton", "gang", "count", "bake_time", "nixpkgs"],
     ];
     for function in docs() {
         for excluded in excluded {
@@ -106,7 +106,7 @@ fn every_default_means_the_same_as_nothing() {
                 "rolling" | "canary" | "blue_green" => {
                     format!("service(\"web\", run = exec([\"true\"]), update = {call})")
                 }
-                "near" => format!("service(\"web\", run = exec([\"true\"]), keep_with = [{call}])"),
+                "near" => format!("service(\"web\", run = exec([\"true\"]), affinity = [{call}])"),
                 "volume" => format!("service(\"web\", run = exec([\"true\"]), volumes = {{\"data\": {call}}})"),
                 "balance" => format!("placement(balance = [{call}])"),
                 "cron" => format!("job(\"report\", run = exec([\"true\"]), schedule = {call})"),

@@ -1,4 +1,4 @@
-//! Tests the messages for typical mistakes. Each file in `mistakes/` has its snapshot beside it.
+//! Tests the messages for typical errors. Each file in `mistakes/` has its snapshot beside it.
 
 use std::path::Path;
 
@@ -6,14 +6,14 @@ use crate::common::{rendered, run};
 
 #[test]
 fn each_mistake_is_explained() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/mistakes");
-    let mut files: Vec<_> = std::fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/mistakes");
+    let mut files: Vec<_> = std::fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.retain(|path| path.extension().is_some_and(|extension| extension == "star"));
     files.sort();
     assert!(files.len() >= 35, "only {} files", files.len());
 
     let mut settings = insta::Settings::clone_current();
-    settings.set_snapshot_path(&folder);
+    settings.set_snapshot_path(&directory);
     settings.set_prepend_module_to_snapshot(false);
     settings.set_omit_expression(true);
     for path in files {

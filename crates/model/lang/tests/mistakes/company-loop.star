@@ -1,3 +1,3 @@
 cluster("shop")
 for i in range(12):
-    service("s%d" % i, run = exec(["true"]), keep_with = ["s%d" % ((i + 1) % 12)])
+    service("s%d" % i, run = exec(["true"]), affinity = ["s%d" % ((i + 1) % 12)])

@@ -15,7 +15,7 @@ pub struct Machine {
     /// The base that the machine's system is built from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub base: Option<Name>,
-    /// The processor time that is available to replicas.
+    /// The CPU time that is available to replicas.
     pub cpu: Cpu,
     /// The memory that is available to replicas.
     pub memory: Bytes,

@@ -9,11 +9,11 @@ use crate::validate::is_label;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub struct MachineFacts {
-    /// The number of its processors.
+    /// The number of its CPUs.
     pub cores: u32,
     /// The size of its memory, in MiB.
     pub memory_mib: u32,
-    /// The size of the file system with the agent's folder, in GiB.
+    /// The size of the file system with the agent's directory, in GiB.
     pub disk_gib: u32,
     /// Its availability zone, if it is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -28,7 +28,7 @@ pub struct PushPolicy {
     pub customise: Option<NixModule>,
     /// The NixOS options that a pushed flake may not set.
     pub reserved: Vec<String>,
-    /// The processor time of a flake's machine.
+    /// The CPU time of a flake's machine.
     pub vm_cpu: Cpu,
     /// The memory of a flake's machine.
     pub vm_memory: Bytes,

@@ -13,7 +13,7 @@ pub struct Quota {
     /// The largest number of replicas.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replicas: Option<u32>,
-    /// The limit on processor time.
+    /// The limit on CPU time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cpu: Option<Cpu>,
     /// The limit on memory.

@@ -56,9 +56,9 @@ pub enum GatewayTls {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Acme {
-    /// The address that the authority may write to.
+    /// The address that the CA may write to.
     pub email: String,
-    /// The URL of the authority's directory.
+    /// The URL of the CA's directory.
     pub directory: String,
     /// The proof that the cluster controls a host name.
     pub challenge: AcmeChallenge,
@@ -137,7 +137,7 @@ impl Gateway {
         certificates.iter().chain(users).cloned().collect()
     }
 
-    /// Returns the authority of the gateway `name`, and the secret with its [`crate::IssuedCertificates`].
+    /// Returns the CA of the gateway `name`, and the secret with its [`crate::IssuedCertificates`].
     pub fn acme(&self, name: &ServiceName) -> Option<(&Acme, Name)> {
         let Some(GatewayTls::Acme(acme)) = &self.tls else { return None };
         Some((acme, Name::new(&format!("{}-{name}", Acme::SECRET)).ok()?))

@@ -17,7 +17,7 @@ pub struct MeshConfig {
     pub is_redirected: bool,
     /// See [`crate::Mesh::report_only`].
     pub report_only: bool,
-    /// The certificates of the trusted authorities, as PEM.
+    /// The certificates of the trusted CAs, as PEM.
     pub authorities: String,
     /// The services and jobs on this node that call or are called.
     pub local: BTreeMap<ServiceName, LocalService>,
@@ -38,8 +38,8 @@ pub struct LocalService {
     pub users: BTreeSet<u32>,
     /// The addresses of its containers on Podman's bridge.
     pub containers: BTreeSet<Ipv4Addr>,
-    /// The folders of its replicas. Their shims have them among their arguments.
-    pub folders: BTreeSet<PathBuf>,
+    /// The directories of its replicas. Their shims have them among their arguments.
+    pub directories: BTreeSet<PathBuf>,
 }
 
 /// The addresses that stand for a service on one node. They lead to that node's proxy.
@@ -58,7 +58,7 @@ pub struct MeshAddresses {
     pub prefers_own_node: bool,
 }
 
-/// The state of the proxy, in a file of its working folder.
+/// The state of the proxy, in a file of its working directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MeshReport {
     /// The hash of the [`MeshConfig`] in use.
@@ -86,7 +86,7 @@ pub struct Flow {
 }
 
 impl Flow {
-    /// The file in which the proxy lists the largest flows of its node's callers. It is in its working folder.
+    /// The file in which the proxy lists the largest flows of its node's callers. It is in its working directory.
     pub const FILE: &str = "traffic.json";
     /// The most flows of one node.
     pub const OF_NODE: usize = 256;

@@ -27,11 +27,11 @@ pub struct ProxyConfig {
 }
 
 impl ProxyConfig {
-    /// The name of the file in the replica's folder of files.
+    /// The name of the file in the replica's directory of files.
     pub const FILE: &str = "proxy.json";
 }
 
-/// The certificates of a gateway from an authority, and the challenges that it must answer. The leader stores them as a secret.
+/// The certificates of a gateway from a CA, and the challenges that it must answer. The leader stores them as a secret.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct IssuedCertificates {
@@ -43,12 +43,12 @@ pub struct IssuedCertificates {
     pub tls_alpn: BTreeMap<String, [u8; 32]>,
 }
 
-/// One certificate from an authority.
+/// One certificate from a CA.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IssuedCertificate {
     /// The chain and the private key.
     pub pem: String,
-    /// The URL of the authority's directory.
+    /// The URL of the CA's directory.
     pub directory: String,
     /// The time at which two thirds of its life are over.
     pub renew: Timestamp,

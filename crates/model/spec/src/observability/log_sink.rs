@@ -17,7 +17,7 @@ pub struct LogSink {
     pub services: Vec<ServicePattern>,
     /// The destination.
     pub to: SinkTarget,
-    /// The version of each secret that it uses. The cluster sets it when it puts a spec in force. Values in a submitted
+    /// The version of each secret that it uses. The cluster sets it when it applies a spec. Values in a submitted
     /// spec are ignored.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<Name, SecretVersion>,

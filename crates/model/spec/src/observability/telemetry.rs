@@ -62,7 +62,7 @@ pub enum AlertReceiver {
     Email(EmailReceiver),
     /// A program on the leading server that reads each alert as JSON.
     Command {
-        /// The name of a program in the server's folder for alerts, and its arguments.
+        /// The name of a program in the server's directory for alerts, and its arguments.
         command: Vec<String>,
     },
 }

@@ -26,10 +26,10 @@ pub struct Container {
     /// The number that a port has within the container, if it is not the one that the port has on the node.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub publish: BTreeMap<Name, u16>,
-    /// The folders that come from outside of the image, by their path in the container.
+    /// The directories that come from outside of the image, by their path in the container.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub mounts: BTreeMap<String, ContainerMount>,
-    /// The paths of empty folders in memory.
+    /// The paths of empty directories in memory.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub tmpfs: BTreeSet<String>,
     /// The devices of the node that the container can use, by their paths.
@@ -52,7 +52,7 @@ pub struct Container {
     pub closures: Closures,
 }
 
-/// The source of a folder in a container.
+/// The source of a directory in a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "kind", rename_all = "lowercase", deny_unknown_fields)]
 pub enum ContainerMount {
@@ -66,7 +66,7 @@ pub enum ContainerMount {
         /// The files.
         package: Package,
     },
-    /// A file or folder of the node. Only a unit that runs as root can have one.
+    /// A file or directory of the node. Only a unit that runs as root can have one.
     Node {
         /// Its path on the node.
         path: String,

@@ -15,7 +15,7 @@ pub enum Image {
     Registry(String),
     /// An archive beside the declaration, as `podman save` or `docker save` writes it.
     Archive {
-        /// The archive's path, relative to the folder of the declaration.
+        /// The archive's path, relative to the directory of the declaration.
         archive: String,
     },
     /// An image that `podman build` makes.
@@ -31,9 +31,9 @@ pub enum Image {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Dockerfile {
-    /// The folder whose files the build can use, relative to the folder of the declaration.
+    /// The directory whose files the build can use, relative to the directory of the declaration.
     pub context: String,
-    /// The file with the instructions, relative to the folder of the declaration. By default, it is `Containerfile` or
+    /// The file with the instructions, relative to the directory of the declaration. By default, it is `Containerfile` or
     /// `Dockerfile` in the context.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file: Option<String>,

@@ -63,7 +63,7 @@ impl Microvm {
 pub struct VmSettings {
     /// The program that runs the machine.
     pub vmm: Vmm,
-    /// The number of virtual processors. By default, it is the unit's `cpu`, rounded up.
+    /// The number of vCPUs. By default, it is the unit's `cpu`, rounded up.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub vcpus: Option<u8>,
     /// The longest time from the start until the guest is ready, if not [`VmSettings::BOOT_TIMEOUT`].
@@ -77,7 +77,7 @@ pub struct VmSettings {
 impl VmSettings {
     /// The default of [`Self::boot_timeout`]: two minutes, which is enough without KVM.
     pub const BOOT_TIMEOUT: Millis = Millis::new(120_000);
-    /// The most virtual processors. Firecracker allows no more.
+    /// The most vCPUs. Firecracker allows no more.
     pub const MOST_VCPUS: u8 = 32;
 
     fn is_default(&self) -> bool {

@@ -22,7 +22,7 @@ pub enum NixSource {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NixFile {
-    /// The file's path, relative to the folder of the declaration.
+    /// The file's path, relative to the directory of the declaration.
     pub file: String,
     /// The attribute path to select from the file's value. If it is empty, the whole value is used.
     #[serde(default, skip_serializing_if = "String::is_empty")]

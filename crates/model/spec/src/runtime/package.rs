@@ -5,14 +5,14 @@ use crate::StorePath;
 
 /// The files that come with a program.
 ///
-/// A declaration names a folder or an address. Before a spec is applied, `icefield` replaces them by the path under which the
+/// A declaration names a directory or an address. Before a spec is applied, `icefield` replaces them by the path under which the
 /// cluster stores the files, so that a service has a new revision if and only if a file has changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "kind", rename_all = "lowercase", deny_unknown_fields)]
 pub enum Package {
-    /// A folder beside the declaration.
-    Folder {
-        /// The folder's path, relative to the folder of the declaration; `.` is that folder itself.
+    /// A directory beside the declaration.
+    Directory {
+        /// The directory's path, relative to the directory of the declaration; `.` is that directory itself.
         path: String,
         /// Patterns of the names and paths that are left out.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -20,7 +20,7 @@ pub enum Package {
     },
     /// A single file beside the declaration, such as a kernel.
     File {
-        /// The file's path, relative to the folder of the declaration.
+        /// The file's path, relative to the directory of the declaration.
         path: String,
     },
     /// An archive or a single program, which `icefield` downloads.
@@ -43,7 +43,7 @@ impl Package {
     pub const fn stored(&self) -> Option<&StorePath> {
         match self {
             Self::Stored { path } => Some(path),
-            Self::Folder { .. } | Self::File { .. } | Self::Download { .. } => None,
+            Self::Directory { .. } | Self::File { .. } | Self::Download { .. } => None,
         }
     }
 }
@@ -55,13 +55,13 @@ mod tests {
     #[test]
     fn a_package_is_read_by_its_kind() {
         let read = |text: &str| serde_json::from_str::<Package>(text);
-        let folder = Package::Folder { path: "app".into(), exclude: Vec::new() };
-        assert_eq!(read(r#"{"kind": "folder", "path": "app"}"#).unwrap(), folder);
+        let directory = Package::Directory { path: "app".into(), exclude: Vec::new() };
+        assert_eq!(read(r#"{"kind": "directory", "path": "app"}"#).unwrap(), directory);
         let path = "/icefield/packages/0123456789abcdfghijklmnpqrsvwxyz-0123456789abcdfghijk";
         let stored = read(&format!(r#"{{"kind": "stored", "path": "{path}"}}"#)).unwrap();
         assert!(stored.stored().unwrap().is_package());
         assert_eq!(stored.stored().unwrap().short(), "01234567");
         assert!(!StorePath::new(&path.replace("/icefield/packages", "/nix/store")).unwrap().is_package());
-        assert!(read(r#"{"kind": "folder", "path": "app", "sha256": ""}"#).is_err());
+        assert!(read(r#"{"kind": "directory", "path": "app", "sha256": ""}"#).is_err());
     }
 }

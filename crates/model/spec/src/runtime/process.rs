@@ -15,7 +15,7 @@ pub struct ProcessSettings {
     /// Further groups, besides those that the user has on the node.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub groups: BTreeSet<SystemGroup>,
-    /// The folder that it starts in: an absolute path, or one below the replica's own folder, which is created if it does
+    /// The directory that it starts in: an absolute path, or one below the replica's own directory, which is created if it does
     /// not exist. It may refer to the replica's variables as `$NAME`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub workdir: Option<String>,
@@ -28,10 +28,10 @@ pub struct ProcessSettings {
     /// The amount by which its processes give way to others, from 0 to 19.
     #[serde(skip_serializing_if = "is_zero")]
     pub nice: u8,
-    /// True if it can write only to its own folders and volumes, `/dev`, `/proc`, `/sys`, and its own `/tmp` if it has one.
+    /// True if it can write only to its own directories and volumes, `/dev`, `/proc`, `/sys`, and its own `/tmp` if it has one.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub read_only_root: bool,
-    /// True if `/tmp` and `/var/tmp` are folders of its own, which are empty at each start.
+    /// True if `/tmp` and `/var/tmp` are directories of its own, which are empty at each start.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub private_tmp: bool,
     /// The capabilities that it has, besides the one that a declared port below 1024 needs. A program of root has all

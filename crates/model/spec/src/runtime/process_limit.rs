@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 pub enum LimitedResource {
     /// The size of a core dump, in bytes.
     Core,
-    /// The processor time, in seconds.
+    /// The CPU time, in seconds.
     Cpu,
     /// The size of a file that it writes, in bytes.
     Fsize,

@@ -52,7 +52,7 @@ impl StorePath {
         Ok(Self(text.into()))
     }
 
-    /// The store folder of packages, see [`Package::Stored`](crate::Package::Stored). No machine has a folder of this name: each
+    /// The store directory of packages, see [`Package::Stored`](crate::Package::Stored). No machine has a directory of this name: each
     /// agent keeps packages in its own.
     pub const PACKAGES: &str = "/icefield/packages";
 

@@ -10,7 +10,7 @@ use crate::{Millis, Name, Service, Spec};
 
 /// The settings by which the cluster chooses a service's number of replicas.
 ///
-/// [`Service::replicas`] is `min` in a file, and the chosen number in the spec in force.
+/// [`Service::replicas`] is `min` in a file, and the chosen number in the applied spec.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Autoscale {
@@ -21,7 +21,7 @@ pub struct Autoscale {
     /// The load that each replica is to have.
     pub target: LoadTarget,
     /// The longest time for which replicas stay after they were last needed.
-    pub hold: Millis,
+    pub scale_down_delay: Millis,
     /// The time after which the load repeats itself.
     pub day: Millis,
     /// True if the service's past decides on the rule, and forecasts add replicas. Otherwise the plain rule is used alone.
@@ -53,8 +53,8 @@ pub struct LoadTarget {
 }
 
 impl Autoscale {
-    /// The default of [`Self::hold`], which is that of Kubernetes.
-    pub const HOLD: Millis = Millis::new(300_000);
+    /// The default of [`Self::scale_down_delay`], which is that of Kubernetes.
+    pub const SCALE_DOWN_DELAY: Millis = Millis::new(300_000);
     /// The default of [`Self::day`], and its largest value.
     pub const DAY: Millis = Millis::new(86_400_000);
     /// The default target for CPU, which is that of Kubernetes.
@@ -63,7 +63,7 @@ impl Autoscale {
     /// Creates the default settings.
     pub fn new(min: u32, max: u32) -> Self {
         let target = LoadTarget { cpu: Some(Self::CPU), ..LoadTarget::default() };
-        Self { min, max, target, hold: Self::HOLD, day: Self::DAY, learn: true, recommend: false }
+        Self { min, max, target, scale_down_delay: Self::SCALE_DOWN_DELAY, day: Self::DAY, learn: true, recommend: false }
     }
 
     /// Returns the nearest number of replicas that is allowed.

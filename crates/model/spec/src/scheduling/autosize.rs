@@ -11,7 +11,7 @@ use crate::{Bytes, Cpu, Millis, Unit};
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Size {
-    /// The processor time.
+    /// The CPU time.
     pub cpu: Cpu,
     /// The memory.
     pub memory: Bytes,
@@ -82,11 +82,11 @@ impl Unit {
     }
 
     /// True if a replica needs a new process to change its size. Containers and virtual machines get their memory when they start,
-    /// and virtual machines their processors.
+    /// and virtual machines their CPUs.
     pub fn restarts_to_resize(&self, from: Size, to: Size) -> bool {
         let cores = |size: Size| size.cpu.millis().div_ceil(1_000);
-        let has_other_processors = self.run.vm().is_some_and(|vm| vm.vcpus.is_none()) && cores(from) != cores(to);
-        self.run.is_sandboxed() && (from.memory != to.memory || has_other_processors)
+        let has_other_vcpus = self.run.vm().is_some_and(|vm| vm.vcpus.is_none()) && cores(from) != cores(to);
+        self.run.is_sandboxed() && (from.memory != to.memory || has_other_vcpus)
     }
 }
 

@@ -9,7 +9,7 @@ use crate::{Amount, Bytes, Cpu};
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Reserve {
-    /// Processor time to keep free.
+    /// CPU time to keep free.
     #[serde(skip_serializing_if = "is_default")]
     pub cpu: Cpu,
     /// Memory to keep free.

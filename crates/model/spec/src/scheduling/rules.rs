@@ -20,10 +20,10 @@ pub struct Rules {
     pub spread: Vec<Spread>,
     /// Hard: each replica must be near a replica of each of these services.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub keep_with: Vec<Affinity>,
+    pub affinity: Vec<Affinity>,
     /// Hard: no replica may be near a replica of any of these services. This applies in both directions.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub keep_from: Vec<Affinity>,
+    pub anti_affinity: Vec<Affinity>,
     /// Soft: the bytes per second that all replicas together exchange with each of these services, in both directions.
     /// Traffic between nodes is a cost, which draws both services to the same nodes.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]

@@ -26,7 +26,7 @@ impl InvalidQuantity {
     }
 }
 
-/// Processor time in thousandths of a core: `"500m"`, `0.5` and `"0.5"` are all half a core.
+/// CPU time in thousandths of a core: `"500m"`, `0.5` and `"0.5"` are all half a core.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Cpu(u64);
 

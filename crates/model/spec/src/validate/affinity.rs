@@ -5,9 +5,9 @@ use super::cycles::{cycles, format_cycle};
 use crate::{Rules, ServiceName};
 
 impl<'a> Check<'a> {
-    /// Checks the rules `keep_with`, `keep_from` and `talks_to` of a service or a job.
+    /// Checks the rules `affinity`, `anti_affinity` and `talks_to` of a service or a job.
     pub(super) fn affinity(&mut self, path: &str, name: &ServiceName, rules: &Rules) {
-        for (rule, affinities) in [("keep_with", &rules.keep_with), ("keep_from", &rules.keep_from)] {
+        for (rule, affinities) in [("affinity", &rules.affinity), ("anti_affinity", &rules.anti_affinity)] {
             for affinity in affinities {
                 self.find_or_report(&format!("{path}.{rule}"), &affinity.service.clone().into());
                 self.label(path, rule, &affinity.label);
@@ -15,16 +15,16 @@ impl<'a> Check<'a> {
         }
         self.traffic(&format!("{path}.talks_to"), name, rules);
         let name = name.as_str();
-        for affinity in &rules.keep_with {
+        for affinity in &rules.affinity {
             let Some(other) = self.find(&affinity.service.clone().into()).map(ServiceName::as_str) else { continue };
             let label = affinity.label.as_str();
             let help = Some("take it out of one of the two".to_owned());
-            if self.declared.keep_from.contains(&(name, other, label)) {
-                let message = format!("{other:?} is in keep_with too, by the same label {label:?}");
-                self.report(format!("{path}.keep_from"), message).help = help;
-            } else if self.declared.keep_from.contains(&(other, name, label)) {
-                let message = format!("{other:?} has {name:?} in its keep_from, by the same label {label:?}");
-                self.report(format!("{path}.keep_with"), message).help = help;
+            if self.declared.anti_affinity.contains(&(name, other, label)) {
+                let message = format!("{other:?} is in affinity too, by the same label {label:?}");
+                self.report(format!("{path}.anti_affinity"), message).help = help;
+            } else if self.declared.anti_affinity.contains(&(other, name, label)) {
+                let message = format!("{other:?} has {name:?} in its anti_affinity, by the same label {label:?}");
+                self.report(format!("{path}.affinity"), message).help = help;
             }
         }
     }
@@ -33,7 +33,7 @@ impl<'a> Check<'a> {
         for (other, traffic) in &rules.talks_to {
             if self.find_or_report(path, &other.clone().into()) == Some(name) {
                 self.report(path, format!("{:?} is the service itself", other.as_str())).help =
-                    Some("to have its replicas on one node, name it in keep_with".into());
+                    Some("to have its replicas on one node, name it in affinity".into());
             }
             if traffic.get() == 0 || *traffic > Rules::MAX_TRAFFIC {
                 let other = other.as_str();
@@ -53,17 +53,17 @@ impl<'a> Check<'a> {
             let (Some(first), Some(second)) = (cycle.first(), cycle.get(1)) else { continue };
             let shown = format_cycle(cycle.iter().map(|name| name.as_str()));
             let message = format!("keeping with {:?} goes in a circle: {shown}", second.as_str());
-            self.report(format!("services.{first}.keep_with"), message).help =
-                Some("one of them must come first: let it keep with none of the others".into());
+            self.report(format!("services.{first}.affinity"), message).help =
+                Some("one of them must come first: remove its affinity to the others".into());
         }
     }
 
-    /// Returns the other services in `keep_with` of the service `name`, in reverse order and without duplicates.
+    /// Returns the other services in `affinity` of the service `name`, in reverse order and without duplicates.
     fn kept_with(&self, name: &ServiceName) -> Vec<&'a ServiceName> {
         let Some(service) = self.spec.services.get(name) else { return Vec::new() };
         let mut seen = BTreeSet::new();
         let mut others = Vec::new();
-        for affinity in service.rules.keep_with.iter().rev() {
+        for affinity in service.rules.affinity.iter().rev() {
             let found = self.services.find(&affinity.service.clone().into(), name.namespace());
             let Ok(other) = found else { continue };
             if other != name && seen.insert(other) {

@@ -11,7 +11,7 @@ const MAX_NAME: usize = 128;
 impl Check<'_> {
     /// Checks the settings by which the cluster chooses the number of replicas.
     pub(super) fn autoscale(&mut self, path: &str, service: &Service) {
-        let Some(Autoscale { min, max, target, hold, day, .. }) = &service.autoscale else { return };
+        let Some(Autoscale { min, max, target, scale_down_delay, day, .. }) = &service.autoscale else { return };
         let at = format!("{path}.replicas");
         if *min == 0 {
             self.report(&at, "min is 0, and a service without replicas has no load to measure").help =
@@ -27,8 +27,8 @@ impl Check<'_> {
             )
             .help = Some("give it a fixed number".into());
         }
-        if !(Millis::new(1_000)..=Millis::new(3_600_000)).contains(hold) {
-            self.report(&at, format!("hold is {hold}, and must be from 1s to 1h"));
+        if !(Millis::new(1_000)..=Millis::new(3_600_000)).contains(scale_down_delay) {
+            self.report(&at, format!("scale_down_delay is {scale_down_delay}, and must be from 1s to 1h"));
         }
         self.day(&at, *day);
         self.load_target(&at, target, service);

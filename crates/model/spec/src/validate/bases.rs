@@ -6,7 +6,7 @@ impl Check<'_> {
         if let Some(root) = &base.root {
             let at = format!("bases.{name}.root");
             if root.is_empty() || root.contains('\0') {
-                self.report(&at, "this is not the path of an archive or a folder");
+                self.report(&at, "this is not the path of an archive or a directory");
             }
             if *base != (Base { root: base.root.clone(), time: base.time.clone(), ..Base::default() }) {
                 self.report(&at, "a base with a root is not NixOS, so its other settings would have no effect").help =

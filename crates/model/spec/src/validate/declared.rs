@@ -16,8 +16,8 @@ pub(super) struct Declared<'a> {
     pub(super) taints: BTreeSet<&'a str>,
     /// The resources of all nodes besides CPU and memory, with the amount that the first such node has.
     pub(super) resources: BTreeMap<&'a str, Amount>,
-    /// The `keep_from` rules: a service or job, the service that it keeps from, and the label.
-    pub(super) keep_from: BTreeSet<(&'a str, &'a str, &'a str)>,
+    /// The `anti_affinity` rules: a service or job, the service that it keeps from, and the label.
+    pub(super) anti_affinity: BTreeSet<(&'a str, &'a str, &'a str)>,
 }
 
 impl<'a> Declared<'a> {
@@ -28,13 +28,13 @@ impl<'a> Declared<'a> {
             labels: BTreeSet::from(IMPLIED_LABELS),
             taints: BTreeSet::new(),
             resources: BTreeMap::new(),
-            keep_from: BTreeSet::new(),
+            anti_affinity: BTreeSet::new(),
         };
         let services = spec.services.iter().map(|(name, service)| (name, &service.rules));
         for (name, rules) in services.chain(spec.jobs.iter().map(|(name, job)| (name, &job.rules))) {
-            for other in &rules.keep_from {
+            for other in &rules.anti_affinity {
                 if let Ok(service) = index.find(&other.service.clone().into(), name.namespace()) {
-                    declared.keep_from.insert((name.as_str(), service.as_str(), other.label.as_str()));
+                    declared.anti_affinity.insert((name.as_str(), service.as_str(), other.label.as_str()));
                 }
             }
         }

@@ -58,7 +58,7 @@ impl<'a> Check<'a> {
         let mut contents: BTreeMap<String, Content<'a>> = BTreeMap::new();
         for (variable, content) in self.discovery_contents(unit) {
             let Some(other) = contents.insert(variable.clone(), content) else { continue };
-            // A service that is listed twice in `uses` is a different mistake.
+            // A service that is listed twice in `uses` is a different error.
             if other == content {
                 continue;
             }

@@ -24,9 +24,9 @@ impl<'a> Check<'a> {
             if file.len() > MAX_PATH_LEN {
                 continue;
             }
-            let folders = file.match_indices('/').map(|(end, _)| &file[..end]);
-            if let Some(folder) = folders.into_iter().find(|folder| unit.files.contains_key(*folder)) {
-                let message = format!("{file:?} cannot be in {folder:?}, which is a file, too");
+            let directories = file.match_indices('/').map(|(end, _)| &file[..end]);
+            if let Some(directory) = directories.into_iter().find(|directory| unit.files.contains_key(*directory)) {
+                let message = format!("{file:?} cannot be in {directory:?}, which is a file, too");
                 self.report(&at, message).help = Some("give one of them another path".into());
             }
             let variable = file_variable(file);

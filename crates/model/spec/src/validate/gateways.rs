@@ -176,7 +176,7 @@ impl Check<'_> {
             GatewayTls::Secrets { .. } | GatewayTls::SelfSigned {} => return,
             GatewayTls::Acme(acme) => acme,
         };
-        // The leader calls the authority and runs the command, and a certificate speaks for the whole cluster.
+        // The leader calls the CA and runs the command, and a certificate speaks for the whole cluster.
         if name.namespace().is_some() || self.spec.services.get(name).is_some_and(|own| own.namespace.is_some()) {
             self.report(at, "acme() is only for gateways outside of namespaces").help =
                 Some("give it a certificate: tls = secret(\"certificate\")".into());

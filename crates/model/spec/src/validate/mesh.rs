@@ -13,7 +13,7 @@ impl Check<'_> {
         if !spec.services.get(Mesh::NAME).is_some_and(|proxy| matches!(proxy.unit.run, Run::Mesh {})) {
             self.report("mesh", "the mesh has no proxy");
         }
-        // Teams have namespaces that the fleet does not declare, so only a near miss is taken for a mistake.
+        // Teams have namespaces that the fleet does not declare, so only a near miss is taken for an error.
         for namespace in mesh.namespaces.iter().filter(|namespace| !spec.namespaces.contains_key(*namespace)) {
             let declared = spec.namespaces.iter().filter(|(_, quota)| quota.team.is_none());
             if let Some(help) = self.near_miss(namespace.as_str(), declared.map(|(name, _)| name.as_str())) {

@@ -48,7 +48,7 @@ impl Check<'_> {
                 let leads_out = file.file.starts_with('/') || file.file.split('/').any(|part| part == "..");
                 if file.file.is_empty() || file.file.contains('\0') || leads_out {
                     let problem = self.report(at, format!("{:?} is no file beside the declaration", file.file));
-                    problem.help = Some("name a file in the folder of the declaration, or below it".into());
+                    problem.help = Some("name a file in the directory of the declaration, or below it".into());
                 }
                 &file.attribute
             }

@@ -8,7 +8,7 @@ const PATTERN_LEN: usize = 1_000;
 impl Check<'_> {
     pub(super) fn package(&mut self, at: &str, package: &Package) {
         match package {
-            Package::Folder { path, exclude } => {
+            Package::Directory { path, exclude } => {
                 self.beside(at, path);
                 if exclude.len() > PATTERNS || exclude.iter().any(|pattern| pattern.len() > PATTERN_LEN) {
                     let message =
@@ -31,18 +31,18 @@ impl Check<'_> {
             Package::Stored { path } => {
                 if !path.is_package() {
                     self.report(at, format!("{path} is not the path of a package")).help =
-                        Some("name a folder; `icefield apply` stores its files".into());
+                        Some("name a directory; `icefield apply` stores its files".into());
                 }
             }
         }
     }
 
-    /// Reports a path that leads out of the folder of the declaration.
+    /// Reports a path that leads out of the directory of the declaration.
     pub(super) fn beside(&mut self, at: &str, path: &str) {
         let leads_out = path.starts_with('/') || path.split('/').any(|part| part == "..");
         if path.is_empty() || path.contains('\0') || leads_out {
             let problem = self.report(at, format!("{path:?} is not beside the declaration"));
-            problem.help = Some("name something in the folder of the declaration, or below it".into());
+            problem.help = Some("name something in the directory of the declaration, or below it".into());
         }
     }
 }

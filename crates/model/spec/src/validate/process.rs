@@ -47,7 +47,7 @@ impl Check<'_> {
 
     fn workdir(&mut self, at: &str, workdir: &str, unit: &Unit) {
         if workdir.is_empty() || workdir.contains(char::is_control) {
-            self.report(at, format!("{workdir:?} is not a folder"));
+            self.report(at, format!("{workdir:?} is not a directory"));
             return;
         }
         let mut known: BTreeSet<String> = unit.given_variables().into_iter().collect();

@@ -9,7 +9,7 @@ use crate::{
     SystemUser, Unit, VmSettings, Vmm,
 };
 
-/// The most mounts, folders in memory and devices of a container, of each kind.
+/// The most mounts, directories in memory and devices of a container, of each kind.
 const MOST_MOUNTS: usize = 64;
 /// The most volumes and mounted packages of a virtual machine. Each is a disk, and each disk takes one of a few interrupts.
 const MOST_DISKS: usize = 12;
@@ -102,7 +102,7 @@ impl Check<'_> {
     fn container_mounts(&mut self, at: &str, unit: &Unit, container: &Container) {
         let Container { mounts, tmpfs, devices, .. } = container;
         if mounts.len().max(tmpfs.len()).max(devices.len()) > MOST_MOUNTS {
-            self.report(at, format!("it has more than {MOST_MOUNTS} mounts, folders in memory or devices"));
+            self.report(at, format!("it has more than {MOST_MOUNTS} mounts, directories in memory or devices"));
             return;
         }
         let mut taken = BTreeSet::new();
@@ -224,7 +224,7 @@ impl Check<'_> {
             self.report(&at, format!("a virtual machine has from 1 to {} vcpus", VmSettings::MOST_VCPUS));
         }
         if unit.volumes.len() + packages > MOST_DISKS {
-            self.report(&at, format!("a virtual machine has at most {MOST_DISKS} volumes and mounted folders"));
+            self.report(&at, format!("a virtual machine has at most {MOST_DISKS} volumes and mounted directories"));
         }
         let mut shared = unit.volumes.iter().filter(|(_, one)| !one.source.is_host() && !one.source.is_exclusive());
         if let Some((name, _)) = shared.next() {

@@ -128,7 +128,7 @@ impl Check<'_> {
                         .first()
                         .is_some_and(|name| is_word(name) && !name.contains('/') && !name.starts_with('.'))
                     {
-                        self.report("telemetry.alerts", "the program of an alert is named without a folder").help =
+                        self.report("telemetry.alerts", "the program of an alert is named without a directory").help =
                             Some("put it into /etc/icefield/alerts on each server".into());
                     }
                 }

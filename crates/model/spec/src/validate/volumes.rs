@@ -8,7 +8,7 @@ use crate::{Amount, Bytes, Name, NamedVolume, Service, Unit, Volume, VolumeSourc
 const LEAST_SIZE: Bytes = Bytes::new(4096);
 
 impl Check<'_> {
-    /// Checks the sources and sizes of volumes. Folders of nodes count towards the nodes' `disk`, if they declare that resource.
+    /// Checks the sources and sizes of volumes. Directories of nodes count towards the nodes' `disk`, if they declare that resource.
     pub(super) fn volumes(&mut self, path: &str, unit: &Unit) {
         for (name, volume) in &unit.volumes {
             let at = format!("{path}.volumes.{name}");

@@ -49,7 +49,7 @@ pub enum HttpMethod {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum CheckTls {
-    /// An authority that the node trusts must have issued it, for the host that the check names or for the node's address.
+    /// A CA that the node trusts must have issued it, for the host that the check names or for the node's address.
     Verified,
     /// Any certificate will do.
     Unverified,

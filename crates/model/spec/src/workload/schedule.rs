@@ -61,7 +61,7 @@ impl Schedule {
     /// Parses the schedule.
     ///
     /// # Errors
-    /// Returns the mistake in the pattern or the time zone. [`InvalidSchedule::help`] has advice on it.
+    /// Returns the error in the pattern or the time zone. [`InvalidSchedule::help`] has advice on it.
     pub fn timetable(&self) -> Result<Timetable, InvalidSchedule> {
         if self.cron.len() > Self::MAX_LEN {
             let pattern = self.cron[..self.cron.floor_char_boundary(40)].to_owned();
@@ -173,7 +173,7 @@ pub enum InvalidSchedule {
     Pattern {
         /// The pattern.
         pattern: String,
-        /// The mistake in the pattern.
+        /// The error in the pattern.
         reason: String,
     },
     /// The time zone does not exist.
@@ -185,7 +185,7 @@ pub enum InvalidSchedule {
 }
 
 impl InvalidSchedule {
-    /// Returns advice on how to fix the mistake.
+    /// Returns advice on how to fix the error.
     pub fn help(&self) -> String {
         match self {
             Self::Pattern { .. } => {

@@ -24,7 +24,7 @@ pub struct Unit {
     /// The surroundings of the program besides its user: groups, limits, its view of the file system.
     #[serde(default, skip_serializing_if = "ProcessSettings::is_default")]
     pub process: ProcessSettings,
-    /// The processor time reserved for each replica.
+    /// The CPU time reserved for each replica.
     pub cpu: Cpu,
     /// The memory reserved for each replica, which is also its limit.
     pub memory: Bytes,
@@ -34,7 +34,7 @@ pub struct Unit {
     /// The amounts that each replica needs of other resources that nodes declare.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub resources: BTreeMap<String, Amount>,
-    /// Folders that outlive the replica, by name. A folder on a node ties the replica to the node that it was first placed on.
+    /// Directories that outlive the replica, by name. A directory on a node ties the replica to the node that it was first placed on.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub volumes: BTreeMap<Name, Volume>,
     /// The ports that each replica listens on, by name.
@@ -49,17 +49,17 @@ pub struct Unit {
     /// Environment variables whose values are secrets, with the name of each variable's secret.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secret_env: BTreeMap<String, Name>,
-    /// Configuration files for each replica. Their paths are relative to a folder of the replica, or absolute within its container.
+    /// Configuration files for each replica. Their paths are relative to a directory of the replica, or absolute within its container.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub files: BTreeMap<String, ConfigFile>,
-    /// The version of each secret that the unit uses. The cluster sets it when it puts a spec in force, so that a new
+    /// The version of each secret that the unit uses. The cluster sets it when it applies a spec, so that a new
     /// version makes a new revision. Values in a submitted spec are ignored.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<Name, SecretVersion>,
     /// Services whose endpoints each replica is given, in files that are updated with every change.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub uses: Vec<ServiceRef>,
-    /// The fixed ports of the services in `uses`. The cluster sets it when it puts a spec in force. Values in a
+    /// The fixed ports of the services in `uses`. The cluster sets it when it applies a spec. Values in a
     /// submitted spec are ignored.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub used_ports: FixedPorts,
@@ -146,7 +146,7 @@ impl Unit {
         self.volumes.is_empty() && !self.singleton
     }
 
-    /// True if a folder on a node ties each replica to that node.
+    /// True if a directory on a node ties each replica to that node.
     pub fn is_tied(&self) -> bool {
         self.local_volumes().next().is_some()
     }

@@ -21,15 +21,15 @@ pub struct ReplicaContext<'a> {
     pub revision: &'a Revision,
     /// The replica's ports, by name.
     pub ports: &'a BTreeMap<Name, u16>,
-    /// The folder with a file `SERVICE.json` for each service in `uses`.
+    /// The directory with a file `SERVICE.json` for each service in `uses`.
     pub endpoints: &'a str,
-    /// The folder with the unit's package, if it has one.
+    /// The directory with the unit's package, if it has one.
     pub package: Option<&'a str>,
     /// The directory of each volume, by key.
     pub volumes: &'a BTreeMap<Name, String>,
-    /// The folder that the relative paths of the replica's files refer to.
+    /// The directory that the relative paths of the replica's files refer to.
     pub files: &'a str,
-    /// The folder with the files that contain secrets, if it is a separate one. Its files are named by [`credential_name`].
+    /// The directory with the files that contain secrets, if it is a separate one. Its files are named by [`credential_name`].
     pub credentials: Option<&'a str>,
 }
 
@@ -65,7 +65,7 @@ fn port_variable(port: &Name) -> String {
     format!("PORT_{}", port.in_capitals())
 }
 
-/// The name of the variable with the folder of a unit's package.
+/// The name of the variable with the directory of a unit's package.
 const PACKAGE: &str = "PACKAGE";
 
 /// Returns the name of the variable for a volume: `VOLUME_DATA` for `data`.
@@ -79,7 +79,7 @@ pub fn file_variable(path: &str) -> String {
     format!("FILE_{}", path.trim_start_matches('/').chars().map(word).collect::<String>())
 }
 
-/// Returns the name of a secret file in the folder that holds all of a unit's secret files. The names of a unit's files
+/// Returns the name of a secret file in the directory that holds all of a unit's secret files. The names of a unit's files
 /// never collide, because validation refuses files with the same [`file_variable`].
 pub fn credential_name(path: &str) -> String {
     path.trim_start_matches('/').replace('/', "_")
@@ -126,12 +126,12 @@ pub fn replica_variables(
         context.endpoints.to_owned(),
     ];
     let mut given: BTreeMap<String, String> = FIXED.iter().map(|name| (*name).to_owned()).zip(values).collect();
-    given.extend(context.package.map(|folder| (PACKAGE.to_owned(), folder.to_owned())));
+    given.extend(context.package.map(|directory| (PACKAGE.to_owned(), directory.to_owned())));
     given.extend(context.ports.iter().map(|(name, port)| (port_variable(name), port.to_string())));
     given.extend(context.volumes.iter().map(|(key, path)| (volume_variable(key), path.clone())));
     let path = |(file, declared): (&String, &ConfigFile)| match (&declared.content, context.credentials) {
         _ if file.starts_with('/') => file.clone(),
-        (FileContent::Secret { .. }, Some(folder)) => format!("{folder}/{}", credential_name(file)),
+        (FileContent::Secret { .. }, Some(directory)) => format!("{directory}/{}", credential_name(file)),
         _ => format!("{}/{file}", context.files),
     };
     given.extend(unit.files.iter().map(|file| (file_variable(file.0), path(file))));

@@ -3,7 +3,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Bytes, Name};
 
-/// A folder that belongs to one replica and outlives it.
+/// A directory that belongs to one replica and outlives it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Volume {
@@ -30,10 +30,10 @@ pub struct NamedVolume {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "kind", rename_all = "lowercase", deny_unknown_fields)]
 pub enum VolumeSource {
-    /// A folder on the node, which ties the replica to that node.
+    /// A directory on the node, which ties the replica to that node.
     #[default]
     Host,
-    /// A folder that a server exports by NFS.
+    /// A directory that a server exports by NFS.
     Nfs {
         /// The server's name or address.
         server: String,
@@ -65,7 +65,7 @@ impl VolumeSource {
         "ext4".into()
     }
 
-    /// True if the volume is a folder on the node.
+    /// True if the volume is a directory on the node.
     pub const fn is_host(&self) -> bool {
         matches!(self, Self::Host)
     }
@@ -78,7 +78,7 @@ impl VolumeSource {
         }
     }
 
-    /// Returns the device to mount: `10.0.0.5:/export/db`, `/dev/rbd/pool/image`. It is empty for a folder on the node.
+    /// Returns the device to mount: `10.0.0.5:/export/db`, `/dev/rbd/pool/image`. It is empty for a directory on the node.
     pub fn device(&self) -> String {
         match self {
             Self::Host => String::new(),
@@ -88,7 +88,7 @@ impl VolumeSource {
         }
     }
 
-    /// Returns the type of the file system. It is empty for a folder on the node.
+    /// Returns the type of the file system. It is empty for a directory on the node.
     pub fn filesystem(&self) -> &str {
         match self {
             Self::Host => "",

@@ -13,7 +13,7 @@ fn whole() -> Value {
         "health": {"probe": {"kind": "http", "port": "http", "path": "/"}},
     });
     let rules = json!({
-        "require": {"zone": {"in": ["a", "b"], "not_in": ["c"]}}, "tolerate": ["gpu"], "keep_from": [{"service": "db"}],
+        "require": {"zone": {"in": ["a", "b"], "not_in": ["c"]}}, "tolerate": ["gpu"], "anti_affinity": [{"service": "db"}],
         "spread": [{"label": "zone", "max": 2}], "prefer": [{"label": "zone", "value": "a", "weight": 10}],
     });
     let job = json!({"unit": {"run": {"kind": "exec", "command": ["true"]}, "cpu": "1", "memory": "1MiB"},

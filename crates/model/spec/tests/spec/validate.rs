@@ -134,7 +134,7 @@ fn a_spec_of_the_first_form_still_means_the_same() {
 fn circles_of_company_are_told_once_however_long_they_are() {
     let keeping = |with: &[String]| {
         let with: Vec<Value> = with.iter().map(|name| json!({"service": name})).collect();
-        service(json!({"rules": {"keep_with": with}}))
+        service(json!({"rules": {"affinity": with}}))
     };
     // There is one circle through all services, and each service has two shortcuts along it.
     const COUNT: usize = 20_000;
@@ -143,7 +143,7 @@ fn circles_of_company_are_told_once_however_long_they_are() {
         (format!("s{at}"), keeping(&with))
     });
     let long = problems(&spec(services.collect::<serde_json::Map<_, _>>().into(), json!({})));
-    insta::assert_snapshot!(long, @"services.s0.keep_with: keeping with \"s1\" goes in a circle: s0 → s1 → s2 → s3 → s4 → s5 → s6 → s7 → … → s0 (one of them must come first: let it keep with none of the others)");
+    insta::assert_snapshot!(long, @"services.s0.affinity: keeping with \"s1\" goes in a circle: s0 → s1 → s2 → s3 → s4 → s5 → s6 → s7 → … → s0 (one of them must come first: remove its affinity to the others)");
 
     let pair = |a: &str, b: &str| (a.to_owned(), keeping(&[b.to_owned()]));
     let several = [
@@ -156,8 +156,8 @@ fn circles_of_company_are_told_once_however_long_they_are() {
         pair("g", "c"),
     ];
     insta::assert_snapshot!(problems(&spec(serde_json::Map::from_iter(several).into(), json!({}))), @r#"
-    services.a.keep_with: keeping with "b" goes in a circle: a → b → a (one of them must come first: let it keep with none of the others)
-    services.e.keep_with: keeping with "f" goes in a circle: e → f → e (one of them must come first: let it keep with none of the others)
+    services.a.affinity: keeping with "b" goes in a circle: a → b → a (one of them must come first: remove its affinity to the others)
+    services.e.affinity: keeping with "f" goes in a circle: e → f → e (one of them must come first: remove its affinity to the others)
     "#);
 }
 

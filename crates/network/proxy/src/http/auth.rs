@@ -43,7 +43,7 @@ impl Users {
     }
 }
 
-/// Checks a request, and adds the client's identity to its headers. Returns the answer of a service that refuses it.
+/// Checks a request, and adds the client's identity to its headers. Returns the response of a service that refuses it.
 pub(super) async fn check(
     auth: &Auth,
     request: &mut Request<Inflow>,

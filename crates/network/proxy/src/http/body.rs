@@ -28,7 +28,7 @@ pub(super) enum Upload {
     Repeated(Bytes),
 }
 
-/// The state of an [`Upload`], for the task that waits for the answer.
+/// The state of an [`Upload`], for the task that waits for the response.
 #[derive(Default)]
 pub(super) struct UploadProgress {
     /// The most bytes that are allowed.
@@ -129,7 +129,7 @@ fn take_frame(bytes: &mut Bytes) -> Polled {
     Poll::Ready((!bytes.is_empty()).then(|| Ok(Frame::data(std::mem::take(bytes)))))
 }
 
-/// The body of an answer.
+/// The body of a response.
 pub(super) enum Content {
     Fixed(Bytes),
     Replica(Lease),
@@ -165,7 +165,7 @@ impl Body for Content {
     }
 }
 
-/// The body of an answer on its way to the client. The exchange ends when it is dropped.
+/// The body of a response on its way to the client. The exchange ends when it is dropped.
 pub(super) struct Download {
     content: Content,
     exchange: Exchange,

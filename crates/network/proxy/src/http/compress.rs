@@ -1,4 +1,4 @@
-//! The compression of answers with gzip.
+//! The compression of responses with gzip.
 
 use std::io::Write as _;
 use std::pin::Pin;
@@ -19,7 +19,7 @@ use super::headers::{has_token, set, tokens};
 
 /// The size below which compressing saves no packet, in bytes.
 const SMALL: u64 = 1_024;
-/// The room for answers that are compressed at once. Each takes about 300 KiB; further ones are sent as they are.
+/// The room for responses that are compressed at once. Each takes about 300 KiB; further ones are sent as they are.
 static ENCODERS: Semaphore = Semaphore::const_new(128);
 
 /// A body that is compressed piece by piece.
@@ -39,7 +39,7 @@ pub(super) fn accepts_gzip(headers: &HeaderMap) -> bool {
     })
 }
 
-/// Compresses an answer if it is a text of some length, and the client `accepts` that.
+/// Compresses a response if it is a text of some length, and the client `accepts` that.
 pub(super) fn compress(mut response: Response<Content>, accepts: bool) -> Response<Content> {
     let headers = response.headers();
     let kind =

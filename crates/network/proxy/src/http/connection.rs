@@ -36,7 +36,7 @@ const IDLE: Duration = Duration::from_secs(60);
 const IDLE_DRAINING: Duration = Duration::from_secs(2);
 /// The first bytes of HTTP/2.
 const PREFACE: [u8; 3] = *b"PRI";
-/// The largest head of a request or an answer, in bytes.
+/// The largest head of a request or a response, in bytes.
 pub(super) const MAX_HEAD: usize = 64 << 10;
 /// The number of requests that a connection may cancel beyond those that it lets finish (CVE-2023-44487).
 const MAX_CANCELLED: u32 = 200;

@@ -1,4 +1,4 @@
-//! The time that a caller will wait for its answer. Each proxy keeps to it, and passes on what is left.
+//! The time that a caller will wait for its response. Each proxy keeps to it, and passes on what is left.
 
 use std::time::Duration;
 

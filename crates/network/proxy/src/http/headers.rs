@@ -78,7 +78,7 @@ pub(super) fn remove_where(headers: &mut HeaderMap, is_meant: impl Fn(&str) -> b
 
 /// Removes the headers that are about one connection only (RFC 9110, 7.6.1).
 pub(super) fn remove_hop_by_hop(headers: &mut HeaderMap) {
-    // Nearly every answer names this one, which is removed anyway.
+    // Nearly every response names this one, which is removed anyway.
     let named = tokens(headers, &CONNECTION).filter(|name| *name != b"keep-alive");
     let named: Vec<HeaderName> = named.filter_map(|name| HeaderName::from_bytes(name).ok()).collect();
     if headers.contains_key(TRANSFER_ENCODING) {

@@ -1,6 +1,6 @@
 //! The lingering close of HTTP/1.1 (RFC 9112, 9.6).
 //!
-//! Closing a socket with unread bytes resets the connection. A client whose upload is refused would then see that, and not the answer.
+//! Closing a socket with unread bytes resets the connection. A client whose upload is refused would then see that, and not the response.
 
 use std::io::{self, IoSlice};
 use std::mem::MaybeUninit;

@@ -16,7 +16,7 @@ use super::{headers, target};
 use crate::mesh::LAG;
 use crate::table::Table;
 
-/// Gets the answer to a request on a connection of the mesh.
+/// Gets the response to a request on a connection of the mesh.
 pub(super) async fn answer(
     connection: &Arc<Connection>,
     mut table: Arc<Table>,

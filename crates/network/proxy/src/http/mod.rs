@@ -1,6 +1,6 @@
 //! HTTP: a request passes `connection`, `request` (a gateway's rules) or `mesh`, and `upstream` (the exchange with a replica).
 //!
-//! No byte of a head is passed on as it came. Each request is parsed and written anew, with one unambiguous length, so a client and a
+//! No byte of a head is passed on as it came. Each request is parsed and written again, with one unambiguous length, so a client and a
 //! replica cannot disagree about where it ends.
 //!
 //! Requests are passed on in boxes, and taken apart only in plain functions. Each `async fn` on their way would otherwise keep room for

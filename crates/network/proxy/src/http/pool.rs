@@ -82,7 +82,7 @@ pub(crate) struct Pool {
     opening: tokio::sync::Mutex<()>,
 }
 
-/// The use of a replica for one request, and the body of its answer. Dropping it gives the connection back.
+/// The use of a replica for one request, and the body of its response. Dropping it gives the connection back.
 pub(super) struct Lease {
     pub(super) load: Load,
     source: Source,
@@ -92,7 +92,7 @@ pub(super) struct Lease {
     is_repeated: bool,
 }
 
-/// The source of an answer's body.
+/// The source of a response's body.
 #[derive(Default)]
 enum Source {
     #[default]
@@ -158,7 +158,7 @@ impl Lease {
         Self { load, source: Source::None, waits_since: Some(now), is_repeated }
     }
 
-    /// Sends a request in the protocol of its version, and returns the head of the answer. With a `caller`, it goes through the mesh.
+    /// Sends a request in the protocol of its version, and returns the head of the response. With a `caller`, it goes through the mesh.
     /// The request loses its body, and keeps its head for another attempt.
     pub(super) async fn send(
         &mut self,

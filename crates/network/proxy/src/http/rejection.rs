@@ -1,4 +1,4 @@
-//! The answers that the proxy gives by itself.
+//! The responses that the proxy gives by itself.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use hyper::{Response, StatusCode};
 use super::body::Content;
 use super::headers::set;
 
-/// The reason why a request gets no answer from a replica. Strangers read its text, so that names nothing inside the cluster.
+/// The reason why a request gets no response from a replica. Strangers read its text, so that names nothing inside the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Rejection {
     #[error("the request's host, path or body is malformed or ambiguous")]
@@ -61,7 +61,7 @@ impl Rejection {
     }
 }
 
-/// Returns an answer with a text, which is HTML if it begins with `<`.
+/// Returns a response with a text, which is HTML if it begins with `<`.
 pub(super) fn page(status: u16, text: String) -> Response<Content> {
     let kind =
         if text.trim_start().starts_with('<') { "text/html; charset=utf-8" } else { "text/plain; charset=utf-8" };

@@ -23,10 +23,10 @@ use super::{auth, compress, deadline, mesh, target};
 use crate::limits::Slot;
 use crate::table::{Rule, Table};
 
-/// The path below which an authority asks for the answers of HTTP-01 (RFC 8555, 8.3).
+/// The path below which an authority asks for the responses of HTTP-01 (RFC 8555, 8.3).
 const ACME_PATH: &str = "/.well-known/acme-challenge/";
 
-/// One request, from its head to the end of its answer. Dropping it writes its line of the access log.
+/// One request, from its head to the end of its response. Dropping it writes its line of the access log.
 pub(super) struct Exchange {
     connection: Arc<Connection>,
     client: Client,
@@ -36,10 +36,10 @@ pub(super) struct Exchange {
     /// The request, if the rules of the mesh can take it back.
     ruled: Option<Box<(Method, Uri)>>,
     start: Instant,
-    /// The status of the answer; `None` if the client has not waited for one.
+    /// The status of the response; `None` if the client has not waited for one.
     status: Option<StatusCode>,
     replica: Option<SocketAddr>,
-    /// The bytes of the answer's body so far.
+    /// The bytes of the response's body so far.
     pub(super) bytes: u64,
     is_waiting: bool,
     is_unread: bool,
@@ -71,7 +71,7 @@ pub(super) async fn handle(
     Ok(response.map(|content| Download::new(content, exchange)))
 }
 
-/// Makes the length and the body of an answer agree. Clients of HTTP/2 refuse what those of HTTP/1.1 put up with.
+/// Makes the length and the body of a response agree. Clients of HTTP/2 refuse what those of HTTP/1.1 put up with.
 fn correct_length(response: &mut Response<Content>, is_head: bool) {
     let has_no_body = is_head || response.status() == StatusCode::NOT_MODIFIED;
     let is_fixed = matches!(response.body(), Content::Fixed(_));
@@ -109,7 +109,7 @@ impl Exchange {
         }
     }
 
-    /// True if no more of the answer may pass.
+    /// True if no more of the response may pass.
     pub(super) fn is_revoked(&self) -> bool {
         let connection = &self.connection;
         self.ruled
@@ -127,7 +127,7 @@ impl Exchange {
         };
     }
 
-    /// Records if a part of the answer waits for the client.
+    /// Records if a part of the response waits for the client.
     pub(super) fn set_unread(&mut self, is_unread: bool) {
         match (std::mem::replace(&mut self.is_unread, is_unread), is_unread) {
             (false, true) => self.connection.slot.unread.fetch_add(1, Relaxed),
@@ -211,7 +211,7 @@ impl Exchange {
         }
     }
 
-    /// Checks the login, and gets the answer from where the route leads.
+    /// Checks the login, and gets the response from where the route leads.
     async fn follow(&mut self, rule: &Rule, mut request: Box<Request<Inflow>>) -> Result<Response<Content>, Rejection> {
         let route = &rule.route;
         let timeout = rule.route.timeout.unwrap_or(Route::TIMEOUT).duration();
@@ -240,7 +240,7 @@ impl Exchange {
     }
 }
 
-/// Returns the answer of a route that leads to no service.
+/// Returns the response of a route that leads to no service.
 fn own_answer(route: &Route, uri: &Uri) -> Result<Option<Response<Content>>, Rejection> {
     let target = || stripped(uri, route.strip.as_deref()).ok_or(Rejection::Malformed);
     Ok(match &route.to {

@@ -21,7 +21,7 @@ use super::{deadline, headers};
 use crate::balancer::{ATTEMPTS, Balancer};
 use crate::mesh::Identity;
 
-/// The header by which the proxy on a replica's node says that an answer is its own: 503 if the replica has not seen the request, and 502
+/// The header by which the proxy on a replica's node says that a response is its own: 503 if the replica has not seen the request, and 502
 /// if it may have.
 pub(super) const FAILURE: HeaderName = HeaderName::from_static("icefield-failure");
 
@@ -31,7 +31,7 @@ pub(super) struct Upstream<'a> {
     pub(super) balancer: &'a Balancer,
     /// The service in whose name tunnels of the mesh are opened.
     pub(super) caller: Option<&'a Identity>,
-    /// The longest wait for the head of the answer, unless the request has a shorter one.
+    /// The longest wait for the head of the response, unless the request has a shorter one.
     pub(super) timeout: Option<Duration>,
 }
 
@@ -75,7 +75,7 @@ pub(super) fn request_for(
 }
 
 impl Upstream<'_> {
-    /// Gets the answer for a client. If that has asked for a `websocket` and gets one, it is connected with the replica.
+    /// Gets the response for a client. If that has asked for a `websocket` and gets one, it is connected with the replica.
     pub(super) async fn forward(
         self,
         connection: &Arc<Connection>,
@@ -100,7 +100,7 @@ impl Upstream<'_> {
         Ok(response)
     }
 
-    /// Gets the head of an answer from one of the replicas. The timeout starts anew for as long as the request's body keeps arriving.
+    /// Gets the head of a response from one of the replicas. The timeout starts again for as long as the request's body keeps arriving.
     pub(super) async fn exchange(self, request: Box<Request<Upload>>) -> Result<Response<Content>, Rejection> {
         let upload = request.body().progress();
         let timeout = [self.timeout, deadline::of(request.headers())].into_iter().flatten().min();

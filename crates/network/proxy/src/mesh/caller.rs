@@ -123,6 +123,6 @@ fn parent(process: u32) -> Option<u32> {
 fn supervised_by(identities: &Identities, process: u32) -> Option<Arc<Identity>> {
     let line = fs::read(format!("/proc/{process}/cmdline")).ok()?;
     let is_argument =
-        |folder: &std::path::PathBuf| line.split(|byte| *byte == 0).any(|word| word == folder.as_os_str().as_bytes());
-    only(identities, |identity| identity.local.folders.iter().any(is_argument))
+        |directory: &std::path::PathBuf| line.split(|byte| *byte == 0).any(|word| word == directory.as_os_str().as_bytes());
+    only(identities, |identity| identity.local.directories.iter().any(is_argument))
 }

@@ -1,4 +1,4 @@
-//! The proxy's answer to its configuration: the sockets that it opens for it, and the file that tells the agent.
+//! The proxy's response to its configuration: the sockets that it opens for it, and the file that tells the agent.
 
 use std::collections::VecDeque;
 use std::io;

@@ -69,10 +69,10 @@ pub struct Activation {
 }
 
 impl Activation {
-    /// Continues with what an earlier agent left in its folder `data`.
+    /// Continues with what an earlier agent left in its directory `data`.
     ///
     /// # Errors
-    /// The folder cannot be written to.
+    /// The directory cannot be written to.
     pub fn open(config: SystemConfig, data: &Path) -> io::Result<Self> {
         let record = data.join("activation.json");
         let (attempt, problem) = match record::read::<Attempt>(&record) {

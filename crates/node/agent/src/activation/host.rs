@@ -28,7 +28,7 @@ const AT_ONCE: usize = 500;
 pub struct SystemConfig {
     /// The system profile: `/nix/var/nix/profiles/system`.
     pub profile: PathBuf,
-    /// The folder with the links `current-system` and `booted-system`: `/run`.
+    /// The directory with the links `current-system` and `booted-system`: `/run`.
     pub run: PathBuf,
     /// The environment of the commands; its `PATH` must lead to `nix-store` and `nix-env`.
     pub environment: BTreeMap<String, String>,
@@ -60,7 +60,7 @@ pub(super) struct Host {
 }
 
 impl Host {
-    /// Prepares changes to the machine, with the agent's folder `data` for their files. It kills all commands that earlier agents
+    /// Prepares changes to the machine, with the agent's directory `data` for their files. It kills all commands that earlier agents
     /// left behind, except a switch that runs independently.
     pub(super) fn new(config: SystemConfig, data: &Path) -> io::Result<Self> {
         let file = |name: &str| {

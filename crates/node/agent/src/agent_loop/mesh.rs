@@ -76,7 +76,7 @@ impl AgentLoop {
             _ if book == self.mesh.book => {}
             Some(book) => {
                 book.write(&home.mesh_addresses());
-                // The proxy watches the folder from its start on.
+                // The proxy watches the directory from its start on.
                 let _ = access::ensure_listable_by_services(&home.mesh_endpoints());
             }
             None => self.mesh.state = MeshState::default(),
@@ -146,7 +146,7 @@ impl AgentLoop {
             }
             if mesh.involves(&id.service) {
                 let own = local.entry(id.service.clone()).or_default();
-                own.folders.insert(self.launcher.home.replica(id).root().to_owned());
+                own.directories.insert(self.launcher.home.replica(id).root().to_owned());
                 if let Some(rules) = mesh.members.get(&id.service) {
                     own.allow.clone_from(rules);
                     own.ports.extend(tcp_ports(plan, id, replica));
@@ -193,7 +193,7 @@ impl AgentLoop {
                     ..LocalService::default()
                 };
                 let own = config.local.entry(id.service.clone()).or_insert_with(fresh);
-                own.folders.insert(run.home.root().to_owned());
+                own.directories.insert(run.home.root().to_owned());
                 let kept = incarnation
                     .ports
                     .iter()

@@ -353,7 +353,7 @@ impl AgentLoop {
             Action::Probe { id, kind, health } => self.runs.check_health(&id, kind, health, &mut self.tasks),
             Action::Remove { id } => {
                 let run = self.runs.remove(&id);
-                // The folder of a job's attempt stays.
+                // The directory of a job's attempt stays.
                 if !run.as_ref().is_some_and(|run| run.order.once) {
                     let home = self.launcher.home.replica(&id);
                     self.ended_logs.keep(&id, &home, (unix_time(), self.now()));

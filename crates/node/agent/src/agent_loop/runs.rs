@@ -19,7 +19,7 @@ use super::{AgentEvent, CheckedRun, Tasks};
 use crate::core::{CheckKind, CheckResult, NodeState};
 use crate::probe::{CheckedReplica, run_check};
 use crate::replica::{NumberedRunEvent, Run, RunEvent, RunParameters, RunWatch, Teams, await_end, await_ready, launch};
-use crate::volumes::{Mounter, change_owner_of_folders};
+use crate::volumes::{Mounter, change_owner_of_directories};
 use crate::{AgentConfig, systemd};
 
 /// The current or last run of each replica.
@@ -31,7 +31,7 @@ pub(super) struct Runs {
     mounter: Mounter,
     /// See [`AgentConfig::shim_command`].
     shim: Vec<OsString>,
-    /// A PEM file with the authorities that this node trusts.
+    /// A PEM file with the CAs that this node trusts.
     authorities: Arc<Path>,
 }
 
@@ -115,10 +115,10 @@ impl Runs {
         waiting.map(|id| (id.clone(), "waits for its team's terminating replicas on this node".into())).collect()
     }
 
-    /// Returns the files of all programs, and the folders that they start in.
+    /// Returns the files of all programs, and the directories that they start in.
     pub(super) fn programs(&self) -> impl Iterator<Item = &Path> + Clone {
         let programs = self.runs.values().map(|run| &run.order.program);
-        programs.flat_map(|program| [program.program.as_path(), program.folder.as_path()])
+        programs.flat_map(|program| [program.program.as_path(), program.directory.as_path()])
     }
 
     /// Adds a run of a replica, and returns the previous one.
@@ -187,10 +187,10 @@ impl Runs {
         let id = order.replica.clone();
         let started = async move {
             mounter.mount(&order.mounts).await.map_err(StartError::retryable)?;
-            change_owner_of_folders(&order).await.map_err(StartError::retryable)?;
-            let folder = home.clone();
+            change_owner_of_directories(&order).await.map_err(StartError::retryable)?;
+            let directory = home.clone();
             let has_tmp = order.surroundings.private_tmp;
-            let renewed = spawn_blocking(move || renew_private_tmp(&folder, has_tmp)).await;
+            let renewed = spawn_blocking(move || renew_private_tmp(&directory, has_tmp)).await;
             renewed
                 .map_err(io::Error::other)
                 .flatten()
@@ -294,7 +294,7 @@ impl Runs {
     }
 }
 
-/// Returns the file with the authorities that this node trusts: the one for binary caches, else the usual one.
+/// Returns the file with the CAs that this node trusts: the one for binary caches, else the usual one.
 pub(super) fn authorities(config: &AgentConfig) -> &Path {
     let usual = Path::new("/etc/ssl/certs/ca-certificates.crt");
     config.exchange.as_ref().map_or(usual, |exchange| &exchange.authorities)

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use icefield_api::{AgentUrl, Heartbeat, HeartbeatReply, Line, TrustRevisions};
-use icefield_client::{IdentityFolder, CertRenewer, Keyring};
+use icefield_client::{IdentityDirectory, CertRenewer, Keyring};
 use icefield_plan::GenerationNumber;
 use icefield_runtime::process::boot_id;
 use icefield_runtime::time::{Alarm, Uptime};
@@ -68,7 +68,7 @@ impl ServerLink {
         set(&self.generation, number);
     }
 
-    /// Passes on the news in the answer to a heartbeat.
+    /// Passes on the news in the response to a heartbeat.
     pub(super) fn pass_on(&self, reply: &HeartbeatReply) {
         set(&self.newest, reply.generation);
         set(&self.trust, reply.trust);
@@ -93,9 +93,9 @@ impl ServerLink {
     }
 
     /// Starts to keep the agent's certificate and the list of servers up to date.
-    fn follow_trust(&mut self, keyring: Keyring, folder: IdentityFolder, configured: Vec<String>, servers: &Servers) {
+    fn follow_trust(&mut self, keyring: Keyring, directory: IdentityDirectory, configured: Vec<String>, servers: &Servers) {
         let keeper =
-            CertRenewer { keyring: keyring.clone(), folder, client: servers.client(), mark: self.trust.subscribe() };
+            CertRenewer { keyring: keyring.clone(), directory, client: servers.client(), mark: self.trust.subscribe() };
         let list = self.server_list.subscribe();
         self.tasks.spawn(keep_servers_current(keyring, configured, servers.clone(), list));
         let servers = servers.clone();
@@ -142,7 +142,7 @@ impl AgentLoop {
         self.publish_state(&link);
         let home = self.launcher.home.clone();
         if let Some(keyring) = security.keyring().cloned() {
-            link.follow_trust(keyring, IdentityFolder::new(home.root()), configured, &servers);
+            link.follow_trust(keyring, IdentityDirectory::new(home.root()), configured, &servers);
         }
         let events = self.tasks.events();
         let node = self.config.node.clone();
@@ -236,7 +236,7 @@ impl AgentLoop {
             beginning: self.beginning,
             started: self.started,
             boot: boot_id().ok().map(Line::from),
-            folder: self.launcher.home.root().metadata().ok().map(|folder| [folder.dev(), folder.ino()]),
+            directory: self.launcher.home.root().metadata().ok().map(|directory| [directory.dev(), directory.ino()]),
             clock: self.clock.as_ref().map_or_else(|| watch::channel(None).1, |clock| clock.reports()),
             contact: contact.clone(),
             watched: watch::Sender::new(None),
@@ -288,7 +288,7 @@ impl AgentLoop {
             packages: self.launcher.home.packages(),
             nix: self.config.nix.clone(),
             sources: self.config.sources.clone(),
-            folder: self.launcher.home.closures(),
+            directory: self.launcher.home.closures(),
             retry: self.config.timings.retry,
             missing: self.requirements.missing_closures.subscribe(),
         }

@@ -6,7 +6,7 @@ use icefield_pki::{Chain, Identity};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-/// Tells the cluster's servers from others who have a server's certificate. Whoever has the authority's key can issue one in any
+/// Tells the cluster's servers from others who have a server's certificate. Whoever has the CA's key can issue one in any
 /// name, so a server must also have the key that the cluster lists for it.
 pub(super) struct KnownServers {
     keyring: Keyring,

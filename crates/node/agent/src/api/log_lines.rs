@@ -253,8 +253,8 @@ mod tests {
     }
 
     /// Writes a log whose lines `0`, `1`, `2` … are one second apart.
-    fn written(folder: &Path, numbers: std::ops::Range<u64>) -> PathBuf {
-        let path = folder.join("log");
+    fn written(directory: &Path, numbers: std::ops::Range<u64>) -> PathBuf {
+        let path = directory.join("log");
         let pieces = numbers.map(|number| (at(number * 1000), format!("{number}\n")));
         let mut log = RotatingLog::new(path.clone(), LogLimits { file_bytes: 20, files: 4 });
         pieces.for_each(|(at, text)| log.write_at(at, text.as_bytes()));
@@ -281,8 +281,8 @@ mod tests {
 
     #[test]
     fn each_line_keeps_its_time_across_rotations() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = written(folder.path(), 0..20);
+        let directory = tempfile::tempdir().unwrap();
+        let path = written(directory.path(), 0..20);
         assert!(path.with_extension("2").exists());
         let text = all(&mut LogLines::open([path], LineFilter::default()).unwrap(), true);
         let expected: String = (0..20).map(|number| format!("{} {number}\n", at(number * 1000).millis())).collect();
@@ -291,8 +291,8 @@ mod tests {
 
     #[test]
     fn lines_are_chosen_by_time_and_text() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = written(folder.path(), 0..20);
+        let directory = tempfile::tempdir().unwrap();
+        let path = written(directory.path(), 0..20);
         let of = |filter, tail: Option<u64>| {
             let lines = match tail {
                 Some(tail) => LogLines::open_tail(vec![path.clone()], filter, tail),
@@ -312,10 +312,10 @@ mod tests {
 
     #[test]
     fn several_logs_are_read_like_one() {
-        let folders = [(); 3].map(|()| tempfile::tempdir().unwrap());
+        let directories = [(); 3].map(|()| tempfile::tempdir().unwrap());
         let mut paths: Vec<PathBuf> =
-            folders.iter().zip([0..7, 7..8, 8..20]).map(|(folder, numbers)| written(folder.path(), numbers)).collect();
-        paths.insert(1, folders[1].path().join("missing"));
+            directories.iter().zip([0..7, 7..8, 8..20]).map(|(directory, numbers)| written(directory.path(), numbers)).collect();
+        paths.insert(1, directories[1].path().join("missing"));
         let expected: String = (0..20).map(|number| format!("{number}\n")).collect();
         assert_eq!(all(&mut LogLines::open(paths.clone(), LineFilter::default()).unwrap(), false), expected);
         for tail in [1, 12, 13, 14, 20] {
@@ -327,8 +327,8 @@ mod tests {
 
     #[test]
     fn a_log_without_times_is_shown_and_what_follows_gets_them() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("log");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("log");
         fs::write(&path, "old\nunfin").unwrap();
         let mut lines = LogLines::open([path.clone()], filter(Some(0), None, None)).unwrap();
         assert_eq!(lines.next(true).unwrap().text, b"- old\n");
@@ -347,8 +347,8 @@ mod tests {
 
     #[test]
     fn endless_lines_are_divided() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("log");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("log");
         fs::write(&path, vec![b'x'; LogEntry::LONGEST * 5 / 2]).unwrap();
         let text = all(&mut LogLines::open([path], LineFilter::default()).unwrap(), false);
         assert_eq!(text.lines().map(str::len).collect::<Vec<_>>(), [1 << 20, 1 << 20, 1 << 19]);

@@ -26,7 +26,7 @@ use crate::replica::archived_logs;
 /// The interval at which a followed log is checked for new output.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Limits the number of logs that are searched at the same time, so that most processors are left to the replicas.
+/// Limits the number of logs that are searched at the same time, so that most CPUs are left to the replicas.
 static SEARCHES: Semaphore = Semaphore::const_new(2);
 
 /// The options of a request for a log.
@@ -101,14 +101,14 @@ pub(super) async fn logs(
     }
 }
 
-/// Streams the log as it is. If `follow` is the replica's folder, it then streams new output as long as that folder exists.
+/// Streams the log as it is. If `follow` is the replica's directory, it then streams new output as long as that directory exists.
 fn stream(reader: LogReader, follow: Option<PathBuf>) -> impl Stream<Item = Result<Bytes, io::Error>> {
     unfold(Some((reader, follow)), |state| async move {
         let (mut reader, follow) = state?;
         loop {
             match reader.next() {
                 Ok(piece) if !piece.bytes.is_empty() => return Some((Ok(piece.bytes.into()), Some((reader, follow)))),
-                Ok(_) if follow.as_ref().is_some_and(|folder| folder.is_dir()) => {
+                Ok(_) if follow.as_ref().is_some_and(|directory| directory.is_dir()) => {
                     tokio::time::sleep(FOLLOW_INTERVAL).await
                 }
                 Ok(_) => return None,
@@ -120,7 +120,7 @@ fn stream(reader: LogReader, follow: Option<PathBuf>) -> impl Stream<Item = Resu
 
 /// Streams the lines of a log.
 struct LineStream {
-    /// The replica's folder, if new lines are wanted as long as that exists.
+    /// The replica's directory, if new lines are wanted as long as that exists.
     follow: Option<PathBuf>,
     /// True if each line begins with its time.
     timed: bool,
@@ -165,7 +165,7 @@ impl LineStream {
             if !text.is_empty() {
                 self.paused = false;
             }
-            if is_end && !self.follow.as_ref().is_some_and(|folder| folder.is_dir()) {
+            if is_end && !self.follow.as_ref().is_some_and(|directory| directory.is_dir()) {
                 text.extend(lines.finish(timed));
                 return Ok(Some((text.into(), None)));
             }

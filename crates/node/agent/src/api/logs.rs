@@ -176,14 +176,14 @@ mod tests {
     use super::*;
 
     struct Written {
-        folder: tempfile::TempDir,
+        directory: tempfile::TempDir,
     }
 
     impl Written {
         /// Creates files with these texts, from the newest to the oldest.
         fn new(texts: &[&str]) -> Self {
-            let folder = tempfile::tempdir().unwrap();
-            let written = Self { folder };
+            let directory = tempfile::tempdir().unwrap();
+            let written = Self { directory };
             for (number, text) in texts.iter().enumerate() {
                 fs::write(rotated(&written.path(), number as u32), text).unwrap();
             }
@@ -191,7 +191,7 @@ mod tests {
         }
 
         fn path(&self) -> PathBuf {
-            self.folder.path().join("log")
+            self.directory.path().join("log")
         }
 
         fn add(&self, text: &str) {

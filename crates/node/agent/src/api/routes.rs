@@ -57,14 +57,14 @@ async fn try_handshake(
 
 /// Returns one of the last generations, with the store paths of its system.
 async fn generation(source: Arc<(PathBuf, Option<SystemConfig>)>, number: String) -> Response {
-    let (folder, system) = &*source;
+    let (directory, system) = &*source;
     let Ok(number) = number.parse() else {
         return error_response(ErrorCode::Invalid, "a generation is named like /v1/generations/41");
     };
-    let generation = match past::find(folder, number) {
+    let generation = match past::find(directory, number) {
         Ok(Some(generation)) => generation,
         Ok(None) => {
-            let found: Vec<String> = past::numbers(folder).iter().map(ToString::to_string).collect();
+            let found: Vec<String> = past::numbers(directory).iter().map(ToString::to_string).collect();
             let message = format!("this node has kept no generation {number}; those that it has: {}", found.join(", "));
             return error_response(ErrorCode::NotFound, message);
         }

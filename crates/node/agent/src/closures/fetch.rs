@@ -42,7 +42,7 @@ pub(crate) enum FetchError {
 pub(crate) struct ClosureFetcher {
     pub(crate) nix: NixConfig,
     pub(crate) sources: Sources,
-    pub(crate) folder: PathBuf,
+    pub(crate) directory: PathBuf,
     pub(crate) retry: Duration,
     /// Fetches closures and packages from other nodes.
     pub(crate) exchange: Arc<Exchange>,
@@ -117,8 +117,8 @@ impl ClosureFetcher {
         let nar = self.exchange.fetch_package(path).await;
         let unpacked = match nar {
             Ok(nar) => spawn_blocking(move || {
-                // Services may enter the folder, but not list what others have.
-                access::open_to_services(packages.folder())?;
+                // Services may enter the directory, but not list what others have.
+                access::open_to_services(packages.directory())?;
                 packages.add(&name, nar)
             })
             .await
@@ -126,7 +126,7 @@ impl ClosureFetcher {
             .map_err(|error| error.to_string()),
             Err(error) => Err(error),
         };
-        // After a failure too: the next attempt asks anew who has it.
+        // After a failure too: the next attempt asks again who has it.
         self.exchange.close(path);
         unpacked
     }
@@ -135,7 +135,7 @@ impl ClosureFetcher {
         let known = nix.clone();
         let config = self.nix.clone();
         let path = path.clone();
-        let root = self.folder.join(path.base_name());
+        let root = self.directory.join(path.base_name());
         let fetched = spawn_blocking(move || {
             let found = match known {
                 Some(nix) => nix,
@@ -198,18 +198,18 @@ mod tests {
         let node = "n1".parse().unwrap();
         let servers = Servers::new(&["http://127.0.0.1:1".into()], &security, &"n1".parse().unwrap());
         let config = ExchangeConfig { listen: ([127, 0, 0, 1], 0).into(), authorities: "/nowhere".into() };
-        let folders = DataDir::new(home.path());
-        let parts = folders.fetching();
-        let exchange = Exchange::new(node, servers, sources.clone(), security, Some(&config), &folders);
+        let directories = DataDir::new(home.path());
+        let parts = directories.fetching();
+        let exchange = Exchange::new(node, servers, sources.clone(), security, Some(&config), &directories);
         drop(exchange.open(&path()).await.unwrap());
         assert_eq!(fs::read_dir(&parts).unwrap().count(), 1);
         let fetch = ClosureFetcher {
             nix: NixConfig { program: program.into(), store: None },
             sources,
-            folder: home.path().join("links"),
+            directory: home.path().join("links"),
             retry: Duration::from_secs(1),
             exchange,
-            packages: folders.packages(),
+            packages: directories.packages(),
             missing: watch::channel(BTreeSet::new()).1,
         };
         assert_eq!(fetch.fetch(&mut None, &path()).await, (Ok(()), Vec::new()));

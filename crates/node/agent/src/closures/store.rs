@@ -13,8 +13,8 @@ use super::fetch::FetchError;
 /// the Nix store as long as something on this node uses it.
 #[derive(Debug)]
 pub(crate) struct Closures {
-    /// The folder with the links.
-    folder: PathBuf,
+    /// The directory with the links.
+    directory: PathBuf,
     packages: UnpackedPackages,
     present: BTreeSet<StorePath>,
     /// The last error for each closure that could not be fetched.
@@ -38,11 +38,11 @@ pub(crate) fn planned_closures(plan: &NodePlan) -> BTreeSet<StorePath> {
 }
 
 impl Closures {
-    pub(crate) fn new(folder: PathBuf, packages: UnpackedPackages) -> Self {
+    pub(crate) fn new(directory: PathBuf, packages: UnpackedPackages) -> Self {
         let present = BTreeSet::new();
         let failures = BTreeMap::new();
         let peer_problems = Vec::new();
-        Self { folder, packages, present, failures, peer_problems }
+        Self { directory, packages, present, failures, peer_problems }
     }
 
     /// Returns the closures of `wanted` that are not in the store yet.
@@ -98,7 +98,7 @@ impl Closures {
             wanted.iter().any(|path| path.base_name() == name) || runs()
         };
         let mut released = Released::default();
-        let links = fs::read_dir(&self.folder).into_iter().flatten().flatten();
+        let links = fs::read_dir(&self.directory).into_iter().flatten().flatten();
         for link in links {
             let Some(name) = link.file_name().to_str().map(str::to_owned).filter(|name| !is_needed(name)) else {
                 continue;
@@ -157,15 +157,15 @@ mod tests {
 
     #[test]
     fn a_closure_that_is_neither_wanted_nor_runs_is_released() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut closures = Closures::new(folder.path().into(), UnpackedPackages::new(folder.path().join("packages")));
+        let directory = tempfile::tempdir().unwrap();
+        let mut closures = Closures::new(directory.path().into(), UnpackedPackages::new(directory.path().join("packages")));
         for name in ["a", "b", "c"] {
-            symlink(path(name).as_str(), folder.path().join(path(name).base_name())).unwrap();
+            symlink(path(name).as_str(), directory.path().join(path(name).base_name())).unwrap();
             closures.record(FetchedClosure { path: path(name), result: Ok(()), peer_problems: Vec::new() });
         }
         let program = format!("{}/bin/b", path("b"));
         closures.release_others(&BTreeSet::from([path("a")]), [Path::new(&program)].into_iter());
-        let mut left: Vec<_> = fs::read_dir(folder.path()).unwrap().map(|link| link.unwrap().file_name()).collect();
+        let mut left: Vec<_> = fs::read_dir(directory.path()).unwrap().map(|link| link.unwrap().file_name()).collect();
         left.sort();
         assert_eq!(left, [path("a").base_name(), path("b").base_name()]);
         let wanted = BTreeSet::from([path("a"), path("c")]);

@@ -49,7 +49,7 @@ pub(super) struct Replica {
 /// The progress of a job, which runs only once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum JobProgress {
-    /// Its folder exists without usable records, so it may have run already. This means nothing for replicas that are not jobs.
+    /// Its directory exists without usable records, so it may have run already. This means nothing for replicas that are not jobs.
     Unknown,
     /// A process was started, or may have been.
     Begun,
@@ -359,7 +359,7 @@ impl Replica {
                     self.last_end = Some(format!("liveness check {failure}"));
                 }
             }
-            // The answer came too late, or the event is of a process that is no longer this replica's.
+            // The response came too late, or the event is of a process that is no longer this replica's.
             _ => {}
         }
     }

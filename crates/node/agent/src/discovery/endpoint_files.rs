@@ -129,8 +129,8 @@ impl EndpointFiles {
     }
 
     fn publish(&self, path: &Path, service: &ServiceName, endpoints: &[Endpoint]) -> bool {
-        let folders = [Some(self.home.endpoints()), path.parent().map(Path::to_owned)];
-        let created = folders.into_iter().flatten().try_for_each(|folder| access::ensure_listable_by_services(&folder));
+        let directories = [Some(self.home.endpoints()), path.parent().map(Path::to_owned)];
+        let created = directories.into_iter().flatten().try_for_each(|directory| access::ensure_listable_by_services(&directory));
         let created = created.map_err(|source| RecordError::Unwritable { path: self.home.endpoints(), source });
         match created.and_then(|()| record::publish(path, &endpoints)) {
             Ok(()) => true,
@@ -154,8 +154,8 @@ mod tests {
 
     #[test]
     fn files_follow_what_servers_send() {
-        let folder = tempfile::tempdir().unwrap();
-        let home = DataDir::new(folder.path());
+        let directory = tempfile::tempdir().unwrap();
+        let home = DataDir::new(directory.path());
         let api = service("api");
         let path = home.endpoints_of(&service("web"), &api.clone().into());
         let text = || std::fs::read_to_string(&path);
@@ -200,8 +200,8 @@ mod tests {
 
     #[test]
     fn junk_is_replaced() {
-        let folder = tempfile::tempdir().unwrap();
-        let home = DataDir::new(folder.path());
+        let directory = tempfile::tempdir().unwrap();
+        let home = DataDir::new(directory.path());
         let api = service("api");
         let path = home.endpoints_of(&api, &api.clone().into());
         std::fs::create_dir_all(home.endpoints()).unwrap();

@@ -317,8 +317,8 @@ mod tests {
 
     #[test]
     fn changes_are_applied_and_the_next_agent_knows_them() {
-        let folder = tempfile::tempdir().unwrap();
-        let home = DataDir::new(folder.path());
+        let directory = tempfile::tempdir().unwrap();
+        let home = DataDir::new(directory.path());
         let mut discovery = Discovery::open(&home, Timings::default());
         let parsed = |news| serde_json::from_value(news).unwrap();
         let both = news(&["api", "web"], &[("api", 1), ("web", 2)]);
@@ -338,8 +338,8 @@ mod tests {
 
     #[test]
     fn changes_of_the_directory_list_and_unlist_services() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut discovery = Discovery::open(&DataDir::new(folder.path()), Timings::default());
+        let directory = tempfile::tempdir().unwrap();
+        let mut discovery = Discovery::open(&DataDir::new(directory.path()), Timings::default());
         let mut apply = |mut news: serde_json::Value| {
             news["directory"] = json!(Revision::of(&news));
             news["on_demand"] = true.into();
@@ -353,8 +353,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_silent_server_is_left_once_it_is_skipped() {
-        let folder = tempfile::tempdir().unwrap();
-        let home = DataDir::new(folder.path());
+        let directory = tempfile::tempdir().unwrap();
+        let home = DataDir::new(directory.path());
         let listen = || TcpListener::bind(("127.0.0.1", 0));
         let mut silent = listen().await.unwrap();
         let mut talking = listen().await.unwrap();

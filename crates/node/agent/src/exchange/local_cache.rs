@@ -21,13 +21,13 @@ const PRIORITY: u32 = 1;
 impl LocalCache {
     /// Opens a cache with the closure that `fetcher` gets. `sources` are the sources that `nix` uses otherwise.
     pub(super) async fn open(fetcher: Arc<Fetcher>, sources: &Sources) -> io::Result<Self> {
-        let info = CacheInfo { priority: PRIORITY, ..fetcher.folder().info().clone() };
+        let info = CacheInfo { priority: PRIORITY, ..fetcher.directory().info().clone() };
         let cache = read_only_cache(info, Some(Arc::clone(&fetcher)), Limits::default());
         let server = Server::bind(([127, 0, 0, 1], 0).into(), cache).await?;
         let mut url = format!("http://{}", server.address());
-        let dir = &fetcher.folder().info().store_dir;
+        let dir = &fetcher.directory().info().store_dir;
         if *dir != StoreDir::default() {
-            // Nix assumes that a cache is for the default store folder, unless its URL names another one.
+            // Nix assumes that a cache is for the default store directory, unless its URL names another one.
             url.push_str(&format!("?store={dir}"));
         }
         let serving = tokio::spawn(server.run_until(Security::Plain, std::future::pending())).abort_handle();

@@ -18,7 +18,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
 use icefield_api::{ClosureManifest, ClosurePeers};
 use icefield_cache::{
-    Cache, CacheInfo, Closures, FetchOptions, Fetcher, Folder, Limits, Nix, NixStore, PathHash, Peers, PublicKey,
+    Cache, CacheInfo, Closures, FetchOptions, Fetcher, Directory, Limits, Nix, NixStore, PathHash, Peers, PublicKey,
     SecretKey, Server, Source, StoreDir, UnpackedPackages, manifest_narinfos,
 };
 use icefield_fs::untrusted::remove_tree;
@@ -40,7 +40,7 @@ use crate::servers::Servers;
 pub struct ExchangeConfig {
     /// The address on which closures are served, only to nodes and servers of the cluster; port 0 takes a free one.
     pub listen: SocketAddr,
-    /// A PEM file with the authorities that are trusted for caches behind `https://`.
+    /// A PEM file with the CAs that are trusted for caches behind `https://`.
     pub authorities: PathBuf,
 }
 
@@ -49,9 +49,9 @@ const SENDING: usize = 16;
 const CONNECTIONS: usize = 256;
 /// The maximum number of NARs that are fetched at once.
 const AT_ONCE: usize = 4;
-/// The time that a server may take to say which nodes have a closure. Without an answer, only the configured caches are asked.
+/// The time that a server may take to say which nodes have a closure. Without a response, only the configured caches are asked.
 const ANSWER: Duration = Duration::from_secs(5);
-/// The same time for a package. It is longer, because without an answer the package comes from the servers, which are busy then.
+/// The same time for a package. It is longer, because without a response the package comes from the servers, which are busy then.
 const PACKAGE_ANSWER: Duration = Duration::from_secs(30);
 /// The pause before the servers are asked again.
 const RETRY: Duration = Duration::from_millis(500);
@@ -69,7 +69,7 @@ pub(crate) struct Exchange {
     sources: Sources,
     trusted: Vec<PublicKey>,
     peer_security: PeerSecurity,
-    folder: PathBuf,
+    directory: PathBuf,
     /// The packages that are unpacked here.
     packages: UnpackedPackages,
     downloads: Mutex<HashMap<PathHash, Download>>,
@@ -91,7 +91,7 @@ struct Download {
 }
 
 impl Exchange {
-    /// Prepares the exchange with the nodes that `servers` know. What has been fetched is kept in the folder for that in `home` until
+    /// Prepares the exchange with the nodes that `servers` know. What has been fetched is kept in the directory for that in `home` until
     /// it is in the store. Without a `config`, this node takes no part, and gets packages from the servers alone.
     pub(crate) fn new(
         node: Name,
@@ -101,11 +101,11 @@ impl Exchange {
         config: Option<&ExchangeConfig>,
         home: &DataDir,
     ) -> Arc<Self> {
-        let folder = home.fetching();
+        let directory = home.fetching();
         let packages = home.packages();
         // Closures that an earlier agent was fetching are fetched from the beginning.
-        if let Err(error) = remove_tree(&folder) {
-            tracing::warn!(%error, folder = %folder.display(), "the rest of fetched closures cannot be removed");
+        if let Err(error) = remove_tree(&directory) {
+            tracing::warn!(%error, directory = %directory.display(), "the rest of fetched closures cannot be removed");
         }
         let parse = |key: &String| match key.parse() {
             Ok(key) => Some(key),
@@ -127,7 +127,7 @@ impl Exchange {
             sources,
             trusted,
             peer_security,
-            folder,
+            directory,
             packages,
             downloads,
             not_ours,
@@ -137,9 +137,9 @@ impl Exchange {
 
     /// Serves what the store of `nix` has, if there is one, and what this node is fetching, until it is cancelled.
     pub(crate) async fn serve(self: Arc<Self>, listener: TcpListener, nix: Option<NixConfig>) {
-        let dir = nix.as_ref().and_then(|nix| nix.store_folder().parse::<StoreDir>().ok()).unwrap_or_default();
+        let dir = nix.as_ref().and_then(|nix| nix.store_directory().parse::<StoreDir>().ok()).unwrap_or_default();
         let store = nix.map(|nix| {
-            let real = nix.physical_folder();
+            let real = nix.physical_directory();
             Arc::new(NixStore::new(Nix::new(nix.program, nix.store), dir.clone(), real))
         });
         let security = self.peer_security.serving(&self.node);
@@ -212,8 +212,8 @@ impl Exchange {
         }
         self.delete_unused();
         let dir: StoreDir = Path::new(path.as_str()).parent()?.to_str()?.parse().ok()?;
-        let folder = match Folder::open(self.folder.join(hash.as_str()), Some(&dir)) {
-            Ok(folder) => Arc::new(folder),
+        let directory = match Directory::open(self.directory.join(hash.as_str()), Some(&dir)) {
+            Ok(directory) => Arc::new(directory),
             Err(error) => {
                 tracing::warn!(%error, "closures cannot be got from other nodes");
                 return None;
@@ -227,7 +227,7 @@ impl Exchange {
             self.peer_security.upstreams(&self.sources)
         };
         let options = FetchOptions { unpack: true, packages, at_once: AT_ONCE, ..FetchOptions::default() };
-        let fetcher = Fetcher::with(options, folder, Some(peers), upstreams, self.trusted.clone());
+        let fetcher = Fetcher::with(options, directory, Some(peers), upstreams, self.trusted.clone());
         let packing = packages.then(|| self.pack_own(&fetcher, path).shared());
         let key = manifest.map(|manifest| pin(&fetcher, manifest)).transpose();
         let key = key.inspect_err(|error| tracing::warn!(%path, %error, "its manifest cannot be used")).ok()?;
@@ -249,7 +249,7 @@ impl Exchange {
 
     fn clear(&self, hash: PathHash) {
         // A file that is being sent is open, so the other node still gets all of it.
-        if let Err(error) = remove_tree(&self.folder.join(hash.as_str())) {
+        if let Err(error) = remove_tree(&self.directory.join(hash.as_str())) {
             tracing::warn!(%hash, %error, "the fetched parts of a closure stay until the next start");
         }
     }

@@ -32,7 +32,7 @@ impl Exchange {
         let fetcher = fetcher.ok_or("this node cannot store what it fetches; its log says more")?;
         let fetched = fetcher.fetch(hash).await.map_err(|error| error.to_string())?;
         fetched.ok_or("no server has them; `icefield apply FILE` sends them")?;
-        let packages = Packages::over(Arc::clone(fetcher.folder()));
+        let packages = Packages::over(Arc::clone(fetcher.directory()));
         let opened = spawn_blocking(move || packages.open_nar(&parsed)).await.map_err(|error| error.to_string())?;
         let (nar, _) = opened.map_err(|error| error.to_string())?.ok_or("they were deleted meanwhile")?;
         Ok(nar)
@@ -40,11 +40,11 @@ impl Exchange {
 
     /// Starts to pack a package again for other nodes, if it is unpacked here. The returned future waits for the end of that.
     pub(super) fn pack_own(&self, fetcher: &Fetcher, path: &StorePath) -> BoxFuture<'static, ()> {
-        let folder = self.packages.path(path.base_name());
-        let packages = Packages::over(Arc::clone(fetcher.folder()));
+        let directory = self.packages.path(path.base_name());
+        let packages = Packages::over(Arc::clone(fetcher.directory()));
         let packed =
             spawn_blocking(
-                move || if folder.exists() { packages.pack(&folder, &mut |_| true).map(drop) } else { Ok(()) },
+                move || if directory.exists() { packages.pack(&directory, &mut |_| true).map(drop) } else { Ok(()) },
             );
         let path = path.clone();
         Box::pin(async move {

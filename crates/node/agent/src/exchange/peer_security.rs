@@ -85,7 +85,7 @@ impl PeerSecurity {
 }
 
 /// Returns the URL at which a cache can be asked without `nix`; `None` if only `nix` can ask it. The URL must begin with `http://`
-/// or `https://`, and its only parameter may be the store folder.
+/// or `https://`, and its only parameter may be the store directory.
 pub(super) fn without_nix(url: &str) -> Option<&str> {
     let (url, query) = url.split_once('?').unwrap_or((url, ""));
     let usual = query.is_empty() || (query.starts_with("store=") && !query.contains('&'));

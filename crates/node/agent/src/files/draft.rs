@@ -41,14 +41,14 @@ struct Template {
     at: usize,
 }
 
-/// Collects everything that the files of a replica are made from. They are to be in `folder` on the node.
+/// Collects everything that the files of a replica are made from. They are to be in `directory` on the node.
 ///
 /// # Errors
 /// Something is missing. The message names it, but reveals no content of the files.
 pub(crate) fn draft(
     unit: &Unit,
     context: &ReplicaContext<'_>,
-    folder: &Path,
+    directory: &Path,
     data: &FileData<'_>,
 ) -> Result<Drafts, StartError> {
     let variables = replica_variables(unit, context).map_err(StartError::permanent)?;
@@ -69,7 +69,7 @@ pub(crate) fn draft(
         };
         let is_roots = matches!(unit.run, icefield_spec::Run::Nixos(_));
         files.push(RenderedFile {
-            path: folder.join(path.trim_start_matches('/')),
+            path: directory.join(path.trim_start_matches('/')),
             content: Zeroizing::new(content),
             // Only the container sees the file, and which of its users needs it is not known here.
             mode: match file.mode {
@@ -201,7 +201,7 @@ mod tests {
         unit
     }
 
-    fn rendered(unit: &Unit, folder: &Path, secret: &[u8]) -> Result<Vec<RenderedFile>, String> {
+    fn rendered(unit: &Unit, directory: &Path, secret: &[u8]) -> Result<Vec<RenderedFile>, String> {
         let service = name("web");
         let revision = unit.revision();
         let context = ReplicaContext {
@@ -216,7 +216,7 @@ mod tests {
             endpoints: "/e",
             package: None,
             volumes: &unit.volume_paths("/v"),
-            files: folder.to_str().unwrap(),
+            files: directory.to_str().unwrap(),
             credentials: None,
         };
         let peer = Peer {
@@ -246,38 +246,38 @@ mod tests {
 
     #[test]
     fn files_are_made_whole_with_their_modes() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let unit = unit(&[
             ("conf/app", templated("{{ index }} {{ secrets.key }} {{ endpoints.api.http | join }}")),
             ("key", FileContent::Secret { secret: name("key") }),
             ("plain", FileContent::Text { text: "{{ index }}".into() }),
         ]);
         assert!(contain_secrets(&unit));
-        let files = rendered(&unit, folder.path(), b"hunter2").unwrap();
+        let files = rendered(&unit, directory.path(), b"hunter2").unwrap();
         for file in &files {
             assert!(file.differs());
             file.write(Access::Agent).unwrap();
             file.write(Access::Agent).unwrap();
             assert!(!file.differs());
         }
-        let text = |path: &str| fs::read_to_string(folder.path().join(path)).unwrap();
+        let text = |path: &str| fs::read_to_string(directory.path().join(path)).unwrap();
         assert_eq!(text("conf/app"), "3 hunter2 10.0.0.2:80");
         assert_eq!((text("key"), text("plain")), ("hunter2".into(), "{{ index }}".into()));
-        assert_eq!(fs::metadata(folder.path().join("key")).unwrap().permissions().mode() & 0o777, 0o400);
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 3, "no draft is left");
+        assert_eq!(fs::metadata(directory.path().join("key")).unwrap().permissions().mode() & 0o777, 0o400);
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 3, "no draft is left");
     }
 
     #[test]
     fn what_cannot_be_made_is_named_and_tells_no_secret() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let bytes =
             unit(&[("app", templated("{{ secrets.key }}")), ("key", FileContent::Secret { secret: name("key") })]);
-        let error = rendered(&bytes, folder.path(), b"hunter2\xff").err().unwrap();
+        let error = rendered(&bytes, directory.path(), b"hunter2\xff").err().unwrap();
         assert!(error.contains("the secret key is no text") && !error.contains("hunter2"), "{error}");
         let alone = unit(&[("key", FileContent::Secret { secret: name("key") })]);
-        assert!(rendered(&alone, folder.path(), b"hunter2\xff").is_ok(), "a file of its own takes any bytes");
+        assert!(rendered(&alone, directory.path(), b"hunter2\xff").is_ok(), "a file of its own takes any bytes");
         let wrong = unit(&[("app", templated("\n{{ secrets.key | int }}"))]);
-        let error = rendered(&wrong, folder.path(), b"hunter2").err().unwrap();
+        let error = rendered(&wrong, directory.path(), b"hunter2").err().unwrap();
         assert!(error.starts_with("the file app cannot be made: line 2: ") && !error.contains("hunter2"), "{error}");
     }
 }

@@ -19,6 +19,6 @@ pub(crate) enum FileError {
     #[error("cannot write {}: {source}", path.display())]
     Write { path: PathBuf, source: io::Error },
     /// The files of the previous run cannot be deleted.
-    #[error("cannot clear {}: {source}", folder.display())]
-    Clear { folder: PathBuf, source: io::Error },
+    #[error("cannot clear {}: {source}", directory.display())]
+    Clear { directory: PathBuf, source: io::Error },
 }

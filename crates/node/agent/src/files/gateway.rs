@@ -11,13 +11,13 @@ use zeroize::Zeroizing;
 
 use super::RenderedFile;
 
-/// Returns the file in `folder` that the proxy of the gateway `name` follows. The proxy notices changes by itself.
+/// Returns the file in `directory` that the proxy of the gateway `name` follows. The proxy notices changes by itself.
 pub(crate) fn proxy_config(
     (name, planned): (&ServiceName, &PlannedGateway),
     values: &BTreeMap<Name, SecretValue>,
     zone: Option<String>,
     host: &DriverHost,
-    folder: &Path,
+    directory: &Path,
 ) -> Result<RenderedFile, StartError> {
     let text = |secret: Name| values.get(&secret)?.text().map(|text| (secret, text.to_owned()));
     let issued = planned.gateway.acme(name).and_then(|(_, secret)| values.get(&secret));
@@ -28,19 +28,19 @@ pub(crate) fn proxy_config(
         zone,
         ..ProxyConfig::default()
     };
-    proxy_file(config, host, folder)
+    proxy_file(config, host, directory)
 }
 
-/// Returns the file in `folder` for any proxy, with the agent's program in it.
+/// Returns the file in `directory` for any proxy, with the agent's program in it.
 pub(crate) fn proxy_file(
     mut config: ProxyConfig,
     host: &DriverHost,
-    folder: &Path,
+    directory: &Path,
 ) -> Result<RenderedFile, StartError> {
     config.program = host.shim.first().map(|path| path.to_string_lossy().into_owned()).unwrap_or_default();
     config.version = host.program.as_ref().map(|program| program.version.clone()).unwrap_or_default();
     Ok(RenderedFile {
-        path: folder.join(ProxyConfig::FILE),
+        path: directory.join(ProxyConfig::FILE),
         content: Zeroizing::new(serde_json::to_vec(&config).map_err(StartError::permanent)?),
         mode: FileMode::SECRET.bits(),
         is_roots: false,

@@ -51,9 +51,9 @@ impl RenderedFile {
         if self.is_mounted && self.path.exists() {
             return self.overwrite();
         }
-        let above = self.path.ancestors().skip(1).take_while(|folder| !folder.exists());
+        let above = self.path.ancestors().skip(1).take_while(|directory| !directory.exists());
         let missing: Vec<&Path> = above.collect();
-        missing.into_iter().rev().try_for_each(|folder| access.ensure_listable(folder))?;
+        missing.into_iter().rev().try_for_each(|directory| access.ensure_listable(directory))?;
         let mut draft = self.path.as_os_str().to_owned();
         // No declared file has a name that ends like this.
         draft.push("~");

@@ -23,7 +23,7 @@ pub(crate) struct GenerationChoice {
 }
 
 impl GenerationChoice {
-    /// Reads what an earlier agent has left in its data folder.
+    /// Reads what an earlier agent has left in its data directory.
     pub(crate) fn open(home: &DataDir, node: Name, timings: Timings) -> Self {
         let (store, problem) = GenerationStore::open(home.generation(), node);
         if let Some(problem) = &problem {

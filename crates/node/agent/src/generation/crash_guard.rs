@@ -79,8 +79,8 @@ mod tests {
 
     #[test]
     fn the_next_agent_learns_of_a_crash() {
-        let folder = tempfile::tempdir().unwrap();
-        let open = || CrashGuard::open(folder.path().join("taking-up.json"));
+        let directory = tempfile::tempdir().unwrap();
+        let open = || CrashGuard::open(directory.path().join("taking-up.json"));
         let (mut first, found) = open();
         assert_eq!(found, None);
         let number = GenerationNumber::new(7);

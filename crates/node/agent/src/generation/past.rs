@@ -13,19 +13,19 @@ use crate::closures::planned_closures;
 /// The number of generations that are kept.
 const LIMIT: usize = 20;
 
-/// The folder with the kept generations, and the closures that each of them needs.
+/// The directory with the kept generations, and the closures that each of them needs.
 #[derive(Debug)]
 pub(super) struct PastGenerations {
-    folder: PathBuf,
+    directory: PathBuf,
     closures: BTreeMap<GenerationNumber, BTreeSet<StorePath>>,
 }
 
 impl PastGenerations {
-    /// Reads the generations in `folder`. One that cannot be read has no closures.
-    pub(super) fn open(folder: PathBuf) -> Self {
-        let closures = |number| find(&folder, number).ok()?.map(|past| (number, planned_closures(&past.plan)));
-        let closures = numbers(&folder).into_iter().filter_map(closures).collect();
-        Self { folder, closures }
+    /// Reads the generations in `directory`. One that cannot be read has no closures.
+    pub(super) fn open(directory: PathBuf) -> Self {
+        let closures = |number| find(&directory, number).ok()?.map(|past| (number, planned_closures(&past.plan)));
+        let closures = numbers(&directory).into_iter().filter_map(closures).collect();
+        Self { directory, closures }
     }
 
     /// Saves `generation`, and deletes the oldest ones beyond the limit. An error is only logged: the generation that the node
@@ -46,28 +46,28 @@ impl PastGenerations {
     }
 
     fn write(&self, generation: &Generation) -> Result<(), RecordError> {
-        let folder = &self.folder;
-        let failed = |source| RecordError::Unwritable { path: folder.clone(), source };
-        fs::create_dir_all(folder).map_err(failed)?;
-        record::write(&folder.join(format!("{}.json", generation.number)), generation, Durability::ThisBoot)?;
-        for number in numbers(folder).iter().rev().skip(LIMIT) {
-            record::delete(&folder.join(format!("{number}.json")))?;
+        let directory = &self.directory;
+        let failed = |source| RecordError::Unwritable { path: directory.clone(), source };
+        fs::create_dir_all(directory).map_err(failed)?;
+        record::write(&directory.join(format!("{}.json", generation.number)), generation, Durability::ThisBoot)?;
+        for number in numbers(directory).iter().rev().skip(LIMIT) {
+            record::delete(&directory.join(format!("{number}.json")))?;
         }
         Ok(())
     }
 }
 
-/// Reads generation `number` from `folder`; `None` if it is not there.
+/// Reads generation `number` from `directory`; `None` if it is not there.
 ///
 /// # Errors
 /// It exists but cannot be read.
-pub(crate) fn find(folder: &Path, number: GenerationNumber) -> Result<Option<Generation>, RecordError> {
-    record::read(&folder.join(format!("{number}.json")))
+pub(crate) fn find(directory: &Path, number: GenerationNumber) -> Result<Option<Generation>, RecordError> {
+    record::read(&directory.join(format!("{number}.json")))
 }
 
-/// Returns the numbers of the generations in `folder` in ascending order. Other files there are ignored.
-pub(crate) fn numbers(folder: &Path) -> Vec<GenerationNumber> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+/// Returns the numbers of the generations in `directory` in ascending order. Other files there are ignored.
+pub(crate) fn numbers(directory: &Path) -> Vec<GenerationNumber> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let numbers = entries.filter_map(|entry| entry.file_name().to_str()?.strip_suffix(".json")?.parse().ok());
     let mut numbers: Vec<GenerationNumber> = numbers.collect();
     numbers.sort_unstable();
@@ -92,8 +92,8 @@ mod tests {
 
     #[test]
     fn the_last_twenty_are_kept() {
-        let folder = tempfile::tempdir().unwrap();
-        let folder = folder.path().join("generations");
+        let directory = tempfile::tempdir().unwrap();
+        let directory = directory.path().join("generations");
         let plan = NodePlan {
             schema: PLAN_SCHEMA,
             cluster: "shop".parse().unwrap(),
@@ -114,24 +114,24 @@ mod tests {
             zone: None,
             receiver: None,
         };
-        let mut past = PastGenerations::open(folder.clone());
+        let mut past = PastGenerations::open(directory.clone());
         for number in 1..=30 {
             let mut plan = plan.clone();
             let unit = unit(&format!("web-{number}"));
             plan.units.insert(unit.unit.revision(), unit);
             past.save(&Generation::new(GenerationNumber::new(number), plan));
         }
-        fs::write(folder.join("lost+found"), "").unwrap();
-        assert_eq!(numbers(&folder), (11..=30).map(GenerationNumber::new).collect::<Vec<_>>());
+        fs::write(directory.join("lost+found"), "").unwrap();
+        assert_eq!(numbers(&directory), (11..=30).map(GenerationNumber::new).collect::<Vec<_>>());
         let last = GenerationNumber::new(30);
-        assert_eq!(find(&folder, last).unwrap().unwrap().number, last);
-        assert_eq!(find(&folder, GenerationNumber::new(10)).unwrap(), None);
-        for past in [past, PastGenerations::open(folder.clone())] {
+        assert_eq!(find(&directory, last).unwrap().unwrap().number, last);
+        assert_eq!(find(&directory, GenerationNumber::new(10)).unwrap(), None);
+        for past in [past, PastGenerations::open(directory.clone())] {
             let kept: BTreeSet<&str> =
                 past.closures().filter_map(|path| path.as_str().split_once("-")).map(|(_, name)| name).collect();
             assert!(kept.len() == 20 && kept.contains("web-11") && !kept.contains("web-10"), "{kept:?}");
         }
-        fs::write(folder.join("9.json"), "junk").unwrap();
-        assert!(find(&folder, GenerationNumber::new(9)).is_err());
+        fs::write(directory.join("9.json"), "junk").unwrap();
+        assert!(find(&directory, GenerationNumber::new(9)).is_err());
     }
 }

@@ -21,7 +21,7 @@ pub(crate) enum RejectionReason {
     WrongHash,
     #[error("it does not say what {0} is to run")]
     NoUnit(ReplicaId),
-    #[error("it is of the cluster {offered}, and this node is of {own}; to move it, give it an empty data folder")]
+    #[error("it is of the cluster {offered}, and this node is of {own}; to move it, give it an empty data directory")]
     OtherCluster { offered: Name, own: Name },
     #[error("this node has already taken up generation {0}")]
     Outdated(GenerationNumber),

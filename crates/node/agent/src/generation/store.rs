@@ -19,7 +19,7 @@ pub(super) struct GenerationStore {
     doubted: bool,
 }
 
-/// Makes the agent with this data folder accept any next generation, because the node has joined a cluster again, which may count
+/// Makes the agent with this data directory accept any next generation, because the node has joined a cluster again, which may count
 /// from another number. Running replicas go on until then.
 ///
 /// # Errors
@@ -170,13 +170,13 @@ mod tests {
 
     #[test]
     fn a_node_that_joins_again_accepts_any_number() {
-        let folder = tempfile::tempdir().unwrap();
-        accept_any_generation(folder.path()).unwrap();
-        let path = DataDir::new(folder.path()).generation();
+        let directory = tempfile::tempdir().unwrap();
+        accept_any_generation(directory.path()).unwrap();
+        let path = DataDir::new(directory.path()).generation();
         let (mut store, _) = GenerationStore::open(path.clone(), name("n1"));
         assert_eq!(store.offer(generation(1_000, "a")).unwrap(), Offer::Accepted);
         assert!(refused(store.offer(generation(3, "b")).unwrap()).contains("already taken up generation 1000"));
-        accept_any_generation(folder.path()).unwrap();
+        accept_any_generation(directory.path()).unwrap();
         let (mut store, problem) = GenerationStore::open(path, name("n1"));
         assert!(problem.is_none() && store.newest().is_some(), "what runs goes on");
         assert_eq!(store.offer(generation(3, "b")).unwrap(), Offer::Accepted);
@@ -191,8 +191,8 @@ mod tests {
 
     #[test]
     fn numbers_only_rise_also_after_a_restart() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("generation.json");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("generation.json");
         let open = || GenerationStore::open(path.clone(), name("n1"));
         let (mut store, problem) = open();
         assert_eq!((store.number(), problem), (GenerationNumber::NONE, None));
@@ -210,8 +210,8 @@ mod tests {
 
     #[test]
     fn a_doubted_generation_is_not_applied_until_a_newer_one_comes() {
-        let folder = tempfile::tempdir().unwrap();
-        let (mut store, _) = GenerationStore::open(folder.path().join("generation.json"), name("n1"));
+        let directory = tempfile::tempdir().unwrap();
+        let (mut store, _) = GenerationStore::open(directory.path().join("generation.json"), name("n1"));
         store.doubt();
         assert!(!store.is_doubted(), "there is none");
         store.offer(generation(5, "a")).unwrap();
@@ -226,8 +226,8 @@ mod tests {
 
     #[test]
     fn what_is_not_this_nodes_is_refused() {
-        let folder = tempfile::tempdir().unwrap();
-        let (mut store, _) = GenerationStore::open(folder.path().join("generation.json"), name("n1"));
+        let directory = tempfile::tempdir().unwrap();
+        let (mut store, _) = GenerationStore::open(directory.path().join("generation.json"), name("n1"));
         let changed = |change: &dyn Fn(&mut NodePlan)| {
             let mut plan = generation(9, "a").plan;
             change(&mut plan);
@@ -251,13 +251,13 @@ mod tests {
         assert!(refused(store.offer(forged).unwrap()).contains("hash"));
         store.offer(generation(1, "a")).unwrap();
         let moved = refused(store.offer(changed(&|plan| plan.cluster = name("other"))).unwrap());
-        assert!(moved.contains("give it an empty data folder"), "{moved}");
+        assert!(moved.contains("give it an empty data directory"), "{moved}");
     }
 
     #[test]
     fn junk_is_reported_and_replaced() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("generation.json");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("generation.json");
         std::fs::write(&path, b"{\"number\": 5, \xff").unwrap();
         let (mut store, problem) = GenerationStore::open(path.clone(), name("n1"));
         assert!(problem.unwrap().contains("does not hold what it should"));

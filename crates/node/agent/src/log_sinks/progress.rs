@@ -53,8 +53,8 @@ impl Progress {
     }
 
     pub(super) fn save(&self, home: &DataDir, sink: &ServiceName) {
-        let folder = DirBuilder::new().recursive(true).mode(0o700).create(home.log_sinks());
-        let written = folder.map_err(|error| error.to_string()).and_then(|()| {
+        let directory = DirBuilder::new().recursive(true).mode(0o700).create(home.log_sinks());
+        let written = directory.map_err(|error| error.to_string()).and_then(|()| {
             record::write(&path(home, sink), self, Durability::ThisBoot).map_err(|error| error.to_string())
         });
         if let Err(error) = written {

@@ -125,7 +125,7 @@ impl MeshCertManager {
         }
     }
 
-    /// Returns a value that changes with each step of a rotation of the authority.
+    /// Returns a value that changes with each step of a rotation of the CA.
     fn trust(&self) -> Option<Revision> {
         let content = self.keyring.as_ref()?.content();
         let issuer: Option<Fingerprint> = content.credential.map(|own| own.chain().authority());
@@ -211,7 +211,7 @@ impl MeshCertManager {
         has_news
     }
 
-    /// Returns a new certificate with its key, and the authorities to trust.
+    /// Returns a new certificate with its key, and the CAs to trust.
     async fn issue(&self, service: &ServiceName) -> Result<(String, String), Box<dyn std::error::Error + Send + Sync>> {
         let key = KeyPair::generate()?;
         let request = ServiceCertificateRequest { service: service.clone(), request: key.request()? };
@@ -241,7 +241,7 @@ impl MeshProgress {
             return Self::default();
         };
         let issued = mesh.local.into_iter().filter(|(_, local)| !local.credential.is_empty());
-        // The authority may have changed meanwhile, so with one they are renewed as soon as a server answers.
+        // The CA may have changed meanwhile, so with one they are renewed as soon as a server answers.
         let unknown = trust.map(|_| Revision::of(&()));
         let credentials = issued.map(|(service, local)| (service, (local.credential, unknown))).collect();
         Self { credentials, authorities: mesh.authorities, ..Self::default() }

@@ -35,7 +35,7 @@ pub(crate) struct Facts {
 pub(super) struct ReplicaFacts {
     revision: Revision,
     pub(super) image: String,
-    /// The folder and the declared size of each volume.
+    /// The directory and the declared size of each volume.
     pub(super) volumes: BTreeMap<Name, (PathBuf, Option<Bytes>)>,
     pub(super) memory_kills: u64,
     pub(super) last_exit: Option<LastExit>,

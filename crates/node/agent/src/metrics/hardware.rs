@@ -17,9 +17,9 @@ pub(super) fn read(sys: &Path) -> Hardware {
     }
 }
 
-/// Adds up the numbers in `files` of all devices in `folder`.
-fn sum(folder: &Path, files: &[&str]) -> u64 {
-    let devices = fs::read_dir(folder).into_iter().flatten().flatten();
+/// Adds up the numbers in `files` of all devices in `directory`.
+fn sum(directory: &Path, files: &[&str]) -> u64 {
+    let devices = fs::read_dir(directory).into_iter().flatten().flatten();
     let texts = devices
         .flat_map(|device| files.iter().filter_map(move |file| fs::read_to_string(device.path().join(file)).ok()));
     texts.filter_map(|text| text.trim().parse().ok()).fold(0, u64::saturating_add)

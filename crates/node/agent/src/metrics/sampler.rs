@@ -32,7 +32,7 @@ const REST: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 struct Baseline {
     run: u64,
-    /// The processor time in microseconds, and the moment when it was read.
+    /// The CPU time in microseconds, and the moment when it was read.
     cpu_time: Option<(u64, Instant)>,
     /// The state of its scrapes; `None` while one is under way.
     scraper: Option<Scraper>,

@@ -19,14 +19,14 @@ pub(super) struct VolumeUse(Mutex<Kept>);
 
 #[derive(Debug, Default)]
 struct Kept {
-    by_folder: BTreeMap<PathBuf, VolumeCounters>,
+    by_directory: BTreeMap<PathBuf, VolumeCounters>,
     /// The time from which they are measured again.
     due: Option<Instant>,
     is_measuring: bool,
 }
 
 impl VolumeUse {
-    /// Returns the last measurements, and begins the next ones if they are due. `volumes` has each folder with its declared size.
+    /// Returns the last measurements, and begins the next ones if they are due. `volumes` has each directory with its declared size.
     pub(super) fn of(self: &Arc<Self>, volumes: Vec<(PathBuf, Option<Bytes>)>) -> BTreeMap<PathBuf, VolumeCounters> {
         let mut kept = self.kept();
         if !volumes.is_empty() && !kept.is_measuring && kept.due.is_none_or(|due| due <= Instant::now()) {
@@ -34,16 +34,16 @@ impl VolumeUse {
             kept.is_measuring =
                 std::thread::Builder::new().name("volumes".into()).spawn(move || this.measure(volumes)).is_ok();
         }
-        kept.by_folder.clone()
+        kept.by_directory.clone()
     }
 
     fn measure(&self, volumes: Vec<(PathBuf, Option<Bytes>)>) {
         let start = Instant::now();
-        let measured = volumes.into_iter().filter_map(|(folder, size)| Some((folder.clone(), measure(&folder, size)?)));
-        let by_folder = measured.collect();
+        let measured = volumes.into_iter().filter_map(|(directory, size)| Some((directory.clone(), measure(&directory, size)?)));
+        let by_directory = measured.collect();
         // However large the volumes are, this takes at most a hundredth of the time.
         let pause = (start.elapsed() * 100).max(Duration::from_secs(10));
-        *self.kept() = Kept { by_folder, due: Some(Instant::now() + pause), is_measuring: false };
+        *self.kept() = Kept { by_directory, due: Some(Instant::now() + pause), is_measuring: false };
     }
 
     fn kept(&self) -> MutexGuard<'_, Kept> {
@@ -51,10 +51,10 @@ impl VolumeUse {
     }
 }
 
-fn measure(folder: &Path, size: Option<Bytes>) -> Option<VolumeCounters> {
-    let disk = statvfs(folder).ok()?;
+fn measure(directory: &Path, size: Option<Bytes>) -> Option<VolumeCounters> {
+    let disk = statvfs(directory).ok()?;
     Some(VolumeCounters {
-        used: disk_usage(folder, MEASURING).ok()?,
+        used: disk_usage(directory, MEASURING).ok()?,
         capacity: size.map_or(disk.f_blocks.saturating_mul(disk.f_frsize), Bytes::get),
         inodes: disk.f_files,
         inodes_used: disk.f_files.saturating_sub(disk.f_ffree),

@@ -31,7 +31,7 @@ pub(super) async fn run(
     let path = program.environment.get("PATH").map_or("", String::as_str);
     let found = match enter {
         Some(enter) => [enter, &[name.into()]].concat(),
-        None => vec![find_program(name, path, &program.folder)?.into_os_string()],
+        None => vec![find_program(name, path, &program.directory)?.into_os_string()],
     };
     let limit = timeout.as_millis().to_string().into();
     let words: Vec<OsString> =
@@ -46,7 +46,7 @@ pub(super) async fn run(
         .args(&words[1..])
         .env_clear()
         .envs(variables)
-        .current_dir(&program.folder)
+        .current_dir(&program.directory)
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::piped())

@@ -73,7 +73,7 @@ where
     judge(service, trailers.as_ref().unwrap_or(&headers), &bytes)
 }
 
-/// Checks the status of the call in `trailers`, and the serving status in the answer.
+/// Checks the status of the call in `trailers`, and the serving status in the response.
 fn judge(service: &str, trailers: &HeaderMap, answer: &[u8]) -> Result<(), CheckFailure> {
     let code = trailers.get("grpc-status").and_then(|code| code.to_str().ok()).unwrap_or("0");
     let what = match code {

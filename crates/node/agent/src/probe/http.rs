@@ -22,7 +22,7 @@ struct HttpRequest<'a> {
     path: &'a str,
 }
 
-/// The parts of an answer that a check looks at.
+/// The parts of a response that a check looks at.
 struct ProbeResponse {
     status: u16,
     location: Option<String>,
@@ -30,7 +30,7 @@ struct ProbeResponse {
     body: Vec<u8>,
 }
 
-/// Requests `path` and checks the answer.
+/// Requests `path` and checks the response.
 ///
 /// Each request has its own connection, without the pools and the memory of a client library.
 pub(super) async fn ask(
@@ -73,11 +73,11 @@ async fn request(target: &Target, asked: &HttpRequest<'_>, authorities: &Path) -
     Ok(answer)
 }
 
-/// The most bytes of an answer that are read. Without this limit, a program could hold up the whole agent: the library reads
+/// The most bytes of a response that are read. Without this limit, a program could hold up the whole agent: the library reads
 /// provisional answers, such as `100 Continue`, for as long as they come, and does nothing else meanwhile.
 pub(super) const LONGEST_ANSWER: u64 = 256 << 10;
 
-/// Sends the request and reads the answer. Returns the connection, too.
+/// Sends the request and reads the response. Returns the connection, too.
 async fn exchange<S>(stream: S, asked: &HttpRequest<'_>) -> Result<(ProbeResponse, S), CheckFailure>
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -105,7 +105,7 @@ async fn answer(mut sender: SendRequest<Empty<Bytes>>, request: Request<Empty<By
     let response = sender.send_request(request).await?;
     let status = response.status().as_u16();
     let location = response.headers().get(LOCATION).and_then(|value| value.to_str().ok()).map(str::to_owned);
-    // The body is read because a server may log an error if the connection closes in the middle of its answer. Whether
+    // The body is read because a server may log an error if the connection closes in the middle of its response. Whether
     // it ends as announced does not matter.
     let body = body::read(response.into_body()).await.map_or(Vec::new(), |(bytes, _)| bytes);
     Ok(ProbeResponse { status, location, body })
@@ -142,9 +142,9 @@ impl HttpRequest<'_> {
             return Some(location.to_owned());
         }
         if !location.contains(':') && !location.starts_with("//") {
-            // Relative to the folder of the present path.
+            // Relative to the directory of the present path.
             let path = self.path.split('?').next().unwrap_or_default();
-            return Some(format!("{}/{location}", path.rsplit_once('/').map_or("", |(folder, _)| folder)));
+            return Some(format!("{}/{location}", path.rsplit_once('/').map_or("", |(directory, _)| directory)));
         }
         let target: Uri = location.parse().ok()?;
         let scheme = if self.check.tls.is_some() { "https" } else { "http" };

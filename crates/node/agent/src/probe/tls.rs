@@ -20,7 +20,7 @@ use super::CheckFailure;
 /// The configuration for verified connections, with the time of the file that it was made from.
 static VERIFIED: Mutex<Option<(SystemTime, Arc<ClientConfig>)>> = Mutex::new(None);
 
-/// Begins TLS on a connection to `host`, which may have a port. `authorities` is a PEM file with the authorities that
+/// Begins TLS on a connection to `host`, which may have a port. `authorities` is a PEM file with the CAs that
 /// this node trusts, and `protocol` the only one that is offered (ALPN).
 pub(super) async fn secure(
     stream: TcpStream,
@@ -40,7 +40,7 @@ pub(super) async fn secure(
     connected.map_err(|error| CheckFailure::Tls(error.to_string()))
 }
 
-/// Returns the configuration that trusts the authorities in a file. It is made anew when the file has changed.
+/// Returns the configuration that trusts the CAs in a file. It is made again when the file has changed.
 pub(crate) fn verified(authorities: &Path) -> Result<Arc<ClientConfig>, CheckFailure> {
     let failed =
         |error: String| CheckFailure::Tls(format!("no authority is known ({}: {error})", authorities.display()));

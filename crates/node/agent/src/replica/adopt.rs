@@ -31,7 +31,7 @@ const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time that a killed supervisor may take to end.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Adopts the replica whose folder is `home`.
+/// Adopts the replica whose directory is `home`.
 ///
 /// The supervisor's lock tells if it runs, because the kernel knows who holds that. Missing or damaged records never make a replica
 /// run twice: its supervisor is killed first, and the program with it.

@@ -34,7 +34,7 @@ impl Default for LogRetention {
 
 /// Keeps the output of replicas that no longer run on this node.
 pub(crate) struct ArchivedLogs {
-    folder: PathBuf,
+    directory: PathBuf,
     limits: LogRetention,
     /// The replicas that have such a log, as heartbeats report them.
     replicas: Vec<ReplicaId>,
@@ -47,7 +47,7 @@ pub(crate) struct ArchivedLogs {
 struct ArchivedLog {
     ended: Timestamp,
     replica: ReplicaId,
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl ArchivedLogs {
@@ -58,7 +58,7 @@ impl ArchivedLogs {
 
     /// Finds the logs that an earlier agent has kept.
     pub(crate) fn open(home: &DataDir, limits: LogRetention) -> Self {
-        Self { folder: home.ended_logs(), limits, replicas: Vec::new(), next: Some(Duration::ZERO) }
+        Self { directory: home.ended_logs(), limits, replicas: Vec::new(), next: Some(Duration::ZERO) }
     }
 
     /// Returns the replicas with such a log. Those that ended last come first.
@@ -66,18 +66,18 @@ impl ArchivedLogs {
         &self.replicas
     }
 
-    /// Keeps the log of a replica whose folder is about to be deleted.
+    /// Keeps the log of a replica whose directory is about to be deleted.
     pub(crate) fn keep(&mut self, id: &ReplicaId, home: &ReplicaDir, (now, at): (Timestamp, Moment)) {
         let log = home.log();
         if fs::metadata(&log).map_or(0, |data| data.len()) == 0 {
             return;
         }
-        let folder = self.folder.join(format!("{}@{}", id.file_name(), now.millis()));
-        let moved = DirBuilder::new().recursive(true).mode(0o700).create(&folder).and_then(|()| {
+        let directory = self.directory.join(format!("{}@{}", id.file_name(), now.millis()));
+        let moved = DirBuilder::new().recursive(true).mode(0o700).create(&directory).and_then(|()| {
             for entry in fs::read_dir(home.root())? {
                 let name = entry?.file_name();
                 if name.to_str().is_some_and(|name| name == "log" || name.starts_with("log.")) {
-                    fs::rename(home.root().join(&name), folder.join(&name))?;
+                    fs::rename(home.root().join(&name), directory.join(&name))?;
                 }
             }
             Ok(())
@@ -101,18 +101,18 @@ impl ArchivedLogs {
     }
 
     fn clean(&mut self, now: Timestamp, at: Moment) {
-        let mut logs = all(&self.folder);
+        let mut logs = all(&self.directory);
         logs.reverse();
         let mut left = self.limits.bytes.get();
         logs.retain(|log| {
-            let is_kept = now - log.ended <= self.limits.keep_for && shorten(&log.folder, &mut left).unwrap_or(false);
-            if !is_kept && let Err(error) = remove_tree(&log.folder) {
-                tracing::warn!(%error, "the old log {} stays", log.folder.display());
+            let is_kept = now - log.ended <= self.limits.keep_for && shorten(&log.directory, &mut left).unwrap_or(false);
+            if !is_kept && let Err(error) = remove_tree(&log.directory) {
+                tracing::warn!(%error, "the old log {} stays", log.directory.display());
             }
             is_kept
         });
         for log in logs.drain(logs.len().min(Self::MOST)..) {
-            let _ = remove_tree(&log.folder);
+            let _ = remove_tree(&log.directory);
         }
         self.next = (!logs.is_empty()).then_some(at + Self::CHECK);
         let mut seen = BTreeSet::new();
@@ -124,25 +124,25 @@ impl ArchivedLogs {
 /// Returns the logs that were kept of a replica, oldest first, if it ended after `since`.
 pub(crate) fn of_replica(home: &DataDir, id: &ReplicaId, since: Timestamp) -> Vec<PathBuf> {
     let logs = all(&home.ended_logs()).into_iter().filter(|log| log.replica == *id && log.ended >= since);
-    logs.map(|log| log.folder.join("log")).collect()
+    logs.map(|log| log.directory.join("log")).collect()
 }
 
 /// Returns the path of each kept log with its replica, oldest first.
 pub(crate) fn kept(home: &DataDir) -> impl Iterator<Item = (ReplicaId, PathBuf)> {
-    all(&home.ended_logs()).into_iter().map(|log| (log.replica, log.folder.join("log")))
+    all(&home.ended_logs()).into_iter().map(|log| (log.replica, log.directory.join("log")))
 }
 
 /// Returns all kept logs, oldest first.
-fn all(folder: &Path) -> Vec<ArchivedLog> {
+fn all(directory: &Path) -> Vec<ArchivedLog> {
     let mut logs: Vec<ArchivedLog> = Vec::new();
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         let name = entry.file_name();
         let parsed = name.to_str().and_then(|name| {
             let (replica, ended) = name.rsplit_once('@')?;
             Some((replica_of(replica)?, Timestamp::from_millis(ended.parse().ok()?)))
         });
         if let Some((replica, ended)) = parsed {
-            logs.push(ArchivedLog { ended, replica, folder: entry.path() });
+            logs.push(ArchivedLog { ended, replica, directory: entry.path() });
         }
     }
     logs.sort();
@@ -150,9 +150,9 @@ fn all(folder: &Path) -> Vec<ArchivedLog> {
 }
 
 /// Deletes the oldest files of a log that are beyond the `left` bytes, and subtracts the others. Returns true if any is left.
-fn shorten(folder: &Path, left: &mut u64) -> io::Result<bool> {
+fn shorten(directory: &Path, left: &mut u64) -> io::Result<bool> {
     let mut files = Vec::new();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(directory)? {
         let entry = entry?;
         // `log`, `log.1`, `log.2` …, each with its times.
         let name = entry.file_name().to_string_lossy().into_owned();
@@ -185,17 +185,17 @@ mod tests {
     }
 
     struct Node {
-        _folder: tempfile::TempDir,
+        _directory: tempfile::TempDir,
         home: DataDir,
         logs: ArchivedLogs,
     }
 
     impl Node {
         fn new(bytes: u64) -> Self {
-            let folder = tempfile::tempdir().unwrap();
-            let home = DataDir::new(folder.path());
+            let directory = tempfile::tempdir().unwrap();
+            let home = DataDir::new(directory.path());
             let limits = LogRetention { bytes: Bytes::new(bytes), ..LogRetention::default() };
-            Self { logs: ArchivedLogs::open(&home, limits), home, _folder: folder }
+            Self { logs: ArchivedLogs::open(&home, limits), home, _directory: directory }
         }
 
         /// Ends a replica that has written `sizes` bytes, each in a file of its own, the newest first.
@@ -250,7 +250,7 @@ mod tests {
         assert_eq!(node.kept(), ["web/2", "web/1", "web/0"]);
         let left: Vec<String> = all(&node.home.ended_logs())
             .iter()
-            .map(|log| format!("{} {}", log.replica, fs::read_dir(&log.folder).unwrap().count()))
+            .map(|log| format!("{} {}", log.replica, fs::read_dir(&log.directory).unwrap().count()))
             .collect();
         assert_eq!(left, ["web/0 1", "web/1 2", "web/2 1"]);
         node.end("web/3", &[90, 50], 3);

@@ -16,16 +16,16 @@ use crate::AgentError;
 /// The time that killed processes may take to end.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Kills every replica of the agent whose folder is `data`, at once and without SIGTERM. Returns their number when they are gone.
+/// Kills every replica of the agent whose directory is `data`, at once and without SIGTERM. Returns their number when they are gone.
 ///
-/// The agent itself must have ended before, or it would restart them. Logs and the replicas' own folders stay.
+/// The agent itself must have ended before, or it would restart them. Logs and the replicas' own directories stay.
 ///
 /// # Errors
-/// The folder cannot be read, or killed processes do not end.
+/// The directory cannot be read, or killed processes do not end.
 pub fn kill_all(data: &Path) -> Result<usize, AgentError> {
-    let folder = |source| AgentError::Folder { folder: data.into(), source };
+    let directory = |source| AgentError::Directory { directory: data.into(), source };
     let mut left = Vec::new();
-    for (id, home) in DataDir::new(data).known_replicas().map_err(folder)? {
+    for (id, home) in DataDir::new(data).known_replicas().map_err(directory)? {
         left.push(KilledReplica::open(id, home));
     }
     let deadline = Instant::now() + KILL_TIMEOUT;
@@ -48,7 +48,7 @@ pub fn kill_all(data: &Path) -> Result<usize, AgentError> {
             return Ok(killed);
         }
         if Instant::now() > deadline {
-            return Err(AgentError::Lingering { folder: data.into(), count: left.len() });
+            return Err(AgentError::Lingering { directory: data.into(), count: left.len() });
         }
         std::thread::sleep(Duration::from_millis(2));
         for replica in &left {

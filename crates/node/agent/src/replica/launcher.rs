@@ -49,7 +49,7 @@ pub(crate) struct RunParameters {
     pub(crate) span: Option<TraceParent>,
 }
 
-/// Prepares runs: it writes everything that a supervisor needs into the replica's folder.
+/// Prepares runs: it writes everything that a supervisor needs into the replica's directory.
 pub(crate) struct Launcher {
     pub(crate) home: DataDir,
     pub(crate) drivers: Arc<Drivers>,
@@ -86,7 +86,7 @@ impl Launcher {
         let values = secrets.values_for(unit).map_err(StartError::retryable)?;
         let account = self.accounts.of(&id.service, unit, &home.work(), &home.names())?;
         let account = driver.account(&self.drivers.host, account);
-        let (access, folders) = self.open_folders(id, unit, &paths.volumes, account.as_ref())?;
+        let (access, directories) = self.open_directories(id, unit, &paths.volumes, account.as_ref())?;
         let launch = Launch {
             cluster: &plan.cluster,
             id,
@@ -131,7 +131,7 @@ impl Launcher {
             memory: unit.memory,
             size: planned.size,
             program,
-            folders,
+            directories,
             once: unit.once,
             // Units define their limits themselves.
             groups: if units.is_some() { Vec::new() } else { self.create_groups(id, unit, sandbox.as_ref()) },
@@ -151,8 +151,8 @@ impl Launcher {
         Ok(order)
     }
 
-    /// Creates the folders of a replica. Returns the access to its files, and the folders that must belong to its user.
-    fn open_folders(
+    /// Creates the directories of a replica. Returns the access to its files, and the directories that must belong to its user.
+    fn open_directories(
         &self,
         id: &ReplicaId,
         unit: &Unit,
@@ -184,7 +184,7 @@ impl Launcher {
                 .map_err(StartError::permanent)?;
         if self.drivers.host.separates_users && launch.account.is_some_and(|account| !account.is_root()) {
             // Permissions cannot protect these: Podman opens the way to each container's root to all users, and packages are shared.
-            for directory in [self.home.containers(), self.home.machines(), self.home.packages().folder().to_owned()] {
+            for directory in [self.home.containers(), self.home.machines(), self.home.packages().directory().to_owned()] {
                 access::open_to_services(&directory).map_err(StartError::retryable)?;
                 surroundings.hidden.push(directory);
             }
@@ -199,7 +199,7 @@ impl Launcher {
         systemd.filter(|systemd| systemd.runs(replica.unit)).map(|systemd| systemd.order(replica))
     }
 
-    /// Creates the control groups of a replica. If that fails, the replica runs without limits.
+    /// Creates the cgroups of a replica. If that fails, the replica runs without limits.
     fn create_groups(&self, id: &ReplicaId, unit: &Unit, sandbox: Option<&SandboxSpec>) -> Vec<PathBuf> {
         let memory = Bytes::new(unit.memory.get().saturating_add(sandbox.map_or(0, |sandbox| sandbox.overhead.get())));
         let groups = self.groups.create(&id.file_name(), unit.cpu, memory);
@@ -232,8 +232,8 @@ impl Launcher {
         }
         self.replace_files(id, files, access).map_err(StartError::retryable)?;
         let (Some(secret), Some(values)) = (&order.secret, secrets) else { return Ok(()) };
-        let folder = DirBuilder::new().recursive(true).mode(0o700).create(self.home.private_of(id));
-        folder.map_err(|error| StartError::retryable(format!("its secret variables cannot be kept: {error}")))?;
+        let directory = DirBuilder::new().recursive(true).mode(0o700).create(self.home.private_of(id));
+        directory.map_err(|error| StartError::retryable(format!("its secret variables cannot be kept: {error}")))?;
         match order.units.as_ref().and_then(|units| units.secrets.as_ref()) {
             Some(file) => {
                 // Under systemd, a process of root starts first and then becomes the service's user, so the variables are held back
@@ -278,8 +278,8 @@ impl Launcher {
 
     /// Writes the files of a replica that does not run, and deletes all others that it had.
     fn replace_files(&self, id: &ReplicaId, files: &[RenderedFile], access: Access) -> Result<(), FileError> {
-        for folder in [self.home.replica(id).files(), self.home.private_of(id)] {
-            remove_tree(&folder).map_err(|source| FileError::Clear { folder, source })?;
+        for directory in [self.home.replica(id).files(), self.home.private_of(id)] {
+            remove_tree(&directory).map_err(|source| FileError::Clear { directory, source })?;
         }
         files.iter().try_for_each(|file| file.write(access))
     }
@@ -294,16 +294,16 @@ impl Launcher {
         }
         let home = self.home.replica(id);
         let private = self.home.private_of(id);
-        let mut folders = vec![private.as_path()];
+        let mut directories = vec![private.as_path()];
         if order.is_some_and(|order| order.once) {
             past_attempts::keep_output(&self.home, id);
         } else {
             trash::discard_writable(&self.home, id);
-            folders.push(home.root());
+            directories.push(home.root());
         }
-        for folder in folders {
-            if let Err(error) = remove_tree(folder) {
-                tracing::warn!(replica = %id, %error, "its folder {} stays", folder.display());
+        for directory in directories {
+            if let Err(error) = remove_tree(directory) {
+                tracing::warn!(replica = %id, %error, "its directory {} stays", directory.display());
             }
         }
     }

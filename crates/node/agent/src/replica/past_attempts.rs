@@ -18,9 +18,9 @@ pub(super) fn keep_output(home: &DataDir, id: &ReplicaId) {
     }
 }
 
-fn delete(folder: &std::path::Path, id: &ReplicaId) {
-    if let Err(error) = remove_tree(folder) {
-        tracing::warn!(replica = %id, %error, "its folder {} stays", folder.display());
+fn delete(directory: &std::path::Path, id: &ReplicaId) {
+    if let Err(error) = remove_tree(directory) {
+        tracing::warn!(replica = %id, %error, "its directory {} stays", directory.display());
     }
 }
 

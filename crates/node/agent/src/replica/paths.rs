@@ -10,7 +10,7 @@ use icefield_spec::{Name, ReplicaContext, Run, ServiceName, ServiceRef, Unit};
 use crate::files;
 use crate::volumes::VolumeDirectories;
 
-/// The folders of a replica on its node, and what its program sees of them.
+/// The directories of a replica on its node, and what its program sees of them.
 pub(super) struct ReplicaPaths {
     pub(super) endpoints: PathBuf,
     pub(super) volumes: VolumeDirectories,

@@ -33,7 +33,7 @@ pub(crate) struct Run {
 /// The processes of a run that the kernel has killed for want of memory while others went on.
 #[derive(Debug, Default)]
 pub(crate) struct MemoryKills {
-    /// The control groups in which that can happen.
+    /// The cgroups in which that can happen.
     pub(crate) groups: Vec<PathBuf>,
     pub(crate) count: u32,
     /// A message about the last one.
@@ -94,7 +94,7 @@ impl Run {
         }
     }
 
-    /// Kills the program. From the second call on, it also kills the supervisor and everything in the run's control groups.
+    /// Kills the program. From the second call on, it also kills the supervisor and everything in the run's cgroups.
     pub(crate) fn kill(&mut self) {
         if let Some(units) = &self.order.units {
             units.manager.kill(&units.all());

@@ -5,7 +5,7 @@ use icefield_clock::RateWatch;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The age at which a measurement is reported anew although it says the same: in time, and in heartbeats. A full report costs
+/// The age at which a measurement is reported again although it says the same: in time, and in heartbeats. A full report costs
 /// the servers far more than a sign of life.
 const REFRESH: Duration = Duration::from_secs(10);
 const REFRESH_HEARTBEATS: u32 = 20;
@@ -27,7 +27,7 @@ impl ClockReporter {
         Self { measured, rate: RateWatch::default(), beginning: now, reported: (None, None), reported_at: now }
     }
 
-    /// Notes the time in the answer to a heartbeat that was `sent` then.
+    /// Notes the time in the response to a heartbeat that was `sent` then.
     pub(super) fn note_answer(&mut self, sent: Instant, time: ServerTime) {
         self.rate.note(sent - self.beginning, self.beginning.elapsed(), time);
     }

@@ -21,7 +21,7 @@ pub(crate) struct Servers {
     home: usize,
     /// The time between heartbeats; `None` while they do not get through.
     every: watch::Sender<Option<Duration>>,
-    /// Changed when the next heartbeat needs the leader's answer.
+    /// Changed when the next heartbeat needs the leader's response.
     news: watch::Sender<()>,
     /// True while the agent hears of changed endpoints without heartbeats.
     follows_endpoints: Arc<AtomicBool>,
@@ -108,7 +108,7 @@ impl Servers {
         });
     }
 
-    /// Notes the leader that the last answer to a heartbeat names.
+    /// Notes the leader that the last response to a heartbeat names.
     pub(super) fn set_leader(&self, url: Option<&String>) {
         if self.leader.borrow().as_ref() != url {
             self.leader.send_replace(url.cloned());
@@ -148,7 +148,7 @@ impl Servers {
         self.current.send_if_modified(|client| client.preferred() != before);
     }
 
-    /// Returns when a silent server is skipped. A request that still waits for its answer should then go to the next server.
+    /// Returns when a silent server is skipped. A request that still waits for its response should then go to the next server.
     pub(crate) async fn silent_skipped(&self) {
         // The sender is part of `self`, so this cannot fail.
         let _ = self.current.subscribe().changed().await;

@@ -16,7 +16,7 @@ pub(crate) struct GenerationFollower {
     pub(crate) timings: Timings,
     /// The number of the generation that the agent has.
     pub(crate) own: watch::Receiver<GenerationNumber>,
-    /// The number of the newest generation, as the answers to heartbeats tell.
+    /// The number of the newest generation, as the responses to heartbeats tell.
     pub(crate) newest: watch::Receiver<GenerationNumber>,
 }
 
@@ -41,7 +41,7 @@ impl GenerationFollower {
                 answer = client.traced_plan(&self.node, (own, known), wait) => answer,
                 () = self.servers.silent_skipped() => continue,
                 () = overdue(&mut self.newest, own, self.servers.paced(Self::OVERDUE)) => {
-                    // Either the server is silent, or its answer was just about to arrive.
+                    // Either the server is silent, or its response was just about to arrive.
                     tracing::debug!(%own, "there is a newer generation, but no server sends it");
                     repeated += 1;
                     if repeated % Self::REPEATS == 0 {
@@ -97,7 +97,7 @@ impl GenerationFollower {
     }
 }
 
-/// Waits until the answer to a heartbeat tells of a generation newer than `own`. Returns false if that cannot happen any more.
+/// Waits until the response to a heartbeat tells of a generation newer than `own`. Returns false if that cannot happen any more.
 async fn has_newer(newest: &mut watch::Receiver<GenerationNumber>, own: GenerationNumber) -> bool {
     newest.wait_for(|newest| *newest > own).await.is_ok()
 }

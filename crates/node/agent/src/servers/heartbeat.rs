@@ -56,7 +56,7 @@ pub(crate) struct Heartbeats {
     pub(crate) capacity: Capacity,
     pub(crate) drivers: Vec<Driver>,
     pub(crate) timings: Timings,
-    /// The agent's data folder, whose disk is watched.
+    /// The agent's data directory, whose disk is watched.
     pub(crate) data: PathBuf,
     /// The start from which moments are counted.
     pub(crate) beginning: Instant,
@@ -65,7 +65,7 @@ pub(crate) struct Heartbeats {
     /// The boot id of this machine.
     pub(crate) boot: Option<Line>,
     /// The device and the inode of `data`.
-    pub(crate) folder: Option<[u64; 2]>,
+    pub(crate) directory: Option<[u64; 2]>,
     /// The newest measurement of the machine's clock.
     pub(crate) clock: watch::Receiver<Option<ClockReport>>,
     /// The time at which the last answered heartbeat was sent.
@@ -110,7 +110,7 @@ impl Heartbeats {
             let quiet = !news.borrow_and_update().has_changed() && is_followed && answered;
             let alive = known.then_some(Alive { started: self.started, number, quiet });
             let overdue = async {
-                // The answer nearly always comes in time. The alarm is then set for the next heartbeat already.
+                // The response nearly always comes in time. The alarm is then set for the next heartbeat already.
                 alarm.at(self.next_after(sent, every).min(sent + patience)).await;
                 alarm.at(sent + patience).await;
             };
@@ -169,7 +169,7 @@ impl Heartbeats {
         }
     }
 
-    /// Passes on an answer. The agent's loop is woken only for what differs from `announced`, the content of the last one.
+    /// Passes on a response. The agent's loop is woken only for what differs from `announced`, the content of the last one.
     fn take(
         &self,
         heartbeat: AckedHeartbeat,
@@ -242,7 +242,7 @@ impl Heartbeats {
     /// Sends the last heartbeat of an agent whose replicas have ended or are about to: nobody needs to wait until its lease
     /// expires.
     pub(crate) async fn send_leaving(&self, report: &Report) {
-        // Without an answer, the lease simply expires.
+        // Without a response, the lease simply expires.
         self.send_last(Heartbeat { leaving: true, ..self.heartbeat(report, None, 0) }).await;
     }
 
@@ -285,7 +285,7 @@ impl Heartbeats {
             log_sinks: report.log_sinks.clone(),
             disk,
             boot: self.boot.clone(),
-            folder: self.folder,
+            directory: self.directory,
             clock: self.clock.borrow().clone(),
             runaway_ppm: None,
             leaving: false,

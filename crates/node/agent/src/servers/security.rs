@@ -8,7 +8,7 @@ use icefield_pki::{ExpectedPeer, LocalToken};
 pub enum Security {
     /// A token, for a cluster that speaks plain HTTP and is limited to this machine.
     Plain(LocalToken),
-    /// Certificates. The agent keeps its own in its data folder and renews it.
+    /// Certificates. The agent keeps its own in its data directory and renews it.
     Tls(Keyring),
 }
 

@@ -56,11 +56,11 @@ impl Command {
             Some(terminal) => open_terminal(terminal, &replica.order)?,
             None => open_pipes(input)?,
         };
-        let folder = replica.home.root();
+        let directory = replica.home.root();
         let mut words = shim.to_vec();
-        words.extend(["session".into(), folder.into(), std::process::id().to_string().into()]);
+        words.extend(["session".into(), directory.into(), std::process::id().to_string().into()]);
         words.extend(shim.iter().cloned());
-        words.extend([role.into(), folder.into()]);
+        words.extend([role.into(), directory.into()]);
         words.extend(arguments.into_iter().map(OsString::from));
         let mut variables = replica.environment();
         variables.extend(terminal.and_then(|terminal| terminal.term).map(|term| ("TERM".to_owned(), term)));
@@ -69,7 +69,7 @@ impl Command {
             .args(&words[1..])
             .env_clear()
             .envs(variables.into_iter().map(|(name, value)| (format!("{DEFERRED_ENV_PREFIX}{name}"), value)))
-            .current_dir(&replica.order.program.folder)
+            .current_dir(&replica.order.program.directory)
             .stdin(stdin)
             .stdout(stdout)
             .stderr(stderr)

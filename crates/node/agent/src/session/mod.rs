@@ -1,10 +1,10 @@
 //! Sessions of people with running replicas: commands beside them, copies of files, and connections to their ports.
 //!
 //! A server opens a session with `POST /v1/replicas/SERVICE/INDEX/session`. The first line of the body is a [`SessionRequest`]; the
-//! rest of the body, and the answer, are an HTTP/2 connection with the client. So each of the command's streams has its own flow
+//! rest of the body, and the response, are an HTTP/2 connection with the client. So each of the command's streams has its own flow
 //! control, and pings tell both sides when the other is gone.
 //!
-//! - `replica` finds the running replica, with its user, environment and working folder.
+//! - `replica` finds the running replica, with its user, environment and working directory.
 //! - `command` starts the command, through the shim, which ends everything that it has started.
 //! - `streams` answers the client's requests within the session: for input, output, the size of the terminal, and the exit code.
 //! - `ports` answers them if the session forwards connections instead.

@@ -52,7 +52,7 @@ pub(super) fn router(port: ForwardedPort) -> Router {
     Router::new().route("/connect", post(connect)).with_state(Arc::new(port))
 }
 
-/// Connects to the replica. The bodies of the request and of the answer are the two directions of the connection.
+/// Connects to the replica. The bodies of the request and of the response are the two directions of the connection.
 async fn connect(State(port): State<Arc<ForwardedPort>>, body: Body) -> Response {
     // Another program may have got the port since.
     if port.process.pid().is_some() && !port.process.is_alive() {

@@ -29,7 +29,7 @@ pub(super) enum SessionError {
 }
 
 impl RunningReplica {
-    /// Finds a replica by the records in its folder.
+    /// Finds a replica by the records in its directory.
     pub(super) fn find(home: &DataDir, id: ReplicaId) -> Result<Self, SessionError> {
         let home = home.replica(&id);
         let record = record::read::<ProcessRecord>(&home.process()).ok().flatten();

@@ -159,7 +159,7 @@ async fn import(
     check_empty(home, id, &own, replace)?;
     let staged = Staged::create(home, id)?;
     let archive = SyncIoBridge::new(archive);
-    let to = staged.folder.clone();
+    let to = staged.directory.clone();
     let names: Vec<String> = own.ids.keys().map(ToString::to_string).collect();
     let unpacked = spawn_blocking(move || {
         unpack_exactly(SpaceLimitedReader::new(archive, &to), &to, Some(&names)).map_err(|error| match error {
@@ -174,9 +174,9 @@ async fn import(
     let own = still_volumes(holds, id)?;
     // The replica may have written something meanwhile.
     check_empty(home, id, &own, replace)?;
-    let folder = staged.folder.clone();
+    let directory = staged.directory.clone();
     let store = holds.store().clone();
-    spawn_blocking(move || store.import(&folder, &own.ids)).await.map_err(io::Error::other)??;
+    spawn_blocking(move || store.import(&directory, &own.ids)).await.map_err(io::Error::other)??;
     drop(hold);
     Ok(Millis::from(begin.elapsed()))
 }
@@ -200,32 +200,32 @@ fn check_empty(home: &DataDir, id: &ReplicaId, own: &ReplicaVolumes, replace: bo
     }
 }
 
-/// A folder for volumes that are not complete yet. It is deleted in the end, with whatever is in it then.
+/// A directory for volumes that are not complete yet. It is deleted in the end, with whatever is in it then.
 struct Staged {
     home: DataDir,
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl Staged {
     fn create(home: &DataDir, id: &ReplicaId) -> io::Result<Self> {
-        let folder = home.incomplete_volumes().join(format!("import-{}", id.file_name()));
+        let directory = home.incomplete_volumes().join(format!("import-{}", id.file_name()));
         DirBuilder::new().recursive(true).mode(0o700).create(home.incomplete_volumes())?;
-        match DirBuilder::new().mode(0o700).create(&folder) {
+        match DirBuilder::new().mode(0o700).create(&directory) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 Err(io::Error::other(format!("another import into {id} is under way")))
             }
-            created => created.map(|()| Self { home: home.clone(), folder }),
+            created => created.map(|()| Self { home: home.clone(), directory }),
         }
     }
 }
 
 impl Drop for Staged {
     fn drop(&mut self) {
-        match set_aside(&self.home, Path::new(&self.folder)) {
+        match set_aside(&self.home, Path::new(&self.directory)) {
             Ok(()) => delete_removed(&self.home),
             // The import has taken it.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => tracing::warn!(folder = %self.folder.display(), %error, "it stays until the next start"),
+            Err(error) => tracing::warn!(directory = %self.directory.display(), %error, "it stays until the next start"),
         }
     }
 }

@@ -14,7 +14,7 @@ pub(crate) struct Drift {
 }
 
 impl Drift {
-    /// The interval between checks of systemd's unit folder.
+    /// The interval between checks of systemd's unit directory.
     const EVERY: Duration = Duration::from_secs(5);
     /// The time for which a finding is reported.
     const REPORTED_FOR: Duration = Duration::from_secs(600);
@@ -45,14 +45,14 @@ impl Drift {
 
     /// Restores the unit files of `id` if somebody has changed them.
     pub(crate) fn restore(&mut self, id: &ReplicaId, units: &SystemdUnits, now: Moment) {
-        let folder = units.manager.unit_dir.display();
+        let directory = units.manager.unit_dir.display();
         match units.install(None) {
             Ok(changed) if changed.is_empty() => {}
             Ok(changed) => {
                 units.manager.reload_soon();
                 self.record(
                     format!(
-                        "{id}: {} in {folder} was changed by someone, and is as declared again",
+                        "{id}: {} in {directory} was changed by someone, and is as declared again",
                         changed.join(", ")
                     ),
                     now,
@@ -60,7 +60,7 @@ impl Drift {
             }
             Err(error) => {
                 let text =
-                    format!("{id}: its units in {folder} were changed by someone, and cannot be put right: {error}");
+                    format!("{id}: its units in {directory} were changed by someone, and cannot be put right: {error}");
                 // Every check finds this error again, but it is reported once.
                 if self.findings.iter().all(|(_, finding)| *finding != text) {
                     self.record(text, now);

@@ -4,7 +4,7 @@ use icefield_runtime::process::read_kernel_file;
 
 use super::Resources;
 
-/// Reads the counters of control groups, of either version.
+/// Reads the counters of cgroups, of either version.
 pub(super) fn read(groups: &[PathBuf]) -> Resources {
     let cpu_time = groups.iter().find_map(|group| {
         let unified = field(&group.join("cpu.stat"), &[("usage_usec", 1)]);
@@ -22,7 +22,7 @@ pub(super) fn memory(groups: &[PathBuf]) -> Option<u64> {
     })
 }
 
-/// Reads the time for which a limit has held the processes of control groups back, in microseconds.
+/// Reads the time for which a limit has held the processes of cgroups back, in microseconds.
 pub(super) fn throttled_time(groups: &[PathBuf]) -> u64 {
     let names = [("throttled_usec", 1), ("throttled_time", 1_000)];
     groups.iter().find_map(|group| field(&group.join("cpu.stat"), &names)).unwrap_or(0)
@@ -49,9 +49,9 @@ mod tests {
 
     #[test]
     fn both_versions_are_read() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let group = |name: &str, files: &[(&str, &str)]| {
-            let group = folder.path().join(name);
+            let group = directory.path().join(name);
             fs::create_dir(&group).unwrap();
             files.iter().for_each(|(file, text)| fs::write(group.join(file), text).unwrap());
             group

@@ -1,6 +1,6 @@
-//! The processor time and the memory that replicas use.
+//! The CPU time and the memory that replicas use.
 //!
-//! The control groups of a replica know both. On machines without them, its processes are added up.
+//! The cgroups of a replica know both. On machines without them, its processes are added up.
 
 mod groups;
 mod processes;
@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 /// The resources that a replica uses, or a part of them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Resources {
-    /// The processor time since its start, in microseconds.
+    /// The CPU time since its start, in microseconds.
     cpu_time: Option<u64>,
     /// The memory, in bytes.
     memory: Option<u64>,
@@ -47,14 +47,14 @@ pub(crate) fn router(home: DataDir, node: Name) -> Router {
 pub(crate) struct Measured {
     pub(crate) at: Instant,
     pub(crate) order: Arc<LaunchSpec>,
-    /// The control groups that were read.
+    /// The cgroups that were read.
     pub(crate) groups: Vec<PathBuf>,
-    /// The processor time since its start, in microseconds.
+    /// The CPU time since its start, in microseconds.
     pub(crate) cpu_time: u64,
     /// The memory, in bytes.
     pub(crate) memory: u64,
     memory_limit: Bytes,
-    /// True if the groups do not count processor time, so that it is the sum of the processes.
+    /// True if the groups do not count CPU time, so that it is the sum of the processes.
     is_summed: bool,
 }
 
@@ -144,7 +144,7 @@ impl KnownRun {
     }
 }
 
-/// Returns the control groups that are measured for a replica, and their limit.
+/// Returns the cgroups that are measured for a replica, and their limit.
 fn limited_part(order: &LaunchSpec, process: &Process) -> (Vec<PathBuf>, Bytes) {
     match (&order.units, &order.sandbox, process.pid()) {
         (Some(_), _, Some(pid)) => (groups_of(pid), order.memory),

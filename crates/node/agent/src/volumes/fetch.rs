@@ -27,7 +27,7 @@ use crate::Security;
 
 /// The time in which the other node must send something. After that, the replica goes on there.
 const SILENCE: Duration = Duration::from_secs(20);
-/// The time for the beginning of its answer. Before that, it adds up the sizes of all files.
+/// The time for the beginning of its response. Before that, it adds up the sizes of all files.
 const ANSWER: Duration = Duration::from_secs(60);
 /// The time that the replica may take to end there.
 const ENDING: Duration = Duration::from_secs(3600);

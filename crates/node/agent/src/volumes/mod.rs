@@ -18,7 +18,7 @@ pub(crate) use directories::VolumeDirectories;
 pub(crate) use holds::{HoldError, NodeVolumes, ReplicaVolumes, SentVolume, VolumeHolds};
 pub(crate) use limits::{Oversized, VolumeLimit, watch_limits};
 pub(crate) use mounts::Mounter;
-pub(crate) use owner::change_owner_of_folders;
+pub(crate) use owner::change_owner_of_directories;
 pub(crate) use space::SpaceLimitedReader;
 pub(crate) use store::{Scan, VolumeStore, DesiredVolume};
 

@@ -13,9 +13,9 @@ use tokio::process::Command;
 
 /// The time that one command may take; an unreachable file server must not block a replica for ever.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(60);
-/// The folders that are searched for mount programs in addition to `PATH`.
+/// The directories that are searched for mount programs in addition to `PATH`.
 const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-/// The folder in which the kernel lists the mapped images of Ceph: `0/pool` and `0/name` say which one is `/dev/rbd0`.
+/// The directory in which the kernel lists the mapped images of Ceph: `0/pool` and `0/name` say which one is `/dev/rbd0`.
 const MAPPED_IMAGES: &str = "/sys/bus/rbd/devices";
 
 /// Mounts volumes with programs of the node, which it finds in `path`.
@@ -50,7 +50,7 @@ pub(crate) enum ProgramError {
 }
 
 impl Mounter {
-    /// Creates a mounter that searches `path` for programs first, and then the usual system folders.
+    /// Creates a mounter that searches `path` for programs first, and then the usual system directories.
     pub(crate) fn new(path: &str) -> Self {
         Self { path: format!("{path}:{SYSTEM_PATH}"), mapped_images: MAPPED_IMAGES.into() }
     }
@@ -140,22 +140,22 @@ impl Mounter {
     }
 }
 
-/// True if something is mounted on `folder`.
-fn is_mounted(folder: &Path) -> bool {
-    mounted_within(folder).any(|within| within.is_empty())
+/// True if something is mounted on `directory`.
+fn is_mounted(directory: &Path) -> bool {
+    mounted_within(directory).any(|within| within.is_empty())
 }
 
-/// Returns true if something is mounted on `folder` or anywhere in it.
-pub(crate) fn has_mounts(folder: &Path) -> bool {
-    mounted_within(folder).next().is_some()
+/// Returns true if something is mounted on `directory` or anywhere in it.
+pub(crate) fn has_mounts(directory: &Path) -> bool {
+    mounted_within(directory).next().is_some()
 }
 
-/// Returns the paths within `folder` on which something is mounted, as the kernel writes them.
-fn mounted_within(folder: &Path) -> impl Iterator<Item = String> {
+/// Returns the paths within `directory` on which something is mounted, as the kernel writes them.
+fn mounted_within(directory: &Path) -> impl Iterator<Item = String> {
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    let folder = folder.canonicalize().unwrap_or_else(|_| folder.to_owned()).display().to_string();
+    let directory = directory.canonicalize().unwrap_or_else(|_| directory.to_owned()).display().to_string();
     // The kernel writes spaces and similar characters in octal there.
-    let written = folder.replace('\\', "\\134").replace(' ', "\\040").replace('\t', "\\011").replace('\n', "\\012");
+    let written = directory.replace('\\', "\\134").replace(' ', "\\040").replace('\t', "\\011").replace('\n', "\\012");
     let within = |line: &str| {
         let within = line.split(' ').nth(4)?.strip_prefix(&written)?;
         (within.is_empty() || within.starts_with('/')).then(|| within.to_owned())
@@ -182,28 +182,28 @@ mod tests {
 
     use super::*;
 
-    /// Creates programs that record their arguments. `mount` really mounts, but always a local folder. `rbd` lists the image that
+    /// Creates programs that record their arguments. `mount` really mounts, but always a local directory. `rbd` lists the image that
     /// is mapped, as the kernel does.
-    fn programs(folder: &Path, names: &[&str]) -> Mounter {
-        std::fs::create_dir_all(folder.join("export")).unwrap();
+    fn programs(directory: &Path, names: &[&str]) -> Mounter {
+        std::fs::create_dir_all(directory.join("export")).unwrap();
         for name in names {
             let real = match *name {
                 "mount" => {
-                    format!("for last; do :; done; exec /bin/mount --bind {0}/export \"$last\"", folder.display())
+                    format!("for last; do :; done; exec /bin/mount --bind {0}/export \"$last\"", directory.display())
                 }
                 "umount" => "exec /bin/umount \"$@\"".to_owned(),
                 "rbd" => format!(
                     "cd {}\nif [ $1 = unmap ]; then exec rm -r images/0; fi\n\
                      mkdir -p images/0 && echo data > images/0/pool && echo db > images/0/name",
-                    folder.display()
+                    directory.display()
                 ),
                 _ => "exit 0".to_owned(),
             };
-            let text = format!("#!/bin/sh\necho \"{name} $*\" >> {}/called\n{real}\n", folder.display());
-            std::fs::write(folder.join(name), text).unwrap();
-            std::fs::set_permissions(folder.join(name), std::fs::Permissions::from_mode(0o755)).unwrap();
+            let text = format!("#!/bin/sh\necho \"{name} $*\" >> {}/called\n{real}\n", directory.display());
+            std::fs::write(directory.join(name), text).unwrap();
+            std::fs::set_permissions(directory.join(name), std::fs::Permissions::from_mode(0o755)).unwrap();
         }
-        Mounter { path: folder.display().to_string(), mapped_images: folder.join("images") }
+        Mounter { path: directory.display().to_string(), mapped_images: directory.join("images") }
     }
 
     fn nfs(target: &Path) -> Mount {
@@ -223,19 +223,19 @@ mod tests {
 
     #[test]
     fn a_missing_program_is_named_with_its_package() {
-        let folder = tempfile::tempdir().unwrap();
-        let mounter = programs(folder.path(), &["mount", "umount"]);
+        let directory = tempfile::tempdir().unwrap();
+        let mounter = programs(directory.path(), &["mount", "umount"]);
         let missing = |mount: Mount| mounter.commands(&mount).unwrap_err().to_string();
-        assert_eq!(missing(nfs(folder.path())), "this node has no program mount.nfs; install the package nfs-common");
-        assert_eq!(missing(rbd(folder.path())), "this node has no program rbd; install the package ceph-common");
+        assert_eq!(missing(nfs(directory.path())), "this node has no program mount.nfs; install the package nfs-common");
+        assert_eq!(missing(rbd(directory.path())), "this node has no program rbd; install the package ceph-common");
     }
 
     #[tokio::test]
     async fn an_image_that_is_mapped_but_not_mounted_is_unmapped() {
-        let folder = tempfile::tempdir().unwrap();
-        let mounter = programs(folder.path(), &["mount", "umount", "rbd"]);
-        let mapped = rbd(&folder.path().join("a"));
-        let mut other = rbd(&folder.path().join("b"));
+        let directory = tempfile::tempdir().unwrap();
+        let mounter = programs(directory.path(), &["mount", "umount", "rbd"]);
+        let mapped = rbd(&directory.path().join("a"));
+        let mut other = rbd(&directory.path().join("b"));
         other.source = VolumeSource::Rbd { pool: "data".into(), image: "other".into(), filesystem: "xfs".into() };
         // The agent ends before it can mount the image.
         let (program, arguments) = mounter.commands(&mapped).unwrap().remove(0);
@@ -243,7 +243,7 @@ mod tests {
         let mounts = [mapped, other];
         assert!(mounter.unmount(&mounts).await.is_empty());
         assert!(mounter.unmount(&mounts).await.is_empty());
-        let called = std::fs::read_to_string(folder.path().join("called")).unwrap();
+        let called = std::fs::read_to_string(directory.path().join("called")).unwrap();
         assert_eq!(called.lines().collect::<Vec<_>>(), ["rbd map --exclusive data/db", "rbd unmap data/db"]);
     }
 
@@ -253,11 +253,11 @@ mod tests {
         #[tokio::test]
         async fn mounts_once_and_unmounts_again() {
             icefield_lab::require::root();
-            let folder = tempfile::tempdir().unwrap();
-            let mounter = programs(folder.path(), &["mount", "umount", "mount.nfs", "rbd"]);
-            let targets = ["a b", "c"].map(|name| folder.path().join(name));
+            let directory = tempfile::tempdir().unwrap();
+            let mounter = programs(directory.path(), &["mount", "umount", "mount.nfs", "rbd"]);
+            let targets = ["a b", "c"].map(|name| directory.path().join(name));
             targets.iter().for_each(|target| std::fs::create_dir(target).unwrap());
-            std::fs::write(folder.path().join("export/file"), "kept").unwrap();
+            std::fs::write(directory.path().join("export/file"), "kept").unwrap();
             let mounts = [nfs(&targets[0]), rbd(&targets[1])];
             mounter.mount(&mounts).await.unwrap();
             mounter.mount(&mounts).await.unwrap();
@@ -265,7 +265,7 @@ mod tests {
             assert!(mounter.unmount(&mounts).await.is_empty());
             assert!(mounter.unmount(&mounts).await.is_empty());
             assert!(targets.iter().all(|target| !target.join("file").exists() && !is_mounted(target)));
-            let called = std::fs::read_to_string(folder.path().join("called")).unwrap();
+            let called = std::fs::read_to_string(directory.path().join("called")).unwrap();
             let [first, second] = targets.map(|target| target.display().to_string());
             let expected = [
                 format!("mount -t nfs -o hard,nosuid,nodev 10.0.0.5:/export/db {first}"),

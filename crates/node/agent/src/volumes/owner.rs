@@ -1,4 +1,4 @@
-//! Changes the owner of folders that outlive a replica's run to the user that the replica runs as now.
+//! Changes the owner of directories that outlive a replica's run to the user that the replica runs as now.
 
 use std::fs::Metadata;
 use std::io;
@@ -11,7 +11,7 @@ use icefield_runtime::accounts::{ContainerIds, is_own};
 use icefield_runtime::launch::LaunchSpec;
 use icefield_spec::VolumeSource;
 
-/// Makes a run's folders belong to its user. That can take long for a volume with many files.
+/// Makes a run's directories belong to its user. That can take long for a volume with many files.
 ///
 /// An NFS export may not let this machine's root change owners; then the export's permissions decide what the service can do. An
 /// NFS volume that replicas share changes owner only if it belongs to root. Otherwise, nodes with other user numbers would take it
@@ -19,33 +19,33 @@ use icefield_spec::VolumeSource;
 ///
 /// # Errors
 /// The owner of a path cannot be changed.
-pub(crate) async fn change_owner_of_folders(order: &LaunchSpec) -> Result<(), OwnerError> {
+pub(crate) async fn change_owner_of_directories(order: &LaunchSpec) -> Result<(), OwnerError> {
     let Some(account) = order.account.clone() else { return Ok(()) };
-    if order.folders.is_empty() {
+    if order.directories.is_empty() {
         return Ok(());
     }
-    let folders = order.folders.clone().into_iter().map(|folder| {
-        let mount = order.mounts.iter().find(|mount| mount.target == folder);
+    let directories = order.directories.clone().into_iter().map(|directory| {
+        let mount = order.mounts.iter().find(|mount| mount.target == directory);
         let shared = match mount.map(|mount| &mount.source) {
             Some(VolumeSource::Nfs { shared, .. }) => Some(*shared),
             _ => None,
         };
-        (folder, shared)
+        (directory, shared)
     });
-    let folders: Vec<(PathBuf, Option<bool>)> = folders.collect();
+    let directories: Vec<(PathBuf, Option<bool>)> = directories.collect();
     let task = tokio::task::spawn_blocking(move || {
-        for (folder, nfs) in folders {
-            let is_roots = || std::fs::metadata(&folder).is_ok_and(|data| data.uid() == 0);
+        for (directory, nfs) in directories {
+            let is_roots = || std::fs::metadata(&directory).is_ok_and(|data| data.uid() == 0);
             if nfs == Some(true) && !is_roots() {
                 continue;
             }
             if account.is_root() {
                 if nfs.is_none() {
-                    return_to_root(&folder)?;
+                    return_to_root(&directory)?;
                 }
                 continue;
             }
-            match change_owner(&folder, &account) {
+            match change_owner(&directory, &account) {
                 Err(error) if nfs.is_some() && error.is_forbidden() => {
                     tracing::info!("{error}; the export's permissions decide");
                 }
@@ -57,26 +57,26 @@ pub(crate) async fn change_owner_of_folders(order: &LaunchSpec) -> Result<(), Ow
     task.await.unwrap_or_else(|error| Err(OwnerError::Aborted(error)))
 }
 
-/// Returns a folder of a service's own user to root. Its contents stay as they are, because root can use them anyway. Files that
-/// root adds are handed over once the service has its own user again. A folder that a root program gave to another user stays with
+/// Returns a directory of a service's own user to root. Its contents stay as they are, because root can use them anyway. Files that
+/// root adds are handed over once the service has its own user again. A directory that a root program gave to another user stays with
 /// that user.
-fn return_to_root(folder: &Path) -> Result<(), OwnerError> {
+fn return_to_root(directory: &Path) -> Result<(), OwnerError> {
     let returned =
-        Handle::open(folder).and_then(|root| if is_own(root.metadata().uid()) { root.set_owner(0, 0) } else { Ok(()) });
-    returned.map_err(|source| OwnerError::ToRoot { path: folder.to_owned(), source })
+        Handle::open(directory).and_then(|root| if is_own(root.metadata().uid()) { root.set_owner(0, 0) } else { Ok(()) });
+    returned.map_err(|source| OwnerError::ToRoot { path: directory.to_owned(), source })
 }
 
-/// Makes a folder and everything in it belong to the account's user, if the folder belongs to another one. The folder itself comes
+/// Makes a directory and everything in it belong to the account's user, if the directory belongs to another one. The directory itself comes
 /// last, so its owner shows that the work is complete: after an interruption, it begins again.
 ///
-/// Nothing outside of the folder changes owner. Symbolic links change owner but are not followed. Mounted file systems and devices
-/// are skipped. So is a file with several hard links that did not belong to the folder's owner: it may be somebody else's.
+/// Nothing outside of the directory changes owner. Symbolic links change owner but are not followed. Mounted file systems and devices
+/// are skipped. So is a file with several hard links that did not belong to the directory's owner: it may be somebody else's.
 ///
 /// # Errors
 /// The owner of a path cannot be changed.
-fn change_owner(folder: &Path, account: &Account) -> Result<(), OwnerError> {
-    let failed = |source| OwnerError::ToService { path: folder.to_owned(), source };
-    let root = Handle::open(folder).map_err(failed)?;
+fn change_owner(directory: &Path, account: &Account) -> Result<(), OwnerError> {
+    let failed = |source| OwnerError::ToService { path: directory.to_owned(), source };
+    let root = Handle::open(directory).map_err(failed)?;
     let before = root.metadata();
     // The users of a container own its files as its programs have decided.
     let new_owner = |file: &Metadata| match ContainerIds::containing(account.uid) {
@@ -90,7 +90,7 @@ fn change_owner(folder: &Path, account: &Account) -> Result<(), OwnerError> {
     if new_owner(before) == (before.uid(), before.gid()) {
         return Ok(());
     }
-    tracing::info!("{} is handed over to user {}", folder.display(), account.uid);
+    tracing::info!("{} is handed over to user {}", directory.display(), account.uid);
     let mut walk = root.walk().map_err(failed)?;
     while let Some(entry) = walk.next() {
         let (_, file) = entry.map_err(failed)?;
@@ -103,14 +103,14 @@ fn change_owner(folder: &Path, account: &Account) -> Result<(), OwnerError> {
     change(&root)
 }
 
-/// An error of changing the owner of a folder.
+/// An error of changing the owner of a directory.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OwnerError {
     #[error("{} cannot be handed over to the service's user: {source}", path.display())]
     ToService { path: PathBuf, source: io::Error },
     #[error("{} cannot be taken back from its user: {source}", path.display())]
     ToRoot { path: PathBuf, source: io::Error },
-    #[error("its folders cannot be handed over: {0}")]
+    #[error("its directories cannot be handed over: {0}")]
     Aborted(#[source] tokio::task::JoinError),
 }
 
@@ -121,7 +121,7 @@ impl OwnerError {
     }
 }
 
-/// True if a file changes owner together with the folder of `owner` that contains it. Root may have owned all files in its folders,
+/// True if a file changes owner together with the directory of `owner` that contains it. Root may have owned all files in its directories,
 /// so these change owner as a whole. Devices never do: they would give access to the hardware behind them.
 fn belongs_to_tree(file: &Metadata, owner: u32) -> bool {
     let kind = file.file_type();

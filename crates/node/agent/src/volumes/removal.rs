@@ -18,41 +18,41 @@ use super::mounts::has_mounts;
 /// A process still uses it, or something is mounted there: those files may be on another machine, and in use by others.
 pub(crate) fn remove(home: &DataDir, id: VolumeId) -> Result<(), RemovalError> {
     let volume = home.volume(id);
-    let folder = volume.root().to_owned();
-    let failed = |source: io::Error| RemovalError::Failed { folder: folder.clone(), source };
-    match fs::symlink_metadata(&folder) {
+    let directory = volume.root().to_owned();
+    let failed = |source: io::Error| RemovalError::Failed { directory: directory.clone(), source };
+    match fs::symlink_metadata(&directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         found => found.map_err(failed)?,
     };
     let Some(_lock) = RunLock::take(&volume.lock()).map_err(failed)? else {
-        return Err(RemovalError::InUse { folder });
+        return Err(RemovalError::InUse { directory });
     };
-    if has_mounts(&folder) {
-        return Err(RemovalError::Mounted { folder });
+    if has_mounts(&directory) {
+        return Err(RemovalError::Mounted { directory });
     }
-    set_aside(home, &folder).map_err(failed)?;
+    set_aside(home, &directory).map_err(failed)?;
     delete_removed(home);
     Ok(())
 }
 
-/// Moves a folder to those that [`delete_removed`] deletes.
-pub(crate) fn set_aside(home: &DataDir, folder: &Path) -> io::Result<()> {
+/// Moves a directory to those that [`delete_removed`] deletes.
+pub(crate) fn set_aside(home: &DataDir, directory: &Path) -> io::Result<()> {
     let removed = home.removed_volumes();
     fs::create_dir_all(&removed)?;
-    let name = folder.file_name().unwrap_or_default().to_string_lossy();
+    let name = directory.file_name().unwrap_or_default().to_string_lossy();
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
-    fs::rename(folder, removed.join(format!("{now}-{name}")))
+    fs::rename(directory, removed.join(format!("{now}-{name}")))
 }
 
 /// The reason why volumes cannot be removed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RemovalError {
-    #[error("cannot remove {}: {source}", folder.display())]
-    Failed { folder: PathBuf, source: io::Error },
-    #[error("a process still uses {}", folder.display())]
-    InUse { folder: PathBuf },
-    #[error("something is mounted in {}; unmount it first", folder.display())]
-    Mounted { folder: PathBuf },
+    #[error("cannot remove {}: {source}", directory.display())]
+    Failed { directory: PathBuf, source: io::Error },
+    #[error("a process still uses {}", directory.display())]
+    InUse { directory: PathBuf },
+    #[error("something is mounted in {}; unmount it first", directory.display())]
+    Mounted { directory: PathBuf },
 }
 
 /// Deletes the files of removed volumes in a separate thread, including those that an earlier agent did not finish.

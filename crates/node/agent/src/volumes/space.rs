@@ -11,23 +11,23 @@ const RESERVE: u64 = 256 << 20;
 /// The bytes after which the space is looked at again.
 const STEP: u64 = 32 << 20;
 
-/// Returns the free space for volumes in `folder`, without the reserve. Creates the folder if it does not exist.
-pub(super) fn free_for_copies(folder: &Path) -> io::Result<u64> {
-    fs::create_dir_all(folder)?;
-    let disk = statvfs(folder)?;
+/// Returns the free space for volumes in `directory`, without the reserve. Creates the directory if it does not exist.
+pub(super) fn free_for_copies(directory: &Path) -> io::Result<u64> {
+    fs::create_dir_all(directory)?;
+    let disk = statvfs(directory)?;
     Ok(disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(RESERVE))
 }
 
-/// Reads an archive whose files go to the disk of `folder`, as long as that has space. An archive may be larger than its sender says.
+/// Reads an archive whose files go to the disk of `directory`, as long as that has space. An archive may be larger than its sender says.
 pub(crate) struct SpaceLimitedReader<R> {
     from: R,
-    folder: PathBuf,
+    directory: PathBuf,
     unchecked: u64,
 }
 
 impl<R> SpaceLimitedReader<R> {
-    pub(crate) fn new(from: R, folder: &Path) -> Self {
-        Self { from, folder: folder.to_owned(), unchecked: STEP }
+    pub(crate) fn new(from: R, directory: &Path) -> Self {
+        Self { from, directory: directory.to_owned(), unchecked: STEP }
     }
 }
 
@@ -35,7 +35,7 @@ impl<R: Read> Read for SpaceLimitedReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.unchecked >= STEP {
             self.unchecked = 0;
-            if free_for_copies(&self.folder)? < STEP {
+            if free_for_copies(&self.directory)? < STEP {
                 let message = format!("the disk has too little space; {} stay free", Bytes::new(RESERVE));
                 return Err(io::Error::new(io::ErrorKind::StorageFull, message));
             }

@@ -10,7 +10,7 @@ tests![
     junk_records_of_a_running_replica_end_it,
     junk_records_of_an_ended_replica_are_passed_over,
     a_junk_generation_is_asked_for_anew,
-    strangers_in_the_folder_are_left_alone,
+    strangers_in_the_directory_are_left_alone,
 ];
 
 async fn a_number_that_another_process_has_is_not_mistaken() {
@@ -80,7 +80,7 @@ async fn a_junk_generation_is_asked_for_anew() {
     fixture.cluster.heartbeat(|beat| beat.generation.get() == 4).await;
 }
 
-async fn strangers_in_the_folder_are_left_alone() {
+async fn strangers_in_the_directory_are_left_alone() {
     let mut fixture = Fixture::new().await;
     let replicas = fixture.data().join("replicas");
     std::fs::create_dir_all(replicas.join("lost+found")).unwrap();

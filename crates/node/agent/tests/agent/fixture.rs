@@ -1,4 +1,4 @@
-//! A node for a test: its folder, its agent, and a stand-in for its cluster.
+//! A node for a test: its directory, its agent, and a stand-in for its cluster.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -56,7 +56,7 @@ pub(crate) fn check(script: &str) -> Health {
 pub(crate) type Wanted<'a> = (&'a str, &'a Unit, &'a [(&'a str, u16)]);
 
 pub(crate) struct Fixture {
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
     pub(crate) cluster: StandIn,
     agent: Option<Agent>,
     pub(crate) log: LogLimits,
@@ -64,8 +64,8 @@ pub(crate) struct Fixture {
 
 impl Fixture {
     pub(crate) async fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        Self { folder, cluster: StandIn::start().await, agent: None, log: LogLimits::default() }
+        let directory = tempfile::tempdir().unwrap();
+        Self { directory, cluster: StandIn::start().await, agent: None, log: LogLimits::default() }
     }
 
     /// Returns a node with a running agent.
@@ -76,12 +76,12 @@ impl Fixture {
     }
 
     pub(crate) fn data(&self) -> PathBuf {
-        self.folder.path().join("data")
+        self.directory.path().join("data")
     }
 
-    /// Returns a path in the test's own folder.
+    /// Returns a path in the test's own directory.
     pub(crate) fn path(&self, file: &str) -> PathBuf {
-        self.folder.path().join(file)
+        self.directory.path().join(file)
     }
 
     pub(crate) fn replica_path(&self, replica: &str, file: &str) -> PathBuf {

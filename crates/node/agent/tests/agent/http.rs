@@ -21,7 +21,7 @@ pub(crate) async fn ask_with(target: SocketAddr, path: &str, head: &str) -> TcpS
     stream
 }
 
-/// Returns the status and the body of an answer, with its chunks joined.
+/// Returns the status and the body of a response, with its chunks joined.
 pub(crate) async fn get(target: SocketAddr, path: &str) -> (u16, Vec<u8>) {
     let mut answer = Vec::new();
     ask(target, path).await.read_to_end(&mut answer).await.unwrap();

@@ -81,6 +81,6 @@ async fn what_it_wrote_stays_when_it_goes() {
     fixture.report("move/0", |report| report.state == ReplicaState::Completed).await;
     fixture.want(2, &[]);
     fixture.gone("move/0").await;
-    until("its own folder is gone", || !fixture.replica_path("move/0", "work").exists()).await;
+    until("its own directory is gone", || !fixture.replica_path("move/0", "work").exists()).await;
     assert_eq!(std::fs::read_to_string(fixture.replica_path("move/0", "log")).unwrap(), "moved\n");
 }

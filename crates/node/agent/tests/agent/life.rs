@@ -98,7 +98,7 @@ async fn what_is_not_wanted_is_asked_to_stop() {
     fixture.want(2, &[("web/1", &other)]);
     fixture.gone("web/0").await;
     assert_eq!(std::fs::read_to_string(&output).unwrap(), "bye\n");
-    assert!(!fixture.replica_path("web/0", "").exists(), "its folder is gone too");
+    assert!(!fixture.replica_path("web/0", "").exists(), "its directory is gone too");
     assert_eq!(fixture.healthy("web/1").await, kept, "the other one was left alone");
 }
 

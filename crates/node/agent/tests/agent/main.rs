@@ -5,7 +5,7 @@
 
 mod adoption;
 mod bad_records;
-mod control_group;
+mod cgroup;
 mod ends;
 mod fixture;
 mod health;

@@ -18,7 +18,7 @@ tests![
     without_a_server_the_kept_generation_holds,
     a_silent_server_is_passed_over,
     endpoints_are_told_before_the_start_and_after,
-    a_folder_is_of_one_agent_and_one_node,
+    a_directory_is_of_one_agent_and_one_node,
 ];
 
 async fn an_older_generation_is_refused() {
@@ -135,7 +135,7 @@ async fn endpoints_are_told_before_the_start_and_after() {
     assert_eq!(serde_json::from_slice::<Vec<Endpoint>>(&text).unwrap(), [endpoint]);
 }
 
-async fn a_folder_is_of_one_agent_and_one_node() {
+async fn a_directory_is_of_one_agent_and_one_node() {
     let mut fixture = Fixture::running().await;
     let second = fixture.try_start().await;
     assert!(matches!(second, Err(AgentError::Running { .. })), "{second:?}");

@@ -1,4 +1,4 @@
-//! A real systemd for a single test: a user's manager with its own folder and its own control group.
+//! A real systemd for a single test: a user's manager with its own directory and its own cgroup.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use icefield_agent::SystemdConfig;
 
-use crate::control_group::{ControlGroup, manager};
+use crate::cgroup::{ControlGroup, manager};
 
 /// The targets that a user's manager needs. They are created here, because it cannot see the machine's own units.
 const TARGETS: [&str; 8] = ["basic", "default", "exit", "paths", "shutdown", "slices", "sockets", "timers"];
@@ -21,7 +21,7 @@ exec unshare --mount sh -c 'mount -t tmpfs tmpfs /run/systemd && mkdir /run/syst
 "#;
 
 pub(crate) struct Systemd {
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
     _group: ControlGroup,
     child: Child,
 }
@@ -30,9 +30,9 @@ impl Systemd {
     /// Starts a manager.
     pub(crate) fn start() -> Self {
         let program = manager();
-        let folder = tempfile::tempdir().unwrap();
-        let run = folder.path().join("run");
-        let own = folder.path().join("own");
+        let directory = tempfile::tempdir().unwrap();
+        let run = directory.path().join("run");
+        let own = directory.path().join("own");
         fs::create_dir_all(run.join("systemd/user")).unwrap();
         fs::set_permissions(&run, fs::Permissions::from_mode(0o700)).unwrap();
         fs::create_dir(&own).unwrap();
@@ -40,19 +40,19 @@ impl Systemd {
             let text = format!("[Unit]\nDescription={target}\nDefaultDependencies=no\n");
             fs::write(own.join(format!("{target}.target")), text).unwrap();
         }
-        let group = ControlGroup::of(folder.path());
+        let group = ControlGroup::of(directory.path());
         let child = group
-            .command(START, &folder.path().join("log"))
-            .env("HOME", folder.path())
+            .command(START, &directory.path().join("log"))
+            .env("HOME", directory.path())
             .env("XDG_RUNTIME_DIR", &run)
             .env("SYSTEMD_UNIT_PATH", format!("{}:{}", run.join("systemd/user").display(), own.display()))
             .env("MANAGER", program)
             .spawn()
             .unwrap();
-        let systemd = Self { folder, _group: group, child };
+        let systemd = Self { directory, _group: group, child };
         let begun = Instant::now();
         while systemd.ask(&["show", "--property=Version", "--value"]).is_err() {
-            let log = fs::read_to_string(systemd.folder.path().join("log")).unwrap();
+            let log = fs::read_to_string(systemd.directory.path().join("log")).unwrap();
             assert!(begun.elapsed() < Duration::from_secs(30), "systemd does not come up: {log}");
             std::thread::sleep(Duration::from_millis(50));
         }
@@ -60,14 +60,14 @@ impl Systemd {
     }
 
     pub(crate) fn config(&self) -> SystemdConfig {
-        SystemdConfig::user(self.folder.path().join("run"))
+        SystemdConfig::user(self.directory.path().join("run"))
     }
 
     /// Returns the output of `systemctl`, or its error.
     pub(crate) fn ask(&self, arguments: &[&str]) -> Result<String, String> {
         let mut command = Command::new("systemctl");
         command.args(["--user", "--no-pager"]).args(arguments);
-        let output = command.env("XDG_RUNTIME_DIR", self.folder.path().join("run")).output().unwrap();
+        let output = command.env("XDG_RUNTIME_DIR", self.directory.path().join("run")).output().unwrap();
         match output.status.success() {
             true => Ok(String::from_utf8(output.stdout).unwrap().trim().to_owned()),
             false => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
@@ -79,12 +79,12 @@ impl Systemd {
         self.ask(&["show", &format!("--property={name}"), "--value", "--", unit]).unwrap()
     }
 
-    /// Returns a path in the folder that units are linked into.
+    /// Returns a path in the directory that units are linked into.
     pub(crate) fn unit(&self, name: &str) -> PathBuf {
         self.config().unit_dir.join(name)
     }
 
-    /// Returns the names of all files in that folder.
+    /// Returns the names of all files in that directory.
     pub(crate) fn units(&self) -> Vec<String> {
         let entries = fs::read_dir(self.config().unit_dir).unwrap();
         let mut names: Vec<String> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();

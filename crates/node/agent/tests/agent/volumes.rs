@@ -20,7 +20,7 @@ async fn a_volume_that_is_in_use_is_not_used_twice() {
     unit.volumes.insert(name("data"), Volume::default());
     fixture.want(1, &[("db/0", &unit)]);
     fixture.healthy("db/0").await;
-    // This has the effect of a copied data folder, or of two agents for one node: another supervisor wants the same volume.
+    // This has the effect of a copied data directory, or of two agents for one node: another supervisor wants the same volume.
     let replicas = fixture.data().join("replicas");
     std::fs::rename(&replicas, fixture.path("elsewhere")).unwrap();
     fixture.shut_down(Shutdown::Leave).await;
@@ -30,7 +30,7 @@ async fn a_volume_that_is_in_use_is_not_used_twice() {
     assert!(message.contains("its volumes are in use"), "{message}");
     std::fs::remove_dir_all(&replicas).unwrap();
     std::fs::rename(fixture.path("elsewhere"), &replicas).unwrap();
-    until("its folder is there again", || replicas.join("db-0").exists()).await;
+    until("its directory is there again", || replicas.join("db-0").exists()).await;
 }
 
 async fn a_replica_starts_only_after_its_volume_is_recorded_and_never_on_a_replacement() {

@@ -2,7 +2,7 @@
 # Lays out a host of a test's own below ROOT: a Nix store, a system profile, a boot loader, and systems that keep the contract of
 # NixOS (bin/switch-to-configuration, kernel, initrd, kernel-params). Prints the environment that the commands need.
 #
-#   [NIX=FOLDER] host.sh ROOT VERSION[:KERNEL]...
+#   [NIX=DIRECTORY] host.sh ROOT VERSION[:KERNEL]...
 #
 # Hosts with the same NIX share a store, and so the paths of systems; without it each has ROOT/nix. NIX/systems/VERSION leads to
 # each system. What ROOT/trouble has lines of goes wrong: "STEP VERSION fail" or "STEP VERSION hang",

@@ -42,10 +42,10 @@ pub enum ServiceUsers {
 pub struct Accounts {
     users: ServiceUsers,
     numbers: Mutex<Numbers>,
-    /// The agent's data folder.
+    /// The agent's data directory.
     home: DataDir,
     /// The error that [`Accounts::check_access`] found at the start.
-    closed: Option<InaccessibleFolder>,
+    closed: Option<InaccessibleDirectory>,
 }
 
 impl Accounts {
@@ -56,19 +56,19 @@ impl Accounts {
         accounts
     }
 
-    /// Checks that services with their own users can reach their folders.
+    /// Checks that services with their own users can reach their directories.
     ///
     /// # Errors
     /// They cannot.
-    fn check_access(&self) -> Result<(), InaccessibleFolder> {
+    fn check_access(&self) -> Result<(), InaccessibleDirectory> {
         match closed_ancestor(self.home.root()) {
-            Some(folder) if matches!(self.users, ServiceUsers::Own { .. }) => Err(InaccessibleFolder(folder.to_owned())),
+            Some(directory) if matches!(self.users, ServiceUsers::Own { .. }) => Err(InaccessibleDirectory(directory.to_owned())),
             _ => Ok(()),
         }
     }
 
-    /// Returns why services cannot reach their folders, if so.
-    pub const fn closed(&self) -> Option<&InaccessibleFolder> {
+    /// Returns why services cannot reach their directories, if so.
+    pub const fn closed(&self) -> Option<&InaccessibleDirectory> {
         self.closed.as_ref()
     }
 
@@ -199,13 +199,13 @@ impl Accounts {
     }
 }
 
-/// The error for a folder on the way to the agent's data folder that the users of services cannot pass through.
+/// The error for a directory on the way to the agent's data directory that the users of services cannot pass through.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "services cannot come to their folders, because {folder} is closed to their users: open it (chmod o+x {folder}), or start \
-     the agent with another --data", folder = .0.display()
+    "services cannot come to their directories, because {directory} is closed to their users: open it (chmod o+x {directory}), or start \
+     the agent with another --data", directory = .0.display()
 )]
-pub struct InaccessibleFolder(PathBuf);
+pub struct InaccessibleDirectory(PathBuf);
 
 /// True if `number` is in the range for services' own users.
 pub fn is_own(number: u32) -> bool {
@@ -239,15 +239,15 @@ mod tests {
         account_below(0o711, users, user)
     }
 
-    /// Returns the account if the agent's folder has this mode.
+    /// Returns the account if the agent's directory has this mode.
     fn account_below(mode: u32, users: ServiceUsers, user: Option<&str>) -> Result<Option<Account>, StartError> {
-        let folder = tempfile::tempdir().unwrap();
-        fs::set_permissions(folder.path(), fs::Permissions::from_mode(mode)).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        fs::set_permissions(directory.path(), fs::Permissions::from_mode(mode)).unwrap();
         let run = Run::Exec { command: vec!["true".into()] };
         let mut unit = Unit::new(run, Cpu::from_millis(1), Bytes::new(1));
         unit.user = user.map(|user| user.parse().unwrap());
-        let accounts = Accounts::open(users, &DataDir::new(folder.path()));
-        accounts.of(&"web".parse().unwrap(), &unit, Path::new("/work"), &folder.path().join("names"))
+        let accounts = Accounts::open(users, &DataDir::new(directory.path()));
+        accounts.of(&"web".parse().unwrap(), &unit, Path::new("/work"), &directory.path().join("names"))
     }
 
     fn own(allowed: &[&str]) -> ServiceUsers {
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_folder_is_told_before_a_program_fails_by_it() {
+    fn a_closed_directory_is_told_before_a_program_fails_by_it() {
         let refused = account_below(0o700, own(&["root"]), None).unwrap_err();
         assert!(refused.retry && refused.message.contains("open it (chmod o+x /"), "{refused:?}");
         assert!(account_below(0o700, own(&["root"]), Some("root")).unwrap().unwrap().is_root());

@@ -19,12 +19,12 @@ pub const SERVICE_UIDS: RangeInclusive<u32> = 70_000..=79_999;
 
 /// The user number of each service on this node.
 ///
-/// A service keeps its number as long as the agent's folder exists, so no other service can access the files that it leaves behind.
+/// A service keeps its number as long as the agent's directory exists, so no other service can access the files that it leaves behind.
 #[derive(Debug)]
 pub(super) struct Numbers {
     home: DataDir,
     known: BTreeMap<ServiceName, u32>,
-    /// Numbers that own files in the agent's folder, but belong to no known service.
+    /// Numbers that own files in the agent's directory, but belong to no known service.
     unknown: BTreeSet<u32>,
 }
 
@@ -32,7 +32,7 @@ impl Numbers {
     /// Reads the numbers that the previous agent recorded.
     pub(super) fn open(home: &DataDir) -> Self {
         let read = record::read::<BTreeMap<ServiceName, u32>>(&home.users()).unwrap_or_else(|error| {
-            tracing::warn!(%error, "services may get new users; their folders are handed over to these");
+            tracing::warn!(%error, "services may get new users; their directories are handed over to these");
             None
         });
         let known = read.unwrap_or_default();
@@ -98,7 +98,7 @@ pub(super) enum NumberError {
 /// Returns the users that own the directories of replicas and volumes, or their direct entries. These are all paths that a
 /// service's user can own for long.
 pub(super) fn owners(home: &DataDir) -> BTreeSet<u32> {
-    let within = |folder: PathBuf| fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+    let within = |directory: PathBuf| fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
     let own: Vec<PathBuf> = [home.replicas(), home.volumes()].into_iter().flat_map(within).collect();
     let inner: Vec<PathBuf> = own.iter().cloned().flat_map(within).collect();
     own.into_iter().chain(inner).filter_map(|path| Some(fs::symlink_metadata(path).ok()?.uid())).collect()
@@ -115,8 +115,8 @@ mod tests {
 
     #[test]
     fn a_service_keeps_its_number_and_no_other_gets_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let home = DataDir::new(folder.path());
+        let directory = tempfile::tempdir().unwrap();
+        let home = DataDir::new(directory.path());
         let mut numbers = Numbers::open(&home);
         let all: Vec<u32> = (0..300).map(|index| of(&mut numbers, &format!("s{index}")).unwrap()).collect();
         assert_eq!(all.iter().collect::<BTreeSet<_>>().len(), all.len());
@@ -129,8 +129,8 @@ mod tests {
 
     #[test]
     fn numbers_are_used_again_only_when_nothing_is_left_of_a_service() {
-        let folder = tempfile::tempdir().unwrap();
-        let home = DataDir::new(folder.path());
+        let directory = tempfile::tempdir().unwrap();
+        let home = DataDir::new(directory.path());
         let mut numbers = Numbers::open(&home);
         numbers.known = SERVICE_UIDS.map(|number| (format!("bank/s{number}").parse().unwrap(), number)).collect();
         for kept in SERVICE_UIDS.skip(2) {
@@ -150,8 +150,8 @@ mod tests {
         #[test]
         fn without_the_record_numbers_that_own_something_are_left_alone() {
             icefield_lab::require::root();
-            let folder = tempfile::tempdir().unwrap();
-            let home = DataDir::new(folder.path());
+            let directory = tempfile::tempdir().unwrap();
+            let home = DataDir::new(directory.path());
             let number = of(&mut Numbers::open(&home), "db").unwrap();
             let volume = home.volume(icefield_plan::VolumeId::derive(&0)).data();
             fs::create_dir_all(&volume).unwrap();

@@ -72,16 +72,16 @@ impl Passwd {
         self.groups.lines().filter_map(group).collect()
     }
 
-    /// Writes both files into `folder` with `account` as the first entry, so that programs can map its number to its name and back.
-    pub(super) fn write_with(&self, account: &Account, folder: &Path) -> io::Result<()> {
+    /// Writes both files into `directory` with `account` as the first entry, so that programs can map its number to its name and back.
+    pub(super) fn write_with(&self, account: &Account, directory: &Path) -> io::Result<()> {
         let Account { name, uid, gid, home, .. } = account;
         // A colon or a line break in the path would begin another field or another user.
         let home = home.to_str().filter(|home| !home.contains([':', '\n'])).unwrap_or("/");
-        fs::create_dir_all(folder)?;
+        fs::create_dir_all(directory)?;
         let users = format!("{name}:x:{uid}:{gid}::{home}:/bin/sh\n{}", self.users);
         let groups = format!("{name}:x:{gid}:\n{}", self.groups);
         for (file, text) in [("passwd", users), ("group", groups)] {
-            let path = folder.join(file);
+            let path = directory.join(file);
             fs::write(&path, text)?;
             // The user's programs must be able to read it, whatever the agent's umask is.
             fs::set_permissions(&path, Permissions::from_mode(0o644))?;
@@ -130,16 +130,16 @@ mod tests {
 
     #[test]
     fn a_replica_sees_its_user_among_the_others() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let mut account = passwd().find(&SystemUser::root()).unwrap();
         account.name = "web".into();
         account.uid = 70_001;
         account.gid = 70_001;
         account.home = "/a:b".into();
-        passwd().write_with(&account, folder.path()).unwrap();
-        let text = fs::read_to_string(folder.path().join("passwd")).unwrap();
+        passwd().write_with(&account, directory.path()).unwrap();
+        let text = fs::read_to_string(directory.path().join("passwd")).unwrap();
         assert!(text.starts_with("web:x:70001:70001::/:/bin/sh\nroot:x:0:0:"), "{text}");
-        let text = fs::read_to_string(folder.path().join("group")).unwrap();
+        let text = fs::read_to_string(directory.path().join("group")).unwrap();
         assert!(text.starts_with("web:x:70001:\nroot:x:0:\n"), "{text}");
     }
 }

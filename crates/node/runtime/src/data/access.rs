@@ -12,7 +12,7 @@ use rustix::process::geteuid;
 use super::DataDir;
 use crate::Account;
 
-/// The users that may access the folders and files of a replica.
+/// The users that may access the directories and files of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the variants describe their fields")]
 pub enum Access {
@@ -34,7 +34,7 @@ impl Access {
         }
     }
 
-    /// Returns the access for a replica in a sandbox, whose users do not come through the node's folders.
+    /// Returns the access for a replica in a sandbox, whose users do not come through the node's directories.
     pub fn of_sandbox(account: Option<&Account>) -> Self {
         match Self::of(account) {
             Self::Everyone => Self::Agent,
@@ -42,15 +42,15 @@ impl Access {
         }
     }
 
-    /// Ensures that a folder on the way to the replica's files exists. Users may pass through it, but not list it.
-    pub fn ensure_passable(self, folder: &Path) -> io::Result<()> {
-        self.make(folder, 0o710, 0o711)
+    /// Ensures that a directory on the way to the replica's files exists. Users may pass through it, but not list it.
+    pub fn ensure_passable(self, directory: &Path) -> io::Result<()> {
+        self.make(directory, 0o710, 0o711)
     }
 
-    /// Ensures that a folder of files exists, which users may list. Nobody else may write to it: the agent does, and a link in it
+    /// Ensures that a directory of files exists, which users may list. Nobody else may write to it: the agent does, and a link in it
     /// could make the agent write anywhere.
-    pub fn ensure_listable(self, folder: &Path) -> io::Result<()> {
-        self.make(folder, 0o750, 0o755)
+    pub fn ensure_listable(self, directory: &Path) -> io::Result<()> {
+        self.make(directory, 0o750, 0o755)
     }
 
     /// Ensures that a file exists which the replica can open for writing.
@@ -62,35 +62,35 @@ impl Access {
         }
     }
 
-    fn make(self, folder: &Path, own: u32, everyone: u32) -> io::Result<()> {
-        match DirBuilder::new().mode(0o700).create(folder) {
+    fn make(self, directory: &Path, own: u32, everyone: u32) -> io::Result<()> {
+        match DirBuilder::new().mode(0o700).create(directory) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
-            _ if !fs::symlink_metadata(folder)?.is_dir() => return Err(io::ErrorKind::NotADirectory.into()),
+            _ if !fs::symlink_metadata(directory)?.is_dir() => return Err(io::ErrorKind::NotADirectory.into()),
             _ => {}
         }
         match self {
             Self::Agent => Ok(()),
-            Self::Everyone => open(folder, everyone),
+            Self::Everyone => open(directory, everyone),
             Self::Of { gid, .. } => {
-                chown(folder, Some(0), Some(gid))?;
-                open(folder, own)
+                chown(directory, Some(0), Some(gid))?;
+                open(directory, own)
             }
         }
     }
 }
 
-fn open(folder: &Path, mode: u32) -> io::Result<()> {
-    fs::set_permissions(folder, Permissions::from_mode(mode))
+fn open(directory: &Path, mode: u32) -> io::Result<()> {
+    fs::set_permissions(directory, Permissions::from_mode(mode))
 }
 
-/// Lets the users of services pass through a folder of the agent, if the agent can run services as other users.
-pub fn open_to_services(folder: &Path) -> io::Result<()> {
-    access_of_services().ensure_passable(folder)
+/// Lets the users of services pass through a directory of the agent, if the agent can run services as other users.
+pub fn open_to_services(directory: &Path) -> io::Result<()> {
+    access_of_services().ensure_passable(directory)
 }
 
-/// Ensures that a folder of files exists which all services may list.
-pub fn ensure_listable_by_services(folder: &Path) -> io::Result<()> {
-    access_of_services().ensure_listable(folder)
+/// Ensures that a directory of files exists which all services may list.
+pub fn ensure_listable_by_services(directory: &Path) -> io::Result<()> {
+    access_of_services().ensure_listable(directory)
 }
 
 /// Returns the access for files that all services share.
@@ -100,35 +100,35 @@ fn access_of_services() -> Access {
 
 /// Lets the users with `access` reach the replica's own directory and its files.
 pub fn open_paths(home: &DataDir, id: &ReplicaId, access: Access) -> Result<(), AccessError> {
-    let folder = home.replica(id).root().to_owned();
-    let opened = open_to_services(&home.replicas()).and_then(|()| access.ensure_passable(&folder));
-    opened.map_err(|source| AccessError { folder, source })?;
+    let directory = home.replica(id).root().to_owned();
+    let opened = open_to_services(&home.replicas()).and_then(|()| access.ensure_passable(&directory));
+    opened.map_err(|source| AccessError { directory, source })?;
     if access == Access::Everyone {
-        let folder = home.replica(id).work();
-        access.ensure_passable(&folder).map_err(|source| AccessError { folder, source })?;
+        let directory = home.replica(id).work();
+        access.ensure_passable(&directory).map_err(|source| AccessError { directory, source })?;
     }
     Ok(())
 }
 
-/// An error of opening a replica's folder to the replica's user.
+/// An error of opening a replica's directory to the replica's user.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot open {} to its user: {source}", folder.display())]
+#[error("cannot open {} to its user: {source}", directory.display())]
 pub struct AccessError {
-    folder: PathBuf,
+    directory: PathBuf,
     source: io::Error,
 }
 
-/// Returns the folders of `path` (a `PATH`) that every user can enter. If a program is in several folders, a service's user must
+/// Returns the directories of `path` (a `PATH`) that every user can enter. If a program is in several directories, a service's user must
 /// find one that it can execute.
 pub fn path_for_services(path: &str) -> String {
-    let open = path.split(':').filter(|folder| closed_ancestor(Path::new(folder)).is_none());
+    let open = path.split(':').filter(|directory| closed_ancestor(Path::new(directory)).is_none());
     open.collect::<Vec<_>>().join(":")
 }
 
-/// Returns the outermost folder on the path to `folder`, itself included, that not every user can pass through.
-pub(crate) fn closed_ancestor(folder: &Path) -> Option<&Path> {
+/// Returns the outermost directory on the path to `directory`, itself included, that not every user can pass through.
+pub(crate) fn closed_ancestor(directory: &Path) -> Option<&Path> {
     let is_closed = |above: &&Path| fs::metadata(above).is_ok_and(|data| data.permissions().mode() & 0o001 == 0);
-    folder.ancestors().filter(is_closed).last()
+    directory.ancestors().filter(is_closed).last()
 }
 
 #[cfg(test)]

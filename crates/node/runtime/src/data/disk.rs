@@ -5,7 +5,7 @@ use icefield_api::FullDisk;
 use tokio::sync::watch;
 use tokio::task::{JoinSet, spawn_blocking};
 
-/// Watches the free space on the disk of the agent's folder. Replicas write their logs and volumes there, and the agent its plans.
+/// Watches the free space on the disk of the agent's directory. Replicas write their logs and volumes there, and the agent its plans.
 pub struct DiskWatch {
     full: watch::Receiver<Option<FullDisk>>,
     _task: JoinSet<()>,
@@ -15,11 +15,11 @@ pub struct DiskWatch {
 const LOW: u64 = 64 << 20;
 
 impl DiskWatch {
-    /// Starts to poll the free space of the file system with `folder`. It needs a Tokio runtime.
-    pub fn start(folder: PathBuf) -> Self {
+    /// Starts to poll the free space of the file system with `directory`. It needs a Tokio runtime.
+    pub fn start(directory: PathBuf) -> Self {
         let (sender, full) = watch::channel(None);
         let mut task = JoinSet::new();
-        task.spawn(watch(folder, sender));
+        task.spawn(watch(directory, sender));
         Self { full, _task: task }
     }
 
@@ -41,9 +41,9 @@ const FASTEST: u64 = 1 << 30;
 const SHORTEST_PAUSE: Duration = Duration::from_secs(2);
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
-async fn watch(folder: PathBuf, full: watch::Sender<Option<FullDisk>>) {
+async fn watch(directory: PathBuf, full: watch::Sender<Option<FullDisk>>) {
     loop {
-        let path = folder.clone();
+        let path = directory.clone();
         let was_full = full.borrow().is_some();
         // A file system that hangs must not block the heartbeats.
         let Ok(checked) = spawn_blocking(move || check(&path, was_full)).await else { return };
@@ -70,10 +70,10 @@ fn pause_at(free: u64) -> Duration {
     Duration::from_secs(free / FASTEST).clamp(SHORTEST_PAUSE, LONGEST_PAUSE)
 }
 
-/// Returns the free bytes on the disk that contains `folder`, and a report if that disk is nearly full.
-fn check(folder: &Path, was_full: bool) -> std::io::Result<(u64, Option<FullDisk>)> {
-    let Space { free, size } = Space::of(folder)?;
-    Ok((free, is_full(free, size, was_full).then(|| FullDisk::new(free, folder))))
+/// Returns the free bytes on the disk that contains `directory`, and a report if that disk is nearly full.
+fn check(directory: &Path, was_full: bool) -> std::io::Result<(u64, Option<FullDisk>)> {
+    let Space { free, size } = Space::of(directory)?;
+    Ok((free, is_full(free, size, was_full).then(|| FullDisk::new(free, directory))))
 }
 
 /// Returns true if the disk that contains `directory` has so little room that old releases should be deleted.

@@ -5,7 +5,7 @@ use icefield_cache::UnpackedPackages;
 use icefield_plan::{ReplicaId, VolumeId};
 use icefield_spec::{ServiceName, ServiceRef};
 
-/// The layout of an agent's data folder.
+/// The layout of an agent's data directory.
 ///
 /// ```text
 /// format.json            the version of this layout
@@ -45,7 +45,7 @@ pub struct DataDir {
     root: PathBuf,
 }
 
-/// The layout of a replica's folder.
+/// The layout of a replica's directory.
 ///
 /// ```text
 /// lock                   locked by the supervisor
@@ -57,9 +57,9 @@ pub struct DataDir {
 /// fence                  the time until which a singleton may run
 /// healthy.json           exists as long as the replica is healthy
 /// log, log.1, log.2, …   its output, newest first
-/// work/                  its own folder
+/// work/                  its own directory
 /// files/                 its declared files, if none of them contains a secret
-/// tmp/                   the folders that it sees as /tmp and /var/tmp, if it has private ones
+/// tmp/                   the directories that it sees as /tmp and /var/tmp, if it has private ones
 /// names/                 copies of the machine's passwd and group files that also list the service's own user
 /// ```
 #[derive(Debug, Clone)]
@@ -121,7 +121,7 @@ impl DataDir {
         self.root.join("endpoints")
     }
 
-    /// Returns the folder with the endpoints that replicas of `user` are given. Each namespace has a folder of its own, because
+    /// Returns the directory with the endpoints that replicas of `user` are given. Each namespace has a directory of its own, because
     /// the same name can mean another service there.
     pub fn endpoints_for(&self, user: &ServiceName) -> PathBuf {
         user.namespace().map_or_else(|| self.endpoints(), |namespace| self.endpoints().join(namespace))
@@ -220,12 +220,12 @@ impl DataDir {
         self.private().join(id.file_name())
     }
 
-    /// Returns the folder with the output of replicas that no longer run here.
+    /// Returns the directory with the output of replicas that no longer run here.
     pub fn ended_logs(&self) -> PathBuf {
         self.root.join("ended-logs")
     }
 
-    /// Returns the folder with the progress of each log sink.
+    /// Returns the directory with the progress of each log sink.
     pub fn log_sinks(&self) -> PathBuf {
         self.root.join("log-sinks")
     }
@@ -242,15 +242,15 @@ impl DataDir {
         ReplicaDir::new(self.replicas().join(id.file_name()))
     }
 
-    /// Returns the replicas that have a folder. Everything else there is ignored.
+    /// Returns the replicas that have a directory. Everything else there is ignored.
     pub fn known_replicas(&self) -> io::Result<Vec<(ReplicaId, ReplicaDir)>> {
-        let folder = match std::fs::read_dir(self.replicas()) {
-            Ok(folder) => folder,
+        let directory = match std::fs::read_dir(self.replicas()) {
+            Ok(directory) => directory,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             Err(error) => return Err(error),
         };
         let mut known = Vec::new();
-        for entry in folder {
+        for entry in directory {
             let entry = entry?;
             // The agent creates no links here, and must not follow one.
             if entry.file_type()?.is_symlink() {
@@ -292,11 +292,11 @@ impl VolumeDir {
     }
 }
 
-/// Parses the name of a replica's folder. The index has no `-`, so the last one separates it from the service.
-pub fn replica_of(folder: &str) -> Option<ReplicaId> {
-    let (service, index) = folder.rsplit_once('-')?;
+/// Parses the name of a replica's directory. The index has no `-`, so the last one separates it from the service.
+pub fn replica_of(directory: &str) -> Option<ReplicaId> {
+    let (service, index) = directory.rsplit_once('-')?;
     let id = ReplicaId::new(ServiceName::from_file_name(service).ok()?, index.parse().ok()?);
-    (id.file_name() == folder).then_some(id)
+    (id.file_name() == directory).then_some(id)
 }
 
 #[expect(missing_docs, reason = "the documentation of `DataDir` shows the layout")]
@@ -375,12 +375,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_names_its_replica() {
+    fn a_directory_names_its_replica() {
         let home = DataDir::new("/data");
         for text in ["web/0", "web-3/12", "0/7", "shop/web/0"] {
             let id: ReplicaId = text.parse().unwrap();
-            let folder = home.replica(&id).root().file_name().unwrap().to_str().unwrap().to_owned();
-            assert_eq!(replica_of(&folder), Some(id));
+            let directory = home.replica(&id).root().file_name().unwrap().to_str().unwrap().to_owned();
+            assert_eq!(replica_of(&directory), Some(id));
         }
         for junk in ["", "web", "web-", "-1", "web-x", "web-01", "Web-1", "lost+found", "a.b.c-1", ".web-1"] {
             assert_eq!(replica_of(junk), None, "{junk:?}");

@@ -1,4 +1,4 @@
-//! The agent's data folder: its layout, its records, the users that may access it, and the free space on its disk.
+//! The agent's data directory: its layout, its records, the users that may access it, and the free space on its disk.
 
 pub mod access;
 mod disk;

@@ -19,21 +19,21 @@ pub(crate) const IN_MEMORY: [&str; 2] = ["/run", "/dev/shm"];
 const TMPFS: u64 = 0x0102_1994;
 const RAMFS: u64 = 0x8584_58f6;
 
-/// Ensures that [`DataDir::private`] is a folder in memory that nobody else can list. Secrets are kept there as files. The users of
+/// Ensures that [`DataDir::private`] is a directory in memory that nobody else can list. Secrets are kept there as files. The users of
 /// services pass through it to their own files.
 ///
-/// It is a real folder if that is in memory: somebody has mounted a tmpfs there, or the agent's whole folder is on one. Otherwise
-/// it is a link to a folder on one of the machine's tmpfs. `on_disk` allows a folder on disk if there is none.
-pub fn open(home: &DataDir, on_disk: bool) -> Result<(), PrivateFolderError> {
+/// It is a real directory if that is in memory: somebody has mounted a tmpfs there, or the agent's whole directory is on one. Otherwise
+/// it is a link to a directory on one of the machine's tmpfs. `on_disk` allows a directory on disk if there is none.
+pub fn open(home: &DataDir, on_disk: bool) -> Result<(), PrivateDirectoryError> {
     open_within(home, &IN_MEMORY, on_disk)?;
     let path = home.private();
-    let opened = fs::canonicalize(&path).and_then(|folder| access::open_to_services(&folder));
-    opened.map_err(|source| PrivateFolderError::Open { path, source })
+    let opened = fs::canonicalize(&path).and_then(|directory| access::open_to_services(&directory));
+    opened.map_err(|source| PrivateDirectoryError::Open { path, source })
 }
 
-fn open_within(home: &DataDir, in_memory: &[&str], on_disk: bool) -> Result<(), PrivateFolderError> {
+fn open_within(home: &DataDir, in_memory: &[&str], on_disk: bool) -> Result<(), PrivateDirectoryError> {
     let path = home.private();
-    let fail = |source: io::Error| PrivateFolderError::Create { path: path.clone(), source };
+    let fail = |source: io::Error| PrivateDirectoryError::Create { path: path.clone(), source };
     if let Some(target) = linked(&path).map_err(fail)? {
         if is_ours(&target) && is_in_memory(&target) {
             return Ok(());
@@ -47,26 +47,26 @@ fn open_within(home: &DataDir, in_memory: &[&str], on_disk: bool) -> Result<(), 
         if is_in_memory(&path) || on_disk {
             return Ok(());
         }
-        fs::remove_dir(&path).map_err(|source| PrivateFolderError::OnDisk { path: path.clone(), source })?;
+        fs::remove_dir(&path).map_err(|source| PrivateDirectoryError::OnDisk { path: path.clone(), source })?;
     }
     let name = format!("icefield-{}", Revision::of(&home.root().to_string_lossy()).short());
-    for folder in in_memory.iter().map(Path::new).filter(|folder| is_in_memory(folder)) {
-        let folder = folder.join(&name);
-        if make(&folder).is_ok() {
-            return symlink(&folder, &path).map_err(fail);
+    for directory in in_memory.iter().map(Path::new).filter(|directory| is_in_memory(directory)) {
+        let directory = directory.join(&name);
+        if make(&directory).is_ok() {
+            return symlink(&directory, &path).map_err(fail);
         }
     }
     if on_disk {
         tracing::warn!("there is no file system in memory, so secrets are kept on a disk, in {}", path.display());
         return make(&path).map_err(fail);
     }
-    Err(PrivateFolderError::NoneInMemory { tried: in_memory.join(" nor "), path })
+    Err(PrivateDirectoryError::NoneInMemory { tried: in_memory.join(" nor "), path })
 }
 
-/// An error of providing the folder for secrets.
+/// An error of providing the directory for secrets.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
-pub enum PrivateFolderError {
+pub enum PrivateDirectoryError {
     #[error("cannot open {} to the users of services: {source}", path.display())]
     Open { path: PathBuf, source: io::Error },
     #[error("secrets cannot be kept at {}: {source}", path.display())]
@@ -80,7 +80,7 @@ pub enum PrivateFolderError {
     NoneInMemory { tried: String, path: PathBuf },
 }
 
-/// Deletes the folder and everything in it.
+/// Deletes the directory and everything in it.
 pub fn clear(home: &DataDir) {
     let path = home.private();
     let cleared = match linked(&path) {
@@ -104,19 +104,19 @@ fn linked(path: &Path) -> io::Result<Option<PathBuf>> {
     }
 }
 
-fn delete_within(folder: &Path) -> io::Result<()> {
-    fs::read_dir(folder)?.try_for_each(|entry| remove_tree(&entry?.path()))
+fn delete_within(directory: &Path) -> io::Result<()> {
+    fs::read_dir(directory)?.try_for_each(|entry| remove_tree(&entry?.path()))
 }
 
-fn is_mount_point(folder: &Path) -> bool {
+fn is_mount_point(directory: &Path) -> bool {
     let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
-    device(folder).is_some() && folder.parent().is_some_and(|parent| device(parent) != device(folder))
+    device(directory).is_some() && directory.parent().is_some_and(|parent| device(parent) != device(directory))
 }
 
-/// Creates a folder that only its owner can access, or checks that an existing one is like that.
-fn make(folder: &Path) -> io::Result<()> {
-    match DirBuilder::new().mode(0o700).create(folder) {
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => match is_ours(folder) {
+/// Creates a directory that only its owner can access, or checks that an existing one is like that.
+fn make(directory: &Path) -> io::Result<()> {
+    match DirBuilder::new().mode(0o700).create(directory) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => match is_ours(directory) {
             true => Ok(()),
             false => Err(io::Error::new(
                 io::ErrorKind::PermissionDenied,
@@ -127,10 +127,10 @@ fn make(folder: &Path) -> io::Result<()> {
     }
 }
 
-/// True if it is a folder of this agent that nobody else can list or write to. Other users may have created one with its name where
+/// True if it is a directory of this agent that nobody else can list or write to. Other users may have created one with its name where
 /// everybody can write.
-fn is_ours(folder: &Path) -> bool {
-    let found = fs::symlink_metadata(folder);
+fn is_ours(directory: &Path) -> bool {
+    let found = fs::symlink_metadata(directory);
     found.is_ok_and(|found| found.is_dir() && found.uid() == geteuid().as_raw() && found.mode() & 0o066 == 0)
 }
 
@@ -184,11 +184,11 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_others_may_enter_is_refused() {
+    fn a_directory_that_others_may_enter_is_refused() {
         let root = tempfile::tempdir().unwrap();
-        let folder = root.path().join("open");
-        fs::create_dir(&folder).unwrap();
-        fs::set_permissions(&folder, fs::Permissions::from_mode(0o755)).unwrap();
-        assert!(make(&folder).is_err());
+        let directory = root.path().join("open");
+        fs::create_dir(&directory).unwrap();
+        fs::set_permissions(&directory, fs::Permissions::from_mode(0o755)).unwrap();
+        assert!(make(&directory).is_err());
     }
 }

@@ -66,8 +66,8 @@ mod tests {
 
     #[test]
     fn a_record_comes_back_and_junk_is_named() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("a.json");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("a.json");
         assert!(read::<Vec<u32>>(&path).unwrap().is_none());
         write(&path, &vec![1, 2], Durability::PowerLoss).unwrap();
         assert_eq!(read::<Vec<u32>>(&path).unwrap(), Some(vec![1, 2]));
@@ -81,8 +81,8 @@ mod tests {
 
     #[test]
     fn what_is_published_can_be_read_by_all() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("a.json");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("a.json");
         publish(&path, &1).unwrap();
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o644);
     }

@@ -15,18 +15,18 @@ impl Driver for ExecDriver {
     }
 
     fn order(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
-        let folder = host.exec_dir.clone().unwrap_or_else(|| launch.home.work());
-        program(host, launch, None, folder).map(DriverSpec::from)
+        let directory = host.exec_dir.clone().unwrap_or_else(|| launch.home.work());
+        program(host, launch, None, directory).map(DriverSpec::from)
     }
 }
 
-/// Finds the program of a unit's command. `own_path` comes before the node's `PATH`. Relative paths begin in `folder`, where the
+/// Finds the program of a unit's command. `own_path` comes before the node's `PATH`. Relative paths begin in `directory`, where the
 /// program also starts.
 pub(super) fn program(
     host: &DriverHost,
     launch: &Launch<'_>,
     own_path: Option<String>,
-    folder: PathBuf,
+    directory: PathBuf,
 ) -> Result<ProgramSpec, StartError> {
     let arguments = expanded(launch, launch.unit.run.command())?;
     let mut environment = host.environment(launch.variables);
@@ -39,8 +39,8 @@ pub(super) fn program(
     }
     let name = arguments.first().ok_or_else(|| StartError::permanent("the command is empty"))?;
     let path = environment.get("PATH").map_or("", String::as_str);
-    let program = find_program(name, path, &folder).map_err(StartError::retryable)?;
-    Ok(ProgramSpec { program, arguments, environment, folder })
+    let program = find_program(name, path, &directory).map_err(StartError::retryable)?;
+    Ok(ProgramSpec { program, arguments, environment, directory })
 }
 
 /// Returns the words of a command with the values of the replica's variables.

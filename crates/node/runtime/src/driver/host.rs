@@ -30,9 +30,9 @@ pub struct DriverHost {
     pub home: DataDir,
     /// The variables that every program without a sandbox gets. The agent's own environment is not passed on.
     pub base_env: BTreeMap<String, String>,
-    /// The folders in which programs such as Podman are searched, like `PATH`.
+    /// The directories in which programs such as Podman are searched, like `PATH`.
     pub tool_path: String,
-    /// The working folder of `exec` programs, if not the replica's own.
+    /// The working directory of `exec` programs, if not the replica's own.
     pub exec_dir: Option<PathBuf>,
     /// The Nix program and its store.
     pub nix: NixConfig,
@@ -72,7 +72,7 @@ impl HostFile {
 impl DriverHost {
     /// Inspects the machine for KVM and for the kernel of guests.
     pub fn new(home: DataDir, base_env: BTreeMap<String, String>, nix: NixConfig, guests: &GuestConfig) -> Self {
-        // Users other than root often lack the folders with mke2fs and ip.
+        // Users other than root often lack the directories with mke2fs and ip.
         let tool_path = format!("{}:/usr/sbin:/sbin", base_env.get("PATH").map_or("", String::as_str));
         let (kernel, initrd) = match &guests.kernel {
             Some(kernel) => (HostFile::open(kernel.clone()), guests.initrd.clone().and_then(HostFile::open)),

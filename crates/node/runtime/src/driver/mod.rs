@@ -55,8 +55,8 @@ const DRIVERS: &[&dyn Driver] = &[
 /// | stop | a signal to that child; after the grace period, all of its descendants are killed | the supervisor |
 /// | observe | the child's output is the log, and its end is that of the run | the supervisor |
 /// | exec | [`exec`](Self::exec), also for health checks and copies | a process of its own |
-/// | usage | the replica's control groups, else the descendants of the supervisor | the agent |
-/// | adopt | the supervisor's lock and the records in the replica's folder | the next agent |
+/// | usage | the replica's cgroups, else the descendants of the supervisor | the agent |
+/// | adopt | the supervisor's lock and the records in the replica's directory | the next agent |
 /// | clean up | [`clean_up`](Self::clean_up) after a run, [`tidy`](Self::tidy), [`shut_down`](Self::shut_down) | the agent |
 ///
 /// So stopping, observing, measuring and adopting are the same for all drivers, and a driver keeps no state in the agent's memory.

@@ -2,7 +2,7 @@ use super::exec::program;
 use super::{Driver, DriverHost, DriverSpec, Launch, built_closure};
 use crate::StartError;
 
-/// Runs programs that come with their own files. They start in the folder with these files, which is read-only.
+/// Runs programs that come with their own files. They start in the directory with these files, which is read-only.
 pub(super) struct PackageDriver;
 
 impl Driver for PackageDriver {
@@ -11,8 +11,8 @@ impl Driver for PackageDriver {
     }
 
     fn order(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
-        let folder = host.home.packages().path(built_closure(launch.unit, launch.system)?.base_name());
-        let path = format!("{0}/bin:{0}", folder.display());
-        program(host, launch, Some(path), folder).map(DriverSpec::from)
+        let directory = host.home.packages().path(built_closure(launch.unit, launch.system)?.base_name());
+        let path = format!("{0}/bin:{0}", directory.display());
+        program(host, launch, Some(path), directory).map(DriverSpec::from)
     }
 }

@@ -34,9 +34,9 @@ impl Driver for ProxyDriver {
         if matches!(self, Self::Gateway) {
             arguments.push(format!("--memory={}", launch.unit.memory.get()));
         }
-        // A shim starts it, which is the same program. The service's user may have no access to the folder that this is in.
+        // A shim starts it, which is the same program. The service's user may have no access to the directory that this is in.
         let program = "/proc/self/exe".into();
         let environment = host.environment(launch.variables);
-        Ok(ProgramSpec { program, arguments, environment, folder: launch.home.work() }.into())
+        Ok(ProgramSpec { program, arguments, environment, directory: launch.home.work() }.into())
     }
 }

@@ -56,17 +56,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_is_relative_to_the_folder() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("run.sh");
-        let find = || find_program("./run.sh", "/bin", folder.path());
+    fn a_path_is_relative_to_the_directory() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("run.sh");
+        let find = || find_program("./run.sh", "/bin", directory.path());
         assert!(find().unwrap_err().to_string().contains("there is no file"));
         std::fs::write(&file, "#!/bin/sh\n").unwrap();
         assert!(find().unwrap_err().to_string().contains("is not executable"));
         std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o755)).unwrap();
-        assert_eq!(find().unwrap(), folder.path().join("./run.sh"));
-        assert!(find_program("run.sh", "/bin", folder.path()).is_err(), "not by its bare name");
-        assert!(find_program("run.sh", ".:/bin", folder.path()).is_ok(), "unless PATH says so");
+        assert_eq!(find().unwrap(), directory.path().join("./run.sh"));
+        assert!(find_program("run.sh", "/bin", directory.path()).is_err(), "not by its bare name");
+        assert!(find_program("run.sh", ".:/bin", directory.path()).is_ok(), "unless PATH says so");
     }
 
     #[test]

@@ -61,7 +61,7 @@ fn a_command_is_expanded_and_found() {
     let order = exec(&["sh", "-c", "echo ${PORT_HTTP} $$x"]).unwrap();
     assert_eq!(order.program, Path::new("/bin/sh"));
     assert_eq!(order.arguments, ["sh", "-c", "echo 8080 $x"]);
-    assert_eq!(order.folder, Path::new("/r/work"));
+    assert_eq!(order.directory, Path::new("/r/work"));
     let environment: Vec<&str> = order.environment.keys().map(String::as_str).collect();
     assert_eq!(environment, ["PATH", "PORT_HTTP"]);
 }
@@ -103,17 +103,17 @@ fn a_program_comes_from_its_closure_first() {
 fn a_program_comes_from_its_package_first() {
     let root = tempfile::tempdir().unwrap();
     let name = "0123456789abcdfghijklmnpqrsvwxyz-0123456789abcdfghijk";
-    let folder = DataDir::new(root.path()).packages().path(name);
-    write_program(&folder.join("bin/sh"));
-    write_program(&folder.join("tool"));
+    let directory = DataDir::new(root.path()).packages().path(name);
+    write_program(&directory.join("bin/sh"));
+    write_program(&directory.join("tool"));
     let order = |program: &str| {
         let package = Package::Stored { path: format!("{}/{name}", StorePath::PACKAGES).parse().unwrap() };
         order(host(root.path()), Run::Package { package, command: words(&[program]) }, "x86_64-linux")
     };
-    for (program, file) in [("sh", folder.join("bin/sh")), ("tool", folder.join("tool")), ("ls", "/bin/ls".into())] {
+    for (program, file) in [("sh", directory.join("bin/sh")), ("tool", directory.join("tool")), ("ls", "/bin/ls".into())] {
         assert_eq!(order(program).unwrap().program, file);
     }
     let own = order("./tool").unwrap();
-    assert_eq!((own.program, &own.folder), (folder.join("./tool"), &folder));
+    assert_eq!((own.program, &own.directory), (directory.join("./tool"), &directory));
     assert!(order("./missing").is_err());
 }

@@ -49,8 +49,8 @@ pub(super) fn signal_all(signal: Signal) {
 
 fn join_image(program: &GuestProgram) -> io::Result<ImageUser> {
     chroot(ROOT)?;
-    let folder = Path::new("/").join(program.surroundings.workdir().unwrap_or(program.workdir.as_ref()));
-    std::env::set_current_dir(&folder).context(format_args!("enter {}", folder.display()))?;
+    let directory = Path::new("/").join(program.surroundings.workdir().unwrap_or(program.workdir.as_ref()));
+    std::env::set_current_dir(&directory).context(format_args!("enter {}", directory.display()))?;
     // The limits of the guest's kernel are not the operator's, so the declared ones can be higher.
     program.surroundings.apply_without_ceiling().map_err(io::Error::other)?;
     let user = ImageUser::find(&program.user)?;

@@ -17,7 +17,7 @@ use rustix::time::{ClockId, Timespec, clock_settime};
 
 use super::enter::{ImageUser, signal_all};
 use super::serve::Server;
-use super::setup::{PAUSE, identity_disk, make_folder, mount_disk, mount_new, set_up_identity};
+use super::setup::{PAUSE, identity_disk, make_directory, mount_disk, mount_new, set_up_identity};
 use super::{GuestMessage, GuestSpec, GuestProgram, GuestTask, IDENTITY, ROOT, enter_command, own_command};
 use crate::console::Console;
 use crate::context::Context as _;
@@ -137,7 +137,7 @@ fn part_from_snapshot(seed: &[u8], now: Timestamp) -> io::Result<()> {
 /// Mounts the image at [`ROOT`], with everything that a program expects in it.
 fn mount_root(order: &GuestSpec, program: &GuestProgram) -> io::Result<()> {
     let root = Path::new(ROOT);
-    make_folder(root)?;
+    make_directory(root)?;
     mount("/dev/vda", root, "ext4", MountFlags::NOATIME, c"noinit_itable").context("mount its image")?;
     let _ = fs::remove_dir(root.join("lost+found"));
     // An initrd may have mounted the first.
@@ -146,8 +146,8 @@ fn mount_root(order: &GuestSpec, program: &GuestProgram) -> io::Result<()> {
     for (name, target) in [("fd", ""), ("stdin", "/0"), ("stdout", "/1"), ("stderr", "/2")] {
         let _ = symlink(format!("/proc/self/fd{target}"), Path::new("/dev").join(name));
     }
-    for folder in ["/dev", "/proc", "/sys", IDENTITY] {
-        bind(folder.as_ref(), &root.join(&folder[1..]))?;
+    for directory in ["/dev", "/proc", "/sys", IDENTITY] {
+        bind(directory.as_ref(), &root.join(&directory[1..]))?;
     }
     fs::write(format!("{IDENTITY}/hosts"), format!("127.0.0.1 localhost {}\n::1 localhost\n", order.host_name))?;
     fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0")?;
@@ -164,10 +164,10 @@ fn mount_within(order: &GuestSpec, program: &GuestProgram) -> io::Result<()> {
     let user = ImageUser::find(&program.user)?;
     let usual: &[&str] = if program.read_only_root { &["/tmp", "/var/tmp"] } else { &[] };
     let usual = usual.iter().copied();
-    for folder in usual.chain(program.tmpfs.iter().map(String::as_str)) {
+    for directory in usual.chain(program.tmpfs.iter().map(String::as_str)) {
         // The identity is below /run, and must stay visible.
-        if folder != "/run" {
-            mount_new("tmpfs", folder.as_ref(), c"mode=1777")?;
+        if directory != "/run" {
+            mount_new("tmpfs", directory.as_ref(), c"mode=1777")?;
         }
     }
     order.disks.iter().try_for_each(|disk| mount_disk(disk, Some((user.uid, user.gid))))?;
@@ -178,20 +178,20 @@ fn mount_within(order: &GuestSpec, program: &GuestProgram) -> io::Result<()> {
         bind(&Path::new(IDENTITY).join(name), &target)?;
     }
     program.binds.iter().try_for_each(|(from, to)| bind(from.as_ref(), to.as_ref()))?;
-    make_folder(&Path::new("/").join(program.surroundings.workdir().unwrap_or(program.workdir.as_ref())))?;
+    make_directory(&Path::new("/").join(program.surroundings.workdir().unwrap_or(program.workdir.as_ref())))?;
     if program.read_only_root {
         mount_remount("/", MountFlags::BIND | MountFlags::RDONLY, c"").context("make its root read-only")?;
     }
     Ok(())
 }
 
-/// Shows a file or folder at `to`, which is created if necessary.
+/// Shows a file or directory at `to`, which is created if necessary.
 fn bind(from: &Path, to: &Path) -> io::Result<()> {
     let bound = if from.is_dir() {
-        make_folder(to)?;
+        make_directory(to)?;
         mount_bind_recursive(from, to)
     } else {
-        to.parent().map_or(Ok(()), make_folder)?;
+        to.parent().map_or(Ok(()), make_directory)?;
         if !to.exists() {
             File::create(to).context(format_args!("make {}", to.display()))?;
         }

@@ -35,9 +35,9 @@ pub(crate) const LARGEST_IDENTITY: usize = 16 << 20;
 /// The name of the [`GuestSpec`] on that disk.
 pub(crate) const SPEC_FILE: &str = "machine.json";
 
-/// The folder to which that disk is unpacked.
+/// The directory to which that disk is unpacked.
 const IDENTITY: &str = "/run/icefield";
-/// The folder at which the image of a container is mounted.
+/// The directory at which the image of a container is mounted.
 const ROOT: &str = "/run/root";
 
 /// The settings of a guest.
@@ -80,12 +80,12 @@ pub(crate) struct GuestProgram {
     pub(crate) image_env: Vec<String>,
     /// `USER` or `USER:GROUP`; empty for root.
     pub(crate) user: String,
-    /// The image's working folder; empty for the root.
+    /// The image's working directory; empty for the root.
     pub(crate) workdir: String,
     pub(crate) surroundings: ExecContext,
     pub(crate) read_only_root: bool,
     pub(crate) tmpfs: Vec<String>,
-    /// The files and folders that also appear at another path.
+    /// The files and directories that also appear at another path.
     pub(crate) binds: Vec<(String, String)>,
 }
 

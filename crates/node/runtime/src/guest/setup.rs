@@ -19,7 +19,7 @@ pub(super) const PAUSE: Duration = Duration::from_millis(10);
 
 /// Sets up a guest that has a system of its own.
 pub(super) fn set_up_system() -> io::Result<()> {
-    make_folder(IDENTITY.as_ref())?;
+    make_directory(IDENTITY.as_ref())?;
     // The secrets must not reach the root's disk.
     mount_new("tmpfs", IDENTITY.as_ref(), c"mode=755")?;
     let order = set_up_identity()?;
@@ -65,7 +65,7 @@ pub(super) fn unpack_files(archive: impl Read) -> io::Result<()> {
             return Err(io::ErrorKind::InvalidData.into());
         }
         let path = Path::new(IDENTITY).join(name);
-        path.parent().map_or(Ok(()), make_folder)?;
+        path.parent().map_or(Ok(()), make_directory)?;
         let mut content = Vec::new();
         entry.read_to_end(&mut content)?;
         if fs::read(&path).is_ok_and(|known| known == content) {
@@ -84,10 +84,10 @@ pub(super) fn unpack_files(archive: impl Read) -> io::Result<()> {
 pub(super) fn mount_disk(disk: &GuestDisk, owner: Option<(u32, u32)>) -> io::Result<()> {
     let target = Path::new(&disk.target);
     wait_for(&disk.device, || Path::new(&disk.device).exists().then_some(()))?;
-    make_folder(target)?;
+    make_directory(target)?;
     let flags = if disk.is_volume { MountFlags::empty() } else { MountFlags::RDONLY };
     mount(&disk.device, target, "ext4", flags, None).context(format_args!("mount {}", disk.target))?;
-    // Only a new disk has this folder, and some databases refuse a volume that is not empty.
+    // Only a new disk has this directory, and some databases refuse a volume that is not empty.
     if disk.is_volume
         && fs::remove_dir(target.join("lost+found")).is_ok()
         && let Some((user, group)) = owner
@@ -99,12 +99,12 @@ pub(super) fn mount_disk(disk: &GuestDisk, owner: Option<(u32, u32)>) -> io::Res
 
 /// Mounts a file system that has no device.
 pub(super) fn mount_new(kind: &str, target: &Path, options: &CStr) -> io::Result<()> {
-    make_folder(target)?;
+    make_directory(target)?;
     mount(kind, target, kind, MountFlags::empty(), options).context(format_args!("mount {}", target.display()))
 }
 
-pub(super) fn make_folder(folder: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o755).create(folder).context(format_args!("make {}", folder.display()))
+pub(super) fn make_directory(directory: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o755).create(directory).context(format_args!("make {}", directory.display()))
 }
 
 fn network_device() -> Option<u32> {

@@ -3,7 +3,7 @@ use std::path::Path;
 
 use super::FAILED;
 
-/// Writes an archive of the file or folder at `path` to standard output. Returns the exit status.
+/// Writes an archive of the file or directory at `path` to standard output. Returns the exit status.
 pub(crate) fn pack(path: &Path) -> i32 {
     let mut status = 0;
     let packed = icefield_archive::pack(path, io::stdout().lock(), |path, error| {
@@ -23,7 +23,7 @@ pub(crate) fn unpack(path: &Path) -> i32 {
     let unpacked = icefield_archive::unpack(io::stdin().lock(), path, |path| {
         status = 1;
         print_error(&format!(
-            "{path} is left out: it is a link that leads out of the copy, or neither a file nor a folder"
+            "{path} is left out: it is a link that leads out of the copy, or neither a file nor a directory"
         ));
     });
     if let Err(error) = unpacked {

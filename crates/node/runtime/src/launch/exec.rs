@@ -40,8 +40,8 @@ pub(crate) fn exec_program(order: &LaunchSpec, home: &ReplicaDir, parent: &str) 
     if !die_with_parent(parent) {
         return ExecError::NoSupervisor;
     }
-    if let Err(source) = std::env::set_current_dir(&program.folder) {
-        return ExecError::Folder { folder: program.folder.clone(), source, user: order.user_suffix() };
+    if let Err(source) = std::env::set_current_dir(&program.directory) {
+        return ExecError::Directory { directory: program.directory.clone(), source, user: order.user_suffix() };
     }
     if let Err(error) = order.surroundings.enter_workdir(order, home) {
         return error;
@@ -72,7 +72,7 @@ pub(crate) fn secrets_of(order: &LaunchSpec) -> Result<SecretValues, ExecError> 
     Ok(variables.into_iter().map(|(name, value)| (name, Zeroizing::new(value))).collect())
 }
 
-/// Moves this process into the control groups of the replica. It must have only one thread.
+/// Moves this process into the cgroups of the replica. It must have only one thread.
 pub(super) fn join_groups(order: &LaunchSpec) -> Result<(), ExecError> {
     order.groups.iter().try_for_each(|group| join_group(group))
 }
@@ -87,7 +87,7 @@ pub(crate) fn join_beside_container(order: &LaunchSpec) -> Result<(), ExecError>
 }
 
 fn join_group(group: &Path) -> Result<(), ExecError> {
-    // Version 1 can move a single thread. To move a process, the kernel waits for all processors, which takes 10 ms and more.
+    // Version 1 can move a single thread. To move a process, the kernel waits for all CPUs, which takes 10 ms and more.
     let tasks = group.join("tasks");
     let file = if tasks.exists() { tasks } else { group.join("cgroup.procs") };
     // `0` stands for the writer.
@@ -99,7 +99,7 @@ fn join_group(group: &Path) -> Result<(), ExecError> {
 pub enum Task {
     /// Runs a program with these arguments.
     Command(PathBuf, Vec<OsString>),
-    /// Writes an archive of a file or folder to standard output.
+    /// Writes an archive of a file or directory to standard output.
     Pack(PathBuf),
     /// Unpacks the archive on standard input at a path.
     Unpack(PathBuf),
@@ -107,7 +107,7 @@ pub enum Task {
 
 /// Does a task with the user and the surroundings of a replica that has no sandbox.
 ///
-/// A command keeps the streams of this process, and its working folder if the service declares none. It also keeps the environment,
+/// A command keeps the streams of this process, and its working directory if the service declares none. It also keeps the environment,
 /// in which the program's own variables have the prefix [`DEFERRED_ENV_PREFIX`]. This only returns from a command that cannot be executed.
 pub(crate) fn run_task(order: &LaunchSpec, home: &ReplicaDir, task: &Task) -> i32 {
     if let Err(error) = enter_replica(order, home) {
@@ -128,7 +128,7 @@ pub fn read_spec(home: &ReplicaDir) -> Result<LaunchSpec, ExecError> {
     record::read(&home.run())?.ok_or_else(|| ExecError::NoLaunchSpec(home.run()))
 }
 
-/// Gives this process the control groups, the user and the surroundings of a replica.
+/// Gives this process the cgroups, the user and the surroundings of a replica.
 pub(crate) fn enter_replica(order: &LaunchSpec, home: &ReplicaDir) -> Result<(), ExecError> {
     join_groups(order)?;
     apply_context(order, home)?;

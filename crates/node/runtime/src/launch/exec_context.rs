@@ -18,7 +18,7 @@ use crate::data::ReplicaDir;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ExecContext {
-    /// The folder that they start in. A relative path is below the replica's own folder.
+    /// The directory that they start in. A relative path is below the replica's own directory.
     workdir: Option<PathBuf>,
     umask: Option<FileMode>,
     limits: BTreeMap<LimitedResource, Limit>,
@@ -27,7 +27,7 @@ pub struct ExecContext {
     pub(super) read_only_root: bool,
     /// True if it gets its own `/tmp`.
     pub private_tmp: bool,
-    /// The folders of its volumes, which it can write to in any case.
+    /// The directories of its volumes, which it can write to in any case.
     pub(super) volumes: Vec<PathBuf>,
     /// The agent's directories with files of other tenants. They look empty, except for the package that the program starts in.
     pub hidden: Vec<PathBuf>,
@@ -36,11 +36,11 @@ pub struct ExecContext {
 }
 
 impl ExecContext {
-    /// Returns the surroundings of a replica with these `variables`, whose volumes are folders of `volumes`. If `by_root` is false,
+    /// Returns the surroundings of a replica with these `variables`, whose volumes are directories of `volumes`. If `by_root` is false,
     /// it has none that only root can give.
     ///
     /// # Errors
-    /// The working folder refers to an unknown variable.
+    /// The working directory refers to an unknown variable.
     pub fn new(
         unit: &Unit,
         variables: &BTreeMap<String, String>,
@@ -75,19 +75,19 @@ impl ExecContext {
         CapabilitySet::from_bits_retain(bits)
     }
 
-    /// Enters the working folder, if one was declared. Creates one that is below the replica's own folder.
+    /// Enters the working directory, if one was declared. Creates one that is below the replica's own directory.
     pub(super) fn enter_workdir(&self, order: &LaunchSpec, home: &ReplicaDir) -> Result<(), ExecError> {
         let Some(workdir) = &self.workdir else { return Ok(()) };
-        let folder = home.work().join(workdir);
-        let created = if workdir.is_absolute() { Ok(()) } else { fs::create_dir_all(&folder) };
-        created.and_then(|()| std::env::set_current_dir(&folder)).map_err(|source| ExecError::Folder {
-            folder,
+        let directory = home.work().join(workdir);
+        let created = if workdir.is_absolute() { Ok(()) } else { fs::create_dir_all(&directory) };
+        created.and_then(|()| std::env::set_current_dir(&directory)).map_err(|source| ExecError::Directory {
+            directory,
             source,
             user: order.user_suffix(),
         })
     }
 
-    /// Returns the working folder, if one was declared.
+    /// Returns the working directory, if one was declared.
     pub(crate) fn workdir(&self) -> Option<&std::path::Path> {
         self.workdir.as_deref()
     }
@@ -112,7 +112,7 @@ impl ExecContext {
     }
 }
 
-/// Gives this process the user and the surroundings of a replica's programs. Only its working folder stays.
+/// Gives this process the user and the surroundings of a replica's programs. Only its working directory stays.
 ///
 /// The process must have only one thread, because the kernel changes nothing but the calling thread.
 pub(super) fn apply_context(order: &LaunchSpec, home: &ReplicaDir) -> Result<(), ExecError> {

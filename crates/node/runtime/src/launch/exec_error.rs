@@ -13,7 +13,7 @@ pub enum ExecError {
     Record(#[from] RecordError),
     #[error("{} is gone", .0.display())]
     NoLaunchSpec(PathBuf),
-    #[error("cannot join the control group {}: {source}", group.display())]
+    #[error("cannot join the cgroup {}: {source}", group.display())]
     JoinGroup { group: PathBuf, source: io::Error },
     /// The cause is left out, because it could reveal some of the content.
     #[error("{} cannot be read", .0.display())]
@@ -37,8 +37,8 @@ pub enum ExecError {
     Limit { resource: LimitedResource, limit: Limit, highest: u64 },
     #[error("cannot limit {}: {source}", resource.word())]
     NotLimited { resource: LimitedResource, source: io::Error },
-    #[error("cannot enter the folder {}: {source}{user}", folder.display())]
-    Folder { folder: PathBuf, source: io::Error, user: String },
+    #[error("cannot enter the directory {}: {source}{user}", directory.display())]
+    Directory { directory: PathBuf, source: io::Error, user: String },
     #[error("{name} cannot be executed: {problem}")]
     TooLong { name: String, problem: String },
     /// `name` is the program's name and a colon, if that differs from its file's.

@@ -20,10 +20,10 @@ use super::LaunchSpec;
 use super::exec_error::ExecError;
 use crate::data::ReplicaDir;
 
-/// The folders that a private `/tmp` replaces.
+/// The directories that a private `/tmp` replaces.
 const TEMPORARY: [&str; 2] = ["/tmp", "/var/tmp"];
 
-/// The folders of the kernel, which stay as they are in a read-only root.
+/// The directories of the kernel, which stay as they are in a read-only root.
 const KERNELS: [&str; 3] = ["/dev", "/proc", "/sys"];
 
 /// Shows this process and its children the file system as the replica's programs see it.
@@ -35,14 +35,14 @@ pub(super) fn change_file_view(order: &LaunchSpec, home: &ReplicaDir) -> Result<
         return Ok(());
     }
     let failed = |what| move |source| ExecError::FileView { what, source };
-    let folder = std::env::current_dir();
+    let current = std::env::current_dir();
     match unshare_mounts() {
         // The agent may run in a container that forbids mounts.
         Err(error) if !is_declared && error.kind() == io::ErrorKind::PermissionDenied => return Ok(()),
         unshared => unshared.map_err(failed("own mounts"))?,
     }
     for directory in &surroundings.hidden {
-        hide(directory, &order.program.folder).map_err(failed("a view without other tenants' files"))?;
+        hide(directory, &order.program.directory).map_err(failed("a view without other tenants' files"))?;
     }
     if let Some(directory) = surroundings.secret_files.as_ref().filter(|directory| directory.exists()) {
         let flags = MountFlags::BIND | MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV;
@@ -64,8 +64,8 @@ pub(super) fn change_file_view(order: &LaunchSpec, home: &ReplicaDir) -> Result<
     if surroundings.read_only_root {
         make_read_only(order, home).map_err(failed("a read-only root"))?;
     }
-    // The working folder is still that below the new mounts. It may not be visible any more.
-    let _ = folder.and_then(std::env::set_current_dir);
+    // The working directory is still that below the new mounts. It may not be visible any more.
+    let _ = current.and_then(std::env::set_current_dir);
     Ok(())
 }
 
@@ -83,34 +83,34 @@ fn unshare_namespace() -> io::Result<()> {
     Ok(rustix::thread::unshare(rustix::thread::UnshareFlags::NEWNS)?)
 }
 
-/// Replaces the machine's `passwd` and `group` files by those in `folder`.
-fn show_names(folder: &Path) -> io::Result<()> {
-    mount_bind(folder.join("passwd"), "/etc/passwd")?;
-    mount_bind(folder.join("group"), "/etc/group")?;
+/// Replaces the machine's `passwd` and `group` files by those in `directory`.
+fn show_names(directory: &Path) -> io::Result<()> {
+    mount_bind(directory.join("passwd"), "/etc/passwd")?;
+    mount_bind(directory.join("group"), "/etc/group")?;
     // A name service cache would answer from the machine's files. Without its socket, programs read the files themselves.
-    let _ = mount_bind(folder.join("group"), "/run/nscd/socket");
+    let _ = mount_bind(directory.join("group"), "/run/nscd/socket");
     Ok(())
 }
 
-/// Replaces `/tmp` and `/var/tmp` by the replica's own folders, see [`renew_private_tmp`].
+/// Replaces `/tmp` and `/var/tmp` by the replica's own directories, see [`renew_private_tmp`].
 ///
-/// The agent's folder or the program may be below `/tmp`, above all on the machines of developers. Then the entry of `/tmp` that
+/// The agent's directory or the program may be below `/tmp`, above all on the machines of developers. Then the entry of `/tmp` that
 /// contains it stays visible.
 fn cover_temporary(order: &LaunchSpec, home: &ReplicaDir) -> io::Result<()> {
     let program = &order.program;
-    let needed = [home.root(), &program.program, &program.folder].into_iter();
+    let needed = [home.root(), &program.program, &program.directory].into_iter();
     let needed: Vec<PathBuf> = needed.filter_map(|path| path.canonicalize().ok()).collect();
-    for folder in TEMPORARY.map(Path::new) {
+    for directory in TEMPORARY.map(Path::new) {
         // One may be missing, or a link to the other.
-        if folder.canonicalize().ok().as_deref() != Some(folder) {
+        if directory.canonicalize().ok().as_deref() != Some(directory) {
             continue;
         }
-        let own = own_temporary(home, folder);
+        let own = own_temporary(home, directory);
         for path in &needed {
-            let Some(entry) = path.strip_prefix(folder).ok().and_then(|within| within.iter().next()) else { continue };
-            keep_visible(&Handle::open(&folder.join(entry))?, &own.join(entry))?;
+            let Some(entry) = path.strip_prefix(directory).ok().and_then(|within| within.iter().next()) else { continue };
+            keep_visible(&Handle::open(&directory.join(entry))?, &own.join(entry))?;
         }
-        mount_bind_recursive(&own, folder)?;
+        mount_bind_recursive(&own, directory)?;
     }
     Ok(())
 }
@@ -140,12 +140,12 @@ fn keep_visible(source: &Handle, mount_point: &Path) -> io::Result<()> {
     Ok(mount_bind_recursive(source.proc_path(), target.proc_path())?)
 }
 
-/// Returns the folder that a replica sees as `folder`, which is one of [`TEMPORARY`].
-fn own_temporary(home: &ReplicaDir, folder: &Path) -> PathBuf {
-    home.tmp().join(folder.strip_prefix("/").unwrap_or(folder).to_string_lossy().replace('/', "-"))
+/// Returns the directory that a replica sees as `directory`, which is one of [`TEMPORARY`].
+fn own_temporary(home: &ReplicaDir, directory: &Path) -> PathBuf {
+    home.tmp().join(directory.strip_prefix("/").unwrap_or(directory).to_string_lossy().replace('/', "-"))
 }
 
-/// Deletes what the last run of a replica has left in its private `/tmp`. Creates the folders for the next run if `is_wanted`.
+/// Deletes what the last run of a replica has left in its private `/tmp`. Creates the directories for the next run if `is_wanted`.
 ///
 /// # Errors
 /// Something cannot be deleted or created.
@@ -156,28 +156,28 @@ pub fn renew_private_tmp(home: &ReplicaDir, is_wanted: bool) -> io::Result<()> {
         return Ok(());
     }
     fs::DirBuilder::new().mode(0o700).create(home.tmp())?;
-    for folder in TEMPORARY.map(|folder| own_temporary(home, Path::new(folder))) {
-        fs::create_dir(&folder)?;
-        fs::set_permissions(&folder, fs::Permissions::from_mode(0o1777))?;
+    for directory in TEMPORARY.map(|directory| own_temporary(home, Path::new(directory))) {
+        fs::create_dir(&directory)?;
+        fs::set_permissions(&directory, fs::Permissions::from_mode(0o1777))?;
     }
     Ok(())
 }
 
-/// Makes all mounts read-only, except those of the kernel, the replica's own folder, its volumes and its private `/tmp`.
+/// Makes all mounts read-only, except those of the kernel, the replica's own directory, its volumes and its private `/tmp`.
 fn make_read_only(order: &LaunchSpec, home: &ReplicaDir) -> io::Result<()> {
     let work = home.work();
-    let writable = std::iter::once(&work).chain(&order.surroundings.volumes).map(|folder| folder.canonicalize());
+    let writable = std::iter::once(&work).chain(&order.surroundings.volumes).map(|directory| directory.canonicalize());
     let writable: Vec<PathBuf> = writable.collect::<io::Result<_>>()?;
-    for folder in &writable {
+    for directory in &writable {
         // As a mount of its own, it can be left out below.
-        mount_bind_recursive(folder, folder)?;
+        mount_bind_recursive(directory, directory)?;
     }
     let is_temporary =
         |path: &Path| order.surroundings.private_tmp && TEMPORARY.iter().any(|own| path == Path::new(own));
     for mount in Process::myself().and_then(|own| own.mountinfo()).map_err(io::Error::other)? {
         let path = unescaped(&mount.mount_point);
-        let stays = writable.iter().any(|folder| path.starts_with(folder))
-            || KERNELS.iter().any(|folder| path.starts_with(folder))
+        let stays = writable.iter().any(|directory| path.starts_with(directory))
+            || KERNELS.iter().any(|directory| path.starts_with(directory))
             || is_temporary(&path);
         if stays || mount.mount_options.contains_key("ro") {
             continue;
@@ -232,8 +232,8 @@ mod tests {
 
     #[test]
     fn a_private_tmp_is_empty_at_each_start() {
-        let folder = tempfile::tempdir().unwrap();
-        let home = ReplicaDir::new(folder.path());
+        let directory = tempfile::tempdir().unwrap();
+        let home = ReplicaDir::new(directory.path());
         renew_private_tmp(&home, true).unwrap();
         let own = own_temporary(&home, Path::new("/var/tmp"));
         fs::write(own.join("left"), "").unwrap();

@@ -56,7 +56,7 @@ pub(super) fn switch_user(order: &LaunchSpec) -> io::Result<()> {
 fn become_user(account: &Account) -> io::Result<()> {
     let user = Uid::from_raw(account.uid);
     let group = Gid::from_raw(account.group.unwrap_or(account.gid));
-    // Its own folders belong to the user's group, even if its processes have another one.
+    // Its own directories belong to the user's group, even if its processes have another one.
     let own = account.group.map(|_| account.gid);
     let groups: Vec<Gid> = account.groups.iter().copied().chain(own).map(Gid::from_raw).collect();
     set_thread_groups(&groups)?;
@@ -73,7 +73,7 @@ fn kept_capabilities(mut ports: impl Iterator<Item = u16>) -> CapabilitySet {
     }
 }
 
-/// Limits the number of processes of this user on the whole machine, because not every control group can do that.
+/// Limits the number of processes of this user on the whole machine, because not every cgroup can do that.
 fn limit_processes() -> io::Result<()> {
     let mut limit = getrlimit(Resource::Nproc);
     limit.maximum = [limit.maximum, most_tasks()].into_iter().flatten().min();

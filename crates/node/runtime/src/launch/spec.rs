@@ -60,9 +60,9 @@ pub struct LaunchSpec {
     /// The surroundings of its programs besides that user.
     #[serde(default, skip_serializing_if = "ExecContext::is_default")]
     pub surroundings: ExecContext,
-    /// The folders that must belong to that user before it starts.
+    /// The directories that must belong to that user before it starts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub folders: Vec<PathBuf>,
+    pub directories: Vec<PathBuf>,
     /// The units that make up the replica, if systemd runs it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub units: Option<SystemdUnits>,
@@ -78,7 +78,7 @@ pub struct LaunchSpec {
     /// The secret variables of the program.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret: Option<SecretVariables>,
-    /// The folders of the control groups that the program joins.
+    /// The directories of the cgroups that the program joins.
     pub groups: Vec<PathBuf>,
     /// The size and the number of its log files.
     pub log: LogLimits,
@@ -102,9 +102,9 @@ impl LaunchSpec {
             .map(|(name, number)| (name, *number))
     }
 
-    /// Returns the access to the replica's files. It matches the owner of the replica's folders.
+    /// Returns the access to the replica's files. It matches the owner of the replica's directories.
     pub fn access(&self) -> Access {
-        let owner = if self.folders.is_empty() { None } else { self.account.as_ref() };
+        let owner = if self.directories.is_empty() { None } else { self.account.as_ref() };
         if self.sandbox.is_some() { Access::of_sandbox(owner) } else { Access::of(owner) }
     }
 
@@ -117,7 +117,7 @@ impl LaunchSpec {
     }
 }
 
-/// A program with its arguments, environment and working folder.
+/// A program with its arguments, environment and working directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProgramSpec {
     /// The file that is executed.
@@ -126,23 +126,23 @@ pub struct ProgramSpec {
     pub arguments: Vec<String>,
     /// Its complete environment.
     pub environment: BTreeMap<String, String>,
-    /// The working folder.
-    pub folder: PathBuf,
+    /// The working directory.
+    pub directory: PathBuf,
 }
 
 impl ProgramSpec {
-    /// Returns the same program, started through `shim` as the user of the replica in `folder`. Until then, its variables have the
+    /// Returns the same program, started through `shim` as the user of the replica in `directory`. Until then, its variables have the
     /// prefix [`DEFERRED_ENV_PREFIX`].
-    pub(crate) fn through_shim(&self, shim: &[OsString], folder: &Path) -> Self {
+    pub(crate) fn through_shim(&self, shim: &[OsString], directory: &Path) -> Self {
         let text = |word: &OsStr| word.to_string_lossy().into_owned();
         let own = shim.iter().map(|word| text(word));
-        let own = own.chain(["command".to_owned(), text(folder.as_os_str()), text(self.program.as_os_str())]);
+        let own = own.chain(["command".to_owned(), text(directory.as_os_str()), text(self.program.as_os_str())]);
         let held_back = |(name, value): (&String, &String)| (format!("{DEFERRED_ENV_PREFIX}{name}"), value.clone());
         Self {
             program: shim.first().map(PathBuf::from).unwrap_or_default(),
             arguments: own.chain(self.arguments.iter().skip(1).cloned()).collect(),
             environment: self.environment.iter().map(held_back).collect(),
-            folder: self.folder.clone(),
+            directory: self.directory.clone(),
         }
     }
 }
@@ -163,7 +163,7 @@ pub struct SandboxSpec {
 /// A volume of a replica that must be mounted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mount {
-    /// The folder on which it is mounted.
+    /// The directory on which it is mounted.
     pub target: PathBuf,
     /// The NFS export or RBD image.
     pub source: VolumeSource,
@@ -200,7 +200,7 @@ pub enum SystemdManager {
 pub struct SystemdConfig {
     /// The kind of the manager.
     pub manager: SystemdManager,
-    /// The folder that units are linked into. The manager must read it, and a restart of the machine must empty it.
+    /// The directory that units are linked into. The manager must read it, and a restart of the machine must empty it.
     pub unit_dir: PathBuf,
     /// `XDG_RUNTIME_DIR` of a user's manager.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -351,7 +351,7 @@ mod tests {
             program: "/bin/web".into(),
             arguments: vec!["web".into(), "-v".into()],
             environment: BTreeMap::from([("LD_PRELOAD".to_owned(), "/volume/own.so".to_owned())]),
-            folder: "/".into(),
+            directory: "/".into(),
         };
         let through = program.through_shim(&["/icefield".into(), "shim".into()], Path::new("/data/web-0"));
         assert_eq!(through.arguments, ["/icefield", "shim", "command", "/data/web-0", "/bin/web", "-v"]);

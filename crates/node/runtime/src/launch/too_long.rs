@@ -34,7 +34,7 @@ mod tests {
             program: "/bin/web".into(),
             arguments: vec!["web".into(), "x".repeat(1_000)],
             environment: BTreeMap::from([("RULES".to_owned(), "x".repeat(200_000))]),
-            folder: "/".into(),
+            directory: "/".into(),
         };
         let advice = "; put the text into a file of the service instead, with file()";
         let none = BTreeMap::new();

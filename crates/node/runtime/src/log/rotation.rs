@@ -176,61 +176,61 @@ pub fn rotated(path: &Path, number: u32) -> PathBuf {
 mod tests {
     use super::*;
 
-    fn files(folder: &Path) -> Vec<String> {
-        let path = folder.join("log");
+    fn files(directory: &Path) -> Vec<String> {
+        let path = directory.join("log");
         (0..10).map_while(|number| std::fs::read_to_string(rotated(&path, number)).ok()).collect()
     }
 
-    fn log(folder: &Path, file_bytes: u64, files: u32) -> RotatingLog {
-        RotatingLog::new(folder.join("log"), LogLimits { file_bytes, files })
+    fn log(directory: &Path, file_bytes: u64, files: u32) -> RotatingLog {
+        RotatingLog::new(directory.join("log"), LogLimits { file_bytes, files })
     }
 
     #[test]
     fn lines_stay_whole_and_the_oldest_file_goes() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut log = log(folder.path(), 10, 3);
+        let directory = tempfile::tempdir().unwrap();
+        let mut log = log(directory.path(), 10, 3);
         log.write(b"one\ntwo\nthree\n");
         log.write(b"four\nfive\nsix\nseven\n");
-        assert_eq!(files(folder.path()), ["six\nseven\n", "four\nfive\n", "three\n"].map(str::to_owned));
+        assert_eq!(files(directory.path()), ["six\nseven\n", "four\nfive\n", "three\n"].map(str::to_owned));
     }
 
     #[test]
     fn a_line_written_in_parts_is_not_torn() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut log = log(folder.path(), 10, 3);
+        let directory = tempfile::tempdir().unwrap();
+        let mut log = log(directory.path(), 10, 3);
         for part in ["abcdefgh", "ijkl", "mn\nnext\n"] {
             log.write(part.as_bytes());
         }
-        assert_eq!(files(folder.path()), ["next\n", "abcdefghijklmn\n"].map(str::to_owned));
+        assert_eq!(files(directory.path()), ["next\n", "abcdefghijklmn\n"].map(str::to_owned));
     }
 
     #[test]
     fn an_endless_line_is_bounded_all_the_same() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut log = log(folder.path(), 1000, 2);
+        let directory = tempfile::tempdir().unwrap();
+        let mut log = log(directory.path(), 1000, 2);
         for _ in 0..100 {
             log.write(&[b'x'; 8192]);
         }
-        let sizes: Vec<usize> = files(folder.path()).iter().map(String::len).collect();
+        let sizes: Vec<usize> = files(directory.path()).iter().map(String::len).collect();
         assert!(sizes.len() == 2 && sizes.iter().all(|size| *size as u64 <= 1000 + RotatingLog::OVERRUN), "{sizes:?}");
     }
 
     #[test]
     fn the_next_run_goes_on_where_the_last_one_stopped() {
-        let folder = tempfile::tempdir().unwrap();
-        log(folder.path(), 10, 2).write(b"first\n");
-        log(folder.path(), 10, 2).write(b"second\n");
-        assert_eq!(files(folder.path()), ["second\n", "first\n"].map(str::to_owned));
+        let directory = tempfile::tempdir().unwrap();
+        log(directory.path(), 10, 2).write(b"first\n");
+        log(directory.path(), 10, 2).write(b"second\n");
+        assert_eq!(files(directory.path()), ["second\n", "first\n"].map(str::to_owned));
     }
 
     proptest::proptest! {
         /// Checks that the kept output is the end of what was written, in whole lines and within the limits.
         #[test]
         fn what_is_kept_is_the_end_of_what_was_written(pieces in proptest::collection::vec("[a-c\n]{0,12}", 0..40)) {
-            let folder = tempfile::tempdir().unwrap();
-            let mut log = log(folder.path(), 16, 3);
+            let directory = tempfile::tempdir().unwrap();
+            let mut log = log(directory.path(), 16, 3);
             pieces.iter().for_each(|piece| log.write(piece.as_bytes()));
-            let (written, kept) = (pieces.concat(), files(folder.path()));
+            let (written, kept) = (pieces.concat(), files(directory.path()));
             let longest = written.split_inclusive('\n').map(str::len).max().unwrap_or(0);
             let joined: String = kept.iter().rev().map(String::as_str).collect();
             assert!(written.ends_with(&joined), "{joined:?} of {written:?}");
@@ -244,22 +244,22 @@ mod tests {
 
     #[test]
     fn a_writer_that_goes_on_finds_room_in_the_same_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("log");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("log");
         let mut writer = OpenOptions::new().create(true).append(true).open(&path).unwrap();
         for text in ["first line\n", "second line\n", "third line\n", "x\n"] {
             make_room(&path, LogLimits { file_bytes: 5, files: 3 });
             writer.write_all(text.as_bytes()).unwrap();
         }
-        assert_eq!(files(folder.path()), ["x\n", "third line\n", "second line\n"].map(str::to_owned));
+        assert_eq!(files(directory.path()), ["x\n", "third line\n", "second line\n"].map(str::to_owned));
     }
 
     #[test]
     fn one_file_is_enough() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut log = log(folder.path(), 10, 1);
+        let directory = tempfile::tempdir().unwrap();
+        let mut log = log(directory.path(), 10, 1);
         log.write(b"one\ntwo\nthree\nfour\n");
-        assert_eq!(files(folder.path()), ["four\n".to_owned()]);
+        assert_eq!(files(directory.path()), ["four\n".to_owned()]);
     }
 
     #[test]

@@ -36,7 +36,7 @@ pub(crate) struct TimesWriter {
 }
 
 impl TimesWriter {
-    /// Continues the times of `log`, the open file at `path`. Begins anew if they belong to another file or to former content.
+    /// Continues the times of `log`, the open file at `path`. Begins again if they belong to another file or to former content.
     pub(crate) fn open(path: &Path, log: &File) -> Self {
         let none = Self { file: None, size: 0, last: None };
         Self::try_open(path, log).unwrap_or(none)
@@ -219,19 +219,19 @@ mod tests {
     }
 
     struct Written {
-        folder: tempfile::TempDir,
+        directory: tempfile::TempDir,
         log: File,
     }
 
     impl Written {
         fn new() -> Self {
-            let folder = tempfile::tempdir().unwrap();
-            let log = OpenOptions::new().create(true).append(true).open(folder.path().join("log")).unwrap();
-            Self { folder, log }
+            let directory = tempfile::tempdir().unwrap();
+            let log = OpenOptions::new().create(true).append(true).open(directory.path().join("log")).unwrap();
+            Self { directory, log }
         }
 
         fn path(&self) -> PathBuf {
-            self.folder.path().join("log")
+            self.directory.path().join("log")
         }
 
         fn times(&self, positions: &[u64]) -> Vec<Option<Timestamp>> {

@@ -77,7 +77,7 @@ fn request(kind: u16, flags: u16, body: &[u8]) -> io::Result<()> {
     let length = 16 + body.len() as u32;
     let message = [&length.to_ne_bytes()[..], &kind.to_ne_bytes(), &flags.to_ne_bytes(), &[0; 8], body].concat();
     send(&socket, &message, SendFlags::empty())?;
-    // The answer has a header of 16 bytes, then the negated number of an error.
+    // The response has a header of 16 bytes, then the negated number of an error.
     let mut answer = [0; 20];
     recv(&socket, &mut answer, RecvFlags::empty())?;
     match i32::from_ne_bytes([answer[16], answer[17], answer[18], answer[19]]) {

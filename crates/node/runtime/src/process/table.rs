@@ -54,8 +54,8 @@ impl Entry {
 
 /// Returns all processes in no particular order. Those that end meanwhile are left out.
 pub(super) fn all() -> Vec<Entry> {
-    let Ok(folder) = std::fs::read_dir("/proc") else { return Vec::new() };
-    let pids = folder.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+    let Ok(directory) = std::fs::read_dir("/proc") else { return Vec::new() };
+    let pids = directory.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
     pids.filter_map(|pid| Entry::read(pid).ok()).collect()
 }
 

@@ -9,12 +9,12 @@ use crate::data::{ReplicaDir, record};
 use crate::launch::{FAILED, ProcessRecord, enter_replica, fail, read_spec, variables};
 use crate::process::Process;
 
-/// Runs a health check of the replica in `folder`, with the same user and within the same limits. Returns its exit status.
+/// Runs a health check of the replica in `directory`, with the same user and within the same limits. Returns its exit status.
 ///
 /// As soon as `program` has ended, or after `limit` milliseconds, everything that it has started is killed.
-pub(super) fn run(folder: &Path, limit: &str, program: &Path, arguments: &[OsString]) -> i32 {
+pub(super) fn run(directory: &Path, limit: &str, program: &Path, arguments: &[OsString]) -> i32 {
     let Some(deadline) = deadline(limit) else { return FAILED };
-    let home = ReplicaDir::new(folder);
+    let home = ReplicaDir::new(directory);
     let joined = read_spec(&home).and_then(|order| {
         // `program` is the shim again, which enters the sandbox. This process stays outside to end it.
         if order.sandbox.is_some() {
@@ -31,7 +31,7 @@ pub(super) fn run(folder: &Path, limit: &str, program: &Path, arguments: &[OsStr
     run_until(Command::new(program).args(arguments).env_clear().envs(variables()), deadline)
 }
 
-/// Moves this process into the control groups of the unit that systemd runs for a replica, so that its limits hold here, too. A
+/// Moves this process into the cgroups of the unit that systemd runs for a replica, so that its limits hold here, too. A
 /// user's manager may forbid that.
 pub(super) fn join_unit(home: &ReplicaDir) {
     let record = record::read::<ProcessRecord>(&home.process()).ok().flatten();

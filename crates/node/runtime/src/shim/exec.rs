@@ -9,9 +9,9 @@ use crate::data::{ReplicaDir, record};
 use crate::driver::driver_of;
 use crate::launch::{ExecError, FAILED, NOT_EXECUTED, LaunchSpec, die_with_parent};
 
-/// Has the driver start the program of the replica in `folder`, and returns the exit status unless this process becomes the program.
-pub(super) fn run(folder: &Path, parent: &str) -> i32 {
-    let home = ReplicaDir::new(folder);
+/// Has the driver start the program of the replica in `directory`, and returns the exit status unless this process becomes the program.
+pub(super) fn run(directory: &Path, parent: &str) -> i32 {
+    let home = ReplicaDir::new(directory);
     if setsid().is_err() || !die_with_parent(parent) {
         return FAILED;
     }

@@ -70,8 +70,8 @@ mod tests {
 
     #[test]
     fn half_of_a_moment_is_none() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("fence");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("fence");
         assert_eq!(read(&path), None);
         for until in [70_000, 5, u64::MAX].map(Uptime::from_millis) {
             extend_deadline(&path, until).unwrap();
@@ -85,8 +85,8 @@ mod tests {
 
     #[tokio::test]
     async fn it_runs_out_at_the_moment_that_was_set_last() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("fence");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("fence");
         let start = Uptime::now();
         let mut fence = Fence::new(path.clone(), start + Millis::new(100)).unwrap();
         assert!(!Fence::new(path.clone(), start + Millis::new(3_600_000)).unwrap().is_over());

@@ -20,7 +20,7 @@ pub(super) struct RunningProgram<'a> {
     pub(super) process: &'a Process,
     pub(super) order: &'a LaunchSpec,
     pub(super) home: &'a ReplicaDir,
-    /// Its control groups, which may contain more processes, such as health checks.
+    /// Its cgroups, which may contain more processes, such as health checks.
     pub(super) groups: &'a OrphanProcesses,
     /// The deadline, if it is a singleton.
     pub(super) fence: Option<Fence>,

@@ -24,13 +24,13 @@ const GRACE: Duration = Duration::from_secs(5);
 /// The exit status of a command that was killed.
 const KILLED: i32 = 128 + 9;
 
-/// Supervises a command that somebody runs beside the replica in `folder`. `words` start it. Returns its exit status.
+/// Supervises a command that somebody runs beside the replica in `directory`. `words` start it. Returns its exit status.
 ///
 /// Everything that it has started ends with it. All of that also ends when the replica does, when `agent`, the process id of this
 /// process's parent, is gone, and when that sends SIGTERM or SIGHUP, which the command gets, too.
-pub(super) fn run(folder: &Path, agent: &str, words: &[OsString]) -> i32 {
+pub(super) fn run(directory: &Path, agent: &str, words: &[OsString]) -> i32 {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let status = runtime.and_then(|runtime| runtime.block_on(supervise(&ReplicaDir::new(folder), agent, words)));
+    let status = runtime.and_then(|runtime| runtime.block_on(supervise(&ReplicaDir::new(directory), agent, words)));
     end_leftovers(&OrphanProcesses::new(&[]));
     status.unwrap_or_else(|error| {
         let _ = writeln!(io::stderr(), "{error}");

@@ -26,10 +26,10 @@ pub const STARTED: &str = "started";
 /// The time that killed processes of a program may take to end. They only take longer if the kernel is stuck.
 const LEFTOVERS: Duration = Duration::from_secs(10);
 
-/// Runs the replica in `folder` until its end.
-pub(super) fn run(folder: &Path, shim: &[OsString]) -> i32 {
+/// Runs the replica in `directory` until its end.
+pub(super) fn run(directory: &Path, shim: &[OsString]) -> i32 {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build();
-    match runtime.and_then(|runtime| runtime.block_on(supervise(&ReplicaDir::new(folder), shim))) {
+    match runtime.and_then(|runtime| runtime.block_on(supervise(&ReplicaDir::new(directory), shim))) {
         Ok(()) => 0,
         Err(error) => {
             write_line(&error.to_string());

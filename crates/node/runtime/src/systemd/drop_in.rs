@@ -39,7 +39,7 @@ impl DropIn<'_> {
             out.push(' ');
             unit_argument(&mut out, argument);
         }
-        let _ = writeln!(out, "\nWorkingDirectory={}", path(&program.folder));
+        let _ = writeln!(out, "\nWorkingDirectory={}", path(&program.directory));
         out.push_str(&limits(unit.cpu, unit.memory));
         if self.has_own_user {
             out.push_str("TasksMax=15%\n");
@@ -95,7 +95,7 @@ mod tests {
             program: "/nix/store/x/bin/web".into(),
             arguments: ["web", "--port=80", "$x"].map(str::to_owned).into(),
             environment: [("PORT_HTTP".into(), "80".into()), ("A".into(), "5 % $x".into())].into(),
-            folder: "/data/100%".into(),
+            directory: "/data/100%".into(),
         };
         let mut unit = Unit::new(Run::Exec { command: Vec::new() }, Cpu::from_millis(500), Bytes::new(1024));
         unit.stop_grace = Millis::new(2_000);

@@ -51,7 +51,7 @@ impl Systemd {
     /// Checks that the manager answers.
     ///
     /// # Errors
-    /// It does not answer, or its folder for units cannot be created.
+    /// It does not answer, or its directory for units cannot be created.
     pub async fn open(config: SystemdConfig, shim: Vec<OsString>) -> Result<Self, SystemdError> {
         let manager = match config.manager {
             SystemdManager::System => "system",
@@ -65,7 +65,7 @@ impl Systemd {
             }
         };
         if let Err(source) = fs::create_dir_all(&config.unit_dir) {
-            return Err(SystemdError::Folder { manager, folder: config.unit_dir, source });
+            return Err(SystemdError::Directory { manager, directory: config.unit_dir, source });
         }
         tracing::info!(%version, manager, "services run under systemd");
         Ok(Self { config, shim })
@@ -115,6 +115,6 @@ impl Systemd {
 pub enum SystemdError {
     #[error("no service runs under systemd here (--systemd {manager}): {source}")]
     NoAnswer { manager: &'static str, source: SystemctlError },
-    #[error("no service runs under systemd here (--systemd {manager}): cannot make {}: {source}", folder.display())]
-    Folder { manager: &'static str, folder: PathBuf, source: io::Error },
+    #[error("no service runs under systemd here (--systemd {manager}): cannot make {}: {source}", directory.display())]
+    Directory { manager: &'static str, directory: PathBuf, source: io::Error },
 }

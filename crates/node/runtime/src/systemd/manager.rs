@@ -13,12 +13,12 @@ use crate::launch::{SystemdConfig, SystemdManager};
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl SystemdConfig {
-    /// Returns the machine's manager with the folder of its runtime units.
+    /// Returns the machine's manager with the directory of its runtime units.
     pub fn system() -> Self {
         Self { manager: SystemdManager::System, unit_dir: "/run/systemd/system".into(), runtime_dir: None }
     }
 
-    /// Returns the manager of the user whose `XDG_RUNTIME_DIR` is `runtime_dir`, with the folder of its runtime units.
+    /// Returns the manager of the user whose `XDG_RUNTIME_DIR` is `runtime_dir`, with the directory of its runtime units.
     pub fn user(runtime_dir: impl Into<PathBuf>) -> Self {
         let runtime_dir = runtime_dir.into();
         let unit_dir = runtime_dir.join("systemd/user");
@@ -123,8 +123,8 @@ impl SystemdConfig {
             SystemdManager::User => "--user",
         });
         command.args(["--no-pager", "--no-ask-password", "--quiet"]).args(arguments).arg("--").args(units);
-        if let Some(folder) = &self.runtime_dir {
-            command.env("XDG_RUNTIME_DIR", folder);
+        if let Some(directory) = &self.runtime_dir {
+            command.env("XDG_RUNTIME_DIR", directory);
         }
         command.stdin(Stdio::null());
         command

@@ -14,7 +14,7 @@ impl SystemdUnits {
         [&self.target, &self.service]
     }
 
-    /// Writes the files in the manager's folder, and removes those that only `before` had there. Returns the names of all files
+    /// Writes the files in the manager's directory, and removes those that only `before` had there. Returns the names of all files
     /// that this has changed. The manager must be reloaded to notice them.
     pub fn install(&self, before: Option<&Self>) -> io::Result<Vec<String>> {
         let mut changed = Vec::new();
@@ -45,7 +45,7 @@ impl SystemdUnits {
         Ok(())
     }
 
-    /// Removes all files from the manager's folder, and reloads the manager.
+    /// Removes all files from the manager's directory, and reloads the manager.
     pub fn uninstall(&self) {
         self.remove();
         self.manager.reload_soon();
@@ -79,9 +79,9 @@ impl SystemdUnits {
         {
             tracing::warn!(%error, "{} stays", path.display());
         }
-        if let Some(folder) = path.parent().filter(|folder| *folder != self.manager.unit_dir) {
-            // This fails if others have put files into the folder, and these must stay.
-            let _ = fs::remove_dir(folder);
+        if let Some(directory) = path.parent().filter(|directory| *directory != self.manager.unit_dir) {
+            // This fails if others have put files into the directory, and these must stay.
+            let _ = fs::remove_dir(directory);
         }
     }
 }
@@ -101,9 +101,9 @@ mod tests {
     use super::*;
     use crate::launch::SystemdConfig;
 
-    fn order(folder: &Path, files: &[(&str, &str)]) -> SystemdUnits {
+    fn order(directory: &Path, files: &[(&str, &str)]) -> SystemdUnits {
         SystemdUnits {
-            manager: SystemdConfig { unit_dir: folder.into(), ..SystemdConfig::system() },
+            manager: SystemdConfig { unit_dir: directory.into(), ..SystemdConfig::system() },
             target: "a.target".into(),
             service: "a.service".into(),
             files: files.iter().map(|&(name, text)| (name.into(), text.into())).collect(),
@@ -114,19 +114,19 @@ mod tests {
     #[test]
     fn what_is_not_as_it_is_to_be_is_put_right_and_nothing_is_left() {
         let root = tempfile::tempdir().unwrap();
-        let folder = root.path();
+        let directory = root.path();
         let text = "[Unit]\n";
-        let first = order(folder, &[("a.service", text), ("a.service.d/50.conf", text)]);
+        let first = order(directory, &[("a.service", text), ("a.service.d/50.conf", text)]);
         assert_eq!(first.install(None).unwrap(), ["a.service", "a.service.d/50.conf"]);
         assert_eq!(first.install(None).unwrap(), Vec::<String>::new());
-        fs::write(folder.join("a.service.d/50.conf"), "[Unit]\nx\n").unwrap();
-        fs::remove_file(folder.join("a.service")).unwrap();
+        fs::write(directory.join("a.service.d/50.conf"), "[Unit]\nx\n").unwrap();
+        fs::remove_file(directory.join("a.service")).unwrap();
         assert_eq!(first.install(None).unwrap(), ["a.service", "a.service.d/50.conf"]);
-        fs::write(folder.join("machines.service"), "").unwrap();
-        let second = order(folder, &[("b.service", text)]);
+        fs::write(directory.join("machines.service"), "").unwrap();
+        let second = order(directory, &[("b.service", text)]);
         assert_eq!(second.install(Some(&first)).unwrap(), ["b.service", "a.service", "a.service.d/50.conf"]);
         second.remove();
-        let left: Vec<_> = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+        let left: Vec<_> = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         assert_eq!(left, ["machines.service"]);
     }
 }

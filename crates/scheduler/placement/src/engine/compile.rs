@@ -17,7 +17,7 @@ pub(crate) fn compile(state: &mut State, service: ServiceId) {
         if state.world.service(service).mentioned.contains(&other) {
             state.world.services[other.at()].mentioned_by.push(service);
         }
-        // `keep_from` and `talks_to` apply to both services, so the other service's rules change too.
+        // `anti_affinity` and `talks_to` apply to both services, so the other service's rules change too.
         groups(state, other);
         state.agenda.services.insert(other);
     }

@@ -66,7 +66,7 @@ fn try_domains<T>(
 /// Returns the labels whose values all replicas of the group must share.
 fn shared_labels<'a>(state: &'a State, group: &'a Group) -> impl Iterator<Item = &'a str> {
     let own = &state.world.service(group.service).name;
-    group.demand.rules.keep_with.iter().filter(move |rule| rule.service == *own).map(|rule| rule.label.as_str())
+    group.demand.rules.affinity.iter().filter(move |rule| rule.service == *own).map(|rule| rule.label.as_str())
 }
 
 /// Returns a node that admits a replica from each of the domains with the most room, the roomiest first.

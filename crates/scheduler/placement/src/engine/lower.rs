@@ -271,7 +271,7 @@ impl<'a> Lowering<'a> {
                     made.even.push(search::Even { label, step });
                 }
             }
-            for (company, links) in [(&rules.keep_with, &mut made.near), (&rules.keep_from, &mut made.apart)] {
+            for (company, links) in [(&rules.affinity, &mut made.near), (&rules.anti_affinity, &mut made.apart)] {
                 for other in company {
                     let (Some(id), Some(column)) =
                         (self.state.world.find_service(&other.service), self.column(&other.label))

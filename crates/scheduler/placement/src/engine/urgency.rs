@@ -109,7 +109,7 @@ fn depth(state: &State, service: ServiceId, known: &mut BTreeMap<ServiceId, usiz
 
 fn keeps_with(state: &State, service: ServiceId, other: ServiceId) -> bool {
     let name = &state.world.service(other).name;
-    let mut company = state.world.service(service).demands.iter().flat_map(|demand| &demand.rules.keep_with);
+    let mut company = state.world.service(service).demands.iter().flat_map(|demand| &demand.rules.affinity);
     company.any(|company| company.service == *name)
 }
 

@@ -2,8 +2,8 @@ use std::sync::Arc;
 
 use icefield_spec::ServiceName;
 
-use super::keep_from::AntiAffinityRule;
-use super::keep_with::AffinityRule;
+use super::anti_affinity::AntiAffinityRule;
+use super::affinity::AffinityRule;
 use super::max_skew::MaxSkew;
 use super::min_domains::MinDomains;
 use super::spread_max::SpreadMax;
@@ -72,14 +72,14 @@ impl ServiceRules {
             rules.one_per_node |= demand.one_per_node;
             let side = Side::of(demand, is_accompanied);
             rules.spreads[usize::from(demand.beside)].add(state, service, side, demand);
-            for other in &demand.rules.keep_with {
+            for other in &demand.rules.affinity {
                 let (id, label, slot) = rules.company(state, &other.service, &other.label);
                 let rule = AffinityRule::new(service, id, label, slot);
                 if !rules.near.contains(&rule) {
                     rules.near.push(rule);
                 }
             }
-            for other in &demand.rules.keep_from {
+            for other in &demand.rules.anti_affinity {
                 let (id, label, slot) = rules.company(state, &other.service, &other.label);
                 rules.keep_apart(AntiAffinityRule::new(service, id, label, slot, false));
             }
@@ -113,7 +113,7 @@ impl ServiceRules {
         id
     }
 
-    /// Adds the `keep_from` rules by which other services are kept apart from `service`.
+    /// Adds the `anti_affinity` rules by which other services are kept apart from `service`.
     fn add_rules_of_others(&mut self, state: &mut State, service: ServiceId) {
         let name = state.world.service(service).name.clone();
         let mut others = state.world.service(service).mentioned_by.clone();
@@ -127,7 +127,7 @@ impl ServiceRules {
                 if demand.indexes.is_empty() {
                     continue;
                 }
-                for rule in demand.rules.keep_from.iter().filter(|rule| rule.service == name) {
+                for rule in demand.rules.anti_affinity.iter().filter(|rule| rule.service == name) {
                     let label = state.world.columns.intern(&rule.label, &state.world.nodes);
                     let slot = state.count_by(other, Side::All, label);
                     self.keep_apart(AntiAffinityRule::new(service, other, label, slot, true));

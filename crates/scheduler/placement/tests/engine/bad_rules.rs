@@ -80,18 +80,18 @@ fn services_that_are_kept_with_each_other_in_a_ring() {
     let mut fleet = three();
     let near = |other: &str| vec![Affinity { service: name(other), label: "zone".into() }];
     for (service, other) in [("a", "b"), ("b", "c"), ("c", "a")] {
-        fleet.add_service(service, [with(|demand| demand.rules.keep_with = near(other))]);
+        fleet.add_service(service, [with(|demand| demand.rules.affinity = near(other))]);
     }
     let (placed, fixes) = outcome(&fleet);
-    assert_eq!((placed, fixes), (0, ["a", "b", "c"].map(|other| format!("drop keep_with {other}")).to_vec()));
+    assert_eq!((placed, fixes), (0, ["a", "b", "c"].map(|other| format!("drop affinity {other}")).to_vec()));
     // Once there is a replica of each service in the same zone, the others can join them.
     fleet.put("a/0", "n1", "one", &[]).put("b/0", "n2", "one", &[]).put("c/0", "n2", "one", &[]);
     assert_eq!(outcome(&fleet), (9, vec![]));
     fleet.add_service(
         "d",
         [with(|demand| {
-            demand.rules.keep_with = near("a");
-            demand.rules.keep_from = near("a");
+            demand.rules.affinity = near("a");
+            demand.rules.anti_affinity = near("a");
         })],
     );
     let (placed, fixes) = outcome(&fleet);
@@ -103,13 +103,13 @@ fn a_service_that_is_kept_from_itself_and_with_itself() {
     let mut fleet = three();
     let own = vec![Affinity { service: name("web"), label: "zone".into() }];
     let web = with(|web| {
-        web.rules.keep_with = own.clone();
-        web.rules.keep_from = own.clone();
+        web.rules.affinity = own.clone();
+        web.rules.anti_affinity = own.clone();
     });
     fleet.add_service("web", [web]);
     let (placed, fixes) = outcome(&fleet);
     assert_eq!(placed, 1);
-    assert_eq!(fixes, ["drop keep_from web", "drop keep_with web"]);
+    assert_eq!(fixes, ["drop anti_affinity web", "drop affinity web"]);
 }
 
 #[test]
@@ -220,8 +220,8 @@ fn a_million_replicas_with_every_rule_on_three_nodes() {
     assert_eq!(fleet.solve().unplaced.len(), 999_990);
     // Nearly nothing fits if the service must be in two zones and also all in one.
     web.namespace = None;
-    web.rules.keep_with = own("zone");
-    web.rules.keep_from = own("node");
+    web.rules.affinity = own("zone");
+    web.rules.anti_affinity = own("node");
     fleet.add_service("web", [web]);
     assert!(fleet.solve().unplaced.len() >= 999_998);
 }

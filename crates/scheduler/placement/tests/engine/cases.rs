@@ -59,8 +59,8 @@ pub(crate) fn simple_fleet() -> impl Strategy<Value = Fleet> {
         let demands = fleet.services.values_mut().flatten();
         if priorities {
             demands.for_each(|demand| {
-                demand.rules.keep_with.clear();
-                demand.rules.keep_from.clear();
+                demand.rules.affinity.clear();
+                demand.rules.anti_affinity.clear();
             });
             fleet.quotas.clear();
         } else {

@@ -25,7 +25,7 @@ fn cores(replicas: u32, cores: u64) -> Demand {
 fn gang(replicas: u32, each: u64, within: Option<&str>) -> Demand {
     let mut gang = cores(replicas, each);
     gang.rules.gang = true;
-    gang.rules.keep_with =
+    gang.rules.affinity =
         within.iter().map(|label| Affinity { service: name("sim"), label: (*label).into() }).collect();
     gang
 }

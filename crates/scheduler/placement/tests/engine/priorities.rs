@@ -35,7 +35,7 @@ proptest! {
             let demand = demand_of(&fleet, &unplaced.replica).unwrap();
             // Preemption does not help against a service's own rules, a quota, or replicas that are near but on another node.
             let quota = demand.namespace.as_ref().and_then(|namespace| fleet.quotas.get(namespace));
-            let keeps_apart = fleet.services.values().flatten().any(|demand| !demand.rules.keep_from.is_empty());
+            let keeps_apart = fleet.services.values().flatten().any(|demand| !demand.rules.anti_affinity.is_empty());
             if fleet.services[&unplaced.replica.service].len() > 1 || quota.is_some() || keeps_apart {
                 continue;
             }

@@ -26,15 +26,15 @@ fn has_priorities(fleet: &Fleet) -> bool {
 
 /// True if any service must be near another one.
 fn follows(fleet: &Fleet) -> bool {
-    fleet.services.values().flatten().any(|demand| !demand.rules.keep_with.is_empty())
+    fleet.services.values().flatten().any(|demand| !demand.rules.affinity.is_empty())
 }
 
-/// True if `fix` changes a label that a `keep_with`, `keep_from` or `min_domains` is about. A fix does not take into
+/// True if `fix` changes a label that a `affinity`, `anti_affinity` or `min_domains` is about. A fix does not take into
 /// account what else that changes.
 fn brings_together(fleet: &Fleet, fix: &str) -> bool {
     let rules = fleet.services.values().flatten().map(|demand| &demand.rules);
     let mut labels = rules.flat_map(|rules| {
-        let companies = rules.keep_with.iter().chain(&rules.keep_from).map(|company| &company.label);
+        let companies = rules.affinity.iter().chain(&rules.anti_affinity).map(|company| &company.label);
         let spreads = rules.spread.iter().filter(|spread| spread.min_domains.is_some()).map(|spread| &spread.label);
         companies.chain(spreads)
     });
@@ -176,7 +176,7 @@ proptest! {
         let solution = fleet.solve();
         let after = fleet.after(&solution);
         for unplaced in &solution.unplaced {
-            let follows = fleet.services[&unplaced.replica.service].iter().any(|demand| !demand.rules.keep_with.is_empty());
+            let follows = fleet.services[&unplaced.replica.service].iter().any(|demand| !demand.rules.affinity.is_empty());
             // The fix may remove a replica that this one must be near.
             let parts = |fix: &str| follows && (fix.contains("(used by") || fix.contains("take "));
             let reasons = unplaced.reasons.iter();

@@ -46,7 +46,7 @@ fn services_meet_whichever_declares_the_traffic() {
 fn a_hard_rule_outweighs_any_traffic() {
     let mut web = talking_to("api");
     web.rules.talks_to.insert(name("api"), Bytes::new(1 << 50));
-    web.rules.keep_from = vec![Affinity { service: name("api"), label: "node".into() }];
+    web.rules.anti_affinity = vec![Affinity { service: name("api"), label: "node".into() }];
     let mut fleet = silent();
     fleet.add_service("web", [web]);
     assert_eq!(nodes_in_use(&fleet.after(&fleet.solve())), 4);

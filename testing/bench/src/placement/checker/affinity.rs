@@ -7,20 +7,20 @@ use super::domains::{Domain, Domains};
 use super::placed::{PlacedReplicas, Replica, WantedService};
 use super::spread::count;
 
-/// Checks the rules `keep_with` and `keep_from`. They hold even if only one of the two services declares them, and
+/// Checks the rules `affinity` and `anti_affinity`. They hold even if only one of the two services declares them, and
 /// whichever was placed first.
 pub(super) fn check(placed: &PlacedReplicas<'_>, domains: &mut Domains<'_>, violations: &mut Violations) {
     let mut neighbours = Neighbours::new(placed);
     for service in &placed.services {
         for demand in service.demands {
             let own = || placed.of(service).iter().filter(|replica| std::ptr::eq(replica.demand, demand));
-            for company in &demand.rules.keep_with {
+            for company in &demand.rules.affinity {
                 let domain = domains.over(&company.label);
-                keep_with(service, own(), company, &domain, neighbours.near(company, &domain), violations);
+                affinity(service, own(), company, &domain, neighbours.near(company, &domain), violations);
             }
-            for company in &demand.rules.keep_from {
+            for company in &demand.rules.anti_affinity {
                 let domain = domains.over(&company.label);
-                keep_from(service, own(), company, &domain, neighbours.near(company, &domain), violations);
+                anti_affinity(service, own(), company, &domain, neighbours.near(company, &domain), violations);
             }
         }
     }
@@ -51,7 +51,7 @@ impl<'a> Neighbours<'a> {
 
 /// Checks that each replica has one of the other service in its domain. If the other service is itself, all must be in
 /// one domain.
-fn keep_with<'a>(
+fn affinity<'a>(
     service: &WantedService<'_>,
     own: impl Iterator<Item = &'a Replica<'a>>,
     company: &Affinity,
@@ -74,7 +74,7 @@ fn keep_with<'a>(
 
 /// Checks that no replica has one of the other service in its domain. If the other service is itself, no two may share
 /// one.
-fn keep_from<'a>(
+fn anti_affinity<'a>(
     service: &WantedService<'_>,
     own: impl Iterator<Item = &'a Replica<'a>>,
     company: &Affinity,

@@ -1,5 +1,5 @@
-//! Finds the mistakes of a placement from the public inputs alone. It shares no code with the engine, so that it does
-//! not repeat the engine's mistakes.
+//! Finds the errors of a placement from the public inputs alone. It shares no code with the engine, so that it does
+//! not repeat the engine's errors.
 //!
 //! A demand's rules on its own replicas (labels, taints, sizes, ports, ties, other services nearby) hold for those
 //! replicas. Rules that count a service's replicas (a spread, one per node) hold for all replicas of the service,

@@ -299,32 +299,32 @@ fn fewest_domains_of_a_spread() {
 }
 
 #[test]
-fn keep_with() {
+fn affinity() {
     let with = |label: &str, node: &str| {
         after(|scenario| {
             scenario.and("b", node);
-            scenario.services.get_mut("b").unwrap()[0].rules.keep_with = company("a", label);
+            scenario.services.get_mut("b").unwrap()[0].rules.affinity = company("a", label);
         })
     };
     assert_eq!((with("zone", "n2"), with("node", "n1")), (vec![], vec![]));
     assert_eq!(with("node", "n2"), ["b/0 on n2: no a in its node"]);
     assert_eq!(with("zone", "n4"), ["b/0 on n4: no a in its zone"]);
-    let stranger = after(|scenario| scenario.a().rules.keep_with = company("gone", "node"));
+    let stranger = after(|scenario| scenario.a().rules.affinity = company("gone", "node"));
     assert_eq!(stranger, ["a/0 on n1: no gone in its node", "a/1 on n3: no gone in its node"]);
     assert_eq!(
-        after(|scenario| scenario.a().rules.keep_with = company("a", "zone")),
+        after(|scenario| scenario.a().rules.affinity = company("a", "zone")),
         ["a is in 2 of zone, not all in one"]
     );
-    let one = after(|scenario| (scenario.a().rules.keep_with = company("a", "zone"), scenario.put("a/1", "n2")).1);
+    let one = after(|scenario| (scenario.a().rules.affinity = company("a", "zone"), scenario.put("a/1", "n2")).1);
     assert_eq!(one, [""; 0]);
 }
 
 #[test]
-fn keep_from() {
+fn anti_affinity() {
     let with = |service: &str, other: &str, label: &str, node: &str| {
         after(|scenario| {
             scenario.and("b", node);
-            scenario.services.get_mut(service).unwrap()[0].rules.keep_from = company(other, label);
+            scenario.services.get_mut(service).unwrap()[0].rules.anti_affinity = company(other, label);
         })
     };
     assert_eq!((with("b", "a", "node", "n2"), with("b", "a", "zone", "n4")), (vec![], vec![]));
@@ -333,7 +333,7 @@ fn keep_from() {
     // The same with the rule on the other service: `b` has none.
     assert_eq!(with("a", "b", "zone", "n2"), ["a/0 on n1: b is in its zone"]);
     assert_eq!(with("a", "a", "zone", "n4"), [""; 0]);
-    let near = after(|scenario| (scenario.a().rules.keep_from = company("a", "zone"), scenario.put("a/1", "n2")).1);
+    let near = after(|scenario| (scenario.a().rules.anti_affinity = company("a", "zone"), scenario.put("a/1", "n2")).1);
     assert_eq!(near, ["a/0 on n1: a is in its zone", "a/1 on n2: a is in its zone"]);
 }
 

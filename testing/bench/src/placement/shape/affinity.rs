@@ -27,9 +27,9 @@ fn rule(number: u32, service: &mut Service) {
         0 => {
             rules.require.insert("zone".into(), Condition::one_of([zone(number / 5)]));
         }
-        1 => rules.keep_with = near(1, "zone"),
-        2 => rules.keep_from = near(2, "zone"),
-        3 => rules.keep_from = near(0, "node"),
-        _ => rules.keep_from = near(1, "node"),
+        1 => rules.affinity = near(1, "zone"),
+        2 => rules.anti_affinity = near(2, "zone"),
+        3 => rules.anti_affinity = near(0, "node"),
+        _ => rules.anti_affinity = near(1, "node"),
     }
 }

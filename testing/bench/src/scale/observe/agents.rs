@@ -7,7 +7,7 @@ use crate::dev_cluster::DevCluster;
 use crate::scale::cpu_time;
 use crate::{Common, Failure};
 
-/// The processor time of two agents with ten replicas each, at the same time, in percent of one core.
+/// The CPU time of two agents with ten replicas each, at the same time, in percent of one core.
 #[derive(Debug, Serialize)]
 pub(super) struct AgentCost {
     /// The agent that sends a sample every five minutes, and is not scraped.
@@ -29,9 +29,9 @@ service("idle", run = exec(["sleep", "9999"]), replicas = 10, cpu = "100m", memo
 const SCRAPE: Duration = Duration::from_secs(15);
 
 pub(super) async fn measure(common: &Common, length: Duration) -> Result<AgentCost, Failure> {
-    let folder = tempfile::tempdir()?;
+    let directory = tempfile::tempdir()?;
     let start = |name: &str, more: &str| -> Result<(DevCluster, u32), Failure> {
-        let file = folder.path().join(name);
+        let file = directory.path().join(name);
         std::fs::write(&file, format!("{CLUSTER}{more}"))?;
         let cluster = DevCluster::of(common, &file)?;
         let pid = cluster.processes()?["nodes"][0]["pid"].as_u64().ok_or("the agent has no process")?;

@@ -103,8 +103,8 @@ struct LeaderLoad {
 
 pub(crate) async fn measure(common: &Common, arguments: ObserveArguments) -> Result<Observe, Failure> {
     let ObserveArguments { nodes, replicas, seconds, no_browser } = arguments;
-    let folder = tempfile::tempdir()?;
-    let file = folder.path().join("history.redb");
+    let directory = tempfile::tempdir()?;
+    let file = directory.path().join("history.redb");
     let path = file.clone();
     let filling =
         tokio::task::spawn_blocking(move || history::fill(&path, nodes, replicas).map_err(|error| error.to_string()));

@@ -9,7 +9,7 @@ use icefield_agent::{
     Sources, SystemConfig, SystemdConfig, Timings,
 };
 use icefield_api::{Capacity, ErrorCode};
-use icefield_client::{ClientError, IdentityFolder, JoinError, Keyring, KeyringContent};
+use icefield_client::{ClientError, IdentityDirectory, JoinError, Keyring, KeyringContent};
 use icefield_pki::{Identity, JoinToken};
 use icefield_provision::install::AGENT_PORT;
 use icefield_spec::{Bytes, Capability, Host, Millis, Name, PortRange, Privilege, SystemGroup, SystemUser};
@@ -39,13 +39,13 @@ pub(crate) struct AgentArgs {
     #[command(flatten)]
     cluster: ClusterArgs,
     /// Join the cluster with this token (`icefield join-token create --node NAME`), or with the one in @FILE. Once it has
-    /// joined, the agent uses the identity in its data folder, and FILE may be deleted; another token makes it join again
+    /// joined, the agent uses the identity in its data directory, and FILE may be deleted; another token makes it join again
     #[arg(long, env = "ICEFIELD_JOIN_TOKEN", hide_env_values = true, value_name = "TOKEN")]
     join: Option<String>,
     /// The address and port for the agent's own API, which only servers use; a free port of --address if it is not given
     #[arg(long, value_name = "ADDRESS:PORT")]
     listen: Option<SocketAddr>,
-    /// The folder for the agent's state, and for its replicas' logs and files
+    /// The directory for the agent's state, and for its replicas' logs and files
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
     /// The address that replicas listen on and are reached by: an IP address or a host name
@@ -64,7 +64,7 @@ pub(crate) struct AgentArgs {
     /// The range that dynamic ports are taken from, instead of the one that the file declares
     #[arg(long, value_name = "FIRST-LAST")]
     ports: Option<PortRange>,
-    /// The folder that `exec` programs are started in, instead of one for each replica
+    /// The directory that `exec` programs are started in, instead of one for each replica
     #[arg(long, value_name = "DIR")]
     exec_dir: Option<PathBuf>,
     /// Let services that ask for it run as this user of the machine, by name or number; may be given several times. Without it,
@@ -85,7 +85,7 @@ pub(crate) struct AgentArgs {
     /// Without it, the agent does not change the node's system
     #[arg(long, env = "ICEFIELD_SYSTEM_PROFILE", value_name = "PROFILE", help_heading = "NixOS system of the node")]
     system_profile: Option<PathBuf>,
-    /// The folder with the links current-system and booted-system
+    /// The directory with the links current-system and booted-system
     #[arg(
         long,
         value_name = "DIR",
@@ -127,7 +127,7 @@ pub(crate) struct AgentArgs {
     /// `user` is the systemd of the agent's own user
     #[arg(long, env = "ICEFIELD_SYSTEMD", value_name = "MANAGER", value_enum, help_heading = "Services in systemd")]
     systemd: Option<Manager>,
-    /// Link units into this folder of systemd's, instead of the one for runtime units
+    /// Link units into this directory of systemd's, instead of the one for runtime units
     #[arg(long, value_name = "DIR", requires = "systemd", help_heading = "Services in systemd")]
     unit_dir: Option<PathBuf>,
     /// Answer DNS queries for the names of services on this address: one of this node, or a loopback address such as
@@ -273,15 +273,15 @@ fn systemd(arguments: &AgentArgs) -> Result<Option<SystemdConfig>, CommandError>
         None => return Ok(None),
         Some(Manager::System) => SystemdConfig::system(),
         Some(Manager::User) => {
-            let folder = variable("XDG_RUNTIME_DIR");
+            let directory = variable("XDG_RUNTIME_DIR");
             let missing = "a user's systemd is found by the variable XDG_RUNTIME_DIR, which is not set";
             SystemdConfig::user(
-                folder.ok_or_else(|| CommandError::new(missing).hint("`--systemd system` uses the machine's"))?,
+                directory.ok_or_else(|| CommandError::new(missing).hint("`--systemd system` uses the machine's"))?,
             )
         }
     };
-    if let Some(folder) = &arguments.unit_dir {
-        config.unit_dir = folder.clone();
+    if let Some(directory) = &arguments.unit_dir {
+        config.unit_dir = directory.clone();
     }
     Ok(Some(config))
 }
@@ -306,16 +306,16 @@ fn system(arguments: &AgentArgs, sources: &Sources) -> Option<SystemConfig> {
     })
 }
 
-/// Returns the agent's credentials: the token of a cluster that speaks plain HTTP; else the identity in its folder; else, or if
+/// Returns the agent's credentials: the token of a cluster that speaks plain HTTP; else the identity in its directory; else, or if
 /// --join has a new token, the identity that it gets by joining.
 async fn security(arguments: &AgentArgs) -> Result<Security, CommandError> {
     let servers = connect::server_urls(&arguments.cluster.server)?;
-    let folder = IdentityFolder::new(&arguments.data);
+    let directory = IdentityDirectory::new(&arguments.data);
     if servers.iter().all(|url| url.starts_with("http://")) {
-        if folder.identity().exists() {
+        if directory.identity().exists() {
             let message =
                 format!("the node in {} has an identity, and never speaks plain HTTP", arguments.data.display());
-            return Err(CommandError::new(message).hint("name the servers by https://, or --data another folder"));
+            return Err(CommandError::new(message).hint("name the servers by https://, or --data another directory"));
         }
         let token = match &arguments.plain {
             Some(file) => Some(connect::read_local_token(file)?),
@@ -323,23 +323,23 @@ async fn security(arguments: &AgentArgs) -> Result<Security, CommandError> {
         };
         return token.map(Security::Plain).ok_or_else(|| {
             CommandError::new("the cluster requires its token, and none was given")
-                .hint("ICEFIELD_TOKEN gives it; it is in the file `token` of the cluster's data folder")
+                .hint("ICEFIELD_TOKEN gives it; it is in the file `token` of the cluster's data directory")
         });
     }
     let failed = |error: &dyn std::error::Error| CommandError::caused_by("the agent has no identity", error);
     let own = Identity::Node(arguments.node.clone());
-    let token = match join_token(arguments.join.as_deref(), folder.identity().exists())? {
+    let token = match join_token(arguments.join.as_deref(), directory.identity().exists())? {
         Some(token) => Some(token.parse::<JoinToken>().map_err(|error| failed(&error))?),
         None => None,
     };
-    let anew = token.as_ref().is_some_and(|token| !folder.is_of(token.id()));
-    if let Some(content) = folder.load().map_err(|error| failed(&error))?
+    let anew = token.as_ref().is_some_and(|token| !directory.is_of(token.id()));
+    if let Some(content) = directory.load().map_err(|error| failed(&error))?
         && !anew
     {
         let found = content.credential.as_ref().map(|credential| credential.identity().clone());
         return match found {
             Some(found) if found == own => {
-                let keyring = saved_keyring(folder, content);
+                let keyring = saved_keyring(directory, content);
                 // Servers may have been removed while the agent was off. It must not believe those any more.
                 if let Err(error) = keyring.survey(&servers).await {
                     tracing::warn!(%error, "most of the servers are not trusted here; this node may have to join again");
@@ -350,7 +350,7 @@ async fn security(arguments: &AgentArgs) -> Result<Security, CommandError> {
                 let found = found.map_or_else(|| "nobody".into(), |found| found.to_string());
                 let message =
                     format!("the identity in {} is that of {found}, and this is {own}", arguments.data.display());
-                Err(CommandError::new(message).hint("give each node a folder of its own"))
+                Err(CommandError::new(message).hint("give each node a directory of its own"))
             }
         };
     }
@@ -360,7 +360,7 @@ async fn security(arguments: &AgentArgs) -> Result<Security, CommandError> {
             arguments.node
         )));
     };
-    let content = icefield_client::join(&folder, &servers, &token, own.into()).await.map_err(|error| match error {
+    let content = icefield_client::join(&directory, &servers, &token, own.into()).await.map_err(|error| match error {
         JoinError::Refused { source, .. } => match *source {
             ClientError::Refused(body) if body.code == ErrorCode::Unauthenticated => CommandError::new(body.message)
                 .hint(format!("`icefield join-token create --node {}` makes a new token", arguments.node)),
@@ -370,13 +370,13 @@ async fn security(arguments: &AgentArgs) -> Result<Security, CommandError> {
     })?;
     icefield_agent::accept_any_generation(&arguments.data).map_err(|error| failed(&error))?;
     tracing::info!("this node has joined the cluster");
-    Ok(Security::Tls(saved_keyring(folder, content)))
+    Ok(Security::Tls(saved_keyring(directory, content)))
 }
 
-/// Returns a keyring that writes its changes into the folder.
-fn saved_keyring(folder: IdentityFolder, content: KeyringContent) -> Keyring {
+/// Returns a keyring that writes its changes into the directory.
+fn saved_keyring(directory: IdentityDirectory, content: KeyringContent) -> Keyring {
     Keyring::with_listener(content, move |content| {
-        if let Err(error) = folder.save(content) {
+        if let Err(error) = directory.save(content) {
             tracing::warn!(%error, "cannot save the cluster's authorities; they are fetched again");
         }
     })

@@ -11,13 +11,13 @@ use crate::command_error::CommandError;
 use crate::output;
 use crate::render::{count, size};
 
-/// Removes store paths that are no longer needed from a cache's folder
+/// Removes store paths that are no longer needed from a cache's directory
 ///
 /// The cache may be served meanwhile: downloads that have begun are completed, and an upload whose references were removed is
 /// refused.
 #[derive(Debug, Args)]
 pub(crate) struct GcArgs {
-    /// The cache's folder
+    /// The cache's directory
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
     /// Keep the store paths in this file, one a line, and everything that they refer to
@@ -37,7 +37,7 @@ pub(crate) struct GcArgs {
 const GRACE: Duration = Duration::from_secs(3600);
 
 pub(super) fn run(arguments: &GcArgs) -> Result<u8, CommandError> {
-    let folder = existing(&arguments.dir)?;
+    let directory = existing(&arguments.dir)?;
     let roots = match &arguments.keep_roots {
         None => None,
         Some(file) => {
@@ -55,7 +55,7 @@ pub(super) fn run(arguments: &GcArgs) -> Result<u8, CommandError> {
     };
     let older_than = arguments.older_than.map_or(GRACE, |millis| Duration::from_millis(millis.get()));
     let options = GcOptions { roots, older_than, dry_run: arguments.dry_run };
-    let collected = folder.collect(&options).map_err(|error| {
+    let collected = directory.collect(&options).map_err(|error| {
         CommandError::caused_by(format!("{} cannot be cleaned up", arguments.dir.display()), &error)
     })?;
     if arguments.json.json {

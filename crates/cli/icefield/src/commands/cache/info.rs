@@ -10,7 +10,7 @@ use crate::args::JsonArgs;
 use crate::command_error::CommandError;
 use crate::{connect, output};
 
-/// The most bytes of an answer: a narinfo with its references.
+/// The most bytes of a response: a narinfo with its references.
 const MAX_ANSWER: usize = 4 << 20;
 
 /// Shows the description of a cache, or of a store path in it
@@ -19,7 +19,7 @@ pub(crate) struct InfoArgs {
     /// The store path, or its hash: the first 32 characters of its name. Without it, the cache itself is shown
     #[arg(value_name = "PATH")]
     path: Option<String>,
-    /// The cache: its URL, or a folder
+    /// The cache: its URL, or a directory
     #[arg(long, value_name = "URL|DIR", default_value = "http://127.0.0.1:7790")]
     from: String,
     /// Check that this public key (NAME:BASE64) has signed the path; may be given several times, and one of the keys is enough
@@ -98,9 +98,9 @@ fn report(info: &NarInfo, trusted: Option<bool>) -> PathJson {
 /// Returns the content of a file in a cache; `None` if the file does not exist.
 fn get(from: &str, name: &str) -> Result<Option<String>, CommandError> {
     if !from.contains("://") {
-        let folder = PathBuf::from(from);
-        existing(&folder)?;
-        return match std::fs::read_to_string(Path::new(&folder).join(name)) {
+        let directory = PathBuf::from(from);
+        existing(&directory)?;
+        return match std::fs::read_to_string(Path::new(&directory).join(name)) {
             Ok(text) => Ok(Some(text)),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(CommandError::caused_by(format!("cannot read {name} in {from}"), &error)),

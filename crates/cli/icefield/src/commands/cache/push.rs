@@ -20,7 +20,7 @@ pub(crate) struct PushArgs {
     /// The store paths, or links to them such as `result`
     #[arg(required = true, value_name = "PATH")]
     paths: Vec<PathBuf>,
-    /// The cache: its URL, or a folder
+    /// The cache: its URL, or a directory
     #[arg(long, value_name = "URL|DIR")]
     to: String,
     #[command(flatten)]
@@ -56,7 +56,7 @@ pub(super) fn run(arguments: PushArgs) -> Result<u8, CommandError> {
         let token = arguments.token.as_deref().map(token_or_file).transpose()?;
         Destination::Url { http: http(&url)?, url, token }
     } else {
-        Destination::Folder(Arc::new(open(arguments.to.as_ref(), Some(store.dir()))?))
+        Destination::Directory(Arc::new(open(arguments.to.as_ref(), Some(store.dir()))?))
     };
     let keys = arguments.key.iter().map(|path| secret_key(path)).collect::<Result<_, _>>()?;
     let push = Push { store, to, keys, level: Some(arguments.level).filter(|level| *level > 0) };

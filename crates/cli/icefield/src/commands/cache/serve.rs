@@ -6,7 +6,7 @@ use clap::Args;
 use icefield_cache::{
     Cache, CacheInfo, Fetcher, Limits, Peer, Peers, PublicKey, Security, Server, Source, Tokens, certificate_config,
 };
-use icefield_client::{HttpOptions, IdentityFolder, Keyring};
+use icefield_client::{HttpOptions, IdentityDirectory, Keyring};
 use icefield_pki::ExpectedPeer;
 use icefield_spec::{Bytes, Name};
 
@@ -17,7 +17,7 @@ use crate::daemon::{die_with_parent, log_to_stderr, shutdown_signal};
 use crate::open_files::allow_many_files;
 use crate::output;
 
-/// Serves a Nix binary cache: a folder, this machine's store, and paths from other caches
+/// Serves a Nix binary cache: a directory, this machine's store, and paths from other caches
 ///
 /// Without --dir and --from-store it serves the store. On any address but a loopback one it speaks TLS, with the --identity of
 /// a cluster's machine or a --certificate.
@@ -26,7 +26,7 @@ pub(crate) struct ServeArgs {
     /// The address and port to listen on
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:7790")]
     listen: SocketAddr,
-    /// The folder to serve, in the layout of `nix copy --to file://DIR`; it is created if it does not exist
+    /// The directory to serve, in the layout of `nix copy --to file://DIR`; it is created if it does not exist
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
     /// Serve the paths in the Nix store
@@ -61,7 +61,7 @@ pub(crate) struct ServeArgs {
     /// The largest NAR to accept
     #[arg(long, value_name = "SIZE", default_value = "16GiB", help_heading = "Uploads")]
     max_nar_size: Bytes,
-    /// Speak TLS with the identity in this folder, which is that of a server or a node of a cluster; --peer nodes of the
+    /// Speak TLS with the identity in this directory, which is that of a server or a node of a cluster; --peer nodes of the
     /// cluster are then reached with it too
     #[arg(long, value_name = "DIR", conflicts_with = "certificate", help_heading = "TLS")]
     identity: Option<PathBuf>,
@@ -105,36 +105,36 @@ pub(super) fn run(arguments: ServeArgs) -> Result<u8, CommandError> {
     })
 }
 
-/// Returns the cache to serve, and the lock on its folder if paths are written into it.
+/// Returns the cache to serve, and the lock on its directory if paths are written into it.
 fn cache(arguments: ServeArgs, keyring: Option<&Keyring>) -> Result<(Cache, Option<std::fs::File>), CommandError> {
     let from_store = arguments.from_store || arguments.dir.is_none();
     let store = if from_store { Some(shared(&arguments.store)?) } else { None };
-    // An existing folder says itself which store it belongs to.
+    // An existing directory says itself which store it belongs to.
     let wanted = match &arguments.dir {
         Some(dir) if !from_store && dir.join("nix-cache-info").exists() => None,
         _ => Some(store_dir()?),
     };
-    let folder = arguments.dir.as_deref().map(|dir| open(dir, wanted.as_ref())).transpose()?.map(Arc::new);
-    let mut info = folder.as_ref().map_or_else(CacheInfo::default, |folder| folder.info().clone());
+    let directory = arguments.dir.as_deref().map(|dir| open(dir, wanted.as_ref())).transpose()?.map(Arc::new);
+    let mut info = directory.as_ref().map_or_else(CacheInfo::default, |directory| directory.info().clone());
     if let Some(store) = &store {
         info.store_dir = store.dir().clone();
     }
     info.want_mass_query = true;
     info.priority = arguments.priority.unwrap_or(CacheInfo::default().priority);
     let takes = arguments.tokens.is_some() || !arguments.upstream.is_empty() || !arguments.peer.is_empty();
-    let alone = match &folder {
-        Some(folder) if takes => Some(folder.sweep().map_err(|error| {
-            CommandError::caused_by("the folder cannot take uploads", &error)
-                .hint("a folder is written to by one `icefield cache serve` at a time")
+    let alone = match &directory {
+        Some(directory) if takes => Some(directory.sweep().map_err(|error| {
+            CommandError::caused_by("the directory cannot take uploads", &error)
+                .hint("a directory is written to by one `icefield cache serve` at a time")
         })?),
         _ => None,
     };
-    let fetcher = match &folder {
-        Some(folder) if !arguments.upstream.is_empty() || !arguments.peer.is_empty() => {
+    let fetcher = match &directory {
+        Some(directory) if !arguments.upstream.is_empty() || !arguments.peer.is_empty() => {
             let upstreams = arguments.upstream.iter().map(|url| Ok(Source::new(connect::checked(url)?, http(url)?)));
             let upstreams = upstreams.collect::<Result<_, CommandError>>()?;
             let peers = peers(&arguments, keyring)?;
-            Some(Fetcher::new(Arc::clone(folder), peers, upstreams, arguments.trusted_key.clone()))
+            Some(Fetcher::new(Arc::clone(directory), peers, upstreams, arguments.trusted_key.clone()))
         }
         _ => None,
     };
@@ -146,7 +146,7 @@ fn cache(arguments: ServeArgs, keyring: Option<&Keyring>) -> Result<(Cache, Opti
     let limits = Limits { largest_nar: arguments.max_nar_size.get(), ..Limits::default() };
     let trusted = arguments.trusted_key;
     let tokens = tokens.unwrap_or_default();
-    Ok((Cache { info, folder, store, fetcher, closures: None, keys, trusted, tokens, limits }, alone))
+    Ok((Cache { info, directory, store, fetcher, closures: None, keys, trusted, tokens, limits }, alone))
 }
 
 fn peers(arguments: &ServeArgs, keyring: Option<&Keyring>) -> Result<Option<Peers>, CommandError> {
@@ -171,10 +171,10 @@ fn peers(arguments: &ServeArgs, keyring: Option<&Keyring>) -> Result<Option<Peer
     Ok(Some(Peers::new(own.as_str(), &arguments.zone, peers, reach)))
 }
 
-fn keyring(folder: &PathBuf) -> Result<Keyring, CommandError> {
-    let held = IdentityFolder::new(folder).load();
+fn keyring(directory: &PathBuf) -> Result<Keyring, CommandError> {
+    let held = IdentityDirectory::new(directory).load();
     let held = held.map_err(|error| CommandError::caused_by("the identity cannot be used", &error))?;
-    let held = held.ok_or_else(|| CommandError::new(format!("there is no identity in {}", folder.display())))?;
+    let held = held.ok_or_else(|| CommandError::new(format!("there is no identity in {}", directory.display())))?;
     Ok(Keyring::new(held))
 }
 

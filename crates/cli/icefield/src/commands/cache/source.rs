@@ -2,7 +2,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
-use icefield_cache::{Folder, Nix, NixStore, PublicKey, SecretKey, StoreDir};
+use icefield_cache::{Directory, Nix, NixStore, PublicKey, SecretKey, StoreDir};
 use icefield_client::{Http, HttpOptions};
 
 use crate::command_error::CommandError;
@@ -39,24 +39,24 @@ impl StoreArgs {
     }
 }
 
-/// Returns the folder that all store paths begin with, from the same variable as Nix reads it.
+/// Returns the directory that all store paths begin with, from the same variable as Nix reads it.
 pub(super) fn store_dir() -> Result<StoreDir, CommandError> {
     let Some(text) = variable("NIX_STORE_DIR") else { return Ok(StoreDir::default()) };
     let store = text.to_string_lossy().parse::<StoreDir>();
-    store.map_err(|error| CommandError::caused_by("NIX_STORE_DIR is not the folder of a store", &error))
+    store.map_err(|error| CommandError::caused_by("NIX_STORE_DIR is not the directory of a store", &error))
 }
 
-/// Opens the cache in an existing folder.
-pub(super) fn existing(path: &Path) -> Result<Folder, CommandError> {
+/// Opens the cache in an existing directory.
+pub(super) fn existing(path: &Path) -> Result<Directory, CommandError> {
     if !path.join("nix-cache-info").is_file() {
         return Err(CommandError::new(format!("{} is no Nix binary cache", path.display()))
-            .hint("a cache is a folder with the file nix-cache-info; `icefield cache push --to DIR` makes one"));
+            .hint("a cache is a directory with the file nix-cache-info; `icefield cache push --to DIR` makes one"));
     }
     open(path, None)
 }
 
-pub(crate) fn open(path: &Path, store: Option<&StoreDir>) -> Result<Folder, CommandError> {
-    Folder::open(path, store).map_err(|error| CommandError::caused_by("the cache cannot be opened", &error))
+pub(crate) fn open(path: &Path, store: Option<&StoreDir>) -> Result<Directory, CommandError> {
+    Directory::open(path, store).map_err(|error| CommandError::caused_by("the cache cannot be opened", &error))
 }
 
 /// Reads a secret key from a file.
@@ -78,7 +78,7 @@ pub(super) fn read(path: &Path) -> Result<String, CommandError> {
         .map_err(|error| CommandError::caused_by(format!("cannot read {}", path.display()), &error))
 }
 
-/// Returns an HTTP client for the cache at `url`. Over TLS, it trusts the authorities that this machine trusts.
+/// Returns an HTTP client for the cache at `url`. Over TLS, it trusts the CAs that this machine trusts.
 pub(crate) fn http(url: &str) -> Result<Http, CommandError> {
     let options = HttpOptions { redirects: true, ..HttpOptions::default() };
     if url.starts_with("http://") {

@@ -9,17 +9,17 @@ use crate::command_error::CommandError;
 use crate::output;
 use crate::render::{count, size};
 
-/// Reads all files of a cache's folder and lists damaged ones; exit code 1 if there are any
+/// Reads all files of a cache's directory and lists damaged ones; exit code 1 if there are any
 #[derive(Debug, Args)]
 pub(crate) struct VerifyArgs {
-    /// The cache's folder
+    /// The cache's directory
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
     /// Also check that this public key (NAME:BASE64) has signed each path; may be given several times, and one of the keys is
     /// enough
     #[arg(long, value_name = "KEY", value_parser = public_key)]
     trusted_key: Vec<PublicKey>,
-    /// Move damaged files to .quarantine in the folder, so that they can be pushed again
+    /// Move damaged files to .quarantine in the directory, so that they can be pushed again
     #[arg(long)]
     repair: bool,
     #[command(flatten)]
@@ -27,8 +27,8 @@ pub(crate) struct VerifyArgs {
 }
 
 pub(super) fn run(arguments: &VerifyArgs) -> Result<u8, CommandError> {
-    let folder = existing(&arguments.dir)?;
-    let verification = folder
+    let directory = existing(&arguments.dir)?;
+    let verification = directory
         .verify(&arguments.trusted_key, arguments.repair)
         .map_err(|error| CommandError::caused_by(format!("{} cannot be read", arguments.dir.display()), &error))?;
     let bad = verification.bad.len();

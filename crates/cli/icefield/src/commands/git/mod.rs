@@ -48,7 +48,7 @@ enum GitCommand {
     Session {
         #[command(flatten)]
         endpoint: Box<EndpointArgs>,
-        folder: PathBuf,
+        directory: PathBuf,
     },
     /// Builds a commit within a sandbox
     #[command(hide = true)]
@@ -103,8 +103,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: GitArgs) -> Result<u8, Comma
             let text = |name| variable(name).unwrap_or_default().to_string_lossy().into_owned();
             arguments.ask(Some((text("SSH_ORIGINAL_COMMAND"), text("GIT_PROTOCOL")))).map(|(_, code)| code)
         }
-        GitCommand::Session { endpoint, folder } => {
-            push::run(&endpoint.session(cluster, &folder)?, &endpoint.workshop())
+        GitCommand::Session { endpoint, directory } => {
+            push::run(&endpoint.session(cluster, &directory)?, &endpoint.workshop())
         }
         GitCommand::Build(build) => {
             let mut job = String::new();

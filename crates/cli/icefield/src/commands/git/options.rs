@@ -2,8 +2,8 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
-use icefield_client::{Http, HttpOptions, IdentityFolder, Keyring, KeyringContent};
-use icefield_gitops::{Connections, Folders, Network, SandboxSettings, Session};
+use icefield_client::{Http, HttpOptions, IdentityDirectory, Keyring, KeyringContent};
+use icefield_gitops::{Connections, Directories, Network, SandboxSettings, Session};
 use icefield_pki::ExpectedPeer;
 
 use crate::args::ClusterArgs;
@@ -17,10 +17,10 @@ use crate::push::BuildSettings;
 /// The options that an endpoint shares with its sessions.
 #[derive(Debug, Clone, Args)]
 pub(super) struct EndpointArgs {
-    /// The folder of the server on this machine. The endpoint uses its certificate
+    /// The directory of the server on this machine. The endpoint uses its certificate
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
-    /// The folder for copies of repositories and for what builds keep; by default that of --data, with `-git` added
+    /// The directory for copies of repositories and for what builds keep; by default that of --data, with `-git` added
     #[arg(long, value_name = "DIR")]
     work: Option<PathBuf>,
     /// The network of builds and of fetches from followed repositories
@@ -47,19 +47,19 @@ enum BuildNetwork {
 }
 
 impl EndpointArgs {
-    pub(super) fn folders(&self) -> Result<Folders, CommandError> {
+    pub(super) fn directories(&self) -> Result<Directories, CommandError> {
         let beside = || PathBuf::from(format!("{}-git", self.data.components().as_path().display()));
         let work = self.work.clone().unwrap_or_else(beside);
-        Folders::open(&work).map_err(|error| CommandError::caused_by(format!("cannot use {}", work.display()), &error))
+        Directories::open(&work).map_err(|error| CommandError::caused_by(format!("cannot use {}", work.display()), &error))
     }
 
     /// Reads the server's identity, which the server renews.
     pub(super) fn identity(&self) -> Result<KeyringContent, CommandError> {
         let failed = || format!("{} has no identity of a server", self.data.display());
         let found =
-            IdentityFolder::new(&self.data).load().map_err(|error| CommandError::caused_by(failed(), &error))?;
+            IdentityDirectory::new(&self.data).load().map_err(|error| CommandError::caused_by(failed(), &error))?;
         found.ok_or_else(|| {
-            CommandError::new(failed()).hint("--data names the folder of a server that has joined its cluster")
+            CommandError::new(failed()).hint("--data names the directory of a server that has joined its cluster")
         })
     }
 
@@ -81,7 +81,7 @@ impl EndpointArgs {
         Ok((Connections { http: keyring.http(HttpOptions::default(), ExpectedPeer::Server), servers }, Some(keyring)))
     }
 
-    /// Returns the command that runs a session of this process, without the session's folder.
+    /// Returns the command that runs a session of this process, without the session's directory.
     pub(super) fn session_command(&self, cluster: &ClusterArgs) -> Vec<OsString> {
         let network = self.build_network.to_possible_value().map(|value| value.get_name().into()).unwrap_or_default();
         let mut command = vec![crate::own_binary(), "git".into(), "session".into(), "--build-network".into(), network];
@@ -96,10 +96,10 @@ impl EndpointArgs {
         command
     }
 
-    /// Opens the session with this folder.
-    pub(super) fn session(&self, cluster: &ClusterArgs, folder: &Path) -> Result<Session, CommandError> {
+    /// Opens the session with this directory.
+    pub(super) fn session(&self, cluster: &ClusterArgs, directory: &Path) -> Result<Session, CommandError> {
         self.die_with_parent.map_or(Ok(()), die_with_parent)?;
-        Ok(Session::open(folder, self.folders()?, self.connections(cluster)?.0, variable("PATH").unwrap_or_default())?)
+        Ok(Session::open(directory, self.directories()?, self.connections(cluster)?.0, variable("PATH").unwrap_or_default())?)
     }
 
     pub(super) fn workshop(&self) -> BuildSettings {

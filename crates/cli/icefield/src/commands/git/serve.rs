@@ -73,7 +73,7 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &GitServeArgs) -> Result<u8,
         None => None,
     };
     let client = connections.client(None);
-    let endpoint = Endpoint::new(client.clone(), developer, options.session_command(cluster), options.folders()?)?;
+    let endpoint = Endpoint::new(client.clone(), developer, options.session_command(cluster), options.directories()?)?;
     connect::runtime()?.block_on(async {
         let serving = async {
             let _tasks = start(arguments, &endpoint, &client, keyring.as_ref()).await?;

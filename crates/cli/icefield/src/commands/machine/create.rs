@@ -32,7 +32,7 @@ const TOKEN_VALIDITY: Millis = Millis::new(24 * 3_600_000);
 /// It builds the pool's image, and gives each machine a seed and a disk that holds only its differences from the image. Machines
 /// that exist already count, and are switched on if they are off. They keep running when the command ends.
 ///
-/// Each machine has the pool's processors, and its memory with 512 MiB more for the system.
+/// Each machine has the pool's CPUs, and its memory with 512 MiB more for the system.
 ///
 /// Without --server, the machines get a cluster of their own: its server runs on this computer, you are logged in to it, and
 /// FILE is applied once the first machines are ready. This needs root, for the machines' network.
@@ -128,7 +128,7 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &CreateArgs) -> Result<(), C
     let existing = Site::open()?.as_ref().map(of_pool).transpose()?.map_or(0, |machines| machines.len() as u32);
     let missing = count.saturating_sub(existing);
     let image = (missing > 0)
-        .then(|| arguments.image.get(&spec, source.folder(), &arguments.pool, Format::QCOW2))
+        .then(|| arguments.image.get(&spec, source.directory(), &arguments.pool, Format::QCOW2))
         .transpose()?;
     if let Some(image) = &image {
         output::line(&summary(&arguments.pool, image))?;
@@ -251,7 +251,7 @@ impl CreateArgs {
                 emulated,
                 arguments: self.qemu.clone(),
             };
-            LocalMachine::create(&site.machine_folder(), name, settings)?;
+            LocalMachine::create(&site.machine_directory(), name, settings)?;
         }
         Ok(())
     }

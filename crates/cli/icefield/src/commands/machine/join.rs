@@ -37,7 +37,7 @@ pub(super) struct JoinArgs {
     /// The file with the seed
     #[arg(long, value_name = "FILE")]
     seed: Option<PathBuf>,
-    /// The folder for the agent's state
+    /// The directory for the agent's state
     #[arg(long, value_name = "DIR", default_value = AGENT_DATA)]
     data: PathBuf,
     /// The address of replicas, if not the seed's or the one that leads to the servers
@@ -49,7 +49,7 @@ pub(super) struct JoinArgs {
     /// Leave the machine's host name, network, resolver, firewall, SSH keys and clock alone
     #[arg(long)]
     no_setup: bool,
-    /// The folder with the machine's DMI data
+    /// The directory with the machine's DMI data
     #[arg(long, hide = true, value_name = "DIR", default_value = "/sys/class/dmi/id")]
     dmi: PathBuf,
     /// Further options for `icefield agent`

@@ -12,9 +12,9 @@ use crate::home::home;
 use crate::local_secret::local_secret;
 use crate::output;
 
-/// Returns the folder with Terraform's states and the authority of Kubernetes. It is not beside the file, where a commit, a package or
+/// Returns the directory with Terraform's states and the CA of Kubernetes. It is not beside the file, where a commit, a package or
 /// `git clean` would take it.
-pub(super) fn infrastructure_folder(cluster: &Name) -> Result<PathBuf, CommandError> {
+pub(super) fn infrastructure_directory(cluster: &Name) -> Result<PathBuf, CommandError> {
     Ok(std::path::absolute(home()?.join("infrastructure").join(cluster.as_str()))?)
 }
 
@@ -26,9 +26,9 @@ pub(super) struct KubernetesSeeder {
 }
 
 impl KubernetesSeeder {
-    /// Gets the token and the authority. The first seed of a control plane makes both, in `folder`.
-    pub(super) fn new(folder: &Path, name: &Name, pool: &KubernetesPool) -> Result<Self, CommandError> {
-        let folder = folder.join("kubernetes");
+    /// Gets the token and the CA. The first seed of a control plane makes both, in `directory`.
+    pub(super) fn new(directory: &Path, name: &Name, pool: &KubernetesPool) -> Result<Self, CommandError> {
+        let directory = directory.join("kubernetes");
         let (token, ca_hash, control_plane) = match &pool.role {
             KubernetesRole::Worker { credentials: Some(given), .. } => {
                 let token = local_secret(&given.token)?;
@@ -39,16 +39,16 @@ impl KubernetesSeeder {
                 (token, given.ca_hash.clone(), None)
             }
             KubernetesRole::Worker { endpoint, credentials: None } => {
-                let authority = KubernetesCa::read(&folder)?.ok_or_else(|| {
-                    CommandError::new(format!("{} has no authority of the control plane", folder.display()))
-                        .hint("the control plane's seed comes first; if another computer has made it, copy that folder")
+                let authority = KubernetesCa::read(&directory)?.ok_or_else(|| {
+                    CommandError::new(format!("{} has no authority of the control plane", directory.display()))
+                        .hint("the control plane's seed comes first; if another computer has made it, copy that directory")
                 })?;
                 let kubectl = Kubectl { kubeconfig: authority.write_kubeconfig(endpoint)? };
                 (authority.token(Some(&kubectl))?.text, authority.hash()?, None)
             }
             KubernetesRole::ControlPlane(plane) => {
                 let authority =
-                    KubernetesCa::read(&folder)?.map_or_else(|| KubernetesCa::create(&folder), Ok)?;
+                    KubernetesCa::read(&directory)?.map_or_else(|| KubernetesCa::create(&directory), Ok)?;
                 let kubeconfig = authority.write_kubeconfig(&plane.endpoint)?;
                 output::line(&format!("for kubectl: export KUBECONFIG={}", kubeconfig.display()))?;
                 let token = authority.token(None)?.text;

@@ -12,7 +12,7 @@ use super::site::Site;
 use crate::args::{ClusterArgs, JsonArgs};
 use crate::command_error::CommandError;
 use crate::commands::apply::confirmed;
-use crate::pool_image::image_folder;
+use crate::pool_image::image_directory;
 use crate::render::{Table, count};
 use crate::{connect, output};
 
@@ -156,5 +156,5 @@ pub(super) fn destroy(arguments: &DestroyArgs) -> Result<(), CommandError> {
     }
     site.delete()?;
     let cluster = if ends_cluster { ", their cluster and your login to it are" } else { " is" };
-    output::line(&format!("their network{cluster} deleted; images stay in {}", image_folder()?.display()))
+    output::line(&format!("their network{cluster} deleted; images stay in {}", image_directory()?.display()))
 }

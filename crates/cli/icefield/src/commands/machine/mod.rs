@@ -58,7 +58,7 @@ enum MachineCommand {
     /// Waits for a server, and sets this machine's clock by it
     #[command(hide = true)]
     SetClock {
-        /// The servers and their authority, as JSON
+        /// The servers and their CA, as JSON
         check: String,
     },
 }

@@ -115,7 +115,7 @@ mod tests {
             proposed: None,
             need: Some(3.2),
             hindrance: None,
-            hold: Autoscale::HOLD,
+            scale_down_delay: Autoscale::SCALE_DOWN_DELAY,
             follows_trend: false,
             start: Millis::new(10_000),
             forecasts: ForecastUse::Used,

@@ -5,11 +5,11 @@ use clap::Args;
 use icefield_api::{NodeStatus, PoolLimit};
 use icefield_client::Client;
 use icefield_infra::Role;
-use icefield_provision::seed::{Interface, Network, Seed, SeedFolder, authorized_keys};
+use icefield_provision::seed::{Interface, Network, Seed, SeedDirectory, authorized_keys};
 use icefield_spec::{MachineFacts, Millis, Name};
 use ipnet::IpNet;
 
-use super::kubernetes::{KubernetesSeeder, infrastructure_folder};
+use super::kubernetes::{KubernetesSeeder, infrastructure_directory};
 use crate::args::{ClusterArgs, SourceArgs};
 use crate::command_error::CommandError;
 use crate::commands::join_token::{self, TokenHolder};
@@ -21,7 +21,7 @@ use crate::{connect, output};
 
 /// Writes the seeds of new machines: name, address, host key and join token
 ///
-/// Each seed is a folder in DIR with all forms in which a machine can get it: user-data for a cloud, cidata.img as a volume,
+/// Each seed is a directory in DIR with all forms in which a machine can get it: user-data for a cloud, cidata.img as a volume,
 /// seed.json as the credential icefield.seed of systemd, and with --url boot-word for the kernel's command line or the DMI
 /// serial number. DIR/known_hosts has the host keys. Seeds are secrets until their machines have joined.
 #[derive(Debug, Args)]
@@ -41,7 +41,7 @@ pub(super) struct SeedArgs {
     /// Write one seed for all these machines, without a name and a host key: each gets the pool's next free name
     #[arg(long, conflicts_with = "address")]
     shared: bool,
-    /// The folder for the seeds
+    /// The directory for the seeds
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
     /// The time within which the machines must join: seven days at most
@@ -104,11 +104,11 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &SeedArgs) -> Result<(), Com
         return arguments.write_for_kubernetes(file, &keys);
     }
     let client = connect::require(cluster).map_err(|error| error.hint("a pool of Kubernetes machines needs --file"))?;
-    let folder = SeedFolder::new(&arguments.out);
-    let _lock = folder.lock()?;
+    let directory = SeedDirectory::new(&arguments.out);
+    let _lock = directory.lock()?;
     let runtime = connect::runtime()?;
     let servers = runtime.block_on(server_urls(&client))?;
-    let (holder, wanted) = runtime.block_on(arguments.choose(&client, &folder))?;
+    let (holder, wanted) = runtime.block_on(arguments.choose(&client, &directory))?;
     let effect = match &holder {
         TokenHolder::Pool(pool) => format!("admits {}", count(pool.limit.into(), "machine")),
         TokenHolder::Node(_) | TokenHolder::Server => format!("replaces any machine that is {} now", arguments.name),
@@ -124,7 +124,7 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &SeedArgs) -> Result<(), Com
             authorized_keys: keys.clone(),
             ..Seed::new(one.node.clone(), servers.clone(), &token)?
         };
-        folder.write(&name_of(one), &seed, arguments.url.as_deref())?;
+        directory.write(&name_of(one), &seed, arguments.url.as_deref())?;
     }
     let which = match &wanted[..] {
         [first, .., last] => format!("{} to {}", name_of(first), name_of(last)),
@@ -141,7 +141,7 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &SeedArgs) -> Result<(), Com
 }
 
 impl SeedArgs {
-    /// Writes a seed for each name of a Kubernetes pool that has none in the folder.
+    /// Writes a seed for each name of a Kubernetes pool that has none in the directory.
     fn write_for_kubernetes(&self, file: &Path, keys: &[String]) -> Result<(), CommandError> {
         let source = SourceArgs { file: file.into(), define: self.define.clone() };
         let Evaluated { spec, infrastructure, .. } = Source::find(&source)?.load()?;
@@ -150,10 +150,10 @@ impl SeedArgs {
             CommandError::new(format!("{} has no pool {name} of Kubernetes machines", file.display()))
                 .hint("for nodes of Icefield, leave out --file")
         })?;
-        let folder = SeedFolder::new(&self.out);
-        let _lock = folder.lock()?;
+        let directory = SeedDirectory::new(&self.out);
+        let _lock = directory.lock()?;
         let names = (1..=pool.count).filter_map(|number| Some((number, Name::new(&format!("{name}-{number}")).ok()?)));
-        let free = names.filter(|(_, node)| !folder.has(node.as_str())).take(self.count.unwrap_or(u32::MAX) as usize);
+        let free = names.filter(|(_, node)| !directory.has(node.as_str())).take(self.count.unwrap_or(u32::MAX) as usize);
         let wanted = free.map(|(number, node)| Ok((self.network(&node, number - 1)?, node)));
         let wanted: Vec<(Option<Network>, Name)> = wanted.collect::<Result<_, CommandError>>()?;
         if wanted.len() < self.count.unwrap_or(1) as usize {
@@ -163,7 +163,7 @@ impl SeedArgs {
             return Err(CommandError::new(format!(
                 "{out} has seeds for {seeded} of the {all} machines of pool {name} already"
             ))
-            .hint("for another seed, delete the folder of that machine"));
+            .hint("for another seed, delete the directory of that machine"));
         }
         let endpoint = if infrastructure.role(name) == Role::ControlPlane {
             pool.endpoint().to_string().parse::<SocketAddr>().ok()
@@ -175,13 +175,13 @@ impl SeedArgs {
             let warning = format!("the endpoint is {endpoint}, so something must lead from there to {}", own.addr());
             output::print_to_stderr(&format!("{} {warning}\n", style("!").yellow()));
         }
-        let seeder = KubernetesSeeder::new(&infrastructure_folder(&spec.cluster)?, name, pool)?;
+        let seeder = KubernetesSeeder::new(&infrastructure_directory(&spec.cluster)?, name, pool)?;
         let done = style("✓").green();
         let seeds = count(wanted.len() as u64, "seed");
         for (network, node) in wanted {
             let seed =
                 Seed { network, zone: self.zone.clone(), authorized_keys: keys.to_vec(), ..seeder.seed(node.clone())? };
-            folder.write(node.as_str(), &seed, self.url.as_deref())?;
+            directory.write(node.as_str(), &seed, self.url.as_deref())?;
         }
         output::line(&format!("{done} {seeds} in {}, for Kubernetes at {}", self.out.display(), pool.endpoint()))
     }
@@ -190,7 +190,7 @@ impl SeedArgs {
     async fn choose(
         &self,
         client: &Client,
-        folder: &SeedFolder,
+        directory: &SeedDirectory,
     ) -> Result<(TokenHolder, Vec<WantedSeed>), CommandError> {
         let name = &self.name;
         let spec = client.spec().await?;
@@ -199,7 +199,7 @@ impl SeedArgs {
                 .hint("`icefield apply FILE` comes first; a pool of Kubernetes machines needs --file instead")
         })?;
         let is_node = !spec.pools.contains_key(name) && spec.fleet_node(name.as_str()).is_some();
-        if (is_node || self.shared) && folder.has(name.as_str()) {
+        if (is_node || self.shared) && directory.has(name.as_str()) {
             return Err(CommandError::new(format!("{} has a seed {name} already", self.out.display()))
                 .hint("delete it, or name another --out"));
         }
@@ -220,7 +220,7 @@ impl SeedArgs {
                 .map_or_else(|| free_names(&nodes, name, None, |_| false).map(|free| free.len() as u32), Ok)?;
             return Ok((holder(limit), vec![WantedSeed { node: None, network: None }]));
         }
-        let names = free_names(&nodes, name, self.count, |node| folder.has(node.as_str()))?;
+        let names = free_names(&nodes, name, self.count, |node| directory.has(node.as_str()))?;
         let wanted = names
             .into_iter()
             .map(|(number, node)| Ok(WantedSeed { network: self.network(&node, number - 1)?, node: Some(node) }));

@@ -2,7 +2,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::Args;
-use icefield_provision::seed::{SeedFolder, serve};
+use icefield_provision::seed::{SeedDirectory, serve};
 use tokio::net::TcpListener;
 
 use crate::command_error::CommandError;
@@ -10,16 +10,16 @@ use crate::daemon::{log_to_stderr, shutdown_signal};
 use crate::open_files::allow_many_files;
 use crate::{connect, output};
 
-/// Hands out the seeds of a folder by HTTP, to machines that boot with their URLs
+/// Hands out the seeds of a directory by HTTP, to machines that boot with their URLs
 ///
 /// Each seed has a secret URL, and is handed out until its token expires, or until the one machine that it is for has joined by
 /// that URL. Machines that have joined do not ask again. cloud-init speaks plain HTTP here, so listen
 /// only on a network that strangers cannot read.
 #[derive(Debug, Args)]
 pub(super) struct ServeSeedsArgs {
-    /// The folder that `icefield machine seed` wrote
+    /// The directory that `icefield machine seed` wrote
     #[arg(value_name = "DIR")]
-    folder: PathBuf,
+    directory: PathBuf,
     /// The address and port to listen on
     #[arg(long, value_name = "ADDRESS:PORT")]
     listen: SocketAddr,
@@ -28,18 +28,18 @@ pub(super) struct ServeSeedsArgs {
 pub(super) fn run(arguments: &ServeSeedsArgs) -> Result<(), CommandError> {
     log_to_stderr();
     allow_many_files();
-    let folder = SeedFolder::new(&arguments.folder);
-    folder.names()?;
+    let directory = SeedDirectory::new(&arguments.directory);
+    directory.names()?;
     connect::runtime()?.block_on(async {
         let listener = TcpListener::bind(arguments.listen).await;
         let listener = listener
             .map_err(|error| CommandError::caused_by(format!("cannot listen on {}", arguments.listen), &error))?;
         output::line(&format!(
             "handing out the seeds of {} at http://{}",
-            arguments.folder.display(),
+            arguments.directory.display(),
             listener.local_addr()?
         ))?;
-        Ok(serve(listener, folder, async {
+        Ok(serve(listener, directory, async {
             shutdown_signal().await;
         })
         .await?)

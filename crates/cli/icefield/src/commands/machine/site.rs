@@ -10,7 +10,7 @@ use icefield_client::Client;
 use icefield_fs::write_private;
 use icefield_provision::install::SERVER_PORT;
 use icefield_provision::local::{Bridge, Detached, LocalMachine};
-use icefield_provision::seed::SeedFolder;
+use icefield_provision::seed::SeedDirectory;
 use icefield_spec::Name;
 use serde::{Deserialize, Serialize};
 
@@ -28,7 +28,7 @@ const SEED_PORT: u16 = 7780;
 /// The time that the cluster's own server has to answer.
 const SERVER_START: Duration = Duration::from_secs(60);
 
-/// The folder `machines` in the user's state.
+/// The directory `machines` in the user's state.
 ///
 /// ```text
 /// site.json    the network, and the cluster
@@ -39,7 +39,7 @@ const SERVER_START: Duration = Duration::from_secs(60);
 /// ```
 #[derive(Debug)]
 pub(super) struct Site {
-    folder: PathBuf,
+    directory: PathBuf,
     record: SiteRecord,
 }
 
@@ -61,15 +61,15 @@ impl Site {
 
     /// Opens the site; `None` if there is none.
     pub(super) fn open() -> Result<Option<Self>, CommandError> {
-        let folder = Self::path()?;
-        let file = folder.join("site.json");
+        let directory = Self::path()?;
+        let file = directory.join("site.json");
         if !file.exists() {
             return Ok(None);
         }
         let record = serde_json::from_slice(&fs::read(&file)?);
         let record =
             record.map_err(|error| CommandError::caused_by(format!("{} is damaged", file.display()), &error))?;
-        Ok(Some(Self { folder, record }))
+        Ok(Some(Self { directory, record }))
     }
 
     /// Opens the site, or fails if there is none.
@@ -112,15 +112,15 @@ impl Site {
         let site = match Self::open()? {
             Some(site) => site,
             None => {
-                let folder = Self::path()?;
+                let directory = Self::path()?;
                 let servers = connect::server_urls(&cluster.server)?;
                 let record = SiteRecord { bridge: Bridge::create().map_err(no_network)?, servers };
-                DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
+                DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
                 write_private(
-                    &folder.join("site.json"),
+                    &directory.join("site.json"),
                     &serde_json::to_vec_pretty(&record).map_err(std::io::Error::from)?,
                 )?;
-                Self { folder, record }
+                Self { directory, record }
             }
         };
         site.bridge().bring_up().map_err(no_network)?;
@@ -131,7 +131,7 @@ impl Site {
     }
 
     fn start_server(&self) -> Result<(), CommandError> {
-        let server = Detached::new(&self.folder, "server");
+        let server = Detached::new(&self.directory, "server");
         let mut command = Command::new(crate::own_binary());
         command.args([
             "server",
@@ -141,7 +141,7 @@ impl Site {
             "--listen",
             &format!("{}:{SERVER_PORT}", self.bridge().host()),
         ]);
-        server.start(command.arg("--data").arg(self.folder.join("server")).env_remove("ICEFIELD_JOIN_TOKEN"))?;
+        server.start(command.arg("--data").arg(self.directory.join("server")).env_remove("ICEFIELD_JOIN_TOKEN"))?;
         let began = Instant::now();
         let runtime = connect::runtime()?;
         // A new server writes the token a moment before it accepts it.
@@ -175,7 +175,7 @@ impl Site {
         command
             .args(["machine", "serve", "--listen", &format!("{}:{SEED_PORT}", self.bridge().host())])
             .arg(self.seeds().path());
-        Ok(Detached::new(&self.folder, "seeds").start(&mut command)?)
+        Ok(Detached::new(&self.directory, "seeds").start(&mut command)?)
     }
 
     /// Returns a client of the machines' cluster.
@@ -187,23 +187,23 @@ impl Site {
         }
     }
 
-    /// Returns a folder with the files of an image that stays as long as a machine uses it.
+    /// Returns a directory with the files of an image that stays as long as a machine uses it.
     pub(super) fn keep(&self, image: &PoolImage) -> Result<PathBuf, CommandError> {
-        let folder = self.folder.join("images").join(&image.name);
-        fs::create_dir_all(&folder)?;
-        for name in ["disk.qcow2", "kernel", "initrd", "cmdline"].into_iter().filter(|name| !folder.join(name).exists())
+        let directory = self.directory.join("images").join(&image.name);
+        fs::create_dir_all(&directory)?;
+        for name in ["disk.qcow2", "kernel", "initrd", "cmdline"].into_iter().filter(|name| !directory.join(name).exists())
         {
-            let from = fs::canonicalize(image.folder.join(name))?;
-            let draft = folder.join("draft");
+            let from = fs::canonicalize(image.directory.join(name))?;
+            let draft = directory.join("draft");
             let _ = fs::remove_file(&draft);
             fs::hard_link(&from, &draft).or_else(|_| fs::copy(&from, &draft).map(drop))?;
-            fs::rename(draft, folder.join(name))?;
+            fs::rename(draft, directory.join(name))?;
         }
-        Ok(folder)
+        Ok(directory)
     }
 
     pub(super) fn machines(&self) -> Result<Vec<LocalMachine>, CommandError> {
-        Ok(LocalMachine::all(&self.machine_folder())?)
+        Ok(LocalMachine::all(&self.machine_directory())?)
     }
 
     pub(super) fn machine(&self, name: &Name) -> Result<LocalMachine, CommandError> {
@@ -227,13 +227,13 @@ impl Site {
     /// Deletes a site without machines: its network, its own cluster, and the login to that.
     pub(super) fn delete(self) -> Result<(), CommandError> {
         for name in ["server", "seeds"] {
-            Detached::new(&self.folder, name).kill()?;
+            Detached::new(&self.directory, name).kill()?;
         }
         self.bridge().delete()?;
         if self.has_own_server() && LoginFile::load()?.is_some_and(|login| login.has(&self.urls())) {
             fs::remove_file(LoginFile::path()?)?;
         }
-        remove(&self.folder)
+        remove(&self.directory)
     }
 
     pub(super) const fn bridge(&self) -> Bridge {
@@ -255,16 +255,16 @@ impl Site {
         format!("http://{}:{SEED_PORT}", self.bridge().host())
     }
 
-    pub(super) fn seeds(&self) -> SeedFolder {
-        SeedFolder::new(self.folder.join("seeds"))
+    pub(super) fn seeds(&self) -> SeedDirectory {
+        SeedDirectory::new(self.directory.join("seeds"))
     }
 
-    pub(super) fn machine_folder(&self) -> PathBuf {
-        self.folder.join("vms")
+    pub(super) fn machine_directory(&self) -> PathBuf {
+        self.directory.join("vms")
     }
 
     fn admin_token(&self) -> PathBuf {
-        self.folder.join("server/admin-token")
+        self.directory.join("server/admin-token")
     }
 
     fn path() -> Result<PathBuf, CommandError> {
@@ -272,7 +272,7 @@ impl Site {
     }
 }
 
-fn remove(folder: &Path) -> Result<(), CommandError> {
-    fs::remove_dir_all(folder)
-        .map_err(|error| CommandError::caused_by(format!("cannot delete {}", folder.display()), &error))
+fn remove(directory: &Path) -> Result<(), CommandError> {
+    fs::remove_dir_all(directory)
+        .map_err(|error| CommandError::caused_by(format!("cannot delete {}", directory.display()), &error))
 }

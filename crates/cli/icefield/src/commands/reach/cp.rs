@@ -16,20 +16,20 @@ use crate::command_error::CommandError;
 use crate::commands::naming::split;
 use crate::{connect, output};
 
-/// Copies files and folders from and to running replicas
+/// Copies files and directories from and to running replicas
 ///
-/// One of the two paths is on the replica's node: SERVICE/N:PATH. It is relative to the replica's working folder, and the replica's user
-/// must have access. A copy into a folder that exists gets the original's name. Modes and times are kept, owners are not.
+/// One of the two paths is on the replica's node: SERVICE/N:PATH. It is relative to the replica's working directory, and the replica's user
+/// must have access. A copy into a directory that exists gets the original's name. Modes and times are kept, owners are not.
 ///
 ///   icefield cp web/0:logs .               from a replica
 ///   icefield cp page.html web/0:public     to a replica
 #[derive(Debug, Args)]
 #[command(verbatim_doc_comment)]
 pub(crate) struct CpArgs {
-    /// The file or folder to copy
+    /// The file or directory to copy
     #[arg(value_name = "FROM")]
     from: String,
-    /// The folder that the copy goes into, or its new path
+    /// The directory that the copy goes into, or its new path
     #[arg(value_name = "TO")]
     to: String,
 }
@@ -130,7 +130,7 @@ fn finish(replica: &ReplicaId, (code, errors): (u8, String)) -> Result<u8, Comma
 }
 
 fn left_out(path: &str) -> String {
-    format!("{path} is left out: it is a link that leads out of the copy, or neither a file nor a folder\n")
+    format!("{path} is left out: it is a link that leads out of the copy, or neither a file nor a directory\n")
 }
 
 fn files(number: u64) -> String {

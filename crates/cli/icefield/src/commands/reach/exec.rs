@@ -15,7 +15,7 @@ use crate::{connect, output};
 
 /// Runs a command beside a running replica
 ///
-/// The command runs on the replica's node, as its user, in its working folder, with its environment, secrets and limits. It ends with
+/// The command runs on the replica's node, as its user, in its working directory, with its environment, secrets and limits. It ends with
 /// this one, and so does everything that it has started. The exit code is the command's; 128 + N if signal N ended it, and 127 if it
 /// could not be started.
 ///

@@ -144,7 +144,7 @@ fn go_back(trial: &Trial<'_>, done: &[&Candidate], has_old_server: bool, at_once
     hints
 }
 
-/// Returns the version of a program and the start of its hash. It may be for another kind of processor, and not run here.
+/// Returns the version of a program and the start of its hash. It may be for another kind of CPU, and not run here.
 fn version(program: &Program) -> String {
     let output = std::path::absolute(&program.path)
         .and_then(|path| Command::new("timeout").arg("10").arg(path).arg("--version").output());

@@ -53,7 +53,7 @@ impl Observations {
         }
     }
 
-    /// Returns true if the next heartbeats of a node need no answer by the leader, as long as they confirm its report.
+    /// Returns true if the next heartbeats of a node need no response by the leader, as long as they confirm its report.
     pub fn is_settled(&self, node: &Name) -> bool {
         self.nodes.get(node).is_some_and(|observed| !observed.unrecorded && !observed.leaving && !observed.handing_over)
             && !self.reachability.is_unreachable(node)

@@ -62,7 +62,7 @@ pub struct EventRecord {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum EventDetails {
-    /// A spec was put in force, or a service was scaled.
+    /// A spec was applied, or a service was scaled.
     Spec(SpecEvent),
     /// A rollout or a restart started, went on or ended.
     Rollout {

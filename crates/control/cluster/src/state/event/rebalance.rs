@@ -25,7 +25,7 @@ pub enum RebalanceEvent {
         left: u64,
         /// The number of replicas that were to move.
         moves: u32,
-        /// The reason; `None` if another spec was put in force.
+        /// The reason; `None` if another spec was applied.
         reason: Option<String>,
     },
     /// Room is kept for expected replicas.

@@ -4,11 +4,11 @@ use serde::{Deserialize, Serialize};
 use crate::count::count;
 use crate::state::{ReplicaChange, SizeChange};
 
-/// A change of the spec in force.
+/// A change of the applied spec.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SpecEvent {
-    /// A spec was put in force.
+    /// A spec was applied.
     Applied {
         /// The spec's revision.
         revision: Revision,

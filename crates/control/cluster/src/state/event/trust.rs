@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 use super::named;
 use crate::state::TruncatedList;
 
-/// A change of the certificates, tokens and authorities.
+/// A change of the certificates, tokens and CAs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum TrustEvent {
-    /// The cluster got its authority and its first admin.
+    /// The cluster got its CA and its first admin.
     Founded,
     /// A join token was created.
     JoinTokenCreated {
@@ -33,7 +33,7 @@ pub enum TrustEvent {
         /// The join token that it used.
         token: TokenId,
     },
-    /// A server that has the state, and so the authority, issued itself a certificate.
+    /// A server that has the state, and so the CA, issued itself a certificate.
     Adopted {
         /// The server.
         machine: Identity,
@@ -69,7 +69,7 @@ pub enum TrustEvent {
     },
     /// The single sign-on configuration was replaced.
     SsoConfigured,
-    /// A rotation of the authority started.
+    /// A rotation of the CA started.
     RotationStarted,
     /// A phase of the rotation ended.
     RotationAdvanced {

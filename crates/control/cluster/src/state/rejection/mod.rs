@@ -55,7 +55,7 @@ pub enum Rejection {
         /// The version that changed something it depends on.
         basis: StateVersion,
     },
-    /// The spec cannot be put in force.
+    /// The spec cannot be applied.
     #[error(transparent)]
     Spec(#[from] SpecRejection),
     /// The placement cannot be changed like this.

@@ -27,7 +27,7 @@ pub enum SecretRejection {
         /// The services and jobs that use it.
         users: TruncatedList<ServiceName>,
     },
-    /// The secrets, their key or the authorities changed while they were being sealed anew.
+    /// The secrets, their key or the CAs changed while they were being sealed again.
     #[error("the secrets, their key or the authorities have changed meanwhile")]
     Changed,
 }

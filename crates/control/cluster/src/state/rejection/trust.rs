@@ -5,20 +5,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::TruncatedList;
 
-/// The reason for which a certificate, a token or the authority is not issued, accepted or changed.
+/// The reason for which a certificate, a token or the CA is not issued, accepted or changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum TrustRejection {
     /// The cluster was started without certificates.
     #[error("this cluster has no certificates: it was started for this machine alone")]
     NoCertificates,
-    /// The first authority was created already.
+    /// The first CA was created already.
     #[error("this cluster has an authority already")]
     HasAuthority,
-    /// The authority was replaced while it was issuing a certificate.
+    /// The CA was replaced while it was issuing a certificate.
     #[error("the authority was replaced at this very moment; join again with the same token")]
     AuthorityReplaced,
-    /// Another authority issues certificates now.
+    /// Another CA issues certificates now.
     #[error("another authority issues certificates by now")]
     OtherAuthority,
     /// Only one rotation can be under way.
@@ -56,7 +56,7 @@ pub enum TrustRejection {
         /// The number of machines that it allows.
         limit: u32,
     },
-    /// The spec in force does not declare the pool of a join token.
+    /// The applied spec does not declare the pool of a join token.
     #[error("there is no pool {0}; declare it, and apply the file first")]
     NoPool(Name),
     /// Every name of a pool belongs to a machine.

@@ -208,7 +208,7 @@ impl State {
         by_secret(missing)
     }
 
-    /// Returns the spec in force with the newest version of each secret; `None` if nothing changes.
+    /// Returns the applied spec with the newest version of each secret; `None` if nothing changes.
     ///
     /// Services that use a secret that was removed by force keep their versions. So do jobs without a schedule, because
     /// a new secret is no reason to run them again.

@@ -52,7 +52,7 @@ pub enum SecretStep {
     Key {
         /// The id of the old key. The step is refused if the cluster has another key by now.
         before: Option<KeyId>,
-        /// The number of the newest version that is sealed anew. The step is refused if there is a newer one.
+        /// The number of the newest version that is sealed again. The step is refused if there is a newer one.
         last: SecretVersion,
         /// The new key.
         record: KeyRecord,
@@ -178,7 +178,7 @@ impl State {
         if self.gateways_with(id).is_empty() { Effect::Noted } else { Effect::Basis }
     }
 
-    /// Returns the authorities with these sealed private keys. Returns `None` if they stay as they are, because there
+    /// Returns the CAs with these sealed private keys. Returns `None` if they stay as they are, because there
     /// are none, or because no server is left that could open their keys.
     fn sealed_anew(
         &self,

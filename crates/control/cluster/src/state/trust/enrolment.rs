@@ -11,7 +11,7 @@ use crate::state::TrustRejection;
 ///
 /// A certificate of the machine is valid if it starts no earlier than the one that the machine joined with, and if it
 /// is for one of the machine's keys. When another machine joins under the same name, its certificate starts later than
-/// all earlier ones, so these become invalid. A certificate that was forged with the authority's key is refused,
+/// all earlier ones, so these become invalid. A certificate that was forged with the CA's key is refused,
 /// because it is for another key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Enrollment {
@@ -21,7 +21,7 @@ pub struct Enrollment {
     pub starts: Timestamp,
     /// The start of the newest certificate that is recorded.
     pub newest: Timestamp,
-    /// The authority of the certificate that the machine used last.
+    /// The CA of the certificate that the machine used last.
     pub authority: Fingerprint,
     /// The revision of the bundle that the machine has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -74,7 +74,7 @@ impl Enrollment {
 
 impl Trust {
     /// Returns true if a certificate for `identity` and `key` that starts at `starts` is valid. TLS has checked already
-    /// that an authority of the bundle issued it and that it has not expired.
+    /// that a CA of the bundle issued it and that it has not expired.
     pub fn admits(&self, identity: &Identity, starts: Timestamp, key: KeyPin) -> bool {
         self.enrolled.get(identity).is_some_and(|enrolment| starts >= enrolment.starts && enrolment.recognises(key))
     }

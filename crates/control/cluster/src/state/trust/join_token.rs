@@ -32,7 +32,7 @@ pub struct JoinRecord {
 pub struct JoinTokenUse {
     /// The hash of the certificate request.
     pub request: Revision,
-    /// The issued certificate, for a machine that repeats its request because the answer was lost.
+    /// The issued certificate, for a machine that repeats its request because the response was lost.
     pub chain: Chain,
 }
 

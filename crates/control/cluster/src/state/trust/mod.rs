@@ -1,7 +1,7 @@
 //! The cluster's certificate authorities, its machines with their certificates, and the tokens of users and joining
 //! machines.
 //!
-//! The authorities' private keys are part of the state, so that every leader can issue certificates. They are sealed
+//! The CAs' private keys are part of the state, so that every leader can issue certificates. They are sealed
 //! with the cluster key (see [`icefield_secrets`]), so a log, a snapshot or a backup alone is not enough for that. Tokens
 //! are stored as hashes only.
 
@@ -30,14 +30,14 @@ pub use self::sso::SsoSession;
 pub use self::step::TrustStep;
 pub use self::user_token::{Secret, UserRecord};
 
-/// The authorities, machines and tokens that the cluster trusts. It is empty in a cluster without certificates.
+/// The CAs, machines and tokens that the cluster trusts. It is empty in a cluster without certificates.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Trust {
-    /// The authorities that are trusted: one, or two during a rotation.
+    /// The CAs that are trusted: one, or two during a rotation.
     pub authorities: Vec<CaRecord>,
-    /// A short summary of the authorities and the revoked certificates, which machines compare with theirs.
+    /// A short summary of the CAs and the revoked certificates, which machines compare with theirs.
     pub mark: Option<TrustRevisions>,
-    /// The authorities' certificates.
+    /// The CAs' certificates.
     pub bundle: Option<Bundle>,
     /// The phase of the rotation that is under way.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -68,13 +68,13 @@ impl Trust {
         self.authorities.is_empty()
     }
 
-    /// Returns the authority that issues certificates.
+    /// Returns the CA that issues certificates.
     pub fn signer(&self) -> Option<&CaRecord> {
         let signer = self.mark.as_ref()?.signer;
         self.authorities.iter().find(|authority| authority.fingerprint() == signer)
     }
 
-    /// Updates the bundle and the mark after a change of the authorities.
+    /// Updates the bundle and the mark after a change of the CAs.
     fn trust_now(&mut self, signer: Fingerprint) {
         let bundles = self.authorities.iter().map(|authority| Bundle::from(&authority.certificate));
         self.bundle = bundles.reduce(|all, one| all.with(&one));

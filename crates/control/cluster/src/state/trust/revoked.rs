@@ -50,15 +50,15 @@ impl Trust {
         }
     }
 
-    /// Drops the authority, because nobody has the key that its private key is sealed with. The first server creates
+    /// Drops the CA, because nobody has the key that its private key is sealed with. The first server creates
     /// another one when it starts, and machines must join again. Users keep their roles, but their tokens name the old
-    /// authority.
+    /// CA.
     pub(crate) fn drop_authority(&mut self) {
         let users = std::mem::take(&mut self.users);
         *self = Self { users, sso: Arc::clone(&self.sso), ..Self::default() };
     }
 
-    /// Returns true from when the authority was dropped until there is another authority.
+    /// Returns true from when the CA was dropped until there is another CA.
     pub fn left_authority(&self) -> bool {
         self.is_empty() && !self.users.is_empty()
     }

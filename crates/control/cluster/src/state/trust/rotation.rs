@@ -8,13 +8,13 @@ use crate::state::TrustRejection;
 
 /// A rotation has two phases, so that nobody ever meets a certificate that it does not trust:
 ///
-/// 1. *Spreading*: the new authority is in the bundle, and the old one still issues certificates. This phase lasts until every machine
+/// 1. *Spreading*: the new CA is in the bundle, and the old one still issues certificates. This phase lasts until every machine
 ///    has reported that it has the bundle, and at least for the time that the operator has chosen, so that users' clients get it too.
-/// 2. *Renewing*: the new authority issues certificates. This phase lasts until every machine has used one of them.
+/// 2. *Renewing*: the new CA issues certificates. This phase lasts until every machine has used one of them.
 ///
-/// Then the old authority is no longer trusted.
+/// Then the old CA is no longer trusted.
 ///
-/// A stolen private key of the old authority is useless after that: only machines that show their own key get a new
+/// A stolen private key of the old CA is useless after that: only machines that show their own key get a new
 /// certificate. So a rotation cannot start while the key of a machine is unknown.
 impl Trust {
     /// Starts a rotation.
@@ -63,13 +63,13 @@ impl Trust {
         waits.map(|(identity, _)| identity).collect()
     }
 
-    /// Returns true if an authority is trusted now. A connection outlasts the trust that it was opened with.
+    /// Returns true if a CA is trusted now. A connection outlasts the trust that it was opened with.
     pub fn trusts(&self, authority: Fingerprint) -> bool {
         self.mark.is_some_and(|mark| mark.signer == authority)
             || self.authorities.iter().any(|record| record.fingerprint() == authority)
     }
 
-    /// Returns the authority that issues certificates after the rotation.
+    /// Returns the CA that issues certificates after the rotation.
     fn next_signer(&self) -> Option<Fingerprint> {
         self.authorities.last().map(CaRecord::fingerprint)
     }

@@ -12,13 +12,13 @@ use super::{JoinRecord, Renewal, Secret, SsoSession, Trust, UserRecord};
 use crate::state::event::{EventDetails, TrustEvent};
 use crate::state::{Effect, Rejection, SecretRejection, State, TrustRejection, Unknown};
 
-/// A change of the cluster's authorities, machines or tokens.
+/// A change of the cluster's CAs, machines or tokens.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "step", rename_all = "kebab-case")]
 pub enum TrustStep {
-    /// Gives the cluster its first authority, and a token for its first admin.
+    /// Gives the cluster its first CA, and a token for its first admin.
     Found {
-        /// The authority.
+        /// The CA.
         authority: Box<CaRecord>,
         /// The first server's certificate.
         server: Chain,
@@ -51,7 +51,7 @@ pub enum TrustStep {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         facts: Option<MachineFacts>,
     },
-    /// Enrols a server that issued itself a certificate after a restore: it has the state, and so the authority.
+    /// Enrols a server that issued itself a certificate after a restore: it has the state, and so the CA.
     Adopt {
         /// Its certificate.
         chain: Chain,
@@ -60,7 +60,7 @@ pub enum TrustStep {
     Told {
         /// The machine.
         identity: Identity,
-        /// The authority of the certificate that it uses.
+        /// The CA of the certificate that it uses.
         authority: Fingerprint,
         /// The revision of its bundle.
         bundle: Revision,
@@ -123,9 +123,9 @@ pub enum TrustStep {
         /// The session.
         session: Box<SsoSession>,
     },
-    /// Starts a rotation of the authority.
+    /// Starts a rotation of the CA.
     Rotate {
-        /// The new authority.
+        /// The new CA.
         authority: Box<CaRecord>,
         /// The earliest time for the end of the first phase.
         until: Timestamp,
@@ -140,7 +140,7 @@ pub enum TrustStep {
 }
 
 impl State {
-    /// Changes the authorities, machines or tokens.
+    /// Changes the CAs, machines or tokens.
     pub(in crate::state) fn trust_step(&mut self, at: Timestamp, step: TrustStep) -> Result<Effect, Rejection> {
         if let TrustStep::Found { authority, .. } | TrustStep::Rotate { authority, .. } = &step
             && self.secrets.key.as_ref().is_none_or(|key| key.id != authority.key.key)

@@ -18,11 +18,11 @@ use crate::{Applied, Command};
 const NOW: u64 = 1_800_000_000_000;
 const HOUR: u64 = 3_600_000;
 
-/// A state with an authority.
+/// A state with a CA.
 struct Cluster {
     sample: Sample,
     now: Timestamp,
-    /// The key that the authority's private key is sealed with.
+    /// The key that the CA's private key is sealed with.
     key: ClusterKey,
 }
 

@@ -33,7 +33,7 @@ pub struct Secret {
     pub id: TokenId,
     /// The hash that verifies the token.
     pub hash: TokenHash,
-    /// The authority that the token names.
+    /// The CA that the token names.
     pub authority: Fingerprint,
     /// The time when the token expires; `None` for never.
     pub expires: Option<Timestamp>,

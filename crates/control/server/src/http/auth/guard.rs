@@ -23,7 +23,7 @@ use crate::http::peer::dispatch::dispatch;
 use crate::http::reading::is_stale;
 
 /// Handles every request first. It refuses a request without any credentials before its body takes up memory, unless
-/// anybody may make it. Every answer says which trust bundle the cluster has.
+/// anybody may make it. Every response says which trust bundle the cluster has.
 ///
 /// From here, a request goes to [`dispatch`], which finds the leader, and there to [`guard`], which checks the
 /// permission.

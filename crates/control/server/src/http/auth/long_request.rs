@@ -20,16 +20,16 @@ use crate::http::reading::is_stale;
 
 /// The sender of a request that takes long to answer: a log that is followed, or a watch.
 ///
-/// The sender may lose the permission before the answer ends, when its token expires or is revoked, or its machine is
+/// The sender may lose the permission before the response ends, when its token expires or is revoked, or its machine is
 /// removed. Senders with a token are checked again every few seconds. Agents wait by the thousand, but for a minute at
-/// most and only for their own data, so they are checked once more when there is an answer.
+/// most and only for their own data, so they are checked once more when there is a response.
 pub(crate) struct LongRequest {
     app: Arc<App>,
     presented: Credentials,
     token: Option<String>,
     operation: &'static Operation,
     node: Option<String>,
-    /// True if the request accepts an answer that may be out of date, so that this server may answer while it is cut
+    /// True if the request accepts a response that may be out of date, so that this server may answer while it is cut
     /// off from the others.
     stale: bool,
     is_stream: bool,

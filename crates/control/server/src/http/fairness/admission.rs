@@ -11,13 +11,13 @@ use crate::http::limits::{ANSWERS, LEAST_ANSWER, OWN_ANSWERS, RequestLimit, body
 use crate::http::response::{ChargedBody, Streaming};
 
 /// Decides which requests are let in. It limits the number of requests of each kind, the memory for their bodies, and
-/// the memory for answers that wait for their clients. Each requester gets only a share of these.
+/// the memory for responses that wait for their clients. Each requester gets only a share of these.
 #[derive(Debug)]
 pub(crate) struct Admission {
     kinds: [Shares; RequestKind::ALL.len()],
     /// The memory for request bodies, in bytes.
     bodies: [Shares; BodyBudget::ALL.len()],
-    /// The memory for answers, in bytes.
+    /// The memory for responses, in bytes.
     answers: Shares,
 }
 
@@ -105,14 +105,14 @@ impl Admission {
         Ok(Admitted { place, requester, _body: held })
     }
 
-    /// Charges the requester for an answer until it has received all of it or has disconnected. The place and the
-    /// memory of the request itself are given back. Only an answer that is still being made while it is sent keeps its
+    /// Charges the requester for a response until it has received all of it or has disconnected. The place and the
+    /// memory of the request itself are given back. Only a response that is still being made while it is sent keeps its
     /// place.
     pub(crate) fn charge_until_sent(&self, admitted: Admitted, kind: RequestKind, mut response: Response) -> Response {
         let on_its_way = response.extensions_mut().remove::<Streaming>().is_some()
             || matches!(kind, RequestKind::Stream | RequestKind::Session);
         let Admitted { place, requester, .. } = admitted;
-        // Requests that were let in together get their answers later. Those that only read can be repeated.
+        // Requests that were let in together get their responses later. Those that only read can be repeated.
         if matches!(kind, RequestKind::Read | RequestKind::Watch)
             && let Err(failure) = self.check_answers(&requester)
         {

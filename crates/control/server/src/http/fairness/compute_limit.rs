@@ -1,7 +1,7 @@
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Limits how many requests are computed at once. It is for requests that come from all nodes at the same time and need
-/// processor time, such as those for their plans after a deploy.
+/// CPU time, such as those for their plans after a deploy.
 ///
 /// Ready tasks run in the order in which they became ready. Behind thousands of them, Raft's messages would wait for so
 /// long that the other servers elect another leader.

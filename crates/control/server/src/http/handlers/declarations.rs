@@ -43,7 +43,7 @@ pub(crate) fn prepare(app: &App, request: &mut ApplyRequest) -> Result<(), ApiEr
         spec.make_gateways_local();
     }
     let Some(declaration) = &request.declaration else {
-        // A client may send the spec in force back with its changes. The fleet's part must hold without the others, which
+        // A client may send the applied spec back with its changes. The fleet's part must hold without the others, which
         // their teams can remove at any time.
         let mut own = spec.into_part(None);
         invalid(&app.templates.check(&mut own))?;

@@ -57,7 +57,7 @@ pub(crate) async fn enrol(
         }
         settle(applied)?;
     }
-    // The answer follows the state, because another request of the same machine may have come first.
+    // The response follows the state, because another request of the same machine may have come first.
     let state = app.group.state().await;
     let chain = match state.trust.join_tokens.get(&token.id()) {
         Some(JoinRecord { used: Some(used), .. }) => used.chain.clone(),
@@ -145,7 +145,7 @@ pub(crate) fn refused_request(error: PkiError) -> ApiError {
     }
 }
 
-/// Explains why the authority's private key cannot be opened.
+/// Explains why the CA's private key cannot be opened.
 pub(crate) fn no_signer(error: VaultError) -> ApiError {
     match error {
         VaultError::Closed => {

@@ -162,8 +162,8 @@ fn check_follow(follow: &Follow) -> Result<(), ApiError> {
         return Err(ApiError::invalid("the branch for review must be another one than the followed one"));
     }
     let is_part = |part: &str| !matches!(part, "" | "." | "..") && !part.contains(char::is_control);
-    if !follow.folder.is_empty() && !follow.folder.split('/').all(is_part) {
-        return Err(ApiError::invalid("the folder is a path within the repository, like deploy/shop"));
+    if !follow.directory.is_empty() && !follow.directory.split('/').all(is_part) {
+        return Err(ApiError::invalid("the directory is a path within the repository, like deploy/shop"));
     }
     Ok(())
 }

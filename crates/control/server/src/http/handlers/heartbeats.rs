@@ -59,7 +59,7 @@ pub(crate) async fn alive(
 
 /// Does the same for each line of the body, and answers each with a line. It ends the node's earlier stream.
 ///
-/// The answer simply ends where there is more to say. The agent then repeats its heartbeat as a request of its own, which has the
+/// The response simply ends where there is more to say. The agent then repeats its heartbeat as a request of its own, which has the
 /// errors and the limits of all others.
 pub(crate) async fn stream(
     State(app): State<Arc<App>>,
@@ -149,7 +149,7 @@ async fn pass_on(app: &App, node: Name, message: NodeMessage, bytes: usize) -> R
     }
 }
 
-/// Adds the parts of an answer that depend on the server that gives it.
+/// Adds the parts of a response that depend on the server that gives it.
 async fn complete(app: &App, reply: HeartbeatReply) -> HeartbeatReply {
     let state = app.group.state().await;
     let is_small = state.nodes.len().max(state.trust.enrolled.len()) <= FEW_NODES;

@@ -20,7 +20,7 @@ use crate::http::body::JsonBody;
 use crate::http::error::ApiError;
 use crate::monitoring::{add_event, secret};
 
-/// The secret with the authority of a cluster that has none for its machines, as that of `icefield dev`.
+/// The secret with the CA of a cluster that has none for its machines, as that of `icefield dev`.
 const LOCAL_AUTHORITY: &str = "icefield-mesh";
 
 /// The limits that keep denied calls from pushing all other events out of the log.
@@ -91,7 +91,7 @@ fn runs(state: &Agreed, node: &Name, service: &ServiceName) -> bool {
     state.placed.on_node(node.as_str()).any(|(replica, _)| replica.service == *service)
 }
 
-/// Returns the authority of a cluster without TLS, and creates it at the first call.
+/// Returns the CA of a cluster without TLS, and creates it at the first call.
 async fn local_authority(app: &App, cluster: &Name) -> Result<Authority, ApiError> {
     let failed = || ApiError::new(ErrorCode::Unavailable, "the authority of the mesh cannot be had; try again");
     let id = SecretId { namespace: None, name: name(LOCAL_AUTHORITY)? };

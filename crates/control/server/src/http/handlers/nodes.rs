@@ -84,7 +84,7 @@ pub(crate) async fn generation(
     State(app): State<Arc<App>>,
     Path((node, number)): Path<(String, String)>,
 ) -> Result<Json<PastGeneration>, ApiError> {
-    /// The timeout for the agent's answer, for which it has to ask its store.
+    /// The timeout for the agent's response, for which it has to ask its store.
     const ANSWER: Duration = Duration::from_secs(15);
     /// The maximum size of that answer, in bytes.
     const LARGEST: usize = 32 << 20;

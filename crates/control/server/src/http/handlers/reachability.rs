@@ -25,7 +25,7 @@ const WAIT_TIMEOUT: (Millis, Millis) = (Millis::new(150), Millis::new(1_000));
 /// The time that a witness has besides.
 const ANSWER: Duration = Duration::from_millis(100);
 
-/// Has this server and some other nodes try the reported node. It counts as unreachable if none of them gets an answer. So one node
+/// Has this server and some other nodes try the reported node. It counts as unreachable if none of them gets a response. So one node
 /// alone, whether it lies or is cut off, cannot have another one evacuated.
 pub(crate) async fn report(
     State(app): State<Arc<App>>,

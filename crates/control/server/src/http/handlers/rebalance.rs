@@ -40,7 +40,7 @@ pub(crate) async fn search(app: &App, request: RebalanceRequest, threads: usize)
         return Err(ApiError::invalid(format!("seconds is {seconds}; it may be from 1 to {longest}")));
     }
     check_ahead(ahead)?;
-    // Only one search runs at a time, because each may use all processors.
+    // Only one search runs at a time, because each may use all CPUs.
     let Ok(search_lock) = Arc::clone(&app.search_lock).try_lock_owned() else {
         return Err(conflict("a better layout is being looked for already; try again when that is done"));
     };

@@ -70,7 +70,7 @@ pub(crate) async fn set(
     let write = write.reaching(&state, id.namespace.as_ref());
     let first = app.previous_outcome(&write, &state).map(settle).transpose()?;
     if first.is_none() {
-        // The answer says if the value is the present one, which only the secret's team may learn.
+        // The response says if the value is the present one, which only the secret's team may learn.
         write.author().map_or(Ok(()), |author| author.check_secret(&id)).map_err(Rejection::from)?;
         check_room(&state, &id, write.author().is_some_and(|author| !author.namespaces.is_empty()))?;
     }

@@ -59,7 +59,7 @@ pub(crate) async fn logs(
     sender: Sender,
     uri: Uri,
 ) -> Result<Response, ApiError> {
-    /// The timeout for the start of the agent's answer.
+    /// The timeout for the start of the agent's response.
     const ANSWER: Duration = Duration::from_secs(5);
     let index: ReplicaIndex =
         index.parse().map_err(|_| ApiError::invalid(format!("{index:?} is not the index of a replica")))?;

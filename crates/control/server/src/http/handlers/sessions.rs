@@ -32,7 +32,7 @@ pub(crate) async fn open(
     sender: Sender,
     body: Body,
 ) -> Result<Response, ApiError> {
-    /// The timeout for the start of the agent's answer.
+    /// The timeout for the start of the agent's response.
     const ANSWER: Duration = Duration::from_secs(8);
     let index: ReplicaIndex =
         index.parse().map_err(|_| ApiError::invalid(format!("{index:?} is not the index of a replica")))?;

@@ -25,7 +25,7 @@ use crate::http::headers::TRACE;
 use crate::http::reading::{ReadResponse, Encoded, Read};
 use crate::http::write::JsonWrite;
 
-/// Returns the spec in force.
+/// Returns the applied spec.
 pub(crate) async fn spec(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Encoded<Spec>, ApiError> {
     let read = Read::of(&app, &uri).await?;
     let spec = read.state.spec.as_ref().ok_or_else(|| ApiError::not_found("no spec has been applied yet"))?;
@@ -83,7 +83,7 @@ pub(crate) async fn plan(
     Ok(Json(report))
 }
 
-/// Puts a spec in force.
+/// Applies a spec.
 pub(crate) async fn apply(
     State(app): State<Arc<App>>,
     sender: Sender,
@@ -229,7 +229,7 @@ fn check_plan(
     plan: &PlanReport,
     now: Timestamp,
 ) -> Result<(), ApiError> {
-    /// The maximum number of events in the answer.
+    /// The maximum number of events in the response.
     const MAX_EVENTS: usize = 10;
     // If another spec is in force, the state itself refuses the command.
     let is_in_force = |expect: &&PlanBasis| state.history.back().map(|entry| entry.revision) == expect.spec;

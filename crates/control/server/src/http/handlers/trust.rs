@@ -22,7 +22,7 @@ use crate::http::error::ApiError;
 use crate::http::watch::query;
 use crate::http::write::{JsonWrite, Write};
 
-/// Returns the authorities and servers that the cluster trusts, and the certificates that it has revoked.
+/// Returns the CAs and servers that the cluster trusts, and the certificates that it has revoked.
 pub(crate) async fn trust(State(app): State<Arc<App>>) -> Result<Json<TrustResponse>, ApiError> {
     let state = app.group.state().await;
     let (Some(bundle), Some(mark)) = (state.trust.bundle.clone(), state.trust.mark) else { return Err(no_trust()) };
@@ -163,7 +163,7 @@ pub(crate) async fn set_ssh_keys(
     Ok(Json(all_tokens(&app, &*app.group.state().await)))
 }
 
-/// Gives an admin a new token because a server asks for it. A server has the authority's key, so this gives it no power
+/// Gives an admin a new token because a server asks for it. A server has the CA's key, so this gives it no power
 /// that it does not have anyway.
 pub(crate) async fn admin_token(
     State(app): State<Arc<App>>,

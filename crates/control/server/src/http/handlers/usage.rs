@@ -21,7 +21,7 @@ use crate::http::watch::query;
 
 /// The number of agents that are asked at the same time.
 const AT_ONCE: usize = 64;
-/// The maximum size of an agent's answer, in bytes. It has room for ten thousand replicas.
+/// The maximum size of an agent's response, in bytes. It has room for ten thousand replicas.
 const LARGEST: usize = 4 << 20;
 /// The timeout for an agent.
 const ANSWER: Duration = Duration::from_secs(2);

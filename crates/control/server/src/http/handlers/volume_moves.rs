@@ -58,7 +58,7 @@ pub(crate) async fn cancel(
 async fn check(app: &Arc<App>, owner: &VolumeOwner, node: &Name) -> Result<VolumeMovePreview, ApiError> {
     /// The timeout for the agents' answers. They look at every file.
     const ANSWER: Duration = Duration::from_secs(25);
-    /// The maximum size of an answer, in bytes.
+    /// The maximum size of a response, in bytes.
     const LARGEST: usize = 1 << 10;
     let state = app.state().await?;
     let whose = owner.clone();

@@ -27,7 +27,7 @@ use crate::http::headers::{FORWARDED, KEY};
 use crate::http::limits::body_limit;
 use crate::http::reading::is_stale;
 
-/// Has a request answered by the leader, which is this server or another one. A client that accepts an answer that may
+/// Has a request answered by the leader, which is this server or another one. A client that accepts a response that may
 /// be out of date gets this server's own.
 ///
 /// While there is no leader, the request waits for one, so that clients need not know about elections. A request that
@@ -66,7 +66,7 @@ pub(crate) async fn dispatch(app: &Arc<App>, route: &Route, request: Request) ->
         }
         Err(failure) => Err(failure),
     };
-    // The answer is made, so the parsed body no longer needs its memory.
+    // The response is made, so the parsed body no longer needs its memory.
     drop(parsed);
     app.admission.charge_until_sent(admitted, kind, answer.unwrap_or_else(IntoResponse::into_response))
 }
@@ -117,7 +117,7 @@ fn with_key(operation: &Operation, parts: &mut Parts) -> Result<(), ApiError> {
 /// Checks a request's permission and runs its handler on this server.
 ///
 /// Everything in a handler of the kind [`RequestKind::Compute`] takes time in proportion to the number of replicas, also
-/// copying a spec and writing the answer. So all of it runs where it cannot hold up Raft.
+/// copying a spec and writing the response. So all of it runs where it cannot hold up Raft.
 async fn handle(app: &Arc<App>, route: &Route, request: Request) -> Response {
     match route.operation.kind {
         RequestKind::Compute => Box::pin(may_block(guard(app, route, request))).await,
@@ -125,7 +125,7 @@ async fn handle(app: &Arc<App>, route: &Route, request: Request) -> Response {
     }
 }
 
-/// Returns this server's own answer, marked as possibly out of date. That includes the answer that something does not
+/// Returns this server's own answer, marked as possibly out of date. That includes the response that something does not
 /// exist.
 async fn own_answer(app: &Arc<App>, route: &Route, parts: Parts, body: Bytes) -> Response {
     let stale = app.stale(&*app.group.state().await).header();
@@ -143,7 +143,7 @@ async fn leaders_answer(app: &Arc<App>, route: &Route, parts: &Parts, body: Byte
     let forwarded = parts.headers.contains_key(FORWARDED);
     let until = Instant::now() + app.timings.leader_timeout;
     let mut leader = app.group.leader();
-    // The answer to give if some leader may have carried out the request.
+    // The response to give if some leader may have carried out the request.
     let mut lost = None;
     loop {
         let now = leader.borrow_and_update().clone();

@@ -1,4 +1,4 @@
-//! Requests whose body goes on while the answer is sent: sessions with replicas, and streams of heartbeats.
+//! Requests whose body goes on while the response is sent: sessions with replicas, and streams of heartbeats.
 
 use std::io;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ use crate::http::limits::BODY_PAUSE;
 pub(crate) async fn dispatch(app: &Arc<App>, route: &Route, request: Request, requester: &Arc<Requester>) -> Response {
     let is_http1 = request.version() < Version::HTTP_2;
     let mut response = admit_and_answer(app, route, request, requester).await;
-    // The answer can end before the request's body does, and then HTTP/1 has to close the connection. A client that is not told so
+    // The response can end before the request's body does, and then HTTP/1 has to close the connection. A client that is not told so
     // may send its next request on it.
     if is_http1 {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
@@ -55,7 +55,7 @@ async fn admit_and_answer(app: &Arc<App>, route: &Route, request: Request, reque
     app.admission.charge_until_sent(admitted, operation.kind, answer.unwrap_or_else(IntoResponse::into_response))
 }
 
-/// Returns this server's answer, unless that would need the leader's. Only the leader can refuse a sender, for example.
+/// Returns this server's response, unless that would need the leader's. Only the leader can refuse a sender, for example.
 async fn own_answer(app: &Arc<App>, route: &Route, request: Request) -> Result<Response, ApiError> {
     let answer = guard(app, route, request).await;
     if !is_retryable(answer.headers()) {

@@ -17,7 +17,7 @@ use crate::http::limits::BUFFERED_ANSWER;
 use crate::http::response::Streaming;
 use crate::http::watch::forward_timeout;
 
-/// The header with the leader's URL in a forwarded answer. A client that sends its next request there saves the detour.
+/// The header with the leader's URL in a forwarded response. A client that sends its next request there saves the detour.
 const LEADER: HeaderName = HeaderName::from_static(ServerStatus::LEADER_HEADER);
 
 /// The reason why another server did not answer a forwarded request.
@@ -29,7 +29,7 @@ pub(crate) enum ForwardError {
     Lost,
 }
 
-/// Forwards a request to another server. The body of the answer is passed on while it arrives.
+/// Forwards a request to another server. The body of the response is passed on while it arrives.
 pub(crate) async fn forward(
     app: &App,
     to: &Member,
@@ -62,7 +62,7 @@ pub(crate) async fn forward(
 
 /// Reads a short answer to its end, so that a slow client does not occupy a connection to the other server.
 async fn buffer_if_short(response: Response) -> Result<Response, ForwardError> {
-    /// The timeout for the rest of such an answer.
+    /// The timeout for the rest of such a response.
     const REST: Duration = Duration::from_secs(10);
     if response.body().size_hint().exact().is_none_or(|size| size > BUFFERED_ANSWER) {
         return Ok(response);
@@ -77,7 +77,7 @@ async fn buffer_if_short(response: Response) -> Result<Response, ForwardError> {
     }
 }
 
-/// Converts another server's answer into this server's own.
+/// Converts another server's response into this server's own.
 fn relay(answer: reqwest::Response) -> Response {
     let status = answer.status();
     let header = |name| answer.headers().get(name).cloned();

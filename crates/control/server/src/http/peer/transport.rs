@@ -9,10 +9,10 @@ use icefield_raft::{GROUP_HEADER, Message, TO_HEADER, Transport, TransportError}
 
 use super::reachability_log::ReachabilityLog;
 
-/// The most bytes of an answer. Answers only say how far a server has come.
+/// The most bytes of a response. Answers only say how far a server has come.
 const MAX_ANSWER: usize = 1 << 20;
 
-/// The time for which a message stays on its way, even if Raft has stopped waiting for the answer.
+/// The time for which a message stays on its way, even if Raft has stopped waiting for the response.
 const LINGER: Duration = Duration::from_secs(1);
 
 /// Carries messages to the other servers over HTTP.

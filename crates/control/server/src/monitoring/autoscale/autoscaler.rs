@@ -149,7 +149,7 @@ impl Autoscaler {
         if self.unplaced >= BLOCKED_STEPS {
             self.room = Some((self.auto.clamp(placed), now));
         }
-        self.room.take_if(|(_, since)| since.abs_diff(now) > seconds(self.auto.hold).max(30));
+        self.room.take_if(|(_, since)| since.abs_diff(now) > seconds(self.auto.scale_down_delay).max(30));
         self.room.map_or(u32::MAX, |(most, _)| most)
     }
 
@@ -165,7 +165,7 @@ impl Autoscaler {
         if self.hindrance.is_none() {
             self.told.0 = None;
         }
-        if self.told.1.is_some_and(|told| told.abs_diff(now) < seconds(self.auto.hold)) {
+        if self.told.1.is_some_and(|told| told.abs_diff(now) < seconds(self.auto.scale_down_delay)) {
             return None;
         }
         let text = match (hindrance.filter(|hindrance| Some(*hindrance) != self.told.0), proposal) {

@@ -1,6 +1,6 @@
 //! The leader's choice of numbers of replicas. It decides after each step of the history, and learns from the history meanwhile.
 //!
-//! Only its changes are replicated. A new leader learns anew, and takes no replica away before it has measured for a whole hold.
+//! Only its changes are replicated. A new leader learns again, and takes no replica away before it has measured for a whole hold.
 
 mod autoscaler;
 mod load;
@@ -85,7 +85,7 @@ impl Decided {
     }
 }
 
-/// Renews the lessons of all services with `auto()` when they are due. It takes at most a fifth of a processor.
+/// Renews the lessons of all services with `auto()` when they are due. It takes at most a fifth of a CPU.
 pub(super) async fn learn(app: &Arc<App>) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;

@@ -1,4 +1,4 @@
-//! The answers about forecasts and replays.
+//! The responses about forecasts and replays.
 
 use std::sync::atomic::Ordering;
 
@@ -71,7 +71,7 @@ pub(crate) async fn forecast(app: &App, name: ServiceName, service: Service) -> 
             proposed: autoscaler.proposed,
             need: autoscaler.need,
             hindrance: autoscaler.hindrance.map(|(hindrance, _)| hindrance),
-            hold: millis(lessons.hold(auto)),
+            scale_down_delay: millis(lessons.scale_down_delay(auto)),
             follows_trend: lessons.is_brisk,
             start: millis(lessons.start),
             forecasts: autoscaler.scaler.forecasts(auto, lessons, step),

@@ -14,7 +14,7 @@ use crate::nar::{Listing, Sink, pack};
 enum Tree {
     File { executable: bool, contents: Vec<u8> },
     Link(Vec<u8>),
-    Folder(BTreeMap<Vec<u8>, Tree>),
+    Directory(BTreeMap<Vec<u8>, Tree>),
 }
 
 fn tree() -> impl Strategy<Value = Tree> {
@@ -25,7 +25,7 @@ fn tree() -> impl Strategy<Value = Tree> {
     ];
     leaf.prop_recursive(4, 30, 6, |inner| {
         let name = "[a-zA-Z0-9_ é-]{1,12}".prop_map(String::into_bytes);
-        proptest::collection::btree_map(name, inner, 0..6).prop_map(Tree::Folder)
+        proptest::collection::btree_map(name, inner, 0..6).prop_map(Tree::Directory)
     })
 }
 
@@ -36,7 +36,7 @@ fn build(tree: &Tree, path: &Path) {
             fs::set_permissions(path, Permissions::from_mode(if *executable { 0o755 } else { 0o644 })).unwrap();
         }
         Tree::Link(target) => symlink(std::ffi::OsStr::from_bytes(target), path).unwrap(),
-        Tree::Folder(entries) => {
+        Tree::Directory(entries) => {
             fs::create_dir(path).unwrap();
             for (name, entry) in entries {
                 build(entry, &path.join(std::ffi::OsStr::from_bytes(name)));
@@ -72,7 +72,7 @@ fn nar(tree: &Tree) -> Vec<u8> {
                 text(out, b"target");
                 text(out, target);
             }
-            Tree::Folder(entries) => {
+            Tree::Directory(entries) => {
                 text(out, b"directory");
                 for (name, entry) in entries {
                     for word in [b"entry".as_slice(), b"(", b"name", name, b"node"] {
@@ -105,14 +105,14 @@ impl Builder {
             Event::Directory => self.open.push(BTreeMap::new()),
             Event::Entry(name) => self.names.push(name.to_vec()),
             Event::Leave => {
-                let folder = Tree::Folder(self.open.pop().unwrap());
-                self.place(folder);
+                let directory = Tree::Directory(self.open.pop().unwrap());
+                self.place(directory);
             }
             Event::Symlink(target) => self.place(Tree::Link(target.to_vec())),
             Event::Regular { executable, .. } => self.place(Tree::File { executable, contents: Vec::new() }),
             Event::Contents(more) => {
                 let file = match self.open.last_mut() {
-                    Some(folder) => folder.get_mut(self.names.last().unwrap()),
+                    Some(directory) => directory.get_mut(self.names.last().unwrap()),
                     None => self.whole.as_mut(),
                 };
                 let Some(Tree::File { contents, .. }) = file else { panic!("contents of nothing") };
@@ -122,11 +122,11 @@ impl Builder {
     }
 
     fn place(&mut self, tree: Tree) {
-        // Removes the names of the folder's own entries, so that the last name is the folder's.
+        // Removes the names of the directory's own entries, so that the last name is the directory's.
         self.names.truncate(self.open.len());
         match self.open.last_mut() {
-            Some(folder) => {
-                folder.insert(self.names.last().unwrap().clone(), tree);
+            Some(directory) => {
+                directory.insert(self.names.last().unwrap().clone(), tree);
             }
             None => self.whole = Some(tree),
         }
@@ -227,10 +227,10 @@ fn names_that_lead_elsewhere_are_refused() {
 }
 
 #[test]
-fn folders_may_not_be_too_deep() {
-    let mut tree = Tree::Folder(BTreeMap::new());
+fn directories_may_not_be_too_deep() {
+    let mut tree = Tree::Directory(BTreeMap::new());
     for _ in 0..DEEPEST {
-        tree = Tree::Folder([(b"d".to_vec(), tree)].into());
+        tree = Tree::Directory([(b"d".to_vec(), tree)].into());
     }
     assert!(read(&nar(&tree), 64).unwrap_err().to_string().contains("too deep"));
 }
@@ -238,8 +238,8 @@ fn folders_may_not_be_too_deep() {
 #[test]
 fn a_listing_says_what_is_where() {
     let file = |contents: &[u8]| Tree::File { executable: true, contents: contents.to_vec() };
-    let bin = Tree::Folder([(b"a\"b".to_vec(), file(b"hello")), (b"c".to_vec(), Tree::Link(b"a".to_vec()))].into());
-    let bytes = nar(&Tree::Folder([(b"bin".to_vec(), bin), (b"empty".to_vec(), Tree::Folder([].into()))].into()));
+    let bin = Tree::Directory([(b"a\"b".to_vec(), file(b"hello")), (b"c".to_vec(), Tree::Link(b"a".to_vec()))].into());
+    let bytes = nar(&Tree::Directory([(b"bin".to_vec(), bin), (b"empty".to_vec(), Tree::Directory([].into()))].into()));
     let mut parser = Parser::default();
     let mut listing = Listing::new(Vec::new()).unwrap();
     parser.read(&bytes, &mut |event| listing.record(event)).unwrap();

@@ -1,4 +1,4 @@
-//! Access to the real Nix, with a separate store and home folder.
+//! Access to the real Nix, with a separate store and home directory.
 
 use std::path::Path;
 use std::process::Command;
@@ -11,16 +11,16 @@ use tempfile::TempDir;
 const EVALUATE: &str = include_str!("../../nix/evaluate.nix");
 const LIB: &str = include_str!("../../nix/lib.nix");
 
-/// A folder with emitted files that `nix-instantiate` can evaluate.
+/// A directory with emitted files that `nix-instantiate` can evaluate.
 pub(crate) struct Nix {
-    folder: TempDir,
+    directory: TempDir,
 }
 
 impl Nix {
-    /// Writes `tree` to a folder.
+    /// Writes `tree` to a directory.
     pub(crate) fn of(tree: &Tree) -> Self {
         require::program("nix");
-        let nix = Self { folder: TempDir::new().expect("a folder for the test") };
+        let nix = Self { directory: TempDir::new().expect("a directory for the test") };
         for (path, text) in tree.iter() {
             nix.write(path, text);
         }
@@ -30,13 +30,13 @@ impl Nix {
     }
 
     pub(crate) fn write(&self, path: &str, text: &str) {
-        let path = self.folder.path().join(path);
-        std::fs::create_dir_all(path.parent().expect("it is in the folder")).expect("the folder can be made");
+        let path = self.directory.path().join(path);
+        std::fs::create_dir_all(path.parent().expect("it is in the directory")).expect("the directory can be made");
         std::fs::write(path, text).expect("the file can be written");
     }
 
     pub(crate) fn path(&self) -> &Path {
-        self.folder.path()
+        self.directory.path()
     }
 
     /// Evaluates the system of a node.
@@ -44,7 +44,7 @@ impl Nix {
         self.evaluate(&format!("import ./test/evaluate.nix {{ node = \"{node}\"; }}"))
     }
 
-    /// Evaluates `expression` in the folder.
+    /// Evaluates `expression` in the directory.
     pub(crate) fn evaluate(&self, expression: &str) -> Value {
         let output = Command::new("nix-instantiate")
             .args(["--store", "dummy://", "--eval", "--strict", "--json", "--expr", expression])

@@ -83,13 +83,13 @@ fn every_replica_is_a_unit_with_its_command_and_variables() {
             assert_eq!(found["serviceConfig"]["MemoryMax"], unit.memory.get());
             let restart = if unit.once { "on-failure" } else { "always" };
             assert_eq!(found["serviceConfig"]["Restart"], restart);
-            let folder = format!("icefield/volumes/{}-{}", id.service, id.index);
+            let directory = format!("icefield/volumes/{}-{}", id.service, id.index);
             let on_node = unit.volumes.iter().filter(|(_, volume)| volume.source.is_host());
-            let mut folders: Vec<String> =
-                on_node.map(|(name, _)| name).map(|volume| format!("{folder}/{volume}")).collect();
-            folders.extend((id.service.as_str() == "migrate").then(|| "icefield/jobs".to_owned()));
+            let mut directories: Vec<String> =
+                on_node.map(|(name, _)| name).map(|volume| format!("{directory}/{volume}")).collect();
+            directories.extend((id.service.as_str() == "migrate").then(|| "icefield/jobs".to_owned()));
             let made = found["serviceConfig"]["StateDirectory"].as_str().unwrap_or_default();
-            assert_eq!(made, folders.join(" "), "{unit_name}");
+            assert_eq!(made, directories.join(" "), "{unit_name}");
             let is_timed = id.service.as_str() == "report";
             assert_eq!(found["wantedBy"], if is_timed { json!([]) } else { json!(["multi-user.target"]) });
             units.insert(unit_name);
@@ -128,11 +128,11 @@ fn jobs_run_to_their_end_and_volumes_are_mounted() {
     assert_eq!(keys(&config["systemd"]["timers"]), BTreeSet::new());
     let config = nix.node("metal-2");
     let mount = &config["systemd"]["mounts"][0];
-    let folder = "/var/lib/icefield/volumes/ledger-0/data";
-    assert_eq!((&mount["what"], &mount["where"]), (&json!("10.0.0.5:/export/ledger"), &json!(folder)));
+    let directory = "/var/lib/icefield/volumes/ledger-0/data";
+    assert_eq!((&mount["what"], &mount["where"]), (&json!("10.0.0.5:/export/ledger"), &json!(directory)));
     assert_eq!((&mount["type"], &mount["options"]), (&json!("nfs"), &json!("vers=4.2,hard,nosuid,nodev")));
     let ledger = &config["systemd"]["services"]["icefield-ledger@0"];
-    assert_eq!(ledger["unitConfig"]["RequiresMountsFor"], json!([folder]));
+    assert_eq!(ledger["unitConfig"]["RequiresMountsFor"], json!([directory]));
     let surroundings = [
         ("Group", "books"),
         ("SupplementaryGroups", "ssl-cert"),
@@ -149,7 +149,7 @@ fn jobs_run_to_their_end_and_volumes_are_mounted() {
     for (setting, value) in surroundings {
         assert_eq!(ledger["serviceConfig"][setting], value, "{setting}");
     }
-    assert_eq!(ledger["serviceConfig"]["ReadWritePaths"], json!([folder]));
+    assert_eq!(ledger["serviceConfig"]["ReadWritePaths"], json!([directory]));
     let timers = &config["systemd"]["timers"];
     let times = json!(["*-*-01 03:30:00 Europe/Berlin", "Mon,Tue,Wed,Thu,Fri *-*-* 03:30:00 Europe/Berlin"]);
     assert_eq!(timers["icefield-report@0"]["timerConfig"]["OnCalendar"], times);
@@ -229,13 +229,13 @@ fn modules_and_guests_know_their_replica() {
     assert_eq!(guest["microvm"]["forwardPorts"], json!([{"guest": {"port": 20_001}, "host": {"port": 20_001}}]));
     assert_eq!(guest["systemd"]["globalEnvironment"]["LEVEL"], "100%%");
     assert_eq!(guest["systemd"]["globalEnvironment"]["PORT_API"], "20001");
-    let keys_folder = "/var/lib/icefield/volumes/vault-0/keys";
-    assert_eq!(guest["systemd"]["globalEnvironment"]["VOLUME_KEYS"], keys_folder);
+    let keys_directory = "/var/lib/icefield/volumes/vault-0/keys";
+    assert_eq!(guest["systemd"]["globalEnvironment"]["VOLUME_KEYS"], keys_directory);
     assert_eq!(
         guest["microvm"]["shares"],
-        json!([{"proto": "virtiofs", "tag": "volume-0", "source": keys_folder, "mountPoint": keys_folder}])
+        json!([{"proto": "virtiofs", "tag": "volume-0", "source": keys_directory, "mountPoint": keys_directory}])
     );
-    assert_eq!(config["systemd"]["tmpfiles"]["rules"], json!([format!("d {keys_folder} 0700 - - -")]));
+    assert_eq!(config["systemd"]["tmpfiles"]["rules"], json!([format!("d {keys_directory} 0700 - - -")]));
     let mac = guest["microvm"]["interfaces"][0]["mac"].as_str().expect("a text");
     assert!(mac.starts_with("02:") && mac.split(':').count() == 6 && mac.len() == 17, "{mac}");
     assert_eq!(keys(&guest["environment"]["etc"]), ["icefield/endpoints/store.json"].into());

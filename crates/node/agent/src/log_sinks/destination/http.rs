@@ -45,7 +45,7 @@ impl HttpSink {
     /// The time for connecting, and the usual time for a whole request.
     const CONNECT: Duration = Duration::from_secs(5);
     const REQUEST: Duration = Duration::from_secs(30);
-    /// The size of an answer that is read, in bytes.
+    /// The size of a response that is read, in bytes.
     const ANSWER: usize = 4 << 10;
 
     pub(super) fn new(
@@ -90,7 +90,7 @@ impl HttpSink {
         Ok(Self { http, network, url, headers, format, node, patience: Self::REQUEST })
     }
 
-    /// Removes the values of secret headers from an answer. Some servers repeat a token that they refuse.
+    /// Removes the values of secret headers from a response. Some servers repeat a token that they refuse.
     fn without_secrets(&self, text: &str) -> String {
         let secrets =
             self.headers.values().filter(|value| value.is_sensitive()).filter_map(|value| value.to_str().ok());
@@ -113,7 +113,7 @@ impl HttpSink {
         let pause = answer.headers().get(RETRY_AFTER).cloned();
         let text = read_body(answer, Self::ANSWER).await;
         if status.is_success() {
-            // An answer that breaks off does not undo the acceptance.
+            // A response that breaks off does not undo the acceptance.
             return Ok(match self.format {
                 Format::Loki { .. } => Rejections::default(),
                 Format::Otlp => otlp::refusals(&text.unwrap_or_default()),

@@ -26,7 +26,7 @@ use super::line::LogLine;
 #[derive(Debug)]
 pub(crate) struct NodeContext {
     pub(crate) node: Name,
-    /// A PEM file with the authorities that this node trusts.
+    /// A PEM file with the CAs that this node trusts.
     pub(crate) authorities: PathBuf,
     /// The variables of commands.
     pub(crate) environment: BTreeMap<String, String>,

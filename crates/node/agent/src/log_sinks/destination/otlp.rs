@@ -86,7 +86,7 @@ struct PartialSuccess {
     error_message: String,
 }
 
-/// Reads from the answer to an accepted request which lines were refused all the same.
+/// Reads from the response to an accepted request which lines were refused all the same.
 pub(super) fn refusals(answer: &[u8]) -> Rejections {
     let answer = serde_json::from_slice::<ExportResponse>(answer).ok();
     let Some(partial) = answer.and_then(|answer| answer.partial_success) else { return Rejections::default() };

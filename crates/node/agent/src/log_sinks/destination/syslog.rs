@@ -63,7 +63,7 @@ impl SyslogSink {
         timeout(Self::CONNECTION, sent).await.unwrap_or_else(|_| Err(late()))
     }
 
-    /// Sends lines over a connection of their own. Syslog has no answers, but a server that closes its end after the sender's has read
+    /// Sends lines over a connection of their own. Syslog has no responses, but a server that closes its end after the sender's has read
     /// everything.
     async fn send_stream(&self, mut stream: impl AsyncRead + AsyncWrite + Unpin, lines: &[LogLine]) -> io::Result<()> {
         let mut text = String::new();

@@ -14,19 +14,19 @@ use crate::replica::archived_logs::{LogRetention, ArchivedLogs};
 const SMALL: LogLimits = LogLimits { file_bytes: 20, files: 4 };
 
 struct Node {
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
     reader: Reader,
 }
 
 impl Node {
     fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let reader = reader(&DataDir::new(folder.path()));
-        Self { folder, reader }
+        let directory = tempfile::tempdir().unwrap();
+        let reader = reader(&DataDir::new(directory.path()));
+        Self { directory, reader }
     }
 
     fn home(&self) -> DataDir {
-        DataDir::new(self.folder.path())
+        DataDir::new(self.directory.path())
     }
 
     fn log(&self, replica: &str) -> PathBuf {
@@ -101,8 +101,8 @@ fn each_line_comes_once_and_in_order() {
 
 #[test]
 fn output_from_before_the_sink_is_not_sent() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = Node { reader: reader(&DataDir::new(folder.path())), folder };
+    let directory = tempfile::tempdir().unwrap();
+    let node = Node { reader: reader(&DataDir::new(directory.path())), directory };
     fs::remove_file(node.home().log_sinks().join("central.json")).unwrap();
     node.write("web/0", SMALL, &["early\n"]);
     std::thread::sleep(Duration::from_millis(2));

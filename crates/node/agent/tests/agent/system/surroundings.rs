@@ -16,7 +16,7 @@ use crate::runner::tests;
 
 tests![
     a_program_and_its_checks_have_what_was_declared,
-    a_program_writes_only_to_its_own_folders,
+    a_program_writes_only_to_its_own_directories,
     a_limit_above_that_of_the_agent_is_refused,
     what_only_root_can_give_is_told_of,
     root_has_only_the_declared_capabilities,
@@ -53,7 +53,7 @@ async fn a_program_and_its_checks_have_what_was_declared() {
         echo "groups $(id -g) $(id -G | tr ' ' '\n' | grep -c '^432[12]$')"
         echo "limits $(umask) $(ulimit -n) $(ulimit -Hn) $(ulimit -c) $(nice)"
         touch file; echo "file $(stat -c '%a %g' file)"
-        echo "folder ${PWD#"$HOME"/}"
+        echo "directory ${PWD#"$HOME"/}"
         grep CapEff /proc/self/status | tr -d '\t'"#;
     let declared = json!({
         "group": "4321", "groups": ["4322"], "umask": "077", "limits": {"nofile": 100, "core": 0}, "nice": 7,
@@ -64,12 +64,12 @@ async fn a_program_and_its_checks_have_what_was_declared() {
     unit.health = Some(check(tests));
     fixture.want(1, &[("web/2", &unit)]);
     let expected =
-        "groups 4321 2\nlimits 0077 100 100 0 7\nfile 600 4321\nfolder data/2\nCapEff:0000000000000001\nend\n";
+        "groups 4321 2\nlimits 0077 100 100 0 7\nfile 600 4321\ndirectory data/2\nCapEff:0000000000000001\nend\n";
     assert_eq!(result(&fixture, "web/2").await, expected);
     fixture.healthy("web/2").await;
 }
 
-async fn a_program_writes_only_to_its_own_folders() {
+async fn a_program_writes_only_to_its_own_directories() {
     let fixture = node(&[Privilege::User("root".parse().unwrap())]).await;
     let mark = format!("icefield-test-{}", std::process::id());
     // Even root cannot write elsewhere.
@@ -94,8 +94,8 @@ async fn a_program_writes_only_to_its_own_folders() {
     fixture.want(1, &[("web/0", &unit)]);
     assert_eq!(result(&fixture, "web/0").await, "0\nstreams\nend\n");
     let first = fixture.healthy("web/0").await;
-    for folder in ["/tmp", "/var/tmp"] {
-        assert!(!Path::new(folder).join(&mark).exists(), "{folder} is not the machine's");
+    for directory in ["/tmp", "/var/tmp"] {
+        assert!(!Path::new(directory).join(&mark).exists(), "{directory} is not the machine's");
     }
 
     // Another start finds nothing of the first.

@@ -24,7 +24,7 @@ tests![
 async fn fixture(allowed: &[&str]) -> Fixture {
     require::root();
     let mut fixture = Fixture::new().await;
-    // Services must be able to enter the folder. Temporary folders are closed to other users, unlike that of a real node.
+    // Services must be able to enter the directory. Temporary directories are closed to other users, unlike that of a real node.
     fs::set_permissions(fixture.path(""), fs::Permissions::from_mode(0o711)).unwrap();
     fixture.start_with(config(&fixture, allowed)).await;
     fixture
@@ -75,7 +75,7 @@ async fn a_service_can_use_all_that_it_is_given() {
         reload: None,
     };
     unit.files = [("conf/app".to_owned(), file("a", "0644")), ("conf/key".to_owned(), file("b", "0400"))].into();
-    // The check must run as the same user, because it checks that it owns the folder.
+    // The check must run as the same user, because it checks that it owns the directory.
     unit.health = Some(check("test -O \"$VOLUME_DATA\" && test \"$$(id -un)\" = \"$$USER\" && ! test -w /etc"));
     let high = free_port();
     fixture.want_with_ports(1, &[("web/0", &unit, &[("http", high)]), ("low/0", &unit, &[("http", 1)])]);
@@ -145,16 +145,16 @@ async fn a_service_can_do_nothing_to_others() {
 async fn the_variables_of_a_service_reach_no_process_of_root() {
     let fixture = fixture(&[]).await;
     // Like LD_PRELOAD, these control the dynamic linker: each process that gets them creates a file of its own.
-    let folder = fixture.path("linker");
-    fs::create_dir(&folder).unwrap();
-    fs::set_permissions(&folder, fs::Permissions::from_mode(0o777)).unwrap();
+    let directory = fixture.path("linker");
+    fs::create_dir(&directory).unwrap();
+    fs::set_permissions(&directory, fs::Permissions::from_mode(0o777)).unwrap();
     let mut unit = sh("exec sleep 1000");
-    let output = folder.join("log").display().to_string();
+    let output = directory.join("log").display().to_string();
     unit.env = [("LD_DEBUG".to_owned(), "files".to_owned()), ("LD_DEBUG_OUTPUT".to_owned(), output)].into();
     unit.health = Some(check("true"));
     fixture.want(1, &[("web/0", &unit)]);
     fixture.healthy("web/0").await;
-    let files = fs::read_dir(&folder).unwrap();
+    let files = fs::read_dir(&directory).unwrap();
     let owners: Vec<u32> = files.map(|file| file.unwrap().metadata().unwrap().uid()).collect();
     assert!(!owners.is_empty() && !owners.contains(&0), "{owners:?}");
 }
@@ -162,7 +162,7 @@ async fn the_variables_of_a_service_reach_no_process_of_root() {
 async fn volumes_of_root_pass_to_the_services_own_user() {
     let mut fixture = fixture(&[]).await;
     fixture.shut_down(Shutdown::Stop).await;
-    // Without separate users it runs as root, with folders that only root can enter.
+    // Without separate users it runs as root, with directories that only root can enter.
     fixture.start().await;
     let old = with_volume(
         "umask 077; mkdir \"$VOLUME_DATA/sub\"; echo kept > \"$VOLUME_DATA/sub/file\"; echo end > \"$VOLUME_DATA/result\"",

@@ -46,7 +46,7 @@ fn join_file_system(home: &ReplicaDir) -> io::Result<()> {
     let pid = process.pid().ok_or_else(gone)?;
     let users = File::open(format!("/proc/{pid}/ns/user"))?;
     let mounts = File::open(format!("/proc/{pid}/ns/mnt"))?;
-    let folder = fs::read_link(format!("/proc/{pid}/cwd"))?;
+    let directory = fs::read_link(format!("/proc/{pid}/cwd"))?;
     for group in groups_of(pid) {
         // An agent that is not root may have no groups of its own.
         let _ = fs::write(group.join("cgroup.procs"), "0");
@@ -71,7 +71,7 @@ fn join_file_system(home: &ReplicaDir) -> io::Result<()> {
         )?;
     }
     rustix::process::umask(Mode::from_raw_mode(0o022));
-    // The folder may have been deleted. Relative paths then begin at the root.
-    let _ = std::env::set_current_dir(folder);
+    // The directory may have been deleted. Relative paths then begin at the root.
+    let _ = std::env::set_current_dir(directory);
     Ok(())
 }

@@ -2,7 +2,7 @@
 //!
 //! A node that has root and an address of a real network uses Podman's bridge, where the kernel forwards the ports. Other nodes
 //! use a network in user space. In both cases something must be done when the namespace exists and the program does not run yet. So
-//! the runtime calls the shim as a hook, which calls the monitor and waits for its answer.
+//! the runtime calls the shim as a hook, which calls the monitor and waits for its response.
 
 use std::fs::{self, File};
 use std::io::{self, IoSlice, IoSliceMut, Read as _, Write as _};
@@ -31,7 +31,7 @@ use crate::launch::{LaunchSpec, fail};
 use crate::network::resolver::Resolver;
 use crate::network::{NAME_SERVER, netlink};
 
-/// The monitor's socket, in the replica's folder. Only the agent's user can reach it.
+/// The monitor's socket, in the replica's directory. Only the agent's user can reach it.
 const SOCKET: &str = "hook/socket";
 /// The time that the hook may take to say what it has to.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -39,7 +39,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// The monitor's side of the hook.
 pub(super) struct NetworkSetup<'a> {
     order: &'a ContainerNetwork,
-    folder: PathBuf,
+    directory: PathBuf,
     forwards: Vec<Forward>,
     is_in_user_space: bool,
     listener: UnixListener,
@@ -47,15 +47,15 @@ pub(super) struct NetworkSetup<'a> {
 }
 
 impl<'a> NetworkSetup<'a> {
-    /// Writes the hook's files. The working folder must be the replica's.
+    /// Writes the hook's files. The working directory must be the replica's.
     pub(super) fn new(order: &'a ContainerNetwork, run: &LaunchSpec, home: &ReplicaDir) -> io::Result<Self> {
         use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
         let mut forwards = order.forwards.clone();
         let is_local = listening_address(&run.incarnation.address, &mut forwards)?.is_loopback();
         delete("hook".as_ref())?;
         fs::DirBuilder::new().mode(0o700).create("hook")?;
-        let folder = home.root().to_owned();
-        let own = ["hook".to_owned(), text(&folder), if is_local { "local" } else { "" }.to_owned()];
+        let directory = home.root().to_owned();
+        let own = ["hook".to_owned(), text(&directory), if is_local { "local" } else { "" }.to_owned()];
         let words = [&order.shim[..], &own].concat();
         let hook = json!({
             "version": "1.0.0",
@@ -70,7 +70,7 @@ impl<'a> NetworkSetup<'a> {
         let listener = UnixListener::bind(SOCKET)?;
         Ok(Self {
             order,
-            folder,
+            directory,
             forwards,
             is_in_user_space: is_local || !geteuid().is_root(),
             listener,
@@ -85,7 +85,7 @@ impl<'a> NetworkSetup<'a> {
 
     /// Adds the options that come before `run`.
     pub(super) fn add_global_options(&self, podman: &mut Command) {
-        podman.arg("--hooks-dir").arg(self.folder.join("hook"));
+        podman.arg("--hooks-dir").arg(self.directory.join("hook"));
     }
 
     /// Returns the options of `podman run`.
@@ -93,7 +93,7 @@ impl<'a> NetworkSetup<'a> {
         // As under Docker, every user of the container may listen on its low ports.
         let mut options = vec!["--sysctl=net.ipv4.ip_unprivileged_port_start=0".to_owned()];
         if self.is_in_user_space || self.order.resolver.is_some() {
-            options.push(format!("--volume={}:/etc/resolv.conf:ro", self.folder.join("resolv.conf").display()));
+            options.push(format!("--volume={}:/etc/resolv.conf:ro", self.directory.join("resolv.conf").display()));
         }
         if self.is_in_user_space {
             options.push("--network=none".into());
@@ -146,16 +146,16 @@ impl<'a> NetworkSetup<'a> {
     }
 }
 
-/// Runs as the hook for the replica in `folder`, and returns the exit status. `is_local` is true if the node has a loopback address.
-pub(crate) fn network_hook(folder: &Path, is_local: bool) -> i32 {
-    call_monitor(folder, is_local).map_or_else(|error| fail(&error), |()| 0)
+/// Runs as the hook for the replica in `directory`, and returns the exit status. `is_local` is true if the node has a loopback address.
+pub(crate) fn network_hook(directory: &Path, is_local: bool) -> i32 {
+    call_monitor(directory, is_local).map_or_else(|error| fail(&error), |()| 0)
 }
 
-fn call_monitor(folder: &Path, is_local: bool) -> io::Result<()> {
+fn call_monitor(directory: &Path, is_local: bool) -> io::Result<()> {
     let state: Value = serde_json::from_reader(io::stdin().lock().take(16 << 20))?;
     let pid = state["pid"].as_i64().and_then(|pid| i32::try_from(pid).ok());
     let pid = pid.ok_or_else(|| io::Error::other("the runtime has named no process"))?;
-    std::env::set_current_dir(folder)?;
+    std::env::set_current_dir(directory)?;
     let mut monitor = UnixStream::connect(SOCKET).context("reach the monitor")?;
     let namespace = File::open(format!("/proc/{pid}/ns/net"))?;
     move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).context("enter its network")?;

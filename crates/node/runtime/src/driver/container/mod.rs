@@ -33,10 +33,10 @@ use crate::launch::{ExecError, LaunchSpec, Task, fail, join_beside_container, se
 use crate::process::Process;
 use crate::{Account, StartError};
 
-/// The files in a replica's folder that exist as long as Podman may know its container, and secrets for it.
+/// The files in a replica's directory that exist as long as Podman may know its container, and secrets for it.
 const CREATED: &str = "container";
 const SECRETS: &str = "container-secrets";
-/// The record of the container's first process, in a replica's folder.
+/// The record of the container's first process, in a replica's directory.
 const PROCESS: &str = "container.json";
 
 /// The file with the container's address on the bridge, in a replica's directory.

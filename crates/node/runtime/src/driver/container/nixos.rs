@@ -40,7 +40,7 @@ fn roots(host: &DriverHost) -> PathBuf {
 }
 
 fn store_in(root: &Path, host: &DriverHost) -> PathBuf {
-    root.join(host.nix.store_folder().trim_start_matches('/'))
+    root.join(host.nix.store_directory().trim_start_matches('/'))
 }
 
 /// Creates the root for `closure`, with a mount point for each of its paths. It blocks.
@@ -112,7 +112,7 @@ fn store_mounts(host: &DriverHost, root: &Path) -> io::Result<Vec<String>> {
     for entry in fs::read_dir(store_in(root, host))? {
         let entry = entry?;
         if !entry.file_type()?.is_symlink() {
-            let path = text(&Path::new(host.nix.store_folder()).join(entry.file_name()));
+            let path = text(&Path::new(host.nix.store_directory()).join(entry.file_name()));
             options.push(bind(host.nix.physical(&path).as_ref(), &path, "ro"));
         }
     }

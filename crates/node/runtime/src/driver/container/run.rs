@@ -25,7 +25,7 @@ use crate::driver::sandbox::{Monitor, MonitorEvent, Podman, delete, run_tool, ru
 use crate::launch::{Outcome, LaunchSpec, SecretValues};
 use crate::process::{Process, pidfd, signal_descendants_of, signal_number};
 
-/// The files in the replica's folder to which Podman writes the ids of its `conmon` and of the container's first process.
+/// The files in the replica's directory to which Podman writes the ids of its `conmon` and of the container's first process.
 const CONMON_PID: &str = "conmon.pid";
 const FIRST_PID: &str = "container.pid";
 

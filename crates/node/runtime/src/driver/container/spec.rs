@@ -12,7 +12,7 @@ use crate::StartError;
 use crate::accounts::ContainerIds;
 use crate::driver::exec::expanded;
 use crate::driver::sandbox::{
-    self, ENDPOINTS, FILES, Forward, ImageSettings, NodeImage, Podman, VOLUMES, forwards, host_name, package_folder,
+    self, ENDPOINTS, FILES, Forward, ImageSettings, NodeImage, Podman, VOLUMES, forwards, host_name, package_directory,
     text,
 };
 use crate::driver::{DriverHost, DriverSpec, Launch, built_closure};
@@ -27,9 +27,9 @@ pub(super) struct ContainerSpec {
     pub(super) podman: Podman,
     /// The container's name, which no other run has.
     pub(super) name: String,
-    /// The options of `podman run`, except those for the network, the variables and the control groups.
+    /// The options of `podman run`, except those for the network, the variables and the cgroups.
     pub(super) options: Vec<String>,
-    /// The image, or `--rootfs` with a folder. The program's arguments follow.
+    /// The image, or `--rootfs` with a directory. The program's arguments follow.
     pub(super) image: Vec<String>,
     /// The container's own network, if it has one.
     pub(super) network: Option<ContainerNetwork>,
@@ -59,7 +59,7 @@ pub(super) struct Root {
 
 pub(super) fn order(host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
     let podman = Podman::find(&host.home)
-        .ok_or_else(|| StartError::retryable("somebody has deleted Podman's folder in memory; restart the agent"))?;
+        .ok_or_else(|| StartError::retryable("somebody has deleted Podman's directory in memory; restart the agent"))?;
     let (mut root, container) = match &launch.unit.run {
         Run::Nixos(_) => (super::nixos::root(host, launch)?, None),
         Run::Container(container) => match container.image {
@@ -126,10 +126,10 @@ fn closure_root(
     if arguments[0].contains('/') {
         arguments[0] = text(&Path::new(closure).join(&arguments[0]));
     }
-    let mut options = vec![format!("--volume={}:{}:ro", host.nix.physical_folder().display(), host.nix.store_folder())];
+    let mut options = vec![format!("--volume={}:{}:ro", host.nix.physical_directory().display(), host.nix.store_directory())];
     options.extend((!launch.variables.contains_key("PATH")).then(|| format!("--env=PATH={closure}/bin")));
     options.extend((!container.tmpfs.contains("/tmp")).then(|| "--tmpfs=/tmp:mode=1777".to_owned()));
-    let image = vec!["--rootfs".into(), format!("{}:O", podman.folder.join("empty").display())];
+    let image = vec!["--rootfs".into(), format!("{}:O", podman.directory.join("empty").display())];
     Ok(Root { image, arguments, options, stop_signal: StopSignal::Term, closure: Some(on_node) })
 }
 
@@ -209,7 +209,7 @@ fn declared_mounts(host: &DriverHost, launch: &Launch<'_>, container: &Container
             ContainerMount::Volume { .. } | ContainerMount::Package { .. }
                 if host.separates_users && Path::new(target) == Path::new("/etc") =>
             {
-                return Err(StartError::permanent("cannot mount /etc as a whole; mount a folder in it, or use files"));
+                return Err(StartError::permanent("cannot mount /etc as a whole; mount a directory in it, or use files"));
             }
             // The runtime trusts what it finds below /proc.
             ContainerMount::Volume { .. } | ContainerMount::Package { .. }
@@ -219,10 +219,10 @@ fn declared_mounts(host: &DriverHost, launch: &Launch<'_>, container: &Container
             }
             ContainerMount::Volume { volume } => bind(launch.volume(volume)?, target, "rw,nosuid,nodev"),
             ContainerMount::Package { package } => {
-                let folder = package_folder(host, package).map_err(StartError::permanent)?;
+                let directory = package_directory(host, package).map_err(StartError::permanent)?;
                 let inner = container.mounts.keys().chain(&container.tmpfs).chain(launch.unit.files.keys());
-                check_mount_points(&folder, target, inner)?;
-                bind(&folder, target, "ro")
+                check_mount_points(&directory, target, inner)?;
+                bind(&directory, target, "ro")
             }
             ContainerMount::Node { path, writable } => {
                 bind(Path::new(path), target, if *writable { "rw" } else { "ro" })
@@ -234,21 +234,21 @@ fn declared_mounts(host: &DriverHost, launch: &Launch<'_>, container: &Container
     Ok(options)
 }
 
-/// Fails if one of `targets` lies within the read-only `folder` at `outer`, and that has no place for it.
+/// Fails if one of `targets` lies within the read-only `directory` at `outer`, and that has no place for it.
 fn check_mount_points<'a>(
-    folder: &Path,
+    directory: &Path,
     outer: &str,
     targets: impl Iterator<Item = &'a String>,
 ) -> Result<(), StartError> {
     for target in targets {
         if let Ok(within) = Path::new(target).strip_prefix(outer)
-            && Handle::open(folder)
+            && Handle::open(directory)
                 .and_then(|root| within.iter().try_fold(root, |parent, name| parent.child(name)))
                 .is_err()
         {
             let within = within.display();
             return Err(StartError::permanent(format!(
-                "cannot mount {target}: the folder at {outer} is read-only, and has no {within}; create an empty one in it"
+                "cannot mount {target}: the directory at {outer} is read-only, and has no {within}; create an empty one in it"
             )));
         }
     }

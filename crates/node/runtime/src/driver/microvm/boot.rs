@@ -8,7 +8,7 @@ use super::disks::{self, Source};
 use crate::StartError;
 use crate::context::Context as _;
 use crate::driver::host::HostFile;
-use crate::driver::sandbox::{NodeImage, package_folder, regular_file};
+use crate::driver::sandbox::{NodeImage, package_directory, regular_file};
 use crate::driver::{DriverHost, built_closure};
 
 /// The files that all replicas of a unit boot from. Some are made on the node; see [`Self::make`].
@@ -82,7 +82,7 @@ impl BootFiles {
         self.root = Some(self.made_of(host, Source::Image(image)));
         for (target, mount) in &container.mounts {
             if let ContainerMount::Package { package } = mount {
-                let disk = self.made_of(host, Source::Package(package_folder(host, package)?));
+                let disk = self.made_of(host, Source::Package(package_directory(host, package)?));
                 self.packages.push((disk, target.clone()));
             }
         }
@@ -91,14 +91,14 @@ impl BootFiles {
 
     fn add_packages(&mut self, host: &DriverHost, machine: &Microvm) -> io::Result<()> {
         let single = |what: &str, package: &Package| {
-            let file = only_file(&package_folder(host, package)?)?;
+            let file = only_file(&package_directory(host, package)?)?;
             file.ok_or_else(|| io::Error::other(format!("its {what} is not a single file")))
         };
         self.kernel = single("kernel", machine.kernel.as_ref().ok_or_else(|| io::Error::other("it has no kernel"))?)?;
         self.initrd = machine.initrd.as_ref().map(|initrd| single("initrd", initrd)).transpose()?;
         if let Some(root) = &machine.root {
-            let folder = package_folder(host, root)?;
-            self.root = Some(only_file(&folder)?.unwrap_or_else(|| self.made_of(host, Source::Package(folder))));
+            let directory = package_directory(host, root)?;
+            self.root = Some(only_file(&directory)?.unwrap_or_else(|| self.made_of(host, Source::Package(directory))));
             self.cmdline = "root=/dev/vda rw".into();
         }
         Ok(())
@@ -106,10 +106,10 @@ impl BootFiles {
 
     /// Adds the files of a NixOS guest, which `guest.nix` of the crate `nix` names.
     fn add_closure(&mut self, host: &DriverHost, closure: &str) -> io::Result<()> {
-        let folder = PathBuf::from(host.nix.physical(closure));
-        let store = folder.parent().unwrap_or(&folder).to_owned();
+        let directory = PathBuf::from(host.nix.physical(closure));
+        let store = directory.parent().unwrap_or(&directory).to_owned();
         let file = |name: &str| {
-            let mut path = folder.join(name);
+            let mut path = directory.join(name);
             // The links name the store as the guest sees it. They must not lead to other files of the node.
             for _ in 0..8 {
                 let Ok(target) = fs::read_link(&path) else { break };
@@ -124,18 +124,18 @@ impl BootFiles {
         self.kernel = file("kernel")?;
         self.initrd = Some(file("initrd")?);
         File::open(file("cmdline")?)?.take(1_024).read_to_string(&mut self.cmdline)?;
-        match folder.join("root").symlink_metadata() {
+        match directory.join("root").symlink_metadata() {
             Ok(_) => self.root = Some(file("root")?),
             Err(_) => self.store = Some(store.clone()),
         }
-        self.closure = Some(folder);
+        self.closure = Some(directory);
         Ok(())
     }
 }
 
 /// Returns the file in a package that has nothing else.
-fn only_file(folder: &Path) -> io::Result<Option<PathBuf>> {
-    let entries: Vec<_> = fs::read_dir(folder)?.take(2).collect::<Result<_, _>>()?;
+fn only_file(directory: &Path) -> io::Result<Option<PathBuf>> {
+    let entries: Vec<_> = fs::read_dir(directory)?.take(2).collect::<Result<_, _>>()?;
     match &entries[..] {
         [entry] if entry.file_type()?.is_file() => Ok(Some(entry.path())),
         _ => Ok(None),

@@ -21,7 +21,7 @@ const SIZE: u64 = 8 << 30;
 /// The longest time for making a file.
 const TIMEOUT: Duration = Duration::from_secs(1_800);
 
-/// The options of `mke2fs` for a disk that starts afresh with each run, and so needs no journal. The folder with its files follows.
+/// The options of `mke2fs` for a disk that starts afresh with each run, and so needs no journal. The directory with its files follows.
 const FORMAT: [&str; 9] = ["-q", "-F", "-t", "ext4", "-O", "^has_journal", "-m", "0", "-d"];
 
 /// The origin of a shared file.
@@ -30,7 +30,7 @@ pub(super) enum Source {
     Tools(HostFile),
     /// A file of the node, with a word for it. The users of services may not be able to read the original.
     Copy(&'static str, HostFile),
-    /// The folder of a package, for a disk with its files.
+    /// The directory of a package, for a disk with its files.
     Package(PathBuf),
     /// An image, for a disk with its files.
     Image(NodeImage),
@@ -42,7 +42,7 @@ impl Source {
         match self {
             Self::Tools(program) => format!("tools-{}", program.version),
             Self::Copy(what, file) => format!("{what}-{}", file.version),
-            Self::Package(folder) => format!("{}.disk", folder.file_name().unwrap_or_default().display()),
+            Self::Package(directory) => format!("{}.disk", directory.file_name().unwrap_or_default().display()),
             Self::Image(image) => format!("{}.disk", image.name),
         }
     }
@@ -53,12 +53,12 @@ pub(super) fn make(host: &DriverHost, file: &Path, source: &Source) -> io::Resul
     write_whole(host, file, |draft| match source {
         Source::Tools(program) => tools_disk(host, program, draft).context("make the disk with Icefield's program"),
         Source::Copy(what, from) => fs::copy(&from.path, draft).map(drop).context(format_args!("copy the {what}")),
-        Source::Package(folder) => folder_disk(host, folder, draft, "").context("make a disk of its files"),
+        Source::Package(directory) => directory_disk(host, directory, draft, "").context("make a disk of its files"),
         Source::Image(image) => image_disk(host, image, draft),
     })
 }
 
-/// Has `write` create a file in an empty folder, and moves it to `file`, unless that exists.
+/// Has `write` create a file in an empty directory, and moves it to `file`, unless that exists.
 pub(super) fn write_whole(
     host: &DriverHost,
     file: &Path,
@@ -95,10 +95,10 @@ pub(super) fn delete_unused(host: &DriverHost) {
     }
 }
 
-fn folder_disk(host: &DriverHost, folder: &Path, disk: &Path, label: &str) -> io::Result<()> {
+fn directory_disk(host: &DriverHost, directory: &Path, disk: &Path, label: &str) -> io::Result<()> {
     File::create(disk)?.set_len(SIZE)?;
     let mut command = Command::new(host.tool("mke2fs")?);
-    run_tool_on(&host.home.machines(), command.args(["-L", label]).args(FORMAT).arg(folder).arg(disk), TIMEOUT)
+    run_tool_on(&host.home.machines(), command.args(["-L", label]).args(FORMAT).arg(directory).arg(disk), TIMEOUT)
 }
 
 fn image_disk(host: &DriverHost, image: &NodeImage, disk: &Path) -> io::Result<()> {
@@ -124,27 +124,27 @@ fn image_disk(host: &DriverHost, image: &NodeImage, disk: &Path) -> io::Result<(
 
 /// Makes a disk with the agent's program and its libraries. `guest` there starts it; [`command`] does the same without a shell.
 fn tools_disk(host: &DriverHost, program: &HostFile, disk: &Path) -> io::Result<()> {
-    let folder = disk.with_file_name("tools");
+    let directory = disk.with_file_name("tools");
     // An initrd moves its own mounts to these.
     for name in ["lib", "dev", "proc", "run", "sys", "tmp"] {
-        fs::create_dir_all(folder.join(name))?;
-        fs::set_permissions(folder.join(name), Permissions::from_mode(0o755))?;
+        fs::create_dir_all(directory.join(name))?;
+        fs::set_permissions(directory.join(name), Permissions::from_mode(0o755))?;
     }
-    fs::copy(&program.path, folder.join("icefield"))?;
+    fs::copy(&program.path, directory.join("icefield"))?;
     if let Some(loader) = loader() {
         let listed = Command::new(loader).arg("--list").arg(&program.path).output()?;
         // The lines look like `libc.so.6 => /lib/libc.so.6 (0x7f00)`.
         for line in String::from_utf8_lossy(&listed.stdout).lines() {
             if let [name, "=>", path, ..] = line.split_whitespace().collect::<Vec<_>>()[..] {
-                fs::copy(path, folder.join("lib").join(Path::new(name).file_name().unwrap_or_default()))?;
+                fs::copy(path, directory.join("lib").join(Path::new(name).file_name().unwrap_or_default()))?;
             }
         }
-        fs::copy(loader, folder.join("lib/loader"))?;
+        fs::copy(loader, directory.join("lib/loader"))?;
     }
     let words = command(host, r#""$here""#).join(" ");
-    fs::write(folder.join("guest"), format!("#!/bin/sh\nhere=$(dirname \"$0\")\nexec {words} \"$@\"\n"))?;
-    fs::set_permissions(folder.join("guest"), Permissions::from_mode(0o755))?;
-    folder_disk(host, &folder, disk, "icefield-tools")
+    fs::write(directory.join("guest"), format!("#!/bin/sh\nhere=$(dirname \"$0\")\nexec {words} \"$@\"\n"))?;
+    fs::set_permissions(directory.join("guest"), Permissions::from_mode(0o755))?;
+    directory_disk(host, &directory, disk, "icefield-tools")
 }
 
 /// Returns the command line that reaches [`crate::guest`] if the disk with the tools is mounted at `root`.

@@ -19,7 +19,7 @@ use crate::driver::sandbox::run_tool_on;
 /// The programs that must be installed.
 pub(super) const PROGRAMS: [&str; 4] = ["firecracker", "slirp4netns", "ip", "unshare"];
 
-/// The copy of the root disk, in the working folder. Firecracker cannot keep changes apart from a shared file.
+/// The copy of the root disk, in the working directory. Firecracker cannot keep changes apart from a shared file.
 pub(super) const ROOT_COPY: &str = "root.disk";
 
 /// Joins the guest's device (`tap1`) to that of slirp4netns (`tap0`), and becomes Firecracker.
@@ -32,7 +32,7 @@ link set tap1 master bridge0 up
 link set bridge0 up
 END";
 
-/// The time that Firecracker has for an answer, and the time for copying the root.
+/// The time that Firecracker has for a response, and the time for copying the root.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const COPY_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -70,7 +70,7 @@ pub(super) async fn boot(hardware: &Hardware, identity: &Path) -> io::Result<()>
             Disk::ReadOnly(file) => (file.clone(), true),
             Disk::Copy(_) => (ROOT_COPY.into(), false),
             Disk::Identity => (identity.to_owned(), true),
-            Disk::Volume(folder, _) => (volume_disk(folder), false),
+            Disk::Volume(directory, _) => (volume_disk(directory), false),
         };
         // By default, Firecracker ignores a guest that wants its data on the disk.
         let cache = if matches!(disk, Disk::Volume(..)) { "Writeback" } else { "Unsafe" };

@@ -13,14 +13,14 @@ use crate::driver::sandbox::Forward;
 use crate::network::GUEST_ADDRESS;
 
 pub(super) const PROGRAM: &str = "qemu-system-x86_64";
-/// The socket for commands (QMP), in QEMU's working folder.
+/// The socket for commands (QMP), in QEMU's working directory.
 pub(super) const SOCKET: &str = "vmm.sock";
 
-/// The time that QEMU has for an answer.
+/// The time that QEMU has for a response.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the command line of QEMU. The guest's console is its standard output, and it keeps what the guest writes to its root in
-/// its working folder.
+/// its working directory.
 pub(super) fn command(hardware: &Hardware, identity: &Path, forwards: &[Forward]) -> io::Result<Command> {
     let mut command = Command::new(PROGRAM);
     command.env_clear().env("PATH", &hardware.path).env("TMPDIR", ".");
@@ -58,7 +58,7 @@ pub(super) fn command(hardware: &Hardware, identity: &Path, forwards: &[Forward]
             Disk::ReadOnly(file) => (file.clone(), "readonly=on"),
             Disk::Copy(file) => (file.clone(), "snapshot=on"),
             Disk::Identity => (identity.to_owned(), "readonly=on"),
-            Disk::Volume(folder, _) => (volume_disk(folder), "discard=unmap"),
+            Disk::Volume(directory, _) => (volume_disk(directory), "discard=unmap"),
         };
         command.arg("-drive").arg(format!("id=disk{number},if=none,format=raw,{how},file={}", escaped(&file)));
         command.args(["-device", &format!("virtio-blk-device,drive=disk{number}")]);
@@ -81,10 +81,10 @@ pub(super) fn command(hardware: &Hardware, identity: &Path, forwards: &[Forward]
     Ok(command)
 }
 
-/// Returns the kernel's options for the clock of an emulated machine, which is that of the node's processor. A guest that measures
+/// Returns the kernel's options for the clock of an emulated machine, which is that of the node's CPU. A guest that measures
 /// it on a busy node fails to, and hangs.
 fn emulated_clock() -> String {
-    // On x86, BogoMIPS are twice the megahertz of the time stamp counter, whatever the present speed of the processor is.
+    // On x86, BogoMIPS are twice the megahertz of the time stamp counter, whatever the present speed of the CPU is.
     let info = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let bogomips =
         info.lines().find_map(|line| line.strip_prefix("bogomips")?.split(':').nth(1)?.trim().parse::<f64>().ok());

@@ -24,9 +24,9 @@ use crate::time::unix_time;
 /// The interval at which files that can change are looked at, and a request to shut down is repeated.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns the disk in the folder of a volume.
-pub(super) fn volume_disk(folder: &Path) -> PathBuf {
-    folder.join("disk.ext4")
+/// Returns the disk in the directory of a volume.
+pub(super) fn volume_disk(directory: &Path) -> PathBuf {
+    directory.join("disk.ext4")
 }
 
 /// Runs a virtual machine to its end.
@@ -36,13 +36,13 @@ pub(super) async fn run(
     mut machine: VmSpec,
     secrets: SecretValues,
 ) -> io::Result<Outcome> {
-    std::env::set_current_dir(&order.program.folder)?;
+    std::env::set_current_dir(&order.program.directory)?;
     [qemu::SOCKET, firecracker::ROOT_COPY].iter().try_for_each(|file| delete(file.as_ref()))?;
     listening_address(&order.incarnation.address, &mut machine.forwards)?;
     machine.forwards.push(machine.channel.forward());
     for disk in &machine.hardware.disks {
-        if let Disk::Volume(folder, size) = disk {
-            create_volume(&machine.hardware.path, folder, *size).context(format_args!("use {}", folder.display()))?;
+        if let Disk::Volume(directory, size) = disk {
+            create_volume(&machine.hardware.path, directory, *size).context(format_args!("use {}", directory.display()))?;
         }
     }
     let plain = order.program.environment.iter().map(|(name, value)| (name.clone(), value.clone().into()));
@@ -102,14 +102,14 @@ async fn start_firecracker(
 }
 
 /// Creates the disk of a volume, unless it has one.
-fn create_volume(path: &str, folder: &Path, size: Bytes) -> io::Result<()> {
-    let disk = volume_disk(folder);
+fn create_volume(path: &str, directory: &Path, size: Bytes) -> io::Result<()> {
+    let disk = volume_disk(directory);
     if disk.exists() {
         return Ok(());
     }
     let draft = disk.with_extension("new");
     delete(&draft)?;
-    if fs::read_dir(folder)?.flatten().any(|entry| entry.file_name() != "lost+found") {
+    if fs::read_dir(directory)?.flatten().any(|entry| entry.file_name() != "lost+found") {
         // An empty disk beside them would look like lost data.
         return Err(io::Error::other(
             "it has files, and a virtual machine needs a disk; export them, and copy them in",
@@ -118,9 +118,9 @@ fn create_volume(path: &str, folder: &Path, size: Bytes) -> io::Result<()> {
     File::create_new(&draft)?.set_len(size.get())?;
     let mut format = Command::new("mke2fs");
     format.env_clear().env("PATH", path).args(["-q", "-F", "-t", "ext4", "-m", "0"]).arg(&draft);
-    run_tool_on(folder, &mut format, Duration::from_secs(600))?;
+    run_tool_on(directory, &mut format, Duration::from_secs(600))?;
     fs::rename(draft, disk)?;
-    File::open(folder)?.sync_all()
+    File::open(directory)?.sync_all()
 }
 
 /// Returns values that change whenever one of the guest's files does.

@@ -1,7 +1,7 @@
 //! Snapshots of a booted kernel.
 //!
 //! The machine boots with a blank identity, so Icefield's init waits before it has read anything of the image. Replicas resume
-//! there, each with its own disks. The init then seeds the kernel's random numbers anew, and sets the clock.
+//! there, each with its own disks. The init then seeds the kernel's random numbers again, and sets the clock.
 
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read as _};
@@ -28,11 +28,11 @@ use crate::guest::GuestMessage;
 pub(super) fn take(host: &DriverHost, unit: &Unit, files: &BootFiles, file: &Path) -> io::Result<()> {
     let limit = unit.run.vm().and_then(|vm| vm.boot_timeout).unwrap_or(VmSettings::BOOT_TIMEOUT).duration();
     let taken = write_whole(host, file, |draft| {
-        let folder = draft.parent().unwrap_or(draft);
+        let directory = draft.parent().unwrap_or(draft);
         let identity = IdentityDisk::blank()?;
         let mut command = qemu::command(&Hardware::of(host, unit, files), &identity.path(), &[])?;
         let mut qemu =
-            command.current_dir(folder).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
+            command.current_dir(directory).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
         let saved = await_init(&mut qemu, limit).and_then(|()| save(draft, limit));
         let _ = qemu.kill();
         qemu.wait()?;
@@ -41,7 +41,7 @@ pub(super) fn take(host: &DriverHost, unit: &Unit, files: &BootFiles, file: &Pat
     taken.context("take a snapshot")
 }
 
-/// Lets the machine of the QEMU in the working folder go on, once that has read its snapshot. Returns false if it is too early.
+/// Lets the machine of the QEMU in the working directory go on, once that has read its snapshot. Returns false if it is too early.
 pub(super) fn resume() -> io::Result<bool> {
     let mut qmp = Qmp::connect(qemu::SOCKET.as_ref())?;
     if qmp.execute("query-status", &json!({}))?["status"] == "inmigrate" {
@@ -65,8 +65,8 @@ fn await_init(qemu: &mut Child, limit: Duration) -> io::Result<()> {
 
 fn save(draft: &Path, limit: Duration) -> io::Result<()> {
     // The whole path could be too long for a socket.
-    let folder = File::open(draft.parent().unwrap_or(draft))?;
-    let mut qmp = Qmp::connect(&Path::new("/proc/self/fd").join(folder.as_raw_fd().to_string()).join(qemu::SOCKET))?;
+    let directory = File::open(draft.parent().unwrap_or(draft))?;
+    let mut qmp = Qmp::connect(&Path::new("/proc/self/fd").join(directory.as_raw_fd().to_string()).join(qemu::SOCKET))?;
     // An emulating QEMU before 9.0 can miss writes of a guest that runs while it is saved, and every replica would then crash.
     qmp.execute("stop", &json!({}))?;
     qmp.execute("migrate-set-parameters", &json!({"max-bandwidth": 1_u64 << 40}))?;

@@ -42,7 +42,7 @@ pub(super) struct VmSpec {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Hardware {
     pub(super) vmm: Vmm,
-    /// The folders in which programs are searched.
+    /// The directories in which programs are searched.
     pub(super) path: String,
     pub(super) has_kvm: bool,
     pub(super) vcpus: u64,
@@ -64,7 +64,7 @@ pub(super) enum Disk {
     Copy(PathBuf),
     /// The replica's identity.
     Identity,
-    /// A file in the folder of a volume, with the size that it is created with.
+    /// A file in the directory of a volume, with the size that it is created with.
     Volume(PathBuf, Bytes),
 }
 

@@ -71,19 +71,19 @@ impl NodeImage {
 
     /// Unpacks the image into Podman's storage, unless it is there.
     pub(crate) fn load(&self, podman: &Podman) -> io::Result<()> {
-        let loaded = podman.folder.join("images").join(&self.name);
+        let loaded = podman.directory.join("images").join(&self.name);
         if loaded.exists() {
             return Ok(());
         }
-        let layouts = podman.folder.join("layouts");
+        let layouts = podman.directory.join("layouts");
         delete(&layouts)?;
-        let pulled = self.write_layout(&layouts.join(&self.name), &podman.folder).and_then(|id| {
+        let pulled = self.write_layout(&layouts.join(&self.name), &podman.directory).and_then(|id| {
             let mut pull = podman.command();
             // A killed Podman leaves its copies of the layers there.
             pull.env("TMPDIR", &layouts);
             // Podman 4 names the image after the path. Podman 5 gives it no name.
             pull.current_dir(&layouts).args(["pull", "--quiet", &format!("oci:{}", self.name)]);
-            run_tool_on(&podman.folder, &mut pull, LOAD_TIMEOUT)?;
+            run_tool_on(&podman.directory, &mut pull, LOAD_TIMEOUT)?;
             run_tool(podman.command().args(["tag", &id.hex(), &self.tag()]), Podman::TIMEOUT)
         });
         delete(&layouts)?;
@@ -102,13 +102,13 @@ impl NodeImage {
 
     /// True if the image is in Podman's storage.
     pub(crate) fn is_loaded(&self, podman: &Podman) -> bool {
-        podman.folder.join("images").join(&self.name).exists()
+        podman.directory.join("images").join(&self.name).exists()
     }
 
     /// Removes the images from Podman's storage whose packages are gone.
     pub(crate) fn unload_unused(host: &DriverHost) {
         let Some(podman) = Podman::find(&host.home) else { return };
-        let loaded = fs::read_dir(podman.folder.join("images")).into_iter().flatten().flatten();
+        let loaded = fs::read_dir(podman.directory.join("images")).into_iter().flatten().flatten();
         let names = loaded.filter_map(|entry| entry.file_name().into_string().ok());
         names.filter(|name| is_of_missing_package(host, name)).for_each(|name| unload(&podman, &name));
     }
@@ -120,11 +120,11 @@ impl NodeImage {
         Ok(config.context("read the configuration of its image")?.into())
     }
 
-    /// Writes an OCI image layout to `folder`, which is on the disk with `disk`. Returns the id that Podman will give the image.
+    /// Writes an OCI image layout to `directory`, which is on the disk with `disk`. Returns the id that Podman will give the image.
     ///
     /// Podman reads an image with the agent's rights, so it gets only cleaned layers and the settings that it needs.
-    fn write_layout(&self, folder: &Path, disk: &Path) -> io::Result<Hash> {
-        let blobs = folder.join("blobs/sha256");
+    fn write_layout(&self, directory: &Path, disk: &Path) -> io::Result<Hash> {
+        let blobs = directory.join("blobs/sha256");
         fs::create_dir_all(&blobs)?;
         let describe = |kind: &str, hash: Hash, size: u64| json!({"mediaType": format!("application/vnd.oci.image.{kind}"), "digest": format!("sha256:{}", hash.hex()), "size": size});
         let write = |kind: &str, value: &Value| {
@@ -134,7 +134,7 @@ impl NodeImage {
         };
         let mut layers = Vec::new();
         let mut room = LARGEST_IMAGE;
-        let draft = folder.join("layer");
+        let draft = directory.join("layer");
         for layer in &self.layers {
             let from = BufReader::new(File::open(regular_file(layer.clone())?)?);
             let to = BufWriter::with_capacity(1 << 20, SpaceLimitedFile { file: File::create(&draft)?, disk });
@@ -160,13 +160,13 @@ impl NodeImage {
         let (id, config) = write("config.v1+json", &config)?;
         let (_, manifest) =
             write("manifest.v1+json", &json!({"schemaVersion": 2, "config": config, "layers": layers}))?;
-        fs::write(folder.join("index.json"), json!({"schemaVersion": 2, "manifests": [manifest]}).to_string())?;
-        fs::write(folder.join("oci-layout"), r#"{"imageLayoutVersion": "1.0.0"}"#)?;
+        fs::write(directory.join("index.json"), json!({"schemaVersion": 2, "manifests": [manifest]}).to_string())?;
+        fs::write(directory.join("oci-layout"), r#"{"imageLayoutVersion": "1.0.0"}"#)?;
         Ok(id)
     }
 }
 
-/// A file that stops growing before it has filled the disk with the folder `disk`.
+/// A file that stops growing before it has filled the disk with the directory `disk`.
 struct SpaceLimitedFile<'a> {
     file: File,
     disk: &'a Path,
@@ -190,7 +190,7 @@ fn tag(name: &str) -> String {
 fn unload(podman: &Podman, name: &str) {
     // This fails while a container uses the image. It is tried again later.
     match run_tool(podman.command().args(["rmi", "--ignore", &tag(name)]), Podman::TIMEOUT) {
-        Ok(()) => drop(fs::remove_file(podman.folder.join("images").join(name))),
+        Ok(()) => drop(fs::remove_file(podman.directory.join("images").join(name))),
         Err(error) => tracing::debug!(%error, name, "an image stays for now"),
     }
 }

@@ -1,7 +1,7 @@
 //! The parts that containers and virtual machines share.
 //!
 //! The supervisor of such a replica does not start the program itself, but a [`Monitor`]. That process starts Podman or the
-//! virtual machine, passes output and signals on, and writes to the replica's folder when the program is ready and how it has
+//! virtual machine, passes output and signals on, and writes to the replica's directory when the program is ready and how it has
 //! ended ([`RunProgress`]). Everything that it starts stays its descendant, so killing the replica needs no other program.
 
 mod image;
@@ -34,11 +34,11 @@ use crate::context::Context as _;
 use crate::launch::{ProgramSpec, LaunchSpec, SandboxSpec};
 use crate::network::resolver::Resolver;
 
-/// The folder in a sandbox with a folder for each volume.
+/// The directory in a sandbox with a directory for each volume.
 pub const VOLUMES: &str = "/volumes";
-/// The folder in a sandbox with the endpoints of the services that the replica uses.
+/// The directory in a sandbox with the endpoints of the services that the replica uses.
 pub const ENDPOINTS: &str = "/run/icefield/endpoints";
-/// The folder in a virtual machine with the replica's files.
+/// The directory in a virtual machine with the replica's files.
 pub const FILES: &str = "/run/icefield/files";
 
 /// Returns a driver's order for a sandbox. `closure` is the one that must stay in the store while it runs.
@@ -58,7 +58,7 @@ pub(super) fn order(
         program: closure.unwrap_or_default(),
         arguments: Vec::new(),
         environment: launch.variables.clone(),
-        folder: launch.home.work(),
+        directory: launch.home.work(),
     };
     Ok(DriverSpec { program, sandbox: Some(sandbox) })
 }
@@ -91,8 +91,8 @@ pub(super) fn host_name(launch: &Launch<'_>) -> String {
     format!("{:.52}-{}", launch.id.service.name(), launch.id.index)
 }
 
-/// Returns the folder of a package on this node.
-pub(super) fn package_folder(host: &DriverHost, package: &Package) -> io::Result<PathBuf> {
+/// Returns the directory of a package on this node.
+pub(super) fn package_directory(host: &DriverHost, package: &Package) -> io::Result<PathBuf> {
     let stored = package.stored().ok_or_else(|| io::Error::other("its files are not in the cluster"))?;
     Ok(host.home.packages().path(stored.base_name()))
 }
@@ -117,7 +117,7 @@ pub(super) fn random_text<const N: usize>() -> io::Result<String> {
     Ok(random::<N>()?.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
-/// Returns a path as text. The agent's folder is UTF-8, and so is everything that a spec names.
+/// Returns a path as text. The agent's directory is UTF-8, and so is everything that a spec names.
 pub(super) fn text(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }

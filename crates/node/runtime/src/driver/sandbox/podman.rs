@@ -18,7 +18,7 @@ use crate::data::record::{self, Durability};
 use crate::driver::DriverHost;
 use crate::process::{Process, boot_id, signal_alone};
 
-/// The folders of Podman's storage that describe containers. They contain the values of secret variables, so they are in memory.
+/// The directories of Podman's storage that describe containers. They contain the values of secret variables, so they are in memory.
 const OF_CONTAINERS: [&str; 3] = ["libpod", "overlay-containers", "secrets"];
 
 /// The Podman of one agent. It has its own storage, which lasts until the machine restarts: images are loaded again from their
@@ -26,11 +26,11 @@ const OF_CONTAINERS: [&str; 3] = ["libpod", "overlay-containers", "secrets"];
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Podman {
     program: PathBuf,
-    /// The folder on the disk, with the images and what containers write.
-    pub(crate) folder: PathBuf,
-    /// The folder in memory, with the state of the containers.
+    /// The directory on the disk, with the images and what containers write.
+    pub(crate) directory: PathBuf,
+    /// The directory in memory, with the state of the containers.
     pub(crate) memory: PathBuf,
-    /// The boot that these folders belong to.
+    /// The boot that these directories belong to.
     boot: String,
     /// The variables `PATH` and `HOME`.
     pub(crate) path: String,
@@ -58,14 +58,14 @@ impl Podman {
         let podman = match Self::find(&host.home) {
             Some(known) => Self { program, path, home, runtime, ..known },
             None => {
-                let memory = memory_folder(&host.home)?;
+                let memory = memory_directory(&host.home)?;
                 let podman =
-                    Self { program, folder: host.home.podman(), memory, boot: boot_id()?, path, home, runtime };
+                    Self { program, directory: host.home.podman(), memory, boot: boot_id()?, path, home, runtime };
                 podman.set_up().inspect_err(|_| podman.remove_memory())?;
                 podman
             }
         };
-        record::write(&podman.folder.join("podman.json"), &podman, Durability::ThisBoot).map_err(io::Error::other)?;
+        record::write(&podman.directory.join("podman.json"), &podman, Durability::ThisBoot).map_err(io::Error::other)?;
         Ok(podman)
     }
 
@@ -76,7 +76,7 @@ impl Podman {
 
     /// Returns the command line of Podman, without a subcommand.
     pub(crate) fn command(&self) -> Command {
-        self.command_for(&self.folder.join("storage"), "run")
+        self.command_for(&self.directory.join("storage"), "run")
     }
 
     /// Returns a command that runs `program` as root of Podman's user namespace, who owns the files of the images.
@@ -84,12 +84,12 @@ impl Podman {
         self.unshare(self.command(), program)
     }
 
-    /// Deletes all that the agent with this folder has of Podman. No container may run.
+    /// Deletes all that the agent with this directory has of Podman. No container may run.
     pub(crate) fn remove(home: &DataDir) {
         let Some(podman) = Self::find(home) else { return };
         let removed = run_tool(podman.command().args(["rm", "--all", "--force", "--time=0"]), Self::TIMEOUT);
-        if let Err(error) = removed.and_then(|()| podman.delete_folder()) {
-            tracing::warn!(%error, "the images in {} stay", podman.folder.display());
+        if let Err(error) = removed.and_then(|()| podman.delete_directory()) {
+            tracing::warn!(%error, "the images in {} stay", podman.directory.display());
         }
         podman.remove_memory();
     }
@@ -99,16 +99,16 @@ impl Podman {
     }
 
     fn set_up(&self) -> io::Result<()> {
-        self.delete_folder()?;
-        let storage = self.folder.join("storage");
-        for folder in [&self.folder, &storage, &self.folder.join("tmp"), &self.folder.join("images")] {
+        self.delete_directory()?;
+        let storage = self.directory.join("storage");
+        for directory in [&self.directory, &storage, &self.directory.join("tmp"), &self.directory.join("images")] {
             DirBuilder::new()
                 .recursive(true)
                 .mode(0o700)
-                .create(folder)
-                .context(format_args!("make {}", folder.display()))?;
+                .create(directory)
+                .context(format_args!("make {}", directory.display()))?;
         }
-        fs::create_dir(self.folder.join("empty"))?;
+        fs::create_dir(self.directory.join("empty"))?;
         for name in OF_CONTAINERS {
             // Without root, Podman has made one of them while it deleted the storage of an earlier boot.
             DirBuilder::new().recursive(true).mode(0o700).create(self.memory.join(name))?;
@@ -116,7 +116,7 @@ impl Podman {
         }
         // The root of each container passes through here to a directory that only it can enter.
         fs::set_permissions(self.memory.join("overlay-containers"), fs::Permissions::from_mode(0o711))?;
-        // Since version 4.8, Podman has a database of SQLite instead of the folder `libpod`.
+        // Since version 4.8, Podman has a database of SQLite instead of the directory `libpod`.
         symlink(self.memory.join("libpod/db.sql"), storage.join("db.sql"))?;
         // Without root, the first command leaves a process that keeps the user namespace. It must not belong to a replica.
         run_tool(self.command().args(["images", "--quiet"]), Self::TIMEOUT).context("use Podman")
@@ -125,7 +125,7 @@ impl Podman {
     fn command_for(&self, storage: &Path, run: &str) -> Command {
         let mut command = Command::new(&self.program);
         command.env_clear().env("PATH", &self.path).envs(self.home.iter().map(|home| ("HOME", home)));
-        command.env("XDG_RUNTIME_DIR", &self.memory).env("TMPDIR", self.folder.join("tmp"));
+        command.env("XDG_RUNTIME_DIR", &self.memory).env("TMPDIR", self.directory.join("tmp"));
         command.arg("--root").arg(storage).arg("--runroot").arg(self.memory.join(run));
         command.arg("--tmpdir").arg(self.memory.join("tmp"));
         command.args(["--cgroup-manager=cgroupfs", "--events-backend=none", "--log-level=error"]);
@@ -146,21 +146,21 @@ impl Podman {
         podman
     }
 
-    /// Deletes the folder on the disk. Without root, its files belong to the subordinate users of the agent's user.
-    fn delete_folder(&self) -> io::Result<()> {
-        if !self.folder.exists() {
+    /// Deletes the directory on the disk. Without root, its files belong to the subordinate users of the agent's user.
+    fn delete_directory(&self) -> io::Result<()> {
+        if !self.directory.exists() {
             return Ok(());
         }
-        // Podman makes this folder a mount of its own.
-        let overlay = self.folder.join("storage/overlay");
+        // Podman makes this directory a mount of its own.
+        let overlay = self.directory.join("storage/overlay");
         let _ = unmount(&overlay, UnmountFlags::DETACH);
         let mut command = self.unshare(self.command_for(&self.memory.join("spare"), "spare-run"), "sh");
         let script = r#"umount -l "$1" 2> /dev/null; exec rm -rf --one-file-system "$0""#;
-        let deleted = run_tool(command.args(["-c", script]).arg(&self.folder).arg(overlay), Self::TIMEOUT);
-        deleted.context(format_args!("delete {}", self.folder.display()))
+        let deleted = run_tool(command.args(["-c", script]).arg(&self.directory).arg(overlay), Self::TIMEOUT);
+        deleted.context(format_args!("delete {}", self.directory.display()))
     }
 
-    /// Ends the process that keeps the user namespace, and deletes the folder in memory.
+    /// Ends the process that keeps the user namespace, and deletes the directory in memory.
     fn remove_memory(&self) {
         for file in ["tmp/pause.pid", "libpod/tmp/pause.pid"] {
             let pid = fs::read_to_string(self.memory.join(file)).ok().and_then(|pid| pid.trim().parse::<u32>().ok());
@@ -177,15 +177,15 @@ impl Podman {
     }
 }
 
-/// Creates a folder in memory that only the agent can enter. Its path is short, because Podman puts sockets there.
-fn memory_folder(home: &DataDir) -> io::Result<PathBuf> {
+/// Creates a directory in memory that only the agent can enter. Its path is short, because Podman puts sockets there.
+fn memory_directory(home: &DataDir) -> io::Result<PathBuf> {
     if let Some(before) = Podman::recorded(home) {
         before.remove_memory();
     }
     let name = format!("icefield-{}", random_text::<6>()?);
-    let folders = IN_MEMORY.iter().map(Path::new).filter(|folder| is_in_memory(folder));
+    let directories = IN_MEMORY.iter().map(Path::new).filter(|directory| is_in_memory(directory));
     let made =
-        folders.map(|folder| folder.join(&name)).find(|folder| DirBuilder::new().mode(0o700).create(folder).is_ok());
+        directories.map(|directory| directory.join(&name)).find(|directory| DirBuilder::new().mode(0o700).create(directory).is_ok());
     made.ok_or_else(|| {
         io::Error::other(format!(
             "neither {} is a file system in memory that this agent may write to",

@@ -31,20 +31,20 @@ pub(crate) fn run_tool_into(command: &mut Command, output: impl Into<Stdio>, lim
     run(command.stdout(output), limit, || Ok(()))
 }
 
-/// Runs a program like [`run_tool`], and ends it before it has filled the disk with `folder`.
-pub(crate) fn run_tool_on(folder: &Path, command: &mut Command, limit: Duration) -> io::Result<()> {
-    check_room(folder)?;
-    run(command.stdout(Stdio::null()), limit, || check_room(folder))
+/// Runs a program like [`run_tool`], and ends it before it has filled the disk with `directory`.
+pub(crate) fn run_tool_on(directory: &Path, command: &mut Command, limit: Duration) -> io::Result<()> {
+    check_room(directory)?;
+    run(command.stdout(Stdio::null()), limit, || check_room(directory))
 }
 
-/// Fails if the disk with `folder` is nearly full.
-pub(super) fn check_room(folder: &Path) -> io::Result<()> {
-    let disk = rustix::fs::statvfs(folder)?;
+/// Fails if the disk with `directory` is nearly full.
+pub(super) fn check_room(directory: &Path) -> io::Result<()> {
+    let disk = rustix::fs::statvfs(directory)?;
     match disk.f_bavail.saturating_mul(disk.f_frsize) {
         RESERVE.. => Ok(()),
         _ => Err(io::Error::other(format!(
             "the disk with {} is full: less than {} MiB would stay free",
-            folder.display(),
+            directory.display(),
             RESERVE >> 20
         ))),
     }
@@ -96,7 +96,7 @@ fn last_line(mut pipe: impl Read) -> String {
     String::from_utf8_lossy(&kept).trim().lines().next_back().unwrap_or_default().trim().to_owned()
 }
 
-/// Deletes a file or a folder, if it exists.
+/// Deletes a file or a directory, if it exists.
 pub(crate) fn delete(path: &Path) -> io::Result<()> {
     remove_tree(path).context(format_args!("delete {}", path.display()))
 }

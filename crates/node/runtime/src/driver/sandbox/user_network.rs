@@ -17,7 +17,7 @@ use crate::context::Context as _;
 use crate::driver::Launch;
 use crate::network::GUEST_ADDRESS;
 
-/// The socket of slirp4netns, in the working folder. A whole path could be too long for a socket.
+/// The socket of slirp4netns, in the working directory. A whole path could be too long for a socket.
 const SOCKET: &str = "slirp.sock";
 /// The time that slirp4netns may take to start.
 const TIMEOUT: Duration = Duration::from_secs(20);

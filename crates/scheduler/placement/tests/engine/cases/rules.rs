@@ -16,12 +16,12 @@ pub(super) fn rules() -> impl Strategy<Value = Rules> {
     let tolerate = vec(select(&["gpu", "old", "none"][..]).prop_map(str::to_owned), 0..=2);
     let layout = select(&[Layout::Balanced, Layout::Packed, Layout::Balanced, Layout::Any][..]);
     (require(), vec(prefer, 0..=2), spreads, companies(), companies(), traffic(), tolerate, layout).prop_map(
-        |(require, prefer, spread, keep_with, keep_from, talks_to, tolerate, layout)| Rules {
+        |(require, prefer, spread, affinity, anti_affinity, talks_to, tolerate, layout)| Rules {
             require,
             prefer,
             spread,
-            keep_with,
-            keep_from,
+            affinity,
+            anti_affinity,
             talks_to,
             tolerate,
             layout,

@@ -81,7 +81,7 @@ fn ahead(fleet: &Fleet, id: &ReplicaId, node: &Name) -> Vec<String> {
 /// Returns the labels by which `node` is not near the service's other replicas, if the service is kept with itself.
 fn astray(fleet: &Fleet, id: &ReplicaId, node: &Name) -> Vec<String> {
     let demands = fleet.services[&id.service].iter().filter(|demand| !demand.indexes.is_empty());
-    let own = demands.flat_map(|demand| &demand.rules.keep_with).filter(|company| company.service == id.service);
+    let own = demands.flat_map(|demand| &demand.rules.affinity).filter(|company| company.service == id.service);
     let near = |label: &str| {
         let same = |other: &Name| label_of(fleet, other, label) == label_of(fleet, node, label);
         placed(fleet, &id.service).filter(|(_, at)| same(&at.node)).count()

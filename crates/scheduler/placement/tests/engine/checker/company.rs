@@ -30,7 +30,7 @@ pub(super) fn breaches(fleet: &Fleet, id: &ReplicaId, at: &Assignment) -> Vec<St
         if demand.one_per_node && on_node.count() > 1 {
             found.push(format!("{id}: more than one on {}", at.node));
         }
-        for company in &demand.rules.keep_with {
+        for company in &demand.rules.affinity {
             if near(fleet, &company.service, &at.node, &company.label).is_none_or(|count| count == 0) {
                 found.push(format!("{id}: no {} near by {}", company.service, company.label));
             }
@@ -62,7 +62,7 @@ fn reach(fleet: &Fleet, service: &ServiceName, label: &str) -> usize {
 fn enemies<'a>(fleet: &'a Fleet, service: &'a ServiceName) -> impl Iterator<Item = (ServiceName, &'a Affinity)> {
     let says = |demand: &&Demand| !demand.indexes.is_empty();
     fleet.services.iter().flat_map(move |(name, demands)| {
-        let companies = demands.iter().filter(says).flat_map(|demand| &demand.rules.keep_from);
+        let companies = demands.iter().filter(says).flat_map(|demand| &demand.rules.anti_affinity);
         companies.filter_map(move |company| {
             if name == service {
                 Some((company.service.clone(), company))

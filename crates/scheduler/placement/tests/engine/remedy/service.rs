@@ -38,13 +38,13 @@ pub(super) fn change(fleet: &mut Fleet, replica: &ReplicaId, words: &[&str]) -> 
         ["give", "up", "its", "data", "on", node] => {
             assert_eq!(of(fleet, replica).ties.remove(&replica.index), Some(name(node)));
         }
-        ["drop", "keep_with", other] => {
+        ["drop", "affinity", other] => {
             let own = fleet.services.get_mut(&replica.service).unwrap().iter_mut();
-            own.for_each(|demand| demand.rules.keep_with.retain(|company| company.service.as_str() != other));
+            own.for_each(|demand| demand.rules.affinity.retain(|company| company.service.as_str() != other));
         }
-        ["drop", "keep_from", other] => apart(fleet, &replica.service, other),
-        ["drop", "keep_from", other, "of", owner] => apart(fleet, &name(owner), other),
-        ["drop", "keep_from", first, "and", "keep_from", second, "of", owner] => {
+        ["drop", "anti_affinity", other] => apart(fleet, &replica.service, other),
+        ["drop", "anti_affinity", other, "of", owner] => apart(fleet, &name(owner), other),
+        ["drop", "anti_affinity", first, "and", "anti_affinity", second, "of", owner] => {
             apart(fleet, &replica.service, first);
             apart(fleet, &name(owner), second);
         }
@@ -92,8 +92,8 @@ fn port_of(text: &str) -> Port {
     }
 }
 
-/// Drops the `keep_from` rules of `owner` about `other`.
+/// Drops the `anti_affinity` rules of `owner` about `other`.
 fn apart(fleet: &mut Fleet, owner: &ServiceName, other: &str) {
     let demands = fleet.services.get_mut(owner).unwrap().iter_mut();
-    demands.for_each(|demand| demand.rules.keep_from.retain(|company| company.service.as_str() != other));
+    demands.for_each(|demand| demand.rules.anti_affinity.retain(|company| company.service.as_str() != other));
 }

@@ -64,7 +64,7 @@ impl<'a> Clusters<'a> {
             CommandError::new("there is no cluster for the machines to join")
                 .hint("`icefield install --on ssh://root@HOST --new-cluster` makes its first server, `icefield login URL` names one")
         })?;
-        self.runtime.block_on(KnownCluster::recognise(&client, &self.project.folder))?;
+        self.runtime.block_on(KnownCluster::recognise(&client, &self.project.directory))?;
         let own = &self.project.file.spec.cluster;
         match self.runtime.block_on(client.spec())? {
             Some(spec) if spec.cluster != *own => Err(CommandError::new(format!(
@@ -83,7 +83,7 @@ impl<'a> Clusters<'a> {
     /// Returns the way to a machine's Kubernetes cluster; `None` if there is none.
     fn kubectl(&self, machine: &MachineAddress) -> Option<Kubectl> {
         use icefield_infra::KubernetesRole::Worker;
-        let own = self.project.folder.join("kubernetes").join(KubernetesCa::KUBECONFIG);
+        let own = self.project.directory.join("kubernetes").join(KubernetesCa::KUBECONFIG);
         let pool = self.project.file.infrastructure.kubernetes.get(&machine.pool);
         let given = self.kubeconfig.map(Path::to_path_buf);
         let kubeconfig = match pool.map(|pool| &pool.role) {
@@ -230,19 +230,19 @@ impl<'a> Clusters<'a> {
 
     /// Makes the seeds of machines whose names are free. They must have joined within `timeout` after they were made.
     pub(super) fn seeds(&self, machines: &[&MachineAddress], timeout: Millis) -> Result<Vec<Seed>, CommandError> {
-        // A control plane comes first, because it makes the authority that the seeds of its workers name.
+        // A control plane comes first, because it makes the CA that the seeds of its workers name.
         let pools: BTreeSet<(Role, &Name)> = machines.iter().map(|machine| (machine.role, &machine.pool)).collect();
         let mut seeds = Vec::new();
         for (_, pool) in pools {
             let nodes = machines.iter().filter(|machine| machine.pool == *pool).map(|machine| machine.node.clone());
             if let Some(declared) = self.project.file.infrastructure.kubernetes.get(pool) {
-                let seeder = KubernetesSeeder::new(&self.project.folder, pool, declared)?;
+                let seeder = KubernetesSeeder::new(&self.project.directory, pool, declared)?;
                 seeds.extend(nodes.map(|node| seeder.seed(node)).collect::<Result<Vec<_>, _>>()?);
                 continue;
             }
             let client = self.client()?;
-            let known = self.runtime.block_on(KnownCluster::recognise(&client, &self.project.folder))?;
-            known.remember(&self.project.folder)?;
+            let known = self.runtime.block_on(KnownCluster::recognise(&client, &self.project.directory))?;
+            known.remember(&self.project.directory)?;
             let spec = self.runtime.block_on(client.spec())?;
             let (declared, others): (Vec<Name>, Vec<Name>) =
                 nodes.partition(|node| spec.as_ref().is_some_and(|spec| spec.fleet_node(node.as_str()).is_some()));

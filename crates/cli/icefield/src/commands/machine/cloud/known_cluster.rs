@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::command_error::CommandError;
 use crate::commands::machine::server_urls;
 
-/// The marks of a cluster. Its authority is rotated and its servers move, but not both between two commands.
+/// The marks of a cluster. Its CA is rotated and its servers move, but not both between two commands.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct KnownCluster {
     authority: Fingerprint,
@@ -20,19 +20,19 @@ pub(super) struct KnownCluster {
 }
 
 impl KnownCluster {
-    fn path(folder: &Path) -> PathBuf {
-        folder.join("cluster.json")
+    fn path(directory: &Path) -> PathBuf {
+        directory.join("cluster.json")
     }
 
-    /// Returns true if `folder` remembers a cluster.
-    pub(super) fn is_in(folder: &Path) -> bool {
-        Self::path(folder).exists()
+    /// Returns true if `directory` remembers a cluster.
+    pub(super) fn is_in(directory: &Path) -> bool {
+        Self::path(directory).exists()
     }
 
-    /// Asks a cluster for its marks. Fails if `folder` remembers another one.
-    pub(super) async fn recognise(client: &Client, folder: &Path) -> Result<Self, CommandError> {
+    /// Asks a cluster for its marks. Fails if `directory` remembers another one.
+    pub(super) async fn recognise(client: &Client, directory: &Path) -> Result<Self, CommandError> {
         let now = Self { servers: server_urls(client).await?, authority: client.trust().await?.signer };
-        let path = Self::path(folder);
+        let path = Self::path(directory);
         let Some(known) = std::fs::read(&path).ok().and_then(|json| serde_json::from_slice::<Self>(&json).ok()) else {
             return Ok(now);
         };
@@ -44,10 +44,10 @@ impl KnownCluster {
             ))
             .hint(format!("log in to that one; if it is gone for good, delete {}", path.display())));
         }
-        now.remember(folder).map(|()| now)
+        now.remember(directory).map(|()| now)
     }
 
-    pub(super) fn remember(&self, folder: &Path) -> Result<(), CommandError> {
-        Ok(write_private(&Self::path(folder), &serde_json::to_vec(self).map_err(std::io::Error::other)?)?)
+    pub(super) fn remember(&self, directory: &Path) -> Result<(), CommandError> {
+        Ok(write_private(&Self::path(directory), &serde_json::to_vec(self).map_err(std::io::Error::other)?)?)
     }
 }

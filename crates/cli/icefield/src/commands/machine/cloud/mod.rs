@@ -1,7 +1,7 @@
 //! `icefield machine plan` and `apply`: the machines and other resources of clouds, by OpenTofu or Terraform.
 //!
 //! A [`survey`] plans every state, and is shown. Then [`steps`] carries it out, and [`clusters`] drains, seeds and awaits the machines
-//! in between. Each step is planned anew, and is refused if it would do more than was shown.
+//! in between. Each step is planned again, and is refused if it would do more than was shown.
 
 mod clusters;
 mod known_cluster;
@@ -19,7 +19,7 @@ use icefield_spec::{Millis, Name};
 use self::clusters::{Clusters, MemberStates};
 use self::steps::Steps;
 use self::survey::Survey;
-use super::kubernetes::infrastructure_folder;
+use super::kubernetes::infrastructure_directory;
 use super::seed::SshKeyArgs;
 use crate::args::{ClusterArgs, JsonArgs, SourceArgs};
 use crate::command_error::CommandError;
@@ -38,7 +38,7 @@ struct CloudArgs {
     /// The program; by default tofu, or else terraform
     #[arg(long, env = "ICEFIELD_TERRAFORM", value_name = "PROGRAM")]
     terraform: Option<PathBuf>,
-    /// Make this machine anew, with the present image; may be given several times
+    /// Make this machine again, with the present image; may be given several times
     #[arg(long, value_name = "NAME|POOL")]
     replace: Vec<Name>,
     /// The kubeconfig for draining and awaiting the workers of a Kubernetes cluster that the file does not declare
@@ -89,17 +89,17 @@ struct Project<'a> {
     file: &'a Evaluated,
     layout: Layout<'a>,
     terraform: Terraform,
-    /// The folder of the cluster's infrastructure on this computer.
-    folder: PathBuf,
+    /// The directory of the cluster's infrastructure on this computer.
+    directory: PathBuf,
 }
 
 impl<'a> Project<'a> {
     fn open(arguments: &CloudArgs, file: &'a Evaluated) -> Result<Self, CommandError> {
-        let folder = infrastructure_folder(&file.spec.cluster)?;
+        let directory = infrastructure_directory(&file.spec.cluster)?;
         // A file without any may be there to destroy what an earlier one has made.
         if !file.infrastructure.uses_terraform()
             && file.infrastructure.backend.is_none()
-            && !folder.join("terraform").exists()
+            && !directory.join("terraform").exists()
         {
             return Err(CommandError::new("the file declares nothing in a cloud").hint(
                 "docs/clouds.md begins with pool(\"web\", machine = hetzner(type = \"cx32\", location = \"fsn1\"))",
@@ -108,22 +108,22 @@ impl<'a> Project<'a> {
         let layout = Layout::new(&file.spec, &file.infrastructure);
         let secrets = layout.secrets().into_iter().map(|name| Ok((secret_variable(&name), local_secret(&name)?)));
         let mut variables = secrets.collect::<Result<Vec<_>, CommandError>>()?;
-        variables.push(("seeds".into(), folder.join(Self::SEEDS).to_string_lossy().into_owned()));
+        variables.push(("seeds".into(), directory.join(Self::SEEDS).to_string_lossy().into_owned()));
         let terraform =
-            Terraform::open(program(arguments.terraform.as_deref())?, &folder.join("terraform"), variables)?;
-        Ok(Self { file, layout, terraform, folder })
+            Terraform::open(program(arguments.terraform.as_deref())?, &directory.join("terraform"), variables)?;
+        Ok(Self { file, layout, terraform, directory })
     }
 
-    /// The folder with the user data of the machines that are being made.
+    /// The directory with the user data of the machines that are being made.
     const SEEDS: &'static str = "seeds";
 }
 
-/// Finds the program. Its path is made absolute, because it runs in other folders.
+/// Finds the program. Its path is made absolute, because it runs in other directories.
 fn program(given: Option<&Path>) -> Result<PathBuf, CommandError> {
     let names = given.map_or_else(|| vec![Path::new("tofu"), Path::new("terraform")], |given| vec![given]);
     let path = variable("PATH").unwrap_or_default();
     let places = |name: &Path| match name.components().count() {
-        1 => std::env::split_paths(&path).map(|folder| folder.join(name)).collect(),
+        1 => std::env::split_paths(&path).map(|directory| directory.join(name)).collect(),
         _ => vec![name.to_path_buf()],
     };
     match (names.into_iter().flat_map(places).find(|place| place.is_file()), given) {
@@ -141,7 +141,7 @@ impl From<TerraformError> for CommandError {
             TerraformError::Busy(_) => converted.hint("try again when it has ended"),
             TerraformError::Locked { holder, .. } => converted
                 .cause(holder)
-                .hint("try again when they are done; if their command has died, `tofu force-unlock ID` in the state's folder frees it"),
+                .hint("try again when they are done; if their command has died, `tofu force-unlock ID` in the state's directory frees it"),
             TerraformError::Failed { reasons, .. } => reasons.into_iter().fold(converted, Self::cause),
             TerraformError::Io(_) => converted,
         }

@@ -76,7 +76,7 @@ impl<'a> Steps<'a> {
             return Err(CommandError::new(format!("in the cluster already, but not in Terraform's state: {which}"))
                 .hint(format!(
                     "if they were made elsewhere, copy {} from there, or declare terraform_backend()",
-                    self.project.folder.display()
+                    self.project.directory.display()
                 ))
                 .hint("if they are to be replaced, drain and remove them first"));
         }
@@ -106,7 +106,7 @@ impl<'a> Steps<'a> {
             |machine: &&MachineAddress| matches!(self.standing(machine), MemberState::Serving | MemberState::Lost);
         let with_members = self.survey.machines().map(|(machine, _)| machine).filter(is_member);
         let mut certain: BTreeSet<Role> = with_members.map(|machine| machine.role).collect();
-        certain.extend(KnownCluster::is_in(&self.project.folder).then_some(Role::Node));
+        certain.extend(KnownCluster::is_in(&self.project.directory).then_some(Role::Node));
         if certain.contains(&Role::ControlPlane) {
             certain.insert(Role::Worker);
         }
@@ -184,12 +184,12 @@ impl<'a> Steps<'a> {
         new: &[&MachineAddress],
         made: &mut Vec<MachineAddress>,
     ) -> Result<(), CommandError> {
-        let Project { layout, terraform, folder, .. } = self.project;
+        let Project { layout, terraform, directory, .. } = self.project;
         let name = &one.state.name;
         if one.plan.is_empty() {
             return Ok(());
         }
-        // The parts that are left of an earlier machine are made anew too: one of them may hold its seed.
+        // The parts that are left of an earlier machine are made again too: one of them may hold its seed.
         let created: BTreeSet<&String> = one
             .plan
             .changes
@@ -199,7 +199,7 @@ impl<'a> Steps<'a> {
             .collect();
         let parts = new.iter().flat_map(|machine| layout.addresses(&machine.pool, &machine.node));
         let replace: Vec<String> = parts.filter(|address| !created.contains(address)).collect();
-        let seeds = folder.join(Project::SEEDS);
+        let seeds = directory.join(Project::SEEDS);
         let _ = fs::remove_dir_all(&seeds);
         let outcome = self.write_seeds(new).and_then(|()| {
             terraform.configure(name, &layout.configuration(&one.state, treatment), one.shared.as_ref())?;
@@ -236,17 +236,17 @@ impl<'a> Steps<'a> {
 
     /// Writes the user data for Terraform, and notes the host keys.
     fn write_seeds(&self, machines: &[&MachineAddress]) -> Result<(), CommandError> {
-        let folder = &self.project.folder;
+        let directory = &self.project.directory;
         let mut hosts = BTreeMap::new();
         for seed in self.clusters.seeds(machines, self.arguments.timeout)? {
             let seed = Seed { authorized_keys: self.keys.to_vec(), ..seed };
             let (Some(node), Some(key)) = (&seed.node, &seed.host_key) else { continue };
-            let own = folder.join(Project::SEEDS).join(node.as_str());
+            let own = directory.join(Project::SEEDS).join(node.as_str());
             DirBuilder::new().recursive(true).mode(0o700).create(&own)?;
             fs::write(own.join("user-data"), seed.cloud_user_data())?;
             hosts.insert(node.to_string(), format!("{node} {}\n", key.public));
         }
-        let path = folder.join("known_hosts");
+        let path = directory.join("known_hosts");
         for line in fs::read_to_string(&path).unwrap_or_default().split_inclusive('\n') {
             hosts.entry(line.split(' ').next().unwrap_or_default().to_owned()).or_insert_with(|| line.to_owned());
         }

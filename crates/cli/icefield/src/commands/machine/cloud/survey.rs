@@ -26,7 +26,7 @@ pub(super) struct Survey {
 }
 
 impl Survey {
-    /// Plans all states. The machines and pools in `replace` are made anew.
+    /// Plans all states. The machines and pools in `replace` are made again.
     pub(super) fn take(project: &Project<'_>, replace: &[Name]) -> Result<Self, CommandError> {
         let mut further = project.layout.states();
         let names = |state: &State| machine_names(state).flat_map(|(pool, node)| [pool, node]).collect::<Vec<_>>();

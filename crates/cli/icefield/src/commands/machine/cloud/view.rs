@@ -93,7 +93,7 @@ pub(super) fn text(project: &Project<'_>, survey: &Survey, standings: &MemberSta
         let _ = writeln!(text, "{} paid for, and their Kubernetes cannot be asked: {unknown}", style("!").yellow());
     }
     if project.file.infrastructure.backend.is_none() && survey.has_changes() {
-        let _ = writeln!(text, "the state is in {}", project.folder.display());
+        let _ = writeln!(text, "the state is in {}", project.directory.display());
     }
     text
 }

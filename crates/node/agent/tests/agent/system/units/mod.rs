@@ -44,8 +44,8 @@ fn unit_of(run: Run) -> Unit {
 }
 
 /// Returns a `nix(…)` service `web` whose program is `script`.
-fn program(fixture: &Fixture, folder: &str, script: &str, command: &[&str]) -> Unit {
-    let closure = fixture.path("store").join(format!("{HASH}-{folder}"));
+fn program(fixture: &Fixture, directory: &str, script: &str, command: &[&str]) -> Unit {
+    let closure = fixture.path("store").join(format!("{HASH}-{directory}"));
     fs::create_dir_all(closure.join("bin")).unwrap();
     fs::create_dir_all(closure.join("lib/systemd/system")).unwrap();
     write_script(&closure.join("bin/web"), &format!("#!/bin/sh\n{script}\n"));

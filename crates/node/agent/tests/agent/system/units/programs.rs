@@ -84,9 +84,9 @@ async fn a_program_runs_as_the_services_user() {
     let (mut fixture, systemd) = node().await;
     require::root();
     fixture.shut_down(Shutdown::Stop).await;
-    for folder in ["", "s"] {
-        fs::create_dir_all(fixture.path(folder)).unwrap();
-        fs::set_permissions(fixture.path(folder), fs::Permissions::from_mode(0o711)).unwrap();
+    for directory in ["", "s"] {
+        fs::create_dir_all(fixture.path(directory)).unwrap();
+        fs::set_permissions(fixture.path(directory), fs::Permissions::from_mode(0o711)).unwrap();
     }
     let own = ServiceUsers::Own { allowed: Vec::new() };
     fixture.start_with(AgentConfig { users: own, ..config(&fixture, systemd.config()) }).await;

@@ -1,4 +1,4 @@
-//! The control group in which a test runs its own systemd.
+//! The cgroup in which a test runs its own systemd.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use icefield_lab::require;
 
-/// A control group in every hierarchy. Dropping this kills its processes and removes it.
+/// A cgroup in every hierarchy. Dropping this kills its processes and removes it.
 pub(crate) struct ControlGroup(String);
 
 /// Moves the shell into the group that `GROUP` names. Hierarchies in which a new group needs settings first are skipped.
@@ -25,9 +25,9 @@ pub(crate) fn manager() -> PathBuf {
 }
 
 impl ControlGroup {
-    /// Returns a group whose name is unique, because it comes from a unique `folder`.
-    pub(crate) fn of(folder: &Path) -> Self {
-        Self(format!("icefield-test-{}", folder.file_name().unwrap().to_str().unwrap().replace('.', "")))
+    /// Returns a group whose name is unique, because it comes from a unique `directory`.
+    pub(crate) fn of(directory: &Path) -> Self {
+        Self(format!("icefield-test-{}", directory.file_name().unwrap().to_str().unwrap().replace('.', "")))
     }
 
     /// Returns a command that runs `script` in this group, with only `PATH` and `GROUP` in its environment. Its output goes to the
@@ -65,7 +65,7 @@ impl Drop for ControlGroup {
     }
 }
 
-/// Kills all processes in a control group and removes the group. Returns the number of processes that it found.
+/// Kills all processes in a cgroup and removes the group. Returns the number of processes that it found.
 fn clear(group: &Path) -> usize {
     let below = fs::read_dir(group).into_iter().flatten().flatten().map(|entry| entry.path());
     let mut left: usize = below.filter(|path| path.is_dir()).map(|path| clear(&path)).sum();

@@ -6,11 +6,11 @@ use icefield_cache::{Packages, StorePath};
 
 use crate::command_error::CommandError;
 
-/// The names that are left out of each package: the history of the files, what Python and macOS add to folders, and the declarations
+/// The names that are left out of each package: the history of the files, what Python and macOS add to directories, and the declarations
 /// themselves, so that a change of a declaration alone does not make a new revision.
 const LEFT_OUT: [&str; 7] = [".git", ".hg", ".jj", ".svn", "__pycache__", ".DS_Store", "*.star"];
 
-/// Packs the folder `path` below `base`, without what `exclude` names. `watched` receives everything that was packed.
+/// Packs the directory `path` below `base`, without what `exclude` names. `watched` receives everything that was packed.
 pub(super) fn pack(
     packages: &Packages,
     base: &Path,
@@ -18,10 +18,10 @@ pub(super) fn pack(
     exclude: &[String],
     watched: &mut Vec<PathBuf>,
 ) -> Result<StorePath, CommandError> {
-    let folder = base.join(path);
-    watched.push(folder.clone());
+    let directory = base.join(path);
+    watched.push(directory.clone());
     let failed = |error: &dyn std::error::Error| {
-        CommandError::caused_by(format!("the files in {} cannot be packed", folder.display()), error)
+        CommandError::caused_by(format!("the files in {} cannot be packed", directory.display()), error)
     };
     let selection = FileSelection::new(exclude)?;
     // Links further down are packed as links.
@@ -49,10 +49,10 @@ pub(super) fn pack_file(
     let file = within(base, path)?;
     if !file.is_file() {
         return Err(CommandError::new(format!("{} is no file", file.display()))
-            .hint(format!("for a folder, write folder({path:?})")));
+            .hint(format!("for a directory, write directory({path:?})")));
     }
-    let folder = file.parent().unwrap_or(&file);
-    let packed = packages.pack(folder, &mut |entry| entry == file);
+    let directory = file.parent().unwrap_or(&file);
+    let packed = packages.pack(directory, &mut |entry| entry == file);
     packed.map_err(|error| CommandError::caused_by(format!("{} cannot be packed", file.display()), &error))
 }
 
@@ -65,13 +65,13 @@ pub(crate) fn within(base: &Path, path: &str) -> Result<PathBuf, CommandError> {
     let project = real(base.join("."))?;
     let found = real(base.join(path))?;
     if !found.starts_with(&project) {
-        let message = format!("a symbolic link leads from {path} out of the folder {}", project.display());
-        return Err(CommandError::new(message).hint("copy the files into that folder"));
+        let message = format!("a symbolic link leads from {path} out of the directory {}", project.display());
+        return Err(CommandError::new(message).hint("copy the files into that directory"));
     }
     Ok(found)
 }
 
-/// The files of a folder that are packed.
+/// The files of a directory that are packed.
 struct FileSelection {
     /// The names that are left out at any depth.
     names: Vec<Pattern>,
@@ -94,7 +94,7 @@ impl FileSelection {
         Ok(Self { names, paths })
     }
 
-    /// True if the entry `below` the folder is packed, as long as the folders above it are.
+    /// True if the entry `below` the directory is packed, as long as the directories above it are.
     fn has(&self, below: &Path) -> bool {
         let options = MatchOptions { require_literal_separator: true, ..MatchOptions::default() };
         let name = Path::new(below.file_name().unwrap_or(OsStr::new("")));
@@ -111,8 +111,8 @@ mod tests {
     fn a_link_may_not_lead_out_of_the_project() {
         let home = tempfile::tempdir().unwrap();
         let project = home.path().join("project");
-        for folder in ["project/app", "private/keys"] {
-            std::fs::create_dir_all(home.path().join(folder)).unwrap();
+        for directory in ["project/app", "private/keys"] {
+            std::fs::create_dir_all(home.path().join(directory)).unwrap();
         }
         std::os::unix::fs::symlink("app", project.join("inside")).unwrap();
         std::os::unix::fs::symlink("../private", project.join("outside")).unwrap();

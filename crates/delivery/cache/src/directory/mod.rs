@@ -46,7 +46,7 @@ const UPLOAD_WAITS: Duration = Duration::from_secs(24 * 3600);
 
 /// A cache on the disk. Its functions block while they access the disk.
 #[derive(Debug)]
-pub struct Folder {
+pub struct Directory {
     path: PathBuf,
     info: CacheInfo,
     remembered: Mutex<HashMap<PathHash, Arc<CachedNarInfo>>>,
@@ -57,7 +57,7 @@ pub struct Folder {
     publishing: Mutex<()>,
 }
 
-/// A narinfo in the folder.
+/// A narinfo in the directory.
 #[derive(Debug)]
 pub(crate) struct CachedNarInfo {
     pub(crate) info: Arc<NarInfo>,
@@ -92,22 +92,22 @@ pub(crate) enum MissingDependency {
     Nar(String),
 }
 
-/// The reasons why a folder cannot be used as a cache.
+/// The reasons why a directory cannot be used as a cache.
 #[derive(Debug, thiserror::Error)]
-pub enum FolderError {
+pub enum DirectoryError {
     /// It cannot be read or written.
     #[error("{path} cannot be used: {source}")]
     Io {
-        /// The file or folder.
+        /// The file or directory.
         path: PathBuf,
         /// The cause.
         #[source]
         source: io::Error,
     },
     /// It is a cache of another store.
-    #[error("{path} is a cache of the store {is}, not of {wanted}; use another folder, or give the other store")]
+    #[error("{path} is a cache of the store {is}, not of {wanted}; use another directory, or give the other store")]
     OtherStore {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
         /// The store of its paths.
         is: StoreDir,
@@ -125,16 +125,16 @@ pub enum FolderError {
     },
 }
 
-impl Folder {
-    /// Opens the cache in a folder, or creates a new one.
+impl Directory {
+    /// Opens the cache in a directory, or creates a new one.
     ///
     /// # Errors
-    /// The folder cannot be used, or it is a cache of another store than `store`.
-    pub fn open(path: impl Into<PathBuf>, store: Option<&StoreDir>) -> Result<Self, FolderError> {
+    /// The directory cannot be used, or it is a cache of another store than `store`.
+    pub fn open(path: impl Into<PathBuf>, store: Option<&StoreDir>) -> Result<Self, DirectoryError> {
         let path = path.into();
         let failed = |path: &Path| {
             let path = path.to_owned();
-            move |source| FolderError::Io { path, source }
+            move |source| DirectoryError::Io { path, source }
         };
         for part in ["nar", ".incoming"] {
             let part = path.join(part);
@@ -143,7 +143,7 @@ impl Folder {
         let file = path.join("nix-cache-info");
         let found = match fs::read_to_string(&file) {
             Ok(text) => {
-                Some(text.parse::<CacheInfo>().map_err(|source| FolderError::Info { path: file.clone(), source })?)
+                Some(text.parse::<CacheInfo>().map_err(|source| DirectoryError::Info { path: file.clone(), source })?)
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(failed(&file)(error)),
@@ -152,9 +152,9 @@ impl Folder {
         let info = found
             .unwrap_or_else(|| CacheInfo { store_dir: store.cloned().unwrap_or_default(), ..CacheInfo::default() });
         if let Some(wanted) = store.filter(|wanted| **wanted != info.store_dir) {
-            return Err(FolderError::OtherStore { path, is: info.store_dir, wanted: wanted.clone() });
+            return Err(DirectoryError::OtherStore { path, is: info.store_dir, wanted: wanted.clone() });
         }
-        let folder = Self {
+        let directory = Self {
             path,
             info,
             remembered: Mutex::default(),
@@ -163,9 +163,9 @@ impl Folder {
             publishing: Mutex::default(),
         };
         if new {
-            folder.write("nix-cache-info", folder.info.to_string().as_bytes()).map_err(failed(&file))?;
+            directory.write("nix-cache-info", directory.info.to_string().as_bytes()).map_err(failed(&file))?;
         }
-        Ok(folder)
+        Ok(directory)
     }
 
     /// Returns the cache's description of itself.
@@ -173,11 +173,11 @@ impl Folder {
         &self.info
     }
 
-    /// Removes the remains of uploads that were cut off or abandoned. Only the process that serves the folder may do
+    /// Removes the remains of uploads that were cut off or abandoned. Only the process that serves the directory may do
     /// this. It holds a lock until the returned file is closed.
     ///
     /// # Errors
-    /// Another process serves the folder, or it cannot be read.
+    /// Another process serves the directory, or it cannot be read.
     pub fn sweep(&self) -> io::Result<File> {
         let incoming = self.path.join(".incoming");
         let lock = File::options().write(true).create(true).truncate(false).open(incoming.join(".serving"))?;
@@ -402,15 +402,15 @@ fn rename_if_there(from: &Path, to: &Path) -> io::Result<()> {
     }
 }
 
-/// True if a draft belongs to another running process, which pushes into the same folder.
+/// True if a draft belongs to another running process, which pushes into the same directory.
 fn is_anothers(draft: &str) -> bool {
     let process = draft.split('-').next().unwrap_or_default();
     process != std::process::id().to_string() && Path::new("/proc").join(process).exists()
 }
 
-/// Writes a folder's entries to the disk.
-fn sync(folder: &Path) -> io::Result<()> {
-    File::open(folder)?.sync_all()
+/// Writes a directory's entries to the disk.
+fn sync(directory: &Path) -> io::Result<()> {
+    File::open(directory)?.sync_all()
 }
 
 fn is_older(at: SystemTime, than: Duration) -> bool {

@@ -6,23 +6,23 @@ use rustix::fs::{Mode, OFlags};
 
 use crate::loader::{LoadError, Loader};
 
-/// A loader for the regular text files in a folder. It follows symbolic links that stay within the folder.
+/// A loader for the regular text files in a directory. It follows symbolic links that stay within the directory.
 #[derive(Debug, Clone)]
-pub struct FolderLoader {
-    folder: PathBuf,
+pub struct DirectoryLoader {
+    directory: PathBuf,
     limit: u64,
 }
 
-impl FolderLoader {
-    /// Creates a loader for the files in `folder` that have at most `limit` bytes.
-    pub fn new(folder: impl Into<PathBuf>, limit: u64) -> Self {
-        Self { folder: folder.into(), limit }
+impl DirectoryLoader {
+    /// Creates a loader for the files in `directory` that have at most `limit` bytes.
+    pub fn new(directory: impl Into<PathBuf>, limit: u64) -> Self {
+        Self { directory: directory.into(), limit }
     }
 
     fn open(&self, path: &Path) -> Result<File, LoadError> {
-        let folder = self.folder.canonicalize().map_err(unreadable)?;
-        let path = folder.join(path).canonicalize().map_err(unreadable)?;
-        if !path.starts_with(&folder) {
+        let directory = self.directory.canonicalize().map_err(unreadable)?;
+        let path = directory.join(path).canonicalize().map_err(unreadable)?;
+        if !path.starts_with(&directory) {
             return Err(LoadError::Outside);
         }
         // Without `NONBLOCK`, opening a pipe that nobody writes to would block forever.
@@ -32,12 +32,12 @@ impl FolderLoader {
     }
 }
 
-impl Loader for FolderLoader {
+impl Loader for DirectoryLoader {
     fn read(&self, path: &str) -> Result<String, LoadError> {
         let file = self.open(Path::new(path))?;
         let metadata = file.metadata().map_err(unreadable)?;
         if metadata.is_dir() {
-            return Err(LoadError::Folder);
+            return Err(LoadError::Directory);
         }
         if !metadata.is_file() {
             return Err(LoadError::Special);
@@ -62,7 +62,7 @@ fn unreadable(error: std::io::Error) -> LoadError {
         // Opening a socket, or a device that does not exist, fails before the type of the file can be checked.
         _ if error.raw_os_error() == Some(rustix::io::Errno::NXIO.raw_os_error()) => LoadError::Special,
         ErrorKind::NotFound | ErrorKind::NotADirectory => LoadError::Missing,
-        ErrorKind::IsADirectory => LoadError::Folder,
+        ErrorKind::IsADirectory => LoadError::Directory,
         ErrorKind::PermissionDenied => LoadError::Unreadable("permission denied".into()),
         _ => LoadError::Unreadable(error.to_string()),
     }

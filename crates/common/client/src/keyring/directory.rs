@@ -8,11 +8,11 @@ use serde::de::DeserializeOwned;
 
 use super::KeyringContent;
 
-/// The folder in which a machine stores its identity: `identity.pem`, its certificate and private key, which only its
-/// owner can read; `bundle.pem`, the trusted authorities; `revoked.json`, the revoked certificates; and `servers.json`,
+/// The directory in which a machine stores its identity: `identity.pem`, its certificate and private key, which only its
+/// owner can read; `bundle.pem`, the trusted CAs; `revoked.json`, the revoked certificates; and `servers.json`,
 /// the cluster's servers.
 #[derive(Debug, Clone)]
-pub struct IdentityFolder {
+pub struct IdentityDirectory {
     pub(super) path: PathBuf,
 }
 
@@ -41,8 +41,8 @@ pub enum IdentityError {
     },
 }
 
-impl IdentityFolder {
-    /// Uses the identity in the folder `path`.
+impl IdentityDirectory {
+    /// Uses the identity in the directory `path`.
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Self { path: path.into() }
     }
@@ -137,7 +137,7 @@ impl IdentityFolder {
             write_private(&path, text.as_bytes()).map_err(|source| IdentityError::Io { path, source })
         };
         fs::create_dir_all(&self.path).map_err(|source| IdentityError::Io { path: self.path.clone(), source })?;
-        // The bundle is written first, so that an identity never exists without trusted authorities.
+        // The bundle is written first, so that an identity never exists without trusted CAs.
         write(self.bundle(), &content.bundle.to_pem())?;
         let json = |path: PathBuf, text: serde_json::Result<String>| match text {
             Ok(text) => write(path, &text),
@@ -177,8 +177,8 @@ mod tests {
     #[test]
     fn only_its_owner_can_read_an_identity() {
         let home = tempfile::tempdir().unwrap();
-        let folder = IdentityFolder::new(home.path().join("new"));
-        assert!(folder.load().unwrap().is_none());
+        let directory = IdentityDirectory::new(home.path().join("new"));
+        assert!(directory.load().unwrap().is_none());
         let name = |text| Name::new(text).unwrap();
         let authority = Authority::create(&name("shop"), Timestamp::from_millis(1_800_000_000_000)).unwrap();
         let key = KeyPair::generate().unwrap();
@@ -190,19 +190,19 @@ mod tests {
         let mut content = KeyringContent::new((&authority).into(), Some(Credential::new(chain, key).unwrap()));
         content.policy.revoked.revoke(Identity::Server(name("s1")), Timestamp::from_millis(5));
         content.servers = vec![KnownServer { name: "s2".into(), url: "https://10.0.0.2:7700".into(), key: None }];
-        folder.save(&content).unwrap();
-        folder.save(&content).unwrap();
-        let mode = fs::metadata(folder.identity()).unwrap().permissions().mode();
+        directory.save(&content).unwrap();
+        directory.save(&content).unwrap();
+        let mode = fs::metadata(directory.identity()).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
-        let read = folder.load().unwrap().unwrap();
+        let read = directory.load().unwrap().unwrap();
         assert_eq!((&read.bundle, &read.policy, &read.servers), (&content.bundle, &content.policy, &content.servers));
         assert_eq!(read.credential.unwrap().identity(), &identity);
-        fs::write(folder.revoked(), "junk").unwrap();
-        fs::write(folder.servers(), "[{}]").unwrap();
-        let read = folder.load().unwrap().unwrap();
+        fs::write(directory.revoked(), "junk").unwrap();
+        fs::write(directory.servers(), "[{}]").unwrap();
+        let read = directory.load().unwrap().unwrap();
         assert!(read.policy.revoked.is_empty() && read.servers.is_empty());
-        fs::write(folder.identity(), "junk").unwrap();
-        let error = folder.load().unwrap_err().to_string();
+        fs::write(directory.identity(), "junk").unwrap();
+        let error = directory.load().unwrap_err().to_string();
         assert!(error.contains("identity.pem") && error.contains("join again"), "{error}");
     }
 }

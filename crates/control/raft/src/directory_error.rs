@@ -3,10 +3,10 @@ use std::path::PathBuf;
 
 use icefield_cluster::state::UnsupportedVersion;
 
-/// The reason why a server's folder cannot be used.
+/// The reason why a server's directory cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub enum FolderError {
-    /// A newer version of icefield wrote the folder.
+pub enum DirectoryError {
+    /// A newer version of icefield wrote the directory.
     #[error(
         "{path} has format {found}, written by a newer icefield; this one reads up to format {reads}: start the newer \
          one"
@@ -14,7 +14,7 @@ pub enum FolderError {
     Newer {
         /// The file that states the format.
         path: PathBuf,
-        /// The folder's format.
+        /// The directory's format.
         found: u64,
         /// The newest format that this version reads.
         reads: u32,
@@ -31,50 +31,50 @@ pub enum FolderError {
     /// The state belongs to a cluster of a newer version.
     #[error(transparent)]
     Unsupported(#[from] UnsupportedVersion),
-    /// The folder belongs to another server.
-    #[error("{path} holds the data of server {owner:?}; give server {server:?} a folder of its own")]
+    /// The directory belongs to another server.
+    #[error("{path} holds the data of server {owner:?}; give server {server:?} a directory of its own")]
     Foreign {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
-        /// The server that the folder belongs to.
+        /// The server that the directory belongs to.
         owner: String,
-        /// The server that was started with the folder.
+        /// The server that was started with the directory.
         server: String,
     },
-    /// The folder belongs to a group that other servers formed.
+    /// The directory belongs to a group that other servers formed.
     #[error(
         "{path} holds the data of a group of {}, and this server is started in a group of {}; start it with the same \
          servers as before", before.join(", "), now.join(", ")
     )]
     OtherGroup {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
-        /// The group's founders according to the folder.
+        /// The group's founders according to the directory.
         before: Vec<String>,
         /// The founders that the server was started with.
         now: Vec<String>,
     },
-    /// The server was told to form or join a group, but its folder already belongs to one.
+    /// The server was told to form or join a group, but its directory already belongs to one.
     #[error(
-        "{path} holds the data of a server; start it without --join and it goes on, or give the new one a folder of its own"
+        "{path} holds the data of a server; start it without --join and it goes on, or give the new one a directory of its own"
     )]
     NotEmpty {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
     },
-    /// The folder is empty, and the server was not told to form or join a group.
+    /// The directory is empty, and the server was not told to form or join a group.
     #[error("{path} holds no server's data; form a new cluster (--new-cluster) or join one (--join URL --token TOKEN)")]
     Empty {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
     },
-    /// Another running server uses the folder.
-    #[error("{path} is in use by another running server; stop that one first, or choose another folder")]
+    /// Another running server uses the directory.
+    #[error("{path} is in use by another running server; stop that one first, or choose another directory")]
     InUse {
-        /// The locked folder or file.
+        /// The locked directory or file.
         path: PathBuf,
     },
-    /// A file in the folder is damaged.
+    /// A file in the directory is damaged.
     #[error(
         "{path} is damaged: {reason}; if the other servers run, move the directory {} away, remove this server \
          (`icefield member remove`) and join it again; otherwise restore a backup", path.parent().unwrap_or(path).display()
@@ -85,10 +85,10 @@ pub enum FolderError {
         /// The damage that was found.
         reason: String,
     },
-    /// The folder or a file in it cannot be read or written.
+    /// The directory or a file in it cannot be read or written.
     #[error("{path} cannot be used: {source}")]
     Io {
-        /// The file or folder.
+        /// The file or directory.
         path: PathBuf,
         /// The system's error.
         #[source]

@@ -4,22 +4,22 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::disk::Disk;
-use super::folder_error::FolderError;
+use super::directory_error::DirectoryError;
 use super::format::{Mismatch, mismatch};
 use super::log;
 use super::snapshot::SnapshotFile;
 use super::start::Start;
 
-/// The only folder format that this version reads and writes.
+/// The only directory format that this version reads and writes.
 const FORMAT_VERSION: u32 = 1;
 
-/// The name of the file that says which server and which group a folder belongs to.
+/// The name of the file that says which server and which group a directory belongs to.
 pub(super) const LABEL: &str = "server.json";
 
-/// The name of the file that marks the folder of a server that was removed from its group.
+/// The name of the file that marks the directory of a server that was removed from its group.
 const REMOVED: &str = "removed";
 
-/// The label in a server's folder: the server and the group that the folder belongs to.
+/// The label in a server's directory: the server and the group that the directory belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Label {
     format_version: u32,
@@ -39,53 +39,53 @@ pub(super) struct Label {
 ///
 /// # Errors
 /// The directory has another format, or its label is damaged or unreadable.
-pub fn check_format(data: &Path) -> Result<(), FolderError> {
+pub fn check_format(data: &Path) -> Result<(), DirectoryError> {
     let path = data.join(LABEL);
     match std::fs::read(&path) {
         Ok(text) => Label::parse(data, &text).map(drop),
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(()),
-        Err(source) => Err(FolderError::Io { path, source }),
+        Err(source) => Err(DirectoryError::Io { path, source }),
     }
 }
 
-/// Returns true if the folder already belongs to a server.
+/// Returns true if the directory already belongs to a server.
 pub fn is_used(disk: &dyn Disk) -> bool {
     disk.size(LABEL).is_ok_and(|size| size.is_some())
 }
 
-/// Records in a server's folder that the server was removed from its group. Its own log does not always say so.
+/// Records in a server's directory that the server was removed from its group. Its own log does not always say so.
 pub fn mark_removed(disk: &dyn Disk) -> io::Result<()> {
     disk.replace(REMOVED, b"")
 }
 
-/// Returns true if the folder's server was removed from its group.
+/// Returns true if the directory's server was removed from its group.
 pub fn was_removed(disk: &dyn Disk) -> bool {
     disk.size(REMOVED).is_ok_and(|size| size.is_some())
 }
 
-/// Deletes the record of a removal, because the folder will belong to a new group.
+/// Deletes the record of a removal, because the directory will belong to a new group.
 pub(super) fn clear_removed(disk: &dyn Disk) -> io::Result<()> {
     disk.remove(REMOVED)
 }
 
 impl Label {
-    /// Returns the folder's label. An empty folder gets one.
-    pub(super) fn open(disk: &dyn Disk, server: &str, start: &Start) -> Result<Self, FolderError> {
-        let io = |source| FolderError::Io { path: disk.path(LABEL), source };
+    /// Returns the directory's label. An empty directory gets one.
+    pub(super) fn open(disk: &dyn Disk, server: &str, start: &Start) -> Result<Self, DirectoryError> {
+        let io = |source| DirectoryError::Io { path: disk.path(LABEL), source };
         if let Some(text) = disk.read(LABEL).map_err(io)? {
             return Self::parse_and_check(disk, &text, server, start);
         }
         let logs = log::files(disk).map_err(io)?;
         if !logs.is_empty() || disk.size(SnapshotFile::NAME).map_err(io)?.is_some() {
             let reason = "it is missing, though there is a log or a snapshot beside it; if `icefield recover` was interrupted \
-                          here, the copy that it made beside this folder has everything";
+                          here, the copy that it made beside this directory has everything";
             let reason = reason.to_owned();
-            return Err(FolderError::Damaged { path: disk.path(LABEL), reason });
+            return Err(DirectoryError::Damaged { path: disk.path(LABEL), reason });
         }
         let (number, group, founders) = match start {
             Start::Form(founders) => (founders.number(server).unwrap_or_default(), founders.group(), founders.names()),
             Start::Join { number, group } => (*number, group.clone(), Vec::new()),
-            Start::Resume => return Err(FolderError::Empty { path: disk.path("") }),
+            Start::Resume => return Err(DirectoryError::Empty { path: disk.path("") }),
         };
         let label = Self { format_version: FORMAT_VERSION, server: server.into(), number, group, founders };
         label.write(disk).map_err(io)?;
@@ -97,50 +97,50 @@ impl Label {
         Self { format_version: FORMAT_VERSION, server: server.into(), number: 1, group, founders: vec![server.into()] }
     }
 
-    /// Reads the label of a folder that a server has used.
-    pub(super) fn read(disk: &dyn Disk) -> Result<Self, FolderError> {
-        let io = |source| FolderError::Io { path: disk.path(LABEL), source };
+    /// Reads the label of a directory that a server has used.
+    pub(super) fn read(disk: &dyn Disk) -> Result<Self, DirectoryError> {
+        let io = |source| DirectoryError::Io { path: disk.path(LABEL), source };
         let text = disk.read(LABEL).map_err(io)?;
-        let text = text.ok_or_else(|| FolderError::Empty { path: disk.path("") })?;
+        let text = text.ok_or_else(|| DirectoryError::Empty { path: disk.path("") })?;
         Self::parse(&disk.path(""), &text)
     }
 
-    /// Parses the label of a used folder, and checks that this server may continue with the folder.
-    fn parse_and_check(disk: &dyn Disk, text: &[u8], server: &str, start: &Start) -> Result<Self, FolderError> {
+    /// Parses the label of a used directory, and checks that this server may continue with the directory.
+    fn parse_and_check(disk: &dyn Disk, text: &[u8], server: &str, start: &Start) -> Result<Self, DirectoryError> {
         let label = Self::parse(&disk.path(""), text)?;
         if label.server != server {
             let owner = label.server;
             let server = server.to_owned();
-            return Err(FolderError::Foreign { path: disk.path(""), owner, server });
+            return Err(DirectoryError::Foreign { path: disk.path(""), owner, server });
         }
         match start {
             Start::Form(founders) if founders.names() != label.founders => {
                 let before = label.founders;
                 let now = founders.names();
-                Err(FolderError::OtherGroup { path: disk.path(""), before, now })
+                Err(DirectoryError::OtherGroup { path: disk.path(""), before, now })
             }
             Start::Join { number, group } if (*number, group) != (label.number, &label.group) => {
-                Err(FolderError::NotEmpty { path: disk.path("") })
+                Err(DirectoryError::NotEmpty { path: disk.path("") })
             }
             _ => Ok(label),
         }
     }
 
-    fn parse(data: &Path, text: &[u8]) -> Result<Self, FolderError> {
+    fn parse(data: &Path, text: &[u8]) -> Result<Self, DirectoryError> {
         let damaged =
-            |error: serde_json::Error| FolderError::Damaged { path: data.join(LABEL), reason: error.to_string() };
+            |error: serde_json::Error| DirectoryError::Damaged { path: data.join(LABEL), reason: error.to_string() };
         // The format is read first, by itself, because other formats may have other fields.
         let value: serde_json::Value = serde_json::from_slice(text).map_err(damaged)?;
         match mismatch(&value, FORMAT_VERSION) {
             Some(Mismatch::Newer(found)) => {
-                Err(FolderError::Newer { path: data.join(LABEL), found, reads: FORMAT_VERSION })
+                Err(DirectoryError::Newer { path: data.join(LABEL), found, reads: FORMAT_VERSION })
             }
-            Some(Mismatch::Unreleased) => Err(FolderError::Unreleased { path: data.into() }),
+            Some(Mismatch::Unreleased) => Err(DirectoryError::Unreleased { path: data.into() }),
             None => serde_json::from_value(value).map_err(damaged),
         }
     }
 
-    /// Writes the label into the folder.
+    /// Writes the label into the directory.
     pub(super) fn write(&self, disk: &dyn Disk) -> io::Result<()> {
         disk.replace(LABEL, &serde_json::to_vec_pretty(self)?)
     }
@@ -150,7 +150,7 @@ impl Label {
 mod tests {
     use std::fs;
 
-    use super::super::disk::FolderDisk;
+    use super::super::disk::DirectoryDisk;
     use super::super::members::{InitialMembers, Member};
     use super::*;
 
@@ -158,23 +158,23 @@ mod tests {
         Start::Form(InitialMembers::new(names.iter().map(|name| Member::new(*name, "")).collect()))
     }
 
-    fn disk(home: &tempfile::TempDir) -> FolderDisk {
-        FolderDisk::open(home.path().to_owned()).unwrap()
+    fn disk(home: &tempfile::TempDir) -> DirectoryDisk {
+        DirectoryDisk::open(home.path().to_owned()).unwrap()
     }
 
     #[test]
-    fn only_the_server_of_a_folder_opens_it_again() {
+    fn only_the_server_of_a_directory_opens_it_again() {
         let home = tempfile::tempdir().unwrap();
         let disk = disk(&home);
         let group = form(&["a", "b"]);
-        assert!(matches!(Label::open(&disk, "a", &Start::Resume), Err(FolderError::Empty { .. })));
+        assert!(matches!(Label::open(&disk, "a", &Start::Resume), Err(DirectoryError::Empty { .. })));
         let label = Label::open(&disk, "a", &group).unwrap();
         assert_eq!(Label::open(&disk, "a", &group).unwrap(), label);
         assert_eq!(Label::open(&disk, "a", &Start::Resume).unwrap(), label);
-        assert!(matches!(Label::open(&disk, "b", &group), Err(FolderError::Foreign { .. })));
-        assert!(matches!(Label::open(&disk, "a", &form(&["a"])), Err(FolderError::OtherGroup { .. })));
+        assert!(matches!(Label::open(&disk, "b", &group), Err(DirectoryError::Foreign { .. })));
+        assert!(matches!(Label::open(&disk, "a", &form(&["a"])), Err(DirectoryError::OtherGroup { .. })));
         let join = Start::Join { number: 9, group: "g".into() };
-        assert!(matches!(Label::open(&disk, "a", &join), Err(FolderError::NotEmpty { .. })));
+        assert!(matches!(Label::open(&disk, "a", &join), Err(DirectoryError::NotEmpty { .. })));
     }
 
     #[test]
@@ -188,7 +188,7 @@ mod tests {
         assert!(error.to_string().contains("newer icefield"), "{error}");
         for junk in ["", "\u{0}\u{1}", "{}", "[1]"] {
             fs::write(&label, junk).unwrap();
-            assert!(matches!(Label::open(&disk, "a", &group), Err(FolderError::Damaged { .. })), "{junk:?}");
+            assert!(matches!(Label::open(&disk, "a", &group), Err(DirectoryError::Damaged { .. })), "{junk:?}");
         }
     }
 
@@ -199,9 +199,9 @@ mod tests {
         for format in 1..=3 {
             let label = serde_json::json!({ "format": format, "server": "a", "number": 1, "group": "g" });
             fs::write(home.path().join(LABEL), label.to_string()).unwrap();
-            assert!(matches!(check_format(home.path()), Err(FolderError::Unreleased { .. })));
-            assert!(matches!(Label::open(&disk(&home), "a", &form(&["a"])), Err(FolderError::Unreleased { .. })));
-            assert!(matches!(Label::read(&disk(&home)), Err(FolderError::Unreleased { .. })));
+            assert!(matches!(check_format(home.path()), Err(DirectoryError::Unreleased { .. })));
+            assert!(matches!(Label::open(&disk(&home), "a", &form(&["a"])), Err(DirectoryError::Unreleased { .. })));
+            assert!(matches!(Label::read(&disk(&home)), Err(DirectoryError::Unreleased { .. })));
         }
     }
 
@@ -211,7 +211,7 @@ mod tests {
             let home = tempfile::tempdir().unwrap();
             fs::write(home.path().join(file), "x").unwrap();
             assert!(
-                matches!(Label::open(&disk(&home), "a", &form(&["a"])), Err(FolderError::Damaged { .. })),
+                matches!(Label::open(&disk(&home), "a", &form(&["a"])), Err(DirectoryError::Damaged { .. })),
                 "{file}"
             );
         }

@@ -3,7 +3,7 @@ use super::*;
 #[test]
 fn a_path_whose_nar_is_gone_is_not_published() {
     let home = tempfile::tempdir().unwrap();
-    let folder = Folder::open(home.path(), None).unwrap();
+    let directory = Directory::open(home.path(), None).unwrap();
     let info: NarInfo = "\
 StorePath: /nix/store/a14dyi2ck3gzgnlk5718pn8bcrwavq2k-top
 URL: nar/199gnwhsrbwq93lv16fixrdfz5xgbsk4diha6ds17l1vqr2yfjmh.nar.xz
@@ -14,16 +14,16 @@ NarSize: 208
     .parse()
     .unwrap();
     let hash = info.path.hash();
-    let waiting = folder.incoming("x");
+    let waiting = directory.incoming("x");
     for nar in [None, Some(waiting.clone())] {
-        let missing = folder.publish(&info, nar, None, &|_| true).unwrap().unwrap_err();
+        let missing = directory.publish(&info, nar, None, &|_| true).unwrap().unwrap_err();
         assert!(missing.to_string().ends_with("send it again"), "{missing}");
-        assert!(!folder.has(hash));
+        assert!(!directory.has(hash));
     }
     fs::write(&waiting, "").unwrap();
     // If two clients send the same NAR, the second finds it in its place.
     for nar in [Some(waiting.clone()), Some(waiting), None] {
-        folder.publish(&info, nar, Some(folder.incoming("x.ls")), &|_| true).unwrap().unwrap();
-        assert!(folder.has(hash));
+        directory.publish(&info, nar, Some(directory.incoming("x.ls")), &|_| true).unwrap().unwrap();
+        assert!(directory.has(hash));
     }
 }

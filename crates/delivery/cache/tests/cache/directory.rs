@@ -4,7 +4,7 @@ use std::time::Duration;
 use icefield_cache::{GcOptions, StoreDir};
 use tempfile::tempdir;
 
-use crate::serving::{SamplePath, Serving, folder, key, noise};
+use crate::serving::{SamplePath, Serving, directory, key, noise};
 
 fn collection(roots: Option<&[&SamplePath]>, older_than: Duration) -> GcOptions {
     let roots = roots.map(|roots| roots.iter().map(|path| path.hash()).collect());
@@ -24,7 +24,7 @@ async fn what_no_root_reaches_goes_and_nothing_else() {
         let f = SamplePath::new(6, b"e", &[]);
         vec![a, b, c, d, e, f]
     };
-    let kept = folder(home.path(), &StoreDir::default());
+    let kept = directory(home.path(), &StoreDir::default());
     for path in &paths {
         path.write(home.path());
     }
@@ -37,7 +37,7 @@ async fn what_no_root_reaches_goes_and_nothing_else() {
     let removed: BTreeSet<&str> = collected.removed.iter().map(String::as_str).collect();
     assert_eq!(removed, [paths[1].info.path.as_str(), paths[4].info.path.as_str()].into());
     assert!(collected.freed_bytes > 0);
-    let serving = Serving::folder(home.path(), &StoreDir::default()).await;
+    let serving = Serving::directory(home.path(), &StoreDir::default()).await;
     for (number, path) in paths.iter().enumerate() {
         let there = ![1, 4].contains(&number);
         assert_eq!(serving.narinfo(path.hash()).await.is_some(), there, "{number}");
@@ -48,7 +48,7 @@ async fn what_no_root_reaches_goes_and_nothing_else() {
 #[test]
 fn nothing_goes_while_a_narinfo_cannot_be_read() {
     let home = tempdir().unwrap();
-    let kept = folder(home.path(), &StoreDir::default());
+    let kept = directory(home.path(), &StoreDir::default());
     let needed = SamplePath::new(1, b"needed", &[]);
     let stray = SamplePath::new(2, b"stray", &[]);
     let root = SamplePath::new(3, b"root", &[&needed]);
@@ -67,7 +67,7 @@ fn nothing_goes_while_a_narinfo_cannot_be_read() {
 #[tokio::test]
 async fn age_alone_keeps_what_the_young_need() {
     let home = tempdir().unwrap();
-    let kept = folder(home.path(), &StoreDir::default());
+    let kept = directory(home.path(), &StoreDir::default());
     let old = SamplePath::new(1, b"old", &[]);
     let needed = SamplePath::new(2, b"needed", &[]);
     let young = SamplePath::new(3, b"young", &[&needed]);
@@ -89,11 +89,11 @@ async fn age_alone_keeps_what_the_young_need() {
 async fn a_client_gets_to_the_end_of_what_is_collected_meanwhile() {
     let home = tempdir().unwrap();
     let path = SamplePath::new(1, &noise(1, 20 << 20), &[]);
-    let serving = Serving::folder(home.path(), &StoreDir::default()).await;
+    let serving = Serving::directory(home.path(), &StoreDir::default()).await;
     path.write(home.path());
     let mut answer = serving.get(&path.info.url).await;
     let mut got = answer.chunk().await.unwrap().unwrap().to_vec();
-    folder(home.path(), &StoreDir::default()).collect(&collection(Some(&[]), Duration::ZERO)).unwrap();
+    directory(home.path(), &StoreDir::default()).collect(&collection(Some(&[]), Duration::ZERO)).unwrap();
     assert_eq!(serving.status(&path.info.url).await, 404);
     while let Some(more) = answer.chunk().await.unwrap() {
         got.extend_from_slice(&more);
@@ -105,7 +105,7 @@ async fn a_client_gets_to_the_end_of_what_is_collected_meanwhile() {
 async fn what_is_damaged_is_told_and_taken_out_of_the_way() {
     let home = tempdir().unwrap();
     let (secret, trusted) = key();
-    let kept = folder(home.path(), &StoreDir::default());
+    let kept = directory(home.path(), &StoreDir::default());
     let paths: Vec<SamplePath> =
         (1..=5).map(|n| SamplePath::new(n, &noise(n.into(), 1000), &[]).signed(&secret)).collect();
     for path in &paths {
@@ -132,6 +132,6 @@ async fn what_is_damaged_is_told_and_taken_out_of_the_way() {
     let quarantined = std::fs::read_dir(home.path().join(".quarantine")).unwrap().count();
     assert_eq!(quarantined, 6);
     // A path that was moved away can be uploaded again.
-    let serving = Serving::folder(home.path(), &StoreDir::default()).await;
+    let serving = Serving::directory(home.path(), &StoreDir::default()).await;
     assert_eq!(serving.put_path(&paths[0]).await.0, 200);
 }

@@ -20,7 +20,7 @@ impl AffinityRule {
 
 impl Hard for AffinityRule {
     fn name(&self, world: &World) -> String {
-        format!("keep_with {} {}", world.service(self.other).name, world.column(self.label).same_domain())
+        format!("affinity {} {}", world.service(self.other).name, world.column(self.label).same_domain())
     }
 
     fn admits(&self, state: &State, node: NodeId) -> bool {
@@ -46,7 +46,7 @@ impl Hard for AffinityRule {
 
     fn remedy(&self, excluded: &ExcludedNode<'_>) -> Remedy {
         let other = &excluded.state.world.service(self.other).name;
-        Remedy::new(format!("drop keep_with {other}"), NewNodeValue::Excessive)
+        Remedy::new(format!("drop affinity {other}"), NewNodeValue::Excessive)
     }
 
     fn similar_node(&self, state: &State, node: NodeId) -> SimilarNode {
@@ -72,17 +72,17 @@ mod tests {
             "api",
             [with(|api| {
                 api.indexes = [0, 1].map(ReplicaIndex::new).into();
-                api.rules.keep_with = near("zone");
+                api.rules.affinity = near("zone");
             })],
         );
-        fleet.add_service("cache", [with(|cache| cache.rules.keep_with = near("node"))]);
+        fleet.add_service("cache", [with(|cache| cache.rules.affinity = near("node"))]);
         assert_snapshot!(solved(&fleet), @"
         api/0 nowhere:
-          keep_with store in the same zone excludes 3 (n1 n2 n3): drop keep_with store
+          affinity store in the same zone excludes 3 (n1 n2 n3): drop affinity store
         api/1 nowhere:
-          keep_with store in the same zone excludes 3 (n1 n2 n3): drop keep_with store
+          affinity store in the same zone excludes 3 (n1 n2 n3): drop affinity store
         cache/0 nowhere:
-          keep_with store on the same node excludes 3 (n1 n2 n3): drop keep_with store
+          affinity store on the same node excludes 3 (n1 n2 n3): drop affinity store
         ");
         fleet.add_service("store", [with(|_| ())]).put("store/0", "n3", "one", &[]);
         assert_snapshot!(solved(&fleet), @"
@@ -114,7 +114,7 @@ mod tests {
             "job",
             [with(|job| {
                 job.indexes = [0, 1, 2, 3].map(ReplicaIndex::new).into();
-                job.rules.keep_with = vec![Affinity { service: name("job"), label: "zone".into() }];
+                job.rules.affinity = vec![Affinity { service: name("job"), label: "zone".into() }];
             })],
         );
         fleet.put("job/3", "n3", "one", &[]);

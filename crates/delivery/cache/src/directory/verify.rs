@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use rustix::fs::FlockOperation;
 use serde::Serialize;
 
-use super::Folder;
+use super::Directory;
 use crate::checker::{Checker, FileHashes};
 use crate::compression::Compression;
 use crate::signature::PublicKey;
@@ -14,7 +14,7 @@ use crate::store_path::PathHash;
 /// The number of bytes that are read at a time.
 const PIECE: usize = 256 << 10;
 
-/// The result of verifying a folder.
+/// The result of verifying a directory.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct Verification {
     /// The number of verified paths.
@@ -28,7 +28,7 @@ pub struct Verification {
 /// A file with a problem.
 #[derive(Debug, Clone, Serialize)]
 pub struct DamagedFile {
-    /// The file's path within the folder.
+    /// The file's path within the directory.
     pub file: String,
     /// The problem.
     pub problem: String,
@@ -36,12 +36,12 @@ pub struct DamagedFile {
     pub quarantined: bool,
 }
 
-impl Folder {
+impl Directory {
     /// Reads every file and compares it with its hash. If keys are given, each path must have a signature by one of
     /// them. With `repair`, bad files are moved to `.quarantine`, so that they can be uploaded or fetched again.
     ///
     /// # Errors
-    /// The folder cannot be read.
+    /// The directory cannot be read.
     pub fn verify(&self, keys: &[PublicKey], repair: bool) -> io::Result<Verification> {
         let mut verification = Verification::default();
         let hashes = self.hashes()?;

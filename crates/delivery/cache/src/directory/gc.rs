@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use rustix::fs::FlockOperation;
 use serde::Serialize;
 
-use super::{Folder, is_older};
+use super::{Directory, is_older};
 use crate::store_path::PathHash;
 
 /// The rules for removing paths.
@@ -24,7 +24,7 @@ pub struct GcOptions {
 /// The result of removing paths.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct GcReport {
-    /// The removed paths, without their store folder.
+    /// The removed paths, without their store directory.
     pub removed: Vec<String>,
     /// The number of paths that stay.
     pub kept: usize,
@@ -32,12 +32,12 @@ pub struct GcReport {
     pub freed_bytes: u64,
 }
 
-impl Folder {
+impl Directory {
     /// Removes paths. A client that is downloading one still gets all of it. Uploads wait meanwhile; afterwards, they
     /// fail if a path that they refer to was removed.
     ///
     /// # Errors
-    /// The folder or a narinfo cannot be read, and nothing was removed; or a file cannot be removed. In both cases, all
+    /// The directory or a narinfo cannot be read, and nothing was removed; or a file cannot be removed. In both cases, all
     /// remaining paths are complete.
     pub fn collect(&self, what: &GcOptions) -> io::Result<GcReport> {
         let _lock = self.lock(FlockOperation::LockExclusive)?;

@@ -1,4 +1,4 @@
-//! The endpoint's folder. Everything in it can be made again, so it needs no backup.
+//! The endpoint's directory. Everything in it can be made again, so it needs no backup.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read as _};
@@ -15,35 +15,35 @@ use crate::PushError;
 /// The time after which a cache that nobody uses is removed.
 const UNUSED: Duration = Duration::from_secs(14 * 24 * 3600);
 
-/// The folders of an endpoint.
+/// The directories of an endpoint.
 #[derive(Debug, Clone)]
-pub struct Folders {
+pub struct Directories {
     root: PathBuf,
 }
 
-impl Folders {
-    /// Uses the folder `root`, which only this user can enter. It is created if it does not exist.
+impl Directories {
+    /// Uses the directory `root`, which only this user can enter. It is created if it does not exist.
     ///
     /// # Errors
     /// It cannot be created.
     pub fn open(root: &Path) -> io::Result<Self> {
-        for folder in ["", "sessions", "caches", "locks"] {
-            DirBuilder::new().recursive(true).mode(0o700).create(root.join(folder))?;
+        for directory in ["", "sessions", "caches", "locks"] {
+            DirBuilder::new().recursive(true).mode(0o700).create(root.join(directory))?;
         }
         Ok(Self { root: fs::canonicalize(root)? })
     }
 
-    /// Returns the folder with a temporary folder for each session.
+    /// Returns the directory with a temporary directory for each session.
     pub(crate) fn sessions(&self) -> PathBuf {
         self.root.join("sessions")
     }
 
-    /// Returns the folder with the packs of a repository.
+    /// Returns the directory with the packs of a repository.
     pub(crate) fn packs(&self, repository: &RepositoryName) -> io::Result<PathBuf> {
         self.cache("packs", &repository.to_string())
     }
 
-    /// Returns the folder that the builds of a team keep; `None` stands for the fleet's followed branch. A folder for each
+    /// Returns the directory that the builds of a team keep; `None` stands for the fleet's followed branch. A directory for each
     /// repository would let failed pushes to ever new names fill the disk.
     ///
     /// # Errors
@@ -52,16 +52,16 @@ impl Folders {
         self.cache("builds", team.map_or("", Name::as_str))
     }
 
-    /// Returns the folder with what was fetched for a declaration.
+    /// Returns the directory with what was fetched for a declaration.
     pub(crate) fn fetched(&self, declaration: Option<&DeclarationName>) -> io::Result<PathBuf> {
         self.cache("fetched", &declaration.map(ToString::to_string).unwrap_or_default())
     }
 
     fn cache(&self, kind: &str, name: &str) -> io::Result<PathBuf> {
-        let folder = self.root.join("caches").join(format!("{kind}.{}", name.replace('/', ".")));
-        fs::create_dir_all(&folder)?;
-        File::open(&folder)?.set_modified(SystemTime::now())?;
-        Ok(folder)
+        let directory = self.root.join("caches").join(format!("{kind}.{}", name.replace('/', ".")));
+        fs::create_dir_all(&directory)?;
+        File::open(&directory)?.set_modified(SystemTime::now())?;
+        Ok(directory)
     }
 
     /// Waits until one of the `count` locks called `name` is free, and holds it until the file is dropped. `on_wait` is called
@@ -97,10 +97,10 @@ impl Folders {
     }
 }
 
-/// Removes a folder, even if a build or Nix has made parts of it read-only.
-pub fn remove_tree(folder: &Path) {
-    if let Err(error) = icefield_fs::untrusted::remove_tree(folder) {
-        tracing::warn!(%error, directory = %folder.display(), "cannot remove a directory");
+/// Removes a directory, even if a build or Nix has made parts of it read-only.
+pub fn remove_tree(directory: &Path) {
+    if let Err(error) = icefield_fs::untrusted::remove_tree(directory) {
+        tracing::warn!(%error, directory = %directory.display(), "cannot remove a directory");
     }
 }
 

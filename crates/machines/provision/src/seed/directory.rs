@@ -8,7 +8,7 @@ use rustix::fs::OFlags;
 use super::Seed;
 use crate::system::{Context as _, read_small};
 
-/// A folder with seeds, which only its owner can read.
+/// A directory with seeds, which only its owner can read.
 ///
 /// ```text
 /// known_hosts             the host keys of all machines, for SSH
@@ -19,35 +19,35 @@ use crate::system::{Context as _, read_small};
 /// NAME/spent              exists once the machine has joined by that URL
 /// ```
 #[derive(Debug, Clone)]
-pub struct SeedFolder {
+pub struct SeedDirectory {
     path: PathBuf,
 }
 
-impl SeedFolder {
+impl SeedDirectory {
     /// The file with a seed's JSON.
     pub const JSON: &str = "seed.json";
     /// The file with a seed's volume.
     pub const VOLUME: &str = "cidata.img";
     const SPENT: &str = "spent";
 
-    /// Uses the seeds in the folder `path`, which need not exist yet.
+    /// Uses the seeds in the directory `path`, which need not exist yet.
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Self { path: path.into() }
     }
 
-    /// Returns the folder itself.
+    /// Returns the directory itself.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Creates the folder, and keeps others from choosing names in it until the returned file is closed.
+    /// Creates the directory, and keeps others from choosing names in it until the returned file is closed.
     ///
     /// # Errors
     /// It cannot be created.
     pub fn lock(&self) -> io::Result<File> {
-        let folder =
+        let directory =
             DirBuilder::new().recursive(true).mode(0o700).create(&self.path).and_then(|()| File::open(&self.path));
-        folder.and_then(|folder| folder.lock().map(|()| folder)).context(format_args!("use {}", self.path.display()))
+        directory.and_then(|directory| directory.lock().map(|()| directory)).context(format_args!("use {}", self.path.display()))
     }
 
     /// Returns true if there is a seed of this name.
@@ -125,11 +125,11 @@ impl SeedFolder {
     /// Returns the names of all seeds.
     ///
     /// # Errors
-    /// The folder cannot be read.
+    /// The directory cannot be read.
     pub fn names(&self) -> io::Result<Vec<String>> {
         let entries = fs::read_dir(&self.path).context(format_args!("read {}", self.path.display()))?;
-        let folders = entries.flatten().filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
-        Ok(folders
+        let directories = entries.flatten().filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+        Ok(directories
             .filter_map(|entry| entry.file_name().into_string().ok())
             .filter(|name| !name.starts_with('.'))
             .collect())

@@ -27,7 +27,7 @@ impl AntiAffinityRule {
         let own = &state.world.service(self.service).name;
         let label = &state.world.column(self.label).label;
         let demands = state.world.service(self.other).demands.iter().filter(|demand| !demand.indexes.is_empty());
-        let mut companies = demands.flat_map(|demand| &demand.rules.keep_from);
+        let mut companies = demands.flat_map(|demand| &demand.rules.anti_affinity);
         self.other != self.service && companies.any(|company| company.service == *own && company.label == *label)
     }
 
@@ -43,8 +43,8 @@ impl Hard for AntiAffinityRule {
         let other = &world.service(self.other).name;
         let near = world.column(self.label).same_domain();
         match self.reversed {
-            true => format!("keep_from {own} of {other} {near}"),
-            false => format!("keep_from {other} {near}"),
+            true => format!("anti_affinity {own} of {other} {near}"),
+            false => format!("anti_affinity {other} {near}"),
         }
     }
 
@@ -76,9 +76,9 @@ impl Hard for AntiAffinityRule {
         let own = &world.service(self.service).name;
         let other = &world.service(self.other).name;
         let text = match self.reversed {
-            true => format!("drop keep_from {own} of {other}"),
-            false if self.is_mutual(excluded.state) => format!("drop keep_from {other} and keep_from {own} of {other}"),
-            false => format!("drop keep_from {other}"),
+            true => format!("drop anti_affinity {own} of {other}"),
+            false if self.is_mutual(excluded.state) => format!("drop anti_affinity {other} and anti_affinity {own} of {other}"),
+            false => format!("drop anti_affinity {other}"),
         };
         Remedy::new(text, NewNodeValue::Equal)
     }
@@ -106,18 +106,18 @@ mod tests {
             "db",
             [with(|db| {
                 db.indexes = [0, 1, 2].map(ReplicaIndex::new).into();
-                db.rules.keep_from = from("batch", "zone");
-                db.rules.keep_from.extend(from("db", "node"));
+                db.rules.anti_affinity = from("batch", "zone");
+                db.rules.anti_affinity.extend(from("db", "node"));
             })],
         );
         assert_snapshot!(solved(&fleet), @"
         db/0 → n3: new replica
         db/1 nowhere:
-          keep_from batch in the same zone excludes 2 (n1 n2): drop keep_from batch
-          keep_from db on the same node excludes 1 (n3): drop keep_from db, or add a node like n3
+          anti_affinity batch in the same zone excludes 2 (n1 n2): drop anti_affinity batch
+          anti_affinity db on the same node excludes 1 (n3): drop anti_affinity db, or add a node like n3
         db/2 nowhere:
-          keep_from batch in the same zone excludes 2 (n1 n2): drop keep_from batch
-          keep_from db on the same node excludes 1 (n3): drop keep_from db, or add a node like n3
+          anti_affinity batch in the same zone excludes 2 (n1 n2): drop anti_affinity batch
+          anti_affinity db on the same node excludes 1 (n3): drop anti_affinity db, or add a node like n3
         ");
         fleet.add_service("batch", [demand(3)]);
         assert_snapshot!(solved(&fleet), @"
@@ -125,11 +125,11 @@ mod tests {
         batch/2 → n1: new replica
         db/0 → n3: new replica
         db/1 nowhere:
-          keep_from batch in the same zone excludes 2 (n1 n2): drop keep_from batch
-          keep_from db on the same node excludes 1 (n3): drop keep_from db, or add a node like n3
+          anti_affinity batch in the same zone excludes 2 (n1 n2): drop anti_affinity batch
+          anti_affinity db on the same node excludes 1 (n3): drop anti_affinity db, or add a node like n3
         db/2 nowhere:
-          keep_from batch in the same zone excludes 2 (n1 n2): drop keep_from batch
-          keep_from db on the same node excludes 1 (n3): drop keep_from db, or add a node like n3
+          anti_affinity batch in the same zone excludes 2 (n1 n2): drop anti_affinity batch
+          anti_affinity db on the same node excludes 1 (n3): drop anti_affinity db, or add a node like n3
         ");
     }
 }
