@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::{RULES, calls, check_rules, declare, status};
 use crate::common::secure::{SecureCluster, wait_for};
-use crate::common::{get, kill, service};
+use crate::common::{get, kill, output, service};
 
 /// The host of the server and of this test.
 const STRANGER: u16 = 3;
@@ -211,4 +211,9 @@ fn containers_on_a_bridge_are_known_and_kept_apart() {
     wait_for("a refused call", || call("other/0", by_name).contains("no rule of the mesh allows"));
     let container = config(&cluster, "n1")["local"]["api"]["containers"][0].as_str().unwrap().to_owned();
     assert_eq!([container, Hosts::address(1).to_string()].map(|address| call("other/0", &address)), ["", ""]);
+
+    // A bridge would take the address of this new port, and the containers would not notice.
+    let script = "ip link add low address 00:00:00:00:00:01 master podman0 type veth; ip -brief link show podman0";
+    let bridge = output(hosts.command(1).args(["sh", "-ec", script]));
+    assert!(!bridge.contains("00:00:00:00:00:01"), "{bridge}");
 }

@@ -73,6 +73,9 @@ pub(super) async fn run(
     let podman = monitor.spawn(&mut command, Stdio::null())?;
     let is_stopped = await_start(monitor, podman, network.as_mut(), &container).await?;
     delete(&variables_file(&container.podman, &container.name))?;
+    if network.as_ref().is_some_and(NetworkSetup::is_bridged) {
+        pin_bridge_address(&container.podman);
+    }
     let conmon = read_pid(CONMON_PID)?;
     let first = first_process(conmon)?;
     // Podman forgets a container that has exited.
@@ -110,6 +113,14 @@ fn share_network_namespaces() -> io::Result<()> {
     lock.lock()?;
     let share = || mount_change(DIRECTORY, MountPropagationFlags::SHARED | MountPropagationFlags::REC);
     Ok(share().or_else(|_| mount_bind_recursive(DIRECTORY, DIRECTORY).and_then(|()| share()))?)
+}
+
+/// Keeps the MAC address of Podman's bridge. By default it is the lowest one of its ports, so each start of a container could cut
+/// off the others until their ARP entries expire.
+fn pin_bridge_address(podman: &Podman) {
+    const SCRIPT: &str = "set -- $(ip -brief link show podman0); ip link set podman0 address $3";
+    // The bridge is gone if its only container has already exited.
+    let _ = run_tool(Command::new("/bin/sh").args(["-c", SCRIPT]).env("PATH", &podman.path), Duration::from_secs(10));
 }
 
 /// Waits until Podman has started the container. Returns true if the container was asked to end meanwhile.
