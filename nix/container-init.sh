@@ -46,8 +46,30 @@ done
 cat >/run/icefield/check-units <<'END'
 #!/bin/sh
 state=$(systemctl is-system-running --wait)
-# A unit that crashes slowly enough is restarted for ever, and never counts as failed.
-failed=$(systemctl list-units --state=failed,auto-restart --plain --no-legend | while read -r unit _; do echo "$unit"; done)
+units() { systemctl list-units --all --plain --no-legend "$@" | while read -r unit _; do echo "$unit"; done; }
+
+invalid_units() {
+  for unit in $(units --state=bad-setting,error); do
+    case $(systemctl show -P WantedBy "$unit") in *multi-user.target*) echo "$unit" ;; esac
+  done
+}
+
+# systemd restarts a unit for ever if it crashes slowly enough. Two restarts within 30 s count as a failure, for 30 s.
+crash_loops() {
+  IFS=. read -r now _ </proc/uptime
+  { systemctl show --state=running,start -p Id -p NRestarts '*.service'; echo; } | while IFS== read -r key value; do
+    case $key in Id) unit=$value; continue ;; NRestarts) restarts=$value; continue ;; esac
+    known=0 last=-30 ends=0 file=/run/icefield/restarts-$unit
+    [ ! -s "$file" ] || read -r known last ends <"$file"
+    if [ "${restarts:=0}" != "$known" ]; then
+      if [ $((restarts - known + (now - last < 30))) -ge 2 ]; then ends=$((now + 30)); fi
+      echo "$restarts $now $ends" >"$file"
+    fi
+    [ "$now" -ge "$ends" ] || echo "$unit"
+  done
+}
+
+failed=$(units --state=failed,auto-restart; invalid_units; crash_loops)
 [ -z "$failed" ] || { echo failed units: $failed >&2; exit 1; }
 [ "$state" = running ] || { echo "systemd is ${state:-not running}" >&2; exit 1; }
 END

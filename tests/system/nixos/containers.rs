@@ -72,6 +72,13 @@ fn postgresql_and_nginx_keep_their_state_and_a_failed_unit_is_unhealthy() {
     );
     node.shell("scratch", "test $RELEASE = 2 && test ! -e /var/mark");
 
+    node.shell("shop", "systemctl stop nginx");
+    node.shell("scratch", "systemd-run --unit=loop -p Restart=always sh -c 'sleep 3; exit 1'");
+    node.says("shop", "listen on all addresses");
+    node.says("scratch", "failed units: loop.service");
+    node.shell("shop", "systemctl start nginx");
+    node.healthy("shop");
+
     node.shell("shop", "systemctl kill --signal=KILL nginx");
     let failed = node.until("shop", "unhealthy", |replica| replica["state"] == "unhealthy");
     assert_has(text(&failed["message"]), &["failed units: nginx.service"]);

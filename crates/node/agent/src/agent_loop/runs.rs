@@ -266,10 +266,11 @@ impl Runs {
             if checks_units {
                 result = check_units(&replica).await;
             }
-            if result == CheckResult::Passed && !(checks_units && health == *NixosContainer::unit_check()) {
-                result = run_check(&health, &replica).await;
-            }
-            AgentEvent::HealthChecked(CheckedRun { id, run: replica.order.run, kind, result, health })
+            if result == CheckResult::Passed {
+let is_default = checks_units && health == *NixosContainer::unit_check();
+result = if is_default { check_ports(&replica).await } else { run_check(&health, &replica).await };
+}
+AgentEvent::HealthChecked(CheckedRun { id, run: replica.order.run, kind, result, health })
         });
     }
 
@@ -324,4 +325,14 @@ async fn check_units(replica: &CheckedReplica) -> CheckResult {
     // Until the container has booted, the reason is one of many errors of Podman.
     let own = reason.find("failed units: ").or_else(|| reason.find("systemd is "));
     CheckResult::Failed(own.map_or("systemd is booting, or does not respond", |start| &reason[start..]).to_owned())
+}
+
+/// Checks that all TCP ports accept connections. Many NixOS modules listen only on localhost by default.
+async fn check_ports(replica: &CheckedReplica) -> CheckResult {
+    for (port, _) in replica.order.tcp_ports() {
+        if let CheckResult::Failed(reason) = run_check(&Health::new(Probe::Tcp { port: port.clone() }), replica).await {
+            return CheckResult::Failed(format!("port {port}: {reason}; check `publish`, and listen on all addresses"));
+        }
+    }
+    CheckResult::Passed
 }
