@@ -1,6 +1,7 @@
 //! `apply` and `plan` of a base, for nodes with stores of their own and no binary cache.
 
 use std::fs;
+use std::net::TcpListener;
 use std::process::Command;
 
 use icefield_lab::require;
@@ -27,7 +28,10 @@ fn apply_builds_a_system_and_rolls_it_out_through_the_clusters_cache() {
     require::programs(&["nix", "unshare"]);
     let mut cluster = SecureCluster::start();
     cluster.environment.use_own_store();
-    cluster.environment.set("NIX_CONFIG", "sandbox = false\nbuild-users-group =\nsubstituters =\nsubstitute = false\n");
+    // This stands for a cache.nixos.org behind a firewall.
+    let upstream = TcpListener::bind("127.0.0.1:0").unwrap();
+    let substituters = format!("substituters = http://{}", upstream.local_addr().unwrap());
+    cluster.environment.set("NIX_CONFIG", format!("sandbox = false\nbuild-users-group =\n{substituters}\nsubstitute = false\n"));
     cluster.environment.write("shop/nixos.nix", icefield_lab::NIXOS);
     cluster.environment.write("shop/icefield.star", FILE);
     cluster.nixos_agent("n1", &[]);

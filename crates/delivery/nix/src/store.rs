@@ -17,6 +17,8 @@ pub struct Sources {
     pub trusted_keys: Vec<String>,
     /// True to ignore Nix's record of earlier answers of the caches.
     pub ignore_answer_cache: bool,
+    /// True to leave out the caches in the machine's own configuration.
+    pub exclusive: bool,
 }
 
 impl Sources {
@@ -26,7 +28,7 @@ impl Sources {
         let mut option = |name: &str, value: &str| options.extend(["--option", name, value].map(str::to_owned));
         if !self.substituters.is_empty() {
             option("substitute", "true");
-            option("extra-substituters", &self.substituters.join(" "));
+            option(if self.exclusive { "substituters" } else { "extra-substituters" }, &self.substituters.join(" "));
         }
         if !self.trusted_keys.is_empty() {
             option("extra-trusted-public-keys", &self.trusted_keys.join(" "));

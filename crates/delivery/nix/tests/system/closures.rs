@@ -35,7 +35,7 @@ fn a_node_fetches_only_what_is_signed_and_keeps_it_by_a_link() {
     let sources = |keys: &[String]| Sources {
         substituters: vec![cache.clone()],
         trusted_keys: keys.to_vec(),
-        ignore_answer_cache: false,
+        ..Sources::default()
     };
     assert!(node.realise(&path, &root, &Sources::default()).is_err(), "it is nowhere");
     assert!(node.realise(&path, &root, &sources(&[])).is_err(), "nobody that is trusted has signed it");

@@ -148,7 +148,9 @@ impl Host {
             return false;
         }
         let Some(cache) = exchange.open(path).await else { return false };
-        let fetched = self.realise(path, cache.sources(), limit).await;
+        let [first, second] = cache.attempts();
+let mut fetched = self.realise(path, &first, limit).await;
+if fetched.is_err() { fetched = self.realise(path, &second, limit).await; }
         if let Err(error) = &fetched {
             tracing::warn!(%path, "fetching from other nodes failed, so only caches are asked: {error}");
         }

@@ -93,7 +93,9 @@ impl ClosureFetcher {
         let mut peer_problems = Vec::new();
         let is_present = Path::new(&self.nix.physical(path.as_str())).exists();
         if !is_present && let Some(cache) = self.exchange.open(path).await {
-            let fetched = self.realise(nix, path, cache.sources().clone()).await;
+            let [first, second] = cache.attempts();
+let mut fetched = self.realise(nix, path, first).await;
+if fetched.is_err() { fetched = self.realise(nix, path, second).await; }
             peer_problems = cache.peer_problems();
             came_from_peers = fetched.is_ok();
             if let Err(error) = fetched {
@@ -192,7 +194,7 @@ mod tests {
         let sources = Sources {
             substituters: vec!["http://cache.invalid".into()],
             trusted_keys: vec![SecretKey::generate("k").unwrap().public().to_string()],
-            ignore_answer_cache: false,
+            ..Sources::default()
         };
         let security = Security::Plain(LocalToken::generate().unwrap());
         let node = "n1".parse().unwrap();

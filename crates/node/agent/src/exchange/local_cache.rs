@@ -39,9 +39,10 @@ impl LocalCache {
         Ok(Self { fetcher, sources, serving })
     }
 
-    /// Returns the sources that `nix` must use.
-    pub(crate) const fn sources(&self) -> &Sources {
-        &self.sources
+    /// Returns the sources for a first and a second attempt. Nix contacts all of its caches before it asks one, which takes over a
+    /// minute on a node without internet access. But only they have the paths that are too large for the cluster's.
+    pub(crate) fn attempts(&self) -> [Sources; 2] {
+        [true, false].map(|exclusive| Sources { exclusive, ..self.sources.clone() })
     }
 
     /// Returns reports of invalid data that other nodes have sent.

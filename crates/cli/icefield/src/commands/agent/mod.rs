@@ -186,7 +186,7 @@ pub(crate) fn run(arguments: AgentArgs) -> Result<u8, CommandError> {
     let sources = Sources {
         substituters: arguments.substituter.clone(),
         trusted_keys: arguments.trusted_key.clone(),
-        ignore_answer_cache: false,
+        ..Sources::default()
     };
     let system = system(&arguments, &sources);
     let cache_listen = arguments.cache_listen.unwrap_or_else(|| SocketAddr::new(listen.ip(), cache_port));
