@@ -166,6 +166,8 @@ impl Unpacker<'_> {
     }
 
     fn make_directory(&mut self, entry: &Entry<'_, impl Read>, records: &Records, target: &Path) -> io::Result<u64> {
+        // `tar -c a/b/c` writes no entries for `a` and `a/b`.
+        DirBuilder::new().recursive(true).mode(0o755).create(target.parent().unwrap_or(self.to))?;
         match DirBuilder::new().mode(0o700).create(target) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists && target.symlink_metadata()?.is_dir() => {}
             created => created?,

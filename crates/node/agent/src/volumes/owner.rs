@@ -10,6 +10,7 @@ use icefield_runtime::Account;
 use icefield_runtime::accounts::{ContainerIds, is_own};
 use icefield_runtime::launch::LaunchSpec;
 use icefield_spec::VolumeSource;
+use rustix::fs::{XattrFlags, getxattr, getxattr_query, setxattr};
 
 /// Makes a run's directories belong to its user. That can take long for a volume with many files.
 ///
@@ -84,6 +85,9 @@ fn change_owner(directory: &Path, account: &Account) -> Result<(), OwnerError> {
         None => (account.uid, account.gid),
     };
     let change = |file: &Handle| {
+        if let Some(ids) = ContainerIds::containing(account.uid) {
+            shift_acls(file, ids).map_err(failed)?;
+        }
         let (uid, gid) = new_owner(file.metadata());
         file.set_owner(uid, gid).map_err(failed)
     };
@@ -101,6 +105,39 @@ fn change_owner(directory: &Path, account: &Account) -> Result<(), OwnerError> {
         }
     }
     change(&root)
+}
+
+/// Maps the users and groups in a file's POSIX ACLs into `ids`. The format is that of `linux/posix_acl_xattr.h`.
+fn shift_acls(file: &Handle, ids: ContainerIds) -> io::Result<()> {
+    const ACL_USER: u8 = 2;
+    const ACL_GROUP: u8 = 8;
+    let path = file.proc_path();
+    for name in ["system.posix_acl_access", "system.posix_acl_default"] {
+        // Most files have none, and symlinks and some file systems cannot have one.
+        let Ok(size) = getxattr_query(&path, name) else { continue };
+        let mut acl = vec![0_u8; size];
+        getxattr(&path, name, &mut acl[..])?;
+        for [tag, _, _, _, id @ ..] in acl.as_rchunks_mut::<8>().1 {
+            if matches!(*tag, ACL_USER | ACL_GROUP) {
+                *id = ids.shift(u32::from_le_bytes(*id)).to_le_bytes();
+            }
+        }
+        setxattr(&path, name, &acl, XattrFlags::empty())?;
+    }
+    Ok(())
+}
+
+/// Maps all files of an imported container volume into the ID range of its top directory. Somebody may have added files to the
+/// export, and [`change_owner`] judges a volume by that directory alone.
+pub(super) fn unify_owners(directory: &Path) -> io::Result<()> {
+    let root = Handle::open(directory)?;
+    let Some(ids) = ContainerIds::containing(root.metadata().uid()) else { return Ok(()) };
+    for entry in root.walk()? {
+        let (_, file) = entry?;
+        shift_acls(&file, ids)?;
+        file.set_owner(ids.shift(file.metadata().uid()), ids.shift(file.metadata().gid()))?;
+    }
+    Ok(())
 }
 
 /// An error of changing the owner of a directory.
@@ -185,6 +222,29 @@ mod system {
         chown(at("volume/left"), Some(7), None).unwrap();
         change_owner(&at("volume"), &account(70_001)).unwrap();
         assert_eq!(owner(&at("volume/left")), 7, "it was not looked at again");
+    }
+
+    #[test]
+    fn added_files_and_acls_follow_a_container_volume() {
+        const NAME: &str = "system.posix_acl_access";
+        icefield_lab::require::root();
+        let volume = tempfile::tempdir().unwrap();
+        let file = volume.path().join("added");
+        let first = *ContainerIds::ALL.start();
+        let second = first + ContainerIds::SIZE;
+        // The version, and entries for the owner, `user`, the group, the mask and the others.
+        let acl = |user| [2, 0x6_0001, !0, 0x4_0002, user, 0x4, !0, 0x4_0010, !0, 0x20, !0].map(u32::to_le_bytes).concat();
+        fs::write(&file, "x").unwrap();
+        setxattr(&file, NAME, &acl(60), XattrFlags::empty()).unwrap();
+        chown(&file, Some(71), Some(71)).unwrap();
+        chown(&volume, Some(first), Some(first)).unwrap();
+        unify_owners(volume.path()).unwrap();
+        assert_eq!(owner(&file), first + 71);
+
+        change_owner(volume.path(), &account(second)).unwrap();
+        let mut found = acl(0);
+        getxattr(&file, NAME, &mut found[..]).unwrap();
+        assert_eq!((owner(&file), found), (second + 71, acl(second + 60)));
     }
 
     #[test]

@@ -121,6 +121,7 @@ impl VolumeStore {
                 return Err(io::Error::other(format!("the volume {key} is on a file system of its own")));
             }
             create_directory(&staged.join(key.as_str()))?;
+            super::owner::unify_owners(&staged.join(key.as_str()))?;
             fs::rename(staged.join(key.as_str()), staged.join(id.to_string()))?;
         }
         syncfs(File::open(staged)?)?;
