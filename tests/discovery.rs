@@ -12,7 +12,7 @@ use domain::rdata::AllRecordData;
 use serde_json::Value;
 
 use crate::common::secure::{SecureCluster, wait_for};
-use crate::common::{DevCluster, WAIT_TIMEOUT, TestEnvironment, kill, replicas};
+use crate::common::{DevCluster, TestEnvironment, WAIT_TIMEOUT, kill, replicas};
 
 const SERVICES: &str = r#"
 cluster("test")

@@ -7,7 +7,7 @@ use std::time::Instant;
 use serde_json::Value;
 
 use crate::common::secure::{SecureCluster, wait_for};
-use crate::common::{DevCluster, WAIT_TIMEOUT, TestEnvironment, all_healthy, service};
+use crate::common::{DevCluster, TestEnvironment, WAIT_TIMEOUT, all_healthy, service};
 
 /// Returns a declaration of three replicas on as many nodes. They write a line in turn, and then wait for the file `go`.
 fn declared(environment: &TestEnvironment, replicas: u32) -> String {

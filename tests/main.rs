@@ -5,9 +5,9 @@
 
 #![allow(clippy::print_stderr, reason = "a failed test tells what it saw")]
 
-mod common;
 #[path = "../crates/node/agent/tests/agent/cgroup.rs"]
 mod cgroup;
+mod common;
 #[path = "../crates/node/agent/tests/agent/systemd.rs"]
 mod systemd;
 

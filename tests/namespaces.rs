@@ -40,7 +40,8 @@ fn services_of_two_namespaces_share_their_names() {
         let (host, directory) = reported.trim().split_once('\n').unwrap();
         assert_eq!(host, format!("db.{team}.prod.icefield"));
         let port = &service(&status, &format!("{team}/db"))["replicas"][0]["ports"]["sql"];
-        let endpoints: Value = serde_json::from_str(&fs::read_to_string(format!("{directory}/db.json")).unwrap()).unwrap();
+        let endpoints: Value =
+            serde_json::from_str(&fs::read_to_string(format!("{directory}/db.json")).unwrap()).unwrap();
         assert_eq!(endpoints[0]["ports"]["sql"], *port);
         let found = until(dns, &format!("_sql._tcp.{host}"), Rtype::SRV, |found| found.len() == 1);
         assert_eq!(found.into_iter().collect::<Vec<_>>(), [format!("0 1 {port} 0.{host}")]);

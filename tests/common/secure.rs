@@ -14,7 +14,7 @@ use icefield_client::{Http, HttpOptions, IdentityDirectory, Keyring};
 use icefield_pki::ExpectedPeer;
 use serde_json::Value;
 
-use super::{Outcome, WAIT_TIMEOUT, TestEnvironment};
+use super::{Outcome, TestEnvironment, WAIT_TIMEOUT};
 
 /// The servers and agents of a cluster. They are stopped when this value is dropped.
 pub(crate) struct SecureCluster {

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use super::{SLEEPERS, foreground};
-use crate::common::{DevCluster, WAIT_TIMEOUT, TestEnvironment};
+use crate::common::{DevCluster, TestEnvironment, WAIT_TIMEOUT};
 
 #[test]
 fn every_way_to_end_it_leaves_no_process() {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use icefield_lab::require;
 use serde_json::{Value, json};
 
-use crate::common::{DevCluster, WAIT_TIMEOUT, TestEnvironment, all_healthy, example, get, kill, replicas, request};
+use crate::common::{DevCluster, TestEnvironment, WAIT_TIMEOUT, all_healthy, example, get, kill, replicas, request};
 
 #[test]
 fn hello_serves_and_heals() {

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::{SLEEPERS, pids};
-use crate::common::{DevCluster, WAIT_TIMEOUT, TestEnvironment, all_healthy, kill, replicas};
+use crate::common::{DevCluster, TestEnvironment, WAIT_TIMEOUT, all_healthy, kill, replicas};
 
 #[test]
 fn a_killed_agent_leaves_its_replicas_and_the_next_one_adopts_them() {

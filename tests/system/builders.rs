@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use icefield_lab::require;
 
-use crate::common::{DevCluster, WAIT_TIMEOUT, TestEnvironment};
+use crate::common::{DevCluster, TestEnvironment, WAIT_TIMEOUT};
 
 /// A configuration of Nix without build users, sandbox and network.
 const NIX: &str = "sandbox = false\nbuild-users-group =\nsubstitute = false\n";

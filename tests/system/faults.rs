@@ -9,7 +9,7 @@ use icefield_lab::{Hosts, require};
 use serde_json::Value;
 
 use crate::common::secure::wait_for;
-use crate::common::{self, Outcome, WAIT_TIMEOUT, TestEnvironment};
+use crate::common::{self, Outcome, TestEnvironment, WAIT_TIMEOUT};
 
 const SERVERS: [u16; 3] = [1, 2, 3];
 const NODES: [u16; 2] = [4, 5];

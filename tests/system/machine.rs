@@ -7,9 +7,9 @@ use std::process::{Child, Command};
 
 use icefield_lab::require;
 
+use crate::cgroup::{self, ControlGroup};
 use crate::common::secure::{SecureCluster, wait_for};
 use crate::common::{all_healthy, replicas};
-use crate::cgroup::{self, ControlGroup};
 
 /// The targets that systemd needs to start. They replace those of the machine that runs the tests.
 const TARGETS: [&str; 9] =

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use icefield_lab::require;
 
-use crate::common::{WAIT_TIMEOUT, TestEnvironment};
+use crate::common::{TestEnvironment, WAIT_TIMEOUT};
 
 /// Returns a work directory with a declaration whose package is `shop/web.nix`.
 fn shop() -> TestEnvironment {
@@ -83,7 +83,8 @@ fn an_evaluation_ends_with_its_command() {
         let paths = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
         paths.filter_map(|path| fs::read_to_string(if file.is_empty() { path } else { path.join(file) }).ok()).collect()
     };
-    let has_begun = holds_soon(&|| texts(&environment.path("home/nix/logs"), "").concat().contains("begun"), WAIT_TIMEOUT);
+    let has_begun =
+        holds_soon(&|| texts(&environment.path("home/nix/logs"), "").concat().contains("begun"), WAIT_TIMEOUT);
     let store = environment.path("store").display().to_string();
     let is_gone = || !texts("/proc".as_ref(), "cmdline").concat().contains(&store);
     let was_there = !is_gone();

@@ -276,7 +276,8 @@ fn an_agent_leaves_the_directory_of_a_server_alone() {
     let url = cluster.url("s1");
     let identity = fs::read(directory.join("identity.pem")).unwrap();
     let arguments = ["agent", "--node", "n1", "--address", "127.77.0.1", "--server", &url, "--join", &token, "--data"];
-    let refused = cluster.environment.run(arguments.into_iter().chain([directory.to_str().unwrap()]).collect::<Vec<_>>());
+    let refused =
+        cluster.environment.run(arguments.into_iter().chain([directory.to_str().unwrap()]).collect::<Vec<_>>());
     assert!(refused.code == Some(1) && refused.stderr.contains("is the directory of server/s1"), "{refused:#?}");
     assert_eq!(fs::read(directory.join("identity.pem")).unwrap(), identity);
 }

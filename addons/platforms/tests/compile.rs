@@ -21,8 +21,12 @@ fn packages() -> PackageFiles {
 fn spec(text: &str) -> Spec {
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join("icefield.star"), text).unwrap();
-    let evaluation =
-        evaluate("icefield.star", &DirectoryLoader::new(directory.path(), 1 << 20), &BTreeMap::new(), &Limits::default());
+    let evaluation = evaluate(
+        "icefield.star",
+        &DirectoryLoader::new(directory.path(), 1 << 20),
+        &BTreeMap::new(),
+        &Limits::default(),
+    );
     let mut spec = evaluation.spec.unwrap_or_else(|| panic!("{text}\n{:#?}", evaluation.diagnostics));
     for service in spec.services.values_mut() {
         service.unit.run.packages_mut().into_iter().for_each(|package| *package = Package::Stored { path: stored() });

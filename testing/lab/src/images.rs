@@ -255,7 +255,8 @@ impl TestRegistry {
              [[registry]]\nlocation = '{address}'\ninsecure = true\n"
         );
         // The driver `vfs` leaves no mounts behind.
-        let storage = format!("[storage]\ndriver = 'vfs'\ngraphroot = '{directory}/graph'\nrunroot = '{directory}/run'\n");
+        let storage =
+            format!("[storage]\ndriver = 'vfs'\ngraphroot = '{directory}/graph'\nrunroot = '{directory}/run'\n");
         let variable = |name: &str, file: &str, content: String| {
             let path = format!("{directory}/{file}");
             fs::write(&path, content).expect("cannot write Podman's configuration");

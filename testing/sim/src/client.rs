@@ -279,7 +279,9 @@ impl Client {
     /// could stand in the way of later moves.
     async fn move_volumes(&mut self) {
         let handle = async |server: Arc<Server>| server.read().await;
-        let Ok(Ok(state)) = self.hub.request(self.site, &self.current, Self::REQUEST_TIMEOUT, handle).await else { return };
+        let Ok(Ok(state)) = self.hub.request(self.site, &self.current, Self::REQUEST_TIMEOUT, handle).await else {
+            return;
+        };
         for (owner, copy) in state.volumes.iter().filter(|(_, copy)| !copy.is_current()) {
             let removal = VolumeRemoval { owner: owner.clone(), node: copy.node.clone(), id: Some(copy.id) };
             let command = Command::Volume { at: Timestamp::EPOCH, step: VolumeStep::Remove(removal) };

@@ -11,7 +11,7 @@ use icefield_cluster::{Applied, Command, State, view};
 use icefield_plan::{Generation, GenerationNumber};
 use icefield_raft::{Disk, Group, GroupConfig, Leader, Member, MembershipError, Message, ProposeError, Start, Timings};
 use icefield_secrets::SealedClusterKey;
-use icefield_server::roster::{PeerReports, Members, Search, stay_known};
+use icefield_server::roster::{Members, PeerReports, Search, stay_known};
 use icefield_server::{Clock, LeaderState};
 use icefield_spec::{Name, Revision, SecretVersion, Timestamp};
 use parking_lot::Mutex;
@@ -180,7 +180,10 @@ impl Server {
     }
 
     /// Returns the result of a membership change, or a refusal if another server leads.
-    pub(crate) fn change<T>(&self, changed: Result<T, MembershipError>) -> Result<Result<T, MembershipError>, Rejection> {
+    pub(crate) fn change<T>(
+        &self,
+        changed: Result<T, MembershipError>,
+    ) -> Result<Result<T, MembershipError>, Rejection> {
         match changed {
             Err(MembershipError::NotLeader) => Err(self.refusal(ProposeError::NotLeader)),
             changed => Ok(changed),

@@ -164,8 +164,9 @@ impl Drop for LogsOnFailure {
 
 /// Returns the cgroups that runc has made for containers of containerd, which it names by their ids.
 fn cgroups() -> Vec<std::path::PathBuf> {
-    let entries =
-        |directory: &std::path::Path| std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    let entries = |directory: &std::path::Path| {
+        std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
+    };
     let all = entries("/sys/fs/cgroup".as_ref()).flat_map(|top| entries(&top).chain([top.clone()]).collect::<Vec<_>>());
     all.filter(|path| path.file_name().is_some_and(|name| name.len() == 64)).collect()
 }

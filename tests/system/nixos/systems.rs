@@ -31,7 +31,9 @@ fn apply_builds_a_system_and_rolls_it_out_through_the_clusters_cache() {
     // This stands for a cache.nixos.org behind a firewall.
     let upstream = TcpListener::bind("127.0.0.1:0").unwrap();
     let substituters = format!("substituters = http://{}", upstream.local_addr().unwrap());
-    cluster.environment.set("NIX_CONFIG", format!("sandbox = false\nbuild-users-group =\n{substituters}\nsubstitute = false\n"));
+    cluster
+        .environment
+        .set("NIX_CONFIG", format!("sandbox = false\nbuild-users-group =\n{substituters}\nsubstitute = false\n"));
     cluster.environment.write("shop/nixos.nix", icefield_lab::NIXOS);
     cluster.environment.write("shop/icefield.star", FILE);
     cluster.nixos_agent("n1", &[]);

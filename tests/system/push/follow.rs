@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::{assert_has, declaring};
 use crate::common::git::Pusher;
 use crate::common::secure::wait_for;
-use crate::common::{DevCluster, WAIT_TIMEOUT, TestEnvironment, output, request, service};
+use crate::common::{DevCluster, TestEnvironment, WAIT_TIMEOUT, output, request, service};
 
 /// A `git daemon` that serves a person's repository.
 struct Forge {

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use icefield::paint::style;
 use icefield::platform::{
-    CHANGES, DeployTask, Intent, OnArgs, Platform, Progress, ProgressView, RolloutRequest, ask, follow, local_secret_bytes,
-    secret_variable, unknown_service,
+    CHANGES, DeployTask, Intent, OnArgs, Platform, Progress, ProgressView, RolloutRequest, ask, follow,
+    local_secret_bytes, secret_variable, unknown_service,
 };
 use icefield::render::Table;
 use icefield::{CommandError, output};

@@ -125,7 +125,8 @@ impl Bridge {
             refused.iter().map(|pod| (pod.uid.clone(), timers.refused.get(&pod.uid).copied().unwrap_or(now))).collect();
         timers.hands_off.retain(|_, since| since.elapsed() < HANDS_OFF);
         for pod in refused {
-            let patience = if pod.place().is_some_and(is_emptying) { 6 * SCHEDULING_TIMEOUT } else { SCHEDULING_TIMEOUT };
+            let patience =
+                if pod.place().is_some_and(is_emptying) { 6 * SCHEDULING_TIMEOUT } else { SCHEDULING_TIMEOUT };
             if timers.refused[&pod.uid].elapsed() > patience {
                 tracing::info!("replacing {}, whose node the scheduler refuses", pod.id);
                 timers.hands_off.extend(pod.owner.as_ref().map(|(_, uid)| (uid.clone(), now)));

@@ -9,7 +9,7 @@ use axum::{Json, Router};
 use data_encoding::BASE64;
 use http::{StatusCode, header};
 use hyper_util::service::TowerToHyperService;
-use icefield_listen::{HttpService, Host, Limits, NewClient, Security};
+use icefield_listen::{Host, HttpService, Limits, NewClient, Security};
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};

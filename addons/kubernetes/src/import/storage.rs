@@ -119,8 +119,11 @@ impl<'a> WorkloadReader<'_, 'a> {
         let mode = if mode.starts_with('0') { u32::from_str_radix(mode, 8) } else { mode.parse() };
         let mut files = Vec::new();
         for (key, path) in items {
-            let mut arguments =
-                SourceList(vec![quote(&if only.is_empty() { format!("{directory}/{path}") } else { directory.into() })]);
+            let mut arguments = SourceList(vec![quote(&if only.is_empty() {
+                format!("{directory}/{path}")
+            } else {
+                directory.into()
+            })]);
             let content = match kind {
                 "Secret" => self.project.secret(self.shared, Some(self.namespace()), name, key),
                 _ => self.content(key, object?.at("data").get(key)?.as_text()),

@@ -21,8 +21,12 @@ fn sets() -> Vec<(String, String)> {
 fn evaluated(declaration: &str) -> Spec {
     let directory = tempfile::tempdir().unwrap();
     fs::write(directory.path().join("icefield.star"), declaration).unwrap();
-    let evaluation =
-        evaluate("icefield.star", &DirectoryLoader::new(directory.path(), 1 << 20), &BTreeMap::new(), &Limits::default());
+    let evaluation = evaluate(
+        "icefield.star",
+        &DirectoryLoader::new(directory.path(), 1 << 20),
+        &BTreeMap::new(),
+        &Limits::default(),
+    );
     evaluation.spec.unwrap_or_else(|| panic!("{declaration}\n{:#?}", evaluation.diagnostics))
 }
 

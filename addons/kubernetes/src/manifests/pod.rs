@@ -37,7 +37,8 @@ impl Compiler<'_> {
         pod.labels.insert(keys::DECLARATION.into(), self.options.namespace.to_string());
         pod.labels.insert("app.kubernetes.io/name".into(), name.name().into());
         pod.container.name = name.name().into();
-        let surroundings = [0, 1].map(|index| workload.surroundings(self.spec, &DIRECTORIES, &self.facts(workload, index)));
+        let surroundings =
+            [0, 1].map(|index| workload.surroundings(self.spec, &DIRECTORIES, &self.facts(workload, index)));
         let [(given, data), (_, other_data)] = surroundings;
         let variables = self.environment(workload, given, &mut pod);
         self.program(workload, &variables, &mut pod);

@@ -148,7 +148,8 @@ impl Compiler<'_> {
 
     fn affinity_term(&mut self, own: &ServiceName, Affinity { service, label }: &Affinity) -> core::PodAffinityTerm {
         if self.spec.services.get(service).is_some_and(|other| other.unit.run.is_proxy()) {
-            self.findings.refuse("affinity, anti_affinity", format!("{service} has no pods of Icefield's on Kubernetes"));
+            self.findings
+                .refuse("affinity, anti_affinity", format!("{service} has no pods of Icefield's on Kubernetes"));
         }
         core::PodAffinityTerm {
             label_selector: selector(keys::selector(service)),

@@ -12,8 +12,12 @@ use serde_json::{Value, json};
 use super::{JobWriter, api, has_own_network, job_id, nanos, port_label};
 
 /// The directories of a task, as the drivers `docker` and `exec` show them.
-const DIRECTORIES: Directories =
-    Directories { endpoints: "/local/endpoints", package: "/local/package", volumes: "/volumes", files: "/local/files" };
+const DIRECTORIES: Directories = Directories {
+    endpoints: "/local/endpoints",
+    package: "/local/package",
+    volumes: "/volumes",
+    files: "/local/files",
+};
 
 /// Returns a template with Nomad's own delimiters.
 fn template(dest_path: String, embedded_tmpl: String, change_mode: &'static str) -> api::Template {
@@ -242,7 +246,9 @@ impl JobWriter<'_> {
                 self.container(unit, container, variables, task);
                 return None;
             }
-            Run::Exec { .. } => self.findings.differs("exec()", "it sees only the directories of the client's chroot_env"),
+            Run::Exec { .. } => {
+                self.findings.differs("exec()", "it sees only the directories of the client's chroot_env")
+            }
             Run::Package { package, .. } => {
                 self.package(package, "local/package", task);
                 task.config.entry("work_dir").or_insert(DIRECTORIES.package.into());

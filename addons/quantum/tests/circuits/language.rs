@@ -150,7 +150,8 @@ fn includes_stay_in_the_directory() {
     let directory = tempfile::tempdir().unwrap();
     std::os::unix::fs::symlink("/etc/passwd", directory.path().join("link.inc")).unwrap();
     std::fs::write(directory.path().join("main.qasm"), "include \"link.inc\";").unwrap();
-    let error = Program::read(&QasmFile { path: directory.path().join("main.qasm"), ..QasmFile::default() }).unwrap_err();
+    let error =
+        Program::read(&QasmFile { path: directory.path().join("main.qasm"), ..QasmFile::default() }).unwrap_err();
     assert!(error.message.ends_with("is not a file in the circuit's directory"), "{error}");
 }
 

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use icefield_api::{EvaluateResponse, EvaluateRequest};
+use icefield_api::{EvaluateRequest, EvaluateResponse};
 use icefield_lang::{Evaluation, Limits, Request, evaluate_isolated};
 use icefield_spec::Spec;
 

@@ -10,5 +10,7 @@ pub(crate) fn home() -> Result<PathBuf, CommandError> {
     directory("ICEFIELD_HOME")
         .or_else(|| directory("XDG_STATE_HOME").map(|state| state.join("icefield")))
         .or_else(|| directory("HOME").map(|home| home.join(".local/state/icefield")))
-        .ok_or_else(|| CommandError::new("neither ICEFIELD_HOME nor HOME is set").hint("set ICEFIELD_HOME to a directory"))
+        .ok_or_else(|| {
+            CommandError::new("neither ICEFIELD_HOME nor HOME is set").hint("set ICEFIELD_HOME to a directory")
+        })
 }

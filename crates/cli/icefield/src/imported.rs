@@ -181,14 +181,19 @@ node("db", base = "db", cpu = "1500m", memory = "1GiB")
         assert!(imported(&[("__", "x", none)]).text().unwrap_err().contains("could name a node"));
     }
 
-#[test]
-fn a_colmena_node_keeps_its_private_address_and_its_tags() {
-let mut hive = imported(&[("colmena.db", "x86_64-linux", &["203.0.113.7", "10.0.0.9"])]);
-hive.configurations.get_mut("colmena.db").unwrap().deployment = Some(Deployment {
-target_host: Some("203.0.113.7".into()), target_user: None, target_port: None, build_on_target: false,
-tags: vec!["EU_West".into(), "pool".into()], keys: Vec::new() });
-let text = hive.text().unwrap();
-assert!(text.contains(r#"labels = {"eu-west": "true", "tag-pool": "true"}"#), "{text}");
-assert!(text.contains("--on ssh://203.0.113.7 --address 10.0.0.9"), "{text}");
-}
+    #[test]
+    fn a_colmena_node_keeps_its_private_address_and_its_tags() {
+        let mut hive = imported(&[("colmena.db", "x86_64-linux", &["203.0.113.7", "10.0.0.9"])]);
+        hive.configurations.get_mut("colmena.db").unwrap().deployment = Some(Deployment {
+            target_host: Some("203.0.113.7".into()),
+            target_user: None,
+            target_port: None,
+            build_on_target: false,
+            tags: vec!["EU_West".into(), "pool".into()],
+            keys: Vec::new(),
+        });
+        let text = hive.text().unwrap();
+        assert!(text.contains(r#"labels = {"eu-west": "true", "tag-pool": "true"}"#), "{text}");
+        assert!(text.contains("--on ssh://203.0.113.7 --address 10.0.0.9"), "{text}");
+    }
 }

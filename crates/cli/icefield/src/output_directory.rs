@@ -26,8 +26,11 @@ impl OutputDirectory {
             Err(_) => {
                 let mut entries = fs::read_dir(directory).map_err(|error| cannot("read", directory, &error))?;
                 if entries.next().is_some() {
-                    return Err(CommandError::new(format!("{} holds files that are not Icefield's", directory.display()))
-                        .hint("name a new or an empty directory"));
+                    return Err(CommandError::new(format!(
+                        "{} holds files that are not Icefield's",
+                        directory.display()
+                    ))
+                    .hint("name a new or an empty directory"));
                 }
                 // The list marks the directory as Icefield's, even if this run is interrupted.
                 let list = directory.join(LIST);

@@ -175,7 +175,12 @@ impl ImageOptions {
         let work = all.join(".work");
         let runtime = connect::runtime()?;
         let mut origin = ImageOrigin::Unchanged;
-        if !image.format.disk.into_iter().chain(["kernel", "initrd", "cmdline"]).all(|file| directory.join(file).exists())
+        if !image
+            .format
+            .disk
+            .into_iter()
+            .chain(["kernel", "initrd", "cmdline"])
+            .all(|file| directory.join(file).exists())
         {
             // The tools of a killed command may still be at work, so these directories have names of their own.
             let [scratch, draft] = ["scratch", "image"].map(|name| work.join(format!("{name}-{}", std::process::id())));

@@ -21,7 +21,8 @@ struct Source {
 fn sources() -> Vec<Source> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..").canonicalize().unwrap();
     let mut sources = Vec::new();
-    let mut directories: Vec<PathBuf> = ["addons", "crates", "testing", "tests"].map(|directory| root.join(directory)).into();
+    let mut directories: Vec<PathBuf> =
+        ["addons", "crates", "testing", "tests"].map(|directory| root.join(directory)).into();
     while let Some(directory) = directories.pop() {
         for entry in fs::read_dir(directory).unwrap() {
             let path = entry.unwrap().path();

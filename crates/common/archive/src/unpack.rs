@@ -197,7 +197,11 @@ impl Tree {
 }
 
 /// Writes a file under another name first, so that nobody sees half of it. The inner error is one of the archive.
-fn write_file<R: Read>(directory: &OwnedFd, name: &[u8], item: &mut Item<'_, R>) -> io::Result<Result<u64, UnpackError>> {
+fn write_file<R: Read>(
+    directory: &OwnedFd,
+    name: &[u8],
+    item: &mut Item<'_, R>,
+) -> io::Result<Result<u64, UnpackError>> {
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let create = |temporary: &str| openat(directory, temporary, flags, Mode::from_raw_mode(0o600));
     let (file, temporary) = with_new_name(create)?;

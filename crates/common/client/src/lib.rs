@@ -24,8 +24,8 @@ pub use client::{
 pub use heartbeat_backoff::{HeartbeatBackoff, jitter};
 pub use http::{Http, HttpOptions};
 pub use keyring::{
-    JoiningMachine, ServerDiscovery, IdentityError, IdentityDirectory, JoinError, CertRenewer, Keyring, KeyringContent, ServerList,
-    SurveyResult, join,
+    CertRenewer, IdentityDirectory, IdentityError, JoinError, JoiningMachine, Keyring, KeyringContent, ServerDiscovery,
+    ServerList, SurveyResult, join,
 };
 pub use reach::reach;
 pub use untrusted::send_untrusted;

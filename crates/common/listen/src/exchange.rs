@@ -12,7 +12,7 @@ use tokio::time::{Instant, Sleep, sleep_until, timeout};
 
 use crate::accept::ended;
 use crate::write_timeout::WriteTimeout;
-use crate::{HttpService, ConnectionSlot, Limits};
+use crate::{ConnectionSlot, HttpService, Limits};
 
 /// The time that an unauthenticated client has to finish its open requests after its time for proving its identity is over.
 const CLOSING_TIME: Duration = Duration::from_secs(5);

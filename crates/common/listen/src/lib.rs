@@ -25,6 +25,6 @@ mod write_timeout;
 
 pub use accept::serve;
 pub use handshake::Security;
-pub use host::{HttpService, Host, NewClient};
+pub use host::{Host, HttpService, NewClient};
 pub use limits::{Http2, Limits};
 pub use pool::{ConnectionSlot, Full, network};

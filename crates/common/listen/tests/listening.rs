@@ -10,7 +10,7 @@ use http::{Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
-use icefield_listen::{HttpService, Host, Http2, Limits, NewClient, Security, serve};
+use icefield_listen::{Host, Http2, HttpService, Limits, NewClient, Security, serve};
 use icefield_pki::rustls::pki_types::ServerName;
 use icefield_pki::{Authority, Credential, ExpectedPeer, Identity, KeyPair, client_config};
 use icefield_spec::Timestamp;

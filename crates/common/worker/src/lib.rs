@@ -13,5 +13,5 @@ mod run;
 mod templates;
 
 pub use failure::Failure;
-pub use run::{WorkerOutput, Limits, run_worker};
+pub use run::{Limits, WorkerOutput, run_worker};
 pub use templates::{TemplateRequest, TemplateWorker};

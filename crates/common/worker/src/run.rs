@@ -34,7 +34,11 @@ pub struct WorkerOutput {
 
 /// Starts `worker`, writes each of `questions` as a line of JSON to its standard input, and reads its standard output until the
 /// end. Returns soon after [`Limits::time`] at the latest, whatever the worker does. The process leaves no core dump.
-pub fn run_worker<Q: Serialize>(mut worker: Command, questions: impl Iterator<Item = Q>, limits: &Limits) -> WorkerOutput {
+pub fn run_worker<Q: Serialize>(
+    mut worker: Command,
+    questions: impl Iterator<Item = Q>,
+    limits: &Limits,
+) -> WorkerOutput {
     // Memory is limited by address space. By default, the worker's allocator would reserve a gigabyte of it in advance.
     worker.env("MIMALLOC_ARENA_RESERVE", "0");
     worker.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use crate::{WorkerOutput, Failure, Limits, run_worker};
+use crate::{Failure, Limits, WorkerOutput, run_worker};
 
 /// The limits for rendering the templates of a replica. All results together may have 32 MiB.
 const RENDER: Limits = Limits { memory: 64 << 20, time: Duration::from_secs(5), answer: 32 << 20 };

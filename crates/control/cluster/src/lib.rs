@@ -30,6 +30,6 @@ pub mod view;
 
 pub use catalog::EndpointCatalog;
 pub use changed_keys::changed_keys;
-pub use endpoint_table::{EndpointTable, EncodedEndpointUpdate};
+pub use endpoint_table::{EncodedEndpointUpdate, EndpointTable};
 pub use rate_limit::{Rate, RateLimits};
 pub use state::{Applied, Command, State};

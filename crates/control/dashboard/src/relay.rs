@@ -17,7 +17,7 @@ use axum::routing::any;
 use hyper_util::service::TowerToHyperService;
 use icefield_api::{ErrorBody, ErrorCode, admit_local};
 use icefield_client::Client;
-use icefield_listen::{HttpService, ConnectionSlot, Host, Limits, NewClient, Security};
+use icefield_listen::{ConnectionSlot, Host, HttpService, Limits, NewClient, Security};
 use icefield_pki::LocalToken;
 use tokio::net::TcpListener;
 

@@ -10,9 +10,9 @@ use icefield_cluster::State;
 use icefield_spec::Timestamp;
 use openraft::EntryPayload;
 
-use super::disk::Disk;
 use super::directory::{LABEL, Label, clear_removed};
 use super::directory_error::DirectoryError;
+use super::disk::Disk;
 use super::group::Group;
 use super::log::{self, Change, LogFiles};
 use super::members::Member;

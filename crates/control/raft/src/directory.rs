@@ -3,8 +3,8 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::disk::Disk;
 use super::directory_error::DirectoryError;
+use super::disk::Disk;
 use super::format::{Mismatch, mismatch};
 use super::log;
 use super::snapshot::SnapshotFile;

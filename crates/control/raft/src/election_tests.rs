@@ -13,8 +13,8 @@ use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    DirectoryDisk, InitialMembers, Group, GroupConfig, Leader, Member, Message, ProposeError, Start, Timings, Transport,
-    TransportError,
+    DirectoryDisk, Group, GroupConfig, InitialMembers, Leader, Member, Message, ProposeError, Start, Timings,
+    Transport, TransportError,
 };
 
 const NAMES: [&str; 3] = ["a", "b", "c"];

@@ -13,9 +13,9 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::confirm::ReadBarrier;
-use super::disk::Disk;
 use super::directory::{Label, is_used};
 use super::directory_error::DirectoryError;
+use super::disk::Disk;
 use super::leader::{Leader, watch_leader};
 use super::leader_contact::LeaderContact;
 use super::log::LogStore;

@@ -27,11 +27,11 @@
 mod backup;
 mod blocking;
 mod confirm;
+mod directory;
+mod directory_error;
 mod disk;
 #[cfg(test)]
 mod election_tests;
-mod directory;
-mod directory_error;
 mod format;
 #[doc(hidden)]
 pub mod fuzz;
@@ -63,13 +63,13 @@ mod voters;
 
 pub use backup::{DirectoryContents, RestoreError, Restored, new_group, read_directory, recover, restore};
 pub use blocking::blocking;
-pub use disk::{Disk, DiskFile, DiskLock, DirectoryDisk};
 pub use directory::{check_format, is_used, mark_removed, was_removed};
 pub use directory_error::DirectoryError;
+pub use disk::{DirectoryDisk, Disk, DiskFile, DiskLock};
 pub use group::{Group, GroupConfig, GroupError};
 pub use leader::Leader;
 pub use members::{InitialMembers, Member};
-pub use membership::{MembershipError, MemberInfo};
+pub use membership::{MemberInfo, MembershipError};
 pub use propose::ProposeError;
 pub use rpc::{GROUP_HEADER, Rpc, RpcError, TO_HEADER};
 pub use runtime::seed_elections;

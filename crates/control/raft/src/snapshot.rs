@@ -8,8 +8,8 @@ use icefield_cluster::State;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::disk::Disk;
 use super::directory_error::DirectoryError;
+use super::disk::Disk;
 use super::format::{Mismatch, mismatch};
 use super::types::{LogId, Membership};
 use crate::blocking::blocking;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use tempfile::TempDir;
 
-use super::disk::{Disk, DirectoryDisk};
+use super::disk::{DirectoryDisk, Disk};
 use super::log::LogStore;
 use super::machine::Machine;
 use super::snapshot::SnapshotFile;

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::snapshot::{self, Position};
 use crate::{
-    Disk, DirectoryDisk, Group, GroupConfig, Leader, Member, Message, RestoreError, Start, Timings, Transport,
+    DirectoryDisk, Disk, Group, GroupConfig, Leader, Member, Message, RestoreError, Start, Timings, Transport,
     TransportError, restore,
 };
 

@@ -1,7 +1,7 @@
 use std::path::PathBuf;
 
 use axum::Router;
-use icefield_api::{EvaluateResponse, EvaluateRequest};
+use icefield_api::{EvaluateRequest, EvaluateResponse};
 use icefield_spec::Spec;
 
 /// Evaluates Starlark files, given the applied spec. It may block, and must be safe with any files.

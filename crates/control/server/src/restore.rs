@@ -2,7 +2,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use icefield_cluster::State;
-use icefield_raft::{Disk, DirectoryError, Member, RestoreError, Restored};
+use icefield_raft::{DirectoryError, Disk, Member, RestoreError, Restored};
 use icefield_secrets::{ClusterKey, RecoveryError, RecoveryKey, ServerKey};
 
 use crate::clock::Clock;

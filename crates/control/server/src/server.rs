@@ -5,12 +5,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use icefield_api::{JoinResponse, JoinRequest, ServerMove};
-use icefield_client::{Client, ClientError, Http, HttpOptions, CertRenewer};
+use icefield_api::{JoinRequest, JoinResponse, ServerMove};
+use icefield_client::{CertRenewer, Client, ClientError, Http, HttpOptions};
 use icefield_cluster::RateLimits;
 use icefield_cluster::reconcile::Config;
 use icefield_pki::ExpectedPeer;
-use icefield_raft::{Disk, DirectoryDisk, DirectoryError, InitialMembers, Group, GroupConfig, GroupError, Member, Start, Timings};
+use icefield_raft::{
+    DirectoryDisk, DirectoryError, Disk, Group, GroupConfig, GroupError, InitialMembers, Member, Start, Timings,
+};
 use icefield_worker::TemplateWorker;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
@@ -170,7 +172,8 @@ impl Server {
         };
         let keyring = prepared.as_ref().map(|prepared| prepared.keyring.clone());
         let ServerConfig { name, data, timings, cluster, begin, audit_to, templates, extras, .. } = config;
-        let disk = DirectoryDisk::open(data.clone()).map_err(|source| DirectoryError::Io { path: data.clone(), source });
+        let disk =
+            DirectoryDisk::open(data.clone()).map_err(|source| DirectoryError::Io { path: data.clone(), source });
         let disk: Arc<dyn Disk> = Arc::new(disk.map_err(GroupError::from)?);
         if icefield_raft::was_removed(&*disk) {
             return Err(StartError::Removed(name));
@@ -188,7 +191,8 @@ impl Server {
         let transport = Arc::new(HttpTransport::new(own_http()));
         let group = GroupConfig { name, start, disk: Arc::clone(&disk), transport, timings };
         let group = Arc::new(Group::start(group).await?);
-        let packages = PackageReplicator::open(&data, Arc::clone(&group), http.clone()).map_err(StartError::Packages)?;
+        let packages =
+            PackageReplicator::open(&data, Arc::clone(&group), http.clone()).map_err(StartError::Packages)?;
         let packages = Arc::new(packages);
         let leading = Arc::new(LeaderState::new(Arc::clone(&group), cluster, clock));
         let (ending, ends) = watch::channel(false);

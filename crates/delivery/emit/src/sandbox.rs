@@ -29,7 +29,10 @@ pub(crate) fn unwritable_of_container(container: &Container) -> Option<&'static 
         (container.vm.is_some(), "isolation = \"vm\""),
         (container.credentials.is_some(), "credentials"),
         (!container.publish.is_empty(), "published ports"),
-        (container.mounts.values().any(|mount| matches!(mount, ContainerMount::Package { .. })), "a mounted directory()"),
+        (
+            container.mounts.values().any(|mount| matches!(mount, ContainerMount::Package { .. })),
+            "a mounted directory()",
+        ),
     ])
 }
 

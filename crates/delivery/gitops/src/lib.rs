@@ -33,9 +33,9 @@
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
+mod directories;
 mod endpoint;
 mod error;
-mod directories;
 #[doc(hidden)]
 pub mod fuzz;
 mod git;
@@ -49,9 +49,9 @@ mod session;
 mod tree;
 mod wire;
 
+pub use directories::{Directories, random_hex, remove_tree};
 pub use endpoint::{Developer, Endpoint, HostKey, ask_socket, serve_https, serve_rounds, serve_socket, serve_ssh};
 pub use error::PushError;
-pub use directories::{Directories, random_hex, remove_tree};
 pub use git::Git;
 pub use kept::{KeptRepository, declaration_of};
 pub use propose::{Proposal, flake_machine, propose};

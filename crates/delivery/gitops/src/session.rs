@@ -163,7 +163,12 @@ impl Session {
     ///
     /// # Errors
     /// It cannot be read.
-    pub fn open(directory: &Path, directories: Directories, connections: Connections, search_path: OsString) -> io::Result<Self> {
+    pub fn open(
+        directory: &Path,
+        directories: Directories,
+        connections: Connections,
+        search_path: OsString,
+    ) -> io::Result<Self> {
         let ticket: Ticket = serde_json::from_slice(&std::fs::read(directory.join(Ticket::FILE))?)?;
         // Builds run as other users, who must read the files. The directories above keep everybody else out.
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));

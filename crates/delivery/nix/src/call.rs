@@ -345,11 +345,12 @@ mod tests {
         assert_eq!(error.to_string(), "trying: the evaluation takes more than 16MiB of memory");
     }
 
-#[test]
-fn the_trace_of_an_evaluation_is_only_in_the_log() {
-let log = tempfile::NamedTempFile::new().unwrap();
-let error = sh(r"printf 'error:\n       … while calling\n       error: typo\n' >&2; exit 1").log(log.path()).run();
-assert!(matches!(error, Err(NixError::Failed { output, .. }) if output.trim() == "error: typo"));
-assert!(std::fs::read_to_string(log).unwrap().contains("while calling"));
-}
+    #[test]
+    fn the_trace_of_an_evaluation_is_only_in_the_log() {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let error =
+            sh(r"printf 'error:\n       … while calling\n       error: typo\n' >&2; exit 1").log(log.path()).run();
+        assert!(matches!(error, Err(NixError::Failed { output, .. }) if output.trim() == "error: typo"));
+        assert!(std::fs::read_to_string(log).unwrap().contains("while calling"));
+    }
 }

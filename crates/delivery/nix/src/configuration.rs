@@ -81,11 +81,22 @@ impl Nix {
     /// # Errors
     /// Fails if the configuration cannot be evaluated.
     pub fn configuration(&self, source: &str, name: &str, impure: bool) -> Result<Configuration, NixError> {
-        self.ask(source, impure, &format!("all: ({ASK}) all.{}", nix_string(name)), format!("evaluating {source}#{name}"))
+        self.ask(
+            source,
+            impure,
+            &format!("all: ({ASK}) all.{}", nix_string(name)),
+            format!("evaluating {source}#{name}"),
+        )
     }
 
     /// Applies a Nix function to the set of all configurations, and returns the result.
-    fn ask<T: DeserializeOwned>(&self, source: &str, impure: bool, function: &str, what: String) -> Result<T, NixError> {
+    fn ask<T: DeserializeOwned>(
+        &self,
+        source: &str,
+        impure: bool,
+        function: &str,
+        what: String,
+    ) -> Result<T, NixError> {
         let hive = include_str!("../../../../nix/hive.nix");
         let mut command = self.command(["eval", "--json", "--no-write-lock-file"]);
         let mut own = own_directory(source);
@@ -110,7 +121,7 @@ impl Nix {
         command.args(["--apply", function]).current_dir(wrapper.path());
         let readable = [with_repositories(&own), vec![wrapper.path().to_owned()]].concat();
         let confinement = if impure { None } else { self.confinement(Some(&readable))? };
-let answer = Call::new(command, &*what).confined(confinement).run()?;
+        let answer = Call::new(command, &*what).confined(confinement).run()?;
         serde_json::from_str(&answer)
             .map_err(|_| NixError::Unreadable { what, answer: answer.chars().take(200).collect() })
     }

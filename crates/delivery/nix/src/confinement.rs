@@ -233,7 +233,8 @@ mod tests {
     fn neither_a_repository_of_the_whole_home_directory_nor_a_false_link_opens_other_directories() {
         let home = tempfile::tempdir().unwrap();
         let at = |name: &str| home.path().canonicalize().unwrap().join(name);
-        for directory in [".git", "alone", "work/.git/objects", "work/.git/worktrees/a", "work/shop", "linked", "false"] {
+        for directory in [".git", "alone", "work/.git/objects", "work/.git/worktrees/a", "work/shop", "linked", "false"]
+        {
             fs::create_dir_all(at(directory)).unwrap();
         }
         fs::write(at("work/.git/worktrees/a/gitdir"), format!("{}\n", at("linked/.git").display())).unwrap();

@@ -239,7 +239,8 @@ fn literals(text: &str) -> (Vec<Literal>, Option<String>) {
             _ if at > 0 && tokens[at - 1].0 == TOKEN_INTERPOL_END => {}
             TOKEN_PATH_REL | TOKEN_PATH_ABS | TOKEN_PATH_HOME => {
                 let goes_on = tokens.get(at + 1).is_some_and(|(next, _)| *next == TOKEN_INTERPOL_START);
-                let path = if goes_on { written.rsplit_once('/').map_or("", |(directory, _)| directory) } else { written };
+                let path =
+                    if goes_on { written.rsplit_once('/').map_or("", |(directory, _)| directory) } else { written };
                 found.push(Literal::Path(if path.is_empty() { "/".into() } else { path.to_owned() }));
             }
             _ => {}

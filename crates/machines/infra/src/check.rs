@@ -202,7 +202,8 @@ impl Checker<'_> {
         for (at, provider) in self.infrastructure.providers.iter().enumerate() {
             let subject = Subject::Provider(at);
             if !seen.insert((&provider.name, provider.settings.get("alias").and_then(Value::as_str))) {
-                let mistake = InfraError::new(subject.clone(), format!("there is a provider {} already", provider.name));
+                let mistake =
+                    InfraError::new(subject.clone(), format!("there is a provider {} already", provider.name));
                 self.mistakes.push(mistake.help("a second one needs the setting \"alias\""));
             }
             self.credentials(&subject, &provider.settings);
@@ -240,7 +241,8 @@ impl Checker<'_> {
     fn backend(&mut self, backend: &Backend) {
         self.credentials(&Subject::Backend, &backend.settings);
         if let Some((key, _)) = backend.settings.iter().find(|(_, value)| !references(value).is_empty()) {
-            let mistake = InfraError::new(Subject::Backend, "a backend cannot have references or secrets").at(Some(key));
+            let mistake =
+                InfraError::new(Subject::Backend, "a backend cannot have references or secrets").at(Some(key));
             self.mistakes.push(mistake.help("it reads credentials from its own environment variables"));
         }
         // These tell states apart in the backends that there are.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use icefield_spec::Name;
 
 use crate::reference::references;
-use crate::{Address, Infrastructure, InfraError, Reference, Resource, Settings, Subject, Target};
+use crate::{Address, InfraError, Infrastructure, Reference, Resource, Settings, Subject, Target};
 
 /// A resource with the declaration that it comes from.
 #[derive(Debug)]

@@ -7,7 +7,7 @@ use std::str::FromStr;
 use icefield_spec::{Base, Bytes, Cpu, Host, Machine, Name, NixModule, Pool, Spec};
 use serde::{Deserialize, Serialize};
 
-use crate::{Infrastructure, InfraError, Subject};
+use crate::{InfraError, Infrastructure, Subject};
 
 /// A pool of Kubernetes machines.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -16,7 +16,7 @@ mod workloads;
 
 pub use auth::access::Access;
 pub use auth::audit::{AuditBreak, AuditEntry, AuditFacts, AuditLog};
-pub use auth::enroll::{EnrollResponse, EnrollRequest, RenewResponse, RenewRequest};
+pub use auth::enroll::{EnrollRequest, EnrollResponse, RenewRequest, RenewResponse};
 pub use auth::join_token::{JoinRole, JoinTokenRequest, JoinTokenStatus, JoinTokens, PoolLimit};
 pub use auth::local::{admit_local, is_local_url};
 pub use auth::login::{DeviceAuthorization, LoginGrant, LoginOptions, LoginRequest, LoginResponse, SessionToken};
@@ -24,7 +24,7 @@ pub use auth::mesh::{DeniedCalls, ServiceCertificate, ServiceCertificateRequest}
 pub use auth::registry_login::{RegistryLogin, RegistryLoginRequest};
 pub use auth::role::Role;
 pub use auth::secret::{
-    BackupKeyResponse, BackupKeyRequest, Done, NodeSecrets, SecretResponse, SecretList, SecretRequest, SecretStatus,
+    BackupKeyRequest, BackupKeyResponse, Done, NodeSecrets, SecretList, SecretRequest, SecretResponse, SecretStatus,
     SecretValue, ServerKeyRequest,
 };
 pub use auth::sso::{
@@ -50,7 +50,7 @@ pub use fleet::base::{
     BaseHistory, BaseRolloutResponse, BaseStatus, NodeHistory, SystemEntry, SystemReport, SystemState,
 };
 pub use fleet::clock::{ClockBound, ClockReport, ClockState, ServerTime};
-pub use fleet::drain::{PinReason, DrainOutcome, DrainReport, DrainWait, DrainedReplica, ReplicaMove};
+pub use fleet::drain::{DrainOutcome, DrainReport, DrainWait, DrainedReplica, PinReason, ReplicaMove};
 pub use fleet::driver::{Driver, InvalidDriver};
 pub use fleet::heartbeat::{Alive, Capacity, Endpoints, Exit, Heartbeat, HeartbeatReply, ReplicaReport};
 pub use fleet::heartbeat_lines::HeartbeatLines;
@@ -58,9 +58,9 @@ pub use fleet::node::{NodeAction, NodeAddresses, NodeState};
 pub use fleet::node_condition::{FullDisk, NodeCondition, NodeConditionKind, runaway_words};
 pub use fleet::past_generation::PastGeneration;
 pub use fleet::reachability::{Reach, Unreachable, WatchedNode};
-pub use fleet::relay::{NodeResponse, NodeMessage, RelayResponse, RelayBatch, LivenessReport};
+pub use fleet::relay::{LivenessReport, NodeMessage, NodeResponse, RelayBatch, RelayResponse};
 pub use fleet::risk::{FailureSignal, Hardware, Risk, RiskLevel};
-pub use fleet::server::{JoinResponse, JoinRequest, KnownServer, ServerEntry, ServerMove, ServerPresence, Servers};
+pub use fleet::server::{JoinRequest, JoinResponse, KnownServer, ServerEntry, ServerMove, ServerPresence, Servers};
 pub use observability::archived_log::{ArchivedLog, ArchivedLogs};
 pub use observability::condition::{Alert, Condition, ConditionKind};
 pub use observability::counters::{
@@ -68,9 +68,9 @@ pub use observability::counters::{
     VolumeCounters,
 };
 pub use observability::dashboard::{
-    CallerStatus, EvaluateResponse, EvaluateRequest, LiveNode, LiveService, LiveUpdate, NodeReplicas, ServiceDetail,
+    CallerStatus, EvaluateRequest, EvaluateResponse, LiveNode, LiveService, LiveUpdate, NodeReplicas, ServiceDetail,
 };
-pub use observability::event::{Event, EventKind, Events, NoteResponse, NoteRequest};
+pub use observability::event::{Event, EventKind, Events, NoteRequest, NoteResponse};
 pub use observability::kpi::{Kpis, ObjectiveStatus, ServiceKpis, Severity};
 pub use observability::log_entry::{LogEntry, TIMED_LOG};
 pub use observability::log_sink::LogSinkFailure;
@@ -96,12 +96,12 @@ pub use protocol::stale::Stale;
 pub use protocol::state_version::StateVersion;
 pub use protocol::trace_parent::{InvalidTraceParent, TraceParent};
 pub use scheduling::autoscaling::{
-    ExpectedLoad, Forecast, ForecastUse, ScalingBlocker, PastLoad, Replay, RuleOutcome, ScaleReason, ScalingRule,
+    ExpectedLoad, Forecast, ForecastUse, PastLoad, Replay, RuleOutcome, ScaleReason, ScalingBlocker, ScalingRule,
 };
 pub use scheduling::explain::{ExplainedReplica, ServiceExplanation};
 pub use scheduling::rebalance::{
-    MeasuredInputs, ProblemBasis, RebalanceResponse, RebalanceLayout, RebalanceProblem, RebalanceProblemRequest,
-    RebalanceProposal, RebalanceRequest, RebalanceStart, RebalanceStatus, RebalanceStop, Reservation, SolverOutcome,
+    MeasuredInputs, ProblemBasis, RebalanceLayout, RebalanceProblem, RebalanceProblemRequest, RebalanceProposal,
+    RebalanceRequest, RebalanceResponse, RebalanceStart, RebalanceStatus, RebalanceStop, Reservation, SolverOutcome,
 };
 pub use scheduling::sizes::{SizeReason, Sizing};
 pub use storage::volume::{
@@ -116,11 +116,12 @@ pub use workloads::endpoints::{
     EndpointChanges, EndpointDifference, EndpointMark, EndpointUpdate, EndpointWatch, NameChanges, ServiceEndpoints,
 };
 pub use workloads::job::{
-    AttemptOutcome, JobAttempt, JobHistory, JobRun, JobRunResponse, JobRunRequest, JobStatus, Jobs, RunCause, RunOutcome,
+    AttemptOutcome, JobAttempt, JobHistory, JobRun, JobRunRequest, JobRunResponse, JobStatus, Jobs, RunCause,
+    RunOutcome,
 };
 pub use workloads::report::{FieldChange, PlanReport, PlannedChange, UnplacedReason, UnplacedReplica};
-pub use workloads::rollout::{RolloutAction, RolloutResponse, RolloutEntry, RolloutHistory, RolloutPhase};
-pub use workloads::scale::{PlannedScale, Scale, ScaleResponse, ScaleRequest};
+pub use workloads::rollout::{RolloutAction, RolloutEntry, RolloutHistory, RolloutPhase, RolloutResponse};
+pub use workloads::scale::{PlannedScale, Scale, ScaleRequest, ScaleResponse};
 pub use workloads::session::{SessionEnd, SessionRequest, TerminalRequest, WindowSize};
 
 /// The version of the responses' format.

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::rc::Rc;
 
-use icefield_infra::{Infrastructure, InfraError, Subject, find_reference};
+use icefield_infra::{InfraError, Infrastructure, Subject, find_reference};
 use icefield_tsn::{Part, Rejection};
 
 use crate::Diagnostic;

@@ -3,7 +3,7 @@ use std::iter;
 use std::path::PathBuf;
 use std::process::Command;
 
-use icefield_worker::{WorkerOutput, Failure, run_worker};
+use icefield_worker::{Failure, WorkerOutput, run_worker};
 use serde::{Deserialize, Serialize};
 
 use crate::failure::out_of_memory;

@@ -3,7 +3,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::evaluate::evaluate_for;
 use crate::failure::out_of_memory;
-use crate::{Diagnostic, Evaluation, DirectoryLoader, LoadError, Loader, Request};
+use crate::{Diagnostic, DirectoryLoader, Evaluation, LoadError, Loader, Request};
 
 /// The stack size of the evaluation, in bytes. It is enough for any nesting that people write, and unused pages cost nothing.
 pub(crate) const STACK: usize = 256 << 20;
@@ -44,8 +44,10 @@ fn on_big_stack(request: Request) -> Evaluation {
     let root = request.root.clone();
     let memory = request.limits.memory;
     let thread = std::thread::Builder::new().stack_size(STACK).spawn(move || {
-        let loader =
-            RequestLoader { request: &request, directory: DirectoryLoader::new(&request.directory, request.limits.source) };
+        let loader = RequestLoader {
+            request: &request,
+            directory: DirectoryLoader::new(&request.directory, request.limits.source),
+        };
         catch_unwind(AssertUnwindSafe(|| {
             evaluate_for(request.team.as_ref(), &request.root, &loader, &request.vars, &request.limits)
         }))

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
-use icefield_lang::{Evaluation, DirectoryLoader, Limits, Request, evaluate, evaluate_isolated, worker_main};
+use icefield_lang::{DirectoryLoader, Evaluation, Limits, Request, evaluate, evaluate_isolated, worker_main};
 use libtest_mimic::{Arguments, Trial};
 use tempfile::TempDir;
 

@@ -123,7 +123,12 @@ impl Network {
 
 /// Describes flow number `at`. `place` is its place among the flows that leave by the same port of a node; `None` for a device,
 /// which sends on time by its own means.
-fn scheduled(topology: &Topology<'_>, at: usize, path: &Path, place: Option<usize>) -> Result<ScheduledFlow, Rejection> {
+fn scheduled(
+    topology: &Topology<'_>,
+    at: usize,
+    path: &Path,
+    place: Option<usize>,
+) -> Result<ScheduledFlow, Rejection> {
     let Network { settings, flows, .. } = topology.network;
     let first = &path.windows[0];
     let link = topology.link(first.port);

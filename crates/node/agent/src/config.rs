@@ -10,7 +10,7 @@ use icefield_spec::{Host, Name};
 use icefield_worker::TemplateWorker;
 
 use crate::{
-    LogRetention, ExchangeConfig, GuestConfig, HostConfig, LogLimits, Security, ServiceUsers, SystemConfig,
+    ExchangeConfig, GuestConfig, HostConfig, LogLimits, LogRetention, Security, ServiceUsers, SystemConfig,
     SystemdConfig, Timings,
 };
 

@@ -153,7 +153,8 @@ mod tests {
 
     fn outcomes(needs: impl Iterator<Item = f32>, fixed: u32) -> [RuleOutcome; 5] {
         let trace = Trace { start: 7_000, step: 1, needs: needs.collect() };
-        let auto = Autoscale { scale_down_delay: Millis::new(5_000), day: Millis::new(120_000), ..Autoscale::new(1, 40) };
+        let auto =
+            Autoscale { scale_down_delay: Millis::new(5_000), day: Millis::new(120_000), ..Autoscale::new(1, 40) };
         ScalingRule::ALL.map(|rule| Replayer { trace: &trace, auto: &auto, start: 5, fixed }.run(rule))
     }
 

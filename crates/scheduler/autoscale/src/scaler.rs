@@ -93,7 +93,11 @@ impl Scaler {
             .unwrap_or((measured, Cause::Load));
         let grown = auto.clamp(wanted.min(replicas.saturating_mul(2).max(replicas.saturating_add(4))));
         // A trend is not held: it says nothing about the time after the next start.
-        let held = self.remember(now, measured.max(expected).max(kept).min(grown.max(replicas)), lessons.scale_down_delay(auto));
+        let held = self.remember(
+            now,
+            measured.max(expected).max(kept).min(grown.max(replicas)),
+            lessons.scale_down_delay(auto),
+        );
         if grown > replicas { (grown, cause) } else { (auto.clamp(held.max(wanted).min(replicas)), Cause::Load) }
     }
 

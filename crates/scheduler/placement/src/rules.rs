@@ -4,14 +4,14 @@
 //! node or refuses it; a soft rule gives it points.
 
 mod acceptance;
+mod affinity;
+mod anti_affinity;
 mod balance;
 mod capacity;
 mod driver;
 mod dynamic_ports;
 mod evenness;
 mod fixed_port;
-mod anti_affinity;
-mod affinity;
 mod layout;
 mod max_skew;
 mod min_domains;

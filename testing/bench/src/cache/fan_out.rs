@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use icefield_cache::{
-    Cache, CacheInfo, Fetcher, Directory, Limits, Peer, Peers, PublicKey, SecretKey, Security, Server, Source, Tokens,
+    Cache, CacheInfo, Directory, Fetcher, Limits, Peer, Peers, PublicKey, SecretKey, Security, Server, Source, Tokens,
 };
 use icefield_client::{Http, HttpOptions};
 use serde::Serialize;

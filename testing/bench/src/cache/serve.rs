@@ -120,7 +120,8 @@ impl ServerPair {
             None => {
                 let directory = text(&at("directory"));
                 let mut push = Command::new(crate::dev_cluster::binary(common)?);
-                push.args(["cache", "push", "--to", &directory, "--key", &key, "--store-root", &root]).args(paths.lines());
+                push.args(["cache", "push", "--to", &directory, "--key", &key, "--store-root", &root])
+                    .args(paths.lines());
                 if !push.output()?.status.success() {
                     return Err("the directory cannot be filled".into());
                 }

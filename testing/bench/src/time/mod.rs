@@ -75,7 +75,11 @@ pub(crate) async fn measure(common: &Common, arguments: &TimeArguments) -> Resul
 fn press(common: &Common, arguments: &TimeArguments, clock: GuestClock) -> Result<Value, Failure> {
     let directory = tempfile::tempdir()?;
     let mut compile = Command::new(binary(common)?);
-    compile.arg("compile").arg(common.examples.join("press")).args(["--target", "systemd", "--out"]).arg(directory.path());
+    compile
+        .arg("compile")
+        .arg(common.examples.join("press"))
+        .args(["--target", "systemd", "--out"])
+        .arg(directory.path());
     let compiled = compile.output()?;
     if !compiled.status.success() {
         return Err(String::from_utf8_lossy(&compiled.stderr).into());

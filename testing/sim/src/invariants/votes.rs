@@ -33,7 +33,8 @@ mod tests {
 
     #[test]
     fn sees_who_has_no_vote_has_moved_or_is_gone() {
-        let seat = |name: &str, votes| MemberInfo { number: 1, member: Member::new(name, format!("http://{name}")), votes };
+        let seat =
+            |name: &str, votes| MemberInfo { number: 1, member: Member::new(name, format!("http://{name}")), votes };
         let members = |names: &[&str]| names.iter().map(|name| ((*name).into(), format!("http://{name}"))).collect();
         let both = [seat("s1", true), seat("s2", true)];
         assert_eq!(check("s1", &both, &members(&["s1", "s2"])), Ok(()));

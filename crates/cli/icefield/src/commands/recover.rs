@@ -3,7 +3,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::Args;
-use icefield_raft::{Disk, DirectoryDisk};
+use icefield_raft::{DirectoryDisk, Disk};
 use icefield_server::Clock;
 
 use crate::command_error::CommandError;

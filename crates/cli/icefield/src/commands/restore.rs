@@ -3,7 +3,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::Args;
-use icefield_raft::{Disk, DirectoryDisk, Member};
+use icefield_raft::{DirectoryDisk, Disk, Member};
 use icefield_secrets::RecoveryKey;
 use icefield_server::RestoreSecrets;
 

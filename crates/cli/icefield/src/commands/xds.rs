@@ -14,7 +14,7 @@ use clap::Args;
 use hyper_util::service::TowerToHyperService;
 use icefield_client::{Client, ClientError};
 use icefield_emit::{EnvoyGateway, EnvoyResources};
-use icefield_listen::{HttpService, Host, Limits, NewClient, Security, network};
+use icefield_listen::{Host, HttpService, Limits, NewClient, Security, network};
 use icefield_plan::Endpoint;
 use icefield_spec::{Revision, ServiceName, Spec};
 use parking_lot::Mutex;

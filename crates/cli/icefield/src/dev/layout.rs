@@ -192,7 +192,8 @@ impl Layout {
         for (directory, mode) in [("logs", 0o700), ("servers", 0o700), ("nodes", 0o711), ("unplugged", 0o700)] {
             let directory = self.root.join(directory);
             let created = DirBuilder::new().recursive(true).mode(mode).create(&directory);
-            created.map_err(|error| CommandError::caused_by(format!("cannot create {}", directory.display()), &error))?;
+            created
+                .map_err(|error| CommandError::caused_by(format!("cannot create {}", directory.display()), &error))?;
         }
         Ok(())
     }

@@ -28,7 +28,7 @@ use crate::building::{BuildArguments, BuildFailure, BuildListener, Builds, Scope
 use crate::command_error::CommandError;
 use crate::paint::style;
 use crate::render::{self, LiveText};
-use crate::source::{Evaluated, SourceErrors, Source};
+use crate::source::{Evaluated, Source, SourceErrors};
 
 /// The options of a dev cluster.
 #[derive(Debug, Clone)]

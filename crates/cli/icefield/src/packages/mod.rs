@@ -1,8 +1,8 @@
 //! The files that programs come with: packed from directories and downloads, and sent to the cluster.
 
 mod closures;
-mod download;
 mod directory;
+mod download;
 mod send;
 
 use std::path::{Path, PathBuf};
@@ -47,7 +47,9 @@ pub(crate) fn pack(spec: &mut Spec, directory: &Path) -> Result<Vec<PathBuf>, Bu
             Some((_, path)) => path.clone(),
             None => {
                 let packed = match &**package {
-                    Package::Directory { path, exclude } => directory::pack(&packages, directory, path, exclude, &mut watched),
+                    Package::Directory { path, exclude } => {
+                        directory::pack(&packages, directory, path, exclude, &mut watched)
+                    }
                     Package::File { path } => directory::pack_file(&packages, directory, path, &mut watched),
                     Package::Download { url, sha256 } => download::pack(&packages, url, sha256.as_deref()),
                     Package::Stored { .. } => continue,

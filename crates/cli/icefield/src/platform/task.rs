@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use icefield_spec::{Name, ReplicaIndex, ServiceName};
 
-use super::{Intent, KubernetesArgs, ManifestImport, OnArgs, Platform, SpecSource, RolloutRequest};
+use super::{Intent, KubernetesArgs, ManifestImport, OnArgs, Platform, RolloutRequest, SpecSource};
 use crate::cli::Cli;
 use crate::command_error::CommandError;
 

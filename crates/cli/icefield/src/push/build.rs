@@ -13,7 +13,7 @@ use icefield_gitops::Sandbox;
 use icefield_nix::{Nix, NixConfig};
 use icefield_spec::{DeclarationName, Image, ImageReference, Run, Spec, StorePath};
 
-use super::worker::{BuildResponse, BuildJob, BuildStep, CLOSURES, VARIABLES, units};
+use super::worker::{BuildJob, BuildResponse, BuildStep, CLOSURES, VARIABLES, units};
 use super::{Pipeline, open_packages};
 use crate::command_error::CommandError;
 use crate::connect::is_development;
@@ -133,8 +133,10 @@ impl Pipeline<'_> {
         let build = &self.workshop.build;
         let own = build.nix.config();
         let directory = self.session.new_path("store").display().to_string();
-        let store =
-            format!("local?store={}&real={directory}/store&state={directory}/state&log={directory}/log", own.store_directory());
+        let store = format!(
+            "local?store={}&real={directory}/store&state={directory}/state&log={directory}/log",
+            own.store_directory()
+        );
         let failed = |error| CommandError::caused_by("what was built cannot be taken over", &error);
         let nix = Nix::find(NixConfig { store: Some(store), ..own.clone() }).map_err(failed)?;
         if !services.is_empty() {

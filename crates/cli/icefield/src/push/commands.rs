@@ -9,7 +9,7 @@ use icefield_gitops::{KeptRepository, Session};
 use icefield_spec::{DeclarationName, ServiceName};
 
 use super::rollout::{Waiting, addresses, withdrawal};
-use super::{Pipeline, BuildSettings};
+use super::{BuildSettings, Pipeline};
 use crate::command_error::CommandError;
 use crate::commands::logs::{self, LogsArgs};
 use crate::followed::Followed;

@@ -7,7 +7,7 @@ use icefield_spec::{Bytes, Spec, StorePath};
 
 use super::build::Commit;
 use super::rollout::Waiting;
-use super::{Pipeline, BuildSettings, open_packages};
+use super::{BuildSettings, Pipeline, open_packages};
 use crate::command_error::CommandError;
 use crate::packages::send_from;
 use crate::paint::safe_for_terminal;

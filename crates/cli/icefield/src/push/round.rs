@@ -18,7 +18,7 @@ use super::build::Commit;
 use super::recommended::recommended;
 use super::rollout::Waiting;
 use super::worker::units;
-use super::{Pipeline, BuildSettings};
+use super::{BuildSettings, Pipeline};
 use crate::command_error::CommandError;
 use crate::connect;
 

@@ -108,7 +108,10 @@ fn answer(BuildJob { directory, policy, step }: BuildJob, mut build: BuildArgume
         let name = path.base_name().parse().map_err(io::Error::other)?;
         files.extend(packed.open_nar(&name)?.map(|(file, size)| (path.clone(), file, size)));
     }
-    write(&BuildResponse { packages: Some(files.iter().map(|(path, _, size)| (path.clone(), *size)).collect()), spec })?;
+    write(&BuildResponse {
+        packages: Some(files.iter().map(|(path, _, size)| (path.clone(), *size)).collect()),
+        spec,
+    })?;
     let mut output = io::stdout().lock();
     files.into_iter().try_for_each(|(_, mut file, _)| io::copy(&mut file, &mut output).map(drop))?;
     Ok(output.flush()?)

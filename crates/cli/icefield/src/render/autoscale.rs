@@ -11,8 +11,16 @@ const HEIGHT: u32 = 10;
 
 /// Returns the state of a service's autoscaler, its chart, and the changes to come.
 pub(crate) fn forecast(forecast: &Forecast) -> String {
-    let Forecast { service, autoscale: Autoscale { min, max, .. }, replicas, scale_down_delay, start, judged, too_high, .. } =
-        forecast;
+    let Forecast {
+        service,
+        autoscale: Autoscale { min, max, .. },
+        replicas,
+        scale_down_delay,
+        start,
+        judged,
+        too_high,
+        ..
+    } = forecast;
     let need = forecast.need.map(|need| format!("; its load needs {need:.1}")).unwrap_or_default();
     let proposed = forecast.proposed.map(|proposed| format!("; proposed: {proposed}")).unwrap_or_default();
     let mut text = format!("{service} has {} ({min} to {max}){need}{proposed}\n", count((*replicas).into(), "replica"));
@@ -27,7 +35,10 @@ pub(crate) fn forecast(forecast: &Forecast) -> String {
         ForecastUse::Distrusted => "not used, until they are right again".into(),
     };
     let errors = if *judged > 0 { format!("; {too_high} of {judged} were too high") } else { String::new() };
-    text += &format!("\n{}\nrule       {rule} them for {scale_down_delay}\nforecasts  {forecasts}{errors}\n", chart(forecast));
+    text += &format!(
+        "\n{}\nrule       {rule} them for {scale_down_delay}\nforecasts  {forecasts}{errors}\n",
+        chart(forecast)
+    );
     for (at, (when, replicas)) in forecast.changes.iter().enumerate() {
         let title = if at == 0 { "next" } else { "" };
         text += &format!("{title:<10} {}  {}\n", time(*when, "%H:%M:%S"), count((*replicas).into(), "replica"));

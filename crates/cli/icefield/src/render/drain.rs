@@ -1,4 +1,4 @@
-use icefield_api::{PinReason, DrainOutcome, DrainReport, DrainWait, DrainedReplica};
+use icefield_api::{DrainOutcome, DrainReport, DrainWait, DrainedReplica, PinReason};
 use icefield_placement::Exclusion;
 use icefield_spec::Name;
 
@@ -77,7 +77,9 @@ fn fate(node: &Name, row: &DrainedReplica) -> String {
         DrainOutcome::Stops { because: PinReason::Volumes } => {
             format!("will be down until `icefield node uncordon {node}`: its volumes are on {node}")
         }
-        DrainOutcome::Stops { because: PinReason::Daemon } => "stops: it is a daemon's replica for this node".to_owned(),
+        DrainOutcome::Stops { because: PinReason::Daemon } => {
+            "stops: it is a daemon's replica for this node".to_owned()
+        }
         DrainOutcome::Stays { obstacles } if obstacles.is_empty() => "cannot leave: there is no other node".to_owned(),
         DrainOutcome::Stays { obstacles } => {
             let obstacles: Vec<String> = obstacles.iter().map(obstacle).collect();

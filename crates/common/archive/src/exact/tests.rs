@@ -103,7 +103,8 @@ fn other_programs_read_the_archive_and_theirs_is_read() {
     assert_equal(&from.join("data"), &to.join("data"));
 
     tar(&["-cSf", "theirs.tar", "-C", "from", "./data"]);
-    let done = unpacked(&fs::read(directory.path().join("theirs.tar")).unwrap(), &directory.path().join("back")).unwrap();
+    let done =
+        unpacked(&fs::read(directory.path().join("theirs.tar")).unwrap(), &directory.path().join("back")).unwrap();
     assert!(!done.has_checksum);
     assert_eq!(fs::read(directory.path().join("back/data/secret")).unwrap(), b"x");
 }

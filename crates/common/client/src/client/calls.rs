@@ -13,11 +13,12 @@ use icefield_api::operations::{
 };
 use icefield_api::{
     Alive, ApplyRequest, ApplyResponse, BaseHistory, BaseRolloutResponse, DrainReport, EndpointChanges, EndpointMark,
-    Endpoints, Events, Heartbeat, HeartbeatReply, History, JobHistory, JobRunResponse, JobRunRequest, Jobs, JoinResponse,
-    JoinRequest, NodeAction, NodeHistory, NodeStatus, NoteResponse, NoteRequest, PastGeneration, PlanReport,
-    RebalanceResponse, RebalanceProposal, RebalanceRequest, RebalanceStart, RebalanceStop, RolloutAction, RolloutResponse,
-    RolloutHistory, ScaleResponse, ScaleRequest, ServerMove, Servers, ServiceEndpoints, ServiceExplanation, Status,
-    Usage, VolumeChoice, VolumeMovePreview, VolumeMoveRequest, VolumeOwner, VolumeRelease, VolumeRemoval, Volumes,
+    Endpoints, Events, Heartbeat, HeartbeatReply, History, JobHistory, JobRunRequest, JobRunResponse, Jobs,
+    JoinRequest, JoinResponse, NodeAction, NodeHistory, NodeStatus, NoteRequest, NoteResponse, PastGeneration,
+    PlanReport, RebalanceProposal, RebalanceRequest, RebalanceResponse, RebalanceStart, RebalanceStop, RolloutAction,
+    RolloutHistory, RolloutResponse, ScaleRequest, ScaleResponse, ServerMove, Servers, ServiceEndpoints,
+    ServiceExplanation, Status, Usage, VolumeChoice, VolumeMovePreview, VolumeMoveRequest, VolumeOwner, VolumeRelease,
+    VolumeRemoval, Volumes,
 };
 use icefield_plan::{Generation, GenerationNumber};
 use icefield_spec::{Name, ServiceName, Spec};

@@ -2,8 +2,8 @@ use icefield_api::operations::{
     GetBackupKey, GetNodeSecrets, GetRegistryLogin, ListSecrets, RegisterServerKey, RemoveSecret, SetSecret,
 };
 use icefield_api::{
-    BackupKeyResponse, BackupKeyRequest, Done, NodeSecrets, RegistryLogin, RegistryLoginRequest, SecretResponse,
-    SecretList, SecretRequest, ServerKeyRequest,
+    BackupKeyRequest, BackupKeyResponse, Done, NodeSecrets, RegistryLogin, RegistryLoginRequest, SecretList,
+    SecretRequest, SecretResponse, ServerKeyRequest,
 };
 use icefield_spec::Name;
 

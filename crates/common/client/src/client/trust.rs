@@ -5,9 +5,9 @@ use icefield_api::operations::{
     RenewCertificate, RevokeJoinToken, RevokeTokens, RotateCa, RotateToken,
 };
 use icefield_api::{
-    AdminTokenRequest, AuditLog, CaStatus, Done, EnrollResponse, EnrollRequest, JoinTokenRequest, JoinTokens, RenewResponse,
-    RenewRequest, RotateRequest, TrustResponse, TrustRevisions, TypedOperation, UserTokenRequest, UserTokenRotation,
-    UserTokenStatus, UserTokens,
+    AdminTokenRequest, AuditLog, CaStatus, Done, EnrollRequest, EnrollResponse, JoinTokenRequest, JoinTokens,
+    RenewRequest, RenewResponse, RotateRequest, TrustResponse, TrustRevisions, TypedOperation, UserTokenRequest,
+    UserTokenRotation, UserTokenStatus, UserTokens,
 };
 use icefield_pki::TokenId;
 use icefield_spec::{Name, Revision, Timestamp};

@@ -2,12 +2,12 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use icefield_api::{EnrollResponse, EnrollRequest};
+use icefield_api::{EnrollRequest, EnrollResponse};
 use icefield_fs::write_private;
 use icefield_pki::{Credential, Identity, JoinToken, KeyPair, PkiError, SigningRequest, joining_config};
 use icefield_spec::MachineFacts;
 
-use super::{IdentityError, IdentityDirectory, KeyringContent};
+use super::{IdentityDirectory, IdentityError, KeyringContent};
 use crate::{Client, ClientError, Http, HttpOptions};
 
 /// The reason why a machine has not joined.

@@ -1,7 +1,7 @@
 //! A process's certificate and the CAs that it trusts, in memory and on disk.
 
-mod due;
 mod directory;
+mod due;
 mod join;
 mod renewer;
 mod survey;
@@ -18,8 +18,8 @@ use icefield_pki::{
 };
 use parking_lot::{Mutex, RwLock};
 
-pub use self::directory::{IdentityError, IdentityDirectory};
-pub use self::join::{JoiningMachine, JoinError, join};
+pub use self::directory::{IdentityDirectory, IdentityError};
+pub use self::join::{JoinError, JoiningMachine, join};
 pub use self::renewer::CertRenewer;
 pub(crate) use self::survey::without_removed;
 pub use self::survey_result::{ServerDiscovery, ServerList, SurveyResult};

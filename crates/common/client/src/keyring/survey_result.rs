@@ -58,7 +58,11 @@ impl SurveyResult {
     ///
     /// # Errors
     /// No response can be trusted.
-    pub async fn of_all<A: ServerDiscovery>(asked: &A, known: &[KnownServer], named: &[String]) -> Result<Self, A::Error> {
+    pub async fn of_all<A: ServerDiscovery>(
+        asked: &A,
+        known: &[KnownServer],
+        named: &[String],
+    ) -> Result<Self, A::Error> {
         let urls = if known.is_empty() { named.to_vec() } else { KnownServer::urls(known, &[]) };
         // A server may be known at several addresses.
         let names: BTreeSet<&str> = known.iter().map(|server| &*server.name).collect();

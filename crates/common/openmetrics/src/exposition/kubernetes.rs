@@ -120,8 +120,7 @@ fn pod_facts(out: &mut Exposition<'_>, pods: &[Pod<'_>]) -> fmt::Result {
     }
     let mut family = out.gauge("kube_pod_container_info", "The declared program of a replica.")?;
     pods.iter().try_for_each(|pod| pod.add(&mut family, &[("image", &image_of(&pod.declared.unit.run))], 1))?;
-    let mut family =
-        out.gauge("kube_pod_status_qos_class", "Every replica may use more CPU time than it reserves.")?;
+    let mut family = out.gauge("kube_pod_status_qos_class", "Every replica may use more CPU time than it reserves.")?;
     pods.iter().try_for_each(|pod| pod.add(&mut family, &[("qos_class", "Burstable")], 1))?;
     let mut family =
         out.gauge("kube_pod_container_resource_requests", "The cores and the bytes that a replica reserves.")?;

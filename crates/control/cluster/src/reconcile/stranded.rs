@@ -1,4 +1,4 @@
-use icefield_api::{ReplicaState, NodeConditionKind};
+use icefield_api::{NodeConditionKind, ReplicaState};
 use icefield_pki::Identity;
 use icefield_placement::{Change, ChangeKind, ReplicaId};
 use icefield_spec::{Millis, Name, Timestamp};

@@ -5,8 +5,8 @@ use icefield_spec::{Base, Millis, Name, Revision, Spec, StorePath, Timestamp, Wa
 use super::event::{EventBatch, EventDetails, RolloutEvent, SystemEvent};
 use super::rollout::check_step;
 use super::{
-    BaseNode, BaseRecord, BaseStep, Effect, NodeRejection, Rejection, RolloutRejection, RolloutSubject, RolloutTarget, State,
-    SwitchProgress, Unknown,
+    BaseNode, BaseRecord, BaseStep, Effect, NodeRejection, Rejection, RolloutRejection, RolloutSubject, RolloutTarget,
+    State, SwitchProgress, Unknown,
 };
 
 impl State {

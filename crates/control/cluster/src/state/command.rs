@@ -1,8 +1,8 @@
 use std::sync::Arc;
 
 use icefield_api::{
-    AuditFacts, Capacity, ClusterVersion, Condition, Declaration, EventKind, FollowRequest, NodeAction,
-    RepositoryChange, RolloutAction, RoundStep, StateVersion, SystemEntry, NodeCondition,
+    AuditFacts, Capacity, ClusterVersion, Condition, Declaration, EventKind, FollowRequest, NodeAction, NodeCondition,
+    RepositoryChange, RolloutAction, RoundStep, StateVersion, SystemEntry,
 };
 use icefield_placement::{Change, ReplicaId};
 use icefield_spec::{Name, ReplicaIndex, RepositoryName, Revision, ServiceName, Spec, Timestamp};
@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::expected::{ExpectedState, Outdated};
 use super::{
-    BaseStep, JobStep, Rejection, ReplicaChange, SecretStep, SizeChange, SizeGrants, NodeConditionStep, TrustStep, VolumeStep,
+    BaseStep, JobStep, NodeConditionStep, Rejection, ReplicaChange, SecretStep, SizeChange, SizeGrants, TrustStep,
+    VolumeStep,
 };
 
 /// A change of the state, as the log stores it. All times (`at`) are in milliseconds since 1970, by the clock of the

@@ -81,8 +81,8 @@ pub use cluster_version::UnsupportedVersion;
 pub use command::{Applied, Command, RebalanceStep, RolloutStep};
 pub use evacuation::Evacuation;
 pub use event::{
-    EventDetails, EventRecord, JobEvent, NodeEvent, PlacementEvent, RebalanceEvent, RolloutEvent, SecretEvent,
-    SpecEvent, SystemEvent, NodeConditionEvent, TrustEvent, VolumeEvent,
+    EventDetails, EventRecord, JobEvent, NodeConditionEvent, NodeEvent, PlacementEvent, RebalanceEvent, RolloutEvent,
+    SecretEvent, SpecEvent, SystemEvent, TrustEvent, VolumeEvent,
 };
 pub use expected::{ExpectedState, Outdated, ago};
 pub use fingerprint::Fingerprint;
@@ -98,8 +98,8 @@ pub use past_specs::RetainedSpecs;
 pub use placed::{Decision, Placed};
 pub use rebalance::Rebalance;
 pub use rejection::{
-    AccessRejection, GitRejection, JobRejection, NodeRejection, PlaceRejection, Rejection, RestartRejection, RolloutRejection,
-    SecretRejection, SpecRejection, TrustRejection, Unknown, VolumeRejection,
+    AccessRejection, GitRejection, JobRejection, NodeRejection, PlaceRejection, Rejection, RestartRejection,
+    RolloutRejection, SecretRejection, SpecRejection, TrustRejection, Unknown, VolumeRejection,
 };
 pub use releases::RetainedReleases;
 pub use request::{Proposal, Request};
@@ -115,7 +115,8 @@ pub use sizes::{ChosenSizes, SizeChange, SizeGrants};
 pub use traffic::TrafficTable;
 pub use truncated_list::TruncatedList;
 pub use trust::{
-    Enrollment, JoinRecord, JoinTokenUse, PoolGrant, Renewal, Secret, SsoSession, Trust, TrustStep, UserRecord, VALIDITY,
+    Enrollment, JoinRecord, JoinTokenUse, PoolGrant, Renewal, Secret, SsoSession, Trust, TrustStep, UserRecord,
+    VALIDITY,
 };
 pub use volumes::{
     MoveAbort, Recovery, Usage, VolumeMove, VolumeMoves, VolumeProblem, VolumeRecord, VolumeSpecError, VolumeStep,

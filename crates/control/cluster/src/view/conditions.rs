@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 
 use icefield_api::Severity::{Page, Ticket};
 use icefield_api::{
-    Condition, ConditionKind, JobStatus, NodeState, NodeStatus, ReplicaState, ReplicaStatus, RolloutState, RunOutcome,
-    ServiceStatus, Status, NodeCondition, NodeConditionKind, runaway_words,
+    Condition, ConditionKind, JobStatus, NodeCondition, NodeConditionKind, NodeState, NodeStatus, ReplicaState,
+    ReplicaStatus, RolloutState, RunOutcome, ServiceStatus, Status, runaway_words,
 };
 use icefield_pki::Identity;
 use icefield_spec::{Millis, Spec, Timestamp};

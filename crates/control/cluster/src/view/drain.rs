@@ -23,7 +23,7 @@ pub fn drain_report(state: &State, seen: &Observations, node: &Name, now: Timest
 
 #[cfg(test)]
 mod tests {
-    use icefield_api::{PinReason, DrainOutcome, DrainWait, NodeAction, NodeState, ReplicaState, RunCause};
+    use icefield_api::{DrainOutcome, DrainWait, NodeAction, NodeState, PinReason, ReplicaState, RunCause};
     use icefield_placement::{Assignment, Change, ChangeKind};
     use icefield_spec::{Job, Service, Spec, Spread, Volume};
 
@@ -69,7 +69,8 @@ mod tests {
             sample.place(text, node);
         }
         let to: Name = name("n2");
-        let moves = |stops_first| DrainOutcome::Moves { to: to.clone(), stops_first, waits_for: Some(DrainWait::Rollout) };
+        let moves =
+            |stops_first| DrainOutcome::Moves { to: to.clone(), stops_first, waits_for: Some(DrainWait::Rollout) };
         let fates = unseen(&sample);
         let names: Vec<&str> = fates.iter().map(|(replica, _)| replica.as_str()).collect();
         assert_eq!(names, ["api/0", "db/0", "log/0", "one/0", "web/0"]);

@@ -2,7 +2,7 @@
 
 use icefield_api::{NodeAction, RebalanceLayout, RebalanceProblem, RebalanceProposal, Reservation, StateVersion};
 use icefield_cluster::Command;
-use icefield_cluster::reconcile::{LayoutError, Forecasts, check, export_problem, propose_layout};
+use icefield_cluster::reconcile::{Forecasts, LayoutError, check, export_problem, propose_layout};
 use icefield_optimizer::{Effort, Random, improve};
 use icefield_spec::{Affinity, Millis, Spread};
 

@@ -47,7 +47,11 @@ fn accept(world: &mut World, proposal: RebalanceProposal) {
 }
 
 fn expecting(world: &World, more: u32) -> Forecasts {
-    Forecasts { expected: [(name("web"), more)].into(), until: world.time() + Millis::new(300_000), ..Forecasts::default() }
+    Forecasts {
+        expected: [(name("web"), more)].into(),
+        until: world.time() + Millis::new(300_000),
+        ..Forecasts::default()
+    }
 }
 
 /// Returns the world of [`fragmented`] after a plan has made room for one more replica of `web`.

@@ -8,8 +8,8 @@ use super::error::LogError;
 use super::frame::Frame;
 use super::tail::{LastFile, Tail};
 use super::{LogFiles, mark, name, numbers, record};
-use crate::disk::Disk;
 use crate::directory_error::DirectoryError;
+use crate::disk::Disk;
 
 impl LogFiles {
     /// Opens the log, or creates it if there is none.

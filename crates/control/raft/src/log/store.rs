@@ -13,8 +13,8 @@ use super::recent::RecentEntries;
 use super::writer::LogWriter;
 use super::{Change, LogError, LogFiles};
 use crate::blocking::blocking;
-use crate::disk::Disk;
 use crate::directory_error::DirectoryError;
+use crate::disk::Disk;
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 
 /// The log as Raft uses it: all entries are on the disk, and the newest ones also in memory.

@@ -20,7 +20,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
 use self::order::HostOrder;
-use crate::http::{App, ApiError, set_own_secret};
+use crate::http::{ApiError, App, set_own_secret};
 use crate::monitoring::{ExternalError, add_event, secret, set_findings};
 
 /// The pause after the first failure for a host name. Each further one is four times as long, which stays within the five failures an

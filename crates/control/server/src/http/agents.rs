@@ -156,7 +156,9 @@ impl AgentClient {
                 let code = if code == ErrorCode::NotFound { code } else { ErrorCode::Conflict };
                 ApiError::new(code, format!("the agent of node {node} says: {}", Line::from(message)))
             }
-            None => ApiError::new(ErrorCode::Conflict, format!("the agent of node {node} answers with status {status}")),
+            None => {
+                ApiError::new(ErrorCode::Conflict, format!("the agent of node {node} answers with status {status}"))
+            }
         }
     }
 }

@@ -1,14 +1,14 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use icefield_api::{AuditFacts, ErrorBody, ErrorCode, ServerStatus, Stale, StateVersion, Status, NodeCondition};
+use icefield_api::{AuditFacts, ErrorBody, ErrorCode, NodeCondition, ServerStatus, Stale, StateVersion, Status};
 use icefield_client::{Http, HttpOptions, Keyring};
 use icefield_cluster::access::{RejectionThrottle, SecretReads};
 use icefield_cluster::observe::Observations;
 use icefield_cluster::state::{Outdated, Proposal, Rejection};
 use icefield_cluster::{Applied, Command, Rate, RateLimits, State, view};
 use icefield_pki::{ExpectedPeer, Identity, LocalToken};
-use icefield_raft::{Group, Leader, ProposeError, MemberInfo, Timings};
+use icefield_raft::{Group, Leader, MemberInfo, ProposeError, Timings};
 use icefield_spec::{Millis, Name, Timestamp};
 use icefield_worker::TemplateWorker;
 use tokio::sync::{Mutex, watch};
@@ -31,7 +31,7 @@ use crate::leader_state::LeaderState;
 use crate::monitoring::Monitoring;
 use crate::packages::PackageReplicator;
 use crate::relay::Relay;
-use crate::roster::{PeerReports, Members};
+use crate::roster::{Members, PeerReports};
 use crate::secrets::SecretStore;
 
 /// The data that all request handlers share.

@@ -15,7 +15,7 @@ use super::app::App;
 use super::auth::sender::Sender;
 use super::body::JsonBody;
 use super::error::ApiError;
-use super::reading::{ReadResponse, Encoded};
+use super::reading::{Encoded, ReadResponse};
 use super::write::{JsonWrite, Write};
 
 /// An operation of the API, and the handler that serves it.

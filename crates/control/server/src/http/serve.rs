@@ -17,7 +17,7 @@ use hyper_util::service::TowerToHyperService;
 use icefield_api::{ErrorCode, admit_local};
 use icefield_client::Keyring;
 use icefield_cluster::access::{Credentials, Peer};
-use icefield_listen::{HttpService, ConnectionSlot, Host, Http2, Limits, NewClient, Security};
+use icefield_listen::{ConnectionSlot, Host, Http2, HttpService, Limits, NewClient, Security};
 use icefield_pki::{Identity, LocalToken};
 use icefield_raft::Rpc;
 use parking_lot::Mutex;

@@ -77,7 +77,10 @@ impl ExternalClients {
                     tokio::fs::read_to_string(&self.authorities).await.map_err(|error| failed(error.to_string()))?;
                 tls = Some(public_config(&text).map_err(|error| failed(error.to_string()))?);
             }
-            Ok::<_, ExternalError>(Http::new(HttpOptions { connect: REQUEST_TIMEOUT / 2, ..HttpOptions::default() }, tls))
+            Ok::<_, ExternalError>(Http::new(
+                HttpOptions { connect: REQUEST_TIMEOUT / 2, ..HttpOptions::default() },
+                tls,
+            ))
         });
         Ok(http.await?.client().request(method, url).timeout(REQUEST_TIMEOUT))
     }

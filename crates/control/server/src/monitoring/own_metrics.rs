@@ -14,7 +14,7 @@ use icefield_openmetrics::text::TextReader;
 use icefield_placement::ReplicaId;
 use icefield_spec::Name;
 
-use crate::http::{AgentClient, App, ApiError, blocking};
+use crate::http::{AgentClient, ApiError, App, blocking};
 
 /// The time for an agent's response.
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -88,7 +88,8 @@ impl ServerMetrics {
 
 /// Returns the metrics of a node as OpenMetrics. The text is written here, so that a node can speak only for its own replicas.
 pub(crate) async fn node_metrics(app: &App, state: &State, node: &Name) -> Result<Bytes, ApiError> {
-    let mut counters: NodeCounters = AgentClient::of(app, state, node)?.json("/v1/counters", SCRAPE_TIMEOUT, 8 << 20).await?;
+    let mut counters: NodeCounters =
+        AgentClient::of(app, state, node)?.json("/v1/counters", SCRAPE_TIMEOUT, 8 << 20).await?;
     counters.replicas.retain(|own| state.placed.get(&own.replica).is_some_and(|assignment| assignment.node == *node));
     counters.replicas.sort_by(|one, other| one.replica.cmp(&other.replica));
     counters.replicas.dedup_by(|one, other| one.replica == other.replica);

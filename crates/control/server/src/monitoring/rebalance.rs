@@ -14,7 +14,7 @@ use icefield_spec::{Millis, RebalanceRule, ServiceName};
 use super::autoscale::most_replicas;
 use super::now;
 use crate::http::handlers::rebalance;
-use crate::http::{App, ApiError, blocking};
+use crate::http::{ApiError, App, blocking};
 
 /// Returns the measured use of the services, and the further replicas that they are expected to need within `ahead`.
 pub(crate) async fn outlook(app: &App, state: &State, ahead: Millis) -> Result<Forecasts, ApiError> {

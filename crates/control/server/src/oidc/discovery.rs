@@ -59,7 +59,12 @@ impl Discovery {
         self.not_older_than(MIN_INTERVAL, http, issuer).await
     }
 
-    async fn not_older_than(&self, age: Duration, http: &ExternalClients, issuer: &str) -> Result<Arc<Metadata>, OidcError> {
+    async fn not_older_than(
+        &self,
+        age: Duration,
+        http: &ExternalClients,
+        issuer: &str,
+    ) -> Result<Arc<Metadata>, OidcError> {
         let entry = Arc::clone(self.0.lock().entry(issuer.into()).or_default());
         let mut cached = entry.lock().await;
         if let Some((_, metadata)) = cached.metadata.as_ref().filter(|(at, _)| at.elapsed() < age) {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use icefield_api::EndpointWatch;
 use icefield_api::operations::WatchEndpoints;
 use icefield_client::Client;
-use icefield_cluster::{EndpointTable, EncodedEndpointUpdate, State, view};
+use icefield_cluster::{EncodedEndpointUpdate, EndpointTable, State, view};
 use icefield_raft::{Leader, Member, blocking};
 use icefield_spec::{Millis, ServiceName};
 use parking_lot::Mutex;
@@ -15,7 +15,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::waiters::Waiters;
-use crate::http::{App, ApiError, LONGEST_OF_AGENTS};
+use crate::http::{ApiError, App, LONGEST_OF_AGENTS};
 
 /// The table, and the requests that wait for its changes.
 #[derive(Default)]

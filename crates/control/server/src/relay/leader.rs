@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use icefield_api::{Alive, ErrorCode, HeartbeatReply, NodeResponse, NodeMessage, NodeSample, RelayResponse, RelayBatch};
+use icefield_api::{
+    Alive, ErrorCode, HeartbeatReply, NodeMessage, NodeResponse, NodeSample, RelayBatch, RelayResponse,
+};
 use icefield_cluster::observe::{Observations, is_removed};
 use icefield_cluster::reconcile::{Config, every, lease};
 use icefield_cluster::{Command, State, view};
@@ -11,7 +13,7 @@ use icefield_plan::GenerationNumber;
 use icefield_raft::Leader;
 use icefield_spec::{Name, Revision, Timestamp};
 
-use crate::http::{App, ApiError, blocking, settle, take_sample};
+use crate::http::{ApiError, App, blocking, settle, take_sample};
 use crate::leader_state::LeaseTerms;
 
 /// The largest batch that is handled without another thread.

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use crate::runtimes::Runtimes;
 use icefield_api::operations::Relay as PassOn;
-use icefield_api::{Alive, HeartbeatReply, NodeResponse, NodeMessage, RelayResponse, RelayBatch};
+use icefield_api::{Alive, HeartbeatReply, NodeMessage, NodeResponse, RelayBatch, RelayResponse};
 use icefield_client::{Client, Http};
 use icefield_cluster::{State, changed_keys};
 use icefield_raft::Leader;
@@ -30,7 +30,7 @@ pub(crate) use self::leader::{answer, leaders_reply};
 use self::queue::{MessageQueue, Pending};
 use self::vouched::DelegatedNodes;
 use self::waiters::Waiters;
-use crate::http::{App, ApiError};
+use crate::http::{ApiError, App};
 
 /// The requests of this server's agents that wait for the leader or for a change.
 #[derive(Default)]

@@ -1,7 +1,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
-use icefield_api::{NodeResponse, NodeMessage};
+use icefield_api::{NodeMessage, NodeResponse};
 use icefield_spec::Name;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};

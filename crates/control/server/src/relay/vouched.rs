@@ -2,7 +2,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
-use icefield_api::{Alive, HeartbeatReply, NodeResponse, NodeMessage, RelayResponse, LivenessReport, WatchedNode};
+use icefield_api::{Alive, HeartbeatReply, LivenessReport, NodeMessage, NodeResponse, RelayResponse, WatchedNode};
 use icefield_client::jitter;
 use icefield_plan::GenerationNumber;
 use icefield_raft::Leader;
@@ -128,8 +128,10 @@ mod tests {
         let node = Name::new("n1").unwrap();
         let alive = Alive::new(Timestamp::from_millis(1), 3);
         let reply = r#"{"generation":4,"every":"10s","lease":"21s","endpoints":{}}"#;
-        let answer =
-            RelayResponse { answers: vec![NodeResponse::Vouched(serde_json::from_str(reply).unwrap())], continues: true };
+        let answer = RelayResponse {
+            answers: vec![NodeResponse::Vouched(serde_json::from_str(reply).unwrap())],
+            continues: true,
+        };
         let mut vouched = DelegatedNodes::default();
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);

@@ -38,7 +38,8 @@ impl AuditSink {
             }
             Self::Http { url, http } => {
                 let request = http.client().post(url).header("content-type", "application/x-ndjson").body(lines);
-                let answer = request.timeout(Self::SEND_TIMEOUT).send().await.and_then(reqwest::Response::error_for_status);
+                let answer =
+                    request.timeout(Self::SEND_TIMEOUT).send().await.and_then(reqwest::Response::error_for_status);
                 match answer.map_err(|error| error.without_url()) {
                     Ok(answer) if answer.status().is_success() => Ok(()),
                     Ok(answer) => Err(format!("it answers with status {}", answer.status())),

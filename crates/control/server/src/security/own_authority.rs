@@ -3,7 +3,7 @@ use std::sync::Arc;
 
 use icefield_cluster::state::VALIDITY;
 use icefield_pki::{Authority, Bundle, Chain, Identity, SigningRequest};
-use icefield_raft::{Disk, DirectoryContents, DirectoryDisk};
+use icefield_raft::{DirectoryContents, DirectoryDisk, Disk};
 use icefield_spec::{Name, Timestamp};
 
 use super::SecurityError;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use icefield_api::{ApplyRequest, NodeAction};
-use icefield_raft::{Disk, DirectoryDisk, Timings, read_directory};
+use icefield_raft::{DirectoryDisk, Disk, Timings, read_directory};
 use icefield_spec::Name;
 
 use crate::harness::{Group, heartbeat, request, wait_until};

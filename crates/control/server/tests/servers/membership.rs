@@ -141,7 +141,7 @@ fn a_name_that_is_taken_and_an_eighth_server_are_refused() {
 
 #[test]
 fn a_backup_becomes_a_cluster_that_agents_believe() {
-    use icefield_raft::{Disk, DirectoryDisk, Member, RestoreError};
+    use icefield_raft::{DirectoryDisk, Disk, Member, RestoreError};
     use icefield_server::RestoreSecrets;
     let mut group = Group::start(3);
     let node = icefield_spec::Name::new("n1").unwrap();
@@ -199,7 +199,7 @@ fn once_free<T, E: std::fmt::Display>(work: impl Fn() -> Result<T, E>) -> T {
 
 #[test]
 fn one_server_that_is_left_of_three_recovers_what_it_knows() {
-    use icefield_raft::{Disk, DirectoryDisk};
+    use icefield_raft::{DirectoryDisk, Disk};
     use icefield_server::Clock;
     let mut group = Group::start(3);
     let applied = group.block_on(group.client().apply(&request(2))).unwrap();

@@ -12,7 +12,7 @@ use super::source::{Refused, Source, with_causes};
 use super::{FetchError, Fetcher};
 use crate::checker::{Checker, FileHashes};
 use crate::compression::Compression;
-use crate::directory::{Draft, Directory};
+use crate::directory::{Directory, Draft};
 use crate::hash::Hash;
 use crate::narinfo::NarInfo;
 

@@ -153,7 +153,9 @@ impl Source {
             let text = String::from_utf8(text).map_err(|_| "its narinfo is no text".to_owned())?;
             text.parse().map(Some).map_err(|error| format!("its narinfo cannot be read: {error}"))
         };
-        tokio::time::timeout(self.patience(NARINFO_TIMEOUT, via), ask).await.unwrap_or_else(|_| Err(self.not_answering()))
+        tokio::time::timeout(self.patience(NARINFO_TIMEOUT, via), ask)
+            .await
+            .unwrap_or_else(|_| Err(self.not_answering()))
     }
 
     fn not_answering(&self) -> String {

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use super::pack::{Packed, pack};
 use super::{Destination, PushError};
 use crate::checker::Checker;
-use crate::fetch::{Fetcher, Source};
 use crate::directory::Directory;
+use crate::fetch::{Fetcher, Source};
 use crate::narinfo::NarInfo;
 use crate::packages::unpack;
 use crate::signature::{PublicKey, SecretKey};
@@ -65,7 +65,8 @@ impl Destination {
         let directory = match self {
             Self::Directory(directory) => Arc::clone(directory),
             Self::Url { url, http, .. } => {
-                let directory = Arc::new(Directory::open(scratch, Some(&StoreDir::default())).map_err(io::Error::other)?);
+                let directory =
+                    Arc::new(Directory::open(scratch, Some(&StoreDir::default())).map_err(io::Error::other)?);
                 let sources = vec![Source::new(url, http.clone())];
                 let fetcher = Fetcher::new(Arc::clone(&directory), None, sources, trusted.to_vec());
                 fetcher.fetch(path.hash()).await.map_err(io::Error::other)?;

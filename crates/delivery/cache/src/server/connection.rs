@@ -6,7 +6,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use icefield_api::admit_local;
 use icefield_client::Keyring;
-use icefield_listen::{HttpService, Host, Http2, NewClient, network};
+use icefield_listen::{Host, Http2, HttpService, NewClient, network};
 use icefield_pki::LocalToken;
 use tokio::net::TcpListener;
 

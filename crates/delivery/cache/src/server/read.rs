@@ -16,8 +16,8 @@ use super::range::{RequestedRange, part};
 use super::response::{HttpResponse, Rejection, answer, text};
 use super::route::{Service, Target};
 use crate::blocking_permit::BlockingPermit;
-use crate::fetch::{CLOSURE, FetchError, Fetcher, VIA};
 use crate::directory::{Directory, NarFile, NarInfoResponse};
+use crate::fetch::{CLOSURE, FetchError, Fetcher, VIA};
 use crate::hash::{Hash, Hasher};
 use crate::narinfo::NarInfo;
 use crate::store_path::PathHash;
@@ -123,7 +123,8 @@ impl Service {
 
     async fn listing(&self, hash: PathHash) -> Result<HttpResponse, Rejection> {
         let cache = &self.cache;
-        let mut found = cache.directory.as_ref().map_or(Ok(None), |directory| directory.extra(&format!("{hash}.ls")))?;
+        let mut found =
+            cache.directory.as_ref().map_or(Ok(None), |directory| directory.extra(&format!("{hash}.ls")))?;
         if let (None, Some(store)) = (&found, &cache.store)
             && let Some(path) = store.narinfo(hash).await.map_err(unavailable)?
         {

@@ -7,7 +7,8 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use icefield_cache::{
-    Cache, Closures, Compression, FetchOptions, Fetcher, Directory, Limits, PathHash, Peers, PublicKey, Source, StoreDir,
+    Cache, Closures, Compression, Directory, FetchOptions, Fetcher, Limits, PathHash, Peers, PublicKey, Source,
+    StoreDir,
 };
 use icefield_client::{Http, HttpOptions};
 use parking_lot::Mutex;
@@ -30,7 +31,13 @@ fn http() -> Http {
 }
 
 /// Returns the fetcher of one node, with its peers and upstreams.
-fn fetcher(directory: Arc<Directory>, name: &str, peers: &[&str], upstreams: &[&str], trusted: &[PublicKey]) -> Arc<Fetcher> {
+fn fetcher(
+    directory: Arc<Directory>,
+    name: &str,
+    peers: &[&str],
+    upstreams: &[&str],
+    trusted: &[PublicKey],
+) -> Arc<Fetcher> {
     let peers = Peers::given(name, peers.iter().map(|url| Source::peer(*url, http(), closure())));
     let upstreams = upstreams.iter().map(|url| Source::new(*url, http())).collect();
     let options = FetchOptions { unpack: true, at_once: 4, ..FetchOptions::default() };

@@ -3,7 +3,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use icefield_cache::{
-    Compression, FetchError, FetchOptions, Fetcher, Directory, Peer, Peers, PublicKey, Source, StoreDir,
+    Compression, Directory, FetchError, FetchOptions, Fetcher, Peer, Peers, PublicKey, Source, StoreDir,
 };
 use icefield_client::{Http, HttpOptions};
 use tempfile::tempdir;
@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::exchanging::pretender;
-use crate::serving::{SamplePath, Serving, client, fetching, directory, key, noise};
+use crate::serving::{SamplePath, Serving, client, directory, fetching, key, noise};
 
 fn source(url: &str) -> Source {
     Source::new(url, Http::new(HttpOptions::default(), None))
@@ -262,7 +262,8 @@ async fn nodes_get_it_from_each_other() {
         let fetcher = Fetcher::new(Arc::clone(&directory), Some(peers), vec![source(&url)], trusted.clone());
         // Two nodes are missing. The nodes below them in the tree must ask the next one above.
         if number >= 2 {
-            let server = icefield_cache::Server::bind(*address, fetching(directory, Arc::clone(&fetcher))).await.unwrap();
+            let server =
+                icefield_cache::Server::bind(*address, fetching(directory, Arc::clone(&fetcher))).await.unwrap();
             tokio::spawn(server.run_until(icefield_cache::Security::Plain, std::future::pending()));
         }
         nodes.push((home, fetcher));

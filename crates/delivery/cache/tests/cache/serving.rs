@@ -2,7 +2,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use icefield_cache::{
-    Cache, CacheInfo, Fetcher, Directory, Hash, Limits, NarInfo, PathHash, PublicKey, SecretKey, Security, Server,
+    Cache, CacheInfo, Directory, Fetcher, Hash, Limits, NarInfo, PathHash, PublicKey, SecretKey, Security, Server,
     StoreDir, StorePath, Tokens,
 };
 use icefield_client::{Http, HttpOptions};

@@ -246,7 +246,9 @@ impl ServiceReader<'_> {
             self.report_unread(&item, "env_file.");
             let Some(path) = self.text(path, "env_file") else { continue };
             let Some(text) = project_path(&path).and_then(|path| self.files.read(&path)) else {
-                self.note(format!("env_file {path} is left out: it cannot be read in the directory of the Compose file"));
+                self.note(format!(
+                    "env_file {path} is left out: it cannot be read in the directory of the Compose file"
+                ));
                 continue;
             };
             self.variables.spend(text.len())?;

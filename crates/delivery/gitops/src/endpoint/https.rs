@@ -18,7 +18,7 @@ use icefield_api::operations::StepRound;
 use icefield_api::{GitCredential, RoundStep};
 use icefield_cache::LARGEST_PACKAGE;
 use icefield_client::ClientError;
-use icefield_listen::{HttpService, ConnectionSlot, Host, Limits, NewClient, Security};
+use icefield_listen::{ConnectionSlot, Host, HttpService, Limits, NewClient, Security};
 use icefield_spec::Revision;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;

@@ -123,8 +123,13 @@ impl Endpoint {
         std::fs::create_dir(&directory.0)?;
         std::fs::write(directory.0.join(Ticket::FILE), serde_json::to_vec(&Ticket { user: visitor.0.clone(), task })?)?;
         let (program, arguments) = self.command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
-        let child =
-            Command::new(program).args(arguments).arg(&directory.0).stdin(input).stdout(output).stderr(errors).spawn()?;
+        let child = Command::new(program)
+            .args(arguments)
+            .arg(&directory.0)
+            .stdin(input)
+            .stdout(output)
+            .stderr(errors)
+            .spawn()?;
         Ok(Started { child, _directory: directory, _share: share })
     }
 }

@@ -9,7 +9,7 @@ use icefield_api::operations::{ListFollows, StepRound};
 use icefield_api::{Follows, RoundStep};
 use icefield_spec::{DeclarationName, Name};
 
-use super::{Endpoint, Shares, Principal};
+use super::{Endpoint, Principal, Shares};
 use crate::Task;
 use crate::directories::random;
 

@@ -20,7 +20,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::process::ChildStdin;
 
-use super::{Endpoint, Share, Shares, Principal};
+use super::{Endpoint, Principal, Share, Shares};
 use crate::Task;
 
 /// The time that a client has to log in, and after which a connection without a command is closed.

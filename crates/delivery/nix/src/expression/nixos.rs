@@ -145,20 +145,20 @@ impl Writer<'_> {
         (source, name): (&str, &str),
         reserved: &[String],
     ) -> Result<String, NixError> {
-        let (configurations, name) = match (Reference::parse(source, &self.scope.directory), name.strip_prefix("colmena."))
-        {
-            (Reference::Local { path, .. }, _) if path.is_file() => {
-                let nodes = format!("import ./icefield/hive.nix {{ colmena = import ({}); }}", absolute(&path)?);
-                self.sources.push(path);
-                (nodes, name)
-            }
-            (Reference::Nixpkgs { .. }, _) => {
-                let reason = format!("{source} is no flake; name one like \".#web\" or \"github:o/r#web\"");
-                return Err(NixError::Declared { what: what.to_owned(), reason });
-            }
-            (_, Some(node)) => (format!("import ./icefield/hive.nix {}", self.flake(source)?), node),
-            (_, None) => (format!("{}.nixosConfigurations or {{ }}", self.flake(source)?), name),
-        };
+        let (configurations, name) =
+            match (Reference::parse(source, &self.scope.directory), name.strip_prefix("colmena.")) {
+                (Reference::Local { path, .. }, _) if path.is_file() => {
+                    let nodes = format!("import ./icefield/hive.nix {{ colmena = import ({}); }}", absolute(&path)?);
+                    self.sources.push(path);
+                    (nodes, name)
+                }
+                (Reference::Nixpkgs { .. }, _) => {
+                    let reason = format!("{source} is no flake; name one like \".#web\" or \"github:o/r#web\"");
+                    return Err(NixError::Declared { what: what.to_owned(), reason });
+                }
+                (_, Some(node)) => (format!("import ./icefield/hive.nix {}", self.flake(source)?), node),
+                (_, None) => (format!("{}.nixosConfigurations or {{ }}", self.flake(source)?), name),
+            };
         let reserved = reserved.iter().map(|option| names(what, option)).collect::<Result<Vec<_>, _>>()?;
         Ok(format!(
             "icefield.configured {{ what = {}; configurations = {configurations}; name = {}; reserved = [ {} ]; }}",

@@ -86,7 +86,9 @@ fn expressions_read_nothing_outside_of_their_directory() {
 fn git(project: &Project, directory: &str, arguments: &[&str]) {
     let mut command = Command::new("git");
     command.args(["-c", "user.name=a", "-c", "user.email=a@b"]).args(arguments);
-    assert!(command.current_dir(project.directory.path().join("shop").join(directory)).output().unwrap().status.success());
+    assert!(
+        command.current_dir(project.directory.path().join("shop").join(directory)).output().unwrap().status.success()
+    );
 }
 
 #[test]
@@ -106,7 +108,8 @@ fn a_repository_cannot_make_git_run_its_programs() {
             }
             git(&project, &own, &["config", setting, &format!("touch {}; cat", trace.display())]);
             project.write(&format!("{own}/file"), "new");
-            project.write("web.nix", &format!("throw (builtins.readFile (builtins.fetchGit ./{directory} + \"/file\"))"));
+            project
+                .write("web.nix", &format!("throw (builtins.readFile (builtins.fetchGit ./{directory} + \"/file\"))"));
             let error = project.service(nix(json!({"file": "web.nix"}))).unwrap_err();
             assert!(!trace.exists(), "{setting} in {own}: {error}");
         }

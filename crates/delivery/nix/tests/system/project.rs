@@ -43,8 +43,9 @@ impl Project {
         fs::create_dir(directory.path().join("shop")).unwrap();
         let at = |name: &str| directory.path().join(name).display().to_string();
         let store = format!("local?store={}&state={}&log={}", at("store"), at("state"), at("log"));
-        let nix = Nix::find(NixConfig { program: wrapper(directory.path(), "substitute = false\n"), store: Some(store) })
-            .unwrap();
+        let nix =
+            Nix::find(NixConfig { program: wrapper(directory.path(), "substitute = false\n"), store: Some(store) })
+                .unwrap();
         Self { directory, nix, nixpkgs: "./nixpkgs".into(), impure: false }
     }
 
@@ -117,7 +118,10 @@ fn wrapper(directory: &Path, settings: &str) -> OsString {
     let config = format!("sandbox = false\nbuild-users-group =\n{settings}");
     let nix = PathBuf::from(program());
     for (name, real) in [("nix-store", nix.with_file_name("nix-store")), ("nix", nix)] {
-        write_script(&directory.join(name), &format!("#!/bin/sh\nNIX_CONFIG='{config}' exec {} \"$@\"\n", real.display()));
+        write_script(
+            &directory.join(name),
+            &format!("#!/bin/sh\nNIX_CONFIG='{config}' exec {} \"$@\"\n", real.display()),
+        );
     }
     directory.join("nix").into()
 }

@@ -15,7 +15,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use icefield_client::{JoiningMachine, IdentityError, IdentityDirectory, JoinError};
+use icefield_client::{IdentityDirectory, IdentityError, JoinError, JoiningMachine};
 use icefield_fs::write_private;
 use icefield_pki::{Identity, JoinToken};
 use icefield_spec::Name;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use icefield_client::{IdentityError, IdentityDirectory};
+use icefield_client::{IdentityDirectory, IdentityError};
 use icefield_pki::JoinToken;
 use icefield_spec::Name;
 

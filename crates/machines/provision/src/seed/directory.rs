@@ -47,7 +47,9 @@ impl SeedDirectory {
     pub fn lock(&self) -> io::Result<File> {
         let directory =
             DirBuilder::new().recursive(true).mode(0o700).create(&self.path).and_then(|()| File::open(&self.path));
-        directory.and_then(|directory| directory.lock().map(|()| directory)).context(format_args!("use {}", self.path.display()))
+        directory
+            .and_then(|directory| directory.lock().map(|()| directory))
+            .context(format_args!("use {}", self.path.display()))
     }
 
     /// Returns true if there is a seed of this name.

@@ -15,7 +15,7 @@ use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
-use icefield_listen::{HttpService, Host, Limits, NewClient, Security};
+use icefield_listen::{Host, HttpService, Limits, NewClient, Security};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpListener;
 

@@ -77,7 +77,8 @@ impl Terraform {
     ) -> Result<Self, TerraformError> {
         let directory = std::path::absolute(directory)?;
         let made = DirBuilder::new().recursive(true).mode(0o700).create(directory.join("providers"));
-        let lock = made.and_then(|()| File::options().append(true).create(true).read(true).open(directory.join(".lock")));
+        let lock =
+            made.and_then(|()| File::options().append(true).create(true).read(true).open(directory.join(".lock")));
         let lock = lock.context(format_args!("use {}", directory.display()))?;
         lock.try_lock().map_err(|_| TerraformError::Busy(directory.clone()))?;
         let variables = variables.into_iter().map(|(name, value)| (format!("TF_VAR_{name}"), value)).collect();
@@ -109,8 +110,8 @@ impl Terraform {
             return Ok(());
         }
         // All states use the versions that the main one has chosen, and so the same copy of each provider.
-        let has_versions =
-            state != State::MAIN && fs::copy(self.directory(State::MAIN).join(LOCK_FILE), directory.join(LOCK_FILE)).is_ok();
+        let has_versions = state != State::MAIN
+            && fs::copy(self.directory(State::MAIN).join(LOCK_FILE), directory.join(LOCK_FILE)).is_ok();
         self.run(
             state,
             &["init", "-input=false", if has_versions { "-upgrade=false" } else { "-upgrade" }],

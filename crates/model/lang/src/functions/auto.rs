@@ -132,7 +132,8 @@ where
 {
     let auto = auto(arg, "an amount")?;
     if auto.target.is_some() || auto.scale_down_delay.is_some() || auto.learn.is_some() {
-        return arg.refuse("target, scale_down_delay and learn of auto() are for replicas", "leave them out here".to_owned());
+        return arg
+            .refuse("target, scale_down_delay and learn of auto() are for replicas", "leave them out here".to_owned());
     }
     let read = |name: &str, text: &Option<String>| match text.as_deref().map(T::from_str).transpose() {
         Ok(amount) => Some(amount),

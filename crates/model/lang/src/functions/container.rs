@@ -198,11 +198,13 @@ fn mount(target: &str, arg: &Arg<'_, '_>) -> Option<ContainerMount> {
             arg.refuse("a text here is the name of a volume", format!("write {function}({path:?})"))
         }
         Some(_) => arg.name().map(|volume| ContainerMount::Volume { volume }),
-        None => arg.component("the name of a volume, or made by directory(), fetch() or node_path()", |made| match made {
-            Component::Package(package) => Some(ContainerMount::Package { package }),
-            Component::Mount(mount) => Some(mount),
-            _ => None,
-        }),
+        None => {
+            arg.component("the name of a volume, or made by directory(), fetch() or node_path()", |made| match made {
+                Component::Package(package) => Some(ContainerMount::Package { package }),
+                Component::Mount(mount) => Some(mount),
+                _ => None,
+            })
+        }
     }
 }
 

@@ -59,7 +59,12 @@ pub(crate) static CANARY: Function = Function {
         parameters: &[
             optional("count", "1", "1", "The number of replicas to update first."),
             optional("percent", "10", "None", "The percentage to update first, instead of a number; at least one."),
-            optional("bake_time", "\"10m\"", "\"30s\"", "The time that they must stay healthy before the others follow."),
+            optional(
+                "bake_time",
+                "\"10m\"",
+                "\"30s\"",
+                "The time that they must stay healthy before the others follow.",
+            ),
             optional(
                 "traffic",
                 "5",
@@ -95,7 +100,12 @@ pub(crate) static BLUE_GREEN: Function = Function {
         name: "blue_green",
         summary: "Starts all new replicas beside the old ones; once all have proved themselves, discovery switches to them.",
         parameters: &[
-            optional("bake_time", "\"10m\"", "\"0s\"", "The time that the new ones must stay healthy before the switch."),
+            optional(
+                "bake_time",
+                "\"10m\"",
+                "\"0s\"",
+                "The time that the new ones must stay healthy before the switch.",
+            ),
             CONFIRM,
             optional(
                 "keep",

@@ -63,7 +63,15 @@ impl Autoscale {
     /// Creates the default settings.
     pub fn new(min: u32, max: u32) -> Self {
         let target = LoadTarget { cpu: Some(Self::CPU), ..LoadTarget::default() };
-        Self { min, max, target, scale_down_delay: Self::SCALE_DOWN_DELAY, day: Self::DAY, learn: true, recommend: false }
+        Self {
+            min,
+            max,
+            target,
+            scale_down_delay: Self::SCALE_DOWN_DELAY,
+            day: Self::DAY,
+            learn: true,
+            recommend: false,
+        }
     }
 
     /// Returns the nearest number of replicas that is allowed.

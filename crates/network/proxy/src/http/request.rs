@@ -136,7 +136,11 @@ impl Exchange {
         };
     }
 
-    async fn answer(&mut self, table: Arc<Table>, request: Box<Request<Inflow>>) -> Result<Response<Content>, Rejection> {
+    async fn answer(
+        &mut self,
+        table: Arc<Table>,
+        request: Box<Request<Inflow>>,
+    ) -> Result<Response<Content>, Rejection> {
         if request.version() == Version::HTTP_2 {
             // Each stream can hold a connection of the mesh. With a quarter, one visitor could take all that a service has there.
             let parts = if matches!(self.connection.role, Role::Gateway) { 8 } else { 4 };

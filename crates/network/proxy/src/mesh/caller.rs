@@ -122,7 +122,8 @@ fn parent(process: u32) -> Option<u32> {
 /// Returns the service that a process is a shim of.
 fn supervised_by(identities: &Identities, process: u32) -> Option<Arc<Identity>> {
     let line = fs::read(format!("/proc/{process}/cmdline")).ok()?;
-    let is_argument =
-        |directory: &std::path::PathBuf| line.split(|byte| *byte == 0).any(|word| word == directory.as_os_str().as_bytes());
+    let is_argument = |directory: &std::path::PathBuf| {
+        line.split(|byte| *byte == 0).any(|word| word == directory.as_os_str().as_bytes())
+    };
     only(identities, |identity| identity.local.directories.iter().any(is_argument))
 }

@@ -149,8 +149,10 @@ impl Host {
         }
         let Some(cache) = exchange.open(path).await else { return false };
         let [first, second] = cache.attempts();
-let mut fetched = self.realise(path, &first, limit).await;
-if fetched.is_err() { fetched = self.realise(path, &second, limit).await; }
+        let mut fetched = self.realise(path, &first, limit).await;
+        if fetched.is_err() {
+            fetched = self.realise(path, &second, limit).await;
+        }
         if let Err(error) = &fetched {
             tracing::warn!(%path, "fetching from other nodes failed, so only caches are asked: {error}");
         }

@@ -267,10 +267,10 @@ impl Runs {
                 result = check_units(&replica).await;
             }
             if result == CheckResult::Passed {
-let is_default = checks_units && health == *NixosContainer::unit_check();
-result = if is_default { check_ports(&replica).await } else { run_check(&health, &replica).await };
-}
-AgentEvent::HealthChecked(CheckedRun { id, run: replica.order.run, kind, result, health })
+                let is_default = checks_units && health == *NixosContainer::unit_check();
+                result = if is_default { check_ports(&replica).await } else { run_check(&health, &replica).await };
+            }
+            AgentEvent::HealthChecked(CheckedRun { id, run: replica.order.run, kind, result, health })
         });
     }
 

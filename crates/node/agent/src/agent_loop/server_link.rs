@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use icefield_api::{AgentUrl, Heartbeat, HeartbeatReply, Line, TrustRevisions};
-use icefield_client::{IdentityDirectory, CertRenewer, Keyring};
+use icefield_client::{CertRenewer, IdentityDirectory, Keyring};
 use icefield_plan::GenerationNumber;
 use icefield_runtime::process::boot_id;
 use icefield_runtime::time::{Alarm, Uptime};
@@ -93,7 +93,13 @@ impl ServerLink {
     }
 
     /// Starts to keep the agent's certificate and the list of servers up to date.
-    fn follow_trust(&mut self, keyring: Keyring, directory: IdentityDirectory, configured: Vec<String>, servers: &Servers) {
+    fn follow_trust(
+        &mut self,
+        keyring: Keyring,
+        directory: IdentityDirectory,
+        configured: Vec<String>,
+        servers: &Servers,
+    ) {
         let keeper =
             CertRenewer { keyring: keyring.clone(), directory, client: servers.client(), mark: self.trust.subscribe() };
         let list = self.server_list.subscribe();

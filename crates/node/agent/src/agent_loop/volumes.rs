@@ -14,7 +14,7 @@ use tokio::task::spawn_blocking;
 
 use super::{AgentEvent, AgentLoop};
 use crate::volumes::{
-    NodeVolumes, Oversized, ReplicaVolumes, Scan, SentVolume, VolumeLimit, VolumeStore, DesiredVolume,
+    DesiredVolume, NodeVolumes, Oversized, ReplicaVolumes, Scan, SentVolume, VolumeLimit, VolumeStore,
 };
 
 /// The time between two scans of a node with volumes. A replica whose disk is mounted late starts after at most this.

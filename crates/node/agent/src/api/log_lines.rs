@@ -8,7 +8,7 @@ use icefield_runtime::time::unix_time;
 use icefield_spec::Timestamp;
 use regex::bytes::{Regex, RegexBuilder};
 
-use super::logs::{LogReader, Chunk};
+use super::logs::{Chunk, LogReader};
 
 /// The conditions for the lines of a log.
 #[derive(Debug, Clone, Default)]
@@ -313,8 +313,11 @@ mod tests {
     #[test]
     fn several_logs_are_read_like_one() {
         let directories = [(); 3].map(|()| tempfile::tempdir().unwrap());
-        let mut paths: Vec<PathBuf> =
-            directories.iter().zip([0..7, 7..8, 8..20]).map(|(directory, numbers)| written(directory.path(), numbers)).collect();
+        let mut paths: Vec<PathBuf> = directories
+            .iter()
+            .zip([0..7, 7..8, 8..20])
+            .map(|(directory, numbers)| written(directory.path(), numbers))
+            .collect();
         paths.insert(1, directories[1].path().join("missing"));
         let expected: String = (0..20).map(|number| format!("{number}\n")).collect();
         assert_eq!(all(&mut LogLines::open(paths.clone(), LineFilter::default()).unwrap(), false), expected);
@@ -340,8 +343,7 @@ mod tests {
         let (time, line) = second.split_once(' ').unwrap();
         assert!(unix_time() - Timestamp::from_millis(time.parse().unwrap()) < icefield_spec::Millis::new(60_000));
         assert_eq!(line, "new\n");
-        let future =
-            LineFilter { since: Some(unix_time() + icefield_spec::Millis::new(60_000)), ..Default::default() };
+        let future = LineFilter { since: Some(unix_time() + icefield_spec::Millis::new(60_000)), ..Default::default() };
         assert_eq!(all(&mut LogLines::open([path], future).unwrap(), false), "", "the file has not changed since then");
     }
 

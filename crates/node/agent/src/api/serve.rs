@@ -15,7 +15,7 @@ use hyper::{Request, Response};
 use hyper_util::service::TowerToHyperService;
 use icefield_api::{ErrorCode, admit_local};
 use icefield_client::Keyring;
-use icefield_listen::{HttpService, ConnectionSlot, Host, Limits, NewClient, network};
+use icefield_listen::{ConnectionSlot, Host, HttpService, Limits, NewClient, network};
 use icefield_pki::{Chain, Identity, LocalToken};
 use icefield_spec::Name;
 use tokio::net::TcpListener;

@@ -94,8 +94,10 @@ impl ClosureFetcher {
         let is_present = Path::new(&self.nix.physical(path.as_str())).exists();
         if !is_present && let Some(cache) = self.exchange.open(path).await {
             let [first, second] = cache.attempts();
-let mut fetched = self.realise(nix, path, first).await;
-if fetched.is_err() { fetched = self.realise(nix, path, second).await; }
+            let mut fetched = self.realise(nix, path, first).await;
+            if fetched.is_err() {
+                fetched = self.realise(nix, path, second).await;
+            }
             peer_problems = cache.peer_problems();
             came_from_peers = fetched.is_ok();
             if let Err(error) = fetched {

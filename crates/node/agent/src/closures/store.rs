@@ -158,7 +158,8 @@ mod tests {
     #[test]
     fn a_closure_that_is_neither_wanted_nor_runs_is_released() {
         let directory = tempfile::tempdir().unwrap();
-        let mut closures = Closures::new(directory.path().into(), UnpackedPackages::new(directory.path().join("packages")));
+        let mut closures =
+            Closures::new(directory.path().into(), UnpackedPackages::new(directory.path().join("packages")));
         for name in ["a", "b", "c"] {
             symlink(path(name).as_str(), directory.path().join(path(name).base_name())).unwrap();
             closures.record(FetchedClosure { path: path(name), result: Ok(()), peer_problems: Vec::new() });

@@ -130,7 +130,8 @@ impl EndpointFiles {
 
     fn publish(&self, path: &Path, service: &ServiceName, endpoints: &[Endpoint]) -> bool {
         let directories = [Some(self.home.endpoints()), path.parent().map(Path::to_owned)];
-        let created = directories.into_iter().flatten().try_for_each(|directory| access::ensure_listable_by_services(&directory));
+        let created =
+            directories.into_iter().flatten().try_for_each(|directory| access::ensure_listable_by_services(&directory));
         let created = created.map_err(|source| RecordError::Unwritable { path: self.home.endpoints(), source });
         match created.and_then(|()| record::publish(path, &endpoints)) {
             Ok(()) => true,

@@ -18,7 +18,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
 use icefield_api::{ClosureManifest, ClosurePeers};
 use icefield_cache::{
-    Cache, CacheInfo, Closures, FetchOptions, Fetcher, Directory, Limits, Nix, NixStore, PathHash, Peers, PublicKey,
+    Cache, CacheInfo, Closures, Directory, FetchOptions, Fetcher, Limits, Nix, NixStore, PathHash, Peers, PublicKey,
     SecretKey, Server, Source, StoreDir, UnpackedPackages, manifest_narinfos,
 };
 use icefield_fs::untrusted::remove_tree;

@@ -42,10 +42,9 @@ impl Exchange {
     pub(super) fn pack_own(&self, fetcher: &Fetcher, path: &StorePath) -> BoxFuture<'static, ()> {
         let directory = self.packages.path(path.base_name());
         let packages = Packages::over(Arc::clone(fetcher.directory()));
-        let packed =
-            spawn_blocking(
-                move || if directory.exists() { packages.pack(&directory, &mut |_| true).map(drop) } else { Ok(()) },
-            );
+        let packed = spawn_blocking(move || {
+            if directory.exists() { packages.pack(&directory, &mut |_| true).map(drop) } else { Ok(()) }
+        });
         let path = path.clone();
         Box::pin(async move {
             match packed.await {

@@ -64,7 +64,10 @@ pub(crate) fn draft(
             }
             FileContent::Secret { secret } => {
                 let value = data.secrets.get(secret);
-                value.ok_or_else(|| StartError::retryable(format!("the secret {secret} is not there")))?.reveal().to_vec()
+                value
+                    .ok_or_else(|| StartError::retryable(format!("the secret {secret} is not there")))?
+                    .reveal()
+                    .to_vec()
             }
         };
         let is_roots = matches!(unit.run, icefield_spec::Run::Nixos(_));

@@ -31,7 +31,7 @@ pub(crate) use self::destination::NodeContext;
 use self::progress::Progress;
 use self::reader::Reader;
 pub(crate) use self::worker::SinkReport;
-use self::worker::{WorkerConfig, Worker};
+use self::worker::{Worker, WorkerConfig};
 use crate::agent_loop::AgentEvent;
 use crate::replica::Teams;
 use crate::secrets::SecretStore;

@@ -9,5 +9,5 @@ mod cert_manager;
 mod firewall;
 
 pub(crate) use addresses::{AddressBook, MeshTargets, through_mesh};
-pub(crate) use cert_manager::{MeshInput, MeshCertManager, MeshState, read_from_proxy};
+pub(crate) use cert_manager::{MeshCertManager, MeshInput, MeshState, read_from_proxy};
 pub(crate) use firewall::Firewall;

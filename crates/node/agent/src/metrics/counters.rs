@@ -21,7 +21,8 @@ impl Meter {
         let mut running = self.runs.measure(&self.home, std::time::Duration::ZERO);
         let replicas = known.into_iter().map(|(replica, facts)| {
             let measured = running.remove(&replica);
-            let volumes = facts.volumes.into_iter().filter_map(|(name, (directory, _))| Some((name, *used.get(&directory)?)));
+            let volumes =
+                facts.volumes.into_iter().filter_map(|(name, (directory, _))| Some((name, *used.get(&directory)?)));
             ReplicaCounters {
                 replica,
                 image: facts.image.into(),

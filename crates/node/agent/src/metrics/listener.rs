@@ -9,7 +9,7 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::routing::get;
 use hyper_util::service::TowerToHyperService;
-use icefield_listen::{HttpService, Host, Limits, NewClient, Security};
+use icefield_listen::{Host, HttpService, Limits, NewClient, Security};
 use icefield_openmetrics::exposition::{OPENMETRICS, expose_node, write};
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;

@@ -39,7 +39,8 @@ impl VolumeUse {
 
     fn measure(&self, volumes: Vec<(PathBuf, Option<Bytes>)>) {
         let start = Instant::now();
-        let measured = volumes.into_iter().filter_map(|(directory, size)| Some((directory.clone(), measure(&directory, size)?)));
+        let measured =
+            volumes.into_iter().filter_map(|(directory, size)| Some((directory.clone(), measure(&directory, size)?)));
         let by_directory = measured.collect();
         // However large the volumes are, this takes at most a hundredth of the time.
         let pause = (start.elapsed() * 100).max(Duration::from_secs(10));

@@ -101,7 +101,10 @@ where
     Ok((answer.map_err(failed)?, reader.into_inner().unsplit(writer)))
 }
 
-async fn answer(mut sender: SendRequest<Empty<Bytes>>, request: Request<Empty<Bytes>>) -> Result<ProbeResponse, hyper::Error> {
+async fn answer(
+    mut sender: SendRequest<Empty<Bytes>>,
+    request: Request<Empty<Bytes>>,
+) -> Result<ProbeResponse, hyper::Error> {
     let response = sender.send_request(request).await?;
     let status = response.status().as_u16();
     let location = response.headers().get(LOCATION).and_then(|value| value.to_str().ok()).map(str::to_owned);

@@ -5,7 +5,7 @@ use icefield_cgroup::OrphanProcesses;
 use icefield_plan::ReplicaId;
 use icefield_runtime::data::{ReplicaDir, record};
 use icefield_runtime::driver::sandbox::RunProgress;
-use icefield_runtime::launch::{ProcessRecord, LaunchSpec};
+use icefield_runtime::launch::{LaunchSpec, ProcessRecord};
 use icefield_runtime::process::{Process, lock_holder};
 use icefield_runtime::time::unix_time;
 use icefield_spec::Millis;

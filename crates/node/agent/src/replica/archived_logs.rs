@@ -105,7 +105,8 @@ impl ArchivedLogs {
         logs.reverse();
         let mut left = self.limits.bytes.get();
         logs.retain(|log| {
-            let is_kept = now - log.ended <= self.limits.keep_for && shorten(&log.directory, &mut left).unwrap_or(false);
+            let is_kept =
+                now - log.ended <= self.limits.keep_for && shorten(&log.directory, &mut left).unwrap_or(false);
             if !is_kept && let Err(error) = remove_tree(&log.directory) {
                 tracing::warn!(%error, "the old log {} stays", log.directory.display());
             }

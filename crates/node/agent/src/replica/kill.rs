@@ -6,7 +6,7 @@ use icefield_plan::ReplicaId;
 use icefield_runtime::data::record::{self, Durability};
 use icefield_runtime::data::{DataDir, ReplicaDir, private};
 use icefield_runtime::driver::shut_down_drivers;
-use icefield_runtime::launch::{ExitRecord, Outcome, ProcessRecord, LaunchSpec};
+use icefield_runtime::launch::{ExitRecord, LaunchSpec, Outcome, ProcessRecord};
 use icefield_runtime::process::{Process, RunLock, kill_session, lock_holder, signal_group};
 use icefield_runtime::time::unix_time;
 use rustix::process::{Pid, Signal, kill_process};

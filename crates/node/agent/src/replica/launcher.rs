@@ -14,7 +14,9 @@ use icefield_runtime::data::access::{self, Access};
 use icefield_runtime::data::record::{self, Durability};
 use icefield_runtime::data::{DataDir, ReplicaDir, private, trash};
 use icefield_runtime::driver::{DriverSpec, Drivers, Launch};
-use icefield_runtime::launch::{DEFERRED_ENV_PREFIX, Incarnation, ProgramSpec, LaunchSpec, SandboxSpec, ExecContext, SystemdUnits};
+use icefield_runtime::launch::{
+    DEFERRED_ENV_PREFIX, ExecContext, Incarnation, LaunchSpec, ProgramSpec, SandboxSpec, SystemdUnits,
+};
 use icefield_runtime::log::record_time;
 use icefield_runtime::shim::extend_deadline;
 use icefield_runtime::systemd::{Systemd, SystemdError, UnitReplica};
@@ -184,7 +186,8 @@ impl Launcher {
                 .map_err(StartError::permanent)?;
         if self.drivers.host.separates_users && launch.account.is_some_and(|account| !account.is_root()) {
             // Permissions cannot protect these: Podman opens the way to each container's root to all users, and packages are shared.
-            for directory in [self.home.containers(), self.home.machines(), self.home.packages().directory().to_owned()] {
+            for directory in [self.home.containers(), self.home.machines(), self.home.packages().directory().to_owned()]
+            {
                 access::open_to_services(&directory).map_err(StartError::retryable)?;
                 surroundings.hidden.push(directory);
             }

@@ -7,7 +7,7 @@ use icefield_plan::ReplicaId;
 use icefield_runtime::StartError;
 use icefield_runtime::data::ReplicaDir;
 use icefield_runtime::data::record::{self, Durability};
-use icefield_runtime::launch::{Outcome, LaunchSpec, StopRequest};
+use icefield_runtime::launch::{LaunchSpec, Outcome, StopRequest};
 use icefield_runtime::process::{Process, lock_holder, signal_group, signal_number};
 use icefield_runtime::shim::extend_deadline;
 use icefield_runtime::time::Uptime;

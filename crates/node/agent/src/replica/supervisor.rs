@@ -7,7 +7,7 @@ use icefield_cgroup::OrphanProcesses;
 use icefield_runtime::StartError;
 use icefield_runtime::data::{ReplicaDir, record};
 use icefield_runtime::driver::sandbox::RunProgress;
-use icefield_runtime::launch::{ExitRecord, Outcome, ProcessRecord, LaunchSpec, SystemdUnits};
+use icefield_runtime::launch::{ExitRecord, LaunchSpec, Outcome, ProcessRecord, SystemdUnits};
 use icefield_runtime::process::{Process, kill_session};
 use icefield_runtime::shim::STARTED;
 use icefield_spec::Millis;

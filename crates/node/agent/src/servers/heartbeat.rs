@@ -6,7 +6,7 @@ use icefield_api::{
     AgentUrl, Alive, Capacity, ClockReport, Driver, FullDisk, Heartbeat, HeartbeatReply, Line, LogSinkFailure,
     ReplicaReport, SystemReport, TrustRevisions, VolumeCopy, VolumeInventory, WatchedNode,
 };
-use icefield_client::{ClientError, HeartbeatStream, HeartbeatBackoff};
+use icefield_client::{ClientError, HeartbeatBackoff, HeartbeatStream};
 use icefield_plan::{GenerationNumber, ReplicaId};
 use icefield_runtime::data::DiskWatch;
 use icefield_runtime::time::{Alarm, Moment, Uptime, align_down};

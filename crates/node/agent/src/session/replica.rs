@@ -1,6 +1,6 @@
 use icefield_plan::ReplicaId;
 use icefield_runtime::data::{DataDir, ReplicaDir, record};
-use icefield_runtime::launch::{ProcessRecord, LaunchSpec, read_spec};
+use icefield_runtime::launch::{LaunchSpec, ProcessRecord, read_spec};
 use icefield_runtime::process::Process;
 
 /// A replica that runs on this node.

@@ -27,7 +27,7 @@ use tokio::task::spawn_blocking;
 use tokio_util::io::{ReaderStream, StreamReader, SyncIoBridge};
 
 use crate::volumes::removal::{delete_removed, set_aside};
-use crate::volumes::{HoldError, ReplicaVolumes, VolumeHolds, SpaceLimitedReader};
+use crate::volumes::{HoldError, ReplicaVolumes, SpaceLimitedReader, VolumeHolds};
 
 /// The bytes that may wait between the client and the files.
 const BUFFER: usize = 256 << 10;
@@ -225,7 +225,9 @@ impl Drop for Staged {
             Ok(()) => delete_removed(&self.home),
             // The import has taken it.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => tracing::warn!(directory = %self.directory.display(), %error, "it stays until the next start"),
+            Err(error) => {
+                tracing::warn!(directory = %self.directory.display(), %error, "it stays until the next start")
+            }
         }
     }
 }

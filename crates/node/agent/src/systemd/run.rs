@@ -4,7 +4,7 @@ use icefield_api::Exit;
 use icefield_runtime::StartError;
 use icefield_runtime::data::ReplicaDir;
 use icefield_runtime::data::record::{self, Durability};
-use icefield_runtime::launch::{Outcome, ProcessRecord, LaunchSpec, SystemdUnits};
+use icefield_runtime::launch::{LaunchSpec, Outcome, ProcessRecord, SystemdUnits};
 use icefield_runtime::process::{Process, pidfd};
 use icefield_runtime::systemd::UnitState;
 use icefield_runtime::time::unix_time;

@@ -18,7 +18,7 @@ use icefield_api::{NodeUsage, ReplicaUsage};
 use icefield_cgroup::{groups_of, groups_of_container};
 use icefield_plan::ReplicaId;
 use icefield_runtime::data::{DataDir, ReplicaDir, record};
-use icefield_runtime::launch::{ProcessRecord, LaunchSpec};
+use icefield_runtime::launch::{LaunchSpec, ProcessRecord};
 use icefield_runtime::process::{Process, lock_holder};
 use icefield_runtime::time::Uptime;
 use icefield_spec::{Bytes, Millis, Name};

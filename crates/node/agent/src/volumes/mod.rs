@@ -20,7 +20,7 @@ pub(crate) use limits::{Oversized, VolumeLimit, watch_limits};
 pub(crate) use mounts::Mounter;
 pub(crate) use owner::change_owner_of_directories;
 pub(crate) use space::SpaceLimitedReader;
-pub(crate) use store::{Scan, VolumeStore, DesiredVolume};
+pub(crate) use store::{DesiredVolume, Scan, VolumeStore};
 
 /// The time for adding up the sizes of files. If there are so many that it takes longer, the result is too small.
 pub(crate) const MEASURING: std::time::Duration = std::time::Duration::from_secs(20);

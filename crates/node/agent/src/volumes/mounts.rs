@@ -226,7 +226,10 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let mounter = programs(directory.path(), &["mount", "umount"]);
         let missing = |mount: Mount| mounter.commands(&mount).unwrap_err().to_string();
-        assert_eq!(missing(nfs(directory.path())), "this node has no program mount.nfs; install the package nfs-common");
+        assert_eq!(
+            missing(nfs(directory.path())),
+            "this node has no program mount.nfs; install the package nfs-common"
+        );
         assert_eq!(missing(rbd(directory.path())), "this node has no program rbd; install the package ceph-common");
     }
 

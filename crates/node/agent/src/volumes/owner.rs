@@ -62,8 +62,8 @@ pub(crate) async fn change_owner_of_directories(order: &LaunchSpec) -> Result<()
 /// root adds are handed over once the service has its own user again. A directory that a root program gave to another user stays with
 /// that user.
 fn return_to_root(directory: &Path) -> Result<(), OwnerError> {
-    let returned =
-        Handle::open(directory).and_then(|root| if is_own(root.metadata().uid()) { root.set_owner(0, 0) } else { Ok(()) });
+    let returned = Handle::open(directory)
+        .and_then(|root| if is_own(root.metadata().uid()) { root.set_owner(0, 0) } else { Ok(()) });
     returned.map_err(|source| OwnerError::ToRoot { path: directory.to_owned(), source })
 }
 
@@ -233,7 +233,8 @@ mod system {
         let first = *ContainerIds::ALL.start();
         let second = first + ContainerIds::SIZE;
         // The version, and entries for the owner, `user`, the group, the mask and the others.
-        let acl = |user| [2, 0x6_0001, !0, 0x4_0002, user, 0x4, !0, 0x4_0010, !0, 0x20, !0].map(u32::to_le_bytes).concat();
+        let acl =
+            |user| [2, 0x6_0001, !0, 0x4_0002, user, 0x4, !0, 0x4_0010, !0, 0x20, !0].map(u32::to_le_bytes).concat();
         fs::write(&file, "x").unwrap();
         setxattr(&file, NAME, &acl(60), XattrFlags::empty()).unwrap();
         chown(&file, Some(71), Some(71)).unwrap();

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use icefield_agent::{
-    Agent, AgentConfig, AgentError, LogRetention, LogLimits, NixConfig, Security, ServiceUsers, Shutdown, Sources,
+    Agent, AgentConfig, AgentError, LogLimits, LogRetention, NixConfig, Security, ServiceUsers, Shutdown, Sources,
     Timings, kill_all,
 };
 use icefield_api::{Capacity, Heartbeat, ReplicaReport, ReplicaState, VolumeMetadata, VolumeOwner};

@@ -62,7 +62,9 @@ impl Accounts {
     /// They cannot.
     fn check_access(&self) -> Result<(), InaccessibleDirectory> {
         match closed_ancestor(self.home.root()) {
-            Some(directory) if matches!(self.users, ServiceUsers::Own { .. }) => Err(InaccessibleDirectory(directory.to_owned())),
+            Some(directory) if matches!(self.users, ServiceUsers::Own { .. }) => {
+                Err(InaccessibleDirectory(directory.to_owned()))
+            }
             _ => Ok(()),
         }
     }

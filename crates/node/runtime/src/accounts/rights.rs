@@ -22,9 +22,9 @@ pub(super) fn give(
     let allowed = if account.is_root() { None } else { allowed };
     let allowed_groups = allowed.map(|allowed| groups(allowed, passwd));
     let number = |group: &SystemGroup| {
-        let number = passwd
-            .group(group)
-            .ok_or_else(|| StartError::retryable(format!("this node has no group {group}; its base can declare one")))?;
+        let number = passwd.group(group).ok_or_else(|| {
+            StartError::retryable(format!("this node has no group {group}; its base can declare one"))
+        })?;
         match &allowed_groups {
             Some(allowed) if !allowed.contains(&number) => Err(refusal(&Privilege::Group(group.clone()))),
             _ => Ok(number),

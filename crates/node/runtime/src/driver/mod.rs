@@ -26,9 +26,7 @@ pub use host::GuestConfig;
 pub use search::{NoProgram, find_program};
 
 use crate::data::{DataDir, ReplicaDir};
-use crate::launch::{
-    ExecError, Incarnation, ProgramSpec, LaunchSpec, SandboxSpec, Task, exec_program, run_task,
-};
+use crate::launch::{ExecError, Incarnation, LaunchSpec, ProgramSpec, SandboxSpec, Task, exec_program, run_task};
 use crate::{Account, StartError};
 
 /// All drivers, in the order in which an agent reports them.

@@ -110,7 +110,9 @@ fn a_program_comes_from_its_package_first() {
         let package = Package::Stored { path: format!("{}/{name}", StorePath::PACKAGES).parse().unwrap() };
         order(host(root.path()), Run::Package { package, command: words(&[program]) }, "x86_64-linux")
     };
-    for (program, file) in [("sh", directory.join("bin/sh")), ("tool", directory.join("tool")), ("ls", "/bin/ls".into())] {
+    for (program, file) in
+        [("sh", directory.join("bin/sh")), ("tool", directory.join("tool")), ("ls", "/bin/ls".into())]
+    {
         assert_eq!(order(program).unwrap().program, file);
     }
     let own = order("./tool").unwrap();

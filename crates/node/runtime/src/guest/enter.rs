@@ -9,7 +9,7 @@ use rustix::fs::{Gid, Uid};
 use rustix::process::{Pid, Signal, chroot, ioctl_tiocsctty, kill_process_group, setsid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
-use super::{GuestSpec, GuestProgram, GuestTask, ROOT, read_order};
+use super::{GuestProgram, GuestSpec, GuestTask, ROOT, read_order};
 use crate::context::Context as _;
 use crate::launch::{pack, unpack};
 

@@ -18,7 +18,7 @@ use rustix::time::{ClockId, Timespec, clock_settime};
 use super::enter::{ImageUser, signal_all};
 use super::serve::Server;
 use super::setup::{PAUSE, identity_disk, make_directory, mount_disk, mount_new, set_up_identity};
-use super::{GuestMessage, GuestSpec, GuestProgram, GuestTask, IDENTITY, ROOT, enter_command, own_command};
+use super::{GuestMessage, GuestProgram, GuestSpec, GuestTask, IDENTITY, ROOT, enter_command, own_command};
 use crate::console::Console;
 use crate::context::Context as _;
 

@@ -23,9 +23,9 @@ use icefield_spec::{Bytes, Stop, Timestamp};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-pub(crate) use self::frame::{Frame, CHUNK_SIZE};
+pub(crate) use self::frame::{CHUNK_SIZE, Frame};
 use crate::context::Context as _;
-use crate::launch::{Outcome, ExecContext, fail};
+use crate::launch::{ExecContext, Outcome, fail};
 use crate::network::resolver::Resolver;
 
 /// The port in the guest on which `guest serve` listens. It is below those that a node gives to replicas.

@@ -19,7 +19,7 @@ use rustix::termios::{Winsize, tcsetwinsize};
 use super::enter::signal_all;
 use super::setup::unpack_files;
 use super::{
-    CHANNEL_PORT, Frame, GuestAction, GuestSpec, GuestRequest, GuestTask, LARGEST_IDENTITY, CHUNK_SIZE, enter_command,
+    CHANNEL_PORT, CHUNK_SIZE, Frame, GuestAction, GuestRequest, GuestSpec, GuestTask, LARGEST_IDENTITY, enter_command,
 };
 use crate::context::Context as _;
 use crate::network::GUEST_ADDRESS;

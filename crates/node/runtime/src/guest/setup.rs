@@ -104,7 +104,11 @@ pub(super) fn mount_new(kind: &str, target: &Path, options: &CStr) -> io::Result
 }
 
 pub(super) fn make_directory(directory: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o755).create(directory).context(format_args!("make {}", directory.display()))
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o755)
+        .create(directory)
+        .context(format_args!("make {}", directory.display()))
 }
 
 fn network_device() -> Option<u32> {

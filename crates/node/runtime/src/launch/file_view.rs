@@ -107,7 +107,9 @@ fn cover_temporary(order: &LaunchSpec, home: &ReplicaDir) -> io::Result<()> {
         }
         let own = own_temporary(home, directory);
         for path in &needed {
-            let Some(entry) = path.strip_prefix(directory).ok().and_then(|within| within.iter().next()) else { continue };
+            let Some(entry) = path.strip_prefix(directory).ok().and_then(|within| within.iter().next()) else {
+                continue;
+            };
             keep_visible(&Handle::open(&directory.join(entry))?, &own.join(entry))?;
         }
         mount_bind_recursive(&own, directory)?;

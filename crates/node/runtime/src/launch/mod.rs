@@ -16,8 +16,7 @@ mod too_long;
 pub(crate) use copy::{pack, unpack};
 pub use environment_file::environment_text;
 pub(crate) use exec::{
-    SecretValues, enter_replica, exec_program, die_with_parent, run_task, join_beside_container, secrets_of,
-    variables,
+    SecretValues, die_with_parent, enter_replica, exec_program, join_beside_container, run_task, secrets_of, variables,
 };
 pub use exec::{Task, read_spec};
 pub use exec_context::ExecContext;
@@ -27,6 +26,6 @@ pub(crate) use exit_status::{FAILED, NOT_EXECUTED, fail};
 pub use file_view::renew_private_tmp;
 pub use incarnation::Incarnation;
 pub use spec::{
-    ExitRecord, DEFERRED_ENV_PREFIX, Mount, Outcome, ProcessRecord, ProgramSpec, LaunchSpec, SandboxSpec, SecretVariables,
-    StopRequest, SystemdConfig, SystemdManager, SystemdUnits,
+    DEFERRED_ENV_PREFIX, ExitRecord, LaunchSpec, Mount, Outcome, ProcessRecord, ProgramSpec, SandboxSpec,
+    SecretVariables, StopRequest, SystemdConfig, SystemdManager, SystemdUnits,
 };

@@ -8,7 +8,7 @@ use icefield_spec::{Bytes, Millis, Name, Stop, Timestamp, VolumeSource};
 use serde::{Deserialize, Serialize};
 
 use super::background::foreground_option;
-use super::{Incarnation, ExecContext};
+use super::{ExecContext, Incarnation};
 use crate::Account;
 use crate::data::Access;
 use crate::log::LogLimits;

@@ -7,7 +7,7 @@ use rustix::process::setsid;
 
 use crate::data::{ReplicaDir, record};
 use crate::driver::driver_of;
-use crate::launch::{ExecError, FAILED, NOT_EXECUTED, LaunchSpec, die_with_parent};
+use crate::launch::{ExecError, FAILED, LaunchSpec, NOT_EXECUTED, die_with_parent};
 
 /// Has the driver start the program of the replica in `directory`, and returns the exit status unless this process becomes the program.
 pub(super) fn run(directory: &Path, parent: &str) -> i32 {

@@ -7,7 +7,7 @@ use super::group::Group;
 use super::id::{NodeId, ReplicaKey};
 use super::obstacles::exclusions;
 use super::state::State;
-use crate::rules::{Hard, POINT, Soft, Pin};
+use crate::rules::{Hard, POINT, Pin, Soft};
 use crate::{Alternative, Explanation, ScorePart};
 
 /// The number of alternative nodes that are shown.

@@ -4,7 +4,7 @@ use super::group::Group;
 use super::id::NodeId;
 use super::state::State;
 use crate::Exclusion;
-use crate::rules::{ExcludedNode, Hard, NewNodeValue, Remedy, SimilarNode, Pin};
+use crate::rules::{ExcludedNode, Hard, NewNodeValue, Pin, Remedy, SimilarNode};
 
 /// The number of nodes that are named as examples.
 pub(super) const EXAMPLES: usize = 3;

@@ -77,7 +77,9 @@ impl Hard for AntiAffinityRule {
         let other = &world.service(self.other).name;
         let text = match self.reversed {
             true => format!("drop anti_affinity {own} of {other}"),
-            false if self.is_mutual(excluded.state) => format!("drop anti_affinity {other} and anti_affinity {own} of {other}"),
+            false if self.is_mutual(excluded.state) => {
+                format!("drop anti_affinity {other} and anti_affinity {own} of {other}")
+            }
             false => format!("drop anti_affinity {other}"),
         };
         Remedy::new(text, NewNodeValue::Equal)

@@ -2,8 +2,8 @@ use std::sync::Arc;
 
 use icefield_spec::ServiceName;
 
-use super::anti_affinity::AntiAffinityRule;
 use super::affinity::AffinityRule;
+use super::anti_affinity::AntiAffinityRule;
 use super::max_skew::MaxSkew;
 use super::min_domains::MinDomains;
 use super::spread_max::SpreadMax;

@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use icefield_placement::{Annealing, Effort, Improvement, Solver, SolverResult};
 use icefield_optimizer::{self as search, Improved, InvalidProblem, Problem};
+use icefield_placement::{Annealing, Effort, Improvement, Solver, SolverResult};
 use icefield_spec::{Bytes, Cpu};
 
 use crate::fleet::{Fleet, demand, host, name};

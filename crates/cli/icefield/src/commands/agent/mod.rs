@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use icefield_agent::{
-    Agent, AgentConfig, AgentError, DnsConfig, LogRetention, ExchangeConfig, LogLimits, Security, ServiceUsers,
+    Agent, AgentConfig, AgentError, DnsConfig, ExchangeConfig, LogLimits, LogRetention, Security, ServiceUsers,
     Sources, SystemConfig, SystemdConfig, Timings,
 };
 use icefield_api::{Capacity, ErrorCode};
@@ -360,14 +360,17 @@ async fn security(arguments: &AgentArgs) -> Result<Security, CommandError> {
             arguments.node
         )));
     };
-    let content = icefield_client::join(&directory, &servers, &token, own.into()).await.map_err(|error| match error {
-        JoinError::Refused { source, .. } => match *source {
-            ClientError::Refused(body) if body.code == ErrorCode::Unauthenticated => CommandError::new(body.message)
-                .hint(format!("`icefield join-token create --node {}` makes a new token", arguments.node)),
-            source => CommandError::from(source),
-        },
-        other => failed(&other),
-    })?;
+    let content =
+        icefield_client::join(&directory, &servers, &token, own.into()).await.map_err(|error| match error {
+            JoinError::Refused { source, .. } => match *source {
+                ClientError::Refused(body) if body.code == ErrorCode::Unauthenticated => {
+                    CommandError::new(body.message)
+                        .hint(format!("`icefield join-token create --node {}` makes a new token", arguments.node))
+                }
+                source => CommandError::from(source),
+            },
+            other => failed(&other),
+        })?;
     icefield_agent::accept_any_generation(&arguments.data).map_err(|error| failed(&error))?;
     tracing::info!("this node has joined the cluster");
     Ok(Security::Tls(saved_keyring(directory, content)))

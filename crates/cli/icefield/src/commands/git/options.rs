@@ -50,7 +50,8 @@ impl EndpointArgs {
     pub(super) fn directories(&self) -> Result<Directories, CommandError> {
         let beside = || PathBuf::from(format!("{}-git", self.data.components().as_path().display()));
         let work = self.work.clone().unwrap_or_else(beside);
-        Directories::open(&work).map_err(|error| CommandError::caused_by(format!("cannot use {}", work.display()), &error))
+        Directories::open(&work)
+            .map_err(|error| CommandError::caused_by(format!("cannot use {}", work.display()), &error))
     }
 
     /// Reads the server's identity, which the server renews.
@@ -99,7 +100,12 @@ impl EndpointArgs {
     /// Opens the session with this directory.
     pub(super) fn session(&self, cluster: &ClusterArgs, directory: &Path) -> Result<Session, CommandError> {
         self.die_with_parent.map_or(Ok(()), die_with_parent)?;
-        Ok(Session::open(directory, self.directories()?, self.connections(cluster)?.0, variable("PATH").unwrap_or_default())?)
+        Ok(Session::open(
+            directory,
+            self.directories()?,
+            self.connections(cluster)?.0,
+            variable("PATH").unwrap_or_default(),
+        )?)
     }
 
     pub(super) fn workshop(&self) -> BuildSettings {

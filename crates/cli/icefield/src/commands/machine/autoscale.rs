@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use icefield_api::operations::AddNote;
-use icefield_api::{PinReason, DrainOutcome, NodeAction, NodeState, NodeStatus, NoteRequest, Status};
+use icefield_api::{DrainOutcome, NodeAction, NodeState, NodeStatus, NoteRequest, PinReason, Status};
 use icefield_client::Client;
 use icefield_spec::{Millis, Name, Spec};
 use tokio::process::Command;
@@ -250,7 +250,10 @@ impl PoolScaler<'_> {
         for node in own.into_iter().take(CANDIDATES).map(|node| &node.name) {
             let report = self.client.drain_report(node).await?;
             let is_harmless = |fate: &DrainOutcome| {
-                matches!(fate, DrainOutcome::Moves { stops_first: false, .. } | DrainOutcome::Stops { because: PinReason::Daemon })
+                matches!(
+                    fate,
+                    DrainOutcome::Moves { stops_first: false, .. } | DrainOutcome::Stops { because: PinReason::Daemon }
+                )
             };
             if report.others.is_empty() && report.replicas.iter().all(|replica| is_harmless(&replica.fate)) {
                 self.leaving = Some(DrainingNode { node: node.clone(), since: Instant::now(), is_ending: false });
@@ -307,9 +310,7 @@ async fn run_command(command: String, node: Name, token: Option<String>) -> Resu
         Ok(Ok(status)) if status.success() => Ok(()),
         Ok(Ok(status)) => Err(CommandError::new(failure).cause(format!("the command has ended with {status}"))),
         Ok(Err(error)) => Err(CommandError::caused_by(failure, &error)),
-        Err(_) => {
-            Err(CommandError::new(failure)
-                .cause(format!("the command has not ended within {}", Millis::from(JOIN_TIMEOUT))))
-        }
+        Err(_) => Err(CommandError::new(failure)
+            .cause(format!("the command has not ended within {}", Millis::from(JOIN_TIMEOUT)))),
     }
 }

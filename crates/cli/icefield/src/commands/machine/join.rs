@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use clap::Args;
 use icefield_client::JoinError;
-use icefield_provision::boot::{JoinedCluster, Boot, BootError, Booted, ClockCheck};
+use icefield_provision::boot::{Boot, BootError, Booted, ClockCheck, JoinedCluster};
 use icefield_provision::install::{AGENT_DATA, AGENT_PORT};
 use rustix::fs::OFlags;
 

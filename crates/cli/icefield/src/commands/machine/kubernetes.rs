@@ -40,15 +40,15 @@ impl KubernetesSeeder {
             }
             KubernetesRole::Worker { endpoint, credentials: None } => {
                 let authority = KubernetesCa::read(&directory)?.ok_or_else(|| {
-                    CommandError::new(format!("{} has no authority of the control plane", directory.display()))
-                        .hint("the control plane's seed comes first; if another computer has made it, copy that directory")
+                    CommandError::new(format!("{} has no authority of the control plane", directory.display())).hint(
+                        "the control plane's seed comes first; if another computer has made it, copy that directory",
+                    )
                 })?;
                 let kubectl = Kubectl { kubeconfig: authority.write_kubeconfig(endpoint)? };
                 (authority.token(Some(&kubectl))?.text, authority.hash()?, None)
             }
             KubernetesRole::ControlPlane(plane) => {
-                let authority =
-                    KubernetesCa::read(&directory)?.map_or_else(|| KubernetesCa::create(&directory), Ok)?;
+                let authority = KubernetesCa::read(&directory)?.map_or_else(|| KubernetesCa::create(&directory), Ok)?;
                 let kubeconfig = authority.write_kubeconfig(&plane.endpoint)?;
                 output::line(&format!("for kubectl: export KUBECONFIG={}", kubeconfig.display()))?;
                 let token = authority.token(None)?.text;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use icefield_api::{Forecast, ForecastUse, ScalingBlocker, NodeState, NodeStatus, Status};
+use icefield_api::{Forecast, ForecastUse, NodeState, NodeStatus, ScalingBlocker, Status};
 use icefield_cluster::reconcile::place_offline;
 use icefield_spec::{Millis, Name, Spec, Timestamp};
 

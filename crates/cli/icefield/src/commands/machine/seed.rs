@@ -153,7 +153,8 @@ impl SeedArgs {
         let directory = SeedDirectory::new(&self.out);
         let _lock = directory.lock()?;
         let names = (1..=pool.count).filter_map(|number| Some((number, Name::new(&format!("{name}-{number}")).ok()?)));
-        let free = names.filter(|(_, node)| !directory.has(node.as_str())).take(self.count.unwrap_or(u32::MAX) as usize);
+        let free =
+            names.filter(|(_, node)| !directory.has(node.as_str())).take(self.count.unwrap_or(u32::MAX) as usize);
         let wanted = free.map(|(number, node)| Ok((self.network(&node, number - 1)?, node)));
         let wanted: Vec<(Option<Network>, Name)> = wanted.collect::<Result<_, CommandError>>()?;
         if wanted.len() < self.count.unwrap_or(1) as usize {

@@ -191,7 +191,8 @@ impl Site {
     pub(super) fn keep(&self, image: &PoolImage) -> Result<PathBuf, CommandError> {
         let directory = self.directory.join("images").join(&image.name);
         fs::create_dir_all(&directory)?;
-        for name in ["disk.qcow2", "kernel", "initrd", "cmdline"].into_iter().filter(|name| !directory.join(name).exists())
+        for name in
+            ["disk.qcow2", "kernel", "initrd", "cmdline"].into_iter().filter(|name| !directory.join(name).exists())
         {
             let from = fs::canonicalize(image.directory.join(name))?;
             let draft = directory.join("draft");

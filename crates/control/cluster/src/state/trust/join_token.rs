@@ -151,7 +151,9 @@ impl JoinRecord {
             return Err(TrustRejection::OtherRole { only: self.role, role });
         }
         match &self.name {
-            Some(only) if only != name => Err(TrustRejection::OtherName { role, only: only.clone(), name: name.clone() }),
+            Some(only) if only != name => {
+                Err(TrustRejection::OtherName { role, only: only.clone(), name: name.clone() })
+            }
             _ => Ok(()),
         }
     }

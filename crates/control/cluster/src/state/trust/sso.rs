@@ -33,7 +33,12 @@ impl Trust {
         self.sso = config.into();
     }
 
-    pub(super) fn open_session(&mut self, at: Timestamp, id: TokenId, session: SsoSession) -> Result<(), TrustRejection> {
+    pub(super) fn open_session(
+        &mut self,
+        at: Timestamp,
+        id: TokenId,
+        session: SsoSession,
+    ) -> Result<(), TrustRejection> {
         if !session.bindings.is_subset(&self.sso.binding_ids()) {
             return Err(TrustRejection::SsoChanged);
         }

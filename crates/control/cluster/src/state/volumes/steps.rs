@@ -130,7 +130,12 @@ impl State {
         (stays && has_data && is_placed).then_some(node)
     }
 
-    fn use_volumes(&mut self, version: StateVersion, at: Timestamp, choice: &VolumeChoice) -> Result<Effect, Rejection> {
+    fn use_volumes(
+        &mut self,
+        version: StateVersion,
+        at: Timestamp,
+        choice: &VolumeChoice,
+    ) -> Result<Effect, Rejection> {
         let VolumeChoice { owner, node, .. } = choice;
         let chosen = self.choose(choice)?;
         self.check_not_moving(owner)?;
@@ -232,7 +237,11 @@ impl State {
         Ok(Effect::Basis)
     }
 
-    fn allow_detach(&mut self, at: Timestamp, VolumeDetach { service, key }: VolumeDetach) -> Result<Effect, Rejection> {
+    fn allow_detach(
+        &mut self,
+        at: Timestamp,
+        VolumeDetach { service, key }: VolumeDetach,
+    ) -> Result<Effect, Rejection> {
         let is_it = |record: &VolumeRecord| (record.is_current() || record.is_unrecorded()) && record.key == key;
         let owners = self.volumes.owners_in(&service).filter(|owner| self.volumes.of(owner).iter().any(is_it));
         let owners: Vec<VolumeOwner> = owners.cloned().collect();

@@ -9,7 +9,7 @@ use icefield_spec::Name;
 
 use crate::http::app::{App, name};
 use crate::http::error::ApiError;
-use crate::http::reading::{ReadResponse, Read};
+use crate::http::reading::{Read, ReadResponse};
 use crate::http::write::JsonWrite;
 
 /// Returns the last rollouts of a base, newest first.

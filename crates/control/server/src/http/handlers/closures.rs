@@ -42,8 +42,9 @@ pub(crate) async fn peers(
         let mut lineups = app.lineups.lock();
         lineups.retain(|_, lineup| now - lineup.made_at < GOOD);
         // A node that got its replica since then has no place in it, and would fetch from the origin.
-        let is_usable =
-            |lineup: &&DistributionOrder| lineup.version == state.version || lineup.distribution.path_for(&node).is_some();
+        let is_usable = |lineup: &&DistributionOrder| {
+            lineup.version == state.version || lineup.distribution.path_for(&node).is_some()
+        };
         lineups.get(&hash).filter(is_usable).map(|lineup| Arc::clone(&lineup.distribution))
     };
     let lineup = match recent {

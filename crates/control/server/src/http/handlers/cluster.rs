@@ -3,14 +3,14 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use axum::http::Uri;
-use icefield_api::{Event, EventKind, Events, Line, NoteResponse, NoteRequest, SCHEMA, Status};
+use icefield_api::{Event, EventKind, Events, Line, NoteRequest, NoteResponse, SCHEMA, Status};
 use icefield_cluster::{Command, view};
 
 use crate::http::app::App;
 use crate::http::auth::sender::Sender;
 use crate::http::blocking::blocking;
 use crate::http::error::ApiError;
-use crate::http::reading::{ReadResponse, Encoded, Read};
+use crate::http::reading::{Encoded, Read, ReadResponse};
 use crate::http::watch::{self, IndexSource, Watch};
 use crate::http::write::JsonWrite;
 
@@ -50,7 +50,11 @@ pub(crate) async fn status(State(app): State<Arc<App>>, sender: Sender, uri: Uri
 }
 
 /// Returns the events, oldest first.
-pub(crate) async fn events(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<ReadResponse<Events>, ApiError> {
+pub(crate) async fn events(
+    State(app): State<Arc<App>>,
+    sender: Sender,
+    uri: Uri,
+) -> Result<ReadResponse<Events>, ApiError> {
     let watch: Watch = watch::query(&uri)?;
     Read::new(&app, watch.stale).await?;
     watch

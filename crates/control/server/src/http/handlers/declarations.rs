@@ -14,7 +14,7 @@ use super::specs::{checked, invalid};
 use crate::http::app::App;
 use crate::http::auth::sender::Sender;
 use crate::http::error::ApiError;
-use crate::http::reading::{ReadResponse, Read};
+use crate::http::reading::{Read, ReadResponse};
 
 /// The most names that a refusal lists.
 const LISTED: usize = 20;

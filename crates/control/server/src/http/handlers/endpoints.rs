@@ -5,7 +5,7 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::Uri;
 use icefield_api::{EndpointChanges, EndpointMark, EndpointWatch, ErrorCode, ServiceEndpoints};
-use icefield_cluster::{EndpointCatalog, EncodedEndpointUpdate, view};
+use icefield_cluster::{EncodedEndpointUpdate, EndpointCatalog, view};
 use icefield_raft::Leader;
 use serde::Deserialize;
 use tokio::time::Instant;
@@ -15,7 +15,7 @@ use crate::http::auth::sender::Sender;
 use crate::http::body::JsonBody;
 use crate::http::error::ApiError;
 use crate::http::names::named;
-use crate::http::reading::{ReadResponse, Read};
+use crate::http::reading::{Read, ReadResponse};
 use crate::http::watch::{LONGEST, Watch, query};
 
 /// The timeout for the first catalog, which is only made once somebody asks for it.

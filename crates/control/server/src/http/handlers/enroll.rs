@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
-use icefield_api::{EnrollResponse, EnrollRequest, ErrorCode, RenewResponse, RenewRequest, SCHEMA};
+use icefield_api::{EnrollRequest, EnrollResponse, ErrorCode, RenewRequest, RenewResponse, SCHEMA};
 use icefield_cluster::access::Credentials;
 use icefield_cluster::state::{
     Author, JoinRecord, Proposal, Rejection, Renewal, Trust, TrustRejection, TrustStep, VALIDITY,
@@ -37,7 +37,8 @@ pub(crate) async fn enrol(
         let (identity, _reserved) = match (identity, &record.pool) {
             (Some(identity), _) => (identity, None),
             (None, Some(grant)) => {
-                let reserved = app.joining_names.reserve(&app.group, &grant.pool.name).await.map_err(Rejection::from)?;
+                let reserved =
+                    app.joining_names.reserve(&app.group, &grant.pool.name).await.map_err(Rejection::from)?;
                 (Identity::Node(reserved.name().clone()), Some(reserved))
             }
             (None, None) => {
@@ -70,7 +71,12 @@ pub(crate) async fn enrol(
 }
 
 fn answer(state: &Agreed, chain: Chain) -> Result<Json<EnrollResponse>, ApiError> {
-    Ok(Json(EnrollResponse { schema: SCHEMA, identity: chain.identity().clone(), chain, bundle: bundle(&state.trust)? }))
+    Ok(Json(EnrollResponse {
+        schema: SCHEMA,
+        identity: chain.identity().clone(),
+        chain,
+        bundle: bundle(&state.trust)?,
+    }))
 }
 
 /// Issues the first certificate of an enrolled machine again, with the same times. The state does not keep those of a pool's

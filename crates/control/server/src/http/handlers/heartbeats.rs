@@ -11,7 +11,7 @@ use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt;
 use futures_util::stream::{iter, unfold};
 use icefield_api::{
-    Alive, ErrorCode, Heartbeat, HeartbeatLines, HeartbeatReply, NodeResponse, NodeMessage, RelayResponse, RelayBatch,
+    Alive, ErrorCode, Heartbeat, HeartbeatLines, HeartbeatReply, NodeMessage, NodeResponse, RelayBatch, RelayResponse,
 };
 use icefield_cluster::access::Caller;
 use icefield_cluster::observe::check_reach;

@@ -3,7 +3,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::Uri;
-use icefield_api::{ErrorCode, JobHistory, JobRunResponse, JobRunRequest, Jobs, RunCause, SCHEMA};
+use icefield_api::{ErrorCode, JobHistory, JobRunRequest, JobRunResponse, Jobs, RunCause, SCHEMA};
 use icefield_cluster::state::JobStep;
 use icefield_cluster::{Command, view};
 
@@ -11,11 +11,15 @@ use crate::http::app::App;
 use crate::http::auth::sender::Sender;
 use crate::http::error::ApiError;
 use crate::http::names::{named, readable};
-use crate::http::reading::{ReadResponse, Read};
+use crate::http::reading::{Read, ReadResponse};
 use crate::http::write::{JsonWrite, Write};
 
 /// Returns the jobs, with the outcomes of their last runs.
-pub(crate) async fn list(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<ReadResponse<Jobs>, ApiError> {
+pub(crate) async fn list(
+    State(app): State<Arc<App>>,
+    sender: Sender,
+    uri: Uri,
+) -> Result<ReadResponse<Jobs>, ApiError> {
     let read = Read::of(&app, &uri).await?;
     let jobs = app.leading.look(|seen| view::job_statuses(&read.state, Some(seen))).await;
     let mut jobs = jobs.unwrap_or_else(|_| view::job_statuses(&read.state, None));

@@ -12,7 +12,7 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
 use futures_util::stream::unfold;
 use icefield_api::{
-    CallerStatus, ErrorCode, EvaluateResponse, EvaluateRequest, LiveNode, LiveService, LiveUpdate, NodeReplicas,
+    CallerStatus, ErrorCode, EvaluateRequest, EvaluateResponse, LiveNode, LiveService, LiveUpdate, NodeReplicas,
     NodeStatus, ReplicaState, Role, RolloutState, ServiceDetail, ServiceStatus, Status,
 };
 use icefield_cluster::access::{Caller, Scope};

@@ -17,7 +17,7 @@ use crate::http::agents::AgentClient;
 use crate::http::app::{App, name};
 use crate::http::error::ApiError;
 use crate::http::headers::TRACES_OF_REPLICAS;
-use crate::http::reading::{ReadResponse, Encoded, Read};
+use crate::http::reading::{Encoded, Read, ReadResponse};
 use crate::http::watch::{self, IndexSource, Watch};
 use crate::http::write::JsonWrite;
 
@@ -50,7 +50,10 @@ pub(crate) async fn addresses(State(app): State<Arc<App>>) -> Result<Json<NodeAd
 }
 
 /// Previews a drain of a node, or reports the rest of one that is in progress.
-pub(crate) async fn drain(State(app): State<Arc<App>>, Path(node): Path<String>) -> Result<Json<DrainReport>, ApiError> {
+pub(crate) async fn drain(
+    State(app): State<Arc<App>>,
+    Path(node): Path<String>,
+) -> Result<Json<DrainReport>, ApiError> {
     let node = name(&node)?;
     let state = app.state().await?;
     let now = app.clock.now();

@@ -136,7 +136,11 @@ struct InfoQuery {
 }
 
 /// Returns the description of a package in the format of Nix caches.
-pub(crate) async fn info(State(app): State<Arc<App>>, Path(file): Path<String>, uri: Uri) -> Result<Response, ApiError> {
+pub(crate) async fn info(
+    State(app): State<Arc<App>>,
+    Path(file): Path<String>,
+    uri: Uri,
+) -> Result<Response, ApiError> {
     let InfoQuery { fetch, .. } = query(&uri)?;
     let hash = file.strip_suffix(".narinfo").and_then(|hash| hash.parse::<PathHash>().ok());
     let hash = hash.ok_or_else(|| ApiError::not_found(format!("{file:?} is not the file of a package")))?;

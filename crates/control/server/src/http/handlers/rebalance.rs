@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 use axum::Json;
 use axum::extract::State;
 use icefield_api::{
-    ErrorCode, RebalanceResponse, RebalanceLayout, RebalanceProblem, RebalanceProblemRequest, RebalanceProposal,
-    RebalanceRequest, RebalanceStart, RebalanceStop, Reservation, SCHEMA,
+    ErrorCode, RebalanceLayout, RebalanceProblem, RebalanceProblemRequest, RebalanceProposal, RebalanceRequest,
+    RebalanceResponse, RebalanceStart, RebalanceStop, Reservation, SCHEMA,
 };
 use icefield_cluster::Command;
 use icefield_cluster::reconcile::{LayoutError, Search, check, export_problem, propose, propose_layout};
@@ -30,7 +30,11 @@ pub(crate) async fn look(
 }
 
 /// Searches for a better layout with `threads` threads, or one for each solver if that is more.
-pub(crate) async fn search(app: &App, request: RebalanceRequest, threads: usize) -> Result<RebalanceProposal, ApiError> {
+pub(crate) async fn search(
+    app: &App,
+    request: RebalanceRequest,
+    threads: usize,
+) -> Result<RebalanceProposal, ApiError> {
     const DEFAULT: u64 = 5;
     let RebalanceRequest { seconds, moves, solver, ahead } = request;
     let seconds = seconds.unwrap_or(DEFAULT);

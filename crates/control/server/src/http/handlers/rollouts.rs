@@ -3,7 +3,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::Uri;
-use icefield_api::{RolloutAction, RolloutResponse, RolloutHistory, SCHEMA};
+use icefield_api::{RolloutAction, RolloutHistory, RolloutResponse, SCHEMA};
 use icefield_cluster::access::check_rollback;
 use icefield_cluster::{Command, view};
 use icefield_spec::ServiceName;
@@ -12,7 +12,7 @@ use crate::http::app::App;
 use crate::http::auth::sender::Sender;
 use crate::http::error::ApiError;
 use crate::http::names::{named, readable};
-use crate::http::reading::{ReadResponse, Read};
+use crate::http::reading::{Read, ReadResponse};
 use crate::http::write::JsonWrite;
 
 /// Returns the last rollouts of a service, newest first.

@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::{Path, State};
-use icefield_api::{SCHEMA, ScaleResponse, ScaleRequest};
+use icefield_api::{SCHEMA, ScaleRequest, ScaleResponse};
 use icefield_cluster::access::check_overreach;
 use icefield_cluster::{Command, view};
 

@@ -5,8 +5,8 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::Uri;
 use icefield_api::{
-    BackupKeyResponse, BackupKeyRequest, Done, ErrorBody, ErrorCode, NodeSecrets, RegistryLogin, RegistryLoginRequest,
-    Role, SCHEMA, SecretResponse, SecretList, SecretRequest, SecretValue, ServerKeyRequest,
+    BackupKeyRequest, BackupKeyResponse, Done, ErrorBody, ErrorCode, NodeSecrets, RegistryLogin, RegistryLoginRequest,
+    Role, SCHEMA, SecretList, SecretRequest, SecretResponse, SecretValue, ServerKeyRequest,
 };
 use icefield_cluster::access::{Caller, NewSecretRead};
 use icefield_cluster::state::{Author, MissingSecret, Rejection, SecretId, SecretStep, Version};
@@ -23,13 +23,17 @@ use crate::http::app::{App, name, settle};
 use crate::http::auth::sender::Sender;
 use crate::http::body::JsonBody;
 use crate::http::error::ApiError;
-use crate::http::reading::{ReadResponse, Read};
+use crate::http::reading::{Read, ReadResponse};
 use crate::http::watch::query;
 use crate::http::write::{JsonWrite, Write};
 use crate::secrets::seats;
 
 /// Returns all secrets, without their values.
-pub(crate) async fn list(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<ReadResponse<SecretList>, ApiError> {
+pub(crate) async fn list(
+    State(app): State<Arc<App>>,
+    sender: Sender,
+    uri: Uri,
+) -> Result<ReadResponse<SecretList>, ApiError> {
     let read = Read::of(&app, &uri).await?;
     let list = visible_secrets(&read.state, &sender);
     Ok(read.answer(list))

@@ -11,8 +11,8 @@ use axum::extract::{Path, State};
 use axum::http::Uri;
 use data_encoding::BASE64;
 use icefield_api::{
-    BlockPage, ErrorCode, HistoryBlocks, Kpis, NodeResponse, NodeMessage, NodeSample, SCHEMA, SampleResponse, SeriesSource,
-    ServiceKpis, TimeSeries,
+    BlockPage, ErrorCode, HistoryBlocks, Kpis, NodeMessage, NodeResponse, NodeSample, SCHEMA, SampleResponse,
+    SeriesSource, ServiceKpis, TimeSeries,
 };
 use icefield_cluster::State as Agreed;
 use icefield_metrics::history::{DAY, Points, is_count};
@@ -126,7 +126,11 @@ fn seconds(since: Option<&str>, default: u32) -> Result<u32, ApiError> {
 }
 
 /// Returns the measurements of a subject.
-pub(crate) async fn series(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Json<TimeSeries>, ApiError> {
+pub(crate) async fn series(
+    State(app): State<Arc<App>>,
+    sender: Sender,
+    uri: Uri,
+) -> Result<Json<TimeSeries>, ApiError> {
     let SeriesQuery { service, replica, node, since, points } = query(&uri)?;
     let state = app.group.state().await;
     let service = service.map(|service| readable(&state, &service, &sender)).transpose()?;

@@ -17,7 +17,7 @@ use crate::http::app::App;
 use crate::http::auth::sender::Sender;
 use crate::http::error::ApiError;
 use crate::http::names::readable;
-use crate::http::reading::{ReadResponse, Read, add_age_header};
+use crate::http::reading::{Read, ReadResponse, add_age_header};
 use crate::http::watch::query;
 
 /// Explains the placement of each replica.

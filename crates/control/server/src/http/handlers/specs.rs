@@ -22,7 +22,7 @@ use crate::http::blocking::may_block;
 use crate::http::body::JsonBody;
 use crate::http::error::ApiError;
 use crate::http::headers::TRACE;
-use crate::http::reading::{ReadResponse, Encoded, Read};
+use crate::http::reading::{Encoded, Read, ReadResponse};
 use crate::http::write::JsonWrite;
 
 /// Returns the applied spec.
@@ -33,7 +33,11 @@ pub(crate) async fn spec(State(app): State<Arc<App>>, sender: Sender, uri: Uri) 
 }
 
 /// Returns the history of the specs that were put in force, newest first.
-pub(crate) async fn history(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<ReadResponse<History>, ApiError> {
+pub(crate) async fn history(
+    State(app): State<Arc<App>>,
+    sender: Sender,
+    uri: Uri,
+) -> Result<ReadResponse<History>, ApiError> {
     let read = Read::of(&app, &uri).await?;
     let entries = read.state.history.iter().rev().map(|entry| sender.scope(&read.state).history_entry(entry)).collect();
     let kept = read.state.kept_versions();

@@ -4,9 +4,9 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::Uri;
 use icefield_api::{
-    AdminTokenRequest, AuditEntry, AuditLog, CaCertificateStatus, CaStatus, Done, ErrorCode, JoinRole, JoinTokenRequest,
-    JoinTokenStatus, JoinTokens, Role, RotateRequest, SCHEMA, SshKeys, TrustResponse, UserTokenRequest,
-    UserTokenRotation, UserTokens, Validity,
+    AdminTokenRequest, AuditEntry, AuditLog, CaCertificateStatus, CaStatus, Done, ErrorCode, JoinRole,
+    JoinTokenRequest, JoinTokenStatus, JoinTokens, Role, RotateRequest, SCHEMA, SshKeys, TrustResponse,
+    UserTokenRequest, UserTokenRotation, UserTokens, Validity,
 };
 use icefield_cluster::state::{JoinRecord, PoolGrant, Rejection, Secret, TrustRejection, TrustStep, UserRecord};
 use icefield_cluster::{Command, State as Agreed};

@@ -14,11 +14,15 @@ use crate::http::agents::AgentClient;
 use crate::http::app::App;
 use crate::http::auth::sender::Sender;
 use crate::http::error::ApiError;
-use crate::http::reading::{ReadResponse, Read};
+use crate::http::reading::{Read, ReadResponse};
 use crate::http::write::{JsonWrite, Write};
 
 /// Returns the volumes on the nodes' own disks, including orphaned ones.
-pub(crate) async fn list(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<ReadResponse<Volumes>, ApiError> {
+pub(crate) async fn list(
+    State(app): State<Arc<App>>,
+    sender: Sender,
+    uri: Uri,
+) -> Result<ReadResponse<Volumes>, ApiError> {
     let read = Read::of(&app, &uri).await?;
     let volumes = app.leading.look(|seen| view::volumes(&read.state, Some(seen))).await;
     let mut volumes = volumes.unwrap_or_else(|_| view::volumes(&read.state, None));

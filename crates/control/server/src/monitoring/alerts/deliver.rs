@@ -79,9 +79,14 @@ async fn mail(app: &App, email: &EmailReceiver, alert: &Alert) -> Result<(), Ext
 }
 
 /// Runs a program of the server's operator. Whoever may change the fleet's file must not be able to run others on a server.
-pub(crate) async fn run_program(directories: &[PathBuf], command: &[String], input: &[u8]) -> Result<(), ExternalError> {
+pub(crate) async fn run_program(
+    directories: &[PathBuf],
+    command: &[String],
+    input: &[u8],
+) -> Result<(), ExternalError> {
     let (name, arguments) = command.split_first().ok_or_else(|| ExternalError::other("the command is empty"))?;
-    let program = directories.iter().map(|directory| directory.join(name)).find(|path| !name.contains('/') && path.is_file());
+    let program =
+        directories.iter().map(|directory| directory.join(name)).find(|path| !name.contains('/') && path.is_file());
     let program = program.ok_or_else(|| {
         ExternalError::other(format!("{name} is not among the programs for this purpose on the leading server"))
     })?;

@@ -149,7 +149,12 @@ impl Deliveries {
 }
 
 /// Keeps one receiver up to date. A failed delivery is repeated with the conditions of that later time.
-async fn deliver(app: Arc<App>, receiver: AlertReceiver, mut firing: watch::Receiver<Vec<Condition>>, ledger: AlertLedger) {
+async fn deliver(
+    app: Arc<App>,
+    receiver: AlertReceiver,
+    mut firing: watch::Receiver<Vec<Condition>>,
+    ledger: AlertLedger,
+) {
     let state = app.group.state().await;
     let Some(cluster) = state.spec.as_ref().map(|spec| spec.cluster.clone()) else { return };
     drop(state);

@@ -1,6 +1,6 @@
 //! The leader's memory of one service with `auto()`.
 
-use icefield_api::{ScalingBlocker, RolloutState, ScaleReason, ServiceStatus};
+use icefield_api::{RolloutState, ScaleReason, ScalingBlocker, ServiceStatus};
 use icefield_autoscale::{Cause, LearnedPolicy, Meter, Need, Observation, Scaler, seconds};
 use icefield_cluster::state::ReplicaChange;
 use icefield_metrics::history::Points;

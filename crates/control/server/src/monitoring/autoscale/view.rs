@@ -8,7 +8,7 @@ use icefield_spec::{Autoscale, Millis, Objective, Service, ServiceName, Timestam
 
 use super::Autoscaler;
 use super::load::PastLoads;
-use crate::http::{App, ApiError};
+use crate::http::{ApiError, App};
 use crate::monitoring::now;
 
 /// The parts of a day in a forecast.

@@ -8,7 +8,7 @@ use icefield_spec::SinkTarget;
 use proptest::prelude::*;
 
 use super::*;
-use crate::replica::archived_logs::{LogRetention, ArchivedLogs};
+use crate::replica::archived_logs::{ArchivedLogs, LogRetention};
 
 /// A limit at which few lines fill a file.
 const SMALL: LogLimits = LogLimits { file_bytes: 20, files: 4 };

@@ -22,7 +22,7 @@ use crate::context::Context as _;
 use crate::data::ReplicaDir;
 use crate::data::record::{self, Durability};
 use crate::driver::sandbox::{Monitor, MonitorEvent, Podman, delete, run_tool, run_tool_into};
-use crate::launch::{Outcome, LaunchSpec, SecretValues};
+use crate::launch::{LaunchSpec, Outcome, SecretValues};
 use crate::process::{Process, pidfd, signal_descendants_of, signal_number};
 
 /// The files in the replica's directory to which Podman writes the ids of its `conmon` and of the container's first process.

@@ -126,7 +126,8 @@ fn closure_root(
     if arguments[0].contains('/') {
         arguments[0] = text(&Path::new(closure).join(&arguments[0]));
     }
-    let mut options = vec![format!("--volume={}:{}:ro", host.nix.physical_directory().display(), host.nix.store_directory())];
+    let mut options =
+        vec![format!("--volume={}:{}:ro", host.nix.physical_directory().display(), host.nix.store_directory())];
     options.extend((!launch.variables.contains_key("PATH")).then(|| format!("--env=PATH={closure}/bin")));
     options.extend((!container.tmpfs.contains("/tmp")).then(|| "--tmpfs=/tmp:mode=1777".to_owned()));
     let image = vec!["--rootfs".into(), format!("{}:O", podman.directory.join("empty").display())];
@@ -209,7 +210,9 @@ fn declared_mounts(host: &DriverHost, launch: &Launch<'_>, container: &Container
             ContainerMount::Volume { .. } | ContainerMount::Package { .. }
                 if host.separates_users && Path::new(target) == Path::new("/etc") =>
             {
-                return Err(StartError::permanent("cannot mount /etc as a whole; mount a directory in it, or use files"));
+                return Err(StartError::permanent(
+                    "cannot mount /etc as a whole; mount a directory in it, or use files",
+                ));
             }
             // The runtime trusts what it finds below /proc.
             ContainerMount::Volume { .. } | ContainerMount::Package { .. }

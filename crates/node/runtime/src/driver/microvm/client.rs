@@ -9,7 +9,7 @@ use rustix::termios::{OptionalActions, tcgetattr, tcgetwinsize, tcsetattr};
 
 use super::spec::GuestChannel;
 use crate::driver::sandbox::text;
-use crate::guest::{Frame, GuestAction, GuestRequest, GuestTask, CHUNK_SIZE};
+use crate::guest::{CHUNK_SIZE, Frame, GuestAction, GuestRequest, GuestTask};
 use crate::launch::{DEFERRED_ENV_PREFIX, Task};
 
 /// The time that a guest has to accept a request.
@@ -27,7 +27,8 @@ pub(super) fn do_task(channel: &GuestChannel, task: &Task) -> io::Result<i32> {
         Task::Pack(path) => GuestTask::Pack(text(path)),
         Task::Unpack(path) => GuestTask::Unpack(text(path)),
     };
-    let terminal = io::stdin().is_terminal().then(|| (size(), std::env::var(format!("{DEFERRED_ENV_PREFIX}TERM")).ok()));
+    let terminal =
+        io::stdin().is_terminal().then(|| (size(), std::env::var(format!("{DEFERRED_ENV_PREFIX}TERM")).ok()));
     let has_terminal = terminal.is_some();
     let mut stream = open(channel, GuestAction::Run { task, terminal })?;
     stream.set_read_timeout(None)?;

@@ -18,7 +18,7 @@ use super::{client, firecracker, snapshot};
 use crate::context::Context as _;
 use crate::driver::sandbox::{Monitor, MonitorEvent, Tap, UserNetwork, delete, listening_address, random, run_tool_on};
 use crate::guest::{GuestAction, GuestMessage};
-use crate::launch::{Outcome, LaunchSpec, SecretValues};
+use crate::launch::{LaunchSpec, Outcome, SecretValues};
 use crate::time::unix_time;
 
 /// The interval at which files that can change are looked at, and a request to shut down is repeated.
@@ -42,7 +42,8 @@ pub(super) async fn run(
     machine.forwards.push(machine.channel.forward());
     for disk in &machine.hardware.disks {
         if let Disk::Volume(directory, size) = disk {
-            create_volume(&machine.hardware.path, directory, *size).context(format_args!("use {}", directory.display()))?;
+            create_volume(&machine.hardware.path, directory, *size)
+                .context(format_args!("use {}", directory.display()))?;
         }
     }
     let plain = order.program.environment.iter().map(|(name, value)| (name.clone(), value.clone().into()));

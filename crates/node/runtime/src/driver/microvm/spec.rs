@@ -11,7 +11,7 @@ use super::disks;
 use crate::StartError;
 use crate::driver::sandbox::{self, FILES, Forward, NodeImage, VOLUMES, forwards, host_name, random, random_text};
 use crate::driver::{DriverHost, DriverSpec, Launch};
-use crate::guest::{CHANNEL_PORT, GuestDisk, GuestSpec, GuestProgram};
+use crate::guest::{CHANNEL_PORT, GuestDisk, GuestProgram, GuestSpec};
 use crate::launch::ExecContext;
 use crate::network::GATEWAY;
 

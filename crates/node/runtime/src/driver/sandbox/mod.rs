@@ -31,7 +31,7 @@ pub(super) use self::user_network::{Forward, Tap, UserNetwork, forwards, listeni
 use super::{DriverHost, DriverSpec, Launch};
 use crate::StartError;
 use crate::context::Context as _;
-use crate::launch::{ProgramSpec, LaunchSpec, SandboxSpec};
+use crate::launch::{LaunchSpec, ProgramSpec, SandboxSpec};
 use crate::network::resolver::Resolver;
 
 /// The directory in a sandbox with a directory for each volume.

@@ -65,7 +65,8 @@ impl Podman {
                 podman
             }
         };
-        record::write(&podman.directory.join("podman.json"), &podman, Durability::ThisBoot).map_err(io::Error::other)?;
+        record::write(&podman.directory.join("podman.json"), &podman, Durability::ThisBoot)
+            .map_err(io::Error::other)?;
         Ok(podman)
     }
 
@@ -184,8 +185,9 @@ fn memory_directory(home: &DataDir) -> io::Result<PathBuf> {
     }
     let name = format!("icefield-{}", random_text::<6>()?);
     let directories = IN_MEMORY.iter().map(Path::new).filter(|directory| is_in_memory(directory));
-    let made =
-        directories.map(|directory| directory.join(&name)).find(|directory| DirBuilder::new().mode(0o700).create(directory).is_ok());
+    let made = directories
+        .map(|directory| directory.join(&name))
+        .find(|directory| DirBuilder::new().mode(0o700).create(directory).is_ok());
     made.ok_or_else(|| {
         io::Error::other(format!(
             "neither {} is a file system in memory that this agent may write to",

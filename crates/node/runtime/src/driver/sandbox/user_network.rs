@@ -112,7 +112,8 @@ impl UserNetwork {
         }
         command.arg(format!("{namespaces}/net")).arg("tap0");
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
-        let mut child = child.context("start slirp4netns, which gives it a network (Debian: apt install slirp4netns)")?;
+        let mut child =
+            child.context("start slirp4netns, which gives it a network (Debian: apt install slirp4netns)")?;
         let started = tokio::time::Instant::now();
         // It answers only when the device is ready.
         while request(&json!({"execute": "list_hostfwd"})).await.is_err() {

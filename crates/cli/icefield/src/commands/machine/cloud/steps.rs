@@ -151,7 +151,8 @@ impl<'a> Steps<'a> {
         if !self.arguments.no_wait || !self.machines(states, Turn::Waits).is_empty() {
             let staying =
                 self.survey.machines().filter(|(_, change)| matches!(change.action, Action::Keep | Action::Update));
-            let late = staying.map(|(machine, _)| machine).filter(|machine| self.standing(machine) == MemberState::Absent);
+            let late =
+                staying.map(|(machine, _)| machine).filter(|machine| self.standing(machine) == MemberState::Absent);
             self.clusters.await_joins(&made.iter().chain(late).collect::<Vec<_>>(), self.arguments.timeout)?;
         }
         states.iter().try_for_each(|one| self.replace_in_turn(one))

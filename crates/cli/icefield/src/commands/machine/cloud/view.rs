@@ -38,7 +38,10 @@ pub(super) fn names<'a>(nodes: impl IntoIterator<Item = &'a Name>) -> String {
 /// Returns the machines that stay, and are no members of their cluster.
 fn strays<'a>(survey: &'a Survey, standings: &MemberStates) -> Vec<&'a Name> {
     let staying = survey.machines().filter(|(_, change)| matches!(change.action, Action::Keep | Action::Update));
-    staying.map(|(machine, _)| &machine.node).filter(|node| standings.get(*node) == Some(&MemberState::Absent)).collect()
+    staying
+        .map(|(machine, _)| &machine.node)
+        .filter(|node| standings.get(*node) == Some(&MemberState::Absent))
+        .collect()
 }
 
 pub(super) fn text(project: &Project<'_>, survey: &Survey, standings: &MemberStates) -> String {
