@@ -1,9 +1,9 @@
-use std::fs::OpenOptions;use std::io::Write as _;
+use std::fs::OpenOptions;
+use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use rustix::process::setsid;
-
 
 use crate::data::{ReplicaDir, record};
 use crate::driver::driver_of;
