@@ -62,6 +62,14 @@ fn links_between_documents_lead_somewhere() {
     assert!(broken.is_empty(), "these links lead nowhere:\n{}", broken.join("\n"));
 }
 
+#[test]
+fn the_site_has_every_page() {
+    let listed = links_of(&prose(&repository("docs/SUMMARY.md")));
+    for page in pages("docs").iter().filter(|page| !page.ends_with("SUMMARY.md")) {
+        assert!(listed.iter().any(|link| page.ends_with(link)), "add {} to docs/SUMMARY.md", page.display());
+    }
+}
+
 /// Returns the Markdown files in a directory of the repository, without those in directories below.
 fn pages(directory: &str) -> Vec<PathBuf> {
     let files = fs::read_dir(repository(directory)).unwrap().map(|entry| entry.unwrap().path());
