@@ -50,14 +50,20 @@ units() { systemctl list-units --all --plain --no-legend "$@" | while read -r un
 
 invalid_units() {
   for unit in $(units --state=bad-setting,error); do
-    case $(systemctl show -P WantedBy "$unit") in *multi-user.target*) echo "$unit" ;; esac
+    [ -z "$(systemctl show -P WantedBy,RequiredBy "$unit")" ] || echo "$unit"
+  done
+}
+
+crashed_units() {
+  for unit in $(units --state=auto-restart); do
+    [ "$(systemctl show -P Result "$unit")" = success ] || echo "$unit"
   done
 }
 
 # systemd restarts a unit for ever if it crashes slowly enough. Two restarts within 30 s count as a failure, for 30 s.
 crash_loops() {
   IFS=. read -r now _ </proc/uptime
-  { systemctl show --state=running,start -p Id -p NRestarts '*.service'; echo; } | while IFS== read -r key value; do
+  { systemctl show --state=running,activating,deactivating -p Id -p NRestarts '*.service'; echo; } | while IFS== read -r key value; do
     case $key in Id) unit=$value; continue ;; NRestarts) restarts=$value; continue ;; esac
     known=0 last=-30 ends=0 file=/run/icefield/restarts-$unit
     [ ! -s "$file" ] || read -r known last ends <"$file"
@@ -69,7 +75,7 @@ crash_loops() {
   done
 }
 
-failed=$(units --state=failed,auto-restart; invalid_units; crash_loops)
+failed=$(units --state=failed; invalid_units; crashed_units; crash_loops)
 [ -z "$failed" ] || { echo failed units: $failed >&2; exit 1; }
 [ "$state" = running ] || { echo "systemd is ${state:-not running}" >&2; exit 1; }
 END

@@ -73,9 +73,12 @@ fn postgresql_and_nginx_keep_their_state_and_a_failed_unit_is_unhealthy() {
     node.shell("scratch", "test $RELEASE = 2 && test ! -e /var/mark");
 
     node.shell("shop", "systemctl stop nginx");
-    node.shell("scratch", "systemd-run --unit=loop -p Restart=always sh -c 'sleep 3; exit 1'");
-    node.says("shop", "listen on all addresses");
-    node.says("scratch", "failed units: loop.service");
+    node.shell("scratch", "systemd-run --no-block -u loop -p Restart=always -p 'ExecStartPre=timeout 3 sleep 9' true");
+    node.shell("scratch", "systemd-run -u periodic -p Restart=always -p RestartSec=1h true");
+    let invalid = "echo ExecStart=a/b >/run/systemd/system/bad.service; systemd-run -p Wants=bad.service sleep 1000";
+    node.shell("scratch", invalid);
+    node.says("shop", "port http: ");
+    node.says("scratch", "failed units: bad.service loop.service");
     node.shell("shop", "systemctl start nginx");
     node.healthy("shop");
 

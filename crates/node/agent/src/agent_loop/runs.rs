@@ -331,7 +331,7 @@ async fn check_units(replica: &CheckedReplica) -> CheckResult {
 async fn check_ports(replica: &CheckedReplica) -> CheckResult {
     for (port, _) in replica.order.tcp_ports() {
         if let CheckResult::Failed(reason) = run_check(&Health::new(Probe::Tcp { port: port.clone() }), replica).await {
-            return CheckResult::Failed(format!("port {port}: {reason}; check `publish`, and listen on all addresses"));
+            return CheckResult::Failed(format!("port {port}: {reason}; does `publish` have its number?"));
         }
     }
     CheckResult::Passed
