@@ -238,8 +238,8 @@ impl Transcript {
         } else if let Some(file) = &mut self.log {
             let _ = writeln!(file, "{line}");
         }
-        // Nix indents the cause of a failed evaluation, below a trace of nixpkgs' internals. The log has that trace.
-        if self.log.is_some() && line.starts_with("       error:") {
+        // Nix indents the cause of a failed evaluation, below a trace of nixpkgs' internals.
+        if line.starts_with("       error:") {
             self.last.clear();
         }
         if self.last.len() == SHOWN_LINES {
