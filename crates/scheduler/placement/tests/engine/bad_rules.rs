@@ -109,7 +109,7 @@ fn a_service_that_is_kept_from_itself_and_with_itself() {
     fleet.add_service("web", [web]);
     let (placed, fixes) = outcome(&fleet);
     assert_eq!(placed, 1);
-    assert_eq!(fixes, ["drop anti_affinity web", "drop affinity web"]);
+    assert_eq!(fixes, ["drop affinity web", "drop anti_affinity web"]);
 }
 
 #[test]
