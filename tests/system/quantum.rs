@@ -67,42 +67,6 @@ fn a_circuit_gives_a_histogram_and_what_does_not_fit_is_refused() {
 }
 
 #[test]
-fn a_split_run_outlives_a_node_and_ctrl_c_removes_one() {
-    let environment = TestEnvironment::new();
-    // Each rack has room for exactly four replicas, so those of a lost node must go to the other.
-    let racks = r#"cluster("lab")
-for name, rack in [("a", "1"), ("b", "1"), ("c", "2"), ("d", "2")]:
-    node(name, cpu = 2, memory = "1GiB", labels = {"rack": rack})"#;
-    let cluster = DevCluster::start(&environment, &environment.write("icefield.star", racks), None);
-    let whole = environment.json(chain(12, 1500, ""));
-    let run =
-        environment.json(chain(12, 1500, "--replicas 4 --checkpoint 0s --detach"))["run"].as_str().unwrap().to_owned();
-    let status = cluster.until("the replicas run", |status| replicas(status).len() == 4 && all_healthy(status));
-    assert!(replicas(&status).iter().all(|replica| replica["node"] == "a" || replica["node"] == "b"), "{status}");
-    let first = replicas(&status)[0];
-    let state = format!("/proc/{}/cwd/state.json", first["pid"]);
-    wait_for("a checkpoint", || {
-        let state: Value = serde_json::from_slice(&std::fs::read(&state).unwrap_or_default()).unwrap_or_default();
-        state["running"]["saved"].is_number() || state["done"].is_object()
-    });
-    environment.ok(["dev", "kill-node", first["node"].as_str().unwrap()]);
-    let split = environment.json(["quantum", "result", &run, "--json"]);
-    assert_same(&split, &whole);
-    assert!(split["replicas"] == 4 && split["resumed"].as_f64() > Some(0.0), "{split}");
-    assert_nothing_is_left(&environment);
-
-    let mut long = environment.command();
-    let mut long = long.args(chain(18, 500, "--replicas 2")).stderr(Stdio::null()).spawn().unwrap();
-    cluster.until("the next run", |status| {
-        status["services"].as_array().unwrap().iter().any(|own| own["running"] == 2 && own["desired"] == 2)
-    });
-    assert!(std::process::Command::new("kill").args(["-INT", &long.id().to_string()]).status().unwrap().success());
-    assert_eq!(long.wait().unwrap().code(), Some(130));
-    assert_nothing_is_left(&environment);
-    cluster.stop();
-}
-
-#[test]
 fn a_tenant_runs_a_split_circuit_within_its_quota() {
     let mut cluster = SecureCluster::start();
     let fleet = r#"cluster("lab")
@@ -171,4 +135,46 @@ fn each_solver_finds_a_better_layout_and_a_rule_accepts_one() {
     environment.ok(words("apply --yes -D every=10s"));
     cluster.until("the rule has moved a replica", |status| on_c(status) == 1 && all_healthy(status));
     cluster.stop();
+}
+
+mod platforms {
+    use super::*;
+
+    #[test]
+    fn a_split_run_outlives_a_node_and_ctrl_c_removes_one() {
+        let environment = TestEnvironment::new();
+        // Each rack has room for exactly four replicas, so those of a lost node must go to the other.
+        let racks = r#"cluster("lab")
+for name, rack in [("a", "1"), ("b", "1"), ("c", "2"), ("d", "2")]:
+    node(name, cpu = 2, memory = "1GiB", labels = {"rack": rack})"#;
+        let cluster = DevCluster::start(&environment, &environment.write("icefield.star", racks), None);
+        let whole = environment.json(chain(12, 1500, ""));
+        let run = environment.json(chain(12, 1500, "--replicas 4 --checkpoint 0s --detach"))["run"]
+            .as_str()
+            .unwrap()
+            .to_owned();
+        let status = cluster.until("the replicas run", |status| replicas(status).len() == 4 && all_healthy(status));
+        assert!(replicas(&status).iter().all(|replica| replica["node"] == "a" || replica["node"] == "b"), "{status}");
+        let first = replicas(&status)[0];
+        let state = format!("/proc/{}/cwd/state.json", first["pid"]);
+        wait_for("a checkpoint", || {
+            let state: Value = serde_json::from_slice(&std::fs::read(&state).unwrap_or_default()).unwrap_or_default();
+            state["running"]["saved"].is_number() || state["done"].is_object()
+        });
+        environment.ok(["dev", "kill-node", first["node"].as_str().unwrap()]);
+        let split = environment.json(["quantum", "result", &run, "--json"]);
+        assert_same(&split, &whole);
+        assert!(split["replicas"] == 4 && split["resumed"].as_f64() > Some(0.0), "{split}");
+        assert_nothing_is_left(&environment);
+
+        let mut long = environment.command();
+        let mut long = long.args(chain(18, 500, "--replicas 2")).stderr(Stdio::null()).spawn().unwrap();
+        cluster.until("the next run", |status| {
+            status["services"].as_array().unwrap().iter().any(|own| own["running"] == 2 && own["desired"] == 2)
+        });
+        assert!(std::process::Command::new("kill").args(["-INT", &long.id().to_string()]).status().unwrap().success());
+        assert_eq!(long.wait().unwrap().code(), Some(130));
+        assert_nothing_is_left(&environment);
+        cluster.stop();
+    }
 }

@@ -24,28 +24,6 @@ fn run_script(name: &str, environment: &TestEnvironment, arguments: &[&str]) {
     assert_eq!(outcome.code, Some(0), "{}{}", outcome.stdout, outcome.stderr);
 }
 
-#[test]
-fn a_newcomer_finds_why_orders_fail_and_undoes_the_upgrade() {
-    require::programs(&["chromium", "node"]);
-    let environment = TestEnvironment::new();
-    for file in std::fs::read_dir(example("shop")).unwrap().flatten().filter(|entry| entry.path().is_file()) {
-        let text = std::fs::read_to_string(file.path()).unwrap();
-        // The charts are to have some points within the time of a test.
-        let faster = text.replace("cluster(\"shop\")", "cluster(\"shop\")\ntelemetry(every = \"2s\")");
-        // A busy machine must not use up the error budget.
-        let lenient = faster.replace(", latency = \"300ms\"", "");
-        environment.write(&format!("shop/{}", file.file_name().display()), &lenient);
-    }
-    let cluster = DevCluster::running_already(&environment);
-    let printed = environment.ok(["dev", "shop", "--detach", "--timeout=5m"]);
-    let after = |words: &str| {
-        printed.lines().find_map(|line| line.trim().strip_prefix(words)).unwrap_or_else(|| panic!("{printed}"))
-    };
-    let web = format!("http://{}/", crate::system::gateway::Entrance::of(&cluster, "web").at("http"));
-    run_script("shop.mjs", &environment, &[after("dashboard: "), &web]);
-    cluster.stop();
-}
-
 /// Starts a cluster whose server trusts the certificate that `provider.mjs` uses.
 fn cluster_for_sso() -> SecureCluster {
     require::programs(&["chromium", "node", "openssl"]);
@@ -72,4 +50,30 @@ fn people_log_in_get_their_roles_and_run_no_script_of_a_tenant() {
     let mut cluster = cluster_for_sso();
     cluster.join(&["n1"]);
     run_script("people.mjs", &cluster.environment, &[&cluster.url("s1")]);
+}
+
+mod platforms {
+    use super::*;
+
+    #[test]
+    fn a_newcomer_finds_why_orders_fail_and_undoes_the_upgrade() {
+        require::programs(&["chromium", "node"]);
+        let environment = TestEnvironment::new();
+        for file in std::fs::read_dir(example("shop")).unwrap().flatten().filter(|entry| entry.path().is_file()) {
+            let text = std::fs::read_to_string(file.path()).unwrap();
+            // The charts are to have some points within the time of a test.
+            let faster = text.replace("cluster(\"shop\")", "cluster(\"shop\")\ntelemetry(every = \"2s\")");
+            // A busy machine must not use up the error budget.
+            let lenient = faster.replace(", latency = \"300ms\"", "");
+            environment.write(&format!("shop/{}", file.file_name().display()), &lenient);
+        }
+        let cluster = DevCluster::running_already(&environment);
+        let printed = environment.ok(["dev", "shop", "--detach", "--timeout=5m"]);
+        let after = |words: &str| {
+            printed.lines().find_map(|line| line.trim().strip_prefix(words)).unwrap_or_else(|| panic!("{printed}"))
+        };
+        let web = format!("http://{}/", crate::system::gateway::Entrance::of(&cluster, "web").at("http"));
+        run_script("shop.mjs", &environment, &[after("dashboard: "), &web]);
+        cluster.stop();
+    }
 }
