@@ -24,10 +24,10 @@ service("web", run = nix(nix_file("web.nix"), ["web"]), cpu = 1, memory = "64MiB
     environment
 }
 
-/// Returns the output of a build of `expression`, which must fail.
+/// Returns the whole output of a build of `expression`, which must fail.
 fn error_of(environment: &TestEnvironment, expression: &str) -> String {
     environment.write("shop/web.nix", expression);
-    let outcome = environment.run(["build", "shop"]);
+    let outcome = environment.run(["build", "shop", "--logs"]);
     assert_eq!(outcome.code, Some(1), "{outcome:#?}");
     outcome.stderr + &outcome.stdout
 }
