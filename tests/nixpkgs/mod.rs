@@ -204,7 +204,7 @@ fn imported_hosts_differ_only_by_the_module() {
 
     let with_module = format!(
         r#"host: (host.extendModules {{ modules = [ (import {}/nix/base.nix {{
-            program = {{ path = builtins.path {{ path = {}; name = "icefield"; }}; system = null; }};
+            program = {{ path = builtins.path {{ path = {}; name = "icefield"; recursive = false; }}; system = null; }};
             format = null; isImported = true; fixedPorts = [ ];
         }}) ]; }}).config.system.build.toplevel.drvPath"#,
         repository().display(),
