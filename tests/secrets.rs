@@ -191,7 +191,6 @@ fn search(cluster: &SecureCluster, values: &[&str]) -> Search {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "each step needs those before it")]
 fn a_secret_reaches_its_node_and_is_nowhere_else() {
     let mut cluster = cluster();
     let file = cluster.environment.write("icefield.star", FILE);

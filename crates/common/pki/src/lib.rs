@@ -29,7 +29,7 @@
 //! use std::time::Duration;
 //!
 //! use icefield_pki::{
-//!     CA, Bundle, Credential, ExpectedPeer, Identity, JoinToken, KeyPair, client_config, joining_config, server_config,
+//!     Authority, Bundle, Credential, ExpectedPeer, Identity, JoinToken, KeyPair, client_config, joining_config, server_config,
 //! };
 //! use icefield_spec::{Name, Timestamp};
 //!
@@ -38,26 +38,26 @@
 //! let day = Duration::from_secs(24 * 3600);
 //!
 //! // The first server creates the CA and a certificate for itself, and listens.
-//! let CA = CA::create(&Name::new("shop")?, now)?;
-//! let bundle = Bundle::from(&CA);
+//! let authority = Authority::create(&Name::new("shop")?, now)?;
+//! let bundle = Bundle::from(&authority);
 //! let key = KeyPair::generate()?;
-//! let chain = CA.issue(&key.request()?, &Identity::Server(Name::new("s1")?), 90 * day, now)?;
+//! let chain = authority.issue(&key.request()?, &Identity::Server(Name::new("s1")?), 90 * day, now)?;
 //! let server = Credential::new(chain, key)?;
 //! let listening = server_config(&bundle, &server);
 //!
 //! // An operator creates a token. The state stores its id and its hash.
-//! let token = JoinToken::generate(CA.fingerprint())?;
+//! let token = JoinToken::generate(authority.fingerprint())?;
 //! let (id, hash) = (token.id(), token.hash());
 //!
 //! // With the token, a machine reaches the right cluster, and sends the token and a request.
 //! let token: JoinToken = token.reveal().parse()?;
-//! let joining = joining_config(token.CA());
+//! let joining = joining_config(token.authority());
 //! let key = KeyPair::generate()?;
 //! let request = key.request()?;
 //!
 //! // A server finds the token by its id, checks it, and issues a certificate.
 //! assert!(token.id() == id && token.verify(&hash));
-//! let chain = CA.issue(&request, &Identity::Node(Name::new("n1")?), 30 * day, now)?;
+//! let chain = authority.issue(&request, &Identity::Node(Name::new("n1")?), 30 * day, now)?;
 //!
 //! // From now on the machine is a node.
 //! let node = Credential::new(chain, key)?;
