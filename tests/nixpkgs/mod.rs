@@ -30,10 +30,12 @@ fn store() -> String {
 
 #[track_caller]
 fn without_warnings(outcome: Outcome) -> String {
+    // The Azure image of nixpkgs reads this obsolete option itself, also without Icefield.
+    let stderr: String = outcome.stderr.lines().filter(|line| !line.contains("azureImage.diskSize")).collect();
     let has_warning =
         ["evaluation warning", "trace:", "warning: base", "warning: service", "warning: job", "warning: image"]
             .iter()
-            .any(|start| outcome.stderr.contains(start));
+            .any(|start| stderr.contains(start));
     assert!(outcome.code == Some(0) && !has_warning, "{}", outcome.stderr);
     outcome.stdout
 }
