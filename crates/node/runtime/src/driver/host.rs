@@ -38,7 +38,7 @@ pub struct DriverHost {
     pub nix: NixConfig,
     /// True if services must not have the rights of the agent.
     pub separates_users: bool,
-    /// See [`a::AgentConfig::shim_command`].
+    /// See `AgentConfig::shim_command`.
     pub shim: Vec<OsString>,
     /// The address at which the agent answers DNS, if it does.
     pub dns: Option<SocketAddr>,

@@ -1,6 +1,6 @@
 //! Drivers: each runs one kind of unit. [`Driver`] is their contract, and `tests/common/conformance.rs` holds all of them to it.
 //!
-//! A new driver is a module here, and a line in [`DRIVERS`].
+//! A new driver is a module here, and a line in `DRIVERS`.
 
 mod container;
 mod exec;

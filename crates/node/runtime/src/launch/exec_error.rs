@@ -5,7 +5,7 @@ use icefield_spec::{Limit, LimitedResource};
 
 use crate::data::record::RecordError;
 
-/// The reason why a process could not become a program of a replica. `user` is the text of [`super::LaunchSpec::user_suffix`].
+/// The reason why a process could not become a program of a replica. `user` is the text of `LaunchSpec::user_suffix`.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum ExecError {

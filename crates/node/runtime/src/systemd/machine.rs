@@ -22,7 +22,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone)]
 pub struct Systemd {
     config: SystemdConfig,
-    /// See [`a::AgentConfig::shim_command`].
+    /// See `AgentConfig::shim_command`.
     shim: Vec<OsString>,
 }
 

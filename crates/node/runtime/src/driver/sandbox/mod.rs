@@ -1,6 +1,6 @@
 //! The parts that containers and virtual machines share.
 //!
-//! The supervisor of such a replica does not start the program itself, but a [`Monitor`]. That process starts Podman or the
+//! The supervisor of such a replica does not start the program itself, but a `Monitor`. That process starts Podman or the
 //! virtual machine, passes output and signals on, and writes to the replica's directory when the program is ready and how it has
 //! ended ([`RunProgress`]). Everything that it starts stays its descendant, so killing the replica needs no other program.
 
