@@ -244,7 +244,8 @@ mod tests {
             start in prop_oneof![0..20_u32, any::<u32>()],
             is_brisk: bool,
         ) {
-            let (mut scaler, lessons) = (Scaler::default(), LearnedPolicy { is_brisk, ..learned(start) });
+            let mut scaler = Scaler::default();
+            let lessons = LearnedPolicy { is_brisk, ..learned(start) };
             let (mut now, mut replicas) = (0_u32, 2);
             for (passed, need) in steps {
                 now = now.wrapping_add(passed);

@@ -118,8 +118,8 @@ impl State {
         self.shorten_lease(at, before.as_deref(), &spec);
         for (name, service) in &spec.services {
             let declared_before = before.as_ref().and_then(|before| before.services.get(name));
-            let anew = declared_before != Some(service);
-            let placed = if anew {
+            let is_redeclared = declared_before != Some(service);
+            let placed = if is_redeclared {
                 let placed = self.placed.placement().service(name.as_str());
                 placed.map(|(index, assignment)| (index, assignment.revision)).collect()
             } else {
@@ -134,7 +134,7 @@ impl State {
                 }
                 Some(record) => record,
             };
-            if anew {
+            if is_redeclared {
                 record.basis = version;
             }
             record.archive_rollback(service.revision(), at);

@@ -186,7 +186,7 @@ impl State {
         };
         match effect {
             Err(refusal) => return Applied::Refused(refusal),
-            // The response to an apply of the applied spec names the version that put it in force.
+            // Applying an unchanged spec returns the version at which it was first applied.
             Ok(Effect::Nothing) if is_spec => {
                 return Applied::Unchanged(self.history.back().map_or(self.version, |entry| entry.version));
             }

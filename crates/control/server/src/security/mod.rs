@@ -80,7 +80,7 @@ pub enum SecurityError {
     /// The server's identity is gone, and the other servers accept no other.
     #[error(
         "there is no identity in {data}, and the other servers admit only the key that was in it; remove this server \
-         (`icefield member remove {name}`), move the directory away, and join it anew"
+         (`icefield member remove {name}`), move the directory away, and join it again"
     )]
     LostIdentity {
         /// The directory.
@@ -91,7 +91,7 @@ pub enum SecurityError {
     /// The sealed private key of the certificate authority cannot be opened.
     #[error(
         "{data} has the certificate authority's private key sealed, and it cannot be opened ({source}); if other servers run, \
-         remove this one (`icefield member remove`), move the directory away, and join it anew"
+         remove this one (`icefield member remove`), move the directory away, and join it again"
     )]
     Sealed {
         /// The directory.

@@ -32,9 +32,9 @@ pub(crate) async fn prepare(
     let directory = IdentityDirectory::new(data);
     let token = token.map(str::parse::<JoinToken>).transpose()?;
     let joins = matches!(begin, Begin::Join { .. });
-    let anew = joins && token.as_ref().is_some_and(|token| !directory.is_of(token.id()));
+    let is_new_token = joins && token.as_ref().is_some_and(|token| !directory.is_of(token.id()));
     if let Some(content) = directory.load()?
-        && !anew
+        && !is_new_token
     {
         check(&content, &name, data)?;
         if is_invalid(&content, now) && is_used(data) {
@@ -59,7 +59,7 @@ pub(crate) async fn prepare(
         ))
     };
     let (content, unwritten) = match begin {
-        _ if is_used(data) && !anew => {
+        _ if is_used(data) && !is_new_token => {
             let known = known(data)?;
             if known.state().trust.left_authority() {
                 found()?

@@ -230,7 +230,8 @@ mod tests {
             let directory = tempfile::tempdir().unwrap();
             let mut log = log(directory.path(), 16, 3);
             pieces.iter().for_each(|piece| log.write(piece.as_bytes()));
-            let (written, kept) = (pieces.concat(), files(directory.path()));
+            let written = pieces.concat();
+            let kept = files(directory.path());
             let longest = written.split_inclusive('\n').map(str::len).max().unwrap_or(0);
             let joined: String = kept.iter().rev().map(String::as_str).collect();
             assert!(written.ends_with(&joined), "{joined:?} of {written:?}");

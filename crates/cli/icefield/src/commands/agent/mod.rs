@@ -332,9 +332,9 @@ async fn security(arguments: &AgentArgs) -> Result<Security, CommandError> {
         Some(token) => Some(token.parse::<JoinToken>().map_err(|error| failed(&error))?),
         None => None,
     };
-    let anew = token.as_ref().is_some_and(|token| !directory.is_of(token.id()));
+    let is_new_token = token.as_ref().is_some_and(|token| !directory.is_of(token.id()));
     if let Some(content) = directory.load().map_err(|error| failed(&error))?
-        && !anew
+        && !is_new_token
     {
         let found = content.credential.as_ref().map(|credential| credential.identity().clone());
         return match found {

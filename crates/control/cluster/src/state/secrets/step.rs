@@ -189,11 +189,11 @@ impl State {
         if sealed.is_empty() && (is_lost || self.trust.is_empty()) {
             return Ok(None);
         }
-        let anew = |record: &CaRecord| {
+        let reseal_ca = |record: &CaRecord| {
             let sealed = sealed.remove(&record.fingerprint())?;
             Some(CaRecord { key: sealed, ..record.clone() })
         };
-        let all: Option<Vec<CaRecord>> = self.trust.authorities.iter().map(anew).collect();
+        let all: Option<Vec<CaRecord>> = self.trust.authorities.iter().map(reseal_ca).collect();
         all.map(Some).ok_or(SecretRejection::Changed)
     }
 
