@@ -5,26 +5,59 @@ use std::collections::BTreeMap;
 use icefield_api::TraceParent;
 use icefield_openmetrics::text::{MetricKind, Reading};
 use icefield_spec::Timestamp;
+use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceRequest;
+use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
+use opentelemetry_proto::tonic::common::v1::{AnyValue, KeyValue, any_value};
+use opentelemetry_proto::tonic::metrics::v1::metric::Data;
+use opentelemetry_proto::tonic::metrics::v1::{
+    AggregationTemporality, Gauge, Histogram, HistogramDataPoint, Metric, NumberDataPoint, ResourceMetrics,
+    ScopeMetrics, Sum, number_data_point,
+};
+use opentelemetry_proto::tonic::resource::v1::Resource;
+use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
+use opentelemetry_proto::tonic::trace::v1::status::StatusCode;
+use opentelemetry_proto::tonic::trace::v1::{ResourceSpans, ScopeSpans, Span, Status};
+use serde::Serialize;
 use serde_json::{Value, json};
 
-/// The `AggregationTemporality` of values that count from a start.
-const CUMULATIVE: u8 = 2;
-
-fn attributes<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> Value {
-    pairs.into_iter().map(|(key, value)| json!({"key": key, "value": {"stringValue": value}})).collect()
+fn attributes<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> Vec<KeyValue> {
+    let attribute = |(key, value): (&str, &str)| KeyValue {
+        key: key.to_owned(),
+        value: Some(AnyValue { value: Some(any_value::Value::StringValue(value.to_owned())) }),
+        ..KeyValue::default()
+    };
+    pairs.into_iter().map(attribute).collect()
 }
 
-fn nanos(time: Timestamp) -> String {
-    (u128::from(time.millis()) * 1_000_000).to_string()
+fn nanos(time: Timestamp) -> u64 {
+    time.millis().saturating_mul(1_000_000)
+}
+
+fn to_json(request: &impl Serialize) -> Vec<u8> {
+    let mut body = json!(request);
+    remove_nulls(&mut body);
+    body.to_string().into_bytes()
+}
+
+/// Omits unset fields, as protobuf's own JSON encoders do. The generated types write `null`, even in place of a number.
+fn remove_nulls(value: &mut Value) {
+    match value {
+        Value::Object(fields) => {
+            fields.retain(|_, field| !field.is_null());
+            fields.values_mut().for_each(remove_nulls);
+        }
+        Value::Array(items) => items.iter_mut().for_each(remove_nulls),
+        _ => {}
+    }
 }
 
 /// The readings of one source that wait to be sent.
 #[derive(Debug)]
 pub struct MetricBatch {
-    resource: Value,
-    time: String,
+    resource: Resource,
+    time: u64,
     /// The points of each metric, by its name and by true for a counter.
-    numbers: BTreeMap<(String, bool), Vec<Value>>,
+    numbers: BTreeMap<(String, bool), Vec<NumberDataPoint>>,
     /// The points of each histogram, by their labels.
     histograms: BTreeMap<String, BTreeMap<Vec<(String, String)>, HistogramPoint>>,
     readings: usize,
@@ -41,7 +74,7 @@ struct HistogramPoint {
 impl MetricBatch {
     /// Creates an empty batch. `resource` describes the source by the semantic conventions.
     pub fn new(resource: &[(&str, &str)], at: Timestamp) -> Self {
-        let resource = json!({"attributes": attributes(resource.iter().copied())});
+        let resource = Resource { attributes: attributes(resource.iter().copied()), ..Resource::default() };
         Self { resource, time: nanos(at), numbers: BTreeMap::new(), histograms: BTreeMap::new(), readings: 0 }
     }
 
@@ -60,7 +93,12 @@ impl MetricBatch {
         let labels = reading.labels.iter().map(|(name, value)| (*name, &**value));
         if kind != MetricKind::Histogram {
             let is_counter = kind == MetricKind::Counter || kind == MetricKind::Summary && !reading.suffix().is_empty();
-            let point = json!({"attributes": attributes(labels), "timeUnixNano": self.time, "asDouble": value});
+            let point = NumberDataPoint {
+                attributes: attributes(labels),
+                time_unix_nano: self.time,
+                value: Some(number_data_point::Value::AsDouble(value)),
+                ..NumberDataPoint::default()
+            };
             return self.numbers.entry((name.to_owned(), is_counter)).or_default().push(point);
         }
         let labels = labels.filter(|(name, _)| *name != "le").map(|(name, value)| (name.to_owned(), value.to_owned()));
@@ -75,45 +113,55 @@ impl MetricBatch {
 
     /// Empties it, and returns the body of a request to `/v1/metrics`; `None` if it was empty.
     pub fn take(&mut self) -> Option<Vec<u8>> {
+        if std::mem::take(&mut self.readings) == 0 {
+            return None;
+        }
+        let aggregation_temporality = AggregationTemporality::Cumulative.into();
         let mut metrics = Vec::new();
-        for ((name, is_counter), points) in std::mem::take(&mut self.numbers) {
-            metrics.push(match is_counter {
-                true => json!({"name": name, "sum": {"dataPoints": points, "aggregationTemporality": CUMULATIVE, "isMonotonic": true}}),
-                false => json!({"name": name, "gauge": {"dataPoints": points}}),
-            });
+        for ((name, is_counter), data_points) in std::mem::take(&mut self.numbers) {
+            let data = if is_counter {
+                Data::Sum(Sum { data_points, aggregation_temporality, is_monotonic: true })
+            } else {
+                Data::Gauge(Gauge { data_points })
+            };
+            metrics.push(Metric { name, data: Some(data), ..Metric::default() });
         }
         for (name, points) in std::mem::take(&mut self.histograms) {
-            let points: Vec<Value> =
-                points.into_iter().map(|(labels, point)| point.encode(&labels, &self.time)).collect();
-            metrics
-                .push(json!({"name": name, "histogram": {"dataPoints": points, "aggregationTemporality": CUMULATIVE}}));
+            let data_points = points.into_iter().map(|(labels, point)| point.encode(&labels, self.time)).collect();
+            let data = Data::Histogram(Histogram { data_points, aggregation_temporality });
+            metrics.push(Metric { name, data: Some(data), ..Metric::default() });
         }
-        let body = || json!({"resourceMetrics": [{"resource": self.resource, "scopeMetrics": [{"metrics": metrics}]}]});
-        (std::mem::take(&mut self.readings) > 0).then(|| body().to_string().into_bytes())
+        let resource_metrics = vec![ResourceMetrics {
+            resource: Some(self.resource.clone()),
+            scope_metrics: vec![ScopeMetrics { metrics, ..ScopeMetrics::default() }],
+            ..ResourceMetrics::default()
+        }];
+        Some(to_json(&ExportMetricsServiceRequest { resource_metrics }))
     }
 }
 
 impl HistogramPoint {
-    fn encode(mut self, labels: &[(String, String)], time: &str) -> Value {
+    fn encode(mut self, labels: &[(String, String)], time: u64) -> HistogramDataPoint {
         self.buckets.sort_by(|one, other| one.0.total_cmp(&other.0));
         // OTLP counts each bucket by itself.
         let mut below = 0;
         let cumulative = self.buckets.iter().map(|(_, count)| *count as u64).chain([self.count as u64]);
-        let counts: Vec<String> = cumulative
+        let bucket_counts = cumulative
             .map(|count| {
                 let own = count.saturating_sub(below);
                 below += own;
-                own.to_string()
+                own
             })
             .collect();
-        json!({
-            "attributes": attributes(labels.iter().map(|(name, value)| (name.as_str(), value.as_str()))),
-            "timeUnixNano": time,
-            "count": below.to_string(),
-            "sum": self.sum,
-            "bucketCounts": counts,
-            "explicitBounds": self.buckets.iter().map(|(bound, _)| *bound).collect::<Vec<_>>(),
-        })
+        HistogramDataPoint {
+            attributes: attributes(labels.iter().map(|(name, value)| (name.as_str(), value.as_str()))),
+            time_unix_nano: time,
+            count: below,
+            sum: Some(self.sum),
+            bucket_counts,
+            explicit_bounds: self.buckets.iter().map(|(bound, _)| *bound).collect(),
+            ..HistogramDataPoint::default()
+        }
     }
 }
 
@@ -136,27 +184,24 @@ pub struct FinishedSpan {
 
 /// Returns the body of a request to `/v1/traces`.
 pub fn encode_spans(resource: &[(&str, &str)], spans: &[FinishedSpan]) -> Vec<u8> {
-    /// The `SpanKind` of work within a program, and the `StatusCode` of a failure.
-    const INTERNAL: u8 = 1;
-    const ERROR: u8 = 2;
-    let encode = |span: &FinishedSpan| {
-        json!({
-            "traceId": format!("{:032x}", span.id.trace),
-            "spanId": format!("{:016x}", span.id.span),
-            "parentSpanId": span.parent.map_or_else(String::new, |parent| format!("{parent:016x}")),
-            "name": span.name,
-            "kind": INTERNAL,
-            "startTimeUnixNano": nanos(span.time.0),
-            "endTimeUnixNano": nanos(span.time.1),
-            "attributes": attributes(span.attributes.iter().map(|(key, value)| (*key, value.as_str()))),
-            "status": span.error.as_ref().map_or_else(|| json!({}), |message| json!({"code": ERROR, "message": message})),
-        })
+    let encode = |span: &FinishedSpan| Span {
+        trace_id: span.id.trace.to_be_bytes().into(),
+        span_id: span.id.span.to_be_bytes().into(),
+        parent_span_id: span.parent.map_or_else(Vec::new, |parent| parent.to_be_bytes().into()),
+        name: span.name.clone(),
+        kind: SpanKind::Internal.into(),
+        start_time_unix_nano: nanos(span.time.0),
+        end_time_unix_nano: nanos(span.time.1),
+        attributes: attributes(span.attributes.iter().map(|(key, value)| (*key, value.as_str()))),
+        status: span.error.clone().map(|message| Status { message, code: StatusCode::Error.into() }),
+        ..Span::default()
     };
-    let resource: Value = attributes(resource.iter().copied());
-    let spans: Vec<Value> = spans.iter().map(encode).collect();
-    json!({"resourceSpans": [{"resource": {"attributes": resource}, "scopeSpans": [{"spans": spans}]}]})
-        .to_string()
-        .into_bytes()
+    let resource_spans = vec![ResourceSpans {
+        resource: Some(Resource { attributes: attributes(resource.iter().copied()), ..Resource::default() }),
+        scope_spans: vec![ScopeSpans { spans: spans.iter().map(encode).collect(), ..ScopeSpans::default() }],
+        ..ResourceSpans::default()
+    }];
+    to_json(&ExportTraceServiceRequest { resource_spans })
 }
 
 #[cfg(test)]
@@ -176,6 +221,7 @@ mod tests {
             (&point["bucketCounts"], &point["explicitBounds"], &point["count"]),
             (&json!(["2", "3", "1"]), &json!([1.0, 2.0]), &json!("6"))
         );
+        assert_eq!(point.get("min"), None, "unset fields are omitted");
         assert_eq!(batch.take(), None);
     }
 }

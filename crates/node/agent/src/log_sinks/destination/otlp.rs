@@ -1,53 +1,18 @@
 //! Logs in the JSON encoding of OTLP: <https://opentelemetry.io/docs/specs/otlp/#json-protobuf-encoding>.
 
 use icefield_spec::Name;
-use serde::{Deserialize, Serialize};
+use opentelemetry_proto::tonic::collector::logs::v1::ExportLogsServiceRequest;
+use opentelemetry_proto::tonic::common::v1::{AnyValue, InstrumentationScope, KeyValue, any_value};
+use opentelemetry_proto::tonic::logs::v1::{LogRecord, ResourceLogs, ScopeLogs};
+use opentelemetry_proto::tonic::resource::v1::Resource;
+use serde::Deserialize;
 use serde_json::Value;
 
 use super::Rejections;
 use crate::log_sinks::line::LogLine;
 
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Export<'a> {
-    resource_logs: Vec<ResourceLogs<'a>>,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct ResourceLogs<'a> {
-    resource: Resource<'a>,
-    scope_logs: [ScopeLogs<'a>; 1],
-}
-
-#[derive(Serialize)]
-struct Resource<'a> {
-    attributes: Vec<Attribute<'a>>,
-}
-
-#[derive(Serialize)]
-struct Attribute<'a> {
-    key: &'static str,
-    value: Text<'a>,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Text<'a> {
-    string_value: &'a str,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct ScopeLogs<'a> {
-    log_records: Vec<LogRecord<'a>>,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct LogRecord<'a> {
-    time_unix_nano: String,
-    body: Text<'a>,
+fn string_value(text: &str) -> AnyValue {
+    AnyValue { value: Some(any_value::Value::StringValue(text.to_owned())) }
 }
 
 /// Writes lines as the body of a request. The attributes are those of the semantic conventions.
@@ -58,20 +23,31 @@ pub(super) fn encode(lines: &[LogLine], node: &Name) -> Vec<u8> {
         let service = &lines[0].replica.service;
         let namespace = service.namespace().map(|namespace| ("service.namespace", namespace));
         let named = [("service.name", service.name()), ("service.instance.id", replica), ("host.name", node.as_str())];
-        let all = named.into_iter().chain(namespace);
-        let records = lines
-            .iter()
-            .map(|line| LogRecord { time_unix_nano: line.nanos.to_string(), body: Text { string_value: &line.text } });
+        let attributes = named.into_iter().chain(namespace).map(|(key, value)| KeyValue {
+            key: key.to_owned(),
+            value: Some(string_value(value)),
+            ..KeyValue::default()
+        });
+        let records = lines.iter().map(|line| LogRecord {
+            time_unix_nano: line.nanos,
+            body: Some(string_value(&line.text)),
+            ..LogRecord::default()
+        });
         ResourceLogs {
-            resource: Resource {
-                attributes: all.map(|(key, value)| Attribute { key, value: Text { string_value: value } }).collect(),
-            },
-            scope_logs: [ScopeLogs { log_records: records.collect() }],
+            resource: Some(Resource { attributes: attributes.collect(), ..Resource::default() }),
+            scope_logs: vec![ScopeLogs {
+                // `None` would be written as `null`.
+                scope: Some(InstrumentationScope::default()),
+                log_records: records.collect(),
+                ..ScopeLogs::default()
+            }],
+            ..ResourceLogs::default()
         }
     });
-    serde_json::to_vec(&Export { resource_logs: resource_logs.collect() }).unwrap_or_default()
+    serde_json::to_vec(&ExportLogsServiceRequest { resource_logs: resource_logs.collect() }).unwrap_or_default()
 }
 
+/// The response. The generated type rejects a count that is a string, which is how protobuf's JSON mapping writes it.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct ExportResponse {
