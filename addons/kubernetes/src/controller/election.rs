@@ -1,122 +1,154 @@
-//! The election of one instance by a Lease.
+//! Leader election by a Lease, which kube-lease-manager acquires, renews and releases.
 //!
-//! No clocks are compared: a Lease has expired when this instance has not seen it change for [`EXPIRY`]. The leader stops a
-//! second earlier, counted from before its last renewal. If two act nevertheless, a gate can still be lifted only once.
+//! The library does not demote a leader that cannot reach the API server, and does not tell followers whether there is a leader.
+//! So each instance also polls the Lease, and trusts it until [`RENEW_DEADLINE`] after its last renewal. If clock skew makes two
+//! instances act nevertheless, a scheduling gate can still be removed only once.
 
-use std::time::{Duration, Instant};
+use std::convert::Infallible;
+use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
-use serde_json::json;
+use jiff::{SignedDuration, Timestamp};
+use kube_lease_manager::{LeaseCreateMode, LeaseManager, LeaseManagerError, LeaseParams};
+use parking_lot::Mutex;
+use tokio::time::{sleep, timeout};
 
 use super::Bridge;
 use crate::install::{NAME, NAMESPACE};
-use crate::manifests::{Object, ObjectId};
+use crate::manifests::ObjectId;
 use crate::{ApiError, Kubernetes};
 
-const RENEWAL: Duration = Duration::from_secs(1);
-const TERM: Duration = Duration::from_secs(4);
-const EXPIRY: Duration = Duration::from_secs(5);
+const LEASE_DURATION: Duration = Duration::from_secs(5);
+const RENEW_INTERVAL: Duration = Duration::from_secs(1);
+/// Shorter than [`LEASE_DURATION`], so that a leader stops before another instance may take over.
+const RENEW_DEADLINE: SignedDuration = SignedDuration::from_secs(4);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The view that one instance has of the Lease.
+/// One instance's view of the Lease.
 pub(super) struct Election {
     identity: String,
-    view: Mutex<LeaseView>,
+    holder: Mutex<Option<LeaseHolder>>,
 }
 
-struct LeaseView {
-    /// The version that was seen last, and the time at which it was first seen.
-    version: (String, Instant),
-    /// The time at which a holder was last seen to renew it.
-    alive: Option<Instant>,
-    /// The time before this instance's last renewal.
-    renewed: Option<Instant>,
+struct LeaseHolder {
+    identity: String,
+    renewed: Timestamp,
 }
 
-fn lease() -> ObjectId {
-    ObjectId::new("Lease", NAMESPACE, NAME)
+impl LeaseHolder {
+    async fn fetch(api: &Kubernetes) -> Result<Option<Self>, ApiError> {
+        let Some(lease) = api.get(&ObjectId::new("Lease", NAMESPACE, NAME)).await? else { return Ok(None) };
+        let identity = lease.text("/spec/holderIdentity").to_owned();
+        if identity.is_empty() {
+            return Ok(None);
+        }
+        Ok(lease.text("/spec/renewTime").parse().ok().map(|renewed| Self { identity, renewed }))
+    }
+
+    fn is_live(&self) -> bool {
+        Timestamp::now().duration_since(self.renewed) < RENEW_DEADLINE
+    }
 }
 
-/// True if an instance of the bridge has renewed its Lease lately, as far as this user can tell.
+/// True if an instance of the bridge has renewed its Lease recently, as far as this user can tell.
 pub async fn has_leader(api: &Kubernetes) -> bool {
-    let (Ok(Some(lease)), Ok(now)) = (api.get(&lease()).await, api.now().await) else { return false };
-    let renewed = lease.text("/spec/renewTime").parse::<jiff::Timestamp>();
-    !lease.text("/spec/holderIdentity").is_empty() && renewed.is_ok_and(|renewed| now - renewed.as_second() < 30)
+    let Ok(Some(holder)) = LeaseHolder::fetch(api).await else { return false };
+    api.now().await.is_ok_and(|now| now - holder.renewed.as_second() < 30)
 }
 
 impl Election {
     pub(super) fn new(identity: String) -> Self {
-        Self {
-            identity,
-            view: Mutex::new(LeaseView { version: (String::new(), Instant::now()), alive: None, renewed: None }),
-        }
-    }
-
-    fn view(&self) -> MutexGuard<'_, LeaseView> {
-        self.view.lock()
+        Self { identity, holder: Mutex::default() }
     }
 
     /// True while this instance may act as the leader.
     pub(super) fn leads(&self) -> bool {
-        self.view().renewed.is_some_and(|renewed| renewed.elapsed() < TERM)
+        self.holder.lock().as_ref().is_some_and(|holder| holder.identity == self.identity && holder.is_live())
     }
 
-    /// True while some instance leads.
+    /// True while some instance is the leader.
     pub(super) fn is_led(&self) -> bool {
-        self.leads() || self.view().alive.is_some_and(|alive| alive.elapsed() < TERM)
-    }
-
-    /// Takes note of the Lease. Returns true if this instance may write its name into it.
-    fn observe(&self, lease: &Object) -> bool {
-        let holder = lease.text("/spec/holderIdentity");
-        let version = lease.text("/metadata/resourceVersion");
-        let mut view = self.view();
-        if view.version.0 != version {
-            view.alive = (!view.version.0.is_empty() && !holder.is_empty()).then(Instant::now);
-            view.version = (version.to_owned(), Instant::now());
-        }
-        holder.is_empty() || holder == self.identity || view.version.1.elapsed() >= EXPIRY
+        self.holder.lock().as_ref().is_some_and(LeaseHolder::is_live)
     }
 }
 
 impl Bridge {
-    /// Takes or renews the Lease whenever that is possible, once the cluster is known.
+    /// Takes part in the election, once the cache has synced.
     pub(super) async fn campaign(&self) {
         while !self.cache.is_complete() {
-            tokio::time::sleep(RENEWAL / 50).await;
+            sleep(Duration::from_millis(20)).await;
         }
-        loop {
-            let start = Instant::now();
-            let led = self.election.leads();
-            match tokio::time::timeout(TERM, self.hold_lease(Some(&self.election.identity))).await {
-                Ok(Ok(true)) => self.election.view().renewed = Some(start),
-                Ok(Err(error)) if !error.is(409) => drop(self.report(&error, 0)),
-                _ => {}
+        let compete = async {
+            loop {
+                let Err(error) = self.hold_lease().await;
+                tracing::warn!(%error, "cannot acquire or renew the Lease");
+                self.metrics.errors.inc();
+                sleep(RENEW_INTERVAL).await;
             }
-            let leads = self.election.leads();
-            if leads != led {
-                tracing::info!("this instance {}", if leads { "leads" } else { "no longer leads" });
+        };
+        tokio::join!(compete, self.poll_lease());
+    }
+
+    /// Releases the Lease, so that the webhooks stop gating pods for this instance. Returns true if it was the leader.
+    pub(super) async fn resign(&self) -> bool {
+        let release = async { self.lease_manager().await?.release().await };
+        self.election.leads() && matches!(timeout(LEASE_DURATION, release).await, Ok(Ok(())))
+    }
+
+    async fn lease_manager(&self) -> Result<LeaseManager, LeaseManagerError> {
+        let grace = LEASE_DURATION - RENEW_INTERVAL;
+        let parameters = LeaseParams::new(&self.election.identity, LEASE_DURATION.as_secs(), grace.as_secs());
+        // The bridge's Role may not create Leases.
+        LeaseManager::new(self.api.client.clone(), NAME, NAMESPACE, parameters, LeaseCreateMode::UseExistent).await
+    }
+
+    /// Acquires the Lease when it is free and renews it, until a request fails.
+    async fn hold_lease(&self) -> Result<Infallible, LeaseManagerError> {
+        // The library sets no timeout on its requests. Starting over abandons one that hangs.
+        let manager = loop {
+            if let Ok(manager) = timeout(LEASE_DURATION, self.lease_manager()).await {
+                break manager?;
+            }
+        };
+        loop {
+            if let Ok(changed) = timeout(LEASE_DURATION, manager.changed()).await {
+                changed?;
+            }
+        }
+    }
+
+    async fn poll_lease(&self) {
+        let mut was_leader = false;
+        loop {
+            // `campaign` logs an unreachable API server. Here, the last known holder simply expires.
+            if let Ok(Ok(holder)) = timeout(LEASE_DURATION, LeaseHolder::fetch(&self.api)).await {
+                *self.election.holder.lock() = holder;
+            }
+            let is_leader = self.election.leads();
+            if is_leader != was_leader {
+                tracing::info!("{} leadership", if is_leader { "acquired" } else { "lost" });
                 self.cache.gated.notify_one();
             }
-            self.metrics.leads.set(leads.into());
-            tokio::time::sleep_until((start + RENEWAL).into()).await;
+            was_leader = is_leader;
+            self.metrics.leads.set(is_leader.into());
+            sleep(POLL_INTERVAL).await;
         }
     }
+}
 
-    /// Gives up the Lease, so that another instance need not wait for it to expire. Returns true if this one had it.
-    pub(super) async fn resign(&self) -> bool {
-        self.election.leads() && self.hold_lease(None).await.is_ok()
-    }
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-    /// Writes the holder of the Lease, if this instance may. Returns true if it did.
-    async fn hold_lease(&self, holder: Option<&str>) -> Result<bool, ApiError> {
-        let missing = || ApiError::Refused { status: 404, message: format!("{} is missing", lease()) };
-        let lease = self.api.get(&lease()).await?.ok_or_else(missing)?;
-        if !self.election.observe(&lease) {
-            return Ok(false);
-        }
-        let now = jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%S%.6fZ").to_string();
-        let spec = json!({ "holderIdentity": holder, "renewTime": now, "leaseDurationSeconds": EXPIRY.as_secs() });
-        let patch = json!({ "metadata": { "resourceVersion": lease.text("/metadata/resourceVersion") }, "spec": spec });
-        self.api.patch(&lease.id(), &patch).await.map(|_| true)
+    #[test]
+    fn a_holder_that_misses_the_renew_deadline_is_not_the_leader() {
+        let view = |holder: &str, age: SignedDuration| {
+            let election = Election::new("me".to_owned());
+            let renewed = Timestamp::now() - age;
+            *election.holder.lock() = Some(LeaseHolder { identity: holder.to_owned(), renewed });
+            (election.leads(), election.is_led())
+        };
+        assert_eq!(view("me", SignedDuration::ZERO), (true, true));
+        assert_eq!(view("other", SignedDuration::ZERO), (false, true));
+        assert_eq!(view("me", RENEW_DEADLINE), (false, false));
     }
 }
