@@ -89,7 +89,7 @@ fn serve_hostile(image: &TestImage) -> String {
             let head = lines.take_while(|line| !line.is_empty()).collect::<Vec<_>>().join("\n");
             let has = |text: &str| head.contains(text);
             let (status, body) = match () {
-                () if has("/token?service=s&scope=repository") => ("200 OK", br#"{"token": "t"}"#.to_vec()),
+                () if has("/token?scope=repository") && has("&service=s") => ("200 OK", br#"{"token": "t"}"#.to_vec()),
                 () if !has("Bearer t") => (challenge.as_str(), Vec::new()),
                 () if has("/hangs/") => {
                     hanging.push(stream);
@@ -117,11 +117,11 @@ fn a_registry_that_hangs_or_lies_is_named() {
     let address = serve_hostile(&TestImage::busybox());
     let wrong = format!("good@sha256:{}", "0".repeat(64));
     let cases = [
-        ("absent", "the registry does not have it"),
-        ("hangs", "sent nothing for 10 seconds"),
-        ("endless", "sends more than"),
-        ("lies", "has the digest sha256:"),
-        (&wrong, "has the digest sha256:"),
+        ("absent", "not found in the registry"),
+        ("hangs", "timed out after 10s"),
+        ("endless", "exceeds the size limit"),
+        ("lies", "digest mismatch: expected sha256:"),
+        (&wrong, "digest mismatch: expected sha256:"),
     ];
     for (name, reason) in cases {
         let said = refused(&environment, &format!("\"{address}/{name}\""));
