@@ -18,8 +18,8 @@ pub struct Request {
     pub directory: PathBuf,
     /// The path of the root file, relative to `directory`.
     pub root: String,
-    /// The text of the root file, if that does not exist in `directory`.
-    pub text: Option<String>,
+    /// Contents that take precedence over the files in `directory`, by relative path: generated files and unsaved buffers.
+    pub overlay: BTreeMap<String, String>,
     /// The values for `var()`.
     pub vars: BTreeMap<String, String>,
     /// The limits of the evaluation.

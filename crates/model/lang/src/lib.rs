@@ -72,5 +72,6 @@ pub use evaluate::{Evaluation, PLATFORM_VARIABLE, evaluate};
 pub use isolated::{Request, evaluate_isolated};
 pub use limits::Limits;
 pub use loader::{LoadError, Loader};
+pub use source::dialect;
 pub use team::TeamContext;
 pub use worker::worker_main;

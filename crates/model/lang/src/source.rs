@@ -19,7 +19,7 @@ pub(crate) struct Source {
 }
 
 /// The Starlark dialect of all files.
-pub(crate) fn dialect() -> Dialect {
+pub fn dialect() -> Dialect {
     Dialect {
         enable_keyword_only_arguments: true,
         enable_positional_only_arguments: true,

@@ -33,9 +33,9 @@ struct RequestLoader<'a> {
 
 impl Loader for RequestLoader<'_> {
     fn read(&self, path: &str) -> Result<String, LoadError> {
-        match &self.request.text {
-            Some(text) if path == self.request.root => Ok(text.clone()),
-            _ => self.directory.read(path),
+        match self.request.overlay.get(path) {
+            Some(text) => Ok(text.clone()),
+            None => self.directory.read(path),
         }
     }
 }

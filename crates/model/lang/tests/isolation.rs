@@ -71,7 +71,7 @@ fn request(directory: &Path, limits: Limits) -> Request {
         vars: BTreeMap::new(),
         limits,
         team: None,
-        text: None,
+        overlay: BTreeMap::new(),
     }
 }
 
