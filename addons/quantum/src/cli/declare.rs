@@ -5,7 +5,7 @@ use std::path::Path;
 
 use icefield::CommandError;
 use icefield::packages;
-use icefield::wanted::in_force;
+use icefield_command::client::in_force;
 use icefield_api::operations::GetCaller;
 use icefield_api::{ApplyRequest, Declaration, SecretRequest, SecretValue};
 use icefield_client::Client;

@@ -3,7 +3,7 @@
 use icefield::CommandError;
 use icefield::connect;
 use icefield::render::count;
-use icefield::wanted::in_force;
+use icefield_command::client::in_force;
 use icefield_api::{NodeState, NodeStatus, Status, UnplacedReason};
 use icefield_client::Client;
 use icefield_spec::{Bytes, Name};

@@ -16,7 +16,7 @@ use clap::{Args, Subcommand};
 use futures_util::StreamExt as _;
 use icefield::CommandError;
 use icefield::args::{ClusterArgs, JsonArgs};
-use icefield::wanted::in_force;
+use icefield_command::client::in_force;
 use icefield::{addon, connect, output};
 use icefield_api::{SCHEMA, ServiceStatus};
 use icefield_client::Client;

@@ -12,15 +12,15 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{self, ExitCode};
-use std::sync::OnceLock;
 
+use icefield_command::environment::{variable, CORE_BINARY};
+use icefield_command::{CommandError};
 use clap::{Args, Command, FromArgMatches as _, Subcommand as _};
 use rustix::fs::{Access, access};
 
-use crate::args::ClusterArgs;
-use crate::command_error::CommandError;
-use crate::environment::{variable, without_empty_variables};
-use crate::platform::Platform;
+use crate::args::{ClusterArgs};
+use crate::environment::{without_empty_variables};
+use crate::platform::{Platform};
 use crate::{cli, render};
 
 /// The names and summaries of the add-ons in this repository.
@@ -36,8 +36,6 @@ const BRIDGE: &str = "bridge";
 /// The environment variable with the path of the `icefield` binary.
 const ICEFIELD: &str = "ICEFIELD";
 
-/// The path of the `icefield` binary, if this process is an add-on.
-pub(crate) static CORE_BINARY: OnceLock<PathBuf> = OnceLock::new();
 
 /// Runs this process as the add-on `name`: parses the command line as `A` and `--server`, calls `run`, and reports errors and
 /// exit codes as `icefield` does.

@@ -2,13 +2,13 @@ use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
-use console::Term;
+use icefield_command::paint::{style};
+use icefield_build::{BuildListener};
+use console::{Term};
 use icefield_nix::{Event, Target};
-use parking_lot::Mutex;
+use parking_lot::{Mutex};
 
-use crate::building::BuildListener;
-use crate::paint::style;
-use crate::render::LiveText;
+use crate::render::{LiveText};
 
 /// A listener that shows the progress of builds on standard error.
 pub(crate) struct BuildView {

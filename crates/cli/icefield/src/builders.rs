@@ -1,11 +1,11 @@
-use clap::Args;
+use icefield_command::{CommandError};
+use clap::{Args};
 use icefield_api::{NodeState, NodeStatus};
-use icefield_nix::NixConfig;
-use icefield_spec::Spec;
+use icefield_nix::{NixConfig};
+use icefield_spec::{Spec};
 
-use crate::args::ClusterArgs;
-use crate::command_error::CommandError;
-use crate::connect;
+use crate::args::{ClusterArgs};
+use crate::{connect};
 
 /// The option that selects nodes of the cluster to build on.
 #[derive(Debug, Clone, Args)]

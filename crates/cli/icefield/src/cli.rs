@@ -1,12 +1,12 @@
 use std::ffi::OsString;
 
+use icefield_command::{CommandError};
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
-use crate::args::ClusterArgs;
-use crate::command_error::CommandError;
-use crate::command_groups::with_groups;
-use crate::environment::without_empty_variables;
-use crate::platform::Delegation;
+use crate::args::{ClusterArgs};
+use crate::command_groups::{with_groups};
+use crate::environment::{without_empty_variables};
+use crate::platform::{Delegation};
 use crate::{addon, commands};
 
 /// Runs a fleet of Linux machines from one file.
@@ -52,6 +52,7 @@ impl Cli {
             Command::Dev(arguments) => commands::dev::run(arguments),
             Command::Check(arguments) => commands::check::run(&arguments),
             Command::Docs(arguments) => commands::docs::run(&arguments, &Self::command()),
+            Command::Lsp(arguments) => commands::lsp::run(&arguments),
             Command::Login(arguments) => commands::login::run(&arguments),
             Command::Import(arguments) => commands::import::run(&arguments),
             Command::Completions(arguments) => commands::completions::run(&arguments, Self::command()),
@@ -120,6 +121,7 @@ pub(crate) enum Command {
     Dev(commands::dev::DevArgs),
     Check(commands::check::CheckArgs),
     Docs(commands::docs::DocsArgs),
+    Lsp(commands::lsp::LspArgs),
     Login(commands::login::LoginArgs),
     Import(commands::import::ImportArgs),
     Completions(commands::completions::CompletionsArgs),

@@ -4,7 +4,7 @@ use clap::Command;
 
 /// The groups of commands, and the commands in each, in the order in which people need them.
 pub(crate) const GROUPS: [(&str, &[&str]); 9] = [
-    ("Start here", &["dev", "check", "docs", "login", "import", "completions"]),
+    ("Start here", &["dev", "check", "docs", "login", "import", "completions", "lsp"]),
     ("Look at a cluster", &["status", "watch", "logs", "explain", "events", "history", "show", "diff"]),
     ("See how well it does", &["dashboard", "kpi", "metrics", "forecast", "replay"]),
     ("Reach into running replicas", &["exec", "cp", "port-forward", "top"]),

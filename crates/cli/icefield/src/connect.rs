@@ -1,21 +1,22 @@
 //! Clients of the cluster that a command is for.
 
-use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::path::Path;
+use std::time::Duration;
 
+use icefield_command::environment::{variable};
+use icefield_command::{CommandError};
+use icefield_dev_cluster::{Registry};
 use icefield_api::{Stale, is_local_url};
 use icefield_client::{Client, Http, HttpOptions};
+pub use icefield_command::client::{Connector, NO_WAIT, checked, is_development, public_http};
+pub use icefield_command::environment::{authorities_file, now, runtime};
 use icefield_pki::{Fingerprint, LocalToken, UserToken, joining_config};
-use icefield_spec::Timestamp;
+use icefield_spec::{Timestamp};
 
 use crate::args::{ClusterArgs, StaleArgs};
-use crate::command_error::CommandError;
-use crate::environment::variable;
-use crate::login_file::LoginFile;
-use crate::{dev, output, render};
+use crate::login_file::{LoginFile};
+use crate::{output, render};
 
-/// A wait of zero: the server answers at once with the present state.
-pub const NO_WAIT: Duration = Duration::ZERO;
 
 /// The connections of a user to the servers. Each request has its own, because `icefield logs` reads several logs by turns. In a
 /// shared connection, those that wait would leave no room for the others.
@@ -33,10 +34,14 @@ pub fn find(cluster: &ClusterArgs) -> Result<Option<Client>, CommandError> {
     if !cluster.server.is_empty() {
         return client_for(&cluster.server).map(Some);
     }
-    if let Some(running) = dev::Registry::open()?.only_running()? {
+    if let Some(running) = Registry::open()?.only_running()? {
         return Ok(Some(running.client()));
     }
     Ok(LoginFile::load()?.map(LoginFile::client))
+}
+
+impl Connector for ClusterArgs {
+fn connect(&self) -> Result<Option<Client>, CommandError> { find(self) }
 }
 
 /// Returns the client that [`find`] returns, or an error if there is none.
@@ -47,10 +52,6 @@ pub fn require(cluster: &ClusterArgs) -> Result<Client, CommandError> {
     })
 }
 
-/// Returns true for a cluster without certificates, which runs on this machine only.
-pub(crate) fn is_development(client: &Client) -> bool {
-    client.servers().iter().all(|url| url.starts_with("http://"))
-}
 
 /// Warns on standard error if a response may be out of date.
 pub(crate) fn warn_if_stale(stale: Option<&Stale>) {
@@ -59,11 +60,6 @@ pub(crate) fn warn_if_stale(stale: Option<&Stale>) {
     }
 }
 
-/// Returns the time by the clock of this machine.
-pub fn now() -> Timestamp {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Timestamp::EPOCH + now.into()
-}
 
 /// Warns on standard error that the user's token ends soon.
 pub(crate) fn warn_token_end(ends: Timestamp) {
@@ -117,7 +113,7 @@ pub(crate) fn read_token(text: &str) -> Result<UserToken, CommandError> {
 /// one in `ICEFIELD_TOKEN`; `None` if there is neither.
 pub(crate) fn local_token(urls: &[String]) -> Result<Option<LocalToken>, CommandError> {
     let is_named = |known: &String| urls.iter().any(|url| url.replace("//localhost:", "//127.0.0.1:") == *known);
-    let own = dev::Registry::open()?.running().into_iter().find(|running| running.urls().iter().any(is_named));
+    let own = Registry::open()?.running().into_iter().find(|running| running.urls().iter().any(is_named));
     match (own, variable("ICEFIELD_TOKEN")) {
         (Some(running), _) => Ok(running.token()),
         (None, Some(text)) => text.to_string_lossy().parse().map(Some).map_err(|_| {
@@ -154,37 +150,6 @@ pub(crate) fn server_urls(urls: &[String]) -> Result<Vec<String>, CommandError> 
     Ok(urls)
 }
 
-/// Checks the URL of a server or a cache, and returns it without slashes at its end.
-pub(crate) fn checked(url: &str) -> Result<String, CommandError> {
-    let host = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
-    match host.filter(|host| !host.is_empty() && !host.contains(char::is_whitespace)) {
-        Some(_) => Ok(url.trim_end_matches('/').to_owned()),
-        None => Err(CommandError::new(format!("{url:?} is not the URL of a server"))
-            .hint("write it like https://10.0.0.1:7700")),
-    }
-}
 
-/// Creates the runtime of a command: one thread is enough for a client.
-pub fn runtime() -> Result<tokio::runtime::Runtime, CommandError> {
-    // An agent measures its node every ten seconds, which is just when an unused thread would end by default.
-    let keep_alive = std::time::Duration::from_secs(15);
-    let runtime = tokio::runtime::Builder::new_current_thread().thread_keep_alive(keep_alive).enable_all().build();
-    runtime.map_err(|error| CommandError::caused_by("cannot start", &error))
-}
 
-/// Returns the file with the CAs that this machine trusts for public servers. Nix looks for it in the same places.
-pub fn authorities_file() -> PathBuf {
-    let found = variable("NIX_SSL_CERT_FILE").or_else(|| variable("SSL_CERT_FILE"));
-    found.map_or_else(|| "/etc/ssl/certs/ca-certificates.crt".into(), PathBuf::from)
-}
 
-/// Returns an HTTP client for public servers. Their certificates must come from a CA that this machine trusts.
-pub(crate) fn public_http(options: HttpOptions) -> Result<Http, CommandError> {
-    let path = authorities_file();
-    let failed = |error: &dyn std::error::Error| {
-        CommandError::caused_by(format!("{} has no authorities to trust", path.display()), error)
-    };
-    let text = std::fs::read_to_string(&path).map_err(|error| failed(&error))?;
-    let config = icefield_cache::public_config(&text).map_err(|error| failed(&error))?;
-    Ok(Http::new(options, Some(config)))
-}

@@ -1,15 +1,16 @@
 //! The life of the processes that run until they are ended: servers, agents and caches.
 
-use std::io::IsTerminal as _;
+mod logging;
+
 use std::num::NonZero;
 
-use icefield_agent::Shutdown;
+use icefield_command::{CommandError};
+use icefield_agent::{Shutdown};
 use rustix::process::{Pid, Signal, set_parent_process_death_signal};
 use tokio::signal::unix::{SignalKind, signal};
-use tracing_subscriber::EnvFilter;
 
-use crate::command_error::CommandError;
-use crate::environment::variable;
+
+pub use self::logging::log_to_stderr;
 
 /// Waits for SIGTERM (leave replicas running) or SIGINT (stop them).
 pub async fn shutdown_signal() -> Shutdown {
@@ -31,12 +32,4 @@ pub(crate) fn die_with_parent(parent: i32) -> Result<(), CommandError> {
         return Err(CommandError::silent());
     }
     Ok(())
-}
-
-/// Writes the log to standard error. `ICEFIELD_LOG` sets the level (`info`, `debug`, `icefield_server=trace`).
-pub fn log_to_stderr() {
-    let filter = variable("ICEFIELD_LOG").and_then(|levels| EnvFilter::try_new(levels.to_string_lossy()).ok());
-    let filter = filter.unwrap_or_else(|| EnvFilter::new("info,openraft=off"));
-    let colours = std::io::stderr().is_terminal();
-    tracing_subscriber::fmt().with_env_filter(filter).with_ansi(colours).with_writer(std::io::stderr).init();
 }

@@ -3,12 +3,12 @@
 use std::fs;
 use std::process::Command;
 
+use icefield_gitops::{team_context};
+use icefield_command::{CommandError};
 use icefield_api::{EvaluateRequest, EvaluateResponse};
 use icefield_lang::{Evaluation, Limits, Request, evaluate_isolated};
-use icefield_spec::Spec;
+use icefield_spec::{Spec};
 
-use crate::command_error::CommandError;
-use crate::wanted::team_context;
 
 /// The most files of one request.
 const FILES: usize = 100;
@@ -37,12 +37,12 @@ fn try_evaluate(
     let request = Request {
         directory: directory.path().into(),
         root,
-        text: None,
+        overlay: Default::default(),
         vars: Default::default(),
         limits: Limits::default(),
         team,
     };
-    let mut worker = Command::new(crate::own_binary());
+    let mut worker = Command::new(icefield_command::environment::own_binary());
     worker.arg("eval-worker");
     let Evaluation { spec, diagnostics, notes, .. } = evaluate_isolated(worker, &request);
     let messages: Vec<String> =

@@ -1,14 +1,10 @@
 //! Environment variables. An empty one counts as unset, because scripts and units pass on variables that nobody has set as
 //! empty ones.
 
-use std::ffi::OsString;
 
 use clap::Command;
+pub use icefield_command::environment::variable;
 
-/// Returns the value of an environment variable.
-pub fn variable(name: &str) -> Option<OsString> {
-    std::env::var_os(name).filter(|value| !value.is_empty())
-}
 
 /// Makes the options of a command and its subcommands ignore empty environment variables.
 pub(crate) fn without_empty_variables(command: Command) -> Command {

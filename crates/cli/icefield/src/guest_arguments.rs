@@ -1,10 +1,10 @@
 use std::path::PathBuf;
 
-use clap::Args;
-use clap::builder::FalseyValueParser;
-use icefield_agent::GuestConfig;
+use icefield_command::environment::{variable};
+use clap::{Args};
+use clap::builder::{FalseyValueParser};
+use icefield_agent::{GuestConfig};
 
-use crate::environment::variable;
 
 /// The options of a node for virtual machines.
 #[derive(Debug, Clone, Args)]

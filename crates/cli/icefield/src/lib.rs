@@ -13,7 +13,6 @@ mod builders;
 mod building;
 mod cli;
 mod clock_arguments;
-mod command_error;
 mod command_groups;
 mod commands;
 pub mod connect;
@@ -22,13 +21,9 @@ mod dev;
 mod dropped_files;
 pub mod environment;
 mod event_filter;
-mod followed;
 mod guest_arguments;
 mod hardening;
-mod home;
-mod images;
 mod imported;
-mod local_secret;
 mod log_merge;
 mod log_order;
 mod login_file;
@@ -36,32 +31,25 @@ pub mod open_files;
 mod outage;
 pub mod output;
 mod output_directory;
-mod own_files;
-pub mod packages;
-pub mod paint;
 pub mod platform;
-mod pool_image;
-mod progress;
-mod push;
 pub mod render;
 mod saved_plan;
 mod selection;
 mod source;
-mod ssh_keys;
-pub mod status_follower;
 mod system_changes;
 mod time_argument;
-mod token_argument;
-pub mod wanted;
+mod wanted;
 
-use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::error::ErrorKind;
-use icefield_worker::TemplateWorker;
+use icefield_command::environment::own_binary;
+use clap::error::{ErrorKind};
+pub use icefield_build::packages;
+pub use icefield_command::paint;
+use icefield_worker::{TemplateWorker};
 
-use crate::cli::Cli;
-pub use crate::command_error::CommandError;
+use crate::cli::{Cli};
+pub use icefield_command::{CommandError};
 
 /// Runs the command line of this process, and returns its exit code.
 pub fn main() -> ExitCode {
@@ -72,6 +60,10 @@ pub fn main() -> ExitCode {
         Some(first) if first == *"shim" => return exit_code(icefield_agent::shim_main(arguments)),
         Some(first) if first == *TEMPLATE_WORKER => {
             return exit_code(icefield_template::worker_main(std::io::stdin().lock(), &mut std::io::stdout().lock()));
+        }
+        Some(first) if first == *icefield_registry::WORKER_SUBCOMMAND => {
+            let result = icefield_registry::worker_main(std::io::stdin().lock(), std::io::stdout().lock());
+            return finish(result.map(|()| 0).map_err(Into::into));
         }
         Some(first) if first == *icefield_gitops::Sandbox::ENTRY => {
             return finish(Err(icefield_gitops::enter_sandbox(arguments).into()));
@@ -87,18 +79,6 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Returns a path of the `icefield` binary, to start other parts of it as processes. It is valid as long as this process runs.
-fn own_binary() -> OsString {
-    if let Some(core) = addon::CORE_BINARY.get() {
-        return core.into();
-    }
-    match std::env::current_exe() {
-        Ok(path) if path.exists() => path.into(),
-        // The file was replaced, for example by an upgrade. This link still leads to the running binary. `/proc/self` would not
-        // do, because a child that passes the path on has another `self`.
-        _ => format!("/proc/{}/exe", std::process::id()).into(),
-    }
-}
 
 /// The hidden subcommand that renders templates.
 const TEMPLATE_WORKER: &str = "template-worker";

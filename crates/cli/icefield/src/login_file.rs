@@ -2,15 +2,15 @@ use std::fs;
 use std::io;
 use std::path::PathBuf;
 
+use icefield_command::environment::{variable};
+use icefield_command::{CommandError};
 use icefield_api::{KnownServer, TrustResponse};
 use icefield_client::{Client, Keyring, KeyringContent};
-use icefield_fs::write_private;
+use icefield_fs::{write_private};
 use icefield_pki::{Bundle, ExpectedPeer, PeerPolicy, Revocations};
 use serde::{Deserialize, Serialize};
 
-use crate::command_error::CommandError;
-use crate::connect;
-use crate::environment::variable;
+use crate::{connect};
 
 /// This user's login to a cluster. It is kept in `cluster.json`, which only the user can read.
 #[derive(Clone, Serialize, Deserialize)]

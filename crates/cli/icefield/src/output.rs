@@ -2,10 +2,10 @@
 
 use std::io::{IsTerminal as _, Write};
 
-use serde::Serialize;
+use icefield_command::paint::{escaped_json, safe_for_terminal, safe_program_line, style};
+use icefield_command::{CommandError, MessageKind, Reporter};
+use serde::{Serialize};
 
-use crate::command_error::CommandError;
-use crate::paint::{escaped_json, safe_for_terminal, safe_program_line};
 
 /// Writes text for people to standard output.
 pub fn print(text: &str) -> Result<(), CommandError> {
@@ -55,6 +55,22 @@ pub fn print_to_stderr(text: &str) {
 /// Writes an error to standard error.
 pub(crate) fn report(error: &CommandError) {
     print_to_stderr(&error.text());
+}
+
+/// Prints the progress of library code: errors to stderr, everything else to stdout.
+pub(crate) struct Terminal;
+
+impl Reporter for Terminal {
+fn report(&self, kind: MessageKind, message: &str) {
+let _ = match kind {
+MessageKind::Info => line(message),
+MessageKind::Progress => line(&format!("{} {message}", style("…").yellow())),
+MessageKind::Success => line(&format!("{} {message}", style("✓").green())),
+MessageKind::Warning => line(&format!("{} {message}", style("!").yellow())),
+MessageKind::RolledBack => line(&format!("{} {message}", style("←").yellow())),
+MessageKind::Error => return print_to_stderr(&format!("{message}\n")),
+};
+}
 }
 
 fn write(bytes: &[u8]) -> Result<(), CommandError> {

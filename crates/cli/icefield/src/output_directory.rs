@@ -2,9 +2,9 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use icefield_emit::File;
+use icefield_command::{CommandError};
+use icefield_emit::{File};
 
-use crate::command_error::CommandError;
 
 /// A directory of generated files, with a list of them so that the next run can remove those that are no longer generated.
 #[derive(Debug)]

@@ -1,11 +1,11 @@
 use std::fs;
 use std::path::Path;
 
+use icefield_command::{CommandError};
 use icefield_api::{ApplyRequest, Declaration, PlanReport};
-use icefield_spec::Spec;
+use icefield_spec::{Spec};
 use serde::{Deserialize, Serialize};
 
-use crate::command_error::CommandError;
 
 /// A plan in a file: people can review it, pass it on, and apply it as long as it would still do the same.
 #[derive(Debug, Serialize, Deserialize)]

@@ -1,15 +1,16 @@
 use std::collections::BTreeSet;
 
-use icefield_api::PlanReport;
-use icefield_api::operations::GetCaller;
+use icefield_build::{packages};
+use icefield_command::{CommandError};
+use icefield_api::{PlanReport};
+use icefield_api::operations::{GetCaller};
 use icefield_spec::{Revision, ServiceName, Spec, nearest};
 
 use crate::args::{ClusterArgs, SourceArgs};
-use crate::builders::BuildersArgs;
+use crate::builders::{BuildersArgs};
 use crate::building::{BuildArguments, build_services};
-use crate::command_error::CommandError;
-use crate::source::Source;
-use crate::{connect, output, packages};
+use crate::source::{Source};
+use crate::{connect, output};
 
 /// A spec that declares some services as a file does, and everything else as it is in force.
 #[derive(Debug)]

@@ -4,18 +4,16 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use icefield_infra::Infrastructure;
+use icefield_command::paint::{mark_colours, style};
+use icefield_command::{CommandError, ROOT_FILE};
+use icefield_infra::{Infrastructure};
 use icefield_lang::{Evaluation, Limits, Request, TeamContext, evaluate_isolated};
 use icefield_spec::{Problem, Spec};
 
-use crate::args::SourceArgs;
-use crate::command_error::CommandError;
-use crate::commands::find_compose_file;
-use crate::output;
-use crate::paint::{mark_colours, style};
+use crate::args::{SourceArgs};
+use crate::commands::{find_compose_file};
+use crate::{output};
 
-/// The file that is read if a directory is named.
-pub(crate) const ROOT_FILE: &str = "icefield.star";
 /// The size limit of a JSON spec in bytes: far beyond the largest fleet that may be declared by name.
 const MAX_JSON: u64 = 256 << 20;
 
@@ -113,13 +111,13 @@ impl Source {
         let file_name = self.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let request = Request {
             directory: self.directory().to_path_buf(),
+            overlay: self.text.iter().map(|text| (file_name.clone(), text.clone())).collect(),
             root: file_name,
             vars: self.variables.clone(),
             limits: Limits::default(),
             team: self.team.clone(),
-            text: self.text.clone(),
         };
-        let mut worker = Command::new(crate::own_binary());
+        let mut worker = Command::new(icefield_command::environment::own_binary());
         worker.arg("eval-worker");
         let Evaluation { spec, infrastructure, diagnostics, notes, files } = evaluate_isolated(worker, &request);
         for note in notes {

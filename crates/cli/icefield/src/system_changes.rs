@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use icefield_api::ClosureManifest;
-use icefield_api::operations::GetClosure;
-use icefield_client::Client;
-use icefield_nix::Nix;
+use icefield_build::packages::{local_manifest};
+use icefield_command::{CommandError};
+use icefield_api::{ClosureManifest};
+use icefield_api::operations::{GetClosure};
+use icefield_client::{Client};
+use icefield_nix::{Nix};
 use icefield_spec::{Name, Spec, StorePath};
-use serde::Serialize;
+use serde::{Serialize};
 
-use crate::building::BuildArguments;
-use crate::command_error::CommandError;
-use crate::packages::local_manifest;
+use crate::building::{BuildArguments};
 use crate::{connect, render};
 
 /// The change for those nodes of a base that run the same system now.

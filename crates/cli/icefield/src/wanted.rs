@@ -1,20 +1,22 @@
 //! The request that `apply` and `plan` make of their options.
 
-use clap::Args;
-use icefield_api::operations::GetReleases;
+use icefield_command::{CommandError};
+use icefield_build::{Scope};
+use icefield_gitops::{team_context};
+use icefield_command::client::{in_force};
+use clap::{Args};
+use icefield_api::operations::{GetReleases};
 use icefield_api::{ApplyRequest, Declaration, StateVersion};
-use icefield_client::Client;
-use icefield_infra::Infrastructure;
-use icefield_lang::TeamContext;
-use icefield_spec::{Base, DeclarationName, ServiceName, Spec};
+use icefield_client::{Client};
+use icefield_infra::{Infrastructure};
+use icefield_spec::{Base, ServiceName, Spec};
 
 use crate::args::{ClusterArgs, DeclarationArgs, SourceArgs};
-use crate::build_view::BuildView;
-use crate::builders::BuildersArgs;
-use crate::building::{BuildArguments, Scope};
-use crate::command_error::CommandError;
+use crate::build_view::{BuildView};
+use crate::builders::{BuildersArgs};
+use crate::building::{BuildArguments};
 use crate::platform::{self, Delegation, DeployTask, Intent, KubernetesArgs, OnArgs, SpecSource, Task};
-use crate::selection::Selection;
+use crate::selection::{Selection};
 use crate::source::{Evaluated, Source, variables};
 use crate::{connect, output};
 
@@ -116,19 +118,7 @@ pub(crate) struct DesiredSpec {
     pub(crate) infrastructure: Infrastructure,
 }
 
-/// Fetches the applied spec, which a team's declaration needs around it.
-pub async fn in_force(client: &Client) -> Result<Spec, CommandError> {
-    client.spec().await?.ok_or_else(|| {
-        CommandError::new("no machines are declared yet; an operator applies a file with node() or pool() first")
-    })
-}
 
-/// Returns the surroundings of the file of the declaration `name`.
-pub(crate) fn team_context(name: &DeclarationName, in_force: Spec) -> Result<TeamContext, CommandError> {
-    let namespace =
-        name.namespace().map_err(|error| CommandError::caused_by(format!("{name} can have no namespace"), &error))?;
-    Ok(TeamContext { declaration: name.clone(), namespace, in_force })
-}
 
 /// Fetches the spec that was applied at `version`. `declaration` gets the commit and the variables that it had.
 async fn past_spec(

@@ -1,5 +1,6 @@
 use std::io;
 
+use icefield_command::CommandError;
 use icefield_client::ClientError;
 
 /// The reason why a push, a fetch or a build has failed.
@@ -36,5 +37,18 @@ pub enum PushError {
 impl PushError {
     pub(crate) fn refused(reason: impl Into<String>) -> Self {
         Self::Refused(reason.into())
+    }
+}
+
+impl From<PushError> for CommandError {
+    fn from(error: PushError) -> Self {
+        match error {
+            PushError::Cluster(error) => error.into(),
+            other => {
+                let text = other.to_string();
+                let (message, causes) = text.split_once('\n').unwrap_or((&text, ""));
+                causes.lines().fold(Self::new(message), Self::cause)
+            }
+        }
     }
 }

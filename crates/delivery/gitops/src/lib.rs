@@ -10,6 +10,7 @@
 //! | `session` | the process of one request, and its clients of the cluster |
 //! | `wire/` | git's protocol for pushes, and the limits of a pack |
 //! | `receive` | the order of a push: queue, objects, and a deploy and a verdict for each branch |
+//! | `pipeline/` | build, plan, apply and rollback of a commit; the sync of a GitOps source |
 //! | `kept` | a repository that the cluster keeps, as packages and a record in its state |
 //! | `git`, `tree` | the real `git` on a temporary repository, and the limits of a commit's files |
 //! | `remote` | fetches from a followed repository, signatures, and commits for review |
@@ -41,6 +42,7 @@ pub mod fuzz;
 mod git;
 mod kept;
 mod objects;
+mod pipeline;
 mod propose;
 mod receive;
 mod remote;
@@ -54,6 +56,7 @@ pub use endpoint::{Developer, Endpoint, HostKey, ask_socket, serve_https, serve_
 pub use error::PushError;
 pub use git::Git;
 pub use kept::{KeptRepository, declaration_of};
+pub use pipeline::{BuildJob, BuildSettings, Evaluator, addresses, check_programs, push, rollback, run_build, sync, team_context};
 pub use propose::{Proposal, flake_machine, propose};
 pub use receive::{Deploy, Deployer, PushOptions, serve_git};
 pub use remote::Remote;

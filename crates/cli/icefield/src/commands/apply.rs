@@ -1,27 +1,28 @@
 use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 
-use clap::Args;
-use console::Term;
-use icefield_api::PlannedScale;
-use icefield_client::Client;
-use icefield_nix::Nix;
+use icefield_build::{packages};
+use icefield_command::rollout::{StatusFollower, Progress, progress, Followed};
+use icefield_command::paint::{style};
+use icefield_command::{CommandError};
+use icefield_command::format::{shortened};
+use icefield_command::exit_code::{FAILED, INTERRUPTED, UNFINISHED};
+use clap::{Args};
+use console::{Term};
+use icefield_api::{PlannedScale};
+use icefield_client::{Client};
+use icefield_nix::{Nix};
 use icefield_spec::{Millis, Revision, Spec};
 
-use crate::args::ClusterArgs;
-use crate::builders::BuildersArgs;
-use crate::building::BuildArguments;
-use crate::command_error::CommandError;
-use crate::followed::Followed;
-use crate::paint::style;
+use crate::args::{ClusterArgs};
+use crate::builders::{BuildersArgs};
+use crate::building::{BuildArguments};
 use crate::platform::{Delegation, Intent, Platform};
-use crate::progress::{Progress, progress};
-use crate::render::LiveText;
-use crate::saved_plan::SavedPlan;
-use crate::status_follower::StatusFollower;
-use crate::system_changes::system_changes;
-use crate::wanted::DesiredSpecArgs;
-use crate::{connect, output, packages, render};
+use crate::render::{LiveText};
+use crate::saved_plan::{SavedPlan};
+use crate::system_changes::{system_changes};
+use crate::wanted::{DesiredSpecArgs};
+use crate::{connect, output, render};
 
 /// Changes the cluster to what a file declares
 ///
@@ -217,12 +218,6 @@ fn failed(message: &str, reasons: Vec<String>, on: Option<Platform>) -> CommandE
     shortened(reasons).into_iter().fold(CommandError::new(message).code(FAILED), CommandError::cause).hint(hint)
 }
 
-/// The exit code if a rollout has failed.
-pub(crate) const FAILED: u8 = 3;
-/// The exit code if not everything is as declared yet, and the cluster goes on.
-pub const UNFINISHED: u8 = 4;
-/// The exit code after Ctrl-C: shells use the same for a program that SIGINT ended.
-pub(crate) const INTERRUPTED: u8 = 130;
 
 /// Asks a person whether to go on; an error if standard input is not a terminal.
 pub(crate) fn confirmed(question: &str) -> Result<bool, CommandError> {
@@ -331,13 +326,3 @@ pub(crate) async fn follow_progress(
     }
 }
 
-/// Returns the first lines, and the number of those left out.
-pub(crate) fn shortened(mut lines: Vec<String>) -> Vec<String> {
-    const SHOWN: usize = 12;
-    if lines.len() > SHOWN {
-        let more = lines.len() - SHOWN;
-        lines.truncate(SHOWN);
-        lines.push(format!("… and {more} more services"));
-    }
-    lines
-}

@@ -2,11 +2,11 @@ use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
+use icefield_command::{CommandError};
 use clap::{Args, Subcommand};
-use icefield_api::AuditEntry;
+use icefield_api::{AuditEntry};
 
 use crate::args::{ClusterArgs, JsonArgs};
-use crate::command_error::CommandError;
 use crate::{connect, output, render};
 
 /// Shows who changed what, and who was refused

@@ -3,14 +3,14 @@ use std::io::{ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use clap::Args;
-use icefield_api::BackupKeyRequest;
-use icefield_client::Client;
+use icefield_command::{CommandError};
+use clap::{Args};
+use icefield_api::{BackupKeyRequest};
+use icefield_client::{Client};
 use icefield_secrets::{RecoveryKey, ServerKey};
 
-use crate::args::ClusterArgs;
-use crate::command_error::CommandError;
-use crate::render::size;
+use crate::args::{ClusterArgs};
+use crate::render::{size};
 use crate::{connect, output};
 
 /// Saves the whole state of the cluster to a file

@@ -1,19 +1,20 @@
 use std::path::PathBuf;
 
-use clap::Args;
-use icefield_nix::Built;
-use icefield_spec::Spec;
-use serde::Serialize;
+use icefield_command::paint::{style};
+use icefield_command::{CommandError};
+use icefield_build::{Builds, Scope};
+use clap::{Args};
+use icefield_nix::{Built};
+use icefield_spec::{Spec};
+use serde::{Serialize};
 
 use crate::args::{ClusterArgs, JsonArgs, SourceArgs};
-use crate::build_view::BuildView;
-use crate::builders::BuildersArgs;
-use crate::building::{BuildArguments, Builds, Scope};
-use crate::command_error::CommandError;
-use crate::output;
-use crate::paint::style;
+use crate::build_view::{BuildView};
+use crate::builders::{BuildersArgs};
+use crate::building::{BuildArguments};
+use crate::{output};
 use crate::render::{count, size};
-use crate::source::Source;
+use crate::source::{Source};
 
 /// Builds with Nix what a file needs, once for all nodes
 ///

@@ -1,9 +1,9 @@
+use icefield_command::{CommandError};
 use clap::{Args, Subcommand};
-use icefield_api::RotateRequest;
-use icefield_spec::Millis;
+use icefield_api::{RotateRequest};
+use icefield_spec::{Millis};
 
 use crate::args::{ClusterArgs, JsonArgs};
-use crate::command_error::CommandError;
 use crate::{connect, output, render};
 
 /// Shows or replaces the cluster's certificate authority

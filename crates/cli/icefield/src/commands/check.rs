@@ -1,10 +1,10 @@
-use clap::Args;
+use icefield_command::paint::{style};
+use icefield_command::{CommandError};
+use clap::{Args};
 
 use crate::args::{JsonArgs, SourceArgs};
-use crate::command_error::CommandError;
-use crate::output;
-use crate::paint::style;
-use crate::render::count;
+use crate::{output};
+use crate::render::{count};
 use crate::source::{Evaluated, Source};
 
 /// Checks a file for errors, and says what it declares

@@ -3,26 +3,26 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use clap::Args;
+use icefield_command::paint::{style};
+use icefield_command::{CommandError};
+use clap::{Args};
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
-use icefield_cluster::reconcile::place_offline;
+use icefield_cluster::reconcile::{place_offline};
 use icefield_emit::{Emitter, EnvoyGateway, File, Target, nix_string};
 use icefield_infra::{Infrastructure, Layout};
 use icefield_metrics::files::{NamedText, grafana_dashboards, openslo, prometheus_rules};
 use icefield_nix::{LockFile, neighbours};
 use icefield_placement::{Placement, Solution, Unplaced};
 use icefield_plan::{Fleet, NodePlan, compile, endpoints_in, units_of};
-use icefield_provision::install::AGENT_PORT;
+use icefield_provision::install::{AGENT_PORT};
 use icefield_spec::{Mesh, Name, NixModule, ResolvedSpec, Run, ServiceName, Spec};
 
-use crate::args::SourceArgs;
-use crate::building::BuildArguments;
-use crate::command_error::CommandError;
-use crate::output;
-use crate::output_directory::OutputDirectory;
-use crate::paint::style;
+use crate::args::{SourceArgs};
+use crate::building::{BuildArguments};
+use crate::{output};
+use crate::output_directory::{OutputDirectory};
 use crate::platform::{CompileTask, Delegation, KubernetesArgs, Platform, SpecSource, Task};
-use crate::render::count;
+use crate::render::{count};
 use crate::source::{Evaluated, Source};
 
 /// Writes files for nodes, clouds, Kubernetes, Nomad or monitoring

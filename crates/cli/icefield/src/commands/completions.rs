@@ -1,8 +1,8 @@
+use icefield_command::{CommandError};
 use clap::{Args, Command};
-use clap_complete::Shell;
+use clap_complete::{Shell};
 
-use crate::command_error::CommandError;
-use crate::output;
+use crate::{output};
 
 /// Prints a script that completes commands in your shell
 ///

@@ -1,12 +1,12 @@
 use std::net::Ipv4Addr;
 
-use clap::Args;
-use icefield_api::operations::GetCaller;
-use icefield_pki::LocalToken;
-use tokio::net::TcpListener;
+use icefield_command::{CommandError};
+use clap::{Args};
+use icefield_api::operations::{GetCaller};
+use icefield_pki::{LocalToken};
+use tokio::net::{TcpListener};
 
-use crate::args::ClusterArgs;
-use crate::command_error::CommandError;
+use crate::args::{ClusterArgs};
 use crate::{connect, output};
 
 /// Prints the address of the dashboard, with your login

@@ -1,11 +1,11 @@
+use icefield_command::client::{in_force};
+use icefield_command::{CommandError};
 use clap::{Args, Subcommand};
 use icefield_api::{ApplyRequest, Declaration};
 use icefield_spec::{DeclarationName, Spec};
 
-use super::apply::confirmed;
+use super::apply::{confirmed};
 use crate::args::{ClusterArgs, JsonArgs};
-use crate::command_error::CommandError;
-use crate::wanted::in_force;
 use crate::{connect, output, render};
 
 /// Lists or removes the declarations of teams

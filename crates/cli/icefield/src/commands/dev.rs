@@ -1,14 +1,16 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
+use icefield_dev_cluster::{DevGit, DevSecrets, Registry};
+use icefield_command::{CommandError};
 use clap::{Args, Subcommand};
-use icefield_spec::Millis;
+use icefield_spec::{Millis};
 
-use crate::args::SourceArgs;
-use crate::building::BuildArguments;
-use crate::command_error::CommandError;
-use crate::dev::{self, DevGit, DevSecrets, Options, Registry};
-use crate::source::Source;
+use crate::output::{Terminal};
+use crate::args::{SourceArgs};
+use crate::building::{BuildArguments};
+use crate::dev::{self, Options};
+use crate::source::{Source};
 
 /// Runs a whole cluster on this machine, to try things out
 ///
@@ -89,13 +91,13 @@ struct DevNodeArgs {
 
 pub(crate) fn run(mut arguments: DevArgs) -> Result<u8, CommandError> {
     match &arguments.command {
-        Some(DevCommand::KillNode(node)) => return dev::cut_power(&node.name, node.data.as_deref()),
-        Some(DevCommand::StartNode(node)) => return dev::restore_power(&node.name, node.data.as_deref()),
+        Some(DevCommand::KillNode(node)) => return icefield_dev_cluster::cut_power(&node.name, node.data.as_deref(), &Terminal).map(|()| 0),
+        Some(DevCommand::StartNode(node)) => return icefield_dev_cluster::restore_power(&node.name, node.data.as_deref(), &Terminal).map(|()| 0),
         Some(DevCommand::Token { data }) => return dev::print_token(data.as_deref()),
         None => {}
     }
     if arguments.stop {
-        return dev::stop(arguments.data);
+        return icefield_dev_cluster::stop(arguments.data, &Terminal).map(|()| 0);
     }
     if arguments.background {
         // A session of its own keeps the cluster running when the terminal is closed.
@@ -117,7 +119,7 @@ pub(crate) fn run(mut arguments: DevArgs) -> Result<u8, CommandError> {
         data,
         temporary,
         sample: arguments.sample,
-        build: arguments.build.clone(),
+        build: arguments.build.options(),
         servers: arguments.servers,
         secrets: DevSecrets::parse(&arguments.secret)?,
         git,
@@ -143,7 +145,7 @@ fn background(arguments: &DevArgs, options: &Options) -> Vec<OsString> {
         all.push("--push".into());
         all.extend(git.keys.iter().flat_map(|file| ["--ssh-key".into(), file.into()]));
     }
-    all.extend(arguments.build.arguments());
+    all.extend(options.build.arguments());
     for define in &arguments.source.define {
         all.extend(["-D".into(), define.into()]);
     }

@@ -1,12 +1,12 @@
-use clap::Args;
-use icefield_api::PastGeneration;
-use icefield_client::Client;
-use icefield_plan::GenerationNumber;
-use icefield_spec::Name;
-use serde_json::json;
+use icefield_command::{CommandError};
+use clap::{Args};
+use icefield_api::{PastGeneration};
+use icefield_client::{Client};
+use icefield_plan::{GenerationNumber};
+use icefield_spec::{Name};
+use serde_json::{json};
 
 use crate::args::{ClusterArgs, JsonArgs};
-use crate::command_error::CommandError;
 use crate::{connect, output, render};
 
 /// Compares two configurations (generations) of a node

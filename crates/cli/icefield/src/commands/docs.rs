@@ -1,9 +1,9 @@
+use icefield_command::{CommandError};
 use clap::{Args, Command};
-use icefield_api::SCHEMA;
-use serde_json::json;
+use icefield_api::{SCHEMA};
+use serde_json::{json};
 
-use crate::args::JsonArgs;
-use crate::command_error::CommandError;
+use crate::args::{JsonArgs};
 use crate::{output, render};
 
 /// Explains the functions that a .star file can use

@@ -1,11 +1,12 @@
 use std::time::{Duration, Instant};
 
-use clap::Args;
+use icefield_command::exit_code;
+use icefield_command::{CommandError};
+use clap::{Args};
 use icefield_api::{DrainReport, NodeAction, NodeState};
-use icefield_client::Client;
+use icefield_client::{Client};
 use icefield_spec::{Millis, Name};
 
-use crate::command_error::CommandError;
 use crate::commands::{apply, node};
 use crate::{output, render};
 
@@ -61,7 +62,7 @@ pub(super) async fn run(client: &Client, arguments: &DrainArgs) -> Result<u8, Co
         followed = follow(client, node, timeout.map(Millis::duration)) => followed,
         _ = tokio::signal::ctrl_c() => {
             output::line(&format!("the drain goes on; `icefield node uncordon {node}` ends it"))?;
-            Ok(apply::INTERRUPTED)
+            Ok(exit_code::INTERRUPTED)
         }
     }
 }
@@ -97,7 +98,7 @@ async fn follow(client: &Client, node: &Name, limit: Option<Duration>) -> Result
             let hint = format!(
                 "`icefield node drain {node} --wait` follows it again, `icefield node uncordon {node}` ends it"
             );
-            let error = CommandError::new(message).code(apply::UNFINISHED).hint(hint);
+            let error = CommandError::new(message).code(exit_code::UNFINISHED).hint(hint);
             return Err(printed.into_iter().fold(error, CommandError::cause));
         }
         // The larger the fleet, the more work the response is for the leader. It is asked less often then.

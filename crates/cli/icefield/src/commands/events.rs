@@ -1,11 +1,11 @@
 use std::time::Duration;
 
+use icefield_command::{CommandError};
 use clap::{Args, Subcommand};
 
 use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
-use crate::command_error::CommandError;
-use crate::event_filter::EventFilter;
-use crate::outage::Outage;
+use crate::event_filter::{EventFilter};
+use crate::outage::{Outage};
 use crate::{connect, output, render};
 
 /// Lists what happened: changes, failures, moved replicas

@@ -1,12 +1,12 @@
-use clap::Args;
+use icefield_command::{CommandError};
+use clap::{Args};
 use icefield_api::{ErrorCode, ServiceExplanation};
 use icefield_client::{Client, ClientError};
-use icefield_spec::ServiceName;
+use icefield_spec::{ServiceName};
 
 use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
-use crate::command_error::CommandError;
-use crate::commands::naming::service_or_replica;
-use crate::commands::status::unknown_service;
+use crate::commands::naming::{service_or_replica};
+use crate::commands::status::{unknown_service};
 use crate::platform::{Delegation, OnArgs, Task};
 use crate::{connect, output, render};
 

@@ -1,17 +1,17 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use icefield_fleet::ssh_keys::{read_ssh_keys, read_text};
+use icefield_command::{CommandError};
+use icefield_command::exit_code::{FAILED, UNFINISHED};
 use clap::{Args, ValueEnum};
 use icefield_api::operations::{ListFollows, SetFollow};
 use icefield_api::{BranchName, ErrorCode, Follow, FollowOutcome, FollowRequest, GitUrl};
 use icefield_client::{Client, ClientError};
 use icefield_spec::{DeclarationName, Millis, Name, Revision};
 
-use super::apply::{FAILED, UNFINISHED};
 use crate::args::{ClusterArgs, DeclarationArgs, JsonArgs};
-use crate::command_error::CommandError;
-use crate::source::variables;
-use crate::ssh_keys::{read_ssh_keys, read_text};
+use crate::source::{variables};
 use crate::{connect, output, render};
 
 /// Has the cluster follow a branch of a repository elsewhere

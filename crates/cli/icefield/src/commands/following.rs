@@ -1,17 +1,16 @@
 use std::time::{Duration, Instant};
 
-use clap::Args;
-use console::Term;
+use icefield_command::rollout::{StatusFollower, service_progress};
+use icefield_command::paint::{style};
+use icefield_command::exit_code::{FAILED, INTERRUPTED, UNFINISHED};
+use icefield_command::{CommandError};
+use clap::{Args};
+use console::{Term};
 use icefield_api::{ReplicaState, ServiceStatus};
-use icefield_client::Client;
+use icefield_client::{Client};
 use icefield_spec::{Millis, ServiceName};
 
-use crate::command_error::CommandError;
-use crate::commands::apply::{FAILED, INTERRUPTED, UNFINISHED};
-use crate::paint::style;
-use crate::progress::service_progress;
-use crate::render::LiveText;
-use crate::status_follower::StatusFollower;
+use crate::render::{LiveText};
 use crate::{connect, output};
 
 /// The options for how long a command follows the change that it has started.

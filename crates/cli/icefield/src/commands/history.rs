@@ -1,8 +1,8 @@
-use clap::Args;
-use icefield_api::operations::GetReleases;
+use icefield_command::{CommandError};
+use clap::{Args};
+use icefield_api::operations::{GetReleases};
 
 use crate::args::{ClusterArgs, DeclarationArgs, JsonArgs, StaleArgs};
-use crate::command_error::CommandError;
 use crate::{connect, output, render};
 
 /// Lists what was applied, when and by whom, newest first

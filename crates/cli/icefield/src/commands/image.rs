@@ -1,15 +1,17 @@
+use icefield_build::pool_image::{ImageOptions, ImageOrigin, PoolImage, find_pool};
+use icefield_command::paint::{style};
+use icefield_command::{CommandError};
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use clap::{Args, Subcommand};
-use icefield_provision::image::Format;
-use icefield_spec::Name;
-use serde::Serialize;
+use icefield_provision::image::{Format};
+use icefield_spec::{Name};
+use serde::{Serialize};
 
+use crate::build_view::{BuildView};
+use crate::building::{ImageBuildArgs};
 use crate::args::{ClusterArgs, JsonArgs, SourceArgs};
-use crate::builders::BuildersArgs;
-use crate::command_error::CommandError;
-use crate::output;
-use crate::paint::style;
-use crate::pool_image::{ImageOptions, ImageOrigin, PoolImage, find_pool};
+use crate::builders::{BuildersArgs};
+use crate::{output};
 use crate::source::{Evaluated, Source};
 
 /// Builds the image that all machines of a pool boot
@@ -40,7 +42,7 @@ enum ImageCommand {
         #[command(flatten)]
         json: JsonArgs,
         #[command(flatten)]
-        options: ImageOptions,
+        options: ImageBuildArgs,
         #[command(flatten)]
         builders: BuildersArgs,
     },
@@ -59,14 +61,13 @@ struct ImageJson<'a> {
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &ImageArgs) -> Result<u8, CommandError> {
     let ImageCommand::Build { pool, source, format: chosen, dry_run, json, options, builders } = &arguments.command;
     let source = Source::find(source)?;
-    let mut options = options.clone();
-    options.build = options.build.on(builders, cluster)?;
+    let mut options = ImageOptions { build: options.build.on(builders, cluster)?, ..options.options() };
     let Evaluated { spec, infrastructure, .. } = source.load()?;
     let spec = infrastructure.image_spec(&spec, pool).unwrap_or(spec);
     let declared = find_pool(&spec, pool)?.machine.base.as_ref().and_then(|base| spec.bases.get(base)?.image.clone());
     let format = chosen.or_else(|| declared.map(format)).unwrap_or(Format::QCOW2);
     options.build.evaluate_only = *dry_run;
-    let image = options.get(&spec, source.directory(), pool, format)?;
+    let image = options.get(&spec, source.directory(), pool, format, &BuildView::new(options.build.logs))?;
     if *dry_run {
         return output::line(&image.directory.to_string_lossy()).map(|()| 0);
     }

@@ -3,16 +3,17 @@ use std::fs::OpenOptions;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use clap::Args;
+use icefield_command::{CommandError};
+use icefield_build::{hint_for};
+use clap::{Args};
 use icefield_nix::{Configuration, Nix, NixError};
 use icefield_spec::{Bytes, Cpu, Name};
-use parking_lot::Mutex;
+use parking_lot::{Mutex};
 
-use super::import_compose;
-use crate::building::{NixArguments, hint_for};
-use crate::command_error::CommandError;
+use super::{import_compose};
+use crate::building::{NixArguments};
 use crate::imported::{Imported, name_of};
-use crate::output;
+use crate::{output};
 use crate::platform::{Delegation, ManifestImport, OnArgs, Task};
 
 /// Writes a file for Compose, Kubernetes or a flake's machines

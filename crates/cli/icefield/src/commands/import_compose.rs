@@ -5,10 +5,10 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use icefield_command::{CommandError};
 use icefield_compose::compose::{LARGEST_FILE, ProjectEntry, ProjectFiles};
 
-use crate::command_error::CommandError;
-use crate::output;
+use crate::{output};
 
 /// The names of a Compose file in a directory, the preferred one first.
 const FILE_NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];

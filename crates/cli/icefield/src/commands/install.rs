@@ -1,23 +1,20 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use clap::Args;
-use icefield_agent::is_public;
+use icefield_command::token_argument::{token_or_file};
+use icefield_command::paint::{style};
+use icefield_command::{CommandError};
+use icefield_fleet::join::{server_urls, create_token, TokenHolder};
+use clap::{Args};
+use icefield_agent::{is_public};
 use icefield_pki::{Bundle, JoinToken};
-use icefield_provision::install::{
-    FirstStart, Installation, Program, SERVER_DATA, SERVER_PORT, Shell, SshTarget, Step, Survey,
-};
+use icefield_provision::install::{FirstStart, Installation, Program, SERVER_DATA, SERVER_PORT, Shell, SshTarget, Step, Survey};
 use icefield_spec::{Millis, Name};
 
-use super::apply::confirmed;
-use super::join_token::{self, TokenHolder};
-use super::login::log_in;
-use super::machine::server_urls;
-use crate::args::ClusterArgs;
-use crate::command_error::CommandError;
-use crate::login_file::LoginFile;
-use crate::paint::style;
-use crate::token_argument::token_or_file;
+use super::apply::{confirmed};
+use super::login::{log_in};
+use crate::args::{ClusterArgs};
+use crate::login_file::{LoginFile};
 use crate::{connect, output};
 
 /// The time for which the token of a machine is valid. It is used at once.
@@ -80,20 +77,15 @@ pub(super) struct SshArgs {
 }
 
 impl SshArgs {
-    /// Returns the shell of a machine. `options` are further ones for SSH.
-    pub(super) fn shell(&self, target: SshTarget, options: &[&str]) -> Shell {
-        Shell::Ssh {
-            command: self.ssh.split_whitespace().chain(options.iter().copied()).map(str::to_owned).collect(),
-            target,
-        }
-    }
+/// Returns the SSH command and its options.
+pub(super) fn command(&self) -> Vec<String> { self.ssh.split_whitespace().map(str::to_owned).collect() }
 }
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, CommandError> {
     // The file may be a pipe, which can be read only once.
     let token = arguments.token.as_deref().map(token_or_file).transpose()?;
     let arguments = &InstallArgs { token, ..arguments.clone() };
-    let shell = arguments.on.clone().map_or(Shell::Local, |target| arguments.ssh.shell(target, &[]));
+    let shell = arguments.on.clone().map_or(Shell::Local, |target| Shell::Ssh { command: arguments.ssh.command(), target });
     let place = arguments.on.as_ref().map_or("this machine", |target| &target.host);
     let survey = Survey::of(&shell).map_err(|error| {
         CommandError::caused_by(format!("cannot run commands as root on {place}"), &error)
@@ -228,7 +220,7 @@ impl InstallArgs {
             return Err(CommandError::new(format!("{name} has joined with this token before"))
                 .hint(format!("`icefield join-token create --node {name}` makes a new one")));
         }
-        let program = Program::read(&self.program.clone().unwrap_or_else(|| crate::own_binary().into()))?;
+        let program = Program::read(&self.program.clone().unwrap_or_else(|| icefield_command::environment::own_binary().into()))?;
         Ok(Installation {
             name,
             address,
@@ -352,7 +344,7 @@ impl InstallArgs {
         match self.token()? {
             Some(token) => Ok(token),
             None => {
-                connect::runtime()?.block_on(join_token::create(&connect::require(cluster)?, holder, TOKEN_VALIDITY))
+                connect::runtime()?.block_on(create_token(&connect::require(cluster)?, holder, TOKEN_VALIDITY))
             }
         }
     }

@@ -1,15 +1,15 @@
 use std::time::Duration;
 
+use icefield_command::rollout::{StatusFollower};
+use icefield_command::{CommandError};
 use clap::{Args, Subcommand};
-use icefield_api::operations::CancelJob;
+use icefield_api::operations::{CancelJob};
 use icefield_api::{ErrorCode, RunOutcome};
 use icefield_client::{Client, ClientError};
 use icefield_spec::{Millis, ServiceName};
 
 use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
-use crate::command_error::CommandError;
-use crate::commands::naming::full_name;
-use crate::status_follower::StatusFollower;
+use crate::commands::naming::{full_name};
 use crate::{connect, output, render};
 
 /// Lists jobs, runs them, and shows their earlier runs

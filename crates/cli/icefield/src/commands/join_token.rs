@@ -1,11 +1,11 @@
+use icefield_command::{CommandError};
+use icefield_fleet::join::{TokenHolder, create_token};
 use clap::{Args, Subcommand};
-use icefield_api::{JoinRole, JoinTokenRequest, PoolLimit};
-use icefield_client::Client;
-use icefield_pki::{JoinToken, TokenId};
+use icefield_api::PoolLimit;
+use icefield_pki::TokenId;
 use icefield_spec::{Millis, Name};
 
 use crate::args::{ClusterArgs, JsonArgs};
-use crate::command_error::CommandError;
 use crate::{connect, output, render};
 
 /// Makes, lists or revokes tokens for machines that join
@@ -60,7 +60,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &JoinTokenArgs) -> Result<u8
                     (_, Some((name, limit))) => TokenHolder::Pool(PoolLimit { name, limit }),
                     (node, None) => TokenHolder::Node(node),
                 };
-                output::line(&create(&client, holder, *valid).await?.reveal())?;
+                output::line(&create_token(&client, holder, *valid).await?.reveal())?;
             }
             JoinTokenCommand::List { json } => {
                 let tokens = client.join_tokens().await?;
@@ -79,26 +79,4 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &JoinTokenArgs) -> Result<u8
     })
 }
 
-/// The machines that a join token is for.
-#[derive(Debug, Clone)]
-pub(crate) enum TokenHolder {
-    /// One server.
-    Server,
-    /// One node: any new one, or the one of this name, which replaces the machine that has it.
-    Node(Option<Name>),
-    /// Several nodes of a pool.
-    Pool(PoolLimit),
-}
 
-/// Makes a join token, and registers it with the cluster.
-pub(crate) async fn create(client: &Client, holder: TokenHolder, valid: Millis) -> Result<JoinToken, CommandError> {
-    let token = JoinToken::generate(client.trust().await?.signer);
-    let token = token.map_err(|error| CommandError::caused_by("no token can be made", &error))?;
-    let (role, name, pool) = match holder {
-        TokenHolder::Server => (JoinRole::Server, None, None),
-        TokenHolder::Node(name) => (JoinRole::Node, name, None),
-        TokenHolder::Pool(pool) => (JoinRole::Node, None, Some(pool)),
-    };
-    client.create_join_token(&JoinTokenRequest { id: token.id(), hash: token.hash(), role, name, pool, valid }).await?;
-    Ok(token)
-}

@@ -1,11 +1,12 @@
-use clap::Args;
+use icefield_command::{CommandError};
+use icefield_build::{Scope};
+use clap::{Args};
 use icefield_nix::{LockFile, Nix, targets};
 
-use crate::args::SourceArgs;
-use crate::building::{BuildArguments, Scope};
-use crate::command_error::CommandError;
-use crate::output;
-use crate::source::Source;
+use crate::args::{SourceArgs};
+use crate::building::{BuildArguments};
+use crate::{output};
+use crate::source::{Source};
 
 /// Pins nixpkgs and other remote flakes in icefield.lock
 ///
@@ -26,7 +27,7 @@ pub(crate) fn run(arguments: &LockArgs) -> Result<u8, CommandError> {
     let mut spec = source.load()?.spec;
     // Their images use the lock file.
     spec.bases.values_mut().for_each(|base| base.unmanaged = false);
-    let mut scope = arguments.build.nix_scope(&Scope { directory: source.directory(), bases: true })?;
+    let mut scope = arguments.build.options().nix_scope(&Scope { directory: source.directory(), bases: true })?;
     let mut lock = scope.lock.clone();
     if arguments.update {
         scope.lock = LockFile::default();

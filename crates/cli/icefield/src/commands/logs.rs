@@ -1,24 +1,24 @@
 use std::error::Error;
 use std::time::Duration;
 
-use clap::Args;
-use console::Color;
+use icefield_command::paint::{style};
+use icefield_command::{CommandError};
+use clap::{Args};
+use console::{Color};
 use futures_util::{StreamExt as _, stream};
 use icefield_api::{JobStatus, SCHEMA};
 use icefield_client::{Client, ClientError, LogRequest, LogStream};
 use icefield_spec::{Name, ReplicaIndex, ServiceName, Timestamp};
-use regex::bytes::Regex;
-use serde_json::json;
-use tokio::time::sleep;
+use regex::bytes::{Regex};
+use serde_json::{json};
+use tokio::time::{sleep};
 
 use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
-use crate::command_error::CommandError;
 use crate::commands::naming::{full_name, service_or_replica};
-use crate::commands::status::unknown_service;
+use crate::commands::status::{unknown_service};
 use crate::log_merge::{Lines, LogMerge, Merged, SourceLine, SourceLines};
 use crate::log_order::{Doubt, LogOrder};
-use crate::paint::style;
-use crate::time_argument::TimeArgument;
+use crate::time_argument::{TimeArgument};
 use crate::{connect, output, render};
 
 /// Shows the output of a service or a job

@@ -1,8 +1,8 @@
+use icefield_command::{CommandError};
 use clap::{Args, Subcommand};
-use icefield_api::Servers;
+use icefield_api::{Servers};
 
 use crate::args::{ClusterArgs, JsonArgs};
-use crate::command_error::CommandError;
 use crate::{connect, output, render};
 
 /// Lists the servers of the cluster, or removes one

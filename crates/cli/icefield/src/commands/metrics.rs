@@ -1,17 +1,17 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use icefield_command::{CommandError};
 use clap::{Args, Subcommand};
-use icefield_api::operations::ListServers;
+use icefield_api::operations::{ListServers};
 use icefield_client::{Client, MetricsOf};
-use icefield_fs::write_private;
-use icefield_metrics::files::prometheus_config;
-use icefield_plan::ReplicaId;
+use icefield_fs::{write_private};
+use icefield_metrics::files::{prometheus_config};
+use icefield_plan::{ReplicaId};
 use icefield_spec::{Name, ReplicaIndex};
 
 use super::naming::{full_name, service_or_replica};
-use crate::args::ClusterArgs;
-use crate::command_error::CommandError;
+use crate::args::{ClusterArgs};
 use crate::{connect, output};
 
 /// Prints metrics, or sets up a Prometheus for them

@@ -33,6 +33,7 @@ pub(crate) mod kpi;
 pub(crate) mod lock;
 pub(crate) mod login;
 pub(crate) mod logs;
+pub(crate) mod lsp;
 pub(crate) mod machine;
 pub(crate) mod member;
 pub(crate) mod metrics;

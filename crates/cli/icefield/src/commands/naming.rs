@@ -1,11 +1,11 @@
 //! The services, jobs and replicas that arguments name: `web`, `shop/web`, `web/3`, `shop/web/3`.
 
-use icefield_api::ErrorCode;
+use icefield_command::{CommandError};
+use icefield_api::{ErrorCode};
 use icefield_client::{Client, ClientError};
 use icefield_placement::{InvalidReplica, ReplicaId};
 use icefield_spec::{InvalidName, ReplicaIndex, ServiceName};
 
-use crate::command_error::CommandError;
 
 /// Splits an argument into the name of a service or job and the index of a replica. A last part that is a number is an
 /// index: no service of a namespace is called like that.

@@ -1,12 +1,12 @@
+use icefield_command::{CommandError};
 use clap::{Args, Subcommand};
 use icefield_api::{ErrorCode, NodeAction, NodeHistory, NodeState, NodeStatus};
 use icefield_client::{Client, ClientError};
-use icefield_spec::Name;
-use serde_json::json;
+use icefield_spec::{Name};
+use serde_json::{json};
 
 use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
-use crate::command_error::CommandError;
-use crate::commands::apply;
+use crate::commands::{apply};
 use crate::commands::drain::{self, DrainArgs};
 use crate::{connect, output, render};
 

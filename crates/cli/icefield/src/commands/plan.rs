@@ -1,20 +1,20 @@
 use std::path::PathBuf;
 
-use clap::Args;
-use icefield_api::PlanReport;
-use icefield_infra::Infrastructure;
-use icefield_spec::Spec;
-use icefield_tsn::Schedule;
-use serde::Serialize;
+use icefield_command::rollout::{Followed};
+use icefield_command::{CommandError};
+use clap::{Args};
+use icefield_api::{PlanReport};
+use icefield_infra::{Infrastructure};
+use icefield_spec::{Spec};
+use icefield_tsn::{Schedule};
+use serde::{Serialize};
 
 use crate::args::{ClusterArgs, JsonArgs};
-use crate::builders::BuildersArgs;
-use crate::building::BuildArguments;
-use crate::command_error::CommandError;
+use crate::builders::{BuildersArgs};
+use crate::building::{BuildArguments};
 use crate::commands::apply::{send_packages, standing_failure};
-use crate::followed::Followed;
 use crate::platform::{Delegation, Intent};
-use crate::saved_plan::SavedPlan;
+use crate::saved_plan::{SavedPlan};
 use crate::source::{Evaluated, Source};
 use crate::system_changes::{SystemChange, system_changes};
 use crate::wanted::{DesiredSpec, DesiredSpecArgs};

@@ -1,10 +1,10 @@
 use std::path::PathBuf;
 
-use clap::Args;
+use icefield_command::{CommandError};
+use clap::{Args};
 use icefield_proxy::{ListeningPort, ProxyFiles};
-use icefield_spec::Bytes;
+use icefield_spec::{Bytes};
 
-use crate::command_error::CommandError;
 use crate::{daemon, open_files};
 
 /// Runs the proxy of a gateway or of the mesh for an agent

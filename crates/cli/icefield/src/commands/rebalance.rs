@@ -1,21 +1,20 @@
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use clap::Args;
+use icefield_command::rollout::{StatusFollower, Followed};
+use icefield_command::paint::{style};
+use icefield_command::{CommandError};
+use clap::{Args};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use console::Term;
+use console::{Term};
 use icefield_api::{RebalanceProposal, RebalanceRequest, RebalanceStart};
-use icefield_client::Client;
+use icefield_client::{Client};
 use icefield_spec::{Millis, SolverChoice};
 
 use crate::args::{ClusterArgs, JsonArgs};
-use crate::command_error::CommandError;
-use crate::commands::apply;
-use crate::followed::Followed;
-use crate::paint::style;
+use crate::commands::{apply};
 use crate::platform::{Delegation, Intent, OnArgs, Task};
-use crate::render::LiveText;
-use crate::status_follower::StatusFollower;
+use crate::render::{LiveText};
 use crate::{addon, connect, output, render};
 
 /// Moves replicas to make better use of the nodes

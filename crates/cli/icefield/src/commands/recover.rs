@@ -2,12 +2,12 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use clap::Args;
+use icefield_command::{CommandError};
+use clap::{Args};
 use icefield_raft::{DirectoryDisk, Disk};
-use icefield_server::Clock;
+use icefield_server::{Clock};
 
-use crate::command_error::CommandError;
-use crate::output;
+use crate::{output};
 
 /// The risks, which are shown if --yes is missing.
 const RISK: &str = "\

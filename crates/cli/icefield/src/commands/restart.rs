@@ -1,16 +1,16 @@
 use std::str::FromStr;
 
-use clap::Args;
+use icefield_command::{CommandError};
+use clap::{Args};
 use icefield_api::{ReplicaState, RolloutAction, RolloutState, ServiceStatus};
-use icefield_placement::ReplicaId;
-use icefield_spec::ServiceName;
+use icefield_placement::{ReplicaId};
+use icefield_spec::{ServiceName};
 
-use crate::args::ClusterArgs;
-use crate::command_error::CommandError;
+use crate::args::{ClusterArgs};
 use crate::commands::following::{FollowArgs, FollowState, follow, is_job};
 use crate::commands::naming::{full_name, split};
-use crate::commands::rollout::explained;
-use crate::connect;
+use crate::commands::rollout::{explained};
+use crate::{connect};
 
 /// Restarts the replicas of a service, a few at a time
 ///
@@ -107,7 +107,7 @@ fn replica_state(service: &ServiceStatus, replica: &ReplicaId) -> FollowState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::progress::tests::{HEALTHY, status};
+    use icefield_command::rollout::progress::tests::{HEALTHY, status};
 
     #[test]
     fn a_restart_is_not_done_while_its_surge_replica_exists() {

@@ -2,13 +2,13 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use clap::Args;
+use icefield_command::{CommandError};
+use clap::{Args};
 use icefield_raft::{DirectoryDisk, Disk, Member};
-use icefield_secrets::RecoveryKey;
-use icefield_server::RestoreSecrets;
+use icefield_secrets::{RecoveryKey};
+use icefield_server::{RestoreSecrets};
 
-use crate::command_error::CommandError;
-use crate::output;
+use crate::{output};
 
 /// Makes a new cluster from a backup
 ///

@@ -1,14 +1,14 @@
+use icefield_command::{CommandError};
 use clap::{Args, Subcommand};
 use icefield_api::{ErrorCode, RolloutAction, RolloutState, RolloutStatus, ServiceStatus};
 use icefield_client::{Client, ClientError};
 use icefield_spec::{Name, Revision, ServiceName};
-use serde_json::json;
+use serde_json::{json};
 
 use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
-use crate::command_error::CommandError;
 use crate::commands::following::{FollowArgs, FollowState, follow};
 use crate::commands::naming::{full_name, service_or_replica};
-use crate::commands::rollout_target::RolloutTarget;
+use crate::commands::rollout_target::{RolloutTarget};
 use crate::commands::status::{on_platform, unknown_service};
 use crate::platform::{Delegation, OnArgs, RolloutRequest, Task, unsupported};
 use crate::{connect, output, render};

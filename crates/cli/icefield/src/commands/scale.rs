@@ -1,13 +1,13 @@
-use clap::Args;
+use icefield_command::rollout::{service_progress};
+use icefield_command::{CommandError};
+use clap::{Args};
 use icefield_api::{RolloutState, ScaleRequest, ServiceStatus};
-use icefield_spec::ServiceName;
+use icefield_spec::{ServiceName};
 
-use crate::args::ClusterArgs;
-use crate::command_error::CommandError;
+use crate::args::{ClusterArgs};
 use crate::commands::following::{FollowArgs, FollowState, follow, is_job};
-use crate::commands::naming::full_name;
-use crate::commands::rollout::explained;
-use crate::progress::service_progress;
+use crate::commands::naming::{full_name};
+use crate::commands::rollout::{explained};
 use crate::{connect, output, render};
 
 /// Changes the number of replicas of a service

@@ -1,14 +1,14 @@
 use std::io::{IsTerminal, Read};
 use std::path::PathBuf;
 
+use icefield_command::{CommandError};
 use clap::{Args, Subcommand};
-use icefield_api::operations::GetCaller;
+use icefield_api::operations::{GetCaller};
 use icefield_api::{SecretRequest, SecretValue};
-use icefield_client::Client;
+use icefield_client::{Client};
 use icefield_spec::{Name, ServiceName};
 
 use crate::args::{ClusterArgs, JsonArgs};
-use crate::command_error::CommandError;
 use crate::{connect, output, render};
 
 /// Sets, lists or removes passwords and other secrets

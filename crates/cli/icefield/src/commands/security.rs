@@ -1,13 +1,13 @@
 use std::path::PathBuf;
 
+use icefield_command::{CommandError};
 use clap::{Args, Subcommand};
-use icefield_api::SCHEMA;
+use icefield_api::{SCHEMA};
 use icefield_client::{Client, ClientError};
 
 use crate::args::{ClusterArgs, JsonArgs};
-use crate::command_error::CommandError;
 use crate::hardening::{self, ClusterFacts, Finding, Outcome, Program};
-use crate::login_file::LoginFile;
+use crate::login_file::{LoginFile};
 use crate::{connect, output, render};
 
 /// Checks this machine and the cluster for insecure settings

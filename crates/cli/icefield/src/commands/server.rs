@@ -2,20 +2,20 @@ use std::net::SocketAddr;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 
-use clap::Args;
-use icefield_api::is_local_url;
+use icefield_command::token_argument::{join_token, token_or_file};
+use icefield_command::{CommandError};
+use clap::{Args};
+use icefield_api::{is_local_url};
 use icefield_client::{Http, HttpOptions, IdentityDirectory};
-use icefield_cluster::reconcile::Config;
+use icefield_cluster::reconcile::{Config};
 use icefield_raft::{DirectoryDisk, Timings};
 use icefield_server::{AuditSink, Begin, Clock, Security, Server, ServerConfig, ServerError, StartError};
-use icefield_spec::Millis;
+use icefield_spec::{Millis};
 
-use crate::clock_arguments::ChronyArgument;
-use crate::command_error::CommandError;
+use crate::clock_arguments::{ChronyArgument};
 use crate::daemon::{die_with_parent, log_to_stderr, shutdown_signal};
 use crate::open_files::{allow_many_files, keep_open_files};
-use crate::token_argument::{join_token, token_or_file};
-use crate::{connect, dev, output};
+use crate::{connect, output};
 
 /// Runs a server, which decides what runs where
 ///
@@ -157,7 +157,7 @@ async fn serve(config: ServerConfig) -> Result<Shutdown, CommandError> {
     };
     let started = match config.security {
         Security::Plain(_) => {
-            let listener = dev::listen(config.listen).map_err(|error| failed(&error))?;
+            let listener = icefield_dev_cluster::listen(config.listen).map_err(|error| failed(&error))?;
             Server::start_on(listener, config).await
         }
         Security::Tls { .. } => Server::start(config).await,

@@ -1,12 +1,12 @@
 use std::fmt::Write as _;
 
-use clap::Args;
+use icefield_command::{CommandError};
+use clap::{Args};
 use icefield_emit::{EmitError, Emitter, File, Target};
-use icefield_spec::Name;
+use icefield_spec::{Name};
 
-use super::compile::targets;
-use crate::args::ClusterArgs;
-use crate::command_error::CommandError;
+use super::compile::{targets};
+use crate::args::{ClusterArgs};
 use crate::{connect, output};
 
 /// Shows the whole configuration of a node

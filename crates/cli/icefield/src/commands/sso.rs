@@ -2,13 +2,13 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
+use icefield_command::{CommandError};
 use clap::{Args, Subcommand};
-use icefield_api::SsoConfig;
+use icefield_api::{SsoConfig};
 use icefield_api::operations::{GetSso, SetSso};
-use icefield_client::Client;
+use icefield_client::{Client};
 
 use crate::args::{ClusterArgs, JsonArgs};
-use crate::command_error::CommandError;
 use crate::{connect, output, render};
 
 const MAX_FILE_SIZE: u64 = 1 << 20;

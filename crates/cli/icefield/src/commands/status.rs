@@ -1,10 +1,10 @@
 use std::collections::BTreeSet;
 
-use clap::Args;
-use icefield_spec::Name;
+use icefield_command::{CommandError};
+use clap::{Args};
+use icefield_spec::{Name};
 
 use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
-use crate::command_error::CommandError;
 use crate::commands::naming::{full_name, service_or_replica};
 use crate::platform::{Delegation, OnArgs, Task};
 use crate::{connect, output, render};

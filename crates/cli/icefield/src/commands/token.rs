@@ -1,17 +1,15 @@
 use std::path::{Path, PathBuf};
 
+use icefield_fleet::ssh_keys::{read_ssh_keys};
+use icefield_command::{CommandError};
 use clap::{Args, Subcommand};
-use icefield_api::operations::SetSshKeys;
-use icefield_api::{
-    AdminTokenRequest, Role, SshKeys, TokenProof, UserTokenRequest, UserTokenRotation, UserTokens, Validity,
-};
+use icefield_api::operations::{SetSshKeys};
+use icefield_api::{AdminTokenRequest, Role, SshKeys, TokenProof, UserTokenRequest, UserTokenRotation, UserTokens, Validity};
 use icefield_client::{Client, HttpOptions, IdentityDirectory, Keyring};
 use icefield_pki::{ExpectedPeer, TokenId, UserToken};
 use icefield_spec::{Millis, Name};
 
 use crate::args::{ClusterArgs, JsonArgs};
-use crate::command_error::CommandError;
-use crate::ssh_keys::read_ssh_keys;
 use crate::{connect, output, render};
 
 /// Makes, lists, rotates or revokes the tokens of people

@@ -1,14 +1,14 @@
+use icefield_command::{CommandError};
 use clap::{Args, Subcommand};
 use icefield_api::operations::{DetachVolume, ResumeVolumes};
 use icefield_api::{ConditionKind, VolumeChoice, VolumeDetach, VolumeOwner, VolumeRemoval};
-use icefield_client::Client;
-use icefield_plan::VolumeId;
+use icefield_client::{Client};
+use icefield_plan::{VolumeId};
 use icefield_spec::{Name, ServiceName};
 
 use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
-use crate::command_error::CommandError;
-use crate::commands::apply;
-use crate::commands::naming::full_name;
+use crate::commands::{apply};
+use crate::commands::naming::{full_name};
 use crate::commands::reach::volumes::{self, ExportArgs, VolumeImportArgs};
 use crate::commands::volume_move::{self, MoveArgs};
 use crate::{connect, output, render};

@@ -1,13 +1,13 @@
 use std::time::{Duration, Instant};
 
-use clap::Args;
-use console::Term;
+use icefield_command::{CommandError};
+use clap::{Args};
+use console::{Term};
 use icefield_api::{CopyProgress, ReplicaState, VolumeMovePreview, VolumeOwner};
 use icefield_client::{Client, ClientError};
 use icefield_spec::{Millis, Name};
 
 use super::volume::{agreed, full_owner};
-use crate::command_error::CommandError;
 use crate::render::{LiveText, amount};
 use crate::{connect, output};
 

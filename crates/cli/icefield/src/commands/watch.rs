@@ -1,13 +1,13 @@
 use std::time::Duration;
 
-use clap::Args;
-use console::Term;
+use icefield_command::paint::{style};
+use icefield_command::{CommandError};
+use clap::{Args};
+use console::{Term};
 
 use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
-use crate::command_error::CommandError;
-use crate::outage::Outage;
-use crate::paint::style;
-use crate::render::LiveText;
+use crate::outage::{Outage};
+use crate::render::{LiveText};
 use crate::{connect, output, render};
 
 /// Shows the status, and redraws it after every change

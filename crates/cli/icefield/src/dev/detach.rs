@@ -4,23 +4,20 @@ use std::io::{Read, Seek, SeekFrom};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use console::Term;
-use icefield_client::Client;
+use icefield_command::rollout::{Followed, websites};
+use icefield_command::{CommandError};
+use icefield_dev_cluster::{UNSET, nodes_to_start, leave_out_unrunnable, Layout};
+use console::{Term};
+use icefield_client::{Client};
 use icefield_spec::{Revision, Spec};
 
-use super::layout::Layout;
-use super::runnable::leave_out_unrunnable;
-use super::sample::nodes_to_start;
-use super::secrets::UNSET;
+use super::{local_drivers};
 use super::session::{Options, already_running, refuse_second};
-use super::websites::websites;
-use crate::building::build_services;
-use crate::command_error::CommandError;
-use crate::commands::apply::follow;
-use crate::commands::dashboard;
-use crate::followed::Followed;
-use crate::open_files::keep_open_files;
-use crate::render::LiveText;
+use crate::building::{build_services};
+use crate::commands::apply::{follow};
+use crate::commands::{dashboard};
+use crate::open_files::{keep_open_files};
+use crate::render::{LiveText};
 use crate::{connect, output};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -29,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration) -> Result<u8, CommandError> {
     // Mistakes in the file are shown here, and not in the log of the background process.
     let mut spec = options.source.load()?.spec;
-    for line in leave_out_unrunnable(&mut spec, &options.build.nix)? {
+    for line in leave_out_unrunnable(&mut spec, &local_drivers(&options.build.nix))? {
         output::line(&line)?;
     }
     build_services(&mut spec, options.source.directory(), &options.build)?;
@@ -47,7 +44,7 @@ pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration)
     // A cluster that fails removes its directory, and with it the name of the log.
     let mut written = File::open(&log)?;
     keep_open_files();
-    let mut child = Command::new(crate::own_binary())
+    let mut child = Command::new(icefield_command::environment::own_binary())
         .arg("dev")
         .args(arguments)
         .arg("--background")

@@ -1,11 +1,11 @@
 use std::time::{Duration, Instant};
 
-use icefield_api::Status;
-use icefield_spec::Revision;
+use icefield_command::rollout::{Progress, progress};
+use icefield_command::paint::{one_line, style};
+use icefield_command::format::{shortened};
+use icefield_api::{Status};
+use icefield_spec::{Revision};
 
-use crate::commands::apply::shortened;
-use crate::paint::{one_line, style};
-use crate::progress::{Progress, progress};
 
 /// The time after which an apply that has not ended yet is said to go on.
 const PROGRESS_NOTICE_DELAY: Duration = Duration::from_secs(30);
@@ -85,7 +85,7 @@ mod tests {
     use icefield_api::RolloutState;
 
     use super::*;
-    use crate::progress::tests::{HEALTHY, status};
+    use icefield_command::rollout::progress::tests::{HEALTHY, status};
 
     fn followed(since: Duration) -> FollowedApply {
         FollowedApply::new(Revision::of("spec"), Instant::now().checked_sub(since).unwrap())

@@ -1,32 +1,21 @@
-//! A whole cluster on this machine: servers and agents, each a process of its own, supervised by `icefield dev`.
+//! The terminal side of `icefield dev`. The cluster itself is `icefield-dev-cluster`.
 
-mod apply_loop;
-mod cluster;
 mod detach;
 mod followed_apply;
-mod git;
-mod layout;
-mod power;
-mod process;
-mod registry;
-mod reserved_port;
-mod runnable;
-mod sample;
-mod secrets;
 mod session;
-mod slots;
-mod stop;
 mod token;
-mod watched_files;
-mod websites;
 
-pub(crate) use detach::detach;
-pub(crate) use git::DevGit;
-pub(crate) use power::{cut_power, restore_power};
-pub(crate) use registry::Registry;
-pub(crate) use reserved_port::listen;
-pub(crate) use secrets::DevSecrets;
-pub(crate) use session::{Options, run};
-pub(crate) use stop::stop;
-pub(crate) use token::print_token;
-pub(crate) use websites::websites;
+use icefield_agent::Agent;
+use icefield_command::environment::variable;
+use icefield_nix::NixConfig;
+
+pub(crate) use self::detach::detach;
+pub(crate) use self::session::{Options, run};
+pub(crate) use self::token::print_token;
+use crate::guest_arguments::GuestArguments;
+
+/// Returns the drivers that work on this machine.
+fn local_drivers(nix: &NixConfig) -> Vec<String> {
+let path = variable("PATH").unwrap_or_default();
+Agent::drivers_here(&path.to_string_lossy(), nix.clone(), &GuestArguments::from_environment().config())
+}

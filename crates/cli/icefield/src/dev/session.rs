@@ -3,30 +3,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use console::Term;
+use icefield_command::paint::{style};
+use icefield_command::{CommandError};
+use icefield_build::{BuildOptions, BuildFailure, BuildListener, Builds, Scope};
+use icefield_dev_cluster::{WatchedFiles, remove_traces, sweep, DevSecrets, UNSET, MAX_AGENTS, nodes_to_start, leave_out_unrunnable, Registry, Layout, Running, DevGit, DevCluster, apply, set_given, wait_for_agents};
+use console::{Term};
 use icefield_api::{NodeState, Status};
-use icefield_client::Client;
+use icefield_client::{Client};
 use icefield_nix::{Event, Target};
-use icefield_spec::Name;
+use icefield_spec::{Name};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle};
 
-use super::apply_loop::{apply, set_given, wait_for_agents};
-use super::cluster::DevCluster;
-use super::followed_apply::FollowedApply;
-use super::git::DevGit;
-use super::layout::{Layout, Running};
-use super::registry::Registry;
-use super::runnable::leave_out_unrunnable;
-use super::sample::{MAX_AGENTS, nodes_to_start};
-use super::secrets::{DevSecrets, UNSET};
-use super::stop::{remove_traces, sweep};
-use super::watched_files::WatchedFiles;
+use crate::commands::{dashboard};
+use crate::output::{Terminal};
+use super::{local_drivers};
+use super::followed_apply::{FollowedApply};
 use crate::build_view::{BuildView, end_line};
-use crate::building::{BuildArguments, BuildFailure, BuildListener, Builds, Scope};
-use crate::command_error::CommandError;
-use crate::paint::style;
 use crate::render::{self, LiveText};
 use crate::source::{Evaluated, Source, SourceErrors};
 
@@ -42,7 +36,7 @@ pub(crate) struct Options {
     /// The number of nodes that get an agent; all if `None`.
     pub(crate) sample: Option<u32>,
     /// The options for builds with Nix.
-    pub(crate) build: BuildArguments,
+    pub(crate) build: BuildOptions,
     /// The number of servers.
     pub(crate) servers: u8,
     /// The secrets that were given on the command line.
@@ -59,7 +53,7 @@ const MAX_WAIT: Duration = Duration::from_secs(5);
 /// Runs the cluster until Ctrl-C or SIGTERM, then ends all of it.
 pub(crate) fn run(options: &Options) -> Result<u8, CommandError> {
     let mut evaluated = options.source.load()?;
-    for line in leave_out_unrunnable(&mut evaluated.spec, &options.build.nix)? {
+    for line in leave_out_unrunnable(&mut evaluated.spec, &local_drivers(&options.build.nix))? {
         crate::output::line(&line)?;
     }
     let view = BuildView::new(options.build.logs);
@@ -74,7 +68,7 @@ pub(crate) fn run(options: &Options) -> Result<u8, CommandError> {
     };
     layout.create()?;
     let registry = Registry::open()?;
-    sweep(&registry);
+    sweep(&registry, &Terminal);
     registry.add(layout.root())?;
     // One thread only: the processes started here end when the thread that started them ends.
     let result = crate::connect::runtime()?.block_on(async {
@@ -91,10 +85,10 @@ pub(crate) fn run(options: &Options) -> Result<u8, CommandError> {
         let Session { cluster, mut live, .. } = session;
         // Everything must end even if nobody reads the output any more.
         let _ = live.note("ending the cluster …");
-        cluster.stop().await;
+        cluster.stop(&Terminal).await;
         result
     });
-    remove_traces(&registry, &layout, options.temporary);
+    remove_traces(&registry, &layout, options.temporary, &Terminal);
     result
 }
 
@@ -170,7 +164,7 @@ impl Session<'_> {
         self.write_running()?;
         // The token in the address must not end up in a log.
         let dashboard = if self.live.is_live() {
-            self.cluster.dashboard()
+            dashboard::address(&self.cluster.urls()[0], self.cluster.token())
         } else {
             "`icefield dashboard` prints its address".into()
         };
@@ -256,7 +250,7 @@ impl Session<'_> {
             };
             let scope = Scope { directory: source.directory(), bases: false };
             let listener = BuildLines { lines, stop };
-            let built = leave_out_unrunnable(&mut evaluated.spec, &build.nix).map_err(BuildFailure::from).and_then(
+            let built = leave_out_unrunnable(&mut evaluated.spec, &local_drivers(&build.nix)).map_err(BuildFailure::from).and_then(
                 |left_out| {
                     left_out.iter().for_each(|line| listener.note(line));
                     build.build(&mut evaluated.spec, &scope, &listener)
@@ -313,7 +307,7 @@ impl Session<'_> {
             Err(error) => return self.reject(&error),
         };
         let revision = applied.revision;
-        self.cluster.stop_other_nodes(&nodes).await;
+        self.cluster.stop_other_nodes(&nodes, &Terminal).await;
         self.live.note(&format!("{} revision {} is being rolled out", style("…").yellow(), revision.short()))?;
         Ok(Some(FollowedApply::new(revision, start)))
     }

@@ -4,11 +4,11 @@ use std::fs;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use icefield_spec::Name;
+use icefield_command::{CommandError};
+use icefield_spec::{Name};
 
 use super::{OnArgs, Platform};
-use crate::command_error::CommandError;
-use crate::commands::find_compose_file;
+use crate::commands::{find_compose_file};
 
 /// The limit on the total size of imported manifests, in bytes.
 pub const LARGEST_INPUT: usize = 32 << 20;

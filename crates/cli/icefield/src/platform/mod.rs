@@ -9,26 +9,28 @@ mod task;
 
 use std::time::Duration;
 
+use icefield_build::{packages};
+use icefield_command::exit_code::{INTERRUPTED};
+use icefield_command::{CommandError};
 use clap::{Args, ValueEnum};
-use console::Term;
-use icefield_lang::PLATFORM_VARIABLE;
+use console::{Term};
+use icefield_lang::{PLATFORM_VARIABLE};
 use icefield_spec::{Bytes, Cpu, Machine, Name, Node, Spec};
 
 pub use self::import::{LARGEST_INPUT, ManifestImport};
 pub(crate) use self::task::Delegation;
 pub use self::task::{CompileTask, DeployTask, Task, run_forwarded};
-use crate::args::SourceArgs;
+use crate::args::{SourceArgs};
 use crate::building::{BuildArguments, build_closures};
 pub use crate::clock_arguments::ChronyArgument;
-use crate::command_error::CommandError;
-use crate::commands::apply::{AS_DECLARED, INTERRUPTED, confirmed, follow_progress};
-pub use crate::commands::apply::{ProgressView, UNFINISHED};
+use crate::commands::apply::{AS_DECLARED, confirmed, follow_progress};
+pub use crate::commands::apply::{ProgressView};
+pub use icefield_command::exit_code::{UNFINISHED};
 pub use crate::commands::status::unknown_service;
-pub use crate::local_secret::{local_secret_bytes, secret_variable};
-use crate::packages;
-pub use crate::progress::{Progress, Tally};
-use crate::render::LiveText;
-use crate::source::Source;
+pub use icefield_command::local_secret::{local_secret_bytes, secret_variable};
+pub use icefield_command::rollout::{Progress, Tally};
+use crate::render::{LiveText};
+use crate::source::{Source};
 
 /// The heading of the options in the help.
 const HEADING: &str = "Other platforms";
@@ -115,7 +117,7 @@ impl SpecSource<'_> {
             spec.nodes
                 .insert(spec.cluster.clone(), Node { address: None, machine: Machine::new(Cpu::MAX, Bytes::MAX) });
         }
-        build_closures(&mut spec, source.directory(), build)?;
+        build_closures(&mut spec, source.directory(), &build.options())?;
         if !has_machines {
             spec.nodes.clear();
         }

@@ -2,11 +2,11 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::time::Duration;
 
+use icefield_command::{CommandError};
 use icefield_spec::{Name, ReplicaIndex, ServiceName};
 
 use super::{Intent, KubernetesArgs, ManifestImport, OnArgs, Platform, RolloutRequest, SpecSource};
-use crate::cli::Cli;
-use crate::command_error::CommandError;
+use crate::cli::{Cli};
 
 /// A built-in command that the add-on of a platform carries out.
 #[derive(Debug)]

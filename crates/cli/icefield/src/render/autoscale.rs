@@ -1,10 +1,10 @@
+use icefield_command::paint::{style};
 use icefield_api::{Forecast, ForecastUse, Replay, ScalingRule};
-use icefield_spec::Autoscale;
+use icefield_spec::{Autoscale};
 
-use super::kpi::seconds;
-use super::table::Table;
+use super::kpi::{seconds};
+use super::table::{Table};
 use super::{count, time};
-use crate::paint::style;
 
 /// The lines of the chart.
 const HEIGHT: u32 = 10;

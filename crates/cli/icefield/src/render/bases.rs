@@ -1,12 +1,12 @@
+use icefield_command::paint::{style};
 use icefield_api::{BaseHistory, BaseStatus, NodeHistory, SystemState};
 use icefield_spec::{Revision, StorePath, Timestamp};
 
-use crate::paint::style;
-use crate::render::event::time;
+use crate::render::time;
 use crate::render::rollout::{phase, took};
-use crate::render::rollout_state::rollout_state;
+use crate::render::rollout_state::{rollout_state};
 use crate::render::{Table, count};
-use crate::system_changes::SystemChange;
+use crate::system_changes::{SystemChange};
 
 /// Returns a line for each base whose nodes are to run a NixOS system.
 pub(crate) fn bases(bases: &[BaseStatus]) -> String {

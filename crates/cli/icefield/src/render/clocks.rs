@@ -1,11 +1,11 @@
 use std::collections::BTreeSet;
 
+use icefield_command::paint::{style};
 use icefield_api::{ClockState, Condition, ConditionKind, NodeState, NodeStatus};
 use icefield_spec::{Name, Nanos, Spec};
 use icefield_tsn::{Schedule, ScheduledFlow};
 
 use super::{Table, conditions, count};
-use crate::paint::style;
 
 /// Returns a line for the clock of each node.
 pub(crate) fn clocks(nodes: &[NodeStatus], all: &[Condition]) -> String {

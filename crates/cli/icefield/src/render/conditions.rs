@@ -1,7 +1,7 @@
+use icefield_command::paint::{style};
 use icefield_api::{Condition, ConditionKind, Severity};
 
-use crate::paint::style;
-use crate::render::event::time;
+use crate::render::time;
 
 /// The most conditions that are listed. `--json` has all.
 const MAX_LINES: usize = 20;

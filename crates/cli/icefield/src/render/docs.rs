@@ -1,9 +1,9 @@
 use std::fmt::Write as _;
 
-use icefield_lang::FunctionDoc;
+use icefield_command::paint::{style};
+use icefield_lang::{FunctionDoc};
 
-use crate::paint::style;
-use crate::render::Table;
+use crate::render::{Table};
 
 /// Returns a line for each function.
 pub(crate) fn docs_overview(docs: &[FunctionDoc]) -> String {
@@ -68,7 +68,7 @@ pub(crate) fn docs_markdown(docs: &[FunctionDoc]) -> String {
     text
 }
 
-pub(super) fn cell(text: &str) -> String {
+fn cell(text: &str) -> String {
     text.replace('|', "\\|").replace('\n', " ")
 }
 

@@ -1,9 +1,9 @@
+use icefield_command::paint::{one_line, style};
 use icefield_api::{Event, EventKind, History, HistoryEntry, Release};
-use icefield_spec::Timestamp;
-use jiff::tz::TimeZone;
+use icefield_spec::{Timestamp};
 
-use crate::paint::{one_line, style};
-use crate::render::Table;
+use super::{time};
+use crate::render::{Table};
 
 /// Returns an event as a line, with the person who asked for it. `width` is that of the subject's column; `dated` adds the date
 /// to the time.
@@ -65,9 +65,3 @@ pub(crate) fn is_of_day(one: Timestamp, other: Timestamp) -> bool {
     time(one, "%F") == time(other, "%F")
 }
 
-/// Formats a time for this machine's time zone.
-pub(crate) fn time(time: Timestamp, format: &str) -> String {
-    let stamp = i64::try_from(time.millis()).ok().and_then(|millis| jiff::Timestamp::from_millisecond(millis).ok());
-    let stamp = stamp.unwrap_or(jiff::Timestamp::UNIX_EPOCH);
-    stamp.to_zoned(TimeZone::system()).strftime(format).to_string()
-}

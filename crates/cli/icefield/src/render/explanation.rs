@@ -1,9 +1,9 @@
 use std::fmt::Write as _;
 
+use icefield_command::paint::{style};
 use icefield_api::{ExplainedReplica, ServiceExplanation};
 use icefield_placement::{Exclusion, Explanation, ScorePart};
 
-use crate::paint::style;
 use crate::render::{Table, count};
 
 /// The largest number of replicas that are explained in full. If there are more, they get an overview.

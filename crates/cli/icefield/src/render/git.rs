@@ -1,9 +1,9 @@
 use std::collections::BTreeMap;
 
+use icefield_command::paint::{style};
 use icefield_api::{FollowOutcome, FollowStatus, Repository};
 use icefield_spec::{DeclarationName, RepositoryName, ServiceName};
 
-use crate::paint::style;
 use crate::render::{Table, size, time};
 
 /// Returns a line for each declaration of a team.

@@ -1,8 +1,9 @@
 use std::fmt::Write as _;
 
-use super::count;
+use icefield_command::paint::{one_line, style};
+
+use super::{count};
 use crate::hardening::{Finding, Outcome};
-use crate::paint::{one_line, style};
 
 /// Returns the findings of the hardening list, with their counts at the end.
 pub(crate) fn hardening(findings: &[Finding]) -> String {

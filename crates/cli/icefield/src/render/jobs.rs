@@ -1,10 +1,10 @@
+use icefield_command::paint::{style};
 use icefield_api::{JobAttempt, JobRun, JobStatus, RunOutcome};
-use icefield_spec::Timestamp;
+use icefield_spec::{Timestamp};
 
-use crate::paint::style;
-use crate::render::Table;
-use crate::render::event::time;
-use crate::render::namespace::own_namespace;
+use crate::render::{Table};
+use crate::render::time;
+use crate::render::namespace::{own_namespace};
 
 /// Returns a line for each job.
 pub(crate) fn jobs(jobs: &[JobStatus]) -> String {

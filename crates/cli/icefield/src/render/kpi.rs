@@ -1,8 +1,8 @@
+use icefield_command::paint::{style};
 use icefield_api::{Kpis, ObjectiveStatus, ServiceKpis, Severity};
-use icefield_spec::Millis;
+use icefield_spec::{Millis};
 
-use super::table::Table;
-use crate::paint::style;
+use super::table::{Table};
 
 /// Returns the indicators of services, their objectives, and the reasons why some metrics could not be read.
 pub(crate) fn kpis(kpis: &Kpis) -> String {

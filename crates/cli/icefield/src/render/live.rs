@@ -1,7 +1,7 @@
+use icefield_command::paint::{safe_for_terminal};
+use icefield_command::{CommandError};
 use console::{Term, truncate_str};
 
-use crate::command_error::CommandError;
-use crate::paint::safe_for_terminal;
 
 /// Text that is redrawn in place on a terminal. Elsewhere, it is written again after each change.
 #[derive(Debug)]

@@ -1,6 +1,6 @@
+use icefield_command::paint::{style};
 use icefield_api::{Condition, ConditionKind, LogSinkFailure, NodeState, NodeStatus, SystemState};
 
-use crate::paint::style;
 use crate::render::{Table, amount, conditions, count};
 
 /// Returns the messages of a node's agent.

@@ -1,12 +1,12 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use icefield_command::paint::{one_line, style};
 use icefield_api::{FieldChange, PlanReport, PlannedChange, UnplacedReplica};
-use icefield_spec::ServiceName;
+use icefield_spec::{ServiceName};
 
-use crate::paint::{one_line, style};
-use crate::render::count;
-use crate::render::scale::planned_scale;
+use crate::render::{count};
+use crate::render::scale::{planned_scale};
 
 /// The largest number of a service's replicas that are listed one by one.
 const LISTED: usize = 12;

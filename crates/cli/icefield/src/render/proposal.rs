@@ -1,10 +1,10 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use icefield_command::paint::{style};
 use icefield_api::{MeasuredInputs, RebalanceProposal, Reservation, SolverOutcome};
 use icefield_placement::{Change, ChangeKind};
 
-use crate::paint::style;
 use crate::render::{Table, count, time};
 
 /// The largest number of changes that are listed one by one.

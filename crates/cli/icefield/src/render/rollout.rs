@@ -2,7 +2,7 @@ use icefield_api::{RolloutEntry, RolloutHistory, RolloutPhase, RolloutStatus, Se
 use icefield_spec::{Revision, Timestamp};
 
 use crate::render::Table;
-use crate::render::event::time;
+use crate::render::time;
 use crate::render::rollout_state::rollout_state;
 
 /// Returns a line for the rollout of each service.

@@ -1,6 +1,6 @@
-use icefield_api::RolloutState;
+use icefield_command::paint::{Painted, style};
+use icefield_api::{RolloutState};
 
-use crate::paint::{Painted, style};
 
 /// Returns the state of a rollout, in one or two words.
 pub fn rollout_state(state: RolloutState) -> Painted {

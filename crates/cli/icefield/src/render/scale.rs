@@ -2,7 +2,7 @@ use icefield_api::{PlannedScale, Scale};
 use icefield_spec::ServiceName;
 
 use crate::render::count;
-use crate::render::event::time;
+use crate::render::time;
 
 /// Returns the number that a service was scaled to and by whom, and the number in the file.
 pub(crate) fn scaled(service: &ServiceName, scale: &Scale) -> String {

@@ -1,7 +1,7 @@
+use icefield_command::paint::{style};
 use icefield_api::{ConditionKind, ServerEntry, Servers};
 
-use crate::paint::style;
-use crate::render::event::time;
+use crate::render::time;
 use crate::render::{Table, conditions};
 
 /// Returns a line for each server.

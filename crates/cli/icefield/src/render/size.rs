@@ -1,13 +1,6 @@
+use super::size;
 use icefield_spec::Bytes;
 
-/// Returns a size in bytes with a unit and one decimal place: `1.5 GiB`.
-pub(crate) fn size(bytes: u64) -> String {
-    const UNITS: [(&str, u64); 4] = [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
-    match UNITS.iter().find(|(_, unit)| bytes >= *unit) {
-        Some((name, unit)) => format!("{:.1} {name}", bytes as f64 / *unit as f64),
-        None => format!("{bytes} B"),
-    }
-}
 
 /// Returns an amount as it is declared, `512MiB`. A long number, as machines and packages have, is rounded to a tenth:
 /// `23.5GiB`.

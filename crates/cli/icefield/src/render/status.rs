@@ -1,10 +1,10 @@
+use icefield_command::paint::{Painted, style};
 use icefield_api::{ConditionKind, NodeState, NodeStatus, ReplicaState, ServiceStatus, Status};
 
-use crate::paint::{Painted, style};
 use crate::render::conditions::{conditions, find};
-use crate::render::event::time;
-use crate::render::namespace::own_namespace;
-use crate::render::rollout_state::rollout_state;
+use crate::render::time;
+use crate::render::namespace::{own_namespace};
+use crate::render::rollout_state::{rollout_state};
 use crate::render::{Table, bases, jobs, nodes, scaled, sizes};
 
 /// Returns the whole status of a cluster in at most `rows` lines. If it does not fit, replicas are left out first.

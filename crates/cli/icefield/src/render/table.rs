@@ -1,6 +1,6 @@
-use console::measure_text_width;
+use icefield_command::paint::{one_line, style};
+use console::{measure_text_width};
 
-use crate::paint::{one_line, style};
 
 /// Rows in aligned columns, two spaces apart. Cells may be coloured.
 #[derive(Debug, Default)]

@@ -1,9 +1,9 @@
+use icefield_command::paint::{style};
 use icefield_api::{CaStatus, JoinTokenStatus, RotationPhase, UserTokenStatus};
-use icefield_pki::TokenId;
-use icefield_spec::Timestamp;
+use icefield_pki::{TokenId};
+use icefield_spec::{Timestamp};
 
 use super::{Table, count, time};
-use crate::paint::style;
 
 const TIME: &str = "%Y-%m-%d %H:%M:%S";
 

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use icefield_command::CommandError;
 use icefield_fs::write_private;
 use icefield_infra::State;
 use serde::de::DeserializeOwned;
@@ -54,6 +55,20 @@ pub enum TerraformError {
     /// A file cannot be used.
     #[error(transparent)]
     Io(#[from] io::Error),
+}
+
+impl From<TerraformError> for CommandError {
+    fn from(error: TerraformError) -> Self {
+        let converted = Self::new(error.to_string());
+        match error {
+            TerraformError::Busy(_) => converted.hint("try again when it has ended"),
+            TerraformError::Locked { holder, .. } => converted
+                .cause(holder)
+                .hint("try again when they are done; if their command has died, `tofu force-unlock ID` in the state's directory frees it"),
+            TerraformError::Failed { reasons, .. } => reasons.into_iter().fold(converted, Self::cause),
+            TerraformError::Io(_) => converted,
+        }
+    }
 }
 
 /// The program, and the directory with a directory for each state. Only one at a time can have a directory.

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 
+use icefield_command::{CommandError};
 use icefield_agent::{HostConfig, is_public};
-use icefield_dns::Forward;
+use icefield_dns::{Forward};
 use icefield_spec::{Bytes, Cpu};
 
-use super::AgentArgs;
-use crate::command_error::CommandError;
+use super::{AgentArgs};
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 

@@ -3,29 +3,26 @@ mod host;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-use clap::Args;
-use icefield_agent::{
-    Agent, AgentConfig, AgentError, DnsConfig, ExchangeConfig, LogLimits, LogRetention, Security, ServiceUsers,
-    Sources, SystemConfig, SystemdConfig, Timings,
-};
+use icefield_command::token_argument::{join_token};
+use icefield_command::environment::{variable};
+use icefield_command::{CommandError};
+use clap::{Args};
+use icefield_agent::{Agent, AgentConfig, AgentError, DnsConfig, ExchangeConfig, LogLimits, LogRetention, Security, ServiceUsers, Sources, SystemConfig, SystemdConfig, Timings};
 use icefield_api::{Capacity, ErrorCode};
 use icefield_client::{ClientError, IdentityDirectory, JoinError, Keyring, KeyringContent};
 use icefield_pki::{Identity, JoinToken};
-use icefield_provision::install::AGENT_PORT;
+use icefield_provision::install::{AGENT_PORT};
 use icefield_spec::{Bytes, Capability, Host, Millis, Name, PortRange, Privilege, SystemGroup, SystemUser};
-use rustix::process::geteuid;
+use rustix::process::{geteuid};
 
 use self::host::{base_environment, cpu, dns_address, dns_forwarding, host_config, memory, resolve};
-use crate::args::ClusterArgs;
-use crate::building::NixArguments;
-use crate::clock_arguments::ClockArguments;
-use crate::command_error::CommandError;
-use crate::connect;
+use crate::args::{ClusterArgs};
+use crate::building::{NixArguments};
+use crate::clock_arguments::{ClockArguments};
+use crate::{connect};
 use crate::daemon::{die_with_parent, log_to_stderr, shutdown_signal};
-use crate::environment::variable;
-use crate::guest_arguments::GuestArguments;
-use crate::open_files::keep_open_files;
-use crate::token_argument::join_token;
+use crate::guest_arguments::{GuestArguments};
+use crate::open_files::{keep_open_files};
 
 /// Runs the agent of a node, which starts its replicas
 ///
@@ -214,7 +211,7 @@ pub(crate) fn run(arguments: AgentArgs) -> Result<u8, CommandError> {
         exchange,
         base_env: base_environment(),
         users,
-        shim_command: vec![crate::own_binary(), "shim".into()],
+        shim_command: vec![icefield_command::environment::own_binary(), "shim".into()],
         templates: crate::template_worker(),
         secrets_on_disk: is_local,
         timings: Timings::default(),

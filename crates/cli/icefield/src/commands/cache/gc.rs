@@ -1,14 +1,15 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::Args;
+use icefield_command::{CommandError};
+use icefield_build::cache::{read};
+use clap::{Args};
 use icefield_cache::{GcOptions, PathHash, StorePath};
-use icefield_spec::Millis;
+use icefield_spec::{Millis};
 
-use super::source::{existing, read};
-use crate::args::JsonArgs;
-use crate::command_error::CommandError;
-use crate::output;
+use super::source::{existing};
+use crate::args::{JsonArgs};
+use crate::{output};
 use crate::render::{count, size};
 
 /// Removes store paths that are no longer needed from a cache's directory

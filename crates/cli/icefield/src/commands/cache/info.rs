@@ -1,13 +1,14 @@
 use std::path::{Path, PathBuf};
 
-use clap::Args;
+use icefield_command::{CommandError};
+use icefield_build::cache::{http};
+use clap::{Args};
 use icefield_cache::{NarInfo, PathHash, PublicKey};
-use icefield_client::read_body;
-use serde::Serialize;
+use icefield_client::{read_body};
+use serde::{Serialize};
 
-use super::source::{existing, http, public_key};
-use crate::args::JsonArgs;
-use crate::command_error::CommandError;
+use super::source::{existing, public_key};
+use crate::args::{JsonArgs};
 use crate::{connect, output};
 
 /// The most bytes of a response: a narinfo with its references.

@@ -1,12 +1,12 @@
 use std::path::PathBuf;
 
+use icefield_command::{CommandError};
+use icefield_build::cache::{secret_key};
 use clap::{Args, Subcommand};
-use icefield_cache::SecretKey;
-use icefield_fs::write_private;
+use icefield_cache::{SecretKey};
+use icefield_fs::{write_private};
 
-use super::source::secret_key;
-use crate::command_error::CommandError;
-use crate::output;
+use crate::{output};
 
 /// Makes the keys that sign store paths
 #[derive(Debug, Args)]

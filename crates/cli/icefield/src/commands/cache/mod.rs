@@ -8,9 +8,9 @@ mod serve;
 pub(crate) mod source;
 mod verify;
 
+use icefield_command::{CommandError};
 use clap::{Args, Subcommand};
 
-use crate::command_error::CommandError;
 
 /// Serves, fills and cleans up a binary cache for Nix
 #[derive(Debug, Args)]

@@ -1,15 +1,16 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use clap::Args;
+use icefield_command::token_argument::{token_or_file};
+use icefield_command::{CommandError};
+use icefield_build::cache::{http, open, secret_key};
+use clap::{Args};
 use icefield_cache::{Destination, Push, PushError, Pushed, StorePath};
-use serde::Serialize;
+use serde::{Serialize};
 
-use super::source::{StoreArgs, http, open, secret_key, shared};
-use crate::args::JsonArgs;
-use crate::command_error::CommandError;
+use super::source::{StoreArgs, shared};
+use crate::args::{JsonArgs};
 use crate::render::{count, size};
-use crate::token_argument::token_or_file;
 use crate::{connect, output};
 
 /// Copies store paths and everything that they refer to into a cache

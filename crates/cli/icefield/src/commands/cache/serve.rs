@@ -2,20 +2,18 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use clap::Args;
-use icefield_cache::{
-    Cache, CacheInfo, Fetcher, Limits, Peer, Peers, PublicKey, Security, Server, Source, Tokens, certificate_config,
-};
+use icefield_command::{CommandError};
+use icefield_build::cache::{http, open, read, secret_key};
+use clap::{Args};
+use icefield_cache::{Cache, CacheInfo, Fetcher, Limits, Peer, Peers, PublicKey, Security, Server, Source, Tokens, certificate_config};
 use icefield_client::{HttpOptions, IdentityDirectory, Keyring};
-use icefield_pki::ExpectedPeer;
+use icefield_pki::{ExpectedPeer};
 use icefield_spec::{Bytes, Name};
 
-use super::source::{StoreArgs, http, open, public_key, read, secret_key, shared, store_dir};
-use crate::command_error::CommandError;
-use crate::connect;
+use super::source::{StoreArgs, public_key, shared, store_dir};
+use crate::{connect, output};
 use crate::daemon::{die_with_parent, log_to_stderr, shutdown_signal};
-use crate::open_files::allow_many_files;
-use crate::output;
+use crate::open_files::{allow_many_files};
 
 /// Serves a Nix binary cache: a directory, this machine's store, and paths from other caches
 ///

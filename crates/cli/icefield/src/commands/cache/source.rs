@@ -1,13 +1,12 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use clap::Args;
-use icefield_cache::{Directory, Nix, NixStore, PublicKey, SecretKey, StoreDir};
-use icefield_client::{Http, HttpOptions};
+use icefield_command::environment::{variable};
+use icefield_command::{CommandError};
+use icefield_build::cache::{open};
+use clap::{Args};
+use icefield_cache::{Directory, Nix, NixStore, PublicKey, StoreDir};
 
-use crate::command_error::CommandError;
-use crate::connect;
-use crate::environment::variable;
 
 /// The options that select a Nix store.
 #[derive(Debug, Clone, Args)]
@@ -55,37 +54,14 @@ pub(super) fn existing(path: &Path) -> Result<Directory, CommandError> {
     open(path, None)
 }
 
-pub(crate) fn open(path: &Path, store: Option<&StoreDir>) -> Result<Directory, CommandError> {
-    Directory::open(path, store).map_err(|error| CommandError::caused_by("the cache cannot be opened", &error))
-}
 
-/// Reads a secret key from a file.
-pub(crate) fn secret_key(path: &Path) -> Result<SecretKey, CommandError> {
-    let text = read(path)?;
-    text.parse().map_err(|error| {
-        CommandError::caused_by(format!("{} is no secret key", path.display()), &error)
-            .hint("`icefield cache key generate NAME --out FILE` makes one")
-    })
-}
 
 /// Parses a public key in Nix's format.
 pub(crate) fn public_key(text: &str) -> Result<PublicKey, String> {
     text.parse().map_err(|error| format!("{error}"))
 }
 
-pub(super) fn read(path: &Path) -> Result<String, CommandError> {
-    std::fs::read_to_string(path)
-        .map_err(|error| CommandError::caused_by(format!("cannot read {}", path.display()), &error))
-}
 
-/// Returns an HTTP client for the cache at `url`. Over TLS, it trusts the CAs that this machine trusts.
-pub(crate) fn http(url: &str) -> Result<Http, CommandError> {
-    let options = HttpOptions { redirects: true, ..HttpOptions::default() };
-    if url.starts_with("http://") {
-        return Ok(Http::new(options, None));
-    }
-    connect::public_http(options)
-}
 
 /// Opens the store, to be shared between tasks.
 pub(super) fn shared(arguments: &StoreArgs) -> Result<Arc<NixStore>, CommandError> {

@@ -1,12 +1,12 @@
 use std::path::PathBuf;
 
-use clap::Args;
-use icefield_cache::PublicKey;
+use icefield_command::{CommandError};
+use clap::{Args};
+use icefield_cache::{PublicKey};
 
 use super::source::{existing, public_key};
-use crate::args::JsonArgs;
-use crate::command_error::CommandError;
-use crate::output;
+use crate::args::{JsonArgs};
+use crate::{output};
 use crate::render::{count, size};
 
 /// Reads all files of a cache's directory and lists damaged ones; exit code 1 if there are any

@@ -1,22 +1,23 @@
+mod build;
 mod options;
 mod serve;
+mod ssh;
 
 use std::io::Read as _;
 use std::path::PathBuf;
 
+use icefield_command::environment::{variable};
+use icefield_command::{CommandError};
 use clap::{Args, Subcommand};
-use icefield_api::SshKey;
-use icefield_api::operations::ListRepositories;
-use icefield_gitops::ask_socket;
+use icefield_api::{SshKey};
+use icefield_api::operations::{ListRepositories};
+use icefield_gitops::{Task, ask_socket};
 
-use self::options::EndpointArgs;
-use self::serve::GitServeArgs;
-pub(crate) use self::serve::check_programs;
+use self::options::{EndpointArgs};
+use self::serve::{GitServeArgs};
 use crate::args::{ClusterArgs, JsonArgs};
-use crate::building::BuildArguments;
-use crate::command_error::CommandError;
-use crate::environment::variable;
-use crate::{connect, output, push, render};
+use crate::building::{BuildArguments};
+use crate::{connect, output, render};
 
 /// Serves `git push`, and lists the repositories
 ///
@@ -104,12 +105,18 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: GitArgs) -> Result<u8, Comma
             arguments.ask(Some((text("SSH_ORIGINAL_COMMAND"), text("GIT_PROTOCOL")))).map(|(_, code)| code)
         }
         GitCommand::Session { endpoint, directory } => {
-            push::run(&endpoint.session(cluster, &directory)?, &endpoint.workshop())
+            let session = endpoint.session(cluster, &directory)?;
+let settings = endpoint.workshop();
+match &session.ticket.task {
+Task::Git(request) => Ok(icefield_gitops::push(&session, &settings, request)),
+Task::Command(words) => ssh::run(&session, &settings, words),
+Task::Round { declaration, turn } => icefield_gitops::sync(&session, &settings, declaration.as_ref(), *turn).map(|()| 0),
+}
         }
         GitCommand::Build(build) => {
             let mut job = String::new();
             std::io::stdin().read_to_string(&mut job)?;
-            Ok(push::work(serde_json::from_str::<push::BuildJob>(&job).map_err(std::io::Error::other)?, *build))
+            Ok(build::run(serde_json::from_str(&job).map_err(std::io::Error::other)?, &build))
         }
     }
 }

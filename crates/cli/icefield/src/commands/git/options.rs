@@ -1,18 +1,17 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
+use icefield_gitops::{BuildSettings, Connections, Directories, Network, SandboxSettings, Session};
+use icefield_command::environment::{variable};
+use icefield_command::{CommandError};
 use clap::{Args, ValueEnum};
 use icefield_client::{Http, HttpOptions, IdentityDirectory, Keyring, KeyringContent};
-use icefield_gitops::{Connections, Directories, Network, SandboxSettings, Session};
-use icefield_pki::ExpectedPeer;
+use icefield_pki::{ExpectedPeer};
 
-use crate::args::ClusterArgs;
-use crate::building::BuildArguments;
-use crate::command_error::CommandError;
-use crate::connect;
-use crate::daemon::die_with_parent;
-use crate::environment::variable;
-use crate::push::BuildSettings;
+use crate::args::{ClusterArgs};
+use crate::building::{BuildArguments};
+use crate::{connect};
+use crate::daemon::{die_with_parent};
 
 /// The options that an endpoint shares with its sessions.
 #[derive(Debug, Clone, Args)]
@@ -85,7 +84,7 @@ impl EndpointArgs {
     /// Returns the command that runs a session of this process, without the session's directory.
     pub(super) fn session_command(&self, cluster: &ClusterArgs) -> Vec<OsString> {
         let network = self.build_network.to_possible_value().map(|value| value.get_name().into()).unwrap_or_default();
-        let mut command = vec![crate::own_binary(), "git".into(), "session".into(), "--build-network".into(), network];
+        let mut command = vec![icefield_command::environment::own_binary(), "git".into(), "session".into(), "--build-network".into(), network];
         command.extend(["--die-with-parent".into(), std::process::id().to_string().into()]);
         command.extend(["--server".into(), cluster.server.join(",").into()]);
         for (option, path) in
@@ -93,7 +92,7 @@ impl EndpointArgs {
         {
             command.extend(path.into_iter().flat_map(|path| [option.into(), path.into()]));
         }
-        command.extend(self.build.arguments());
+        command.extend(self.build.options().arguments());
         command
     }
 
@@ -122,13 +121,13 @@ impl EndpointArgs {
             ["SSL_CERT_FILE", "GIT_SSL_CAINFO", "NIX_SSL_CERT_FILE"]
                 .map(|name| (name.into(), authorities.clone().into())),
         );
-        let program = crate::own_binary().into();
+        let program = icefield_command::environment::own_binary().into();
         let search_path = variable("PATH").unwrap_or_default();
         // Files in /etc/ssl/certs are there anyway.
         let readable = Vec::from_iter(Some(authorities).filter(|file| !file.starts_with("/etc/ssl/certs")));
         BuildSettings {
             sandbox: SandboxSettings { program, search_path, network, readable, variables },
-            build: self.build.clone(),
+            build: self.build.options(), render_plan: crate::render::plan,
         }
     }
 }

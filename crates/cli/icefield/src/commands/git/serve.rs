@@ -5,21 +5,21 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use clap::Args;
-use icefield_cache::certificate_config;
+use icefield_fleet::ssh_keys::{read_ssh_keys, read_text};
+use icefield_command::{CommandError};
+use icefield_gitops::{check_programs, Developer, Endpoint, HostKey, serve_https, serve_rounds, serve_socket, serve_ssh};
+use clap::{Args};
+use icefield_cache::{certificate_config};
 use icefield_client::{Client, Keyring};
-use icefield_gitops::{Developer, Endpoint, HostKey, serve_https, serve_rounds, serve_socket, serve_ssh};
-use icefield_listen::Security;
+use icefield_listen::{Security};
 use tokio::net::{TcpListener, UnixListener};
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet};
 
-use super::options::EndpointArgs;
-use crate::args::ClusterArgs;
-use crate::command_error::CommandError;
+use super::options::{EndpointArgs};
+use crate::args::{ClusterArgs};
 use crate::daemon::{die_with_parent, log_to_stderr, shutdown_signal};
 use crate::open_files::{allow_many_files, keep_open_files};
-use crate::ssh_keys::{read_ssh_keys, read_text};
-use crate::{connect, dev};
+use crate::connect;
 
 /// Runs the git endpoint of the server on this machine
 ///
@@ -101,16 +101,6 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &GitServeArgs) -> Result<u8,
     })
 }
 
-/// Refuses to start without the programs that every push needs.
-pub(crate) fn check_programs() -> Result<(), CommandError> {
-    for (program, package) in [("git", "git"), ("bwrap", "bubblewrap"), ("unshare", "util-linux")] {
-        if Command::new(program).arg("--version").output().is_err() {
-            return Err(CommandError::new(format!("pushes need the program {program}"))
-                .hint(format!("Debian: apt install {package}")));
-        }
-    }
-    Ok(())
-}
 
 /// Starts to serve. It ends when the returned tasks are dropped.
 async fn start(
@@ -120,7 +110,7 @@ async fn start(
     keyring: Option<&Keyring>,
 ) -> Result<JoinSet<()>, CommandError> {
     let listen = async |address: SocketAddr| {
-        let listener = if keyring.is_some() { TcpListener::bind(address).await } else { dev::listen(address) };
+        let listener = if keyring.is_some() { TcpListener::bind(address).await } else { icefield_dev_cluster::listen(address) };
         listener.map_err(|error| CommandError::caused_by(format!("cannot listen on {address}"), &error))
     };
     let mut tasks = JoinSet::new();

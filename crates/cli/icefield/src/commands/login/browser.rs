@@ -4,22 +4,22 @@ use std::net::Ipv4Addr;
 use std::process::Stdio;
 use std::time::Duration;
 
-use axum::Router;
-use axum::extract::Query;
-use axum::http::StatusCode;
-use axum::routing::get;
-use icefield_api::operations::GetLoginOptions;
+use icefield_command::environment::{variable};
+use icefield_command::{CommandError};
+use axum::{Router};
+use axum::extract::{Query};
+use axum::http::{StatusCode};
+use axum::routing::{get};
+use icefield_api::operations::{GetLoginOptions};
 use icefield_api::{Line, LoginGrant};
-use icefield_client::Client;
-use openidconnect::url::Url;
+use icefield_client::{Client};
+use openidconnect::url::{Url};
 use openidconnect::{CsrfToken, PkceCodeChallenge};
-use serde::Deserialize;
-use tokio::net::TcpListener;
-use tokio::sync::mpsc;
+use serde::{Deserialize};
+use tokio::net::{TcpListener};
+use tokio::sync::{mpsc};
 
-use crate::command_error::CommandError;
-use crate::environment::variable;
-use crate::output;
+use crate::{output};
 
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(600);
 

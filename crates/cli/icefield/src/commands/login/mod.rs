@@ -3,12 +3,12 @@ mod sso;
 
 use std::io::{IsTerminal as _, Read as _};
 
-use clap::Args;
-use console::Term;
-use icefield_client::Client;
+use icefield_command::{CommandError};
+use clap::{Args};
+use console::{Term};
+use icefield_client::{Client};
 
-use crate::command_error::CommandError;
-use crate::login_file::LoginFile;
+use crate::login_file::{LoginFile};
 use crate::{connect, output};
 
 /// Logs in to a cluster, with a token or single sign-on

@@ -3,14 +3,14 @@
 use std::io::{IsTerminal as _, Read as _};
 use std::time::{Duration, Instant};
 
-use clap::Args;
+use icefield_command::{CommandError};
+use clap::{Args};
 use icefield_api::operations::{AuthorizeDevice, LogIn};
 use icefield_api::{LoginGrant, LoginRequest, LoginResponse, Role, SessionToken};
 use icefield_client::{Client, ClientError};
-use icefield_pki::Fingerprint;
+use icefield_pki::{Fingerprint};
 
-use crate::command_error::CommandError;
-use crate::login_file::LoginFile;
+use crate::login_file::{LoginFile};
 use crate::{connect, output, render};
 
 const MAX_ID_TOKEN_SIZE: u64 = 64 << 10;

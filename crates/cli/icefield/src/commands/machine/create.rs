@@ -1,31 +1,23 @@
 use std::collections::BTreeMap;
 use std::process::Command;
-use std::time::{Duration, Instant};
 
+use icefield_build::pool_image::find_pool;
+use icefield_command::{CommandError};
+use icefield_fleet::local::{Site, VmTemplate, declare_machines, wait};
 use clap::{Args, ValueEnum};
-use icefield_api::{ApplyRequest, NodeState, PoolLimit};
-use icefield_client::Client;
-use icefield_provision::image::Format;
-use icefield_provision::local::{Bridge, LocalMachine, MachineSettings, SeedForm, has_kvm};
-use icefield_provision::seed::{Network, Seed};
-use icefield_spec::{Bytes, Millis, Name, Pool, Spec, Timestamp};
+use icefield_provision::image::{Format};
+use icefield_provision::local::{LocalMachine, SeedForm};
+use icefield_spec::{Bytes, Millis, Name};
 
-use super::join::CONSOLE_PREFIX;
-use super::seed::{SshKeyArgs, free_names, server_urls};
-use super::site::Site;
+use super::{site};
+use crate::build_view::{BuildView};
+use crate::building::{ImageBuildArgs};
+use super::seed::{SshKeyArgs};
 use crate::args::{ClusterArgs, SourceArgs};
-use crate::command_error::CommandError;
-use crate::commands::image::summary;
-use crate::commands::join_token::{self, TokenHolder};
-use crate::paint::{one_line, style};
-use crate::pool_image::{ImageOptions, PoolImage, find_pool};
-use crate::source::Source;
+use crate::commands::image::{summary};
+use crate::source::{Source};
 use crate::{connect, output, render};
 
-/// The memory in bytes that a machine has for its system, besides that for replicas.
-const SYSTEM_MEMORY: u64 = 512 << 20;
-/// The time within which new machines must join.
-const TOKEN_VALIDITY: Millis = Millis::new(24 * 3_600_000);
 
 /// Boots virtual machines of a pool on this computer, until they are nodes
 ///
@@ -69,7 +61,7 @@ pub(super) struct CreateArgs {
     #[arg(last = true, value_name = "OPTION")]
     qemu: Vec<String>,
     #[command(flatten)]
-    image: ImageOptions,
+    image: ImageBuildArgs,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -121,24 +113,24 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &CreateArgs) -> Result<(), C
     }
     let keys = arguments.keys.read()?;
     let lock = Site::lock()?;
-    Site::check_cluster(cluster)?;
+    site::check_cluster(cluster)?;
     let of_pool = |site: &Site| -> Result<Vec<LocalMachine>, CommandError> {
         Ok(site.machines()?.into_iter().filter(|machine| machine.settings.pool == arguments.pool).collect())
     };
     let existing = Site::open()?.as_ref().map(of_pool).transpose()?.map_or(0, |machines| machines.len() as u32);
     let missing = count.saturating_sub(existing);
     let image = (missing > 0)
-        .then(|| arguments.image.get(&spec, source.directory(), &arguments.pool, Format::QCOW2))
+        .then(|| arguments.image.options().get(&spec, source.directory(), &arguments.pool, Format::QCOW2, &BuildView::new(arguments.image.build.logs)))
         .transpose()?;
     if let Some(image) = &image {
         output::line(&summary(&arguments.pool, image))?;
     }
-    let site = Site::start(cluster)?;
-    let client = site.client()?;
+    let site = site::start(cluster)?;
+    let client = site::client(&site)?;
     let runtime = connect::runtime()?;
     let lacks_services = site.has_own_server() && runtime.block_on(declare_machines(&client, &spec))?;
     if let Some(image) = &image {
-        runtime.block_on(arguments.add(&site, &client, (pool, image), missing, &keys))?;
+        runtime.block_on(arguments.template().add(&site, &client, (pool, image), missing, &keys, &output::Terminal))?;
     }
     let machines = of_pool(&site)?;
     if existing > 0 {
@@ -159,107 +151,25 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &CreateArgs) -> Result<(), C
                 .find(|node| node.name == machine.name)
                 .and_then(|node| Some((node.name.clone(), node.started?))),
         );
-        site.switch_on(machine)?;
+        site.switch_on(machine, &output::Terminal)?;
     }
     drop(lock);
     if arguments.no_wait {
         return Ok(());
     }
-    runtime.block_on(wait(&client, machines, &earlier_agents, arguments.timeout))?;
+    runtime.block_on(wait(&client, machines, &earlier_agents, arguments.timeout, &output::Terminal))?;
     if lacks_services { arguments.apply(&site) } else { Ok(()) }
 }
 
-/// Applies only the machines of a spec to a cluster without services. Otherwise the first machine to boot would get all replicas.
-/// Returns true if the rest of the spec is still to be applied.
-async fn declare_machines(client: &Client, spec: &Spec) -> Result<bool, CommandError> {
-    let has_work = |spec: &Spec| !spec.services.is_empty() || !spec.jobs.is_empty();
-    if client.spec().await?.as_ref().is_some_and(has_work) {
-        return Ok(false);
-    }
-    let machines = Spec {
-        lease: spec.lease,
-        bases: spec.bases.clone(),
-        nodes: spec.nodes.clone(),
-        pools: spec.pools.clone(),
-        ..Spec::empty(spec.cluster.clone())
-    };
-    client.apply(&ApplyRequest::whatever_is_there(machines)).await?;
-    Ok(has_work(spec))
-}
 
 impl CreateArgs {
-    /// Creates `count` further machines, which are off.
-    async fn add(
-        &self,
-        site: &Site,
-        client: &Client,
-        (pool, image): (&Pool, &PoolImage),
-        count: u32,
-        keys: &[String],
-    ) -> Result<(), CommandError> {
-        let machines = site.machines()?;
-        let servers = server_urls(client).await?;
-        let nodes = client.status(None, connect::NO_WAIT).await?.nodes;
-        let names =
-            free_names(&nodes, &self.pool, Some(count), |name| machines.iter().any(|machine| machine.name == *name))?;
-        let slots: Vec<u8> =
-            Bridge::SLOTS.filter(|slot| machines.iter().all(|machine| machine.settings.slot != *slot)).collect();
-        if slots.len() < names.len() {
-            return Err(CommandError::new(format!(
-                "at most {} machines fit into the network here",
-                Bridge::SLOTS.len()
-            )));
-        }
-        let holder = TokenHolder::Pool(PoolLimit { name: self.pool.clone(), limit: count });
-        let token = join_token::create(client, holder, TOKEN_VALIDITY).await?;
-        let emulated = self.emulate || !has_kvm();
-        if emulated && !self.emulate {
-            output::line(&format!(
-                "{} KVM does not work here, so the machines are emulated and take minutes to boot; \
-                 `icefield machine console NAME --log` shows how far one is",
-                style("!").yellow()
-            ))?;
-        }
-        let bridge = site.bridge();
-        let image = site.keep(image)?;
-        for (((_, name), slot), form) in names.into_iter().zip(slots).zip(self.seed.iter().cycle()) {
-            let interface = "eth1".parse().expect("it is a name");
-            let seed = Seed {
-                network: Some(Network {
-                    interface,
-                    address: bridge.address(slot).into(),
-                    gateway: None,
-                    dns: Vec::new(),
-                }),
-                authorized_keys: keys.to_vec(),
-                // Only root on this computer can reach the console, and root can read the disk anyway.
-                console_shell: true,
-                ..Seed::new(Some(name.clone()), servers.clone(), &token)?
-            };
-            // An interrupted command may have left one.
-            site.seeds().remove(name.as_str())?;
-            site.seeds().write(name.as_str(), &seed, None)?;
-            let settings = MachineSettings {
-                pool: self.pool.clone(),
-                image: image.clone(),
-                bridge,
-                slot,
-                cores: pool.machine.cpu.millis().div_ceil(1_000),
-                memory: Bytes::new(pool.machine.memory.get().saturating_add(SYSTEM_MEMORY)),
-                disk: self.disk,
-                form: (*form).into(),
-                emulated,
-                arguments: self.qemu.clone(),
-            };
-            LocalMachine::create(&site.machine_directory(), name, settings)?;
-        }
-        Ok(())
-    }
+fn template(&self) -> VmTemplate { VmTemplate { pool: self.pool.clone(), seed: self.seed.iter().map(|&choice| choice.into()).collect(), disk: self.disk, emulate: self.emulate, qemu: self.qemu.clone() } }
+
 
     /// Applies the whole file to the machines' own cluster.
     fn apply(&self, site: &Site) -> Result<(), CommandError> {
-        let mut command = Command::new(crate::own_binary());
-        command.args(["apply", "--yes", "--server", &site.urls().join(",")]).args(self.image.build.arguments());
+        let mut command = Command::new(icefield_command::environment::own_binary());
+        command.args(["apply", "--yes", "--server", &site.urls().join(",")]).args(self.image.build.options().arguments());
         command.args(self.source.define.iter().flat_map(|variable| ["-D", variable])).arg("--").arg(&self.source.file);
         match command.status()?.code() {
             Some(0) => Ok(()),
@@ -268,60 +178,3 @@ impl CreateArgs {
     }
 }
 
-/// Waits until the agents of all machines report, and shows what their consoles say meanwhile.
-async fn wait(
-    client: &Client,
-    mut machines: Vec<LocalMachine>,
-    earlier_agents: &BTreeMap<Name, Timestamp>,
-    limit: Millis,
-) -> Result<(), CommandError> {
-    let began = Instant::now();
-    let mut said: BTreeMap<Name, String> = BTreeMap::new();
-    loop {
-        let mut nodes = client.status(None, connect::NO_WAIT).await?.nodes;
-        nodes.retain(|node| node.started.as_ref() != earlier_agents.get(&node.name));
-        let state_of =
-            |machine: &LocalMachine| nodes.iter().find(|node| node.name == machine.name).map(|node| node.state);
-        let is_up = |machine: &mut LocalMachine| {
-            !matches!(state_of(machine), None | Some(NodeState::Joining | NodeState::Lost | NodeState::Suspect))
-        };
-        for machine in machines.extract_if(.., is_up) {
-            let state = state_of(&machine).unwrap_or(NodeState::Ready);
-            output::line(&format!(
-                "{} {} is {state}, after {} s",
-                style("✓").green(),
-                machine.name,
-                began.elapsed().as_secs()
-            ))?;
-        }
-        for machine in &machines {
-            let name = &machine.name;
-            if machine.process().pid().is_none() {
-                return Err(CommandError::new(format!("{name} is off"))
-                    .cause(machine.process().last_words())
-                    .hint(format!("`icefield machine destroy {name}` deletes it")));
-            }
-            let log = machine.console_log(8 << 10);
-            let waits = log
-                .lines()
-                .rev()
-                .find_map(|line| line.strip_prefix(CONSOLE_PREFIX))
-                .filter(|line| line.starts_with("cannot"));
-            if let Some(line) = waits.filter(|line| said.get(name).is_none_or(|known| known != line)) {
-                output::line(&format!("{} {name}: {}", style("…").yellow(), one_line(line.to_owned())))?;
-                said.insert(name.clone(), line.to_owned());
-            }
-        }
-        match machines.first() {
-            None => return Ok(()),
-            Some(late) if began.elapsed() > limit.duration() => {
-                return Err(CommandError::new(format!(
-                    "{} is no node after {limit}; the machines keep running",
-                    late.name
-                ))
-                .hint(format!("`icefield machine console {} --log` shows its boot", late.name)));
-            }
-            Some(_) => tokio::time::sleep(Duration::from_millis(500)).await,
-        }
-    }
-}

@@ -7,19 +7,18 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use clap::Args;
-use icefield_client::JoinError;
+use icefield_command::paint::{one_line};
+use icefield_command::{CommandError};
+use icefield_fleet::local::{CONSOLE_PREFIX};
+use clap::{Args};
+use icefield_client::{JoinError};
 use icefield_provision::boot::{Boot, BootError, Booted, ClockCheck, JoinedCluster};
 use icefield_provision::install::{AGENT_DATA, AGENT_PORT};
-use rustix::fs::OFlags;
+use rustix::fs::{OFlags};
 
-use crate::command_error::CommandError;
-use crate::connect;
-use crate::daemon::log_to_stderr;
-use crate::paint::one_line;
+use crate::{connect};
+use crate::daemon::{log_to_stderr};
 
-/// The start of the lines on the machine's console.
-pub(super) const CONSOLE_PREFIX: &str = "icefield: ";
 
 /// The first pause between two attempts, and the longest one.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
@@ -79,12 +78,12 @@ pub(super) fn run(arguments: JoinArgs) -> Result<u8, CommandError> {
         let mut command = Command::new("systemd-run");
         command
             .args(["--quiet", "--collect", "--unit=icefield-clock"])
-            .arg(crate::own_binary())
+            .arg(icefield_command::environment::own_binary())
             .args(["machine", "set-clock"]);
         // It fails if it runs already, since an earlier start of the agent.
         let _ = command.arg(serde_json::to_string(&check).expect("it has only texts and numbers")).status();
     }
-    let mut command = Command::new(crate::own_binary());
+    let mut command = Command::new(icefield_command::environment::own_binary());
     command.args(["agent", "--node", node.as_str(), "--address", &address.to_string(), "--server", &servers.join(",")]);
     if boot.sets_up {
         command.arg("--manage-host");

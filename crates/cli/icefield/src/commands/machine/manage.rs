@@ -1,18 +1,19 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use clap::Args;
+use icefield_build::pool_image::{image_directory};
+use icefield_command::{CommandError};
+use icefield_fleet::local::{Site};
+use clap::{Args};
 use icefield_api::{ErrorCode, NodeAction, NodeState};
-use icefield_client::ClientError;
+use icefield_client::{ClientError};
 use icefield_provision::local::{LocalMachine, SeedForm};
 use icefield_spec::{Bytes, Name};
-use serde::Serialize;
+use serde::{Serialize};
 
-use super::site::Site;
+use super::{site};
 use crate::args::{ClusterArgs, JsonArgs};
-use crate::command_error::CommandError;
-use crate::commands::apply::confirmed;
-use crate::pool_image::image_directory;
+use crate::commands::apply::{confirmed};
 use crate::render::{Table, count};
 use crate::{connect, output};
 
@@ -55,7 +56,7 @@ pub(super) fn list(json: JsonArgs) -> Result<(), CommandError> {
     let mut machines = Vec::new();
     if let Some(site) = Site::open()? {
         let runtime = connect::runtime()?;
-        let client = site.client().map(|client| client.retry_for(Duration::ZERO));
+        let client = site::client(&site).map(|client| client.retry_for(Duration::ZERO));
         let nodes = client
             .ok()
             .and_then(|client| runtime.block_on(client.status(None, connect::NO_WAIT)).ok())
@@ -102,11 +103,11 @@ pub(super) fn stop(name: &Name) -> Result<(), CommandError> {
 pub(super) fn start(name: &Name) -> Result<(), CommandError> {
     let _lock = Site::lock()?;
     let machine = Site::require()?.machine(name)?;
-    let site = Site::start(&ClusterArgs { server: Vec::new() })?;
+    let site = site::start(&ClusterArgs { server: Vec::new() })?;
     if machine.process().pid().is_some() {
         output::line(&format!("{name} is on already"))
     } else {
-        site.switch_on(&machine)
+        site.switch_on(&machine, &output::Terminal)
     }
 }
 
@@ -140,7 +141,7 @@ pub(super) fn destroy(arguments: &DestroyArgs) -> Result<(), CommandError> {
             continue;
         }
         let removed =
-            site.client().and_then(|client| match runtime.block_on(client.node(name, NodeAction::ForceRemove)) {
+            site::client(&site).and_then(|client| match runtime.block_on(client.node(name, NodeAction::ForceRemove)) {
                 // It has never joined.
                 Err(ClientError::Refused(body)) if body.code == ErrorCode::NotFound => Ok(()),
                 answer => Ok(answer.map(drop)?),
@@ -154,7 +155,7 @@ pub(super) fn destroy(arguments: &DestroyArgs) -> Result<(), CommandError> {
     if !arguments.all {
         return Ok(());
     }
-    site.delete()?;
+    site::delete(site)?;
     let cluster = if ends_cluster { ", their cluster and your login to it are" } else { " is" };
     output::line(&format!("their network{cluster} deleted; images stay in {}", image_directory()?.display()))
 }

@@ -5,19 +5,16 @@ mod cloud;
 mod console;
 mod create;
 mod join;
-mod kubernetes;
 mod manage;
-mod reservation;
 mod seed;
 mod serve;
 mod site;
 
+use icefield_command::{CommandError};
 use clap::{Args, Subcommand};
-use icefield_spec::Name;
+use icefield_spec::{Name};
 
-pub(super) use self::seed::server_urls;
 use crate::args::{ClusterArgs, JsonArgs};
-use crate::command_error::CommandError;
 
 /// Makes machines in clouds or here, and gives them their identity
 ///
@@ -73,7 +70,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: MachineArgs) -> Result<u8, C
         MachineCommand::Stop { name } => manage::stop(&name),
         MachineCommand::Start { name } => manage::start(&name),
         MachineCommand::Destroy(arguments) => manage::destroy(&arguments),
-        MachineCommand::Autoscale(arguments) => autoscale::run(cluster, &arguments),
+        MachineCommand::Autoscale(arguments) => autoscale::run(cluster, arguments),
         MachineCommand::Seed(arguments) => seed::run(cluster, &arguments),
         MachineCommand::Serve(arguments) => serve::run(&arguments),
         MachineCommand::Join(arguments) => return join::run(arguments),

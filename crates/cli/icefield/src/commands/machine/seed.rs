@@ -1,21 +1,21 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use clap::Args;
-use icefield_api::{NodeStatus, PoolLimit};
-use icefield_client::Client;
-use icefield_infra::Role;
+use icefield_build::pool_image::{find_pool};
+use icefield_command::paint::{style};
+use icefield_fleet::join::{create_token, TokenHolder, free_names, server_urls};
+use icefield_command::{CommandError};
+use icefield_fleet::kubernetes::{KubernetesSeeder, infrastructure_directory};
+use clap::{Args};
+use icefield_api::PoolLimit;
+use icefield_client::{Client};
+use icefield_infra::{Role};
 use icefield_provision::seed::{Interface, Network, Seed, SeedDirectory, authorized_keys};
 use icefield_spec::{MachineFacts, Millis, Name};
-use ipnet::IpNet;
+use ipnet::{IpNet};
 
-use super::kubernetes::{KubernetesSeeder, infrastructure_directory};
 use crate::args::{ClusterArgs, SourceArgs};
-use crate::command_error::CommandError;
-use crate::commands::join_token::{self, TokenHolder};
-use crate::paint::style;
-use crate::pool_image::find_pool;
-use crate::render::count;
+use crate::render::{count};
 use crate::source::{Evaluated, Source};
 use crate::{connect, output};
 
@@ -113,7 +113,7 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &SeedArgs) -> Result<(), Com
         TokenHolder::Pool(pool) => format!("admits {}", count(pool.limit.into(), "machine")),
         TokenHolder::Node(_) | TokenHolder::Server => format!("replaces any machine that is {} now", arguments.name),
     };
-    let token = runtime.block_on(join_token::create(&client, holder, arguments.valid))?;
+    let token = runtime.block_on(create_token(&client, holder, arguments.valid))?;
     let name_of = |seed: &WantedSeed| seed.node.as_ref().unwrap_or(&arguments.name).to_string();
     let ends = Some(connect::now() + arguments.valid);
     for one in &wanted {
@@ -176,7 +176,7 @@ impl SeedArgs {
             let warning = format!("the endpoint is {endpoint}, so something must lead from there to {}", own.addr());
             output::print_to_stderr(&format!("{} {warning}\n", style("!").yellow()));
         }
-        let seeder = KubernetesSeeder::new(&infrastructure_directory(&spec.cluster)?, name, pool)?;
+        let seeder = KubernetesSeeder::new(&infrastructure_directory(&spec.cluster)?, name, pool, &output::Terminal)?;
         let done = style("✓").green();
         let seeds = count(wanted.len() as u64, "seed");
         for (network, node) in wanted {
@@ -245,41 +245,7 @@ impl SeedArgs {
     }
 }
 
-/// Returns the URLs of a cluster's servers for machines.
-pub(crate) async fn server_urls(client: &Client) -> Result<Vec<String>, CommandError> {
-    let urls: Vec<String> = client.members().await?.servers.into_iter().map(|server| server.api).collect();
-    if urls.iter().any(|url| !url.starts_with("https://")) {
-        return Err(CommandError::new("no other machine can join a dev cluster")
-            .hint("`icefield dev --stop` ends it; --server names another cluster"));
-    }
-    Ok(urls)
-}
 
-/// Returns the lowest `wanted` names of a pool that are neither enrolled nor `is_taken`, or all of them, each with its number.
-pub(super) fn free_names(
-    nodes: &[NodeStatus],
-    pool: &Name,
-    wanted: Option<u32>,
-    is_taken: impl Fn(&Name) -> bool,
-) -> Result<Vec<(u32, Name)>, CommandError> {
-    let free = nodes.iter().filter(|node| {
-        node.labels.get("pool").is_some_and(|of| of == pool.as_str()) && !node.enrolled && !is_taken(&node.name)
-    });
-    let mut free: Vec<(u32, Name)> = free
-        .filter_map(|node| Some((node.name.as_str().rsplit_once('-')?.1.parse().ok()?, node.name.clone())))
-        .collect();
-    free.sort();
-    let wanted = wanted.map_or(free.len().max(1), |wanted| wanted as usize);
-    if free.len() < wanted {
-        let free = count(free.len() as u64, "name");
-        return Err(CommandError::new(format!(
-            "pool {pool} has {free} without a machine or a seed, and that is not enough for {wanted}"
-        ))
-        .hint("raise its count and apply the file, free a name with `icefield node remove NAME`, or delete seeds that were never used"));
-    }
-    free.truncate(wanted);
-    Ok(free)
-}
 
 fn with_prefix(text: &str) -> Result<IpNet, &'static str> {
     text.parse().map_err(|_| "write it with the length of its network's prefix, like 10.0.0.11/24")

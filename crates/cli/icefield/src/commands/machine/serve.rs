@@ -1,13 +1,13 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use clap::Args;
+use icefield_command::{CommandError};
+use clap::{Args};
 use icefield_provision::seed::{SeedDirectory, serve};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener};
 
-use crate::command_error::CommandError;
 use crate::daemon::{log_to_stderr, shutdown_signal};
-use crate::open_files::allow_many_files;
+use crate::open_files::{allow_many_files};
 use crate::{connect, output};
 
 /// Hands out the seeds of a directory by HTTP, to machines that boot with their URLs

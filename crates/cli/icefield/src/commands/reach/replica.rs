@@ -1,11 +1,11 @@
+use icefield_command::{CommandError};
 use icefield_api::{ReplicaState, ServiceStatus};
-use icefield_client::Client;
-use icefield_placement::ReplicaId;
-use icefield_spec::ReplicaIndex;
+use icefield_client::{Client};
+use icefield_placement::{ReplicaId};
+use icefield_spec::{ReplicaIndex};
 
-use crate::command_error::CommandError;
 use crate::commands::naming::{full_name, service_or_replica};
-use crate::commands::status::unknown_service;
+use crate::commands::status::{unknown_service};
 use crate::{connect, output};
 
 /// Returns the replica that `written` names: `web/3`. For `web`, it returns a healthy one and says which.

@@ -2,12 +2,12 @@ use std::fs::File;
 use std::io;
 use std::pin::pin;
 
-use bytes::Bytes;
+use icefield_command::{CommandError};
+use bytes::{Bytes};
 use futures_util::{Stream, StreamExt as _};
-use icefield_client::SessionError;
-use tokio::sync::mpsc;
+use icefield_client::{SessionError};
+use tokio::sync::{mpsc};
 
-use crate::command_error::CommandError;
 
 /// The bytes that are read from standard input at once.
 const PIECE: usize = 32 << 10;

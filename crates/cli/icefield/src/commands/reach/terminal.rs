@@ -1,9 +1,9 @@
 use std::io::{self, Stdin};
 
+use icefield_command::environment::{variable};
 use icefield_api::{TerminalRequest, WindowSize};
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 
-use crate::environment::variable;
 
 /// This process's terminal while all keys go to a program elsewhere. Dropping it restores the terminal.
 #[derive(Debug)]

@@ -1,15 +1,15 @@
 use std::time::Duration;
 
-use clap::Args;
-use console::Term;
+use icefield_command::{CommandError};
+use clap::{Args};
+use console::{Term};
 use icefield_api::{Status, Usage};
-use icefield_client::Client;
-use icefield_spec::ServiceName;
+use icefield_client::{Client};
+use icefield_spec::{ServiceName};
 
 use crate::args::{ClusterArgs, JsonArgs};
-use crate::command_error::CommandError;
-use crate::commands::naming::full_name;
-use crate::commands::status::unknown_service;
+use crate::commands::naming::{full_name};
+use crate::commands::status::{unknown_service};
 use crate::render::{LiveText, Top};
 use crate::{connect, output};
 

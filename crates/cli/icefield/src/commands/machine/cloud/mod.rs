@@ -1,33 +1,19 @@
 //! `icefield machine plan` and `apply`: the machines and other resources of clouds, by OpenTofu or Terraform.
-//!
-//! A [`survey`] plans every state, and is shown. Then [`steps`] carries it out, and [`clusters`] drains, seeds and awaits the machines
-//! in between. Each step is planned again, and is refused if it would do more than was shown.
 
-mod clusters;
-mod known_cluster;
-mod steps;
-mod survey;
 mod view;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use clap::Args;
-use icefield_infra::{Layout, secret_variable};
-use icefield_provision::terraform::{Terraform, TerraformError};
+use icefield_command::paint::{style};
+use icefield_command::{CommandError};
+use icefield_fleet::cloud::{Survey, Steps, Clusters, MemberStates, ApplyOptions, Project};
+use clap::{Args};
 use icefield_spec::{Millis, Name};
 
-use self::clusters::{Clusters, MemberStates};
-use self::steps::Steps;
-use self::survey::Survey;
-use super::kubernetes::infrastructure_directory;
-use super::seed::SshKeyArgs;
+use super::seed::{SshKeyArgs};
 use crate::args::{ClusterArgs, JsonArgs, SourceArgs};
-use crate::command_error::CommandError;
-use crate::commands::apply::confirmed;
-use crate::environment::variable;
-use crate::local_secret::local_secret;
-use crate::output;
-use crate::paint::style;
+use crate::commands::apply::{confirmed};
+use crate::{output};
 use crate::source::{Evaluated, Source};
 
 /// The options that both commands have.
@@ -84,77 +70,17 @@ pub(super) struct CloudApplyArgs {
     keys: SshKeyArgs,
 }
 
-/// A file, and the program that makes its resources.
-struct Project<'a> {
-    file: &'a Evaluated,
-    layout: Layout<'a>,
-    terraform: Terraform,
-    /// The directory of the cluster's infrastructure on this computer.
-    directory: PathBuf,
-}
-
-impl<'a> Project<'a> {
-    fn open(arguments: &CloudArgs, file: &'a Evaluated) -> Result<Self, CommandError> {
-        let directory = infrastructure_directory(&file.spec.cluster)?;
-        // A file without any may be there to destroy what an earlier one has made.
-        if !file.infrastructure.uses_terraform()
-            && file.infrastructure.backend.is_none()
-            && !directory.join("terraform").exists()
-        {
-            return Err(CommandError::new("the file declares nothing in a cloud").hint(
-                "docs/clouds.md begins with pool(\"web\", machine = hetzner(type = \"cx32\", location = \"fsn1\"))",
-            ));
-        }
-        let layout = Layout::new(&file.spec, &file.infrastructure);
-        let secrets = layout.secrets().into_iter().map(|name| Ok((secret_variable(&name), local_secret(&name)?)));
-        let mut variables = secrets.collect::<Result<Vec<_>, CommandError>>()?;
-        variables.push(("seeds".into(), directory.join(Self::SEEDS).to_string_lossy().into_owned()));
-        let terraform =
-            Terraform::open(program(arguments.terraform.as_deref())?, &directory.join("terraform"), variables)?;
-        Ok(Self { file, layout, terraform, directory })
-    }
-
-    /// The directory with the user data of the machines that are being made.
-    const SEEDS: &'static str = "seeds";
-}
-
-/// Finds the program. Its path is made absolute, because it runs in other directories.
-fn program(given: Option<&Path>) -> Result<PathBuf, CommandError> {
-    let names = given.map_or_else(|| vec![Path::new("tofu"), Path::new("terraform")], |given| vec![given]);
-    let path = variable("PATH").unwrap_or_default();
-    let places = |name: &Path| match name.components().count() {
-        1 => std::env::split_paths(&path).map(|directory| directory.join(name)).collect(),
-        _ => vec![name.to_path_buf()],
-    };
-    match (names.into_iter().flat_map(places).find(|place| place.is_file()), given) {
-        (Some(found), _) => Ok(std::path::absolute(found)?),
-        (None, Some(given)) => Err(CommandError::new(format!("there is no program {}", given.display()))),
-        (None, None) => Err(CommandError::new("neither OpenTofu nor Terraform is installed")
-            .hint("install one of them, 1.6 or newer: https://opentofu.org")),
-    }
-}
-
-impl From<TerraformError> for CommandError {
-    fn from(error: TerraformError) -> Self {
-        let converted = Self::new(error.to_string());
-        match error {
-            TerraformError::Busy(_) => converted.hint("try again when it has ended"),
-            TerraformError::Locked { holder, .. } => converted
-                .cause(holder)
-                .hint("try again when they are done; if their command has died, `tofu force-unlock ID` in the state's directory frees it"),
-            TerraformError::Failed { reasons, .. } => reasons.into_iter().fold(converted, Self::cause),
-            TerraformError::Io(_) => converted,
-        }
-    }
+impl CloudArgs {
+fn project<'a>(&self, file: &'a Evaluated) -> Result<Project<'a>, CommandError> { Project::open(&file.spec, &file.infrastructure, self.terraform.as_deref()) }
 }
 
 pub(super) fn plan(cluster: &ClusterArgs, arguments: &CloudPlanArgs) -> Result<u8, CommandError> {
     let file = Source::find(&arguments.cloud.source)?.load()?;
-    let project = Project::open(&arguments.cloud, &file)?;
+    let project = arguments.cloud.project(&file)?;
     let survey = Survey::take(&project, &arguments.cloud.replace)?;
-    survey.states.iter().for_each(|one| project.terraform.forget_plan(&one.state.name));
+    survey.discard(&project);
     // A plan needs no cluster. With one, it also knows the machines that have not joined.
-    let clusters = Clusters::new(cluster, &project, arguments.cloud.kubeconfig.as_deref())?;
+    let clusters = Clusters::new(cluster, &project, arguments.cloud.kubeconfig.as_deref(), &output::Terminal)?;
     let standings = clusters.standings(&survey.machines().map(|(machine, _)| machine).collect::<Vec<_>>());
     let standings = standings.unwrap_or_else(|error| {
         let reason = error.lines().next().unwrap_or_default();
@@ -171,9 +97,10 @@ pub(super) fn plan(cluster: &ClusterArgs, arguments: &CloudPlanArgs) -> Result<u
 
 pub(super) fn apply(cluster: &ClusterArgs, arguments: &CloudApplyArgs) -> Result<(), CommandError> {
     let file = Source::find(&arguments.cloud.source)?.load()?;
-    let keys = arguments.keys.read()?;
-    let project = Project::open(&arguments.cloud, &file)?;
-    let clusters = Clusters::new(cluster, &project, arguments.cloud.kubeconfig.as_deref())?;
+    let CloudApplyArgs { force, at_once, timeout, no_wait, .. } = *arguments;
+let options = ApplyOptions { force, at_once, timeout, no_wait, keys: arguments.keys.read()? };
+    let project = arguments.cloud.project(&file)?;
+    let clusters = Clusters::new(cluster, &project, arguments.cloud.kubeconfig.as_deref(), &output::Terminal)?;
     let mut survey = Survey::take(&project, &arguments.cloud.replace)?;
     loop {
         let standings = clusters.standings(&survey.machines().map(|(machine, _)| machine).collect::<Vec<_>>())?;
@@ -183,14 +110,13 @@ pub(super) fn apply(cluster: &ClusterArgs, arguments: &CloudApplyArgs) -> Result
             clusters: &clusters,
             survey: &survey,
             standings: &standings,
-            arguments,
-            keys: &keys,
+            options: &options,
         };
         let outcome = steps.check().and_then(|()| match survey.has_changes() && !arguments.yes {
             true if !confirmed("Apply?")? => Err(CommandError::new("not applied")),
             _ => steps.run(),
         });
-        survey.states.iter().for_each(|one| project.terraform.forget_plan(&one.state.name));
+        survey.discard(&project);
         outcome?;
         if survey.deferred.is_empty() {
             return output::line(&format!("{} the clouds are as declared", style("✓").green()));

@@ -1,39 +1,17 @@
 //! A survey for people and for programs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use icefield_command::paint::{style};
+use icefield_fleet::cloud::{Survey, machine_names, MemberState, MemberStates, Project, names};
 use icefield_infra::{MachineAddress, Role};
 use icefield_provision::terraform::{Action, Change};
-use icefield_spec::Name;
+use icefield_spec::{Name};
 use serde_json::{Value, json};
 
-use super::Project;
-use super::clusters::{MemberState, MemberStates};
-use super::survey::{Survey, machine_names};
-use crate::paint::style;
-use crate::render::count;
+use crate::render::{count};
 
-/// Returns the names of machines, with a range for those whose numbers follow each other: `web-1 to web-40, web-43`.
-pub(super) fn names<'a>(nodes: impl IntoIterator<Item = &'a Name>) -> String {
-    const SHOWN: usize = 8;
-    let split = |node: &'a Name| node.as_str().rsplit_once('-').and_then(|(pool, at)| Some((pool, at.parse().ok()?)));
-    let mut runs: Vec<(&str, u32, u32)> = Vec::new();
-    for (pool, number) in nodes.into_iter().filter_map(split).collect::<BTreeSet<(&str, u32)>>() {
-        match runs.last_mut() {
-            Some((same, _, last)) if *same == pool && *last + 1 == number => *last = number,
-            _ => runs.push((pool, number, number)),
-        }
-    }
-    let run = |(pool, first, last): &(&str, u32, u32)| match last - first {
-        0 => format!("{pool}-{first}"),
-        1 => format!("{pool}-{first}, {pool}-{last}"),
-        _ => format!("{pool}-{first} to {pool}-{last}"),
-    };
-    let rest: u32 = runs.iter().skip(SHOWN).map(|(_, first, last)| last - first + 1).sum();
-    let shown = runs.iter().take(SHOWN).map(run).chain((rest > 0).then(|| format!("and {rest} more")));
-    shown.collect::<Vec<_>>().join(", ")
-}
 
 /// Returns the machines that stay, and are no members of their cluster.
 fn strays<'a>(survey: &'a Survey, standings: &MemberStates) -> Vec<&'a Name> {
@@ -61,7 +39,7 @@ pub(super) fn text(project: &Project<'_>, survey: &Survey, standings: &MemberSta
         let _ = writeln!(text, "{} {name}{times}{}", sign(action), effect(action, arguments));
     }
     for ((action, pool, arguments), all) in machines {
-        let kind = if action == Action::Create { project.file.infrastructure.pools.get(pool) } else { None };
+        let kind = if action == Action::Create { project.infrastructure.pools.get(pool) } else { None };
         let kind = kind.map(|pool| format!(" of {}", pool.machine.kind())).unwrap_or_default();
         let serves = |machine: &&MachineAddress| standings.get(&machine.node) != Some(&MemberState::Absent);
         let care = match all[0].role {
@@ -95,7 +73,7 @@ pub(super) fn text(project: &Project<'_>, survey: &Survey, standings: &MemberSta
     if !unknown.is_empty() {
         let _ = writeln!(text, "{} paid for, and their Kubernetes cannot be asked: {unknown}", style("!").yellow());
     }
-    if project.file.infrastructure.backend.is_none() && survey.has_changes() {
+    if project.infrastructure.backend.is_none() && survey.has_changes() {
         let _ = writeln!(text, "the state is in {}", project.directory.display());
     }
     text
@@ -139,13 +117,3 @@ pub(super) fn json(survey: &Survey, standings: &MemberStates) -> Value {
     })
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn machines_that_follow_each_other_are_a_range() {
-        let all = ["web-10", "web-9", "web-8", "db-a-1", "db-a-2", "web-12"].map(|name| name.parse().unwrap());
-        assert_eq!(names(&all), "db-a-1, db-a-2, web-8 to web-10, web-12");
-    }
-}

@@ -1,0 +1,83 @@
+use std::time::{Duration, Instant};
+
+use icefield_build::packages::{self, SendError};
+use icefield_command::{CommandError};
+use icefield_command::client::{NO_WAIT};
+use icefield_api::{ApplyRequest, ApplyResponse, ErrorCode};
+use icefield_client::{Client, ClientError};
+use icefield_spec::{Name, Spec};
+
+use crate::{DevSecrets};
+
+/// The longest time for the servers to start and elect a leader.
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// The longest time for agents to register before the spec is applied without them.
+const AGENTS_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+/// Waits until the agents of `nodes` have registered, so that the first placement spreads over all of them.
+pub async fn wait_for_agents(client: &Client, nodes: &[Name]) {
+    let start = Instant::now();
+    while start.elapsed() < AGENTS_TIMEOUT {
+        if let Ok(status) = client.status(None, NO_WAIT).await {
+            let there = |name: &Name| {
+                status.nodes.iter().any(|node| node.name == *name && node.state != icefield_api::NodeState::Joining)
+            };
+            if nodes.iter().all(there) {
+                return;
+            }
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Sets the secrets that were given on the command line, and waits for a leader if there is none yet.
+pub async fn set_given(client: &Client, secrets: &DevSecrets) -> Result<(), CommandError> {
+    let start = Instant::now();
+    while let Err(error) = secrets.set_given(client).await {
+        if !error.is_passing() || start.elapsed() > TIMEOUT {
+            return Err(error.into());
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+    Ok(())
+}
+
+/// Applies `spec`, and waits for a leader if there is none yet.
+///
+/// Replicas that fit nowhere do not stop the others: the status shows them with the reason. Elsewhere, a spec is refused if
+/// nobody has set one of its secrets. Here the secret gets a random value, and `made` receives the names of all such secrets.
+pub async fn apply(
+    client: &Client,
+    spec: Spec,
+    secrets: &DevSecrets,
+    mut made: impl FnMut(&[String]) -> Result<(), CommandError>,
+) -> Result<ApplyResponse, CommandError> {
+    let request = ApplyRequest::whatever_is_there(spec);
+    let start = Instant::now();
+    loop {
+        let sent = packages::send(client, &request.spec, |_| {}).await;
+        let applied = match sent {
+            Ok(()) => client.apply(&request).await,
+            Err(SendError::Client(error)) => Err(error),
+            Err(SendError::Other(error)) => return Err(error),
+        };
+        let error = match applied {
+            Ok(response) => return Ok(response),
+            Err(error) => error,
+        };
+        if let ClientError::Refused(body) = &error
+            && body.code == ErrorCode::UnknownSecret
+        {
+            let names = secrets.make_missing(client, &request.spec).await?;
+            if !names.is_empty() {
+                made(&names)?;
+                continue;
+            }
+        }
+        if !error.is_passing() || start.elapsed() > TIMEOUT {
+            return Err(error.into());
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}

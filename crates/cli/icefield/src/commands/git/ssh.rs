@@ -1,0 +1,93 @@
+//! The commands that a user has by SSH besides git's.
+
+use std::collections::BTreeMap;
+
+use icefield_command::client::{in_force};
+use icefield_command::rollout::{Followed};
+use icefield_command::{CommandError, Reporter as _};
+use icefield_gitops::{BuildSettings, addresses, rollback, Session};
+use clap::{Parser, Subcommand};
+use icefield_api::operations::{GetReleases};
+use icefield_spec::{DeclarationName, ServiceName};
+
+use crate::output::{Terminal};
+use crate::commands::logs::{self, LogsArgs};
+use crate::{connect, output, render};
+
+/// This is Icefield. It has no shell: deploy with `git push`, and use these commands.
+#[derive(Debug, Parser)]
+#[command(name = "ssh HOST", no_binary_name = true, arg_required_else_help = true, max_term_width = 110)]
+struct SshCommandLine {
+    #[command(subcommand)]
+    command: SshCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum SshCommand {
+    /// Shows what your branches run
+    Status {
+        /// Only this one: shop, shop/blog, or shop@staging for a branch
+        name: Option<DeclarationName>,
+    },
+    Logs(LogsArgs),
+    /// Goes back to the release before the present one, and moves the branch to its commit
+    Rollback {
+        /// The repository, with the branch if that is not main: shop, shop/blog, shop@staging
+        name: DeclarationName,
+    },
+}
+
+/// Carries out a command, and returns the exit code.
+pub(super) fn run(session: &Session, workshop: &BuildSettings, words: &[String]) -> Result<u8, CommandError> {
+    let command = match SshCommandLine::try_parse_from(words) {
+        Ok(line) => line.command,
+        Err(error) => {
+            output::print_to_stderr(&error.to_string());
+            return Ok(u8::from(error.use_stderr()));
+        }
+    };
+    match command {
+        SshCommand::Status { name } => status(session, name.as_ref()).map(|()| 0),
+        SshCommand::Rollback { name } => rollback(session, workshop, &name, &|text| Terminal.info(text.trim_end())).map(|()| 0),
+        SshCommand::Logs(arguments) => {
+            Session::on_hang_up(|| std::process::exit(1));
+            let spec = session.wait(in_force(&session.client))?;
+            let may_read = |service: &ServiceName| {
+                let namespace = service.namespace().unwrap_or_default();
+                let team = spec.namespaces.get(namespace).and_then(|quota| quota.team.as_ref());
+                session.is_of(namespace) || team.is_some_and(|team| session.is_of(team.as_str()))
+            };
+            logs::read(&arguments, || Ok(session.client.clone()), may_read)
+        }
+    }
+}
+
+fn status(session: &Session, only: Option<&DeclarationName>) -> Result<(), CommandError> {
+    let status = session.wait(session.client.status(None, connect::NO_WAIT))?;
+    let is_wanted =
+        |name: &&DeclarationName| session.is_of(name.team().as_str()) && only.is_none_or(|only| only == *name);
+    let mut shown = BTreeMap::new();
+    for name in status.declared_by.values().filter(is_wanted) {
+        if shown.contains_key(name) {
+            continue;
+        }
+        let releases = session.wait(session.client.call(GetReleases, [name], &()))?.releases;
+        let Some(release) = releases.first() else { continue };
+        let mut own = status.clone();
+        Followed { part: Some(name), ..Followed::default() }.restrict(&mut own);
+        let commit = release.commit.as_ref().map_or_else(String::new, |commit| format!(" · commit {}", commit.short()));
+        let by =
+            release.entry.by.as_ref().filter(|by| *by != "local").map_or_else(String::new, |by| format!(" by {by}"));
+        let mut head = format!("── {name}{commit} · {}{by}\n", render::time(release.entry.at, "%Y-%m-%d %H:%M:%S"));
+        head.extend(release.variables.iter().map(|(name, value)| format!("{name}={value}\n")));
+        head.extend(addresses(&release.spec, &own).into_iter().map(|address| address + "\n"));
+        let blocks = [head, render::services(&own.services), render::jobs(&own.jobs), render::replicas(&own.services)];
+        shown.insert(name, blocks.into_iter().filter(|block| !block.is_empty()).collect::<Vec<_>>().join("\n"));
+    }
+    match (shown.is_empty(), only) {
+        (true, Some(name)) => Err(CommandError::new(format!("your namespaces have no declaration {name}"))),
+        (true, None) => output::line("Nothing of yours runs yet; `git push` deploys a repository."),
+        (false, _) => output::print(&shown.into_values().collect::<Vec<_>>().join("\n")),
+    }
+}
+

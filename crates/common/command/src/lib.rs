@@ -1,0 +1,22 @@
+//! Common ground of the libraries behind `icefield`'s commands: `build`, `gitops`, `fleet` and `dev-cluster`.
+//!
+//! They act for a user, so they fail with a [`CommandError`], which has causes, hints and an exit code, and they tell a
+//! [`Reporter`] about their progress. They parse no arguments and print nothing.
+
+pub mod client;
+pub mod environment;
+mod error;
+pub mod exit_code;
+pub mod format;
+pub mod local_secret;
+pub mod own_files;
+pub mod paint;
+mod reporter;
+pub mod rollout;
+pub mod token_argument;
+
+pub use error::CommandError;
+pub use reporter::{MessageKind, Reporter};
+
+/// The file that is read if a directory is named.
+pub const ROOT_FILE: &str = "icefield.star";

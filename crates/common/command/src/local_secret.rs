@@ -1,0 +1,39 @@
+//! Secrets that a command reads from the environment, for clouds and other platforms.
+
+use std::os::unix::ffi::OsStringExt as _;
+
+use icefield_spec::{Name};
+
+use crate::{CommandError};
+use crate::environment::{variable};
+use crate::token_argument::{token_or_file};
+
+/// The largest value, which is also that of Kubernetes.
+const LARGEST: u64 = 1 << 20;
+
+/// Returns the name of the variable with a secret's value.
+pub fn secret_variable(name: &Name) -> String {
+    format!("ICEFIELD_SECRET_{}", name.as_str().replace('-', "_").to_uppercase())
+}
+
+/// Reads a secret that is a token, without white space around it.
+pub fn local_secret(name: &Name) -> Result<String, CommandError> {
+    let value = variable(&secret_variable(name)).ok_or_else(|| {
+        CommandError::new(format!("the secret {name} has no value on this computer"))
+            .hint(format!("set {} to the value, or to @FILE", secret_variable(name)))
+    })?;
+    token_or_file(&value.to_string_lossy())
+}
+
+/// Reads a secret of which every byte counts. Returns `None` if its variable is not set.
+pub fn local_secret_bytes(name: &Name) -> Result<Option<Vec<u8>>, CommandError> {
+    let Some(value) = variable(&secret_variable(name)) else { return Ok(None) };
+    let Some(path) = value.to_str().and_then(|text| text.strip_prefix('@')) else { return Ok(Some(value.into_vec())) };
+    let mut bytes = Vec::new();
+    let read = std::fs::File::open(path)
+        .and_then(|file| std::io::copy(&mut std::io::Read::take(file, LARGEST + 1), &mut bytes));
+    match read.map_err(|error| CommandError::caused_by(format!("cannot read {path}"), &error))? {
+        size if size > LARGEST => Err(CommandError::new(format!("{path} is larger than a secret can be"))),
+        _ => Ok(Some(bytes)),
+    }
+}

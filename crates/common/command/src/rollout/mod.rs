@@ -1,0 +1,11 @@
+//! Watches a rollout from the client's side. The leader's decisions are in `icefield-cluster`.
+
+mod progress;
+mod scope;
+mod status_follower;
+mod websites;
+
+pub use progress::{Progress, Tally, progress, service_progress};
+pub use scope::Followed;
+pub use status_follower::StatusFollower;
+pub use websites::websites;

@@ -1,0 +1,339 @@
+use crate::format::time;
+use icefield_api::{
+    BaseStatus, JobStatus, ReplicaState, RolloutPhase, RolloutState, RolloutStatus, RunOutcome, ServiceStatus, Status,
+};
+use icefield_spec::{Revision, Timestamp};
+
+
+/// The progress of a cluster towards a spec.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Progress {
+    /// The cluster is as declared, except for replicas that fit nowhere.
+    Done {
+        /// The number of those replicas; 0 unless they are allowed.
+        unplaceable: usize,
+    },
+    /// The cluster is still changing. A line for each service, base or job says what it waits for, or why it has failed.
+    Waiting(Vec<String>),
+    /// The rest goes on only after a person confirms or resumes it. A line for each service, base or job says what it waits
+    /// for.
+    NeedsApproval(Vec<String>),
+    /// A rollout or a job has failed. A line for each says why.
+    Failed(Vec<String>),
+    /// Another spec was applied meanwhile.
+    Superseded,
+}
+
+/// Returns the progress of a cluster towards the spec with this revision. Replicas that fit nowhere are waited for unless
+/// `allow_unplaced`.
+pub fn progress(status: &Status, revision: &Revision, allow_unplaced: bool) -> Progress {
+    if status.revision.as_ref() != Some(revision) {
+        return Progress::Superseded;
+    }
+    let Tally { mut waiting, mut asking, mut following, mut failed } = Tally::default();
+    let mut unplaceable = 0;
+    for service in &status.services {
+        let without_place = if allow_unplaced { fits_nowhere(service) } else { 0 };
+        unplaceable += without_place;
+        match service_progress(service, without_place) {
+            Some(Ok(line)) => {
+                let phase = service.rollout.as_ref().and_then(|rollout| rollout.phase);
+                following += usize::from(phase == Some(RolloutPhase::Waiting));
+                asking += usize::from(service.rollout.as_ref().is_some_and(needs_approval));
+                waiting.push(line);
+            }
+            Some(Err(line)) => failed.push(line),
+            None => {}
+        }
+    }
+    for base in &status.bases {
+        match base_progress(base) {
+            Some(Ok(line)) => {
+                following += usize::from(base.rollout.phase == Some(RolloutPhase::Waiting));
+                asking += usize::from(needs_approval(&base.rollout));
+                waiting.push(line);
+            }
+            Some(Err(line)) => failed.push(line),
+            None => {}
+        }
+    }
+    for job in status.jobs.iter().filter(|job| job.schedule.is_none() && !job.succeeded) {
+        match job_progress(job) {
+            Ok(line) => {
+                following += usize::from(job.follows);
+                waiting.push(line);
+            }
+            Err(line) => failed.push(line),
+        }
+    }
+    Tally { waiting, asking, following, failed }.progress(unplaceable)
+}
+
+/// The services, bases and jobs that are not as declared.
+#[derive(Debug, Default)]
+pub struct Tally {
+    /// A line for each that is still changing.
+    pub waiting: Vec<String>,
+    /// The number of those that wait for a person.
+    pub asking: usize,
+    /// The number of those that wait for another one.
+    pub following: usize,
+    /// A line for each that has failed.
+    pub failed: Vec<String>,
+}
+
+impl Tally {
+    /// Returns the progress of all together.
+    pub fn progress(self, unplaceable: usize) -> Progress {
+        let Self { waiting, asking, following, failed } = self;
+        // A failure is final only when nothing else is under way, so that the message also tells how a rollback ended.
+        match (waiting.is_empty(), failed.is_empty()) {
+            (true, true) => Progress::Done { unplaceable },
+            (true, false) => Progress::Failed(failed),
+            // A service or a job that comes after a failed one never begins.
+            (false, false) if following == waiting.len() => Progress::Failed([failed, waiting].concat()),
+            (false, true) if asking > 0 && asking + following == waiting.len() => Progress::NeedsApproval(waiting),
+            (false, _) => Progress::Waiting([failed, waiting].concat()),
+        }
+    }
+}
+
+/// Returns the number of replicas that the servers could not place. A replica without a node and without a message has not been
+/// tried yet.
+fn fits_nowhere(service: &ServiceStatus) -> usize {
+    service.replicas.iter().filter(|replica| replica.node.is_none() && replica.message.is_some()).count()
+}
+
+/// Returns true if a rollout waits for a person to confirm or resume it.
+fn needs_approval(rollout: &RolloutStatus) -> bool {
+    rollout.paused || (rollout.phase == Some(RolloutPhase::Held) && rollout.message.contains("rollout confirm"))
+}
+
+/// Returns what a service waits for (`Ok`), or why it has failed (`Err`); `None` if it is as declared. `without_place` is the
+/// number of replicas that fit nowhere and are not waited for.
+pub fn service_progress(service: &ServiceStatus, without_place: usize) -> Option<Result<String, String>> {
+    let name = &service.name;
+    if let Some(rollout) = &service.rollout {
+        if let Some(restarted) = rollout.restarted {
+            let mut progress = format!("{name}: {restarted}/{} restarted", service.desired);
+            if !rollout.message.is_empty() {
+                progress += &format!(", {}", rollout.message);
+            }
+            return Some(Ok(progress + &since(rollout)));
+        }
+        match rollout.state {
+            RolloutState::Failed => return Some(Err(format!("{name}: {}", rollout.message))),
+            RolloutState::RolledBack => {
+                return Some(Err(format!("{name}: rolled back, because {}", rollout.message)));
+            }
+            RolloutState::RollingBack => {
+                return Some(Ok(format!("{name}: rolling back, because {}{}", rollout.message, since(rollout))));
+            }
+            RolloutState::Progressing | RolloutState::Done | RolloutState::Superseded => {}
+        }
+    }
+    let wanted = (service.desired as usize).saturating_sub(without_place);
+    // A rollout never ends while a replica fits nowhere, so its end is not waited for.
+    let rolled =
+        without_place > 0 || service.rollout.as_ref().is_none_or(|rollout| rollout.state == RolloutState::Done);
+    if service.updated as usize >= wanted && rolled && service.replicas.len() <= service.desired as usize {
+        return None;
+    }
+    let mut line = format!("{name}: {}/{} of {} healthy", service.updated, service.desired, service.revision.short());
+    let rollout = service.rollout.as_ref().filter(|rollout| !rollout.message.is_empty());
+    let rests = |rollout: &&RolloutStatus| {
+        rollout.paused
+            || matches!(rollout.phase, Some(RolloutPhase::Waiting | RolloutPhase::Held | RolloutPhase::Switched))
+    };
+    if let Some(rollout) = rollout.filter(rests) {
+        line.push_str(&format!(", {}{}", rollout.message, since(rollout)));
+    } else if let Some(slow) = service.replicas.iter().find(|replica| replica.state != ReplicaState::Healthy) {
+        // Only the rollout knows what it does about an extra replica without a node.
+        let has_extra = service.replicas.len() > service.desired as usize;
+        if let Some(rollout) = rollout
+            && has_extra
+            && service.replicas.iter().any(|replica| replica.node.is_none())
+        {
+            line.push_str(&format!(", {}", rollout.message));
+        }
+        line.push_str(&format!(", {name}/{} is {}", slow.index, slow.state));
+        if let Some(message) = &slow.message {
+            line.push_str(&format!(" ({message})"));
+        }
+        line.push_str(&service.rollout.as_ref().map(since).unwrap_or_default());
+    } else if let Some(rollout) = rollout {
+        line.push_str(&format!(", {}{}", rollout.message, since(rollout)));
+    }
+    Some(Ok(line))
+}
+
+/// Returns what a base waits for (`Ok`), or why it has failed (`Err`); `None` if its nodes are as declared.
+fn base_progress(base: &BaseStatus) -> Option<Result<String, String>> {
+    let name = &base.name;
+    let rollout = &base.rollout;
+    match base.outcome() {
+        RolloutState::Done | RolloutState::Superseded if base.pending == 0 => None,
+        RolloutState::Failed => Some(Err(format!("base {name}: {}", rollout.message))),
+        RolloutState::RolledBack => Some(Err(format!("base {name}: rolled back, because {}", rollout.message))),
+        RolloutState::RollingBack => {
+            Some(Ok(format!("base {name}: rolling back, because {}{}", rollout.message, since(rollout))))
+        }
+        RolloutState::Progressing | RolloutState::Done | RolloutState::Superseded => {
+            let done = base.updated;
+            let all = base.desired;
+            let system = base.system.short();
+            let waits = if rollout.message.is_empty() { String::new() } else { format!(", {}", rollout.message) };
+            Some(Ok(format!("base {name}: {done}/{all} nodes with {system}{waits}{}", since(rollout))))
+        }
+    }
+}
+
+/// Returns the time since which a rollout has been waiting, as the end of a line; empty if it is not known.
+fn since(rollout: &RolloutStatus) -> String {
+    if rollout.since == Timestamp::EPOCH {
+        String::new()
+    } else {
+        format!(", since {}", time(rollout.since, "%H:%M:%S"))
+    }
+}
+
+/// Returns what a job that has not succeeded waits for (`Ok`), or why it has failed (`Err`).
+fn job_progress(job: &JobStatus) -> Result<String, String> {
+    let name = &job.name;
+    match (&job.run, &job.last) {
+        (Some(run), _) => Ok(match (&job.message, run.open().and_then(|attempt| attempt.node.as_ref())) {
+            (Some(message), _) => format!("job {name}: {message}"),
+            (None, Some(node)) => format!("job {name}: runs on {node}"),
+            (None, None) => format!("job {name}: is being placed"),
+        }),
+        (None, Some(last)) if last.revision == job.revision && last.outcome == Some(RunOutcome::Failed) => {
+            Err(format!("job {name}: {}", last.message))
+        }
+        (None, _) => Ok(format!("job {name}: has not begun")),
+    }
+}
+
+#[cfg(test)]
+pub mod tests {
+    use icefield_api::{ReplicaStatus, ServiceStatus};
+    use icefield_spec::ReplicaIndex;
+
+    use super::*;
+
+    /// Returns a status with one service of two replicas, each with its state and its message. A replica whose state is `None`
+    /// has no node.
+    pub fn status(states: [(Option<ReplicaState>, Option<&str>); 2], rollout: RolloutState) -> Status {
+        let revision = Revision::of("spec");
+        let replica = |(index, (state, message)): (usize, (Option<ReplicaState>, Option<&str>))| ReplicaStatus {
+            index: ReplicaIndex::new(index as u32),
+            node: state.map(|_| "n".parse().unwrap()),
+            state: state.unwrap_or(ReplicaState::Pending),
+            pid: None,
+            ports: Default::default(),
+            revision: None,
+            restarts: 0,
+            message: message.map(str::to_owned),
+        };
+        let healthy = states.iter().filter(|(state, _)| *state == Some(ReplicaState::Healthy)).count() as u32;
+        let service = ServiceStatus {
+            auto: None,
+            size: None,
+            name: "web".parse().unwrap(),
+            revision,
+            daemon: false,
+            namespace: None,
+            priority: 0,
+            desired: 2,
+            scale: None,
+            running: healthy,
+            healthy,
+            updated: healthy,
+            unknown: 0,
+            rollout: Some(RolloutStatus {
+                from: None,
+                to: revision,
+                state: rollout,
+                message: "it broke".into(),
+                phase: None,
+                paused: false,
+                restarted: None,
+                since: Timestamp::EPOCH,
+                started: Timestamp::EPOCH,
+            }),
+            replicas: states.into_iter().enumerate().map(replica).collect(),
+        };
+        Status {
+            schema: 1,
+            reservations: Vec::new(),
+            index: 1,
+            cluster: None,
+            api: String::new(),
+            leader: None,
+            revision: Some(revision),
+            servers: Vec::new(),
+            conditions: Vec::new(),
+            rebalance: None,
+            hold: None,
+            stale: None,
+            declared_by: Default::default(),
+            services: vec![service],
+            jobs: Vec::new(),
+            bases: Vec::new(),
+            nodes: Vec::new(),
+        }
+    }
+
+    pub const HEALTHY: (Option<ReplicaState>, Option<&str>) = (Some(ReplicaState::Healthy), None);
+
+    #[test]
+    fn is_done_when_all_are_healthy() {
+        let status = status([HEALTHY, HEALTHY], RolloutState::Done);
+        assert_eq!(progress(&status, &Revision::of("spec"), false), Progress::Done { unplaceable: 0 });
+        assert_eq!(progress(&status, &Revision::of("other"), false), Progress::Superseded);
+    }
+
+    #[test]
+    fn a_replica_that_was_not_tried_yet_is_waited_for() {
+        let status = status([HEALTHY, (None, None)], RolloutState::Progressing);
+        assert!(matches!(progress(&status, &Revision::of("spec"), true), Progress::Waiting(_)));
+    }
+
+    #[test]
+    fn a_replica_that_fits_nowhere_is_waited_for_unless_that_is_allowed() {
+        let status = status([HEALTHY, (None, Some("no node has the memory"))], RolloutState::Progressing);
+        assert_eq!(progress(&status, &Revision::of("spec"), true), Progress::Done { unplaceable: 1 });
+        let Progress::Waiting(lines) = progress(&status, &Revision::of("spec"), false) else { panic!("not waiting") };
+        assert!(lines[0].contains("no node has the memory"), "{lines:?}");
+    }
+
+    #[test]
+    fn what_waits_for_a_person_is_told_apart_from_what_goes_on() {
+        let mut status = status([HEALTHY, HEALTHY], RolloutState::Progressing);
+        let rollout = status.services[0].rollout.as_mut().unwrap();
+        rollout.phase = Some(RolloutPhase::Held);
+        rollout.message = "`icefield rollout confirm web`".into();
+        let revision = Revision::of("spec");
+        assert!(matches!(progress(&status, &revision, false), Progress::NeedsApproval(_)));
+        status.services[0].rollout.as_mut().unwrap().message = "goes on after 5s".into();
+        assert!(matches!(progress(&status, &revision, false), Progress::Waiting(_)));
+        status.services[0].rollout.as_mut().unwrap().paused = true;
+        assert!(matches!(progress(&status, &revision, false), Progress::NeedsApproval(_)));
+    }
+
+    #[test]
+    fn a_restart_that_waits_for_nothing_gives_no_reason() {
+        let mut status = status([HEALTHY, HEALTHY], RolloutState::Done);
+        let rollout = status.services[0].rollout.as_mut().unwrap();
+        rollout.restarted = Some(1);
+        rollout.message = String::new();
+        let Progress::Waiting(lines) = progress(&status, &Revision::of("spec"), false) else { panic!("not waiting") };
+        assert_eq!(lines, ["web: 1/2 restarted"]);
+    }
+
+    #[test]
+    fn a_rollback_is_a_failure() {
+        let status = status([HEALTHY, HEALTHY], RolloutState::RolledBack);
+        let Progress::Failed(lines) = progress(&status, &Revision::of("spec"), false) else { panic!("not failed") };
+        assert_eq!(lines, ["web: rolled back, because it broke"]);
+    }
+}

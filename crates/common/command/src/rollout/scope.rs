@@ -1,0 +1,48 @@
+use icefield_api::{HistoryEntry, Status};
+use icefield_client::{Client};
+use icefield_spec::{DeclarationName, Revision, ServiceName};
+
+use super::{Progress, progress};
+
+/// The part of a cluster that a command waits for after it has applied a spec.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Followed<'a> {
+    /// The declaration; `None` for the fleet's.
+    pub part: Option<&'a DeclarationName>,
+    /// The services and jobs; all of the declaration if there are none.
+    pub only: &'a [ServiceName],
+    /// True if replicas that fit nowhere are not waited for.
+    pub allow_unplaced: bool,
+}
+
+impl Followed<'_> {
+    /// Removes everything else from `status`.
+    pub fn restrict(&self, status: &mut Status) {
+        let owners = &status.declared_by;
+        let is_own = |name: &ServiceName| {
+            if self.only.is_empty() { owners.get(name) == self.part } else { self.only.contains(name) }
+        };
+        status.services.retain(|service| is_own(&service.name));
+        status.jobs.retain(|job| is_own(&job.name));
+        if self.part.is_some() || !self.only.is_empty() {
+            status.bases.clear();
+        }
+    }
+
+    /// Restricts `status`, and returns the progress towards the spec with `revision`. Specs that have changed only other
+    /// declarations do not supersede it: `revision` becomes theirs.
+    pub async fn progress(&self, client: &Client, status: &mut Status, revision: &mut Revision) -> Progress {
+        let is_shared = self.part.is_some() || !status.declared_by.is_empty();
+        self.restrict(status);
+        if let Some(newer) = status.revision.filter(|newer| newer != revision) {
+            match client.history().await {
+                Ok(history) if HistoryEntry::only_others_since(&history.entries, *revision, self.part) => {
+                    *revision = newer
+                }
+                Err(_) if is_shared => return Progress::Waiting(Vec::new()),
+                _ => {}
+            }
+        }
+        progress(status, revision, self.allow_unplaced)
+    }
+}

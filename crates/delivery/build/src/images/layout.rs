@@ -1,0 +1,105 @@
+//! Images in files: the OCI image layout, and the older archives of `docker save`.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Component, Path};
+
+use icefield_command::{CommandError};
+use icefield_cache::{Hash};
+use icefield_spec::{ImageFiles, StoredImage};
+use serde::{Deserialize};
+
+use super::manifest::{Blobs, Descriptor, LARGEST_DOCUMENT, digest_of, store_image, suits};
+use super::store::{ImageStore};
+
+/// The most bytes in an archive when it is decompressed.
+const LARGEST_ARCHIVE: u64 = 16 << 30;
+
+/// An image in the `manifest.json` of `docker save`.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct DockerImage {
+    config: String,
+    layers: Vec<String>,
+}
+
+/// Stores the image in an archive. Of several, it takes the first.
+pub(super) fn read_archive(store: &ImageStore<'_>, archive: &Path) -> Result<StoredImage, CommandError> {
+    let read = || {
+        let found = fs::metadata(archive)?;
+        if !found.is_file() {
+            return Err(io::Error::other("it is no file"));
+        }
+        store.image(&(archive, found.ino(), found.len(), found.ctime(), found.ctime_nsec()), || {
+            let directory = store.scratch()?;
+            icefield_archive::extract_files(File::open(archive)?, directory.path(), LARGEST_ARCHIVE)?;
+            match (directory.path().join("index.json").exists(), directory.path().join("manifest.json").exists()) {
+                (true, _) => read_layout(store, directory.path()),
+                (false, true) => read_docker(store, directory.path()),
+                (false, false) => Err(io::Error::other("it has no image; `podman save` or `docker save` writes one")),
+            }
+        })
+    };
+    read().map_err(|error| CommandError::caused_by(format!("cannot use the image in {}", archive.display()), &error))
+}
+
+/// Stores the image in a directory with an OCI image layout. The directory must have no links.
+pub(super) fn read_layout(store: &ImageStore<'_>, directory: &Path) -> io::Result<StoredImage> {
+    let image = store_image(store, &mut LayoutDirectory(directory), &read_document(&directory.join("index.json"))?)?;
+    Ok(named_by_content(image))
+}
+
+/// Gives an image a digest that depends on nothing but its files. An index also has names and times.
+fn named_by_content(image: StoredImage) -> StoredImage {
+    let files = serde_json::to_vec(&image.systems).unwrap_or_default();
+    StoredImage { digest: digest_of(Hash::of(&files)), ..image }
+}
+
+fn read_docker(store: &ImageStore<'_>, directory: &Path) -> io::Result<StoredImage> {
+    let images: Vec<DockerImage> = serde_json::from_slice(&read_document(&directory.join("manifest.json"))?)?;
+    let image = images.first().filter(|image| image.layers.len() <= ImageFiles::MOST_LAYERS);
+    let image = image.ok_or_else(|| io::Error::other("it has no image, or one with too many layers"))?;
+    let file = |name: &str| match Path::new(name)
+        .components()
+        .all(|part| matches!(part, Component::Normal(_) | Component::CurDir))
+    {
+        true => Ok(directory.join(name)),
+        false => Err(io::Error::other(format!("it names {name:?}, which is outside of it"))),
+    };
+    let pack = |name: &String| store.blob(None, |to| fs::hard_link(file(name)?, to));
+    let mut systems = BTreeMap::new();
+    for system in store.systems {
+        if suits(&file(&image.config)?, system)? {
+            let layers = image.layers.iter().map(pack).collect::<io::Result<_>>()?;
+            systems.insert(system.clone(), ImageFiles { config: pack(&image.config)?, layers });
+        }
+    }
+    store.whole(String::new(), systems).map(named_by_content)
+}
+
+/// Reads a manifest or a configuration.
+pub(super) fn read_document(file: &Path) -> io::Result<Vec<u8>> {
+    let mut text = Vec::new();
+    open(file)?.take(LARGEST_DOCUMENT).read_to_end(&mut text)?;
+    Ok(text)
+}
+
+fn open(file: &Path) -> io::Result<File> {
+    let name = file.file_name().unwrap_or_default().display();
+    File::open(file).map_err(|error| io::Error::other(format!("cannot read its part {name}: {error}")))
+}
+
+struct LayoutDirectory<'a>(&'a Path);
+
+impl Blobs for LayoutDirectory<'_> {
+    fn manifest(&mut self, digest: &str) -> io::Result<Vec<u8>> {
+        read_document(&self.0.join("blobs").join(digest.replace(':', "/")))
+    }
+
+    fn copy(&mut self, blob: &Descriptor, to: &Path) -> io::Result<()> {
+        let from = open(&self.0.join("blobs").join(blob.digest.replace(':', "/")))?;
+        io::copy(&mut from.take(blob.size), &mut File::create_new(to)?).map(drop)
+    }
+}

@@ -1,0 +1,37 @@
+use icefield_api::{RegistryLogin, RegistryLoginRequest};
+use icefield_command::CommandError;
+use icefield_command::client::Connector;
+use icefield_command::environment::runtime;
+use icefield_spec::Name;
+
+use super::ImageSources;
+
+/// A secret with logins, and its namespace.
+pub(super) type LoginSecret<'a> = (&'a Name, Option<&'a Name>);
+
+/// Returns the login for a registry: from the secret that the service names, if there is a cluster to ask, and else from this user's
+/// own logins.
+pub(super) fn find(
+    registry: &str,
+    secret: Option<LoginSecret<'_>>,
+    sources: &ImageSources<'_>,
+) -> Result<Option<RegistryLogin>, CommandError> {
+    if let Some((secret, namespace)) = secret {
+        let request = RegistryLoginRequest {
+            secret: secret.clone(),
+            namespace: namespace.cloned(),
+            registry: registry.to_owned(),
+        };
+        if let Some((_, login)) = sources.logins.iter().find(|(known, _)| *known == request) {
+            return Ok(Some(login.clone()));
+        }
+        if let Some(client) = sources.cluster.map(Connector::connect).transpose()?.flatten() {
+            return Ok(Some(runtime()?.block_on(client.registry_login(&request))?));
+        }
+    }
+    // A broken credential helper must not block public images.
+    Ok(icefield_registry::find_credentials(registry).unwrap_or_else(|error| {
+        sources.listener.note(&format!("cannot read the credentials for {registry}, pulling anonymously: {error}"));
+        None
+    }))
+}

@@ -1,0 +1,149 @@
+//! Images from this user's own Podman: those that it builds, and those named `localhost/…`.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fs;
+use std::io::{self, BufRead as _, BufReader, Read as _};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+use icefield_command::{CommandError};
+use icefield_spec::{Dockerfile, StoredImage};
+
+use super::{ImageSources};
+use super::layout::{read_layout};
+use super::manifest::{architecture};
+use super::store::{ImageStore};
+use crate::packages::{within};
+
+/// The number of Podman's last lines that an error shows.
+const SHOWN: usize = 12;
+/// The most files of a build that `icefield dev` watches.
+const WATCHED: usize = 5_000;
+
+/// Builds an image for each system of the cluster. Podman's cache makes that quick if nothing has changed.
+pub(super) fn build(
+    store: &ImageStore<'_>,
+    dockerfile: &Dockerfile,
+    sources: &ImageSources<'_>,
+    watched: &mut Vec<PathBuf>,
+) -> Result<StoredImage, CommandError> {
+    watched.push(sources.directory.join(&dockerfile.context));
+    let context = within(sources.directory, &dockerfile.context)?;
+    let file = dockerfile.file.as_ref().map(|file| within(sources.directory, file)).transpose()?;
+    watched.extend(files_below(&context).into_iter().chain(file.clone()));
+    let build_for = |system: &String| {
+        let id = store.scratch()?;
+        let id = id.path().join("id");
+        let mut command = Command::new("podman");
+        command.args(["--log-level=error", "build", "--layers", "--iidfile"]).arg(&id);
+        if architecture(system) != architecture(std::env::consts::ARCH) {
+            command.arg(format!("--platform=linux/{}", architecture(system)));
+        }
+        command.args(file.iter().flat_map(|file| [Path::new("--file"), file]));
+        command.args(dockerfile.target.iter().map(|target| format!("--target={target}")));
+        command.args(dockerfile.args.iter().map(|(name, value)| format!("--build-arg={name}={value}")));
+        run(command.arg(&context), sources)?;
+        export(store, fs::read_to_string(id)?.trim(), sources)
+    };
+    sources.listener.note(&format!("building the image of {} …", dockerfile.context));
+    let built = store.systems.iter().map(build_for).collect::<io::Result<Vec<_>>>().and_then(|images| {
+        let digest = images.first().map(|image| image.digest.clone()).unwrap_or_default();
+        store.whole(digest, images.into_iter().flat_map(|image| image.systems).collect::<BTreeMap<_, _>>())
+    });
+    built.map_err(|error| failure(format!("cannot build the image of {}", dockerfile.context), &error))
+}
+
+/// Stores an image that this user's Podman has.
+pub(super) fn take_local(
+    store: &ImageStore<'_>,
+    name: &str,
+    sources: &ImageSources<'_>,
+) -> Result<StoredImage, CommandError> {
+    let id =
+        run(Command::new("podman").args(["--log-level=error", "image", "inspect", "--format={{.Id}}", name]), sources);
+    id.and_then(|id| export(store, &id, sources))
+        .map_err(|error| failure(format!("cannot take {name} from Podman"), &error))
+}
+
+fn failure(message: String, error: &io::Error) -> CommandError {
+    let text = error.to_string();
+    let failure = text.lines().fold(CommandError::new(message), |failure, line| failure.cause(line.to_owned()));
+    match text.contains("short-name") {
+        true => failure.hint("write whole names after FROM, such as docker.io/library/python:3"),
+        false => failure,
+    }
+}
+
+fn export(store: &ImageStore<'_>, id: &str, sources: &ImageSources<'_>) -> io::Result<StoredImage> {
+    let id = id.trim_start_matches("sha256:");
+    store.image(&("podman", id), || {
+        let directory = store.scratch()?;
+        run(Command::new("podman").args(["push", "--quiet", id, "oci:image"]).current_dir(directory.path()), sources)?;
+        read_layout(store, &directory.path().join("image"))
+    })
+}
+
+/// Runs Podman, and returns its last line. An error has its last lines.
+fn run(command: &mut Command, sources: &ImageSources<'_>) -> io::Result<String> {
+    let (output, input) = io::pipe()?;
+    let spawned = command.stdin(Stdio::null()).stdout(input.try_clone()?).stderr(input).spawn();
+    // The pipe ends only when the command has given up its ends, too.
+    command.stdout(Stdio::null()).stderr(Stdio::null());
+    let mut child = spawned
+        .map_err(|error| io::Error::other(format!("cannot start podman (Debian: apt install podman): {error}")))?;
+    let (sender, lines) = mpsc::sync_channel(64);
+    std::thread::spawn(move || {
+        let mut output = BufReader::new(output);
+        let mut line = Vec::new();
+        while output.by_ref().take(4_096).read_until(b'\n', &mut line).is_ok_and(|length| length > 0)
+            && sender.send(String::from_utf8_lossy(&line).trim_end().to_owned()).is_ok()
+        {
+            line.clear();
+        }
+    });
+    let started = Instant::now();
+    let mut last = VecDeque::new();
+    loop {
+        match lines.recv_timeout(Duration::from_millis(100)) {
+            Ok(line) => {
+                sources.listener.on_output(&line);
+                last.push_back(line);
+                last.drain(..last.len().saturating_sub(SHOWN));
+            }
+            Err(RecvTimeoutError::Timeout) if child.try_wait()?.is_none() => {}
+            Err(_) => break,
+        }
+        if started.elapsed() > sources.timeout || sources.listener.stop().load(Ordering::Relaxed) {
+            let _ = child.kill();
+            last.push_back("it was ended; --build-timeout gives it more time".into());
+            break;
+        }
+    }
+    match child.wait()?.success() {
+        true => Ok(last.pop_back().unwrap_or_default()),
+        false => Err(io::Error::other(Vec::from(last).join("\n"))),
+    }
+}
+
+/// Returns the files and directories below `top`, outer ones first, without hidden ones.
+fn files_below(top: &Path) -> Vec<PathBuf> {
+    let mut found = vec![top.to_owned()];
+    let mut at = 0;
+    while let Some(path) = found.get(at)
+        && found.len() < WATCHED
+    {
+        let entries = if path.is_symlink() { None } else { fs::read_dir(path).ok() };
+        let entries = entries.into_iter().flatten().flatten();
+        found.extend(
+            entries
+                .filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."))
+                .map(|entry| entry.path())
+                .take(WATCHED),
+        );
+        at += 1;
+    }
+    found
+}

@@ -1,0 +1,66 @@
+//! Pulls images from registries into the store.
+
+use std::io;
+use std::path::Path;
+
+use icefield_cache::Hash;
+use icefield_command::CommandError;
+use icefield_command::environment::{authorities_file, own_binary};
+use icefield_registry::{Endpoint, RegistryError, Repository};
+use icefield_spec::{ImageReference, StoredImage};
+
+use super::ImageSources;
+use super::login::{self, LoginSecret};
+use super::manifest::{Blobs, Descriptor, LARGEST_DOCUMENT, store_image, verify};
+use super::store::ImageStore;
+
+/// Pulls an image, unless the store has the digest that its name resolves to.
+pub(super) fn pull(
+    store: &ImageStore<'_>,
+    reference: &ImageReference,
+    secret: Option<LoginSecret<'_>>,
+    sources: &ImageSources<'_>,
+) -> Result<StoredImage, CommandError> {
+    let failed = |error: &dyn std::error::Error| CommandError::caused_by(format!("cannot pull {reference}"), error);
+    // A mirror does not have private images, and must not get their logins.
+    let mirror = if secret.is_none() { sources.mirror } else { None };
+    let mirror = mirror.map(str::parse::<Endpoint>).transpose().map_err(|error| failed(&error))?;
+    let host = mirror.as_ref().map_or(reference.registry.as_str(), Endpoint::authority).to_owned();
+    let mut repository = Repository {
+        endpoint: mirror.unwrap_or_else(|| Endpoint::of_registry(&host)),
+        name: reference.repository.clone(),
+        login: login::find(&host, secret, sources)?,
+        ca_bundle: authorities_file(),
+        worker: own_binary(),
+    };
+    let digest = match &reference.digest {
+        Some(digest) => Ok(digest.clone()),
+        None => repository.resolve(&reference.tag).map_err(io::Error::other),
+    };
+    let pulled = digest.and_then(|digest| {
+        store.image(&digest, || {
+            sources.listener.note(&format!("pulling {reference} …"));
+            let top = Blobs::manifest(&mut repository, &digest)?;
+            verify(&digest, Hash::of(&top))?;
+            store_image(store, &mut repository, &top)
+        })
+    });
+    pulled.map_err(|error| match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(RegistryError::Denied) => failed(&error).hint(format!(
+            "check its name; for a private image, use `podman login {host}`, or credentials = secret(…)"
+        )),
+        Some(RegistryError::NotFound) => failed(&error)
+            .hint("for a file, write archive(\"FILE\"); for an image of your own Podman, \"localhost/NAME\""),
+        _ => failed(&error),
+    })
+}
+
+impl Blobs for Repository {
+    fn manifest(&mut self, digest: &str) -> io::Result<Vec<u8>> {
+        Repository::manifest(self, digest, LARGEST_DOCUMENT).map_err(io::Error::other)
+    }
+
+    fn copy(&mut self, blob: &Descriptor, to: &Path) -> io::Result<()> {
+        self.download(&blob.digest, blob.size, to).map_err(io::Error::other)
+    }
+}

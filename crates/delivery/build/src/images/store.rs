@@ -1,0 +1,120 @@
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use icefield_command::environment::{home};
+use icefield_command::{CommandError};
+use icefield_cache::{Hash, Packages, StoreDir};
+use icefield_spec::{ImageFiles, Revision, StorePath, StoredImage};
+use serde::{Serialize};
+use tempfile::{TempDir};
+
+use super::manifest::{verify};
+
+/// The time for which an image is kept on this machine after its last use.
+const KEEP: Duration = Duration::from_secs(14 * 24 * 3600);
+
+/// The images and layers that this user's commands have packed, so that none is pulled twice.
+pub(super) struct ImageStore<'a> {
+    packages: Packages,
+    /// The directory with a record for each image and each layer.
+    records: PathBuf,
+    /// The system types of the cluster's nodes.
+    pub(super) systems: &'a BTreeSet<String>,
+}
+
+fn records() -> Result<PathBuf, CommandError> {
+    Ok(home()?.join("packages/images"))
+}
+
+/// Returns the packages of the images that were used lately, and forgets all others.
+pub(crate) fn recently_used() -> Vec<icefield_cache::StorePath> {
+    let mut used = Vec::new();
+    for entry in records().into_iter().filter_map(|directory| fs::read_dir(directory).ok()).flatten().flatten() {
+        let age = entry.metadata().and_then(|record| record.modified()).ok().and_then(|at| at.elapsed().ok());
+        if age.is_some_and(|age| age > KEEP) {
+            let _ = fs::remove_file(entry.path()).or_else(|_| fs::remove_dir_all(entry.path()));
+        } else if let Some(image) = read_record::<StoredImage>(&entry.path()) {
+            let paths = image.systems.values().flat_map(ImageFiles::paths);
+            used.extend(paths.filter_map(|path| path.base_name().parse::<icefield_cache::StorePath>().ok()));
+        }
+    }
+    used
+}
+
+fn read_record<T: serde::de::DeserializeOwned>(file: &Path) -> Option<T> {
+    serde_json::from_slice(&fs::read(file).ok()?).ok()
+}
+
+impl<'a> ImageStore<'a> {
+    pub(super) fn open(systems: &'a BTreeSet<String>) -> Result<Self, CommandError> {
+        let packages = crate::packages::open()?;
+        let records = records()?;
+        fs::create_dir_all(&records)?;
+        Ok(Self { packages, records, systems })
+    }
+
+    /// Returns a directory for files on their way, on the disk that they end on.
+    pub(super) fn scratch(&self) -> io::Result<TempDir> {
+        tempfile::tempdir_in(&self.records)
+    }
+
+    /// Returns the image that was stored for `key` if all its packages are still here, and else has `get` store it.
+    pub(super) fn image(
+        &self,
+        key: &impl Serialize,
+        get: impl FnOnce() -> io::Result<StoredImage>,
+    ) -> io::Result<StoredImage> {
+        let record = self.records.join(Revision::of(&(key, self.systems)).to_string());
+        let is_here =
+            |image: &StoredImage| image.systems.values().flat_map(ImageFiles::paths).all(|path| self.has(path));
+        if let Some(image) = read_record(&record).filter(is_here) {
+            let _ = File::open(record).and_then(|file| file.set_modified(SystemTime::now()));
+            return Ok(image);
+        }
+        let image = get()?;
+        // The record only saves work.
+        let _ = fs::write(record, serde_json::to_vec(&image)?);
+        Ok(image)
+    }
+
+    /// Returns the package with a layer or a configuration. `write` creates its file, unless one with `digest` is here.
+    pub(super) fn blob(
+        &self,
+        digest: Option<&str>,
+        write: impl FnOnce(&Path) -> io::Result<()>,
+    ) -> io::Result<StorePath> {
+        let record = digest.map(|digest| self.records.join(digest.replace(':', "-")));
+        if let Some(path) = record.as_deref().and_then(read_record).filter(|path| self.has(path)) {
+            return Ok(path);
+        }
+        let directory = self.scratch()?;
+        let file = directory.path().join(ImageFiles::BLOB);
+        write(&file)?;
+        if let Some(digest) = digest {
+            verify(digest, Hash::read(File::open(&file)?)?)?;
+        }
+        let packed = self.packages.pack(directory.path(), &mut |_| true)?;
+        let path: StorePath = StoreDir::packages().join(&packed).parse().map_err(io::Error::other)?;
+        if let Some(record) = record {
+            let _ = fs::write(record, serde_json::to_vec(&path)?);
+        }
+        Ok(path)
+    }
+
+    /// Returns an image with these files, unless no node can run it.
+    pub(super) fn whole(&self, digest: String, systems: BTreeMap<String, ImageFiles>) -> io::Result<StoredImage> {
+        if systems.is_empty() && !self.systems.is_empty() {
+            let wanted: Vec<&str> = self.systems.iter().map(String::as_str).collect();
+            return Err(io::Error::other(format!("it is not made for the nodes, which are {}", wanted.join(" and "))));
+        }
+        Ok(StoredImage { digest, systems })
+    }
+
+    fn has(&self, path: &StorePath) -> bool {
+        let parsed = path.base_name().parse::<icefield_cache::StorePath>();
+        parsed.is_ok_and(|path| self.packages.renew(path.hash()).unwrap_or(false))
+    }
+}

@@ -1,0 +1,12 @@
+//! The build pipeline: turns what a spec refers to into content-addressed artifacts that nodes can fetch.
+//!
+//! [`BuildOptions::build`] packs directories and downloads ([`packages`]), pulls or builds container images, runs Nix, and writes
+//! the resulting paths into the spec. `apply`, `icefield dev` and the sandbox of a `git push` all run it.
+
+pub mod cache;
+mod images;
+pub mod packages;
+mod pipeline;
+pub mod pool_image;
+
+pub use pipeline::{BuildFailure, BuildListener, BuildOptions, Builds, Scope, hint_for, nix_arguments};

@@ -1,0 +1,145 @@
+use std::ffi::OsStr;
+use std::path::{Path, PathBuf};
+
+use icefield_command::{CommandError};
+use glob::{MatchOptions, Pattern};
+use icefield_cache::{Packages, StorePath};
+
+
+/// The names that are left out of each package: the history of the files, what Python and macOS add to directories, and the declarations
+/// themselves, so that a change of a declaration alone does not make a new revision.
+const LEFT_OUT: [&str; 7] = [".git", ".hg", ".jj", ".svn", "__pycache__", ".DS_Store", "*.star"];
+
+/// Packs the directory `path` below `base`, without what `exclude` names. `watched` receives everything that was packed.
+pub(super) fn pack(
+    packages: &Packages,
+    base: &Path,
+    path: &str,
+    exclude: &[String],
+    watched: &mut Vec<PathBuf>,
+) -> Result<StorePath, CommandError> {
+    let directory = base.join(path);
+    watched.push(directory.clone());
+    let failed = |error: &dyn std::error::Error| {
+        CommandError::caused_by(format!("the files in {} cannot be packed", directory.display()), error)
+    };
+    let selection = FileSelection::new(exclude)?;
+    // Links further down are packed as links.
+    let top = within(base, path)?;
+    let mut is_wanted = |entry: &Path| {
+        let wanted = entry.strip_prefix(&top).is_ok_and(|below| selection.has(below));
+        if wanted {
+            watched.push(entry.to_owned());
+        }
+        wanted
+    };
+    packages
+        .pack(&top, &mut is_wanted)
+        .map_err(|error| failed(&error).hint("exclude = [\"NAME\"] leaves something out"))
+}
+
+/// Packs the single file `path` below `base`.
+pub(super) fn pack_file(
+    packages: &Packages,
+    base: &Path,
+    path: &str,
+    watched: &mut Vec<PathBuf>,
+) -> Result<StorePath, CommandError> {
+    watched.push(base.join(path));
+    let file = within(base, path)?;
+    if !file.is_file() {
+        return Err(CommandError::new(format!("{} is no file", file.display()))
+            .hint(format!("for a directory, write directory({path:?})")));
+    }
+    let directory = file.parent().unwrap_or(&file);
+    let packed = packages.pack(directory, &mut |entry| entry == file);
+    packed.map_err(|error| CommandError::caused_by(format!("{} cannot be packed", file.display()), &error))
+}
+
+/// Returns the real path of `path` below `base`. The project may be a stranger's, whose link would ship this user's own files.
+pub fn within(base: &Path, path: &str) -> Result<PathBuf, CommandError> {
+    let real = |path: PathBuf| {
+        std::fs::canonicalize(&path)
+            .map_err(|error| CommandError::caused_by(format!("cannot read {}", path.display()), &error))
+    };
+    let project = real(base.join("."))?;
+    let found = real(base.join(path))?;
+    if !found.starts_with(&project) {
+        let message = format!("a symbolic link leads from {path} out of the directory {}", project.display());
+        return Err(CommandError::new(message).hint("copy the files into that directory"));
+    }
+    Ok(found)
+}
+
+/// The files of a directory that are packed.
+struct FileSelection {
+    /// The names that are left out at any depth.
+    names: Vec<Pattern>,
+    /// The paths that are left out.
+    paths: Vec<Pattern>,
+}
+
+impl FileSelection {
+    fn new(exclude: &[String]) -> Result<Self, CommandError> {
+        let mut names = Vec::new();
+        let mut paths = Vec::new();
+        for text in LEFT_OUT.into_iter().chain(exclude.iter().map(String::as_str)) {
+            let whole = text.trim_end_matches('/');
+            let pattern = Pattern::new(whole.trim_start_matches('/')).map_err(|error| {
+                CommandError::caused_by(format!("{text:?} is not a pattern of files to leave out"), &error)
+                    .hint("write a name or a path; * and ? stand for other characters")
+            })?;
+            if whole.contains('/') { paths.push(pattern) } else { names.push(pattern) }
+        }
+        Ok(Self { names, paths })
+    }
+
+    /// True if the entry `below` the directory is packed, as long as the directories above it are.
+    fn has(&self, below: &Path) -> bool {
+        let options = MatchOptions { require_literal_separator: true, ..MatchOptions::default() };
+        let name = Path::new(below.file_name().unwrap_or(OsStr::new("")));
+        let matches = |patterns: &[Pattern], path| patterns.iter().any(|one| one.matches_path_with(path, options));
+        !matches(&self.names, name) && !matches(&self.paths, below)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_may_not_lead_out_of_the_project() {
+        let home = tempfile::tempdir().unwrap();
+        let project = home.path().join("project");
+        for directory in ["project/app", "private/keys"] {
+            std::fs::create_dir_all(home.path().join(directory)).unwrap();
+        }
+        std::os::unix::fs::symlink("app", project.join("inside")).unwrap();
+        std::os::unix::fs::symlink("../private", project.join("outside")).unwrap();
+        let packages = Packages::open(home.path().join("packages")).unwrap();
+        for (path, is_packed) in [(".", true), ("inside", true), ("outside", false), ("outside/keys", false)] {
+            assert_eq!(pack(&packages, &project, path, &[], &mut Vec::new()).is_ok(), is_packed, "{path}");
+        }
+    }
+
+    #[test]
+    fn names_are_left_out_at_any_depth_and_paths_in_one_place() {
+        let exclude = [".venv", "*.log", "docs/*.pdf", "/build/"].map(str::to_owned);
+        let selection = FileSelection::new(&exclude).unwrap();
+        for (path, wanted) in [
+            ("app.py", true),
+            ("icefield.star", false),
+            ("a/.git", false),
+            (".gitignore", true),
+            ("a/b/.venv", false),
+            ("a/x.log", false),
+            ("docs/a.pdf", false),
+            ("docs/old/a.pdf", true),
+            ("build", false),
+            ("a/build", true),
+        ] {
+            assert_eq!(selection.has(Path::new(path)), wanted, "{path}");
+        }
+        assert!(FileSelection::new(&["a[".to_owned()]).is_err());
+    }
+}

@@ -1,0 +1,135 @@
+use std::fs::{self, File, Permissions};
+use std::io::{self, Write};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::time::Duration;
+
+use icefield_command::environment::{home, runtime};
+use icefield_command::{CommandError};
+use icefield_command::client::{public_http};
+use icefield_archive::{extract};
+use icefield_cache::{Hash, LARGEST_PACKAGE, Packages, StorePath};
+use icefield_client::{Http, HttpOptions};
+use tokio::time::{timeout};
+
+
+/// The longest pause of a server while it sends a file, and the longest time for the whole file.
+const PAUSE: Duration = Duration::from_secs(30);
+const LONGEST: Duration = Duration::from_secs(1800);
+
+/// Packs the files of the archive or the program at `url`, whose hash must be `sha256`. It is downloaded only if no earlier command
+/// has packed it.
+pub(super) fn pack(packages: &Packages, url: &str, sha256: Option<&str>) -> Result<StorePath, CommandError> {
+    let failed =
+        |error: &dyn std::error::Error| CommandError::caused_by(format!("the files of {url} cannot be packed"), error);
+    let declared = sha256.map(parse).transpose()?;
+    // The record of a hash names the package that was made of the file.
+    let records = home()?.join("packages/downloads");
+    let record = |hash: Hash| records.join(hash.base32());
+    if let Some(hash) = declared
+        && let Ok(name) = fs::read_to_string(record(hash))
+        && let Ok(path) = name.parse::<StorePath>()
+        && packages.renew(path.hash()).unwrap_or(false)
+    {
+        return Ok(path);
+    }
+    fs::create_dir_all(&records)?;
+    let home = tempfile::tempdir_in(&records)?;
+    let file = home.path().join("file");
+    runtime()?.block_on(download(url, &file))?;
+    let hash = Hash::read(File::open(&file)?)?;
+    match declared {
+        Some(declared) if declared == hash => {}
+        Some(declared) => {
+            return Err(CommandError::new(format!("{url} is another file than declared"))
+                .cause(format!("declared: sha256 = \"{}\"", declared.hex()))
+                .cause(format!("it has:   sha256 = \"{}\"", hash.hex()))
+                .hint("find out why it has changed before you declare the new hash"));
+        }
+        None => {
+            return Err(CommandError::new(format!("fetch({url:?}) needs the hash of the file"))
+                .hint(format!("if it is the right file, add sha256 = \"{}\"", hash.hex())));
+        }
+    }
+    let files = home.path().join("files");
+    fs::create_dir(&files)?;
+    if !extract(File::open(&file)?, &files, LARGEST_PACKAGE).map_err(|error| failed(&error))? {
+        let program = files.join(program_name(url));
+        fs::rename(&file, &program)?;
+        fs::set_permissions(&program, Permissions::from_mode(0o755))?;
+    }
+    let path = packages.pack(only_directory(&files)?.as_deref().unwrap_or(&files), &mut |_| true);
+    let path = path.map_err(|error| failed(&error))?;
+    // The record only saves a download.
+    let _ = fs::write(record(hash), path.as_str());
+    Ok(path)
+}
+
+/// Parses a hash as `sha256sum` or Nix writes it.
+fn parse(text: &str) -> Result<Hash, CommandError> {
+    let written = if text.starts_with("sha256-") { text.to_owned() } else { format!("sha256:{text}") };
+    written.parse().map_err(|error| CommandError::caused_by(format!("{text:?} is not a hash"), &error))
+}
+
+async fn download(url: &str, to: &Path) -> Result<(), CommandError> {
+    let failed = |error: &dyn std::error::Error| CommandError::caused_by(format!("cannot download {url}"), error);
+    let options = HttpOptions { redirects: true, connect: PAUSE, ..HttpOptions::default() };
+    let http = if url.starts_with("http://") { Http::new(options, None) } else { public_http(options)? };
+    let load = async {
+        let late = || CommandError::new(format!("{url} sends nothing for {} seconds", PAUSE.as_secs()));
+        let answer = timeout(PAUSE, http.client().get(url).send()).await.map_err(|_| late())?;
+        let mut answer =
+            answer.and_then(|answer| answer.error_for_status()).map_err(|error| failed(&error.without_url()))?;
+        let mut file = io::BufWriter::new(File::create_new(to)?);
+        let mut size = 0;
+        while let Some(piece) =
+            timeout(PAUSE, answer.chunk()).await.map_err(|_| late())?.map_err(|error| failed(&error.without_url()))?
+        {
+            size += piece.len() as u64;
+            if size > LARGEST_PACKAGE {
+                let most = LARGEST_PACKAGE >> 20;
+                return Err(CommandError::new(format!("{url} has more than {most} MiB, the most for a package")));
+            }
+            file.write_all(&piece)?;
+        }
+        file.flush()?;
+        Ok(())
+    };
+    let late = || CommandError::new(format!("{url} is not here after {} minutes", LONGEST.as_secs() / 60));
+    timeout(LONGEST, load).await.unwrap_or_else(|_| Err(late()))
+}
+
+/// Returns the name for a single program: the last part of its address.
+fn program_name(url: &str) -> String {
+    let path = url.split(['?', '#']).next().unwrap_or_default();
+    let path = path.split_once("://").map_or(path, |(_, rest)| rest);
+    let name = path.split('/').skip(1).last().unwrap_or_default();
+    if matches!(name, "" | "." | "..") { "program".to_owned() } else { name.to_owned() }
+}
+
+/// Returns the directory that contains all files, if there is one. Most archives are made so that they fill no directory with their files.
+/// Only `bin` stays, because programs are looked for there.
+fn only_directory(files: &Path) -> io::Result<Option<std::path::PathBuf>> {
+    let entries: Vec<_> = fs::read_dir(files)?.collect::<Result<_, _>>()?;
+    match &entries[..] {
+        [entry] if entry.file_type()?.is_dir() && entry.file_name() != "bin" => Ok(Some(entry.path())),
+        _ => Ok(None),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_program_is_named_after_its_address() {
+        for (url, name) in [
+            ("https://a.example/v1/tool?x=/y", "tool"),
+            ("https://a.example/", "program"),
+            ("https://a.example", "program"),
+            ("https://a.example/a/..", "program"),
+        ] {
+            assert_eq!(program_name(url), name);
+        }
+    }
+}

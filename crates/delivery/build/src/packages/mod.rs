@@ -1,0 +1,100 @@
+//! The files that programs come with: packed from directories and downloads, and sent to the cluster.
+
+mod closures;
+mod directory;
+mod download;
+mod send;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use icefield_command::environment::{home};
+use icefield_command::{CommandError};
+use icefield_cache::{Packages, StoreDir};
+use icefield_spec::{Package, Spec, StorePath, Unit};
+
+pub use self::closures::{closures_of, local_manifest, publish};
+pub use self::directory::within;
+pub use self::send::send_from;
+pub use self::send::{SendError, send};
+use crate::{BuildFailure};
+
+/// The time for which packed files are kept after their last use.
+const KEEP: Duration = Duration::from_secs(3600);
+
+/// Opens the packages that this user's commands have packed.
+pub fn open() -> Result<Packages, CommandError> {
+    let directory = home()?.join("packages");
+    Packages::open(directory).map_err(|error| CommandError::caused_by("the files of programs cannot be packed", &error))
+}
+
+/// Packs the directories and downloads that `spec` names, and replaces them by the paths of their contents. `directory` is that of the
+/// source file. Returns the files and directories that were packed.
+pub fn pack(spec: &mut Spec, directory: &Path) -> Result<Vec<PathBuf>, BuildFailure> {
+    let services = spec.services.iter_mut().map(|(name, service)| (name, &mut service.unit));
+    let units = services.chain(spec.jobs.iter_mut().map(|(name, job)| (name, &mut job.unit)));
+    let mut unpacked: Vec<_> =
+        units.flat_map(|(name, unit)| unsent(unit).map(move |package| (name, package))).collect();
+    if unpacked.is_empty() {
+        return Ok(Vec::new());
+    }
+    let packages = open()?;
+    let mut watched = Vec::new();
+    // Services often share their files.
+    let mut known: Vec<(Package, StorePath)> = Vec::new();
+    for (name, package) in &mut unpacked {
+        let path = match known.iter().find(|(other, _)| *other == **package) {
+            Some((_, path)) => path.clone(),
+            None => {
+                let packed = match &**package {
+                    Package::Directory { path, exclude } => {
+                        directory::pack(&packages, directory, path, exclude, &mut watched)
+                    }
+                    Package::File { path } => directory::pack_file(&packages, directory, path, &mut watched),
+                    Package::Download { url, sha256 } => download::pack(&packages, url, sha256.as_deref()),
+                    Package::Stored { .. } => continue,
+                };
+                let path = packed.and_then(|path| path_in_cluster(&path));
+                let path = path.map_err(|error| {
+                    let error = error.cause(format!("{name} comes with these files"));
+                    BuildFailure { error, watched: watched.clone() }
+                })?;
+                known.push(((*package).clone(), path.clone()));
+                path
+            }
+        };
+        **package = Package::Stored { path };
+    }
+    Ok(watched)
+}
+
+/// Packs all files of a directory, for a spec that a program generates. [`send`] uploads the package.
+///
+/// # Errors
+/// The files cannot be read or stored, or exceed the size limit of a package.
+pub fn pack_directory(directory: &Path) -> Result<Package, CommandError> {
+    let packed = open()?.pack(directory, &mut |_| true);
+    let path =
+        packed.map_err(|error| CommandError::caused_by(format!("cannot pack {}", directory.display()), &error))?;
+    delete_old();
+    Ok(Package::Stored { path: path_in_cluster(&path)? })
+}
+
+fn path_in_cluster(path: &icefield_cache::StorePath) -> Result<StorePath, CommandError> {
+    let path = StoreDir::packages().join(path).parse::<StorePath>();
+    path.map_err(|error| CommandError::caused_by("the files cannot be named", &error))
+}
+
+/// Deletes the packages that have not been used lately. What stays is deleted another time.
+pub fn delete_old() {
+    if home().is_ok_and(|home| home.join("packages").exists())
+        && let Ok(packages) = open()
+    {
+        let _ = packages.remove_others(crate::images::recently_used(), KEEP);
+    }
+}
+
+/// Returns the files of a unit that are not packed yet.
+fn unsent(unit: &mut Unit) -> impl Iterator<Item = &mut Package> {
+    unit.run.packages_mut().into_iter().filter(|package| package.stored().is_none())
+}

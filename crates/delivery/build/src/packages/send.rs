@@ -1,0 +1,107 @@
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::time::{Duration, Instant};
+
+use icefield_command::{CommandError};
+use bytes::{Bytes};
+use icefield_api::{FilePart};
+use icefield_cache::{Packages};
+use icefield_client::{Client, ClientError};
+use icefield_cluster::state::{packages_of};
+use icefield_spec::{Spec, StorePath};
+
+use super::{open};
+
+/// The longest time for a majority of the servers to get a package after it was sent.
+const SPREADING: Duration = Duration::from_secs(300);
+/// The pause before the cluster is asked again.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// The reason why a package could not be sent.
+#[derive(Debug)]
+pub enum SendError {
+    /// The cluster did not accept it.
+    Client(ClientError),
+    /// It cannot be read here, or is not on most servers in time.
+    Other(CommandError),
+}
+
+impl From<SendError> for CommandError {
+    fn from(error: SendError) -> Self {
+        match error {
+            SendError::Client(error) => error.into(),
+            SendError::Other(error) => error,
+        }
+    }
+}
+
+/// Sends the packages of `spec` that were packed here, unless the cluster has them. `report` receives a line for each that is sent.
+pub async fn send(client: &Client, spec: &Spec, report: impl FnMut(&str)) -> Result<(), SendError> {
+    let paths = packages_of(spec);
+    if paths.is_empty() {
+        return Ok(());
+    }
+    send_from(&open().map_err(SendError::Other)?, client, paths, report).await
+}
+
+/// Does the same for those of `paths` that are among `packages`.
+pub async fn send_from(
+    packages: &Packages,
+    client: &Client,
+    paths: impl IntoIterator<Item = &StorePath>,
+    mut report: impl FnMut(&str),
+) -> Result<(), SendError> {
+    for path in paths {
+        let name = path.base_name();
+        let unreadable = |error: io::Error| {
+            SendError::Other(CommandError::caused_by(format!("the package {} cannot be read", path.short()), &error))
+        };
+        let parsed = name.parse().map_err(|error| unreadable(io::Error::other(error)))?;
+        // Without it, the package was sent before, maybe by somebody else. If not, the servers say so.
+        if let Some((file, size)) = packages.open_nar(&parsed).map_err(unreadable)? {
+            send_one(client, path, (&file, size), &mut report).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn send_one(
+    client: &Client,
+    path: &StorePath,
+    (file, size): (&File, u64),
+    report: &mut impl FnMut(&str),
+) -> Result<(), SendError> {
+    let mut at = 0;
+    let mut part = Bytes::new();
+    let mut complete = None;
+    loop {
+        let progress = client.send_package(path.base_name(), size, at, part).await.map_err(SendError::Client)?;
+        if progress.stored {
+            return Ok(());
+        }
+        if progress.received < size {
+            if at == 0 {
+                report(&format!("sending {} with {} MiB …", path.short(), size.div_ceil(1 << 20)));
+            }
+            at = progress.received;
+            part = read(file, at, size).map_err(|error| SendError::Other(error.into()))?;
+            continue;
+        }
+        if complete.get_or_insert_with(Instant::now).elapsed() > SPREADING {
+            let message = format!("the package {} was sent, but most servers do not get it", path.short());
+            let error = CommandError::new(message).hint("`icefield member list` shows which servers answer");
+            return Err(SendError::Other(error));
+        }
+        part = Bytes::new();
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Reads the next part of a package.
+fn read(file: &File, at: u64, size: u64) -> io::Result<Bytes> {
+    let length = usize::try_from(size.saturating_sub(at)).unwrap_or(usize::MAX).min(FilePart::LARGEST);
+    let mut part = vec![0; length];
+    file.read_exact_at(&mut part, at)?;
+    Ok(part.into())
+}

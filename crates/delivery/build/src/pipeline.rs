@@ -1,0 +1,387 @@
+use std::sync::Arc;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
+
+use icefield_command::environment::{home, variable, own_binary, nix_path};
+use icefield_command::{CommandError};
+use icefield_command::client::{Connector};
+use icefield_api::{RegistryLogin, RegistryLoginRequest};
+use icefield_nix::{Build, BuildCache, Builder, Built, Event, LockFile, Nix, NixConfig, NixError, Target, Targets, fill_in, is_needed, targets};
+use icefield_spec::{Millis, Spec};
+
+use crate::images::{self, ImageSources};
+use crate::{packages};
+
+/// The settings of a build.
+#[derive(Debug, Clone)]
+pub struct BuildOptions {
+/// The Nix executable and store.
+pub nix: NixConfig,
+/// The nixpkgs to use if the spec names none: a path or a flake reference.
+pub nixpkgs: Option<String>,
+/// The `icefield` binary to put into systems and images; by default the running one.
+pub program: Option<PathBuf>,
+/// Remote builders, in the format of `nix --builders`.
+pub builder: Vec<String>,
+/// The URL of the store that gets the results, instead of the cluster's cache.
+pub cache: Option<String>,
+/// The secret key file that signs the results.
+pub key: Option<PathBuf>,
+/// Lifts the restrictions on what Nix expressions can read.
+pub impure: bool,
+/// The timeout of each build.
+pub build_timeout: Millis,
+/// True if the user asked for full build logs.
+pub logs: bool,
+/// The URL of a mirror for public images.
+pub registry_mirror: Option<String>,
+/// The cluster that has the registry credentials.
+pub cluster: Option<Arc<dyn Connector>>,
+/// Registry credentials fetched in advance, for a build that cannot reach the cluster.
+pub logins: Vec<(RegistryLoginRequest, RegistryLogin)>,
+/// The NixOS options that a flake's virtual machine may not set.
+pub reserved: Vec<String>,
+/// Files that Nix expressions must not be able to read, such as the user's login.
+pub private_files: Vec<PathBuf>,
+/// True in the sandbox of a push.
+pub sandboxed: bool,
+/// True to evaluate without building.
+pub evaluate_only: bool,
+}
+
+/// Returns the arguments that pass `nix` on to another `icefield` process.
+pub fn nix_arguments(nix: &NixConfig) -> Vec<OsString> {
+let mut arguments = vec!["--nix".into(), nix.program.clone()];
+if let Some(store) = &nix.store { arguments.extend(["--nix-store".into(), store.into()]); }
+arguments
+}
+
+/// The part of a spec to build, and its source directory.
+#[derive(Debug, Clone, Copy)]
+pub struct Scope<'a> {
+    /// The directory of the source file.
+    pub directory: &'a Path,
+    /// True if bases are built too.
+    pub bases: bool,
+}
+
+/// The result of a successful build.
+#[derive(Debug, Default)]
+pub struct Builds {
+    /// The build results.
+pub built: Vec<Built>,
+    /// The number of results that had been built before from the same input.
+    pub known: usize,
+    /// The source files that the results depend on.
+    pub watched: Vec<PathBuf>,
+}
+
+/// A failed build.
+#[derive(Debug)]
+pub struct BuildFailure {
+    /// The reason.
+pub error: CommandError,
+    /// The source files that the build depends on: after a change to one of them it may succeed.
+    pub watched: Vec<PathBuf>,
+}
+
+impl From<BuildFailure> for CommandError {
+    fn from(failure: BuildFailure) -> Self {
+        failure.error
+    }
+}
+
+impl From<CommandError> for BuildFailure {
+    fn from(error: CommandError) -> Self {
+        Self { error, watched: Vec::new() }
+    }
+}
+
+impl From<NixError> for BuildFailure {
+    fn from(error: NixError) -> Self {
+        CommandError::new("cannot build").cause(error.to_string()).into()
+    }
+}
+
+/// A listener for the progress of builds.
+pub trait BuildListener: Sync {
+    /// Receives an event of the build of `target`.
+    fn on_event(&self, target: &Target, event: Event<'_>);
+    /// Receives a line about a step that may take a while, such as pulling an image.
+    fn note(&self, line: &str);
+    /// Receives a line of output from the build of an image.
+    fn on_output(&self, _line: &str) {}
+    /// Returns the flag that stops all builds once it is set.
+    fn stop(&self) -> &AtomicBool;
+}
+
+/// The maximum number of parallel builds: more would only wait for the same disk.
+const MOST_AT_A_TIME: usize = 8;
+
+
+impl BuildOptions {
+/// Creates the options of a local build that is neither signed nor copied anywhere.
+pub const fn new(nix: NixConfig, build_timeout: Millis) -> Self {
+Self { nix, nixpkgs: None, program: None, builder: Vec::new(), cache: None, key: None, impure: false, build_timeout, logs: false, registry_mirror: None, cluster: None, logins: Vec::new(), reserved: Vec::new(), private_files: Vec::new(), sandboxed: false, evaluate_only: false }
+}
+
+
+    /// Returns these options as arguments for another process.
+    pub fn arguments(&self) -> Vec<OsString> {
+        let mut all = nix_arguments(&self.nix);
+        all.extend(self.nixpkgs.iter().flat_map(|nixpkgs| ["--nixpkgs".into(), nixpkgs.into()]));
+        all.extend(self.program.iter().flat_map(|program| ["--program".into(), program.into()]));
+        for builder in &self.builder {
+            all.extend(["--builder".into(), OsString::from(builder)]);
+        }
+        if let Some(cache) = &self.cache {
+            all.extend(["--cache".into(), OsString::from(cache)]);
+        }
+        if let Some(key) = &self.key {
+            all.extend(["--key".into(), key.clone().into_os_string()]);
+        }
+        if self.impure {
+            all.push("--impure".into());
+        }
+        if let Some(mirror) = &self.registry_mirror {
+            all.extend(["--registry-mirror".into(), OsString::from(mirror)]);
+        }
+        all.extend(["--build-timeout".into(), OsString::from(self.build_timeout.to_string())]);
+        all
+    }
+
+    /// Returns the options for a sandbox, which has a store of its own and neither builders nor keys, and the files of this
+    /// machine that they name.
+    pub fn in_sandbox(&self) -> (Self, Vec<PathBuf>) {
+        let store = format!(
+            "local?store={}&real=/work/nix/store&state=/work/nix/state&log=/tmp/nix",
+            self.nix.store_directory()
+        );
+        let mut readable = Vec::new();
+        let mut local = |text: &Path| match std::fs::canonicalize(text) {
+            Ok(path) if text.is_absolute() || text.starts_with(".") => readable.push_mut(path).clone(),
+            _ => text.to_owned(),
+        };
+        let nix = NixConfig { program: local(self.nix.program.as_ref()).into(), store: Some(store) };
+        let nixpkgs = self.nixpkgs.as_ref().map(|nixpkgs| local(nixpkgs.as_ref()).display().to_string());
+        let program = self.program.as_deref().map(local);
+        (
+            Self { nix, nixpkgs, program, builder: Vec::new(), cache: None, key: None, impure: false, ..self.clone() },
+            readable,
+        )
+    }
+
+    /// Packs the files and builds the programs that `spec` needs, and writes their store paths into it. If there is nothing to build, Nix need not be installed.
+    pub fn build(
+        &self,
+        spec: &mut Spec,
+        scope: &Scope<'_>,
+        listener: &dyn BuildListener,
+    ) -> Result<Builds, BuildFailure> {
+        if self.evaluate_only {
+            return self.with_nix(scope, listener, |scope, nix| targets(spec, scope, nix));
+        }
+        let mut watched = packages::pack(spec, scope.directory)?;
+        let sources = ImageSources {
+            directory: scope.directory,
+            mirror: self.registry_mirror.as_deref(),
+            cluster: self.cluster.as_deref(),
+            logins: &self.logins,
+            timeout: self.build_timeout.duration(),
+            listener,
+        };
+        watched.extend(images::pin(spec, &sources)?);
+        packages::delete_old();
+        if !is_needed(spec, scope.bases) {
+            return Ok(Builds { watched, ..Builds::default() });
+        }
+        let mut builds =
+            self.with_nix(scope, listener, |scope, nix| targets(spec, scope, nix)).map_err(|mut failure| {
+                failure.watched.extend(watched.iter().cloned());
+                failure
+            })?;
+        fill_in(spec, &builds.built);
+        watched.append(&mut builds.watched);
+        Ok(Builds { watched, ..builds })
+    }
+
+    /// Returns the program for systems and images.
+    pub fn program(&self) -> PathBuf {
+        self.program.clone().unwrap_or_else(|| own_binary().into())
+    }
+
+    /// Returns the settings for evaluating the Nix expressions of `scope`.
+    pub fn nix_scope(&self, scope: &Scope<'_>) -> Result<icefield_nix::Scope, BuildFailure> {
+        let wanted = icefield_nix::Scope {
+            directory: scope.directory.to_path_buf(),
+            nixpkgs: self.nixpkgs.clone(),
+            search_path: nix_path(),
+            lock: LockFile::read(scope.directory)?,
+            program: self.program(),
+            bases: scope.bases,
+            impure: self.impure,
+            sandboxed: self.sandboxed,
+            reserved: self.reserved.clone(),
+        };
+        if !self.impure {
+            refuse_private_directory(scope.directory, &self.private_files)?;
+        }
+        Ok(wanted)
+    }
+
+    /// Adds the flakes of `used` that the lock file lacks.
+    fn extend_lock(
+        &self,
+        scope: &icefield_nix::Scope,
+        used: &LockFile,
+        listener: &dyn BuildListener,
+    ) -> Result<(), NixError> {
+        let lock = extended_lock(&scope.lock, used, self.sandboxed, |note| listener.note(note));
+if lock == scope.lock { Ok(()) } else { lock.write(&scope.directory) }
+    }
+
+    /// Builds the targets that `choose` returns, signs the results, and copies them to the cache.
+    pub fn with_nix(
+        &self,
+        scope: &Scope<'_>,
+        listener: &dyn BuildListener,
+        choose: impl FnOnce(&icefield_nix::Scope, &Nix) -> Result<Targets, NixError>,
+    ) -> Result<Builds, BuildFailure> {
+        let nix = Nix::find(self.nix.clone())?;
+        let settings = self.nix_scope(scope)?;
+        let wanted = choose(&settings, &nix)?;
+        self.extend_lock(&settings, &wanted.lock, listener)?;
+        let cache = BuildCache::new(home()?.join("nix"));
+        let builder = Builder {
+            nix: &nix,
+            cache: &cache,
+            jobs: std::thread::available_parallelism().map_or(1, usize::from).min(MOST_AT_A_TIME),
+            timeout: self.build_timeout.duration(),
+            builders: self.builder.clone(),
+            evaluate_only: self.evaluate_only,
+            stop: listener.stop(),
+        };
+        let done = builder.build(&wanted.targets, &|target, event| listener.on_event(target, event))?;
+        let Build { built, cached: known, failed: failures } = done;
+        if !failures.is_empty() {
+            let count = format!("{} of {} could not be built", failures.len(), wanted.targets.len());
+            let error = CommandError::new(format!("{count}; nothing was changed"));
+            let error = failures.iter().fold(error, |error, failure| error.cause(failure.to_string()));
+            let error = failures.iter().find_map(hint_for).into_iter().fold(error, CommandError::hint);
+            return Err(BuildFailure { error, watched: wanted.watched.into_iter().collect() });
+        }
+        let paths: Vec<_> = built.iter().map(|built| built.path.clone()).collect();
+        if let Some(key) = &self.key
+            && !self.evaluate_only
+        {
+            nix.sign(&paths, key)?;
+        }
+        if let Some(cache) = &self.cache
+            && !self.evaluate_only
+        {
+            nix.copy_to(&paths, cache)?;
+        }
+        Ok(Builds { built, known, watched: wanted.watched.into_iter().collect() })
+    }
+}
+
+/// Returns `current` plus the flakes of `used` that it lacks. Existing pins never move, and a sandbox, whose files are discarded, only warns.
+fn extended_lock(current: &LockFile, used: &LockFile, sandboxed: bool, mut note: impl FnMut(&str)) -> LockFile {
+let mut lock = current.clone();
+        for (flake, locked) in used.flakes.iter().filter(|(flake, _)| !current.flakes.contains_key(*flake)) {
+            if sandboxed {
+                note(&format!("{flake} is not pinned: run `icefield lock`, and commit {}", LockFile::NAME));
+            } else {
+                note(&format!("{}: pinned {flake} to {locked}", LockFile::NAME));
+                lock.flakes.insert(flake.clone(), locked.clone());
+            }
+        }
+        lock
+}
+
+/// Returns what a user can do about a failed build, if its cause is a known one.
+pub fn hint_for(failure: &NixError) -> Option<&'static str> {
+    if failure.needs_daemon() {
+        Some(
+            "a build during the evaluation (import from derivation) needs Nix's daemon, or --impure for files that you trust",
+        )
+    } else if failure.is_forbidden() {
+        Some("--impure lets Nix read what else you can read; use it for files that you trust")
+    } else if matches!(failure, NixError::OutOfMemory { .. }) {
+        Some("--impure lifts the limit; use it for files that you trust")
+    } else if failure.lacks_source() {
+        Some(
+            "a flake has only the files that `git add` was run for; a module, those in the declaration's directory that git does not ignore",
+        )
+    } else if failure.lacks_hardware() {
+        Some(
+            "give the base its hardware-configuration.nix, or image = \"qcow2\" if its nodes boot an image, or unmanaged = True",
+        )
+    } else if failure.is_about_sandbox() {
+        Some("--impure builds without a sandbox, if Nix is set up so; use it for files that you trust")
+    } else {
+        None
+    }
+}
+
+/// Refuses a source directory that contains the user's home directory or login file, because Nix expressions can read all of it.
+fn refuse_private_directory(directory: &Path, private_files: &[PathBuf]) -> Result<(), CommandError> {
+    let home = variable("HOME").map(PathBuf::from);
+    let directory = std::fs::canonicalize(directory)?;
+    let mut own = home.iter().chain(private_files).filter_map(|path| std::fs::canonicalize(path).ok());
+    match own.find(|own| own.starts_with(&directory)) {
+        None => Ok(()),
+        Some(own) => Err(CommandError::new(format!(
+            "the file's Nix expressions may read all of {}, and {} is in it",
+            directory.display(),
+            own.display()
+        ))
+        .hint("move the file into a directory of its own; or trust it: --impure")),
+    }
+}
+
+
+#[cfg(test)]
+mod tests {
+use super::*;
+
+fn lock(pins: &[(&str, &str)]) -> LockFile {
+let mut lock = LockFile::default();
+lock.flakes.extend(pins.iter().map(|(flake, pin)| ((*flake).into(), (*pin).into())));
+lock
+}
+
+#[test]
+fn new_flakes_are_pinned_and_existing_pins_stay() {
+let current = lock(&[("a", "old")]);
+let used = lock(&[("a", "new"), ("b", "new")]);
+assert_eq!(extended_lock(&current, &used, false, |_| {}), lock(&[("a", "old"), ("b", "new")]));
+
+let mut warnings = 0;
+assert_eq!(extended_lock(&current, &used, true, |_| warnings += 1), current);
+assert_eq!(warnings, 1);
+}
+
+#[test]
+fn a_sandbox_gets_no_key_cache_or_remote_builder() {
+let options = BuildOptions { key: Some("/secret.key".into()), cache: Some("https://cache".into()), builder: vec!["ssh-ng://builder".into()], impure: true, ..BuildOptions::new(NixConfig { program: "nix".into(), store: None }, Millis::new(1_000)) };
+let (sandboxed, readable) = options.in_sandbox();
+for flag in ["--key", "--cache", "--builder", "--impure"] {
+assert!(options.arguments().contains(&flag.into()));
+assert!(!sandboxed.arguments().contains(&flag.into()), "{flag}");
+}
+assert!(readable.is_empty());
+}
+
+#[test]
+fn a_source_directory_that_contains_the_login_is_rejected() {
+let directory = tempfile::tempdir().unwrap();
+let login = [directory.path().join("login")];
+let project = directory.path().join("project");
+std::fs::write(&login[0], "").unwrap();
+std::fs::create_dir(&project).unwrap();
+assert!(refuse_private_directory(directory.path(), &login).is_err());
+assert!(refuse_private_directory(&project, &login).is_ok());
+}
+}

@@ -1,0 +1,233 @@
+//! The image of a pool: built by Nix or from a root file system, or taken from an earlier build or a cache.
+
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use icefield_command::token_argument::{token_or_file};
+use icefield_command::environment::{home, variable, runtime};
+use icefield_command::{CommandError};
+use icefield_command::client::{checked};
+use icefield_cache::{Destination, Hash, PublicKey, StoreDir, StorePath};
+use icefield_nix::{ImageRequest, image_target};
+use icefield_provision::image::{Format, RootImage};
+use icefield_spec::{Base, Machine, Name, Pool, ServiceName, Spec};
+use serde::{Serialize};
+
+use crate::{BuildOptions, BuildListener, Scope};
+use crate::cache::{http, open, secret_key};
+
+/// The settings for building or fetching an image.
+#[derive(Debug, Clone)]
+pub struct ImageOptions {
+/// The settings of the build.
+pub build: BuildOptions,
+/// Further keys whose signatures are accepted on cached images.
+pub trusted_key: Vec<PublicKey>,
+}
+
+/// An image on this computer.
+#[derive(Debug, Serialize)]
+pub struct PoolImage {
+    /// Its name: the hash of its derivation, its pool and its format.
+    pub name: String,
+    /// The directory with its files.
+    pub directory: PathBuf,
+    /// Its origin.
+pub origin: ImageOrigin,
+}
+
+/// The way in which an image came to this computer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ImageOrigin {
+    /// It was built now.
+    Built,
+    /// It was here already.
+    Unchanged,
+    /// It was fetched from the cache.
+    Fetched,
+}
+
+/// Returns the directory with the newest image of each pool and format that was made of a root file system.
+pub fn image_directory() -> Result<PathBuf, CommandError> {
+    Ok(std::path::absolute(home()?.join("pool-images"))?)
+}
+
+/// Returns a pool of a spec, or an error that suggests one.
+pub fn find_pool<'a>(spec: &'a Spec, name: &Name) -> Result<&'a Pool, CommandError> {
+    spec.pools.get(name).ok_or_else(|| {
+        if let Some((pool, declared)) =
+            name.as_str().rsplit_once('-').and_then(|(pool, _)| spec.pools.get_key_value(pool))
+        {
+            return CommandError::new(format!(
+                "there is no pool {name}, and pool {pool} has only {pool}-1 to {pool}-{}",
+                declared.count
+            ));
+        }
+        let error = CommandError::new(format!("there is no pool {name}"));
+        match icefield_spec::nearest(name.as_str(), spec.pools.keys().map(Name::as_str)) {
+            Some(near) => error.hint(format!("did you mean {near}?")),
+            None => error
+                .hint(format!("declare it: pool(\"{name}\", count = 3, cpu = 2, memory = \"4GiB\", base = \"std\")")),
+        }
+    })
+}
+
+impl ImageOptions {
+    /// Returns the image of a pool. `directory` is that of the declaration.
+    pub fn get(
+        &self,
+        spec: &Spec,
+        directory: &Path,
+        pool: &Name,
+        format: Format,
+listener: &dyn BuildListener,
+    ) -> Result<PoolImage, CommandError> {
+        let machine = &find_pool(spec, pool)?.machine;
+        let base = machine.base.as_ref().and_then(|name| spec.bases.get_key_value(name)).ok_or_else(|| {
+            CommandError::new(format!("pool {pool} has no base to make an image of")).hint(
+                "give it base = \"std\", and declare base(\"std\") for NixOS or base(\"std\", root = \"debian.tar\")",
+            )
+        })?;
+        let program = self.build.program();
+        let name = format!("{pool}-{format}");
+        match &base.1.root {
+            Some(_) if self.build.evaluate_only => {
+                Err(CommandError::new("--dry-run is for NixOS images, and this base has a root"))
+            }
+            Some(_) if machine.system != Machine::DEFAULT_SYSTEM => Err(CommandError::new(format!(
+                "pool {pool} is for {}, and images of a root file system are only for {}",
+                machine.system,
+                Machine::DEFAULT_SYSTEM
+            ))),
+            Some(root) => {
+                let time = base.1.time.iter().flat_map(|time| icefield_emit::time_files(&spec.cluster, time));
+                let time: Vec<_> = time.map(|file| (file.path, file.text)).collect();
+                self.of_root(
+                    &name,
+                    RootImage { root: &directory.join(root), program: &program, time: &time, format },
+                    listener,
+                )
+            }
+            None => self.of_nixos(spec, directory, (&name, format), (base, &machine.system), listener),
+        }
+    }
+
+    fn of_nixos(
+        &self,
+        spec: &Spec,
+        directory: &Path,
+        (name, format): (&str, Format),
+        (base, system): ((&Name, &Base), &str), listener: &dyn BuildListener,
+    ) -> Result<PoolImage, CommandError> {
+        if let Some(declared) = base.1.image.as_deref().filter(|declared| *declared != format.name) {
+            return Err(CommandError::new(format!(
+                "base {} has image = {declared:?}, so its systems do not fit a {format} image",
+                base.0
+            ))
+            .hint("declare a base for each format"));
+        }
+        let name: ServiceName =
+            name.parse().map_err(|error| CommandError::caused_by("the pool's name is too long", &error))?;
+        let order = ImageRequest { name: &name, base, system, format: format.name, disk: format.disk };
+        let builds = self
+            .build
+            .with_nix(&Scope { directory, bases: true }, listener, |scope, nix| image_target(spec, &order, scope, nix))?;
+        let path = &builds.built.first().expect("a build without failures has a result").path;
+        let origin = if builds.known == 0 { ImageOrigin::Built } else { ImageOrigin::Unchanged };
+        Ok(PoolImage { name: path.base_name().to_owned(), directory: path.as_str().into(), origin })
+    }
+
+    fn of_root(&self, name: &str, image: RootImage<'_>, listener: &dyn BuildListener) -> Result<PoolImage, CommandError> {
+        let failed =
+            |error: &dyn std::error::Error| CommandError::caused_by(format!("cannot make the image {name}"), error);
+        let derivation = image
+            .derivation()
+            .map_err(|error| failed(&error).hint("docs/machines.md shows how to make a root file system"))?;
+        let ending = format!("-image-{name}");
+        let path: StorePath =
+            format!("{}{ending}", &Hash::of(&derivation).base32()[..32]).parse().map_err(|error| failed(&error))?;
+        let cache = self.cache()?;
+        let key = self.build.key.as_deref().map(secret_key).transpose()?;
+        let trusted: Vec<PublicKey> = key.iter().map(|key| key.public()).chain(self.trusted_key.clone()).collect();
+        if cache.is_some() && trusted.is_empty() {
+            return Err(CommandError::new("images in a cache must be signed")
+                .hint("--key FILE stores and fetches them, --trusted-key KEY only fetches"));
+        }
+        let all = image_directory()?;
+        fs::create_dir_all(&all)?;
+        // An image has files that only root may read, and an unpacked one has programs that are setuid root.
+        fs::set_permissions(&all, Permissions::from_mode(0o700))?;
+        // Two commands at once would build the same image twice, and delete each other's drafts.
+        let lock = File::create(all.join(".lock"))?;
+        if lock.try_lock().is_err() {
+            listener.note("waiting for another command that builds an image …");
+            lock.lock()?;
+        }
+        let directory = all.join(path.as_str());
+        let work = all.join(".work");
+        let runtime = runtime()?;
+        let mut origin = ImageOrigin::Unchanged;
+        if !image
+            .format
+            .disk
+            .into_iter()
+            .chain(["kernel", "initrd", "cmdline"])
+            .all(|file| directory.join(file).exists())
+        {
+            // The tools of a killed command may still be at work, so these directories have names of their own.
+            let [scratch, draft] = ["scratch", "image"].map(|name| work.join(format!("{name}-{}", std::process::id())));
+            delete(&work);
+            fs::create_dir_all(&scratch)?;
+            let fetched =
+                cache.as_ref().map(|cache| runtime.block_on(cache.get_directory(&path, &trusted, &scratch, &draft)));
+            origin =
+                match fetched.transpose().map_err(|error| failed(&error).hint("without --cache, it is built here"))? {
+                    Some(true) => ImageOrigin::Fetched,
+                    Some(false) | None => {
+                        listener.note(&format!("building image {name} …"));
+                        let built = image.build(&scratch, &draft, self.build.build_timeout.duration());
+                        built.inspect_err(|_| delete(&work)).map_err(|error| failed(&error))?;
+                        ImageOrigin::Built
+                    }
+                };
+            fs::set_permissions(&draft, Permissions::from_mode(0o755))?;
+            for file in fs::read_dir(&draft)? {
+                File::open(file?.path())?.sync_all()?;
+            }
+            // Only the newest image of a pool and format is kept. Machines here have their own links to its files.
+            let earlier = fs::read_dir(&all)?
+                .flatten()
+                .filter(|entry| entry.file_name().to_str().and_then(|name| name.get(32..)) == Some(&ending));
+            earlier.for_each(|entry| delete(&entry.path()));
+            fs::rename(&draft, &directory)?;
+            delete(&work);
+        }
+        if let Some((cache, key)) = cache.zip(key) {
+            let stored = runtime.block_on(cache.put_directory(&path, &directory, &key));
+            stored.map_err(|error| CommandError::caused_by("the image is here, but not in the cache", &error))?;
+        }
+        Ok(PoolImage { name: path.to_string(), directory, origin })
+    }
+
+    fn cache(&self) -> Result<Option<Destination>, CommandError> {
+        let Some(url) = &self.build.cache else { return Ok(None) };
+        if let Some(directory) = url.strip_prefix("file://") {
+            return Ok(Some(Destination::Directory(Arc::new(open(directory.as_ref(), Some(&StoreDir::default()))?))));
+        }
+        let url = checked(url)?;
+        let token =
+            variable("ICEFIELD_CACHE_TOKEN").map(|token| token_or_file(&token.to_string_lossy())).transpose()?;
+        Ok(Some(Destination::Url { http: http(&url)?, url, token }))
+    }
+}
+
+/// Deletes a directory, also one with read-only directories in it. What stays is deleted by the next build.
+fn delete(directory: &Path) {
+    if fs::remove_dir_all(directory).is_err() && directory.exists() {
+        let _ = std::process::Command::new("chmod").args(["-R", "u+rwX"]).arg(directory).output();
+        let _ = fs::remove_dir_all(directory);
+    }
+}

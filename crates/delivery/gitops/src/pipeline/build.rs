@@ -1,0 +1,202 @@
+//! Builds a commit in sandboxes, and takes over the results without trusting them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
+use std::io::{self, BufRead as _, BufReader, Read};
+use std::path::Path;
+
+use icefield_command::client::{in_force, is_development};
+use icefield_build::packages::{publish, send_from};
+use icefield_command::{CommandError};
+use icefield_api::operations::{GetCaller};
+use icefield_api::{BranchName, FilePart, RegistryLoginRequest};
+use icefield_cache::{Packages};
+use icefield_cluster::state::{packages_of};
+use icefield_nix::{Nix, NixConfig};
+use icefield_spec::{DeclarationName, Image, ImageReference, Run, Spec, StorePath};
+
+use crate::{Sandbox};
+use super::worker::{BuildJob, BuildResponse, BuildStep, CLOSURES, VARIABLES, units};
+use super::{Pipeline, open_packages};
+use crate::{team_context};
+
+/// The largest spec that a sandbox may answer with, in bytes as JSON.
+const LARGEST_SPEC: u64 = 32 << 20;
+
+/// The files of a commit, and what they are to be.
+pub(super) struct Commit<'a> {
+    /// The declaration; `None` for the fleet's.
+    pub(super) declaration: Option<&'a DeclarationName>,
+    pub(super) branch: &'a BranchName,
+    /// The directory with all files, and the path in it that has the declaration.
+    pub(super) source: (&'a Path, &'a str),
+    pub(super) variables: &'a BTreeMap<String, String>,
+}
+
+impl Pipeline<'_> {
+    /// Returns the spec of a commit. Its packages are in the session's directory, and its closures where nodes find them.
+    pub(super) fn build(&self, commit: &Commit<'_>, is_tried: bool) -> Result<Spec, CommandError> {
+        let session = self.session;
+        let in_force = session.wait(in_force(self.client));
+        let (policy, team) = match commit.declaration {
+            None => (in_force.map(|spec| spec.push_policy()).unwrap_or_default(), None),
+            Some(name) => {
+                in_force.and_then(|spec| Ok((spec.push_policy(), Some(Box::new(team_context(name, spec)?)))))?
+            }
+        };
+        let step = BuildStep::Evaluate { team, branch: commit.branch.clone(), variables: commit.variables.clone() };
+        let mut job = BuildJob { directory: commit.source.1.to_owned(), policy, step };
+        let mut scratch = session.new_path("scratch");
+        let mut answer = self.run(&job, commit.source.0, &session.new_path("work"), &scratch)?;
+        if answer.packages.is_none() {
+            let logins = wanted_logins(&mut answer.spec).into_iter().map(|request| {
+                let login = session.wait(self.client.registry_login(&request))?;
+                Ok::<_, CommandError>((request, login))
+            });
+            job.step = BuildStep::Build { logins: logins.collect::<Result<_, _>>()?, spec: Box::new(answer.spec) };
+            let team = commit.declaration.map(DeclarationName::team);
+            let waiting = || (self.say)("… waiting for other builds on this server");
+            // A team's directory has one user at a time. That also keeps one team from taking all builders.
+            let lock = format!("team.{}", team.map_or("", |team| team.as_str()));
+            let _team = session.directories.lock(&lock, 1, &session.stop, waiting)?;
+            let builders = std::thread::available_parallelism().map_or(2, usize::from).max(2);
+            let _builder = session.directories.lock("builder", builders, &session.stop, waiting)?;
+            scratch = session.new_path("scratch");
+            answer = self.run(&job, commit.source.0, &session.directories.builds(team)?, &scratch)?;
+        }
+        let BuildResponse { spec, packages } = answer;
+        // This drops all bases, whose systems are taken over unchecked.
+        let spec = if commit.declaration.is_some() { spec.into_workloads() } else { spec };
+        // Otherwise the name of another team's package or closure would be enough to run it, and so to read it.
+        let received: BTreeSet<StorePath> = packages.into_iter().flatten().map(|(path, _)| path).collect();
+        if let Some(foreign) = packages_of(&spec).into_iter().find(|path| !received.contains(path)) {
+            return Err(CommandError::new(format!("the package {} was not made from this commit", foreign.short())));
+        }
+        if !is_tried {
+            self.take_closures(&spec, &scratch.join(CLOSURES))?;
+        }
+        Ok(spec)
+    }
+
+    /// Sends packages of the session to the cluster.
+    pub(super) fn send<'a>(&self, paths: impl IntoIterator<Item = &'a StorePath>) -> Result<(), CommandError> {
+        let packages = open_packages(&self.session.packages())?;
+        Ok(self.session.wait(send_from(&packages, self.client, paths, |_| {}))?)
+    }
+
+    fn run(&self, job: &BuildJob, source: &Path, work: &Path, scratch: &Path) -> Result<BuildResponse, CommandError> {
+        let (build, readable) = self.workshop.build.in_sandbox();
+        let mut settings = self.workshop.sandbox.clone();
+        settings.readable.extend(readable);
+        settings.variables.extend(VARIABLES.map(|(name, value)| (name.into(), value.into())));
+        let is_online = matches!(job.step, BuildStep::Build { .. });
+        let sandbox = Sandbox {
+            settings: &settings,
+            policy: &job.policy,
+            is_online,
+            source,
+            work,
+            scratch,
+            stop: &self.session.stop,
+        };
+        let mut command: Vec<OsString> = [Sandbox::PROGRAM, "git", "build"].map(Into::into).into();
+        command.extend(build.arguments());
+        let packages = open_packages(&self.session.packages())?;
+        let input = serde_json::to_vec(job).map_err(io::Error::other)?;
+        match sandbox
+            .run(&command, &input, self.say, |output| receive(output, &packages, job.policy.build_disk.get()))?
+        {
+            (Ok(answer), true) => Ok(answer),
+            // The worker ends with an error, too, if its response is not read to the end.
+            (Err(error), _) if error.kind() != io::ErrorKind::UnexpectedEof => {
+                Err(CommandError::caused_by("the result of the build cannot be used", &error))
+            }
+            _ if is_online => Err(CommandError::new("the build has failed")),
+            _ => Err(CommandError::new("the declaration cannot be used")),
+        }
+    }
+
+    /// Checks the closures that a sandbox has left in the directory `from`, and copies them to where nodes find them.
+    fn take_closures(&self, spec: &Spec, from: &Path) -> Result<(), CommandError> {
+        let closures = spec.units().filter_map(|(_, unit)| unit.run.closures());
+        let services: Vec<StorePath> = closures.flat_map(|closures| closures.values().cloned()).collect();
+        let was_built = |path: &StorePath| from.join(format!("{}.narinfo", &path.base_name()[..32])).exists();
+        let systems: Vec<StorePath> =
+            spec.bases.values().filter_map(|base| base.system.clone()).filter(was_built).collect();
+        let paths = [&*services, &*systems].concat();
+        if paths.is_empty() {
+            return Ok(());
+        }
+        if !systems.is_empty() && !self.session.wait(self.client.call(GetCaller, [], &()))?.namespaces.is_empty() {
+            return Err(CommandError::new("only a deployer of all namespaces can deploy systems"));
+        }
+        let build = &self.workshop.build;
+        let own = build.nix.clone();
+        let directory = self.session.new_path("store").display().to_string();
+        let store = format!(
+            "local?store={}&real={directory}/store&state={directory}/state&log={directory}/log",
+            own.store_directory()
+        );
+        let failed = |error| CommandError::caused_by("what was built cannot be taken over", &error);
+        let nix = Nix::find(NixConfig { store: Some(store), ..own.clone() }).map_err(failed)?;
+        if !services.is_empty() {
+            nix.import(&services, from).map_err(failed)?;
+        }
+        if !systems.is_empty() {
+            nix.import_unchecked(&systems, from).map_err(failed)?;
+        }
+        build.key.iter().try_for_each(|key| nix.sign(&paths, key)).map_err(failed)?;
+        match &build.cache {
+            Some(cache) => nix.copy_to(&paths, cache).map_err(failed),
+            None if is_development(self.client) => {
+                nix.copy_to(&paths, own.store.as_deref().unwrap_or("auto")).map_err(failed)
+            }
+            None => self.session.wait(publish(
+                self.client,
+                (&nix, &open_packages(&self.session.packages())?),
+                spec,
+                self.say,
+            )),
+        }
+    }
+}
+
+/// Returns the logins that the images of a spec need.
+fn wanted_logins(spec: &mut Spec) -> Vec<RegistryLoginRequest> {
+    let mut wanted = Vec::new();
+    for (namespace, unit) in units(spec) {
+        if let Run::Container(container) = &unit.run
+            && let (Some(secret), Image::Registry(name)) = (&container.credentials, &container.image)
+            && let Ok(ImageReference { registry, .. }) = name.parse()
+        {
+            let request = RegistryLoginRequest { secret: secret.clone(), namespace: namespace.cloned(), registry };
+            if !wanted.contains(&request) {
+                wanted.push(request);
+            }
+        }
+    }
+    wanted
+}
+
+/// Reads the response of a worker, and stores its packages, which may have `most` bytes together. Each is checked against its name.
+fn receive(output: &mut dyn Read, packages: &Packages, most: u64) -> io::Result<BuildResponse> {
+    let mut output = BufReader::new(output.take(most));
+    let mut line = String::new();
+    if output.by_ref().take(LARGEST_SPEC).read_line(&mut line)? == 0 {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    let answer: BuildResponse = serde_json::from_str(&line).map_err(io::Error::other)?;
+    let mut part = vec![0; FilePart::LARGEST];
+    for (path, size) in answer.packages.iter().flatten() {
+        let name = path.base_name().parse().map_err(io::Error::other)?;
+        for at in (0..*size).step_by(part.len()) {
+            let part = &mut part[..(size - at).min(FilePart::LARGEST as u64) as usize];
+            output.read_exact(part)?;
+            packages.receive(&name, *size, at, part).map_err(io::Error::other)?;
+        }
+        if packages.open_nar(&name)?.is_none() {
+            return Err(io::Error::other(format!("the package {} is incomplete", path.short())));
+        }
+    }
+    Ok(answer)
+}

@@ -1,0 +1,143 @@
+//! The meaning of a pushed branch.
+
+use icefield_command::client::{in_force};
+use icefield_command::paint::{safe_for_terminal};
+use icefield_build::packages::{send_from};
+use icefield_command::{CommandError};
+use icefield_command::format::{time};
+use icefield_api::operations::{GetReleases};
+use icefield_api::{ApplyRequest, Declaration};
+use icefield_spec::{Bytes, DeclarationName, Spec, StorePath};
+
+use crate::{Deploy, Deployer, GitRequest, KeptRepository, PushError, Session, serve_git};
+use super::build::{Commit};
+use super::rollout::{Waiting, withdrawal};
+use crate::{BuildSettings};
+use super::{Pipeline, open_packages};
+
+/// Serves a git request, deploying the branches that it pushes. Returns the exit code.
+pub fn push(session: &Session, workshop: &BuildSettings, request: &GitRequest) -> u8 { serve_git(session, request, &Deploys { session, workshop }) }
+
+/// Applies the previous release of a stack, and moves its branch back. `say` receives progress messages.
+pub fn rollback(session: &Session, workshop: &BuildSettings, name: &DeclarationName, say: &(dyn Fn(&str) + Sync)) -> Result<(), CommandError> {
+    let mut kept =
+        KeptRepository::enter(session, &name.repository, |ahead| say(&format!("… waiting for pushes: {ahead} ahead")))?;
+    let releases = session.wait(session.client.call(GetReleases, [name], &()))?;
+    let previous =
+        releases.previous().ok_or_else(|| CommandError::new(format!("{name} has no earlier release to go back to")))?;
+    let commit = previous.commit.as_ref().map_or_else(String::new, |commit| format!(", commit {}", commit.short()));
+    say(&format!("going back to the release of {}{commit}", time(previous.entry.at, "%Y-%m-%d %H:%M:%S")));
+    let request = withdrawal(&Declaration::new(name.clone()), Some(previous), &previous.spec);
+    let mut moving = kept.branch_of(name).map(|(branch, _)| branch.clone()).zip(previous.commit.as_ref());
+    match &moving {
+        Some((branch, commit)) if kept.can_move(branch, commit)? => kept.begin_trial(branch, Some(commit))?,
+        _ => moving = None,
+    }
+    let pipeline = Pipeline { session, workshop, client: &session.client, lease: kept.lease(), say };
+    pipeline.plan(&request)?;
+    pipeline.roll_out(request, releases.releases.first(), Waiting { skips: false, confirms: true })?;
+    if let Some((branch, commit)) = moving {
+        kept.move_branch(&branch, Some(commit))?;
+        say(&format!("the branch {branch} is at {} again", commit.short()));
+    }
+    Ok(())
+}
+
+/// Deploys the branches of a push.
+struct Deploys<'a> {
+    session: &'a Session,
+    workshop: &'a BuildSettings,
+}
+
+impl Deployer for Deploys<'_> {
+    fn storage(&self) -> Result<Bytes, PushError> {
+        Ok(self.session.wait(self.session.client.spec())?.map(|spec| spec.push_policy()).unwrap_or_default().storage)
+    }
+
+    fn send(&self, package: &StorePath) -> Result<(), PushError> {
+        let sent = open_packages(&self.session.packages()).and_then(|packages| {
+            Ok(self.session.wait(send_from(&packages, &self.session.client, [package], |_| {}))?)
+        });
+        sent.map_err(|error| refusal(&error))
+    }
+
+    fn deploy(&self, deploy: &Deploy<'_>) -> Result<(), PushError> {
+        let say = |text: &str| deploy.progress.say(&safe_for_terminal(text));
+        let Self { session, workshop } = *self;
+        let pipeline = Pipeline { session, workshop, client: &session.client, lease: deploy.lease, say: &say };
+        pipeline.deploy(deploy).map_err(|error| refusal(&error))
+    }
+}
+
+/// Returns an error with its causes, but without the hints, which are for the command line.
+fn refusal(error: &CommandError) -> PushError {
+    PushError::Refused(error.lines().collect::<Vec<_>>().join("\n"))
+}
+
+impl Pipeline<'_> {
+    fn deploy(
+        &self,
+        Deploy { branch, declaration: name, source, options, .. }: &Deploy<'_>,
+    ) -> Result<(), CommandError> {
+        let releases = self.session.wait(self.client.call(GetReleases, [name], &()))?.releases;
+        if branch.as_str() == "master" && releases.is_empty() {
+            (self.say)(
+                "! this becomes an environment of its own; production is the branch main: `git push REMOTE master:main`",
+            );
+        }
+        let mut variables = releases.first().map(|release| release.variables.clone()).unwrap_or_default();
+        for (name, value) in &options.variables {
+            match value {
+                Some(value) => variables.insert(name.clone(), value.clone()),
+                None => variables.remove(name),
+            };
+        }
+        let spec = match source {
+            Some((_, directory)) => self.build(
+                &Commit { declaration: Some(name), branch, source: (directory, ""), variables: &variables },
+                options.dry_run,
+            )?,
+            None => Spec::empty(self.session.wait(in_force(self.client))?.cluster),
+        };
+        let commit = source.map(|(commit, _)| commit.clone());
+        let declaration = Some(Declaration { name: name.clone(), commit, variables, withdraws: false });
+        let request = ApplyRequest { declaration, ..ApplyRequest::whatever_is_there(spec) };
+        let plan = self.plan(&request)?;
+        let leaves_data = plan.changes.iter().any(|change| change.kind == "volume" && change.action == "orphan");
+        let ends = !releases.is_empty() && request.spec.workloads().is_empty();
+        let danger = if options.confirm { None } else { needs_confirmation(name, ends, leaves_data) };
+match (danger, options.dry_run) {
+            (Some(danger), false) => {
+                Err(CommandError::new(format!("this {danger}; `git push -o confirm` does it")))
+            }
+            (danger, true) => {
+                let more =
+                    danger.map_or_else(String::new, |danger| format!("; it {danger}, so it needs -o confirm"));
+                (self.say)(&format!("✓ dry run: nothing was changed{more}"));
+                Ok(())
+            }
+            (None, false) => self
+                .roll_out(request, releases.first(), Waiting { skips: options.no_wait, confirms: options.confirm })
+                .map(drop),
+        }
+    }
+}
+
+/// Returns the destructive effect for which a push needs `-o confirm`. Branch environments are disposable, and never need it.
+fn needs_confirmation(stack: &DeclarationName, stops_all: bool, orphans_volumes: bool) -> Option<&'static str> {
+if stack.branch.is_some() { None } else if stops_all { Some("stops all of production") } else { orphans_volumes.then_some("orphans volumes of production") }
+}
+
+#[cfg(test)]
+mod tests {
+use super::*;
+
+#[test]
+fn only_destructive_pushes_to_production_need_confirmation() {
+let production = "shop".parse().unwrap();
+assert_eq!(needs_confirmation(&production, false, false), None);
+assert!(needs_confirmation(&production, true, false).unwrap().contains("stops"));
+assert!(needs_confirmation(&production, false, true).unwrap().contains("volumes"));
+assert_eq!(needs_confirmation(&"shop@staging".parse().unwrap(), true, true), None);
+}
+}

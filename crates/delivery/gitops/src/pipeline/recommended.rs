@@ -1,0 +1,65 @@
+//! The changes of a file that `auto(mode = "recommend")` proposes.
+
+use icefield_command::client::NO_WAIT;
+use icefield_api::{Forecast, Sizing};
+use icefield_client::{Client, ClientError};
+use icefield_lang::Edit;
+use icefield_spec::{Autosize, DeclarationName, ServiceName};
+
+
+/// The most services for whose number of replicas something is proposed. Each takes a request.
+const MOST_FORECASTS: usize = 20;
+
+/// Returns the proposals for the services of a declaration.
+pub(super) async fn recommended(
+    client: &Client,
+    declaration: Option<&DeclarationName>,
+) -> Result<Vec<Edit>, ClientError> {
+    let (Some(spec), mut edits) = (client.spec().await?, Vec::new()) else { return Ok(Vec::new()) };
+    let own = || spec.services.iter().filter(|(name, _)| spec.declared_by.get(*name) == declaration);
+    let sized: Vec<_> = own().filter_map(|(name, service)| Some((name, service.unit.autosize?))).collect();
+    if !sized.is_empty() {
+        let status = client.status(None, NO_WAIT).await?;
+        let size_of = |name: &ServiceName| status.services.iter().find(|service| service.name == *name)?.size.as_ref();
+        edits.extend(sized.into_iter().filter_map(|(name, auto)| sizes(name, auto, size_of(name)?)).flatten());
+    }
+    let counted = own().filter(|(_, service)| service.autoscale.as_ref().is_some_and(|auto| auto.recommend));
+    for (name, _) in counted.take(MOST_FORECASTS) {
+        edits.extend(replicas(&client.forecast(name).await?));
+    }
+    Ok(edits)
+}
+
+fn edit(service: &ServiceName, parameter: &'static str, argument: &'static str, value: String) -> Edit {
+    Edit::Auto { service: service.name().to_owned(), parameter, argument, value }
+}
+
+/// Returns the sizes that differ from the declared ones by more than a fifth, once nine tenths of a day were measured.
+fn sizes(service: &ServiceName, auto: Autosize, size: &Sizing) -> Option<impl Iterator<Item = Edit> + use<>> {
+    let asked = size.asked;
+    let proposed = size.proposed?;
+    if size.measured < auto.day * 9 / 10 {
+        return None;
+    }
+    let differs = |asked: u64, proposed: u64| asked.abs_diff(proposed) > asked / 5;
+    let cpu = auto.cpu.filter(|bounds| bounds.recommend).map(|bounds| bounds.clamp(proposed.cpu));
+    let cpu = cpu.filter(|cpu| differs(asked.cpu.millis(), cpu.millis())).map(|cpu| ("cpu", cpu.to_string()));
+    let memory = auto.memory.filter(|bounds| bounds.recommend).map(|bounds| bounds.clamp(proposed.memory));
+    let memory =
+        memory.filter(|memory| differs(asked.memory.get(), memory.get())).map(|memory| ("memory", memory.to_string()));
+    let edits = [cpu, memory]
+        .map(|change| change.map(|(parameter, value)| edit(service, parameter, "start", format!("\"{value}\""))));
+    Some(edits.into_iter().flatten())
+}
+
+/// Returns the number of replicas that the peak of the last day needed, once nine tenths of it were measured. A review takes too long to
+/// follow the load itself.
+fn replicas(forecast: &Forecast) -> Option<Edit> {
+    let needs = || forecast.past.iter().filter_map(|past| past.need);
+    let peak = needs().reduce(f32::max)?;
+    if needs().count() < forecast.past.len() * 9 / 10 {
+        return None;
+    }
+    let replicas = (peak.ceil() as u32).min(forecast.autoscale.max).max(1);
+    (replicas != forecast.replicas).then(|| edit(&forecast.service, "replicas", "min", replicas.to_string()))
+}

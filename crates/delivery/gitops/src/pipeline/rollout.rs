@@ -1,0 +1,246 @@
+//! Applies a spec, tells how its replicas come up, and takes it back if they do not.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use icefield_command::rollout::{StatusFollower, Progress, service_progress, Followed, websites};
+use icefield_command::format::{shortened};
+use icefield_command::exit_code::{FAILED};
+use icefield_command::{CommandError};
+use icefield_command::client::{NO_WAIT};
+use icefield_api::{ApplyRequest, Declaration, PlanReport, Release, ReplicaState, RolloutAction, RolloutState, RolloutStatus, StateVersion, Status};
+use icefield_client::{LogRequest};
+use icefield_cluster::state::{packages_of};
+use icefield_spec::{Revision, ServiceName, Spec, Unit};
+
+use super::{Pipeline};
+
+/// The longest time that a rollout is waited for. Each of its steps has its own deadline, so only a long job takes this long.
+const LONGEST: Duration = Duration::from_secs(30 * 60);
+/// The number of last lines that are shown of a replica that has failed.
+const LOG_LINES: u32 = 15;
+/// The number of services and jobs whose last lines are shown.
+const LOGS: usize = 3;
+
+/// The way in which a rollout is waited for.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Waiting {
+    /// True to return at once.
+    pub(super) skips: bool,
+    /// True to confirm canaries that wait for a person.
+    pub(super) confirms: bool,
+}
+
+/// Returns the request that puts an earlier release in force again; without one, that removes the declaration.
+pub(super) fn withdrawal(declaration: &Declaration, to: Option<&Release>, cluster: &Spec) -> ApplyRequest {
+    let (commit, variables) = to.map(|release| (release.commit.clone(), release.variables.clone())).unwrap_or_default();
+    let spec = to.map_or_else(|| Spec::empty(cluster.cluster.clone()), |release| Spec::clone(&release.spec));
+    let declaration = Declaration { name: declaration.name.clone(), commit, variables, withdraws: true };
+    ApplyRequest { declaration: Some(declaration), ..ApplyRequest::whatever_is_there(spec) }
+}
+
+impl Pipeline<'_> {
+    /// Shows what a request would change, and refuses it if replicas would fit nowhere.
+    pub(super) fn plan(&self, request: &ApplyRequest) -> Result<PlanReport, CommandError> {
+        let report = self.session.wait(self.client.plan(request))?;
+        let is_same = report.changes.is_empty() && report.unplaced.is_empty();
+        (self.say)(&if is_same { "nothing changes".into() } else { (self.workshop.render_plan)(&report) });
+        match report.unplaced.is_empty() {
+            true => Ok(report),
+            false => Err(CommandError::new("some replicas fit nowhere")),
+        }
+    }
+
+    /// Applies a request and waits until what it changes is healthy. If that fails, a team's declaration goes back to the release
+    /// `before`. Returns the version of the apply.
+    pub(super) fn roll_out(
+        &self,
+        request: ApplyRequest,
+        before: Option<&Release>,
+        waiting: Waiting,
+    ) -> Result<StateVersion, CommandError> {
+        self.send(packages_of(&request.spec))?;
+        if self.session.stop.load(std::sync::atomic::Ordering::Relaxed) {
+            return Err(crate::PushError::Cancelled.into());
+        }
+        // From here on it goes to its end even without the pusher, so that the branch says what runs.
+        let request = ApplyRequest { allow_unplaced: false, ..request };
+        let applied = self.session.wait(self.client.apply(&request))?;
+        if waiting.skips {
+            (self.say)("applied; the cluster goes on by itself");
+            return Ok(applied.version);
+        }
+        let Some(failure) = self.session.wait(self.follow(&request, &applied.report, applied.revision, waiting))?
+        else {
+            return Ok(applied.version);
+        };
+        if let Some(declaration) = request.declaration.as_ref()
+            && !self.lease.is_lost()
+        {
+            (self.say)(if before.is_some() { "going back to what ran before" } else { "removing it again" });
+            let back = withdrawal(declaration, before, &request.spec);
+            let not_back = |error: CommandError| {
+                CommandError::new("the rollout has failed, and so has the way back")
+                    .code(FAILED)
+                    .cause(error.lines().collect::<Vec<_>>().join("\n"))
+            };
+            let undone = self.session.wait(self.client.apply(&back)).map_err(|error| not_back(error.into()))?;
+            let confirming = Waiting { confirms: true, ..waiting };
+            if let Some(error) = self.session.wait(self.follow(&back, &undone.report, undone.revision, confirming))? {
+                return Err(not_back(error));
+            }
+        }
+        Err(failure)
+    }
+
+    /// Tells how the changes of a plan come about. Returns the failure of the rollout, if it fails.
+    async fn follow(
+        &self,
+        request: &ApplyRequest,
+        plan: &PlanReport,
+        mut revision: Revision,
+        waiting: Waiting,
+    ) -> Result<Option<CommandError>, CommandError> {
+        let changes = plan.changes.iter().filter(|change| matches!(change.kind.as_str(), "service" | "job"));
+        let changed: Vec<ServiceName> = changes.filter_map(|change| change.name.parse().ok()).collect();
+        let scope = Followed { part: request.part(), only: &changed, allow_unplaced: false };
+        let start = Instant::now();
+        let mut statuses = StatusFollower::new(self.client);
+        let mut told = BTreeSet::new();
+        let mut shown = BTreeSet::new();
+        while !changed.is_empty() {
+            let Some(mut status) = statuses.next(Duration::from_secs(1)).await? else { continue };
+            let progress = scope.progress(self.client, &mut status, &mut revision).await;
+            let mut news = replica_lines(&status);
+            match &progress {
+                // These lines would only repeat what a quick rollout shows anyway.
+                Progress::Waiting(lines) if start.elapsed().as_secs() >= 3 => {
+                    news.extend(lines.iter().map(|line| format!("… {line}")))
+                }
+                _ => {}
+            }
+            news.into_iter().filter(|line| told.insert(line.clone())).for_each(|line| (self.say)(&line));
+            self.show_logs(&status, matches!(progress, Progress::Failed(_)), &mut shown).await;
+            match progress {
+                Progress::Done { .. } => break,
+                Progress::Waiting(_) if start.elapsed() < LONGEST => {}
+                Progress::NeedsApproval(_) if waiting.confirms && self.confirm(&status).await => {}
+                Progress::Waiting(lines) | Progress::NeedsApproval(lines) => {
+                    (self.say)(&format!("! it is in force, and goes on later:\n{}", shortened(lines).join("\n")));
+                    return Ok(None);
+                }
+                Progress::Failed(reasons) => {
+                    return Ok(Some(
+                        shortened(reasons)
+                            .into_iter()
+                            .fold(CommandError::new("the rollout has failed").code(FAILED), CommandError::cause),
+                    ));
+                }
+                Progress::Superseded => {
+                    (self.say)(
+                        "! it is in force, and was changed since by other means, such as a new secret; `status` shows how it goes on",
+                    );
+                    return Ok(None);
+                }
+            }
+        }
+        let mut status = self.client.status(None, NO_WAIT).await?;
+        Followed { only: &[], ..scope }.restrict(&mut status);
+        let name = request.part().map_or_else(|| "the fleet".into(), ToString::to_string);
+        let state = match &request.declaration {
+            _ if request.spec.workloads().is_empty() => "is stopped",
+            Some(declaration) if declaration.withdraws => "is back at its earlier release",
+            _ => "is as declared",
+        };
+        (self.say)(&format!("✓ {name} {state}, after {:.1} s", start.elapsed().as_secs_f64()));
+        addresses(&request.spec, &status).iter().for_each(|address| (self.say)(&format!("  {address}")));
+        Ok(None)
+    }
+
+    /// Confirms the canaries that wait for it. Returns true if there was one.
+    async fn confirm(&self, status: &Status) -> bool {
+        let mut has_confirmed = false;
+        for service in &status.services {
+            // The others refuse it.
+            if self.client.rollout(&service.name, RolloutAction::Confirm).await.is_ok() {
+                (self.say)(&format!("confirmed the canary of {}", service.name));
+                has_confirmed = true;
+            }
+        }
+        has_confirmed
+    }
+
+    /// Shows the last output of new replicas that have crashed, and of what else has failed if the rollout `has_failed`. Each service
+    /// is shown once, and added to `shown`. A crash is shown at once because the verdict can be minutes away, and the log gone by then.
+    async fn show_logs(&self, status: &Status, has_failed: bool, shown: &mut BTreeSet<ServiceName>) {
+        let replicas = status.services.iter().filter_map(|service| {
+            let is_rolling = service.rollout.as_ref().is_some_and(|rollout| rollout.state == RolloutState::Progressing);
+            let crashed = service.replicas.iter().find(|replica| {
+                let is_new = is_rolling && replica.revision == Some(service.revision);
+                is_new && matches!(replica.state, ReplicaState::Failed | ReplicaState::CrashLoop)
+            });
+            let is_failed = has_failed && matches!(service_progress(service, 0), Some(Err(_)));
+            let worst = service.replicas.iter().min_by_key(|replica| replica.state == ReplicaState::Healthy);
+            let replica = if is_failed { crashed.or(worst) } else { crashed };
+            Some((&service.name, replica?.index, None))
+        });
+        let jobs = status.jobs.iter().filter(|job| has_failed && !job.succeeded).filter_map(|job| {
+            let attempt = job.last.as_ref()?.attempts.last()?;
+            Some((&job.name, attempt.index, attempt.node.clone()))
+        });
+        for (name, index, node) in replicas.chain(jobs) {
+            if shown.len() >= LOGS || !shown.insert(name.clone()) {
+                continue;
+            }
+            let request = LogRequest { tail: Some(LOG_LINES), node, ..LogRequest::default() };
+            let read = async {
+                let mut log = self.client.logs(name, index, &request).await.ok()?;
+                while let Some(piece) = log.next().await.ok()? {
+                    piece.lines.iter().for_each(|line| {
+                        (self.say)(&format!("{name}/{index}> {}", String::from_utf8_lossy(&line.text)))
+                    });
+                }
+                Some(())
+            };
+            // The verdict does not depend on it.
+            let _ = tokio::time::timeout(Duration::from_secs(5), read).await;
+        }
+    }
+}
+
+/// Returns a line for each replica that is healthy with the revision that is declared.
+fn replica_lines(status: &Status) -> Vec<String> {
+    let mut lines = Vec::new();
+    for service in status.services.iter().filter(|service| service.desired > 0) {
+        let is_failing =
+            |rollout: &RolloutStatus| !matches!(rollout.state, RolloutState::Progressing | RolloutState::Done);
+        if !service.rollout.as_ref().is_some_and(is_failing) {
+            for replica in service.replicas.iter() {
+                if let (ReplicaState::Healthy, Some(node), true) =
+                    (replica.state, &replica.node, replica.revision == Some(service.revision))
+                {
+                    lines.push(format!("✓ {}/{} is healthy on {node}", service.name, replica.index));
+                }
+            }
+        }
+    }
+    lines
+}
+
+/// Returns the addresses at which the services in `status` are reached: websites as URLs, and the other ports of those that no
+/// other service uses.
+pub fn addresses(spec: &Spec, status: &Status) -> Vec<String> {
+    let mut lines = websites(spec, status);
+    let units = || spec.services.values().map(|service| &service.unit);
+    for service in &status.services {
+        let is_used = units().flat_map(Unit::peers).any(|used| used.literal().name() == service.name.name());
+        let replica = service.replicas.iter().find(|replica| replica.state == ReplicaState::Healthy && !is_used);
+        let node =
+            replica.and_then(|replica| status.nodes.iter().find(|node| replica.node.as_ref() == Some(&node.name)));
+        if let Some((replica, address)) = replica.zip(node.and_then(|node| node.address.as_ref())) {
+            let others = replica.ports.iter().filter(|(name, _)| *name != "http");
+            lines.extend(others.map(|(name, port)| format!("{}: {name} at {address} port {port}", service.name)));
+        }
+    }
+    lines
+}

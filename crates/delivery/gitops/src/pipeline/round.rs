@@ -1,0 +1,358 @@
+//! One round of a followed branch: fetch it, apply a new commit, look for drift, and propose the cluster's own changes.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use icefield_command::{CommandError};
+use icefield_command::format::{count};
+use icefield_command::environment::{now};
+use icefield_api::operations::{GetReleases, StepRound};
+use icefield_api::{ApplyRequest, CommitId, Declaration, Follow, FollowOutcome, FollowReport, PlanReport, Release, RoundStep, ScaleRequest, StateVersion};
+use icefield_lang::{Edit, edit};
+use icefield_spec::{DeclarationName, Image, Revision, Run, Spec};
+use parking_lot::{Mutex};
+
+use crate::{Remote, Session};
+use super::build::{Commit};
+use super::recommended::{recommended};
+use super::rollout::{Waiting};
+use super::worker::{units};
+use crate::{BuildSettings};
+use super::{Pipeline};
+
+/// The value of [`FollowReport::failures`] for a commit whose rollout has failed. Trying it again would harm the service again.
+const FOR_GOOD: u32 = u32::MAX;
+
+/// Carries out the round that the endpoint has claimed, and reports it.
+pub fn sync(
+    session: &Session,
+    workshop: &BuildSettings,
+    declaration: Option<&DeclarationName>,
+    turn: u64,
+) -> Result<(), CommandError> {
+    let server = session.client.clone();
+    let claim = RoundStep::Claim { declaration: declaration.cloned(), turn };
+    let claimed = session.wait(server.call(StepRound, [], &claim))?;
+    let Some(status) = claimed.status else { return Ok(()) };
+    let lease = session.keep_lease(move || {
+        let server = server.clone();
+        let claim = claim.clone();
+        async move { server.call(StepRound, [], &claim).await.map(drop) }
+    });
+    let output = Mutex::new(Vec::new());
+    let say = |text: &str| {
+        let mut output = output.lock();
+        output.extend(text.lines().map(str::to_owned));
+        let surplus = output.len().saturating_sub(FollowReport::DETAILS - 10);
+        output.drain(..surplus);
+    };
+    let client = session.connections.client(status.user.as_ref());
+    let pipeline = Pipeline { session, workshop, client: &client, lease: &lease, say: &say };
+    let at = now();
+    let outcome = FollowOutcome::Unreachable;
+    let details = Vec::new();
+    let report = status.report.unwrap_or(FollowReport {
+        recommended: None,
+        at,
+        outcome,
+        fetched: None,
+        applied: None,
+        compared: None,
+        details,
+        failures: 0,
+    });
+    let mut round = Round { pipeline, declaration, follow: &status.follow, report };
+    if let Err(error) = round.run(claimed.credentials.as_ref()) {
+        let output = output.lock();
+        let lines = error.lines().take(10).chain(output.iter().map(String::as_str));
+        round.report.details = lines.map(|line| line.to_owned().into()).collect();
+    }
+    let step = RoundStep::Report { declaration: declaration.cloned(), turn, report: round.report };
+    session.wait(session.client.call(StepRound, [], &step))?;
+    Ok(())
+}
+
+struct Round<'a> {
+    pipeline: Pipeline<'a>,
+    declaration: Option<&'a DeclarationName>,
+    follow: &'a Follow,
+    /// The report of the last round, which becomes that of this one.
+    report: FollowReport,
+}
+
+impl Round<'_> {
+    /// Updates the report. After an error, its outcome says how far the round has come.
+    fn run(&mut self, credentials: Option<&icefield_api::SecretValue>) -> Result<(), CommandError> {
+        let Pipeline { session, workshop, client, .. } = self.pipeline;
+        let before = std::mem::replace(&mut self.report.outcome, FollowOutcome::Unreachable);
+        if let (Some(secret), None) = (&self.follow.credentials, credentials) {
+            return Err(CommandError::new(format!(
+                "there is no secret {secret} with the login; `icefield secret set` makes it"
+            )));
+        }
+        let policy = session.wait(client.spec())?.map(|spec| spec.push_policy()).unwrap_or_default();
+        let remote = Remote::new(session, (&workshop.sandbox, &policy), self.declaration, (self.follow, credentials))?;
+        let commit = remote.fetch()?;
+        let (releases, changed) = self.history()?;
+        let (recommended, is_proposed) = self.recommended();
+        let report = &mut self.report;
+        if !begin_attempt(report, before, &commit, changed, is_proposed) { return Ok(()); }
+remote.check_signatures(report.applied.as_ref(), &commit)?;
+        report.compared = changed;
+        self.reconcile(&remote, commit, releases.first(), recommended)
+    }
+
+    /// Returns the proposals of `auto()`, and true if the last round has had the same ones. No deploy fails for want of them.
+    fn recommended(&mut self) -> (Vec<Edit>, bool) {
+        let Pipeline { session, client, .. } = self.pipeline;
+        let edits = self.follow.review.as_ref().and_then(|_| session.wait(recommended(client, self.declaration)).ok());
+        let Some(edits) = edits else { return (Vec::new(), true) };
+        let hash = (!edits.is_empty()).then(|| Revision::of(&edits.iter().map(describe).collect::<Vec<_>>()));
+        let is_same = std::mem::replace(&mut self.report.recommended, hash) == hash;
+        (edits, is_same)
+    }
+
+    /// Returns the declaration's releases, and the version of its last change.
+    fn history(&self) -> Result<(Vec<Release>, Option<StateVersion>), CommandError> {
+        let Pipeline { session, client, .. } = self.pipeline;
+        let entries = session.wait(client.history())?.entries;
+        let releases = match self.declaration {
+            Some(name) => session.wait(client.call(GetReleases, [name], &()))?.releases,
+            None => Vec::new(),
+        };
+        let own = entries.iter().filter(|entry| entry.declaration.as_ref() == self.declaration);
+        let released = releases.iter().map(|release| &release.entry).filter(|entry| !entry.changed.is_empty());
+        let changed = own.chain(released).map(|entry| entry.version).max();
+        Ok((releases, changed))
+    }
+
+    /// Builds a commit, and applies it if it is new or if drift is to be healed.
+    fn reconcile(
+        &mut self,
+        remote: &Remote<'_>,
+        commit: CommitId,
+        before: Option<&Release>,
+        recommended: Vec<Edit>,
+    ) -> Result<(), CommandError> {
+        let pipeline = self.pipeline;
+        let follow = self.follow;
+        let directory = pipeline.session.new_path("source");
+        remote.git.check_out(&commit, &directory)?;
+        let source = (directory.as_path(), follow.directory.as_str());
+        let variables = &follow.variables;
+        let mut spec = pipeline
+            .build(&Commit { declaration: self.declaration, branch: &follow.branch, source, variables }, false)?;
+        let declaration = self.declaration.cloned().map(Declaration::new);
+        let declaration =
+            declaration.map(|new| Declaration { commit: Some(commit.clone()), variables: variables.clone(), ..new });
+        let mut edits = pinned_digests(&mut spec);
+        let request = ApplyRequest { declaration, ..ApplyRequest::whatever_is_there(spec) };
+        let mut plan = pipeline.plan(&request)?;
+        let is_new = self.report.applied.as_ref() != Some(&commit);
+        if is_new {
+            // They were made for the commit before.
+            self.report.recommended = None;
+        } else {
+            edits.extend(recommended);
+        }
+        // An apply ends a scale if the file has another number than before.
+        plan.scaled.retain(|scaled| scaled.file == scaled.scale.declared);
+        let mut details = drift(&plan, is_new);
+        let outcome = match (details.is_empty(), follow.heal) {
+            (true, _) => FollowOutcome::InSync,
+            (false, true) => FollowOutcome::Healed,
+            (false, false) => FollowOutcome::Drifted,
+        };
+        for scaled in &plan.scaled {
+            if follow.heal {
+                pipeline.session.wait(
+                    pipeline.client.scale(&scaled.service, &ScaleRequest { replicas: None, allow_unplaced: true }),
+                )?;
+            } else {
+                edits.push(Edit::Replicas {
+                    service: scaled.service.name().to_owned(),
+                    replicas: scaled.scale.replicas,
+                });
+            }
+        }
+        if is_new || outcome == FollowOutcome::Healed {
+            let version = pipeline.roll_out(request, before, Waiting::default()).inspect_err(|error| {
+                if error.exit_code() == icefield_command::exit_code::FAILED {
+                    self.report.failures = FOR_GOOD;
+                }
+            })?;
+            self.report.compared = self.report.compared.max(Some(version));
+        }
+        details.extend(
+            self.propose(remote, &commit, &directory, &edits)
+                .unwrap_or_else(|error| Some(error.lines().collect::<Vec<_>>().join(": "))),
+        );
+        self.report.details = details.into_iter().map(Into::into).collect();
+        self.report.outcome = outcome;
+        self.report.applied = Some(commit);
+        self.report.failures = 0;
+        Ok(())
+    }
+
+    /// Pushes the changes as a commit for review, if that is wanted and there are any. Returns a line about it.
+    fn propose(
+        &self,
+        remote: &Remote<'_>,
+        parent: &CommitId,
+        source: &Path,
+        edits: &[Edit],
+    ) -> Result<Option<String>, CommandError> {
+        let Some(branch) = self.follow.review.as_ref() else { return Ok(None) };
+        if edits.is_empty() {
+            return Ok(None);
+        }
+        let files = declaration_files(source, Path::new(&self.follow.directory));
+        let (mut changed, mut lines): (BTreeMap<PathBuf, String>, Vec<String>) = Default::default();
+        for change in edits {
+            let edited = files
+                .iter()
+                .filter_map(|(path, text)| Some((path.clone(), edit(changed.get(path).unwrap_or(text), change)?)));
+            let edited: Vec<_> = edited.collect();
+            lines.extend((!edited.is_empty()).then(|| describe(change)));
+            changed.extend(edited);
+        }
+        if changed.is_empty() {
+            return Ok(Some("nothing is proposed for review: the file computes the values that would change".into()));
+        }
+        let commit = remote.propose(
+            parent,
+            &changed,
+            &format!("Declare what the cluster runs\n\n{}\n", lines.join("\n")),
+            branch,
+        )?;
+        Ok(Some(format!(
+            "commit {} on the branch {branch} proposes {}",
+            commit.short(),
+            count(lines.len() as u64, "change")
+        )))
+    }
+}
+
+/// Decides if the fetched `commit` must be built and compared, and updates `report`. An attempt counts as failed until it succeeds.
+///
+/// `before` is the previous outcome, and `changed` the version at which the stack last changed.
+fn begin_attempt(report: &mut FollowReport, before: FollowOutcome, commit: &CommitId, changed: Option<StateVersion>, is_proposed: bool) -> bool {
+if report.fetched.replace(commit.clone()).as_ref() != Some(commit) {
+            report.failures = 0;
+        }
+        let is_settled = report.applied.as_ref() == Some(commit) && report.compared >= changed && report.failures == 0;
+        if is_settled && is_proposed && before != FollowOutcome::Unreachable {
+            report.outcome = if before == FollowOutcome::Healed { FollowOutcome::InSync } else { before };
+            report.details.retain(|_| before != FollowOutcome::Healed);
+            return false;
+        }
+        report.outcome = FollowOutcome::Failed;
+        report.failures = report.failures.saturating_add(1);
+        // A build may have failed by chance, so it is tried again after ever longer pauses.
+        if !report.failures.is_power_of_two() && (before == FollowOutcome::Failed || report.failures == FOR_GOOD) {
+            return false;
+        }
+        true
+}
+
+/// Returns the line about a change in the message of a commit.
+fn describe(change: &Edit) -> String {
+    match change {
+        Edit::Replicas { service, replicas } => format!("- {service} runs {replicas} replicas"),
+        Edit::Auto { service, parameter, value, .. } => {
+            format!("- {service} needs {parameter} = {value}, by its last day")
+        }
+        Edit::Digest { image, digest } => format!("- {image} is {digest}"),
+    }
+}
+
+/// Returns a line for each difference between the cluster and a commit. Those that a new commit brings are no drift.
+fn drift(plan: &PlanReport, is_new: bool) -> Vec<String> {
+    let changes = plan.changes.iter().filter(|change| change.kind != "replica" && !is_new);
+    let changes = changes.map(|change| {
+        format!("{} {} differs; the branch would {} it: {}", change.kind, change.name, change.action, change.reason)
+    });
+    let scales = plan.scaled.iter().map(|scaled| {
+        let by =
+            scaled.scale.by.as_ref().filter(|by| *by != "local").map_or_else(String::new, |by| format!(" by {by}"));
+        format!("{} was scaled to {}{by}; the branch has {}", scaled.service, scaled.scale.replicas, scaled.file)
+    });
+    changes.chain(scales).take(FollowReport::DETAILS - 1).collect()
+}
+
+/// Returns the digests that the build has chosen for images that the file names by a tag.
+fn pinned_digests(spec: &mut Spec) -> Vec<Edit> {
+    let pinned = units(spec).filter_map(|(_, unit)| match &unit.run {
+        Run::Container(container) => match (&container.image, &container.stored) {
+            (Image::Registry(image), Some(stored)) if !image.contains('@') => {
+                Some(Edit::Digest { image: image.clone(), digest: stored.digest.clone() })
+            }
+            _ => None,
+        },
+        _ => None,
+    });
+    pinned.collect()
+}
+
+/// Returns the texts of the Starlark files in `directory` and below, by their paths within `source`. No link is followed.
+fn declaration_files(source: &Path, directory: &Path) -> BTreeMap<PathBuf, String> {
+    /// The most bytes that are read in all.
+    const MOST: u64 = 16 << 20;
+    let mut files = BTreeMap::new();
+    let mut directories = vec![PathBuf::new()];
+    let mut bytes = 0;
+    while let Some(next) = directories.pop() {
+        for entry in fs::read_dir(source.join(&next)).into_iter().flatten().flatten() {
+            let (path, Ok(found)) = (next.join(entry.file_name()), entry.metadata()) else { continue };
+            if found.is_dir() {
+                directories.push(path);
+            } else if found.is_file()
+                && path.starts_with(directory)
+                && path.extension().is_some_and(|ending| ending == "star")
+            {
+                bytes += found.len();
+                files.extend(
+                    (bytes <= MOST).then(|| fs::read_to_string(entry.path()).ok()).flatten().map(|text| (path, text)),
+                );
+            }
+        }
+    }
+    files
+}
+
+#[cfg(test)]
+mod tests {
+use super::*;
+
+fn commit(digit: &str) -> CommitId { digit.repeat(40).parse().unwrap() }
+
+fn in_sync() -> FollowReport {
+FollowReport { recommended: None, at: icefield_spec::Timestamp::EPOCH, outcome: FollowOutcome::InSync, fetched: Some(commit("a")), applied: Some(commit("a")), compared: None, details: Vec::new(), failures: 0 }
+}
+
+fn attempts(report: &mut FollowReport, digit: &str) -> bool { begin_attempt(report, report.outcome, &commit(digit), None, true) }
+
+#[test]
+fn an_applied_commit_is_built_again_only_after_the_stack_changed() {
+let mut report = in_sync();
+assert!(!attempts(&mut report, "a"));
+assert_eq!(report.outcome, FollowOutcome::InSync);
+assert!(begin_attempt(&mut report, FollowOutcome::InSync, &commit("a"), "7".parse().ok(), true));
+}
+
+#[test]
+fn a_failing_build_is_retried_with_exponential_backoff() {
+let mut report = in_sync();
+let mut tried = Vec::new();
+for poll in 1..=20 { if attempts(&mut report, "b") { tried.push(poll); } }
+assert_eq!(tried, [1, 2, 4, 8, 16]);
+}
+
+#[test]
+fn a_failed_rollout_waits_for_a_new_commit_even_after_an_outage() {
+let mut report = FollowReport { fetched: Some(commit("b")), failures: FOR_GOOD, outcome: FollowOutcome::Unreachable, ..in_sync() };
+assert!(!attempts(&mut report, "b"));
+assert!(attempts(&mut report, "c"));
+}
+}

@@ -1,0 +1,224 @@
+//! The part of a build that runs in the sandbox. It reads a [`BuildJob`], and writes a [`BuildResponse`] as a line of JSON, followed
+//! by the packages that it names. Everything for people goes to standard error.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::path::Path;
+
+use crate::{Proposal, flake_machine, propose};
+use icefield_build::{packages, BuildOptions, Scope, BuildListener};
+use icefield_command::{ROOT_FILE, CommandError};
+use icefield_compose::compose::ProjectFiles;
+use icefield_api::{BranchName, RegistryLogin, RegistryLoginRequest};
+use icefield_cluster::state::{packages_of};
+use icefield_lang::{TeamContext};
+use icefield_nix::{Nix, is_needed};
+use icefield_spec::{Base, Name, NixModule, Package, PushPolicy, Run, Spec, StorePath, Unit, Vmm};
+use serde::{Deserialize, Serialize};
+
+
+/// The directory within `/tmp` that gets the closures, as a binary cache.
+pub(super) const CLOSURES: &str = "closures";
+
+/// The order for a sandbox.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct BuildJob {
+    /// The directory of the commit with the declaration.
+    pub(super) directory: String,
+    pub(super) policy: PushPolicy,
+    pub(super) step: BuildStep,
+}
+
+/// The two steps of a build. Most pushes need only the first one, in which no program of the repository runs.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum BuildStep {
+    /// Evaluates the declaration, and packs its files if that is all it needs. It has no network.
+    Evaluate { team: Option<Box<TeamContext>>, branch: BranchName, variables: BTreeMap<String, String> },
+    /// Downloads and builds what an evaluated spec needs.
+    Build { spec: Box<Spec>, logins: Vec<(RegistryLoginRequest, RegistryLogin)> },
+}
+
+/// The result of a step. The endpoint trusts nothing in it.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct BuildResponse {
+    pub(super) spec: Spec,
+    /// The packages that follow, each with its size in bytes; `None` if the spec needs the second step.
+    pub(super) packages: Option<Vec<(StorePath, u64)>>,
+}
+
+/// Returns the units of a spec's services and jobs, each with its namespace.
+pub(super) fn units(spec: &mut Spec) -> impl Iterator<Item = (Option<&Name>, &mut Unit)> {
+    let services = spec.services.values_mut().map(|service| (service.namespace.as_ref(), &mut service.unit));
+    services.chain(spec.jobs.values_mut().map(|job| (job.namespace.as_ref(), &mut job.unit)))
+}
+
+
+/// The language front end of a build, which also shows the user the diagnostics.
+pub trait Evaluator {
+/// Returns the files of the project in `directory`, from which a missing `icefield.star` is generated.
+fn project(&self, directory: &Path) -> impl ProjectFiles;
+
+/// Evaluates the `icefield.star` in `directory`, or `text` in its place.
+fn evaluate(&self, directory: &Path, text: Option<String>, variables: BTreeMap<String, String>, team: Option<TeamContext>) -> Result<Spec, CommandError>;
+}
+
+/// Runs a job inside the sandbox, and writes the response and the packages to `output`.
+pub fn run_build(BuildJob { directory, policy, step }: BuildJob, mut build: BuildOptions, evaluator: &impl Evaluator, listener: &dyn BuildListener, output: &mut dyn Write) -> Result<(), CommandError> {
+    let directory = packages::within(Path::new("/source"), &directory)?;
+    let mut spec = match step {
+        BuildStep::Evaluate { team, branch, variables } => {
+            let is_team = team.is_some();
+            let mut spec = evaluate(&directory, team.map(|team| *team), &branch, variables, &policy, evaluator, listener)?;
+customise(&mut spec, if is_team { policy.customise.as_ref() } else { None })?;
+            if is_team {
+                // Those of the fleet are there only to check the team's file.
+                spec.bases.values_mut().for_each(|base| *base = Base { unmanaged: true, ..Base::default() });
+            }
+            if is_needed(&spec, true) || units(&mut spec).any(|(_, unit)| needs_network(&unit.run)) {
+                return write(output, &BuildResponse { spec, packages: None });
+            }
+            spec
+        }
+        BuildStep::Build { spec, logins } => {
+            configure_podman()?;
+            build.logins = logins;
+            build.reserved = policy.reserved;
+            *spec
+        }
+    };
+    build.build_timeout = policy.build_time;
+    build.sandboxed = true;
+    build.build(&mut spec, &Scope { directory: &directory, bases: true }, listener)?;
+    export_systems(&spec, &build)?;
+    export_closures(&mut spec, &build)?;
+    let packed = packages::open()?;
+    let mut files = Vec::new();
+    for path in packages_of(&spec) {
+        let name = path.base_name().parse().map_err(io::Error::other)?;
+        files.extend(packed.open_nar(&name)?.map(|(file, size)| (path.clone(), file, size)));
+    }
+    write(output, &BuildResponse {
+        packages: Some(files.iter().map(|(path, _, size)| (path.clone(), *size)).collect()),
+        spec,
+    })?;
+    files.into_iter().try_for_each(|(_, mut file, _)| io::copy(&mut file, output).map(drop))?;
+    Ok(output.flush()?)
+}
+
+fn write(output: &mut dyn Write, answer: &BuildResponse) -> Result<(), CommandError> {
+    Ok(writeln!(output, "{}", serde_json::to_string(answer).map_err(io::Error::other)?)?)
+}
+
+/// Evaluates the commit's `icefield.star`, or one that is proposed for it, and says which.
+fn evaluate(
+    directory: &Path,
+    team: Option<TeamContext>,
+    branch: &BranchName,
+    variables: BTreeMap<String, String>,
+    policy: &PushPolicy, evaluator: &impl Evaluator, listener: &dyn BuildListener) -> Result<Spec, CommandError> {
+    if directory.join(ROOT_FILE).exists() {
+        listener.note(&format!("found {ROOT_FILE}"));
+        return evaluator.evaluate(directory, None, variables, team);
+    }
+    let mut team = team.ok_or_else(|| CommandError::new(format!("the branch has no {ROOT_FILE}")))?;
+    let text = match propose(&team.declaration.repository, &evaluator.project(directory))? {
+        Proposal::Flake => {
+            let name = team
+                .declaration
+                .branch
+                .clone()
+                .map_or_else(|| Name::new(branch.as_str()), Ok)
+                .map_err(io::Error::other)?;
+            // The machines of a flake belong together.
+            team.namespace = team.declaration.team().clone();
+            listener.note(&format!(
+                "found flake.nix: nixosConfigurations.{branch} becomes the virtual machine {}/{name}",
+                team.namespace
+            ));
+            flake_machine(&name, branch.as_str(), policy)
+        }
+        Proposal::Application { found, declaration } => {
+            listener.note(&format!("found {found} and no {ROOT_FILE}, so this one is used. Commit it to change it:"));
+            listener.note(&format!("┈┈┈ {ROOT_FILE}\n{}\n┈┈┈", declaration.trim_end()));
+            declaration
+        }
+    };
+    evaluator.evaluate(directory, Some(text), variables, Some(team))
+}
+
+/// Adds the operator's module to all NixOS guests.
+fn customise(spec: &mut Spec, module: Option<&NixModule>) -> Result<(), CommandError> {
+    for (_, unit) in units(spec) {
+        let Run::Microvm(machine) = &mut unit.run else { continue };
+        if machine.is_nixos() {
+            // Its store is a compressed disk, in which paths cannot be renamed by their contents.
+            if machine.vm.vmm == Vmm::Firecracker {
+                return Err(CommandError::new(
+                    "a NixOS guest that the cluster builds runs with QEMU, and not with Firecracker",
+                ));
+            }
+            // With its path, it would import the tenant's files.
+            machine.modules.extend(module.map(|module| NixModule { path: None, ..module.clone() }));
+        }
+    }
+    Ok(())
+}
+
+fn needs_network(run: &Run) -> bool {
+    let is_download = |package: &&Package| matches!(package, Package::Download { .. });
+    run.closures().is_some() || matches!(run, Run::Container(_)) || run.packages().iter().any(is_download)
+}
+
+/// Leaves the systems that were built here for the endpoint.
+fn export_systems(spec: &Spec, build: &BuildOptions) -> Result<(), CommandError> {
+    let config = build.nix.clone();
+    let systems = spec.bases.values().filter_map(|base| base.system.clone());
+    let built: Vec<StorePath> = systems.filter(|path| Path::new(&config.physical(path.as_str())).exists()).collect();
+    if built.is_empty() {
+        return Ok(());
+    }
+    let exported = Nix::find(config).and_then(|nix| nix.export_unchanged(&built, &Path::new("/tmp").join(CLOSURES)));
+    exported.map_err(|error| CommandError::caused_by("the systems cannot be handed over", &error))
+}
+
+/// Gives the closures of a spec the names of their contents, and leaves them for the endpoint.
+fn export_closures(spec: &mut Spec, build: &BuildOptions) -> Result<(), CommandError> {
+    let closures = units(spec).filter_map(|(_, unit)| unit.run.closures_mut());
+    let mut paths: Vec<&mut StorePath> = closures.flat_map(|closures| closures.values_mut()).collect();
+    if paths.is_empty() {
+        return Ok(());
+    }
+    let built: Vec<StorePath> = paths.iter().map(|path| StorePath::clone(path)).collect();
+    let exported = Nix::find(build.nix.clone()).and_then(|nix| nix.export(&built, &Path::new("/tmp").join(CLOSURES)));
+    let renamed = exported.map_err(|error| CommandError::caused_by("what was built cannot be handed over", &error))?;
+    paths.iter_mut().for_each(|path| **path = renamed.get(path).unwrap_or(path).clone());
+    Ok(())
+}
+
+/// Writes the settings with which Podman builds here: without cgroups, networks and a runtime of its own.
+fn configure_podman() -> io::Result<()> {
+    const OVERLAYFS: i64 = 0x794c_7630;
+    // Layers cannot be stacked on a file system that is a stack itself.
+    let driver = if rustix::fs::statfs("/work")?.f_type == OVERLAYFS { "vfs" } else { "overlay" };
+    let storage = format!(
+        "[storage]\ndriver = \"{driver}\"\ngraphroot = \"/work/images\"\nrunroot = \"/tmp/podman/run\"\n\
+         [storage.options.{driver}]\nignore_chown_errors = \"true\"\n"
+    );
+    let engine = "[containers]\ndefault_ulimits = []\nnetns = \"host\"\ncgroups = \"disabled\"\n\
+                  [engine]\ncgroup_manager = \"cgroupfs\"\nevents_logger = \"none\"\nlock_type = \"file\"\n\
+                  tmp_dir = \"/tmp/podman/engine\"\nimage_copy_tmp_dir = \"/tmp\"\n\
+                  [network]\nnetwork_config_dir = \"/tmp/podman/network\"\n";
+    std::fs::write(STORAGE_SETTINGS, storage).and_then(|()| std::fs::write(ENGINE_SETTINGS, engine))
+}
+
+const STORAGE_SETTINGS: &str = "/tmp/storage.conf";
+const ENGINE_SETTINGS: &str = "/tmp/containers.conf";
+
+/// The environment of the worker.
+pub(super) const VARIABLES: [(&str, &str); 5] = [
+    ("ICEFIELD_HOME", "/work/icefield"),
+    ("XDG_RUNTIME_DIR", "/tmp"),
+    ("CONTAINERS_STORAGE_CONF", STORAGE_SETTINGS),
+    ("CONTAINERS_CONF", ENGINE_SETTINGS),
+    ("BUILDAH_ISOLATION", "chroot"),
+];

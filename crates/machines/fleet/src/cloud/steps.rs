@@ -1,0 +1,323 @@
+//! The order in which a survey is carried out.
+//!
+//! 1. The machines that go are drained, and leave their cluster.
+//! 2. Terraform does all that needs no further drain. Machines that serve and must be replaced are held as they are meanwhile.
+//! 3. The new machines are awaited, because the next drains may need their room.
+//! 4. The held machines are drained, replaced and awaited, a few at a time.
+//! 5. Terraform makes the harmless changes that were held with them.
+//!
+//! No step is recorded anywhere but in Terraform's state and in the clusters, so another run goes on wherever one has ended.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::DirBuilderExt as _;
+
+use icefield_command::{CommandError, Reporter};
+use icefield_command::format::{count};
+use icefield_infra::{MachineAddress, Machines, Role};
+use icefield_provision::seed::{Seed};
+use icefield_provision::terraform::{Action, Completed, Plan};
+use icefield_spec::{Millis, Name};
+
+use super::{Clusters, MemberState, MemberStates, Survey, names, Project};
+use crate::known_cluster::{KnownCluster};
+use super::survey::{PlannedState};
+
+/// The settings of an apply.
+#[derive(Debug)]
+pub struct ApplyOptions {
+/// Destroy machines even if they hold data or cannot be drained.
+pub force: bool,
+/// The number of machines to replace concurrently; at least 1.
+pub at_once: u16,
+/// The timeout for a drain, and for machines to join.
+pub timeout: Millis,
+/// Do not wait for added machines to join.
+pub no_wait: bool,
+/// The public SSH keys for new machines.
+pub keys: Vec<String>,
+}
+
+/// Applies the plans that were shown to the user.
+pub struct Steps<'a> {
+    /// The project.
+    pub project: &'a Project<'a>,
+    /// The machines' clusters.
+    pub clusters: &'a Clusters<'a>,
+    /// The approved plans.
+    pub survey: &'a Survey,
+    /// The membership of the machines when the plans were shown.
+    pub standings: &'a MemberStates,
+    /// The settings.
+    pub options: &'a ApplyOptions,
+}
+
+/// The step in which a machine changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Turn {
+    /// It is destroyed in the first apply.
+    Leaves,
+    /// It is made in the first apply, perhaps in the place of one that does not serve.
+    Comes,
+    /// It is replaced later.
+    Waits,
+}
+
+impl<'a> Steps<'a> {
+    fn standing(&self, machine: &MachineAddress) -> MemberState {
+        self.standings.get(&machine.node).copied().unwrap_or(MemberState::Unknown)
+    }
+
+    fn machines(&self, states: &'a [PlannedState], turn: Turn) -> Vec<&'a MachineAddress> {
+        let turn_of = |machine: &MachineAddress, action| match action {
+            Action::Keep | Action::Update => None,
+            Action::Destroy => Some(Turn::Leaves),
+            Action::Replace if matches!(self.standing(machine), MemberState::Serving | MemberState::Unknown) => {
+                Some(Turn::Waits)
+            }
+            Action::Create | Action::Replace => Some(Turn::Comes),
+        };
+        let all = states.iter().flat_map(|one| one.plan.machines());
+        all.filter(|(machine, change)| turn_of(machine, change.action) == Some(turn))
+            .map(|(machine, _)| machine)
+            .collect()
+    }
+
+    /// Refuses what would lose data or machines, before anything is changed.
+    pub fn check(&self) -> Result<(), CommandError> {
+        let coming = self.machines(&self.survey.states, Turn::Comes);
+        let doubled: Vec<_> = coming.iter().filter(|machine| self.standing(machine) == MemberState::Serving).collect();
+        if !doubled.is_empty() {
+            let which = names(doubled.iter().map(|machine| &machine.node));
+            return Err(CommandError::new(format!("in the cluster already, but not in Terraform's state: {which}"))
+                .hint(format!(
+                    "if they were made elsewhere, copy {} from there, or declare terraform_backend()",
+                    self.project.directory.display()
+                ))
+                .hint("if they are to be replaced, drain and remove them first"));
+        }
+        self.clusters.check_seeds(&coming)?;
+        if self.options.force {
+            return Ok(());
+        }
+        let is_gone = |machine: &MachineAddress, action: Action| {
+            action.destroys() || action == Action::Create && self.standing(machine) == MemberState::Lost
+        };
+        let going = self.survey.machines().filter(|(machine, change)| is_gone(machine, change.action));
+        let going: Vec<&MachineAddress> = going.map(|(machine, _)| machine).collect();
+        let unknown = going.iter().filter(|machine| self.standing(machine) == MemberState::Unknown);
+        let unknown: Vec<&Name> =
+            unknown.filter(|machine| machine.role == Role::Worker).map(|machine| &machine.node).collect();
+        if !unknown.is_empty() {
+            return Err(CommandError::new(format!("Kubernetes cannot be asked to drain {}; nothing was changed", names(unknown)))
+                .hint("that needs kubectl, and --kubeconfig FILE unless the file declares the control plane; --force goes on without"));
+        }
+        self.check_cluster(&going)?;
+        self.clusters.check_data(&going)
+    }
+
+    /// Refuses to destroy machines that are in no cluster, unless it is certain that the right cluster was asked.
+    fn check_cluster(&self, going: &[&MachineAddress]) -> Result<(), CommandError> {
+        let is_member =
+            |machine: &&MachineAddress| matches!(self.standing(machine), MemberState::Serving | MemberState::Lost);
+        let with_members = self.survey.machines().map(|(machine, _)| machine).filter(is_member);
+        let mut certain: BTreeSet<Role> = with_members.map(|machine| machine.role).collect();
+        certain.extend(KnownCluster::is_in(&self.project.directory).then_some(Role::Node));
+        if certain.contains(&Role::ControlPlane) {
+            certain.insert(Role::Worker);
+        }
+        let is_doubtful =
+            |machine: &&&MachineAddress| machine.role != Role::ControlPlane && !certain.contains(&machine.role);
+        match names(going.iter().filter(is_doubtful).map(|machine| &machine.node)) {
+            none if none.is_empty() => Ok(()),
+            which => Err(CommandError::new(format!(
+                "{which} may serve in another cluster: this one has none of the machines"
+            ))
+            .hint("check the login or the kubeconfig; --force destroys them without a drain")),
+        }
+    }
+
+    /// Applies the plans. Call [`Self::check`] first.
+    pub fn run(&self) -> Result<(), CommandError> {
+        let states = &self.survey.states[..];
+        self.retire(&[self.machines(states, Turn::Leaves), self.machines(states, Turn::Comes)].concat())?;
+        let mut made = Vec::new();
+        let outcome = states.iter().try_for_each(|one| {
+            let alone = std::slice::from_ref(one);
+            let treatment =
+                if self.machines(alone, Turn::Waits).is_empty() { Machines::Declared } else { Machines::Held };
+            self.apply(one, treatment, &self.machines(alone, Turn::Comes), &mut made)
+        });
+        if let Err(error) = outcome {
+            let wanted = self.machines(states, Turn::Comes);
+            let missing: Vec<&Name> =
+                wanted.iter().filter(|machine| !made.contains(**machine)).map(|machine| &machine.node).collect();
+            let told = format!(
+                "{} of {} made; missing: {}",
+                made.len(),
+                count(wanted.len() as u64, "machine"),
+                names(missing.clone())
+            );
+            let error = if missing.is_empty() { error } else { error.cause(told) };
+            return Err(error.hint("all that was made is in the state; the same command goes on from there"));
+        }
+        if states.iter().any(|one| one.state.is_main()) && !self.project.infrastructure.outputs.is_empty() {
+            self.clusters.store_outputs(&self.project.terraform.output("secrets")?)?;
+        }
+        // While one machine is missing, no further one is given up.
+        if !self.options.no_wait || !self.machines(states, Turn::Waits).is_empty() {
+            let staying =
+                self.survey.machines().filter(|(_, change)| matches!(change.action, Action::Keep | Action::Update));
+            let late =
+                staying.map(|(machine, _)| machine).filter(|machine| self.standing(machine) == MemberState::Absent);
+            self.clusters.await_joins(&made.iter().chain(late).collect::<Vec<_>>(), self.options.timeout)?;
+        }
+        states.iter().try_for_each(|one| self.replace_in_turn(one))
+    }
+
+    fn replace_in_turn(&self, one: &'a PlannedState) -> Result<(), CommandError> {
+        let waiting = self.machines(std::slice::from_ref(one), Turn::Waits);
+        for batch in waiting.chunks(self.options.at_once.into()) {
+            self.retire(batch)?;
+            let replaced = self.apply(one, Machines::Held, batch, &mut Vec::new());
+            let joined = replaced.and_then(|()| self.clusters.await_joins(batch, self.options.timeout));
+            joined.map_err(|error| error.hint("no further machine was touched"))?;
+        }
+        if waiting.is_empty() { Ok(()) } else { self.apply(one, Machines::Declared, &[], &mut Vec::new()) }
+    }
+
+    /// Takes those of the machines out of their clusters that are in one.
+    fn retire(&self, machines: &[&MachineAddress]) -> Result<(), CommandError> {
+        let members = machines.iter().map(|machine| (*machine, self.standing(machine)));
+        let members: Vec<_> =
+            members.filter(|(_, standing)| matches!(standing, MemberState::Serving | MemberState::Lost)).collect();
+        self.clusters.retire(&members, self.options.timeout, self.options.force)
+    }
+
+    /// Plans a state with the seeds of the `new` machines, and applies it. Adds the machines that were made to `made`.
+    fn apply(
+        &self,
+        one: &PlannedState,
+        treatment: Machines,
+        new: &[&MachineAddress],
+        made: &mut Vec<MachineAddress>,
+    ) -> Result<(), CommandError> {
+        let Project { layout, terraform, directory, .. } = self.project;
+        let name = &one.state.name;
+        if one.plan.is_empty() {
+            return Ok(());
+        }
+        // The parts that are left of an earlier machine are made again too: one of them may hold its seed.
+        let created: BTreeSet<&String> = one
+            .plan
+            .changes
+            .iter()
+            .filter(|change| change.action == Action::Create)
+            .map(|change| &change.address)
+            .collect();
+        let parts = new.iter().flat_map(|machine| layout.addresses(&machine.pool, &machine.node));
+        let replace: Vec<String> = parts.filter(|address| !created.contains(address)).collect();
+        let seeds = directory.join(Project::SEEDS);
+        let _ = fs::remove_dir_all(&seeds);
+        let outcome = self.write_seeds(new).and_then(|()| {
+            terraform.configure(name, &layout.configuration(&one.state, treatment), one.shared.as_ref())?;
+            verify(&one.plan, &terraform.plan(name, &replace)?, new)?;
+            Ok(terraform.apply(name, &mut |completed| tell(completed, made, self.clusters.reporter))?)
+        });
+        let _ = fs::remove_dir_all(&seeds);
+        outcome
+    }
+
+
+    /// Writes the user data for Terraform, and notes the host keys.
+    fn write_seeds(&self, machines: &[&MachineAddress]) -> Result<(), CommandError> {
+        let directory = &self.project.directory;
+        let mut hosts = BTreeMap::new();
+        for seed in self.clusters.seeds(machines, self.options.timeout)? {
+            let seed = Seed { authorized_keys: self.options.keys.clone(), ..seed };
+            let (Some(node), Some(key)) = (&seed.node, &seed.host_key) else { continue };
+            let own = directory.join(Project::SEEDS).join(node.as_str());
+            DirBuilder::new().recursive(true).mode(0o700).create(&own)?;
+            fs::write(own.join("user-data"), seed.cloud_user_data())?;
+            hosts.insert(node.to_string(), format!("{node} {}\n", key.public));
+        }
+        let path = directory.join("known_hosts");
+        for line in fs::read_to_string(&path).unwrap_or_default().split_inclusive('\n') {
+            hosts.entry(line.split(' ').next().unwrap_or_default().to_owned()).or_insert_with(|| line.to_owned());
+        }
+        Ok(icefield_fs::write_public(&path, hosts.into_values().collect::<String>().as_bytes())?)
+    }
+}
+
+/// Reports a resource that Terraform has finished.
+fn tell(completed: Completed, made: &mut Vec<MachineAddress>, reporter: &dyn Reporter) {
+    let word = match completed.action {
+        Action::Keep => return,
+        Action::Create | Action::Replace => "made",
+        Action::Update => "changed",
+        Action::Destroy => "destroyed",
+    };
+    match completed.machine.filter(|machine| machine.is_machine) {
+        Some(machine) => {
+            reporter.progress(&format!("{} is {word}", machine.node));
+            made.extend((completed.action == Action::Create).then_some(machine));
+        }
+        None if completed.address.contains('[') => {}
+        None => reporter.progress(&format!("{} is {word}", completed.address)),
+    }
+}
+
+    /// Refuses a plan that does more than the one that was shown, destroys a machine that was not drained, or makes one without a seed.
+    fn verify(shown: &Plan, plan: &Plan, new: &[&MachineAddress]) -> Result<(), CommandError> {
+        let shown: BTreeMap<&String, Action> =
+            shown.changes.iter().map(|change| (&change.address, change.action)).collect();
+        let new: BTreeSet<&Name> = new.iter().map(|machine| &machine.node).collect();
+        for change in plan.changes.iter().filter(|change| change.action != Action::Keep) {
+            let before = shown.get(&change.address).copied().unwrap_or(Action::Keep);
+            let is_allowed = match (&change.machine, change.action) {
+                (Some(machine), _) if new.contains(&machine.node) => true,
+                (Some(machine), Action::Create | Action::Replace) if machine.is_machine => false,
+                (Some(machine), Action::Destroy) if machine.is_machine => before == Action::Destroy,
+                // A machine that is replaced for its size looked like an update to the resources that refer to it.
+                (None, _) if new.iter().any(|node| change.address.ends_with(&format!("[\"{node}\"]"))) => true,
+                (_, Action::Update) if !new.is_empty() => true,
+                (_, action) => before != Action::Keep && (before.destroys() || !action.destroys()),
+            };
+            if !is_allowed {
+                return Err(CommandError::new(format!("the plan has changed since it was shown: {}", change.address))
+                    .hint("this step was not applied; run the command again to see the new plan"));
+            }
+        }
+        Ok(())
+    }
+
+#[cfg(test)]
+mod tests {
+use super::*;
+
+fn machine() -> MachineAddress { MachineAddress { node: "web-1".parse().unwrap(), pool: "web".parse().unwrap(), role: Role::Node, is_machine: true } }
+
+fn plan(action: Action, machine: Option<MachineAddress>) -> Plan {
+let change = icefield_provision::terraform::Change { address: "resource".into(), machine, action, arguments: Vec::new() };
+Plan { changes: vec![change], ..Plan::default() }
+}
+
+#[test]
+fn a_machine_is_created_or_replaced_only_in_its_own_batch() {
+for action in [Action::Create, Action::Replace] {
+let plan = plan(action, Some(machine()));
+assert!(verify(&plan, &plan, &[&machine()]).is_ok());
+assert!(verify(&plan, &plan, &[]).is_err(), "{action:?}");
+}
+}
+
+#[test]
+fn nothing_is_destroyed_unless_that_was_shown() {
+for machine in [None, Some(machine())] {
+let destroy = plan(Action::Destroy, machine.clone());
+assert!(verify(&destroy, &destroy, &[]).is_ok());
+assert!(verify(&plan(Action::Update, machine), &destroy, &[]).is_err());
+assert!(verify(&Plan::default(), &destroy, &[]).is_err());
+}
+}
+}

@@ -1,0 +1,66 @@
+//! Explains the progress of a drain.
+
+use icefield_placement::Exclusion;
+use icefield_api::{DrainOutcome, DrainReport, DrainWait, DrainedReplica, PinReason};
+use icefield_command::format::count;
+use icefield_spec::Name;
+
+/// The largest number of remaining replicas that are named while a drain is followed.
+pub const NAMED: usize = 12;
+
+/// Returns lines about the rest of a drain: first the replicas that are left, then the reasons why some cannot leave yet.
+pub fn drain_left(report: &DrainReport) -> Vec<String> {
+    let replicas = &report.replicas;
+    if replicas.is_empty() {
+        return vec!["nothing left, but the node is still stopping what it had".to_owned()];
+    }
+    let mut names: Vec<String> = replicas.iter().take(NAMED).map(|row| row.replica.to_string()).collect();
+    if replicas.len() > NAMED {
+        names.push(format!("… {} more", replicas.len() - NAMED));
+    }
+    let kept = replicas.iter().filter(|row| match &row.fate {
+        DrainOutcome::Moves { waits_for, .. } => waits_for.is_some(),
+        DrainOutcome::Stops { .. } => false,
+        DrainOutcome::Stays { .. } | DrainOutcome::Ends => true,
+    });
+    let mut lines = vec![format!("{} left: {}", count(replicas.len() as u64, "replica"), names.join(", "))];
+    lines.extend(kept.take(NAMED).map(|row| format!("{} {}", row.replica, fate(&report.node, row))));
+    lines
+}
+
+/// Returns what will happen to a replica on `node`.
+pub fn fate(node: &Name, row: &DrainedReplica) -> String {
+    let service = &row.replica.service;
+    match &row.fate {
+        DrainOutcome::Moves { to, stops_first, waits_for } => {
+            let first = if *stops_first { "; it is stopped first, because it must not run twice" } else { "" };
+            let wait = match waits_for {
+                None => String::new(),
+                Some(DrainWait::Rollout) => format!(" when the rollout of {service} is over"),
+                Some(DrainWait::Health) => format!(" when more replicas of {service} are healthy"),
+            };
+            format!("moves to {to}{wait}{first}")
+        }
+        DrainOutcome::Stops { because: PinReason::Volumes } => {
+            format!("will be down until `icefield node uncordon {node}`: its volumes are on {node}")
+        }
+        DrainOutcome::Stops { because: PinReason::Daemon } => {
+            "stops: it is a daemon's replica for this node".to_owned()
+        }
+        DrainOutcome::Stays { obstacles } if obstacles.is_empty() => "cannot leave: there is no other node".to_owned(),
+        DrainOutcome::Stays { obstacles } => {
+            let obstacles: Vec<String> = obstacles.iter().map(obstacle).collect();
+            format!("cannot leave: {}", obstacles.join("; "))
+        }
+        DrainOutcome::Ends => "runs to its end first".to_owned(),
+    }
+}
+
+fn obstacle(obstacle: &Exclusion) -> String {
+    let Exclusion { rule, nodes, examples, fix } = obstacle;
+    let which = match examples.as_slice() {
+        [only] if *nodes == 1 => only.to_string(),
+        _ => count(*nodes, "node"),
+    };
+    format!("{rule} excludes {which} ({fix})")
+}

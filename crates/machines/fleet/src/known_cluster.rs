@@ -1,0 +1,53 @@
+//! The cluster that the machines of a state were made for.
+//!
+//! In any other cluster they are no nodes, so they would look as if they had never joined, and be destroyed without a drain.
+
+use std::path::{Path, PathBuf};
+
+use icefield_command::{CommandError};
+use icefield_client::{Client};
+use icefield_fs::{write_private};
+use icefield_pki::{Fingerprint};
+use serde::{Deserialize, Serialize};
+
+use crate::join::{server_urls};
+
+/// The marks of a cluster. Its CA is rotated and its servers move, but not both between two commands.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct KnownCluster {
+    authority: Fingerprint,
+    pub(super) servers: Vec<String>,
+}
+
+impl KnownCluster {
+    fn path(directory: &Path) -> PathBuf {
+        directory.join("cluster.json")
+    }
+
+    /// Returns true if `directory` remembers a cluster.
+    pub(super) fn is_in(directory: &Path) -> bool {
+        Self::path(directory).exists()
+    }
+
+    /// Asks a cluster for its marks. Fails if `directory` remembers another one.
+    pub(super) async fn recognise(client: &Client, directory: &Path) -> Result<Self, CommandError> {
+        let now = Self { servers: server_urls(client).await?, authority: client.trust().await?.signer };
+        let path = Self::path(directory);
+        let Some(known) = std::fs::read(&path).ok().and_then(|json| serde_json::from_slice::<Self>(&json).ok()) else {
+            return Ok(now);
+        };
+        if known.authority != now.authority && !known.servers.iter().any(|server| now.servers.contains(server)) {
+            let then = known.servers.join(", ");
+            let now = now.servers.join(", ");
+            return Err(CommandError::new(format!(
+                "the machines were made for the cluster at {then}, and this is the one at {now}"
+            ))
+            .hint(format!("log in to that one; if it is gone for good, delete {}", path.display())));
+        }
+        now.remember(directory).map(|()| now)
+    }
+
+    pub(super) fn remember(&self, directory: &Path) -> Result<(), CommandError> {
+        Ok(write_private(&Self::path(directory), &serde_json::to_vec(self).map_err(std::io::Error::other)?)?)
+    }
+}

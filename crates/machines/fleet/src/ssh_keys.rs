@@ -1,0 +1,33 @@
+//! Reads public SSH keys.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use icefield_command::{CommandError};
+use icefield_api::{SshKey};
+use icefield_provision::seed::{authorized_keys};
+
+
+/// Reads the public keys in files like `~/.ssh/id_ed25519.pub`, without their comments.
+pub fn read_ssh_keys(files: &[PathBuf]) -> Result<BTreeSet<SshKey>, CommandError> {
+    let mut keys = BTreeSet::new();
+    for file in files {
+        let without_comment =
+            |line: &String| line.split_whitespace().take(2).collect::<Vec<_>>().join(" ").parse().ok();
+        let found = authorized_keys(&read_text(file)?)
+            .and_then(|lines| lines.iter().map(without_comment).collect::<Option<Vec<_>>>());
+        keys.extend(found.ok_or_else(|| {
+            CommandError::new(format!("{} has no public SSH key", file.display()))
+                .hint("name the file that ends in .pub")
+        })?);
+    }
+    Ok(keys)
+}
+
+/// Reads a file with keys or certificates.
+pub fn read_text(file: &Path) -> Result<String, CommandError> {
+    /// More than any of them has, in bytes.
+    const LARGEST: u64 = 1 << 20;
+    let text = std::fs::File::open(file).and_then(|file| std::io::read_to_string(std::io::Read::take(file, LARGEST)));
+    text.map_err(|error| CommandError::caused_by(format!("cannot read {}", file.display()), &error))
+}

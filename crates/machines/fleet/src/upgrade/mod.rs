@@ -1,0 +1,124 @@
+//! Rolling upgrades of the `icefield` binary over SSH, with rollback.
+
+mod fleet;
+mod trial;
+
+use icefield_client::{Client};
+use icefield_command::exit_code::{FAILED};
+use icefield_command::{CommandError, MessageKind, Reporter};
+use icefield_provision::install::Program;
+use icefield_spec::{Millis, Name};
+use tokio::runtime::{Runtime};
+
+pub use self::fleet::{Candidate, Fleet};
+use self::trial::Trial;
+
+/// The settings of an upgrade.
+#[derive(Debug)]
+pub struct UpgradeOptions {
+/// The servers and nodes whose machines to upgrade; empty for all.
+pub only: Vec<Name>,
+/// The number of nodes to upgrade concurrently; at least 1.
+pub at_once: u16,
+/// The time for which a machine must stay healthy.
+pub healthy_for: Millis,
+/// The time within which it must become healthy.
+pub deadline: Millis,
+/// The SSH user.
+pub ssh_user: String,
+/// The SSH command and its options.
+pub ssh: Vec<String>,
+}
+
+/// Upgrades the machines in [`waves`].
+///
+/// # Errors
+/// A machine did not become healthy. The upgraded ones were rolled back as far as that is safe; the hints name the rest.
+pub fn run(client: &Client, runtime: &Runtime, program: &Program, due: &[Candidate], options: &UpgradeOptions, reporter: &dyn Reporter) -> Result<(), CommandError> {
+let trial = Trial::new(client, runtime, program, options, reporter);
+    let mut done: Vec<&Candidate> = Vec::new();
+    let mut attempted = 0;
+for wave in waves(due, options.at_once.into()) {
+attempted += wave.len();
+        let names = wave.iter().map(|machine| machine.name.as_str()).collect::<Vec<_>>().join(", ");
+        reporter.report(MessageKind::Progress, &format!("copying the program to {names}, and restarting", ));
+        let mut failures = Vec::new();
+        for (machine, result) in wave.iter().zip(trial.upgrade(wave)) {
+            match result {
+                Ok(()) => done.push(machine),
+                Err(reason) => failures.push(format!("{}: {reason}", machine.name)),
+            }
+        }
+        if !failures.is_empty() {
+            let error =
+                failures.into_iter().fold(CommandError::new("the upgrade failed").code(FAILED), CommandError::cause);
+            let has_old_server = can_roll_back_servers(due, attempted);
+return Err(go_back(&trial, &done, has_old_server, options.at_once.into())
+                .into_iter()
+                .fold(error, CommandError::hint));
+        }
+    }
+    Ok(())
+}
+
+/// Divides machines into those that are upgraded together. The first one and each server are alone.
+pub fn waves(machines: &[Candidate], at_once: usize) -> Vec<&[Candidate]> {
+    let alone = machines.iter().take_while(|machine| machine.server.is_some()).count().max(1).min(machines.len());
+    let (alone, together) = machines.split_at(alone);
+    alone.chunks(1).chain(together.chunks(at_once)).collect()
+}
+
+/// Returns true if a server has not run the new version yet. Once all have, the old version may be unable to read their data.
+///
+/// `attempted` counts machines from the start of `due`, including failed ones, which have run the new version too.
+fn can_roll_back_servers(due: &[Candidate], attempted: usize) -> bool { due[attempted..].iter().any(|machine| machine.server.is_some()) }
+
+/// Takes upgraded machines back, the last one first. Returns a hint for each kind of machine that stays.
+fn go_back(trial: &Trial<'_>, done: &[&Candidate], has_old_server: bool, at_once: usize) -> Vec<String> {
+    let (servers, nodes): (Vec<Candidate>, Vec<Candidate>) =
+        done.iter().rev().map(|machine| (*machine).clone()).partition(|machine| machine.server.is_some());
+    let mut hints = Vec::new();
+    let old_servers = if has_old_server { &servers[..] } else { &[] };
+    for wave in nodes.chunks(at_once).chain(old_servers.chunks(1)) {
+        for (machine, result) in wave.iter().zip(trial.go_back(wave)) {
+            hints.extend(
+                result.err().map(|reason| format!("look after {}, which has not gone back: {reason}", machine.name)),
+            );
+        }
+        // A second server that does not come back could cost the majority.
+        if !hints.is_empty() && wave[0].server.is_some() {
+            hints.push("the remaining servers keep the new version".into());
+            break;
+        }
+    }
+    if !servers.is_empty() && !has_old_server {
+        hints.push("the upgraded servers keep the new version; agents of the old one work with them".into());
+    }
+    hints
+}
+
+#[cfg(test)]
+mod tests {
+    use icefield_provision::install::{Replacement, Shell};
+
+    use super::*;
+
+
+fn machines(servers: usize, nodes: usize) -> Vec<Candidate> {
+let machine = |index: usize| Candidate { name: index.to_string(), server: (index < servers).then(|| index.to_string()), node: None, replacement: Replacement { shell: Shell::Local, units: Vec::new() }, is_leader: false };
+(0..servers + nodes).map(machine).collect()
+}
+
+#[test]
+fn each_server_and_the_first_machine_are_upgraded_alone() {
+let sizes = |servers, nodes| waves(&machines(servers, nodes), 4).iter().map(|wave| wave.len()).collect::<Vec<_>>();
+assert_eq!(sizes(3, 6), [1, 1, 1, 4, 2]);
+assert_eq!(sizes(0, 6), [1, 4, 1]);
+assert!(sizes(0, 0).is_empty());
+}
+
+#[test]
+fn servers_are_not_rolled_back_once_the_last_one_was_attempted() {
+assert_eq!([1, 2, 3, 5].map(|attempted| can_roll_back_servers(&machines(3, 2), attempted)), [true, true, false, false]);
+}
+}

@@ -1,0 +1,201 @@
+//! The restart of some machines with another program, and the verdict on it.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use icefield_command::{MessageKind, Reporter};
+use icefield_command::client::{NO_WAIT};
+use icefield_api::{NodeState, ReplicaState, ReplicaStatus, Servers, Status};
+use icefield_client::{Client};
+use icefield_provision::install::{Program};
+use icefield_spec::{Millis, Name, ReplicaIndex, ServiceName, Timestamp};
+use parking_lot::{Mutex};
+use tokio::runtime::{Runtime};
+
+use super::{UpgradeOptions};
+use super::fleet::{Candidate, in_parallel};
+
+/// The pause between two looks at the cluster.
+const PAUSE: Duration = Duration::from_secs(1);
+/// The time that this command has for its own steps, before a machine goes back by itself.
+const MARGIN: Duration = Duration::from_secs(120);
+
+/// The reason why a machine has not come up.
+#[derive(Debug)]
+pub(super) enum TrialFailure {
+    /// A command on it has failed.
+    Shell(io::Error),
+    /// The cluster does not see it doing well.
+    Unwell(&'static str),
+    /// It has not come up, and then has not gone back either.
+    Stuck(Box<[Self; 2]>),
+}
+
+impl std::fmt::Display for TrialFailure {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Shell(error) => error.fmt(f),
+            Self::Unwell(reason) => f.write_str(reason),
+            Self::Stuck(reasons) => write!(f, "{}; and it has not gone back: {}", reasons[0], reasons[1]),
+        }
+    }
+}
+
+type Verdict = Result<(), TrialFailure>;
+
+/// The cluster and the conditions for an upgrade.
+pub(super) struct Trial<'a> {
+    client: Client,
+    program: &'a Program,
+    healthy_for: Millis,
+    deadline: Millis,
+    /// The last view of the cluster, with its time. All machines of a wave share it, because the status of a large fleet is large.
+    view: Mutex<Option<(Instant, Option<Arc<ClusterView>>)>>,
+    runtime: &'a Runtime, reporter: &'a dyn Reporter,
+}
+
+/// The cluster's view of its machines at one moment.
+struct ClusterView {
+    servers: Servers,
+    status: Status,
+}
+
+/// The state of a node before its agent is restarted.
+#[derive(Debug, Default)]
+struct NodeBaseline {
+    started: Option<Timestamp>,
+    healthy: BTreeSet<(ServiceName, ReplicaIndex)>,
+}
+
+impl<'a> Trial<'a> {
+    pub(super) fn new(client: &Client, runtime: &'a Runtime, program: &'a Program, options: &UpgradeOptions, reporter: &'a dyn Reporter) -> Self {
+        let UpgradeOptions { healthy_for, deadline, .. } = *options;
+        Self {
+            client: client.clone().retry_for(PAUSE * 3),
+            program,
+            healthy_for,
+            deadline,
+            view: Mutex::default(),
+            runtime, reporter }
+    }
+
+    /// Returns a view of the cluster that was asked for after `since`; `None` if the cluster does not answer.
+    fn look(&self, since: Instant) -> Option<Arc<ClusterView>> {
+        let mut last = self.view.lock();
+        if last.as_ref().is_none_or(|(asked, _)| *asked < since) {
+            let asked = Instant::now();
+            let view = self.runtime.block_on(async {
+                let servers = self.client.members().await.ok()?;
+                let status = self.client.status(None, NO_WAIT).await.ok()?;
+                Some(Arc::new(ClusterView { servers, status }))
+            });
+            *last = Some((asked, view));
+        }
+        last.as_ref()?.1.clone()
+    }
+
+    /// Upgrades machines at the same time. Each one that fails is taken back.
+    pub(super) fn upgrade(&self, machines: &[Candidate]) -> Vec<Verdict> {
+        let limit = self.deadline.duration().saturating_add(self.healthy_for.duration()).saturating_add(MARGIN);
+        let verdicts = in_parallel(machines, |machine| {
+            let replacement = &machine.replacement;
+            replacement.stage(self.program).map_err(TrialFailure::Shell)?;
+            let confirm = |()| replacement.confirm().map_err(TrialFailure::Shell);
+            match self.restart(machine, true, || replacement.switch(limit)).and_then(confirm) {
+                Ok(()) => Ok(()),
+                Err(failure) => Err(match self.take_back(machine) {
+                    Ok(()) => failure,
+                    Err(second) => TrialFailure::Stuck(Box::new([failure, second])),
+                }),
+            }
+        });
+        for (machine, _) in machines.iter().zip(&verdicts).filter(|(_, verdict)| verdict.is_ok()) {
+            self.reporter.report(MessageKind::Success, &format!("{} is upgraded",  machine.name));
+        }
+        verdicts
+    }
+
+    /// Takes upgraded machines back at the same time.
+    pub(super) fn go_back(&self, machines: &[Candidate]) -> Vec<Verdict> {
+        in_parallel(machines, |machine| self.take_back(machine))
+    }
+
+    fn take_back(&self, machine: &Candidate) -> Verdict {
+        self.restart(machine, false, || machine.replacement.go_back())?;
+        self.reporter.report(MessageKind::RolledBack, &format!("{} has gone back",  machine.name));
+        Ok(())
+    }
+
+    /// Restarts a machine's units by `change`, and waits until they have done well for long enough. If it `is_strict`, the node's
+    /// replicas must stay healthy, too.
+    fn restart(&self, machine: &Candidate, is_strict: bool, change: impl FnOnce() -> io::Result<()>) -> Verdict {
+        let mut before = self
+            .look(Instant::now())
+            .zip(machine.node.as_ref())
+            .map(|(view, node)| view.before(node))
+            .unwrap_or_default();
+        if !is_strict {
+            before.healthy.clear();
+        }
+        change().map_err(TrialFailure::Shell)?;
+        let processes = || machine.replacement.processes().map_err(TrialFailure::Shell);
+        let first = processes()?;
+        // The cluster does not notice a program that ends and is started again within a second.
+        let check = || match first.is_some() && processes()? == first {
+            true => Ok(()),
+            false => Err(TrialFailure::Unwell("its program has ended; `journalctl -u 'icefield-*'` there says why")),
+        };
+        let began = Instant::now();
+        let mut well_since = None;
+        for round in 1_u64.. {
+            let since = Instant::now();
+            std::thread::sleep(PAUSE);
+            match self.look(since).map_or(Some("the cluster does not answer"), |view| view.trouble(machine, &before)) {
+                Some(reason) if began.elapsed() > self.deadline.duration() => return Err(TrialFailure::Unwell(reason)),
+                // A broken program is noticed early, so that the old one is back before the node is lost.
+                Some(_) if round % 3 == 0 => check().map(|()| well_since = None)?,
+                Some(_) => well_since = None,
+                None if well_since.get_or_insert_with(Instant::now).elapsed() >= self.healthy_for.duration() => break,
+                None => {}
+            }
+        }
+        check()
+    }
+}
+
+impl ClusterView {
+    fn before(&self, name: &Name) -> NodeBaseline {
+        let started = self.status.nodes.iter().find(|node| node.name == *name).and_then(|node| node.started);
+        let is_healthy_here =
+            |replica: &ReplicaStatus| replica.node.as_ref() == Some(name) && replica.state == ReplicaState::Healthy;
+        let healthy = self.replicas().filter(|(_, replica)| is_healthy_here(replica));
+        NodeBaseline { started, healthy: healthy.map(|(service, replica)| (service.clone(), replica.index)).collect() }
+    }
+
+    fn replicas(&self) -> impl Iterator<Item = (&ServiceName, &ReplicaStatus)> {
+        self.status.services.iter().flat_map(|service| service.replicas.iter().map(|replica| (&service.name, replica)))
+    }
+
+    /// Returns the reason why a machine does not do well; `None` if it does.
+    fn trouble(&self, machine: &Candidate, NodeBaseline { started, healthy }: &NodeBaseline) -> Option<&'static str> {
+        if let Some(name) = &machine.server
+            && !self.servers.servers.iter().any(|server| server.name == *name && server.answers)
+        {
+            return Some("its server does not answer");
+        }
+        let name = machine.node.as_ref()?;
+        let node = self.status.nodes.iter().find(|node| node.name == *name);
+        if node
+            .is_none_or(|node| node.started == *started || matches!(node.state, NodeState::Lost | NodeState::Suspect))
+        {
+            return Some("its agent does not report");
+        }
+        // If the restart is slow, replicas move to other nodes and stay there.
+        let mut own =
+            self.replicas().filter(|(service, replica)| healthy.contains(&((*service).clone(), replica.index)));
+        own.any(|(_, replica)| replica.state != ReplicaState::Healthy)
+            .then_some("its replicas are not healthy any more")
+    }
+}
