@@ -115,7 +115,7 @@ fn a_changed_file_reaches_every_node_and_can_be_undone() {
     expect(&cluster, 4, "third");
 }
 
-/// The example of docs/programs.md.
+/// The example of docs/processes.md.
 const NOTES: &str = r#"
 cluster("notes")
 node("n1", cpu = 2, memory = "1GiB")

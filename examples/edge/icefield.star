@@ -1,4 +1,4 @@
-# nginx on every machine passes visitors on to `web`, wherever its replicas run. docs/own-machines.md explains it.
+# nginx on every machine passes visitors on to `web`, wherever its replicas run. docs/high-availability.md explains it.
 #
 # On your own machine there is room for one such nginx, and port 80 is for root alone. This starts a single node, and the site is
 # at http://localhost:8080:

@@ -13,7 +13,7 @@ use crate::{Machine, Network, Shell, wait_for};
 /// The path of the installed program.
 pub(crate) const PROGRAM: &str = "/usr/local/bin/icefield";
 
-/// The cluster of docs/own-machines.md, and its operator's laptop. Each machine is a server, a node and a git endpoint.
+/// The cluster of docs/high-availability.md, and its operator's laptop. Each machine is a server, a node and a git endpoint.
 pub(crate) struct Fleet {
     pub(crate) network: Rc<Network>,
     pub(crate) laptop: Machine,

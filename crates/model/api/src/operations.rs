@@ -170,7 +170,7 @@ operations! {
     /// Lists the nodes that still have logs of a service's replicas which no longer run there.
     ListEndedLogs() -> ArchivedLogs = get("ended-logs", "/v1/services/{service}/logs", Viewer, Read);
 
-    /// Opens a session with a running replica, which shows its secrets. The body's first line is JSON; see docs/reach.md.
+    /// Opens a session with a running replica, which shows its secrets. The body's first line is JSON; see docs/debugging.md.
     OpenSession(SessionRequest) -> Text =
         post("session", "/v1/services/{service}/replicas/{index}/session", Deployer, Session).changes_nothing().duplex();
 

@@ -5,7 +5,7 @@ use crate::State;
 /// The settings of the cluster itself: when a silent node counts as lost, and how much is replaced at once. All servers
 /// of a cluster must have the same.
 ///
-/// `docs/health.md` explains the rules behind these numbers.
+/// `docs/failover.md` explains the rules behind these numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Config {
     /// The time from one heartbeat of an agent to the next, unless the fleet is too large for that.
