@@ -17,7 +17,7 @@ mod bad_input;
 mod commands;
 mod daily;
 mod data_formats;
-mod declarations;
+mod stacks;
 mod dev;
 mod discovery;
 mod drains;

@@ -154,7 +154,7 @@ fn search(cluster: &SecureCluster, values: &[&str]) -> Search {
     for operation in OPERATIONS.iter().filter(|operation| operation.method == "GET" && operation.id != "live") {
         let path = operation.path.replace("{service}", "web").replace("{node}", "n1").replace("{index}", "0");
         let path = path.replace("{job}", "migrate").replace("{base}", "std").replace("{version}", &version);
-        let path = path.replace("{declaration}", "shop").replace("{repository}", "shop").replace("{kind}", "services");
+        let path = path.replace("{stack}", "shop").replace("{repository}", "shop").replace("{kind}", "services");
         let (status, body) = fetch(&http, &format!("{}{path}", cluster.url("s1")), Some(&token));
         assert!(
             status == 200

@@ -126,12 +126,12 @@ fn machines_join_and_people_may_do_what_their_role_says() {
     }
 
     // A node may read its own plan and the endpoints of services, and nothing else.
-    assert_eq!(get_as(&cluster.data("n1"), &format!("{url}/v1/nodes/n1/plan")).0, 200);
+    assert_eq!(get_as(&cluster.data("n1"), &format!("{url}/v1/nodes/n1/config")).0, 200);
     for path in ["endpoints", "services/web/endpoints"] {
         let (status, body) = get_as(&cluster.data("n1"), &format!("{url}/v1/{path}"));
         assert_eq!(status, 200, "{path}: {body}");
     }
-    for path in ["nodes/n2/plan", "status", "spec", "backup", "tokens", "audit"] {
+    for path in ["nodes/n2/config", "status", "spec", "backup", "tokens", "audit"] {
         let (status, body) = get_as(&cluster.data("n1"), &format!("{url}/v1/{path}"));
         assert_eq!(status, 403, "{path}: {body}");
     }
@@ -140,7 +140,7 @@ fn machines_join_and_people_may_do_what_their_role_says() {
     assert!(status == 400 && body.contains("TLS"), "{status} {body}");
     assert_eq!(fetch(&Http::new(HttpOptions::default(), Some(untrusting_config())), &url, None).0, 0);
     let nobody = anonymous();
-    for path in ["/v1/status", "/v1/endpoints", "/v1/nodes/n1/plan", "/v1/backup", "/v1/openapi.json"] {
+    for path in ["/v1/status", "/v1/endpoints", "/v1/nodes/n1/config", "/v1/backup", "/v1/openapi.json"] {
         let expected = if path.ends_with("openapi.json") { 200 } else { 401 };
         assert_eq!(fetch(&nobody, &format!("{url}{path}"), None).0, expected, "{path}");
     }
@@ -251,7 +251,7 @@ fn servers_join_and_are_shut_out_when_they_are_removed() {
     for file in ["identity.pem", "bundle.pem"] {
         fs::copy(cluster.data("n1").join(file), old.join(file)).unwrap();
     }
-    let plan = format!("{url}/v1/nodes/n1/plan");
+    let plan = format!("{url}/v1/nodes/n1/config");
     assert_ne!(get_as(&old, &plan).0, 401);
     cluster.kill("n1");
     fs::remove_dir_all(cluster.data("n1")).unwrap();
@@ -287,7 +287,7 @@ fn servers_join_and_are_shut_out_when_they_are_removed() {
         servers.is_some_and(|servers| servers.len() == 3 && servers.iter().all(|server| server["answers"] == true))
     });
     cluster.environment.ok(["member", "remove", "s3"]);
-    let (status, body) = get_as(&cluster.data("s3"), &format!("{url}/v1/nodes/n1/plan"));
+    let (status, body) = get_as(&cluster.data("s3"), &format!("{url}/v1/nodes/n1/config"));
     assert!(status == 401 && body.contains("no longer valid"), "{status} {body}");
 }
 
@@ -394,6 +394,6 @@ fn a_restored_cluster_knows_its_machines_and_its_people() {
     wait_for("its people", || cluster.run_as(&viewer, &["--server", &url, "status"]).code == Some(0));
     refused(&cluster.run_as(&viewer, &["--server", &url, "ca", "rotate"]), "this is for the role admin");
     cluster.agent("n1", &["s9"], &[]);
-    wait_for("its node", || get_as(&cluster.data("n1"), &format!("{url}/v1/nodes/n1/plan")).0 == 404);
-    assert_eq!(get_as(&cluster.data("n1"), &format!("{url}/v1/nodes/n2/plan")).0, 403);
+    wait_for("its node", || get_as(&cluster.data("n1"), &format!("{url}/v1/nodes/n1/config")).0 == 404);
+    assert_eq!(get_as(&cluster.data("n1"), &format!("{url}/v1/nodes/n2/config")).0, 403);
 }

@@ -4,12 +4,12 @@
 
 use icefield_api::{EnrollRequest, Heartbeat, LogEntry, NodeSample, RelayBatch, SessionRequest, TraceParent};
 use icefield_fuzz::{json_round_trip, text_round_trip};
-use icefield_plan::NodePlan;
+use icefield_plan::NodeConfig;
 
 fn check(data: &[u8]) {
     json_round_trip::<EnrollRequest>(data);
     json_round_trip::<Heartbeat>(data);
-    json_round_trip::<NodePlan>(data);
+    json_round_trip::<NodeConfig>(data);
     json_round_trip::<NodeSample>(data);
     json_round_trip::<RelayBatch>(data);
     json_round_trip::<SessionRequest>(data);

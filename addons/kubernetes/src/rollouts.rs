@@ -18,16 +18,16 @@ use crate::{ApiError, Kubernetes};
 #[derive(Debug, Clone, Default)]
 pub struct Scope {
     /// The first namespace of their declaration; `None` for all declarations.
-    pub declaration: Option<String>,
+    pub stack: Option<String>,
     /// The namespaces to look in if the user may not look in all.
     pub namespaces: Vec<String>,
 }
 
 impl Scope {
     fn selector(&self) -> String {
-        self.declaration
+        self.stack
             .as_ref()
-            .map_or_else(|| keys::DECLARATION.to_owned(), |name| format!("{}={name}", keys::DECLARATION))
+            .map_or_else(|| keys::STACK.to_owned(), |name| format!("{}={name}", keys::STACK))
     }
 }
 
@@ -69,16 +69,16 @@ pub async fn read(api: &Kubernetes, scope: &Scope) -> Result<Vec<Rollout>, ApiEr
 
 /// Returns the scopes of the declarations with a rollout under way.
 pub(crate) async fn active_scopes(api: &Kubernetes) -> Result<Vec<Scope>, ApiError> {
-    let mut declarations = BTreeSet::new();
+    let mut stacks = BTreeSet::new();
     for kind in WORKLOADS {
         let active = api.list(kind, "", keys::ROLLOUT).await?;
-        declarations.extend(active.iter().filter_map(|live| live.label(keys::DECLARATION).map(str::to_owned)));
+        stacks.extend(active.iter().filter_map(|live| live.label(keys::STACK).map(str::to_owned)));
     }
     // Each scope takes several lists, and anybody who can make a Deployment can add one.
-    if declarations.len() > 4 {
+    if stacks.len() > 4 {
         return Ok(vec![Scope::default()]);
     }
-    Ok(declarations.into_iter().map(|name| Scope { declaration: Some(name), namespaces: Vec::new() }).collect())
+    Ok(stacks.into_iter().map(|name| Scope { stack: Some(name), namespaces: Vec::new() }).collect())
 }
 
 /// Takes one step of each rollout. Returns them as they were before it, each with the error of its step.

@@ -16,7 +16,7 @@ use icefield_spec::ServiceName;
 use serde_json::{Value, json};
 
 use crate::client::{Nomad, job_path};
-use crate::jobs::{DECLARATION, DeclaredJob, SERVICE, compile};
+use crate::jobs::{STACK, DeclaredJob, SERVICE, compile};
 
 fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
@@ -40,8 +40,8 @@ async fn plan_job<'a>(
 ) -> Result<PlannedJob<'a>, CommandError> {
     let id = &declared.job.id;
     let live = nomad.get(&job_path(id, "")).await?;
-    if !live.is_null() && live["Meta"][DECLARATION] != cluster && !take_over {
-        return Err(CommandError::new(format!("the job {id} exists, and is not part of this declaration"))
+    if !live.is_null() && live["Meta"][STACK] != cluster && !take_over {
+        return Err(CommandError::new(format!("the job {id} exists, and is not part of this stack"))
             .hint("--take-over makes it a part"));
     }
     let plan = nomad.post(&job_path(id, "/plan"), &json!({ "Job": declared.job, "Diff": true })).await?;
@@ -64,7 +64,7 @@ async fn plan_job<'a>(
 /// Returns the jobs that Icefield has registered and that are not stopped, without the runs of scheduled ones.
 async fn own_jobs(nomad: &Nomad) -> Result<Vec<Value>, CommandError> {
     let mut jobs = nomad.list("jobs?meta=true").await?;
-    jobs.retain(|job| job["Meta"][DECLARATION].is_string() && text(&job["ParentID"]).is_empty() && job["Stop"] != true);
+    jobs.retain(|job| job["Meta"][STACK].is_string() && text(&job["ParentID"]).is_empty() && job["Stop"] != true);
     Ok(jobs)
 }
 
@@ -79,7 +79,7 @@ pub(crate) async fn deploy(task: &DeployTask<'_>, loaded: &LoadedSpec) -> Result
         planned.push(plan_job(&nomad, declared, cluster, take_over).await?);
     }
     let mut stopped = own_jobs(&nomad).await?;
-    stopped.retain(|job| job["Meta"][DECLARATION] == cluster && !jobs.jobs.iter().any(|own| job["ID"] == own.job.id));
+    stopped.retain(|job| job["Meta"][STACK] == cluster && !jobs.jobs.iter().any(|own| job["ID"] == own.job.id));
     let changed = planned.iter().filter(|job| job.check_index.is_some());
     let changes = changed.map(|job| (if job.is_new { "+" } else { "~" }, job.declared.job.id.as_str()));
     let changes: Vec<_> = changes.chain(stopped.iter().map(|job| ("-", text(&job["ID"])))).collect();
@@ -239,7 +239,7 @@ async fn named(nomad: &Nomad, service: &ServiceName) -> Result<Value, CommandErr
     match own[..] {
         [] => Err(unknown_service(service.as_str(), all.iter().map(|job| text(&job["Meta"][SERVICE])))),
         [id] => nomad.get(&job_path(id, "")).await,
-        _ => Err(CommandError::new(format!("several declarations have {service}"))
+        _ => Err(CommandError::new(format!("several stacks have {service}"))
             .hint(format!("name its job: {}", own.join(", ")))),
     }
 }

@@ -52,7 +52,7 @@ fn everything_has_these_objects_and_differences() {
 
 #[test]
 fn what_would_not_run_or_be_open_to_all_is_refused() {
-    for (declaration, reason) in [
+    for (starlark, reason) in [
         (r#"service("a", run = exec(["sleep", "9"]))"#, "does not see the programs of its node"),
         (r#"service("a", run = container("a", user = "postgres"))"#, "only numbers"),
         (
@@ -78,8 +78,8 @@ fn what_would_not_run_or_be_open_to_all_is_refused() {
         ),
     ] {
         let refused =
-            compile(&spec(&format!("cluster(\"c\")\n{declaration}")).resolve(), None).unwrap_err().to_string();
-        assert!(refused.contains(reason), "{declaration}: {refused}");
+            compile(&spec(&format!("cluster(\"c\")\n{starlark}")).resolve(), None).unwrap_err().to_string();
+        assert!(refused.contains(reason), "{starlark}: {refused}");
     }
 }
 

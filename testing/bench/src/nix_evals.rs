@@ -55,7 +55,7 @@ pub(crate) async fn measure(common: &Common, nodes: u32, sample: u32) -> Result<
     let printed =
         Command::new("nix").arg("--version").output().map_err(|error| format!("nix cannot be run: {error}"))?;
     let workspace = Workspace::new(binary(common)?)?;
-    workspace.write("icefield.star", &declaration(&[nodes / 3, nodes / 3, nodes - nodes / 3 * 2]))?;
+    workspace.write("icefield.star", &starlark(&[nodes / 3, nodes / 3, nodes - nodes / 3 * 2]))?;
     let (seconds, evaluations) = workspace.build()?;
     let (seconds_again, evaluations_again) = workspace.build()?;
     workspace.write("service-7.nix", &program(7, "changed"))?;
@@ -84,7 +84,7 @@ pub(crate) async fn measure(common: &Common, nodes: u32, sample: u32) -> Result<
 }
 
 /// Returns a declaration with three pools, each with its own base, and the services.
-fn declaration(pools: &[u32]) -> String {
+fn starlark(pools: &[u32]) -> String {
     let mut text = String::from("cluster(\"fleet\")\n");
     for (at, count) in pools.iter().enumerate() {
         let _ = writeln!(
@@ -199,7 +199,7 @@ impl Workspace {
     /// Starts a cluster with the same services and kills a node. Returns the number of evaluations until its replicas
     /// run elsewhere.
     async fn fail_over(&self, common: &Common) -> Result<usize, Failure> {
-        self.write("icefield.star", &declaration(&[2, 1]))?;
+        self.write("icefield.star", &starlark(&[2, 1]))?;
         let cluster = DevCluster::with(common, self.directory.path(), self.variables.clone())?;
         let ready =
             |status: &Status| all_healthy(status) && status.nodes.iter().all(|node| node.state == NodeState::Ready);

@@ -27,7 +27,7 @@ pub(crate) fn measure(common: &Common, nixpkgs: &str) -> Result<NixpkgsEvals, Fa
     let directory = tempfile::tempdir()?;
     let file = directory.path().join("icefield.star");
     let time = |pools: &[u32]| -> Result<f64, Failure> {
-        let declaration = format!(
+        let starlark = format!(
             r#"cluster("fleet")
 for at, count in enumerate({pools:?}):
     name = "pool%d" % at
@@ -35,7 +35,7 @@ for at, count in enumerate({pools:?}):
     pool(name, count = count, base = name, cpu = 4, memory = "8GiB")
 "#
         );
-        fs::write(&file, declaration)?;
+        fs::write(&file, starlark)?;
         let began = Instant::now();
         let output =
             Command::new(binary(common)?).args(["build", "--dry-run", "--nixpkgs", nixpkgs]).arg(&file).output()?;

@@ -248,7 +248,7 @@ impl System {
 mod tests {
     use std::collections::BTreeMap;
 
-    use icefield_plan::{NodePlan, PLAN_SCHEMA};
+    use icefield_plan::{NodeConfig, NODE_CONFIG_SCHEMA};
     use icefield_spec::Millis;
 
     use super::*;
@@ -266,8 +266,8 @@ mod tests {
             confirm: Millis::new(3_000),
             health: None,
         };
-        let plan = NodePlan {
-            schema: PLAN_SCHEMA,
+        let plan = NodeConfig {
+            schema: NODE_CONFIG_SCHEMA,
             cluster: declare::name("sim"),
             node: declare::name("n1"),
             address: String::new(),

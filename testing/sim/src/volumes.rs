@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use icefield_api::{
     CopyFailure, CopyState, StoredVolume, VolumeCopy, VolumeFault, VolumeInventory, VolumeMetadata, VolumeOwner,
 };
-use icefield_plan::{Epoch, NodePlan, ReplicaId, VolumeId};
+use icefield_plan::{Epoch, NodeConfig, ReplicaId, VolumeId};
 use icefield_spec::Name;
 
 use crate::invariants::volumes::Writes;
@@ -32,7 +32,7 @@ pub(crate) struct SharedVolumes {
 
 impl Disk {
     /// Returns true if an agent would start `replica`.
-    pub(crate) fn is_ready(&self, plan: &NodePlan, replica: &ReplicaId) -> bool {
+    pub(crate) fn is_ready(&self, plan: &NodeConfig, replica: &ReplicaId) -> bool {
         let is_there = |key| {
             let planned = plan.replicas[replica].volumes.get(key).filter(|planned| planned.preparation.is_none());
             planned.is_some_and(|planned| VolumeFault::of(planned, self.stored(planned.id).as_ref()).is_none())
@@ -44,7 +44,7 @@ impl Disk {
     /// Lets each of the replicas `running` write to its volumes, if they are ready.
     pub(crate) fn write(
         &mut self,
-        plan: &NodePlan,
+        plan: &NodeConfig,
         running: impl Iterator<Item = ReplicaId>,
         shared: &mut SharedVolumes,
     ) -> Result<(), String> {
@@ -61,7 +61,7 @@ impl Disk {
     }
 
     /// Prepares, offers, fetches and deletes volumes as an agent does.
-    pub(crate) fn sync(&mut self, plan: &NodePlan, shared: &mut SharedVolumes, now: u64) {
+    pub(crate) fn sync(&mut self, plan: &NodeConfig, shared: &mut SharedVolumes, now: u64) {
         for (replica, planned) in &plan.replicas {
             let owner = VolumeOwner::of(replica, false);
             for (key, planned) in &planned.volumes {
@@ -88,12 +88,12 @@ impl Disk {
     }
 
     /// Returns what an agent with this plan reports.
-    pub(crate) fn inventory(&self, plan: Option<&NodePlan>) -> VolumeInventory {
+    pub(crate) fn inventory(&self, plan: Option<&NodeConfig>) -> VolumeInventory {
         VolumeInventory::new(self.volumes.keys().filter_map(|id| Some((*id, self.stored(*id)?))).collect(), plan)
     }
 
     /// Returns the copies that an agent reports as failed, because the disk has another copy of their volume.
-    pub(crate) fn failed_copies(&self, plan: &NodePlan) -> Vec<VolumeCopy> {
+    pub(crate) fn failed_copies(&self, plan: &NodeConfig) -> Vec<VolumeCopy> {
         let blocked = plan
             .fetches
             .iter()

@@ -95,7 +95,7 @@ fn only_our_own_objects_are_changed_and_pruned() {
     let namespace = "/api/v1/namespaces/small";
     api.ok("POST", "/api/v1/namespaces", &json!({ "metadata": { "name": "small" } }));
     api.ok("POST", &format!("{namespace}/serviceaccounts"), &json!({ "metadata": { "name": "web" } }));
-    let copied = json!({ "metadata": { "name": "copied", "labels": { "icefield.dev/declaration": "small" } } });
+    let copied = json!({ "metadata": { "name": "copied", "labels": { "icefield.dev/stack": "small" } } });
     api.ok("POST", &format!("{namespace}/configmaps"), &copied);
     assert_has(&lab.expect(1, "apply --yes"), &["ServiceAccount small/web exists", "--take-over"]);
     let deployments = "/apis/apps/v1/namespaces/small/deployments";

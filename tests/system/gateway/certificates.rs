@@ -22,8 +22,8 @@ fn self_signed(environment: &TestEnvironment, name: &str, subject: &str) -> Stri
 fn a_certificate_from_a_secret_is_replaced_without_a_restart() {
     require::programs(&["curl", "openssl"]);
     let environment = TestEnvironment::new();
-    let declaration = r#"gateway("public", http = dynamic(), https = dynamic(), tls = secret("site"), routes = [route("a.test", to = "web")])"#;
-    let cluster = DevCluster::start(&environment, &declare(&environment, declaration), None);
+    let starlark = r#"gateway("public", http = dynamic(), https = dynamic(), tls = secret("site"), routes = [route("a.test", to = "web")])"#;
+    let cluster = DevCluster::start(&environment, &declare(&environment, starlark), None);
     let gateways = Entrance::all(&cluster, "public");
     let cause = "it has no certificate as PEM";
     wait_for("the condition", || environment.ok(["status"]).contains(cause));
@@ -109,7 +109,7 @@ exec curl -qsf --noproxy '*' -d "{{\"host\": \"$2\", \"value\": \"$3\"}}" http:/
     environment.set("PATH", format!("{}:{}", environment.path("bin").display(), std::env::var("PATH").unwrap()));
     environment.set("NIX_SSL_CERT_FILE", own);
 
-    let declaration = format!(
+    let starlark = format!(
         r#"def site(name, host, challenge, http = dynamic(), https = dynamic()):
     tls = acme("ops@example.com", challenge = challenge, directory = "https://127.0.0.1:{acme}/dir")
     gateway(name, routes = [route(host, to = "web")], tls = tls, http = http, https = https)
@@ -118,7 +118,7 @@ site("by-tls", "two.localhost", "tls-alpn", https = {https})
 site("by-dns", "*.three.test", command(["set-record"]))
 site("elsewhere", "four.test", "http")"#
     );
-    let cluster = DevCluster::start(&environment, &declare(&environment, &declaration), None);
+    let cluster = DevCluster::start(&environment, &declare(&environment, &starlark), None);
     let events = || environment.ok(["events", "--kind", "trust"]);
     for (name, host) in [("by-http", "one.localhost"), ("by-tls", "two.localhost"), ("by-dns", "www.three.test")] {
         let gateways = Entrance::all(&cluster, name);

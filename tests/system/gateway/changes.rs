@@ -102,9 +102,9 @@ fn no_request_fails_while_routes_replicas_and_the_proxy_change() {
 fn requests_stay_in_their_zone_until_its_replica_fails_and_come_back() {
     require::program("python3");
     let environment = TestEnvironment::new();
-    let declaration = r#"backend("both", replicas = 2, spread = [spread("node")])
+    let starlark = r#"backend("both", replicas = 2, spread = [spread("node")])
 gateway("public", on = {"role": "edge"}, http = dynamic(), routes = [route("a.test", to = "both")])"#;
-    let cluster = DevCluster::start(&environment, &declare(&environment, declaration), None);
+    let cluster = DevCluster::start(&environment, &declare(&environment, starlark), None);
     let gateway = Entrance::of(&cluster, "public");
     let at_the_edge = |path: &str| {
         let request = format!("GET {path} HTTP/1.1\r\nHost: a.test\r\nConnection: close\r\n\r\n");

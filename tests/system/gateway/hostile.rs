@@ -11,9 +11,9 @@ use crate::common::{DevCluster, TestEnvironment};
 fn hostile_clients_and_services_harm_nobody() {
     require::programs(&["curl", "openssl"]);
     let environment = TestEnvironment::new();
-    let declaration = r#"gateway("public", on = {"role": "edge"}, http = dynamic(), connections = 200, routes = [
+    let starlark = r#"gateway("public", on = {"role": "edge"}, http = dynamic(), connections = 200, routes = [
     route("a.test", to = "web"), route("a.test/admin/*", to = "web", allow = [])])"#;
-    let cluster = DevCluster::start(&environment, &declare(&environment, declaration), None);
+    let cluster = DevCluster::start(&environment, &declare(&environment, starlark), None);
     let gateway = Entrance::of(&cluster, "public");
     let is_served = || gateway.curl("http://a.test/", &["--interface", "127.8.8.8"]).status == 200;
     wait_for("the service", is_served);
@@ -47,8 +47,8 @@ fn hostile_clients_and_services_harm_nobody() {
 fn clients_that_fill_the_memory_are_evicted_and_the_others_stay() {
     require::programs(&["curl", "openssl"]);
     let environment = TestEnvironment::new();
-    let declaration = r#"gateway("public", on = {"role": "edge"}, http = dynamic(), memory = "60MiB", routes = [route("a.test", to = "web")])"#;
-    let cluster = DevCluster::start(&environment, &declare(&environment, declaration), None);
+    let starlark = r#"gateway("public", on = {"role": "edge"}, http = dynamic(), memory = "60MiB", routes = [route("a.test", to = "web")])"#;
+    let cluster = DevCluster::start(&environment, &declare(&environment, starlark), None);
     let gateway = Entrance::of(&cluster, "public");
     wait_for("the service", || gateway.curl("http://a.test/", &[]).status == 200);
     let mut bystander = gateway.websocket();
@@ -74,9 +74,9 @@ except ConnectionResetError: pass"#;
 fn connections_that_a_replica_has_spoilt_fail_no_other_request() {
     require::programs(&["curl", "openssl"]);
     let environment = TestEnvironment::new();
-    let declaration =
+    let starlark =
         r#"gateway("public", on = {"role": "edge"}, http = dynamic(), routes = [route("a.test", to = "api")])"#;
-    let cluster = DevCluster::start(&environment, &declare(&environment, declaration), None);
+    let cluster = DevCluster::start(&environment, &declare(&environment, starlark), None);
     let gateway = Entrance::of(&cluster, "public");
     wait_for("the service", || gateway.curl("http://a.test/", &[]).status == 200);
 

@@ -167,11 +167,11 @@ fn streams(gateway: &Entrance) {
 fn calls_of_grpc_keep_their_protocol_and_their_trailers() {
     require::programs(&["nghttp", "/usr/sbin/nghttpd"]);
     let environment = TestEnvironment::new();
-    let declaration = r#"
+    let starlark = r#"
 service("rpc", run = exec(["/usr/sbin/nghttpd", "--no-tls", "--echo-upload", "--trailer=grpc-status: 0", "-a", "$ICEFIELD_ADDRESS", "$PORT_RPC"]),
     ports = {"rpc": dynamic()}, health = tcp("rpc"))
 gateway("public", http = dynamic(), https = dynamic(), tls = "self-signed", routes = [route("/*", to = "rpc")])"#;
-    let cluster = DevCluster::start(&environment, &declare(&environment, declaration), None);
+    let cluster = DevCluster::start(&environment, &declare(&environment, starlark), None);
     let url = format!("https://{}/shop.Orders/Place", Entrance::of(&cluster, "public").at("https"));
     let message = environment.write("message", &"an order ".repeat(100_000));
     let mut said = String::new();

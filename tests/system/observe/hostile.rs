@@ -39,7 +39,7 @@ fn hostile_metrics_are_named_and_harm_nobody() {
     let environment = TestEnvironment::new();
     let program = environment.write("hostile.py", HOSTILE);
     let web = busy_service(&environment, "");
-    let declaration = format!(
+    let starlark = format!(
         r#"cluster("c")
 node("n1", cpu = 4, memory = "4GiB")
 telemetry(every = "1s", alerts = [webhook("http://127.0.0.1:1", headers = {{"Key": secret("made-up")}})])
@@ -48,7 +48,7 @@ for kind in ["large", "endless", "many", "page", "fickle"]:
         health = tcp("http"), drain = "0s", metrics = http("/metrics", port = "http"), deadline = "1s")
 {web}"#
     );
-    let cluster = DevCluster::start(&environment, &environment.write("icefield.star", &declaration), None);
+    let cluster = DevCluster::start(&environment, &environment.write("icefield.star", &starlark), None);
     let problems = [
         ("large", "more than 4 MiB"),
         ("endless", "not complete after 3 s"),

@@ -56,7 +56,7 @@ fn an_objective_in_danger_alerts_by_webhook_mail_and_command() {
     fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
     cluster.terminate("s1");
     cluster.server("s1", &["--alert-programs", program.parent().unwrap().to_str().unwrap()]);
-    let declaration = format!(
+    let starlark = format!(
         r#"cluster("c")
 node("n1", cpu = 2, memory = "1GiB")
 telemetry(every = "1s", alerts = [
@@ -70,7 +70,7 @@ telemetry(every = "1s", alerts = [
         cluster.environment.path("forbidden"),
         busy_service(&cluster.environment, "")
     );
-    let file = cluster.environment.write("icefield.star", &declaration).display().to_string();
+    let file = cluster.environment.write("icefield.star", &starlark).display().to_string();
     wait_for("the server", || cluster.environment.run(["status"]).code == Some(0));
     assert!(cluster.environment.run(["apply", "--yes", &file]).stderr.contains("icefield secret set key"));
     cluster.environment.ok([
@@ -124,7 +124,7 @@ fn a_crash_loop_alerts_without_an_objective_and_a_dead_mans_switch_is_called() {
     let hook = LogServer::start();
     let switch = LogServer::start();
     let broken = environment.path("broken");
-    let declaration = format!(
+    let starlark = format!(
         r#"cluster("c")
 node("n1", cpu = 2, memory = "1GiB")
 telemetry(alerts = [webhook("http://{}/")], dead_mans_switch = webhook("http://{}/"))
@@ -133,7 +133,7 @@ service("web", run = exec(["sh", "-c", "while ! test -e {}; do sleep 0.1; done; 
         switch.address,
         broken.display()
     );
-    let cluster = DevCluster::start(&environment, &environment.write("icefield.star", &declaration), None);
+    let cluster = DevCluster::start(&environment, &environment.write("icefield.star", &starlark), None);
     wait_for("the dead man's switch", || !switch.accepted().is_empty());
     fs::write(&broken, "").unwrap();
     let has = |list: &str| hook.accepted().iter().any(|(_, alert)| alert[list][0]["kind"] == "crash-loop");

@@ -11,7 +11,7 @@ use crate::common::git::{NIX_IN_SANDBOX, Pusher, example_flake, nixpkgs};
 use crate::common::secure::wait_for;
 use crate::common::{TestEnvironment, get};
 
-const DECLARATION: &str =
+const STARLARK: &str =
     "service(\"web\", run = nix(nix_file(\"web.nix\"), [\"web\"]), update = rolling(healthy_for = \"0s\"))";
 
 /// Commits a service whose build runs `script` first. Its program prints its own path.
@@ -23,7 +23,7 @@ fn commit_build(pusher: &Pusher, script: &str) {
             mkdir -p $out/bin; printf '#!/bin/sh\nls %s; exec sleep 1000' $out/bin/web > $out/bin/web; chmod +x $out/bin/web
         '' ]; }}"#
     );
-    pusher.commit(&[("icefield.star", DECLARATION), ("web.nix", &package)]);
+    pusher.commit(&[("icefield.star", STARLARK), ("web.nix", &package)]);
 }
 
 fn with_nix() -> TestEnvironment {
@@ -62,7 +62,7 @@ fn nix_builds_in_a_sandbox_within_its_limits() {
 
     let token = cluster.directory().join("token");
     anna.commit(&[
-        ("icefield.star", DECLARATION),
+        ("icefield.star", STARLARK),
         ("web.nix", &format!("throw (builtins.readFile {})", token.display())),
     ]);
     let said = anna.refused("shop", "main", "the build has failed");

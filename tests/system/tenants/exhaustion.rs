@@ -105,7 +105,7 @@ fn an_environment_does_not_become_a_team_without_a_quota() {
     let unit = &fleet.spec("shop")["services"]["shop/web"]["unit"];
     let services = json!({"shop-x/web": {"namespace": "shop-x", "replicas": 2, "unit": unit}});
     let request =
-        json!({"spec": {"schema": 1, "cluster": "c", "services": services}, "declaration": {"name": "shop-x"}});
+        json!({"spec": {"schema": 1, "cluster": "c", "services": services}, "stack": {"name": "shop-x"}});
     assert_eq!(fleet.request("shop", "/v1/apply", Some(&request)).0, 403);
 }
 
@@ -138,7 +138,7 @@ fn terminating_replicas_do_not_pile_up() {
 }
 
 #[test]
-fn a_tenant_cannot_move_anothers_service_into_the_fleets_declaration() {
+fn a_tenant_cannot_move_anothers_service_into_the_fleets_stack() {
     let fleet = Fleet::start(r#"namespace("bank")"#);
     fleet.apply("bank", r#"program("db", replicas = 0)"#);
     let mut spec = fleet.spec("bank");

@@ -138,7 +138,7 @@ fn fuzz(seed: u64, mut continues: impl FnMut(usize) -> bool) {
         if serde_json::from_value::<icefield_spec::Spec>(mutated.clone()).is_err() && mutator.below(20) > 0 {
             continue;
         }
-        let request = json!({"spec": mutated, "declaration": {"name": "shop"}, "allow_unplaced": true});
+        let request = json!({"spec": mutated, "stack": {"name": "shop"}, "allow_unplaced": true});
         let (status, body) = fleet.request("shop", "/v1/apply", Some(&request));
         let is_rejected = (400..500).contains(&status) && body.contains("\"message\"");
         assert!(status == 200 || is_rejected, "seed {seed}: {status} {body} for {request}");

@@ -73,7 +73,7 @@ impl Fleet {
         Hosts::address(Self::NODE)
     }
 
-    /// Applies the fleet's declaration as an admin.
+    /// Applies the fleet's stack as an admin.
     fn declare(&self, more: &str) {
         let text = format!("cluster(\"c\")\nnode(\"n1\", cpu = 8, memory = \"8GiB\")\n{PRELUDE}{more}\n");
         self.cluster.environment.write("icefield.star", &text);
@@ -96,7 +96,7 @@ impl Fleet {
         self.run(team, &["apply", "-d", team, "team.star", "--yes", option])
     }
 
-    /// Applies a team's declaration, and waits until it runs.
+    /// Applies a team's stack, and waits until it runs.
     #[track_caller]
     fn apply(&self, team: &str, text: &str) {
         let outcome = self.try_apply(team, text, "--timeout=3m");
@@ -157,7 +157,7 @@ impl Fleet {
         unit["cpu"] = "10m".into();
         unit["memory"] = "64MiB".into();
         let spec = json!({"schema": 1, "cluster": "c", "services": {"shop/web": {"namespace": "shop", "replicas": 1, "unit": unit}}});
-        self.request("shop", "/v1/apply", Some(&json!({"spec": spec, "declaration": {"name": "shop"}})))
+        self.request("shop", "/v1/apply", Some(&json!({"spec": spec, "stack": {"name": "shop"}})))
     }
 
     fn spec(&self, team: &str) -> Value {

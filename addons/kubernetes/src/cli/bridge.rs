@@ -138,11 +138,11 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &BridgeArgs) -> Result<u8, C
             }
             BridgeCommand::Carry { namespace, ahead } => {
                 let (name, advice) = advice(&connect::require(cluster)?, *ahead).await?;
-                let declaration = namespace
+                let stack = namespace
                     .clone()
                     .or(name)
                     .ok_or_else(|| CommandError::new("nothing is applied to the Icefield cluster"))?;
-                let scope = Scope { declaration: Some(declaration.to_string()), namespaces: Vec::new() };
+                let scope = Scope { stack: Some(stack.to_string()), namespaces: Vec::new() };
                 let changes = carry(&api().await?, &scope, &advice).await?;
                 output::line(&if changes.is_empty() { "No changes.".into() } else { changes.join("\n") })
             }

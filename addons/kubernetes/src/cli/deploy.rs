@@ -73,7 +73,7 @@ impl From<DeployError> for CommandError {
 
 fn scope(on: &OnArgs) -> Scope {
     let namespace = on.namespace.as_ref().map(ToString::to_string);
-    Scope { declaration: namespace.clone(), namespaces: namespace.into_iter().collect() }
+    Scope { stack: namespace.clone(), namespaces: namespace.into_iter().collect() }
 }
 
 /// Shows the changes that a spec makes, and makes them if that is the intent.
@@ -81,7 +81,7 @@ pub(crate) async fn deploy(task: &DeployTask<'_>, loaded: &LoadedSpec) -> Result
     let DeployTask { on, intent, .. } = *task;
     let api = connect(on).await?;
     let request = request(&api, task, loaded).await?;
-    let declaration = request.options.namespace.to_string();
+    let stack = request.options.namespace.to_string();
     let plan = deploy::plan(&api, &loaded.spec, request).await?;
     if matches!(intent, Intent::Plan { json: true }) {
         let changes: Vec<_> =
@@ -96,12 +96,12 @@ pub(crate) async fn deploy(task: &DeployTask<'_>, loaded: &LoadedSpec) -> Result
     }
     let Intent::Apply { yes, follow } = intent else { return Ok(if plan.changes.is_empty() { 0 } else { CHANGES }) };
     if !plan.changes.is_empty() {
-        ask(yes, &format!("Apply to the namespace {declaration} at {}?", api.url()))?;
+        ask(yes, &format!("Apply to the namespace {stack} at {}?", api.url()))?;
         plan.apply(&api)
             .await
             .map_err(|error| CommandError::from(error).hint("a part may be applied; applying again does the rest"))?;
     }
-    let scope = Scope { declaration: Some(declaration), namespaces: plan.namespaces.clone() };
+    let scope = Scope { stack: Some(stack), namespaces: plan.namespaces.clone() };
     let code = follow_rollouts(&api, &scope, &plan.revisions, follow, false).await?;
     if code == 0 && follow.is_some() {
         plan.finish(&api).await?;
@@ -228,7 +228,7 @@ fn named(mut all: Vec<Rollout>, service: &ServiceName) -> Result<Rollout, Comman
         [only] => Ok(only.clone()),
         _ => Err(ambiguous(
             service.as_str(),
-            &own.iter().filter_map(|own| own.live.label(keys::DECLARATION)).collect::<Vec<_>>(),
+            &own.iter().filter_map(|own| own.live.label(keys::STACK)).collect::<Vec<_>>(),
         )),
     }
 }
@@ -278,7 +278,7 @@ pub(crate) async fn steer(
     }
     let id = rollout.live.id();
     let scope = Scope {
-        declaration: rollout.live.label(keys::DECLARATION).map(str::to_owned),
+        stack: rollout.live.label(keys::STACK).map(str::to_owned),
         namespaces: vec![id.namespace.clone()],
     };
     let revisions = [(id, revision_of(&rollout.record.target).to_owned())].into();

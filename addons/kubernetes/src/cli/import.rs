@@ -17,13 +17,13 @@ pub(super) fn run(task: &ManifestImport<'_>) -> Result<(), CommandError> {
     let conversion = convert(&texts, &origin, task.cluster.map(Name::as_str))
         .map_err(|error| CommandError::caused_by("cannot import", &error))?;
     conversion.notes.iter().for_each(|note| output::print_to_stderr(&format!("note: {note}\n")));
-    if is_live && texts.iter().any(|text| text.contains(keys::DECLARATION)) {
+    if is_live && texts.iter().any(|text| text.contains(keys::STACK)) {
         output::print_to_stderr(
             "warning: Icefield has applied this namespace from a file, which says more than its objects. Applying the imported one to it \
              would delete all that is left out, also in the file's other namespaces\n",
         );
     }
-    task.write(&conversion.declaration)
+    task.write(&conversion.starlark)
 }
 
 /// Returns the importable objects of a namespace, each as JSON.

@@ -76,8 +76,8 @@ async fn connect(on: &OnArgs) -> Result<Kubernetes, CommandError> {
 }
 
 /// Returns the error for a service that several declarations have.
-fn ambiguous(service: &str, declarations: &[&str]) -> CommandError {
-    CommandError::new(format!("{service} is in several namespaces: {}", declarations.join(", ")))
+fn ambiguous(service: &str, stacks: &[&str]) -> CommandError {
+    CommandError::new(format!("{service} is in several namespaces: {}", stacks.join(", ")))
         .hint("--namespace NAME chooses one")
 }
 

@@ -31,7 +31,7 @@ pub enum DeployError {
     #[error("{0}: {1}")]
     Object(ObjectId, ApiError),
     /// An object of this name belongs to somebody else.
-    #[error("{0} exists, and is not part of this declaration")]
+    #[error("{0} exists, and is not part of this stack")]
     Foreign(ObjectId),
     /// Somebody else's Deployment has the name of that for pods on trial.
     #[error("{0} exists, and its name is needed for the replicas on trial")]
@@ -157,7 +157,7 @@ pub async fn plan(api: &Kubernetes, spec: &ResolvedSpec, mut request: Request) -
         plan.changes.insert(id, action);
     }
     needed.extend(declared);
-    let selector = format!("{}={},{}={}", keys::DECLARATION, request.options.namespace, keys::CLUSTER, spec.cluster);
+    let selector = format!("{}={},{}={}", keys::STACK, request.options.namespace, keys::CLUSTER, spec.cluster);
     plan.find_pruned(api, &kinds, &selector, needed).await?;
     Ok(plan)
 }
@@ -188,7 +188,7 @@ async fn compare(
     match &live {
         Some(_) if id.kind == "Namespace" => return Ok(Comparison::default()),
         Some(live)
-            if [keys::DECLARATION, keys::CLUSTER].iter().any(|key| live.label(key) != object.label(key))
+            if [keys::STACK, keys::CLUSTER].iter().any(|key| live.label(key) != object.label(key))
                 && !request.take_over =>
         {
             return Err(DeployError::Foreign(id));

@@ -29,7 +29,7 @@ pub(super) async fn prepare(
                 let metadata = json!({
                     "namespace": namespace,
                     "name": name,
-                    "labels": { keys::DECLARATION: request.options.namespace, keys::CLUSTER: cluster },
+                    "labels": { keys::STACK: request.options.namespace, keys::CLUSTER: cluster },
                     "annotations": { keys::SECRET_VERSION: version.to_string() },
                 });
                 objects.push(Object(

@@ -80,7 +80,7 @@ const UNDERSTOOD: [&str; 13] = [
 #[derive(Debug)]
 pub struct ManifestConversion {
     /// The text of `icefield.star`. It has the notes as comments.
-    pub declaration: String,
+    pub starlark: String,
     /// The differences from the manifests, each in one line.
     pub notes: Vec<String>,
 }
@@ -220,16 +220,16 @@ pub fn convert(texts: &[String], origin: &str, cluster: Option<&str>) -> Result<
         append("gateway", own, call);
     }
     let general = project.general_notes(&shared);
-    let mut declaration = String::from("# Imported from Kubernetes.\n");
-    declaration.extend(general.iter().map(|note| comment(note)));
-    declaration += &format!(
+    let mut starlark = String::from("# Imported from Kubernetes.\n");
+    starlark.extend(general.iter().map(|note| comment(note)));
+    starlark += &format!(
         "\ncluster({})\n{}",
         quote(&valid_name(cluster.or(namespace).unwrap_or(origin))),
         project.namespaces()
     );
-    declaration.extend(shared.constants.values().map(|(name, value)| format!("\n{name} = {value}\n")));
+    starlark.extend(shared.constants.values().map(|(name, value)| format!("\n{name} = {value}\n")));
     Ok(ManifestConversion {
-        declaration: declaration + &body,
+        starlark: starlark + &body,
         notes: [general.iter().map(|note| one_line(note)).collect(), notes].concat(),
     })
 }

@@ -18,27 +18,27 @@ fn sets() -> Vec<(String, String)> {
         .collect()
 }
 
-fn evaluated(declaration: &str) -> Spec {
+fn evaluated(starlark: &str) -> Spec {
     let directory = tempfile::tempdir().unwrap();
-    fs::write(directory.path().join("icefield.star"), declaration).unwrap();
+    fs::write(directory.path().join("icefield.star"), starlark).unwrap();
     let evaluation = evaluate(
         "icefield.star",
         &DirectoryLoader::new(directory.path(), 1 << 20),
         &BTreeMap::new(),
         &Limits::default(),
     );
-    evaluation.spec.unwrap_or_else(|| panic!("{declaration}\n{:#?}", evaluation.diagnostics))
+    evaluation.spec.unwrap_or_else(|| panic!("{starlark}\n{:#?}", evaluation.diagnostics))
 }
 
 #[test]
 fn the_ten_sets_become_valid_declarations_that_can_go_back() {
     assert_eq!(sets().len(), 10);
     for (name, text) in sets() {
-        let declaration = convert(&[text], &name, None).unwrap().declaration;
-        assert!(!declaration.contains("hunter2") && !declaration.contains("aHVudGVyMg"), "{name} shows a secret");
-        let spec = evaluated(&declaration).resolve();
+        let starlark = convert(&[text], &name, None).unwrap().starlark;
+        assert!(!starlark.contains("hunter2") && !starlark.contains("aHVudGVyMg"), "{name} shows a secret");
+        let spec = evaluated(&starlark).resolve();
         compile(&spec, &Options::new("1.34".parse().unwrap(), spec.cluster.clone())).unwrap();
-        insta::assert_snapshot!(name, declaration);
+        insta::assert_snapshot!(name, starlark);
     }
 }
 
@@ -47,8 +47,8 @@ fn the_pause_before_a_stop_is_taken_out_of_the_grace_period() {
     let container = "{image: a, lifecycle: {preStop: {exec: {command: [sleep, '15']}}}}";
     let pod = format!("{{spec: {{terminationGracePeriodSeconds: 60, containers: [{container}]}}}}");
     let deployment = format!("{{kind: Deployment, metadata: {{name: a}}, spec: {{template: {pod}}}}}");
-    let declaration = convert(&[deployment], "a", None).unwrap().declaration;
-    assert!(declaration.contains(r#"drain = "15s""#) && declaration.contains(r#"stop_grace = "45s""#), "{declaration}");
+    let starlark = convert(&[deployment], "a", None).unwrap().starlark;
+    assert!(starlark.contains(r#"drain = "15s""#) && starlark.contains(r#"stop_grace = "45s""#), "{starlark}");
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn references_that_double_a_value_end() {
     let pod = format!(
         "{{kind: Pod, metadata: {{name: a}}, spec: {{containers: [{{image: a, env: [{{name: V0, value: x}}, {variables}]}}]}}}}"
     );
-    assert!(convert(&[pod], "a", None).map_or(true, |conversion| conversion.declaration.len() < LARGEST_INPUT));
+    assert!(convert(&[pod], "a", None).map_or(true, |conversion| conversion.starlark.len() < LARGEST_INPUT));
 }
 
 proptest! {
@@ -76,7 +76,7 @@ metadata: {{name: a}}
 spec:
   volumes: [{{name: v, configMap: {{name: c}}}}]
   containers: [{{image: a, envFrom: [{{configMapRef: {{name: c}}}}], volumeMounts: [{{name: v, mountPath: /c}}]}}]");
-        let spec = evaluated(&convert(&[manifests], "a", None).unwrap().declaration);
+        let spec = evaluated(&convert(&[manifests], "a", None).unwrap().starlark);
         let unit = &spec.services["a"].unit;
         prop_assert_eq!(&unit.files["/c/f"].content, &icefield_spec::FileContent::Text { text: text.clone() });
         prop_assert_eq!(icefield_spec::expand(&unit.env["f"], &|_| None).unwrap(), text);

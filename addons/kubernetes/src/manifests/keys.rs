@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use icefield_spec::ServiceName;
 
 /// The label of every object with the first namespace of its declaration.
-pub const DECLARATION: &str = "icefield.dev/declaration";
+pub const STACK: &str = "icefield.dev/stack";
 /// The label of every object with the name in `cluster()`. Only objects with both labels are changed or pruned.
 pub const CLUSTER: &str = "icefield.dev/cluster";
 /// The label with the name of a service or job, without its namespace.

@@ -203,7 +203,7 @@ impl Compiler<'_> {
 
     /// Returns the metadata of an object, with the labels that make it part of this declaration.
     fn meta(&self, namespace: Option<String>, name: impl Into<String>) -> ObjectMeta {
-        let labels = [(keys::DECLARATION, &self.options.namespace), (keys::CLUSTER, &self.spec.cluster)];
+        let labels = [(keys::STACK, &self.options.namespace), (keys::CLUSTER, &self.spec.cluster)];
         let labels = labels.map(|(key, name)| (key.to_owned(), name.to_string()));
         ObjectMeta { name: Some(name.into()), namespace, labels: Some(labels.into()), ..Default::default() }
     }

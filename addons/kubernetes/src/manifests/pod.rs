@@ -34,7 +34,7 @@ impl Compiler<'_> {
     pub(super) fn pod_template(&mut self, workload: &Workload<'_>) -> core::PodTemplateSpec {
         let Workload { name, unit, .. } = *workload;
         let mut pod = PodDraft { labels: keys::main_selector(name), ..Default::default() };
-        pod.labels.insert(keys::DECLARATION.into(), self.options.namespace.to_string());
+        pod.labels.insert(keys::STACK.into(), self.options.namespace.to_string());
         pod.labels.insert("app.kubernetes.io/name".into(), name.name().into());
         pod.container.name = name.name().into();
         let surroundings =

@@ -113,7 +113,7 @@ impl Constraints {
             }
         }
         // The scheduler spreads the pods of a controller unless they say otherwise, and their authors rely on that.
-        if spec.topology_spread_constraints.is_none() && !labels.contains_key(keys::DECLARATION) {
+        if spec.topology_spread_constraints.is_none() && !labels.contains_key(keys::STACK) {
             own.spread(keys::HOSTNAME).weight.get_or_insert(16);
             own.spread(keys::node_label("zone")).weight.get_or_insert(8);
         }

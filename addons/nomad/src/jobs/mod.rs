@@ -14,7 +14,7 @@ use icefield_spec::{
 pub use self::api::{Job, PeriodicConfig};
 
 /// The key of a job's `Meta` with the name of its cluster. Only jobs with it are changed or stopped.
-pub const DECLARATION: &str = "icefield_declaration";
+pub const STACK: &str = "icefield_stack";
 /// The key of a job's `Meta` with the name of its service or job.
 pub const SERVICE: &str = "icefield_service";
 
@@ -152,7 +152,7 @@ impl JobWriter<'_> {
             r#type: kind,
             priority: (50 + priority).clamp(1, 100),
             datacenters: vec!["*"],
-            meta: [(DECLARATION, self.spec.cluster.to_string()), (SERVICE, name.to_string())].into(),
+            meta: [(STACK, self.spec.cluster.to_string()), (SERVICE, name.to_string())].into(),
             periodic,
             task_groups: vec![group],
         };

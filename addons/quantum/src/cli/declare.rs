@@ -10,7 +10,7 @@ use icefield_api::operations::GetCaller;
 use icefield_api::{ApplyRequest, Declaration, SecretRequest, SecretValue};
 use icefield_client::Client;
 use icefield_spec::{
-    Affinity, Allow, Bytes, ConfigFile, Cpu, DeclarationName, FileContent, FileMode, Millis, Name, Port, Prefer,
+    Affinity, Allow, Bytes, ConfigFile, Cpu, StackName, FileContent, FileMode, Millis, Name, Port, Prefer,
     RepositoryName, Rules, Run, Service, ServiceName, Spec, Spread, Unit,
 };
 
@@ -52,7 +52,7 @@ pub(super) enum Locality {
 /// A run whose shape is yet to be chosen.
 pub(super) struct Draft {
     pub(super) name: ServiceName,
-    declaration: DeclarationName,
+    declaration: StackName,
     /// The name without the namespace.
     short: Name,
     /// The spec with one replica.
@@ -102,7 +102,7 @@ impl Draft {
             .insert(name.clone(), Service { namespace: Some(namespace.clone()), rules, ..Service::new(1, unit) });
 
         let repository = RepositoryName { team: namespace, name: Some(short.clone()) };
-        Ok(Self { name, declaration: DeclarationName { repository, branch: None }, short, spec, small_task })
+        Ok(Self { name, declaration: StackName { repository, branch: None }, short, spec, small_task })
     }
 
     /// Returns the request that declares the run, without its secrets, so that it can be planned before they exist.
@@ -186,7 +186,7 @@ pub(super) fn is_run(spec: &Spec, name: &ServiceName) -> bool {
         && declaration_of(name).is_some_and(|own| spec.declared_by.get(name) == Some(&own))
 }
 
-fn declaration_of(run: &ServiceName) -> Option<DeclarationName> {
+fn declaration_of(run: &ServiceName) -> Option<StackName> {
     run.namespace().and_then(|_| run.as_str().parse().ok())
 }
 

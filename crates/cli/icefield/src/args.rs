@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use icefield_spec::DeclarationName;
+use icefield_spec::StackName;
 
 /// The option that names the cluster to talk to.
 #[derive(Debug, Clone, Args)]
@@ -25,13 +25,13 @@ pub struct SourceArgs {
     pub define: Vec<String>,
 }
 
-/// The option that names one of a cluster's declarations.
+/// The option that names one of a cluster's stacks.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct DeclarationArgs {
-    /// A team's declaration instead of the fleet's: `shop` or `shop/blog` in the namespace shop, `shop@staging` in its
+pub(crate) struct StackArgs {
+    /// A team's stack instead of the fleet's: `shop` or `shop/blog` in the namespace shop, `shop@staging` in its
     /// environment shop-staging
     #[arg(short, long, value_name = "NAME")]
-    pub(crate) declaration: Option<DeclarationName>,
+    pub(crate) stack: Option<StackName>,
 }
 
 /// The option for JSON output of commands that only read.

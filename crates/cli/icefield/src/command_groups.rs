@@ -12,7 +12,7 @@ pub(crate) const GROUPS: [(&str, &[&str]); 9] = [
         "Change a cluster",
         &["plan", "apply", "rollout", "restart", "scale", "job", "secret", "volume", "rebalance", "build", "lock"],
     ),
-    ("Deploy from git, team by team", &["git", "follow", "declaration"]),
+    ("Deploy from git, team by team", &["git", "follow", "stack"]),
     (
         "Set up machines",
         &[

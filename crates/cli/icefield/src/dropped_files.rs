@@ -20,7 +20,7 @@ pub(crate) fn evaluate(request: EvaluateRequest, in_force: Option<Spec>) -> Eval
 }
 
 fn try_evaluate(
-    EvaluateRequest { root, files, declaration }: EvaluateRequest,
+    EvaluateRequest { root, files, stack }: EvaluateRequest,
     in_force: Option<Spec>,
 ) -> Result<EvaluateResponse, CommandError> {
     let is_plain = |name: &String| !name.is_empty() && !name.starts_with('.') && !name.contains(['/', '\0']);
@@ -30,7 +30,7 @@ fn try_evaluate(
         )));
     }
     let no_fleet = || CommandError::new("no machines are declared yet");
-    let team = declaration.map(|name| team_context(&name, in_force.ok_or_else(no_fleet)?)).transpose()?;
+    let team = stack.map(|name| team_context(&name, in_force.ok_or_else(no_fleet)?)).transpose()?;
     let directory = tempfile::tempdir()?;
     files.iter().try_for_each(|(name, text)| fs::write(directory.path().join(name), text))?;
     let is_team = team.is_some();

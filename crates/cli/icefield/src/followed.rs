@@ -1,6 +1,6 @@
 use icefield_api::{HistoryEntry, Status};
 use icefield_client::Client;
-use icefield_spec::{DeclarationName, Revision, ServiceName};
+use icefield_spec::{StackName, Revision, ServiceName};
 
 use crate::progress::{Progress, progress};
 
@@ -8,7 +8,7 @@ use crate::progress::{Progress, progress};
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Followed<'a> {
     /// The declaration; `None` for the fleet's.
-    pub(crate) part: Option<&'a DeclarationName>,
+    pub(crate) part: Option<&'a StackName>,
     /// The services and jobs; all of the declaration if there are none.
     pub(crate) only: &'a [ServiceName],
     /// True if replicas that fit nowhere are not waited for.

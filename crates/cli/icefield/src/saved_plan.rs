@@ -1,7 +1,7 @@
 use std::fs;
 use std::path::Path;
 
-use icefield_api::{ApplyRequest, Declaration, PlanReport};
+use icefield_api::{ApplyRequest, Stack, PlanReport};
 use icefield_spec::Spec;
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +17,7 @@ pub(crate) struct SavedPlan {
     spec: Spec,
     /// The declaration, if it is not the fleet's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    declaration: Option<Declaration>,
+    stack: Option<Stack>,
     /// True if it takes over what other declarations have.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     take_over: bool,
@@ -30,14 +30,14 @@ const FORMAT_VERSION: u32 = 1;
 
 impl SavedPlan {
     pub(crate) fn new(request: ApplyRequest, report: PlanReport) -> Self {
-        let ApplyRequest { spec, declaration, take_over, .. } = request;
-        Self { icefield_plan: FORMAT_VERSION, spec, declaration, take_over, report }
+        let ApplyRequest { spec, stack, take_over, .. } = request;
+        Self { icefield_plan: FORMAT_VERSION, spec, stack, take_over, report }
     }
 
     /// Returns the request that was planned, and its changes.
     pub(crate) fn into_request(self) -> (ApplyRequest, PlanReport) {
-        let Self { spec, declaration, take_over, report, .. } = self;
-        (ApplyRequest { declaration, take_over, ..ApplyRequest::whatever_is_there(spec) }, report)
+        let Self { spec, stack, take_over, report, .. } = self;
+        (ApplyRequest { stack, take_over, ..ApplyRequest::whatever_is_there(spec) }, report)
     }
 
     /// Writes the plan to a file.

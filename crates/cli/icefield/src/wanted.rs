@@ -2,13 +2,13 @@
 
 use clap::Args;
 use icefield_api::operations::GetReleases;
-use icefield_api::{ApplyRequest, Declaration, StateVersion};
+use icefield_api::{ApplyRequest, Stack, StateVersion};
 use icefield_client::Client;
 use icefield_infra::Infrastructure;
 use icefield_lang::TeamContext;
-use icefield_spec::{Base, DeclarationName, ServiceName, Spec};
+use icefield_spec::{Base, StackName, ServiceName, Spec};
 
-use crate::args::{ClusterArgs, DeclarationArgs, SourceArgs};
+use crate::args::{ClusterArgs, StackArgs, SourceArgs};
 use crate::build_view::BuildView;
 use crate::builders::BuildersArgs;
 use crate::building::{BuildArguments, Scope};
@@ -24,15 +24,15 @@ pub(crate) struct DesiredSpecArgs {
     #[command(flatten)]
     pub(crate) source: SourceArgs,
     #[command(flatten)]
-    pub(crate) part: DeclarationArgs,
+    pub(crate) part: StackArgs,
     /// Use the spec of this earlier version (see `icefield history`) instead of a file's. Secrets and `icefield scale` keep their
     /// present values
     #[arg(long, value_name = "N", conflicts_with_all = ["file", "define"])]
     pub(crate) version: Option<StateVersion>,
     /// Change only this service or job to what the file declares, and leave everything else as it is; may be given several times
-    #[arg(long, value_name = "SERVICE", conflicts_with_all = ["version", "declaration"])]
+    #[arg(long, value_name = "SERVICE", conflicts_with_all = ["version", "stack"])]
     pub(crate) only: Vec<ServiceName>,
-    /// Take over the services and jobs that another declaration has under the same names. They go on running
+    /// Take over the services and jobs that another stack has under the same names. They go on running
     #[arg(long)]
     take_over: bool,
     #[command(flatten)]
@@ -50,8 +50,8 @@ impl DesiredSpecArgs {
         intent: Intent,
     ) -> Result<Delegation<'a>, CommandError> {
         let Some(platform) = self.on.on else { return Ok(None) };
-        if self.version.is_some() || !self.only.is_empty() || self.part.declaration.is_some() {
-            return Err(platform::unsupported("--version, --only or --declaration", platform));
+        if self.version.is_some() || !self.only.is_empty() || self.part.stack.is_some() {
+            return Err(platform::unsupported("--version, --only or --stack", platform));
         }
         let task = DeployTask {
             on: &self.on,
@@ -70,21 +70,21 @@ impl DesiredSpecArgs {
         cluster: &ClusterArgs,
         (build, builders): (&BuildArguments, &BuildersArgs),
     ) -> Result<DesiredSpec, CommandError> {
-        let name = self.part.declaration.as_ref();
-        let mut declaration = name.cloned().map(Declaration::new);
+        let name = self.part.stack.as_ref();
+        let mut stack = name.cloned().map(Stack::new);
         let mut selection = None;
         let mut infrastructure = Infrastructure::default();
         let spec = if let Some(version) = self.version {
             let client = connect::require(cluster)?;
-            connect::runtime()?.block_on(past_spec(&client, declaration.as_mut(), version))?
+            connect::runtime()?.block_on(past_spec(&client, stack.as_mut(), version))?
         } else if !self.only.is_empty() {
             selection.insert(Selection::load(cluster, &self.source, &self.only, (build, builders))?).spec.clone()
         } else {
             let mut source = Source::find(&self.source)?;
-            if let Some(declaration) = &mut declaration {
+            if let Some(stack) = &mut stack {
                 let in_force = connect::runtime()?.block_on(in_force(&connect::require(cluster)?))?;
-                source = source.of_team(Some(team_context(&declaration.name, in_force)?));
-                declaration.variables = variables(&self.source.define)?;
+                source = source.of_team(Some(team_context(&stack.name, in_force)?));
+                stack.variables = variables(&self.source.define)?;
             }
             let Evaluated { mut spec, infrastructure: own, .. } = source.load()?;
             infrastructure = own;
@@ -102,48 +102,48 @@ impl DesiredSpecArgs {
             )?;
             if name.is_some() { spec.into_workloads() } else { spec }
         };
-        let request = ApplyRequest { declaration, take_over: self.take_over, ..ApplyRequest::whatever_is_there(spec) };
+        let request = ApplyRequest { stack, take_over: self.take_over, ..ApplyRequest::whatever_is_there(spec) };
         Ok(DesiredSpec { request, selection, infrastructure })
     }
 }
 
-/// The declaration that a user wants in force.
+/// The stack that a user wants in force.
 pub(crate) struct DesiredSpec {
     pub(crate) request: ApplyRequest,
     /// The part of the file that `--only` names.
     pub(crate) selection: Option<Selection>,
-    /// The declarations beside the spec, if the whole file of the fleet is wanted.
+    /// The stacks beside the spec, if the whole file of the fleet is wanted.
     pub(crate) infrastructure: Infrastructure,
 }
 
-/// Fetches the applied spec, which a team's declaration needs around it.
+/// Fetches the applied spec, which a team's stack needs around it.
 pub async fn in_force(client: &Client) -> Result<Spec, CommandError> {
     client.spec().await?.ok_or_else(|| {
         CommandError::new("no machines are declared yet; an operator applies a file with node() or pool() first")
     })
 }
 
-/// Returns the surroundings of the file of the declaration `name`.
-pub(crate) fn team_context(name: &DeclarationName, in_force: Spec) -> Result<TeamContext, CommandError> {
+/// Returns the surroundings of the file of the stack `name`.
+pub(crate) fn team_context(name: &StackName, in_force: Spec) -> Result<TeamContext, CommandError> {
     let namespace =
         name.namespace().map_err(|error| CommandError::caused_by(format!("{name} can have no namespace"), &error))?;
-    Ok(TeamContext { declaration: name.clone(), namespace, in_force })
+    Ok(TeamContext { stack: name.clone(), namespace, in_force })
 }
 
-/// Fetches the spec that was applied at `version`. `declaration` gets the commit and the variables that it had.
+/// Fetches the spec that was applied at `version`. `stack` gets the commit and the variables that it had.
 async fn past_spec(
     client: &Client,
-    declaration: Option<&mut Declaration>,
+    stack: Option<&mut Stack>,
     version: StateVersion,
 ) -> Result<Spec, CommandError> {
-    let Some(declaration) = declaration else { return Ok(client.past_spec(version).await?) };
-    let releases = client.call(GetReleases, [&declaration.name], &()).await?.releases;
+    let Some(stack) = stack else { return Ok(client.past_spec(version).await?) };
+    let releases = client.call(GetReleases, [&stack.name], &()).await?.releases;
     let release = releases.into_iter().find(|release| release.entry.version == version).ok_or_else(|| {
-        let name = &declaration.name;
+        let name = &stack.name;
         CommandError::new(format!("version {version} of {name} is not kept"))
             .hint(format!("`icefield history -d {name}` lists those that are"))
     })?;
-    declaration.commit = release.commit;
-    declaration.variables = release.variables;
+    stack.commit = release.commit;
+    stack.variables = release.variables;
     Ok(Spec::clone(&release.spec))
 }

@@ -11,11 +11,11 @@ const [BYTES, ROWS] = [1 << 20, 300];
 const TONES = { create: "good", add: "good", place: "good", remove: "bad", delete: "bad", stop: "bad" };
 
 /** Returns the spec of some files, and the messages about them. */
-async function evaluate(files, declaration) {
+async function evaluate(files, stack) {
   if (files.reduce((sum, file) => sum + file.size, 0) > BYTES) throw new Error("the files have more than 1 MiB; `icefield plan` takes them");
   const texts = Object.fromEntries(await Promise.all(files.map(async (file) => [file.name, await file.text()])));
   const root = files.length === 1 ? files[0].name : "icefield.star";
-  return root.endsWith(".json") ? { spec: JSON.parse(texts[root]) } : call("evaluate", { body: { root, files: texts, declaration } });
+  return root.endsWith(".json") ? { spec: JSON.parse(texts[root]) } : call("evaluate", { body: { root, files: texts, stack } });
 }
 
 function fields(change) {
@@ -37,7 +37,7 @@ function report({ changes, unplaced }) {
 export function planPage(signal) {
   if (!mayChange()) return [h("h1", "Plan"), h("p", "A plan needs the role deployer.")];
   const result = h("div.stack", { "aria-live": "polite" });
-  const declaration = h("input", { placeholder: "none: the whole fleet", value: session.caller.namespaces[0] ?? "", onchange: () => plan() });
+  const stack = h("input", { placeholder: "none: the whole fleet", value: session.caller.namespaces[0] ?? "", onchange: () => plan() });
   const chooser = h("input", { type: "file", multiple: true, "aria-label": "Files to plan", onchange: () => plan([...chooser.files]) });
   const fail = (error) => fill(result, card("This cannot be done", null, h("p.bad", error.message), error.details?.length > 0 && h("pre", error.details.join("\n"))));
   let [files, turn] = [[], 0];
@@ -53,10 +53,10 @@ export function planPage(signal) {
     if (!(files = chosen).length) return;
     fill(result, h("p.soft", "Planning …"));
     try {
-      const name = declaration.value.trim() || undefined;
+      const name = stack.value.trim() || undefined;
       const { spec, messages } = await evaluate(files, name);
       const said = messages && card(spec ? "Notes" : "Mistakes in the file", null, h("pre", messages));
-      const request = { spec, declaration: name && { name } };
+      const request = { spec, stack: name && { name } };
       const planned = spec && (await call("plan", { body: request, signal }));
       const mayApply = planned?.changes.length > 0 && !planned.unplaced.length;
       const button = mayApply && h("button.primary", { onclick: () => apply(request, planned).catch(fail) }, "Apply this plan");
@@ -71,7 +71,7 @@ export function planPage(signal) {
     h("div.drop.stack",
       h("p", "Drop ", h("code", "icefield.star"), " anywhere on the dashboard, with the files that it loads. Nothing changes until you apply."),
       chooser,
-      h("label.row", "A team's declaration", declaration),
+      h("label.row", "A team's stack", stack),
       h("p.legend", "Files that need a build, a directory or a download go through ", h("code", "icefield apply"), " or ", h("code", "git push"), ".")),
     result,
   ];

@@ -1,6 +1,6 @@
 use std::collections::BTreeSet;
 
-use icefield_plan::NodePlan;
+use icefield_plan::NodeConfig;
 use icefield_spec::{InvalidReference, Piece, Run, ServiceName, Unit, Volume, expand, pieces};
 
 use crate::{EmitError, sandbox};
@@ -89,7 +89,7 @@ fn agents_only(service: &ServiceName, setting: Option<&'static str>) -> Result<(
 }
 
 /// Checks that the node's address can be written into the environment of its replicas.
-pub(crate) fn address(plan: &NodePlan) -> Result<(), EmitError> {
+pub(crate) fn address(plan: &NodeConfig) -> Result<(), EmitError> {
     match plan.address.chars().find(|c| c.is_control()) {
         Some(character) => Err(EmitError::Character {
             place: format!("the address of node {}", plan.node),

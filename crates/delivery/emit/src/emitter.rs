@@ -1,4 +1,4 @@
-use icefield_plan::NodePlan;
+use icefield_plan::NodeConfig;
 use icefield_spec::Spec;
 use icefield_spec::template::Renderer;
 use icefield_tsn::{Schedule, Switch};
@@ -16,12 +16,12 @@ pub struct Emitter<'a> {
 }
 
 impl<'a> Emitter<'a> {
-    /// Prepares to write `plans`, which must be all node plans of `spec`. `render` is the template engine: agents link
+    /// Prepares to write `plans`, which must be all node configs of `spec`. `render` is the template engine: agents link
     /// this crate, so it must not depend on one.
     ///
     /// # Errors
     /// Fails if the target cannot express a service of the spec or of a plan.
-    pub fn new(target: Target, spec: &'a Spec, plans: &'a [NodePlan], render: Renderer) -> Result<Self, EmitError> {
+    pub fn new(target: Target, spec: &'a Spec, plans: &'a [NodeConfig], render: Renderer) -> Result<Self, EmitError> {
         let fleet = Fleet::new(spec, plans, render)?;
         for service in fleet.services.values() {
             secrets::check(service.service, service.unit)?;
@@ -59,7 +59,7 @@ impl<'a> Emitter<'a> {
     ///
     /// # Errors
     /// Fails if the target cannot express a value of the plan.
-    pub fn node(&self, plan: &NodePlan) -> Result<Vec<File>, EmitError> {
+    pub fn node(&self, plan: &NodeConfig) -> Result<Vec<File>, EmitError> {
         self.writer.node(plan, self.schedule.node_setup(&plan.node).as_ref())
     }
 }
@@ -68,7 +68,7 @@ impl<'a> Emitter<'a> {
 ///
 /// # Errors
 /// Fails if the target cannot express a part of the cluster.
-pub fn emit(target: Target, spec: &Spec, plans: &[NodePlan], render: Renderer) -> Result<Tree, EmitError> {
+pub fn emit(target: Target, spec: &Spec, plans: &[NodeConfig], render: Renderer) -> Result<Tree, EmitError> {
     let emitter = Emitter::new(target, spec, plans, render)?;
     let mut tree = Tree::default();
     tree.extend(emitter.shared()?);

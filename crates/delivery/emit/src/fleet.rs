@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use icefield_placement::ReplicaId;
-use icefield_plan::{Endpoint, NodePlan, PlannedReplica, endpoints_in};
+use icefield_plan::{Endpoint, NodeConfig, PlannedReplica, endpoints_in};
 use icefield_spec::template::Renderer;
 use icefield_spec::{Job, ReplicaIndex, Revision, ServiceName, ServiceRef, Spec, Unit};
 
@@ -40,7 +40,7 @@ pub(crate) struct Group<'p, 'a> {
 }
 
 impl<'a> Fleet<'a> {
-    pub(crate) fn new(spec: &'a Spec, plans: &'a [NodePlan], render: Renderer) -> Result<Self, EmitError> {
+    pub(crate) fn new(spec: &'a Spec, plans: &'a [NodeConfig], render: Renderer) -> Result<Self, EmitError> {
         let mut services = BTreeMap::new();
         let mut current = BTreeMap::new();
         for (service, declared) in &spec.services {
@@ -87,7 +87,7 @@ impl<'a> Fleet<'a> {
     }
 
     /// Returns the replicas of a node, grouped by service and revision. A service's current revision comes first.
-    pub(crate) fn groups<'p>(&'p self, plan: &'p NodePlan) -> Result<Vec<Group<'p, 'a>>, EmitError> {
+    pub(crate) fn groups<'p>(&'p self, plan: &'p NodeConfig) -> Result<Vec<Group<'p, 'a>>, EmitError> {
         let mut groups: Vec<Group<'p, 'a>> = Vec::new();
         for (id, replica) in &plan.replicas {
             let known = self.services.get(&(&id.service, replica.revision)).ok_or_else(|| no_unit(plan, id))?;
@@ -129,6 +129,6 @@ pub(crate) fn json<T: serde::Serialize>(value: &T) -> String {
     text
 }
 
-fn no_unit(plan: &NodePlan, replica: &ReplicaId) -> EmitError {
+fn no_unit(plan: &NodeConfig, replica: &ReplicaId) -> EmitError {
     EmitError::NoUnit { node: plan.node.clone(), replica: replica.clone() }
 }

@@ -1,4 +1,4 @@
-//! Node plans written as files, with one module for each [`Target`].
+//! Node configs written as files, with one module for each [`Target`].
 //!
 //! Emitting has no side effects: it returns files as text, and the caller writes them. Equal input gives equal bytes. A
 //! change of a service only changes the files of this service and of the nodes that run it.

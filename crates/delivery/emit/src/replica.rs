@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use icefield_plan::{NodePlan, PlannedReplica};
+use icefield_plan::{NodeConfig, PlannedReplica};
 use icefield_spec::template::{Renderer, TemplateData};
 use icefield_spec::{
     FileContent, InvalidReference, Name, ReplicaContext, ReplicaIndex, Revision, ServiceName, ServiceRef, Unit,
@@ -15,7 +15,7 @@ pub(crate) const ENDPOINTS: &str = "/etc/icefield/endpoints";
 
 /// A replica of a plan, with the places of its files and volumes on its node.
 pub(crate) struct Replica<'a> {
-    plan: &'a NodePlan,
+    plan: &'a NodeConfig,
     service: &'a ServiceName,
     revision: Revision,
     unit: &'a Unit,
@@ -30,7 +30,7 @@ pub(crate) struct Replica<'a> {
 
 impl<'a> Replica<'a> {
     pub(crate) fn new(
-        plan: &'a NodePlan,
+        plan: &'a NodeConfig,
         service: &ServiceRevision<'a>,
         index: ReplicaIndex,
         planned: &'a PlannedReplica,

@@ -3,7 +3,7 @@ use std::str::FromStr;
 
 use icefield_spec::nearest;
 
-/// The format in which node plans are written.
+/// The format in which node configs are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Target {
     /// A flake with a NixOS system for each node.

@@ -1,4 +1,4 @@
-use icefield_plan::NodePlan;
+use icefield_plan::NodeConfig;
 use icefield_tsn::NodeSetup;
 
 use crate::{EmitError, File};
@@ -8,5 +8,5 @@ pub(crate) trait TargetWriter {
     /// Returns the files that do not belong to a single node.
     fn shared(&self) -> Result<Vec<File>, EmitError>;
     /// Returns the files of a node, which may have time-sensitive flows.
-    fn node(&self, plan: &NodePlan, flows: Option<&NodeSetup>) -> Result<Vec<File>, EmitError>;
+    fn node(&self, plan: &NodeConfig, flows: Option<&NodeSetup>) -> Result<Vec<File>, EmitError>;
 }

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use data_encoding::HEXLOWER;
-use icefield_spec::{DeclarationName, Name, RepositoryName};
+use icefield_spec::{StackName, Name, RepositoryName};
 
 use crate::PushError;
 
@@ -53,8 +53,8 @@ impl Directories {
     }
 
     /// Returns the directory with what was fetched for a declaration.
-    pub(crate) fn fetched(&self, declaration: Option<&DeclarationName>) -> io::Result<PathBuf> {
-        self.cache("fetched", &declaration.map(ToString::to_string).unwrap_or_default())
+    pub(crate) fn fetched(&self, stack: Option<&StackName>) -> io::Result<PathBuf> {
+        self.cache("fetched", &stack.map(ToString::to_string).unwrap_or_default())
     }
 
     fn cache(&self, kind: &str, name: &str) -> io::Result<PathBuf> {

@@ -11,7 +11,7 @@ use icefield_api::operations::{ChangeRepository, GetReleases, GetRepository};
 use icefield_api::{BranchName, CommitId, ErrorCode, Repository, RepositoryChange, RepositoryStep};
 use icefield_cache::{Packages, StoreDir};
 use icefield_client::ClientError;
-use icefield_spec::{DeclarationName, Name, RepositoryName, StorePath};
+use icefield_spec::{StackName, Name, RepositoryName, StorePath};
 
 use crate::directories::{random, remove_tree};
 use crate::git::run;
@@ -26,14 +26,14 @@ const SHALLOW: usize = 1_000;
 /// Sends a package of the session to a majority of the servers.
 pub(crate) type SendPackage<'a> = &'a dyn Fn(&StorePath) -> Result<(), PushError>;
 
-/// Returns the declaration of a branch: that of production for `main`, and `shop@feature-x` for `feature/X`.
+/// Returns the stack of a branch: that of production for `main`, and `shop@feature-x` for `feature/X`.
 ///
 /// # Errors
 /// The name of its namespace would be too long.
-pub fn declaration_of(repository: &RepositoryName, branch: &BranchName) -> Result<DeclarationName, PushError> {
+pub fn stack_of(repository: &RepositoryName, branch: &BranchName) -> Result<StackName, PushError> {
     let plain = branch.as_str().to_ascii_lowercase().replace(['/', '.', '_'], "-");
     let branch = (branch.as_str() != "main").then(|| Name::new(plain.trim_end_matches('-'))).transpose();
-    let name = branch.map(|branch| DeclarationName { repository: repository.clone(), branch });
+    let name = branch.map(|branch| StackName { repository: repository.clone(), branch });
     let name = name.and_then(|name| name.namespace().map(|_| name));
     name.map_err(|error| PushError::refused(format!("the branch's name is too long for a namespace: {error}")))
 }
@@ -89,18 +89,18 @@ impl<'a> KeptRepository<'a> {
         &self.lease
     }
 
-    /// Returns the branch whose declaration is `name`, with its commit.
-    pub fn branch_of(&self, name: &DeclarationName) -> Option<(&BranchName, &CommitId)> {
-        self.record.branches.iter().find(|(branch, _)| declaration_of(&self.name, branch).is_ok_and(|own| own == *name))
+    /// Returns the branch whose stack is `name`, with its commit.
+    pub fn branch_of(&self, name: &StackName) -> Option<(&BranchName, &CommitId)> {
+        self.record.branches.iter().find(|(branch, _)| stack_of(&self.name, branch).is_ok_and(|own| own == *name))
     }
 
-    /// Announces that the declaration of a branch is about to become that of the commit `to`, or to be removed. If the branch is not
+    /// Announces that the stack of a branch is about to become that of the commit `to`, or to be removed. If the branch is not
     /// moved in this turn, the leader settles it.
     ///
     /// # Errors
     /// The turn is lost, or the cluster does not answer.
     pub fn begin_trial(&mut self, branch: &BranchName, to: Option<&CommitId>) -> Result<(), PushError> {
-        let environment = declaration_of(&self.name, branch)?.branch;
+        let environment = stack_of(&self.name, branch)?.branch;
         Ok(self.change(RepositoryStep::Try { branch: branch.clone(), environment, to: to.cloned() })?)
     }
 
@@ -154,7 +154,7 @@ impl<'a> KeptRepository<'a> {
         }
         let mut wanted: BTreeSet<CommitId> =
             self.record.branches.values().chain(new.iter().copied()).cloned().collect();
-        for name in self.record.branches.keys().filter_map(|branch| declaration_of(&self.name, branch).ok()) {
+        for name in self.record.branches.keys().filter_map(|branch| stack_of(&self.name, branch).ok()) {
             let releases = self.session.wait(self.session.client.call(GetReleases, [&name], &()))?.releases;
             wanted
                 .extend(releases.into_iter().filter(|release| !release.withdrawn).filter_map(|release| release.commit));

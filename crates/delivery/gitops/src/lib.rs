@@ -21,7 +21,7 @@
 //!
 //! # Words
 //!
-//! - **release**: one spec that a team's declaration has had, with its commit.
+//! - **release**: one spec that a team's stack has had, with its commit.
 //! - **environment**: the namespace of a branch other than `main`. It shares the limits of its team's.
 //!
 //! # Invariants
@@ -53,7 +53,7 @@ pub use directories::{Directories, random_hex, remove_tree};
 pub use endpoint::{Developer, Endpoint, HostKey, ask_socket, serve_https, serve_rounds, serve_socket, serve_ssh};
 pub use error::PushError;
 pub use git::Git;
-pub use kept::{KeptRepository, declaration_of};
+pub use kept::{KeptRepository, stack_of};
 pub use propose::{Proposal, flake_machine, propose};
 pub use receive::{Deploy, Deployer, PushOptions, serve_git};
 pub use remote::Remote;

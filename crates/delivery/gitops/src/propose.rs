@@ -15,7 +15,7 @@ pub enum Proposal {
         /// The file that shows what kind it is.
         found: &'static str,
         /// The text of `icefield.star`.
-        declaration: String,
+        starlark: String,
     },
 }
 
@@ -47,12 +47,12 @@ pub fn propose(repository: &RepositoryName, files: &dyn ProjectFiles) -> Result<
     let read =
         |path: &str| files.read(path).ok_or_else(|| PushError::refused(format!("{path} is no text of at most 1 MiB")));
     let application = |found, services: String| {
-        Ok(Proposal::Application { found, declaration: format!("cluster({})\n\n{services}", quote(name.as_str())) })
+        Ok(Proposal::Application { found, starlark: format!("cluster({})\n\n{services}", quote(name.as_str())) })
     };
     if let Some(found) = COMPOSE.into_iter().find(|file| has(file)) {
         let converted = icefield_compose::compose::convert(&read(found)?, name.as_str(), Some(name.as_str()), files);
         let converted = converted.map_err(|error| PushError::refused(format!("{found} cannot be read: {error}")))?;
-        return Ok(Proposal::Application { found, declaration: converted.declaration });
+        return Ok(Proposal::Application { found, starlark: converted.starlark });
     }
     if let Some(found) = ["Containerfile", "Dockerfile"].into_iter().find(|file| has(file)) {
         return application(found, container(&setup.name("web"), &read(found)?));

@@ -11,14 +11,14 @@ use std::sync::atomic::Ordering;
 use flate2::read::GzDecoder;
 use icefield_api::{BranchName, CommitId, Line, Repository};
 use icefield_cache::LARGEST_PACKAGE;
-use icefield_spec::{Bytes, DeclarationName, RepositoryName, StorePath};
+use icefield_spec::{Bytes, StackName, RepositoryName, StorePath};
 
 use crate::directories::remove_tree;
 use crate::kept::read_record;
 use crate::objects::Objects;
 use crate::wire::{FLUSH, RefUpdate, UpdateRequest, Verdict, advertisement, copy_pack, packet};
 use crate::{
-    Git, GitPhase, GitRequest, GitService, KeptRepository, Lease, Progress, PushError, Session, declaration_of, tree,
+    Git, GitPhase, GitRequest, GitService, KeptRepository, Lease, Progress, PushError, Session, stack_of, tree,
 };
 
 /// The options of `git push -o`.
@@ -62,8 +62,8 @@ impl PushOptions {
 pub struct Deploy<'a> {
     /// The branch.
     pub branch: &'a BranchName,
-    /// Its declaration.
-    pub declaration: DeclarationName,
+    /// Its stack.
+    pub stack: StackName,
     /// The new commit, and the directory with its files; `None` if the branch is deleted.
     pub source: Option<(&'a CommitId, &'a Path)>,
     /// The options of the push.
@@ -74,7 +74,7 @@ pub struct Deploy<'a> {
     pub progress: &'a Progress,
 }
 
-/// The part of a session that knows declarations.
+/// The part of a session that knows stacks.
 pub trait Deployer {
     /// Returns the most bytes that the user may store.
     ///
@@ -91,7 +91,7 @@ pub trait Deployer {
     /// Builds a branch, puts it in force and waits until it is healthy.
     ///
     /// # Errors
-    /// The reason in a few words. The details have been shown, and the branch's declaration is as before.
+    /// The reason in a few words. The details have been shown, and the branch's stack is as before.
     fn deploy(&self, deploy: &Deploy<'_>) -> Result<(), PushError>;
 }
 
@@ -258,7 +258,7 @@ impl Push<'_> {
             return Err(PushError::refused("another push has moved the branch meanwhile; fetch first"));
         }
         let Some(commit) = &update.to else {
-            // Otherwise the name of a branch that never existed could remove a declaration.
+            // Otherwise the name of a branch that never existed could remove a stack.
             return if current.is_some() { Ok(branch) } else { Err(PushError::refused("there is no such branch")) };
         };
         if objects.intact_commits([commit])?.is_empty() {
@@ -286,17 +286,17 @@ impl Push<'_> {
         branch: &BranchName,
         to: Option<&CommitId>,
     ) -> Result<Verdict, PushError> {
-        let declaration = declaration_of(self.name, branch)?;
+        let stack = stack_of(self.name, branch)?;
         let is_below = |a: &BranchName, b: &BranchName| a.as_str().starts_with(&format!("{b}/"));
         let directory_of = kept.record.branches.keys().find(|other| is_below(other, branch) || is_below(branch, other));
-        let same = kept.branch_of(&declaration).map(|(other, _)| other).filter(|other| *other != branch);
+        let same = kept.branch_of(&stack).map(|(other, _)| other).filter(|other| *other != branch);
         if let Some(other) = same.or(directory_of) {
             return Err(PushError::refused(format!("its name is too similar to that of the branch {other}")));
         }
         if self.session.stop.load(Ordering::Relaxed) {
             return Err(PushError::Cancelled);
         }
-        if to.is_some() && declaration.branch.as_ref().is_some_and(|branch| *branch == "production") {
+        if to.is_some() && stack.branch.as_ref().is_some_and(|branch| *branch == "production") {
             return Err(PushError::refused("production is the branch main; push to that"));
         }
         if !self.options.dry_run {
@@ -307,7 +307,7 @@ impl Push<'_> {
         let source = to.map(|commit| (commit, directory.as_path()));
         let deploy = Deploy {
             branch,
-            declaration,
+            stack,
             source,
             options: &self.options,
             lease: kept.lease(),

@@ -7,7 +7,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use icefield_api::{BranchName, CommitId, Follow, SecretValue};
-use icefield_spec::{DeclarationName, PushPolicy};
+use icefield_spec::{StackName, PushPolicy};
 use parking_lot::Mutex;
 
 use crate::git::{HARMLESS, run};
@@ -47,7 +47,7 @@ echo signed
 /// The most new commits whose signatures are checked in one round.
 const SIGNED: usize = 1_000;
 
-/// The repository that a declaration follows.
+/// The repository that a stack follows.
 #[derive(Debug)]
 pub struct Remote<'a> {
     session: &'a Session,
@@ -62,18 +62,18 @@ pub struct Remote<'a> {
 }
 
 impl<'a> Remote<'a> {
-    /// Prepares the work with the repository that `declaration` follows.
+    /// Prepares the work with the repository that `stack` follows.
     ///
     /// # Errors
     /// A directory cannot be created.
     pub fn new(
         session: &'a Session,
         (settings, policy): (&'a SandboxSettings, &'a PushPolicy),
-        declaration: Option<&DeclarationName>,
+        stack: Option<&StackName>,
         (follow, credentials): (&'a Follow, Option<&'a SecretValue>),
     ) -> Result<Self, PushError> {
         let git = session.new_repository()?;
-        let fetched = session.directories.fetched(declaration)?;
+        let fetched = session.directories.fetched(stack)?;
         Ok(Self { session, settings, policy, follow, credentials, fetched, git })
     }
 

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use icefield_api::{GitUser, Turn};
 use icefield_client::{Client, ClientError, Http};
-use icefield_spec::{DeclarationName, Name, RepositoryName};
+use icefield_spec::{StackName, Name, RepositoryName};
 use rustix::event::{PollFd, PollFlags, poll};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Runtime;
@@ -41,7 +41,7 @@ pub enum Task {
     /// A round of a followed branch, which the endpoint has claimed.
     Round {
         /// The declaration; `None` for the fleet's.
-        declaration: Option<DeclarationName>,
+        stack: Option<StackName>,
         /// The id of the turn.
         turn: u64,
     },

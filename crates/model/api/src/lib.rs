@@ -111,7 +111,7 @@ pub use storage::volume::{
 pub use storage::volume_copy::{CopyFailure, CopyProgress, CopyState, VolumeCopy};
 pub use storage::volume_inventory::{StatefulReplica, StoredVolume, VolumeFault, VolumeInventory, VolumeMetadata};
 pub use workloads::apply::{ApplyRequest, ApplyResponse, History, HistoryEntry, PlanBasis};
-pub use workloads::declaration::{Declaration, Release, Releases};
+pub use workloads::stack::{Stack, Release, Releases};
 pub use workloads::endpoints::{
     EndpointChanges, EndpointDifference, EndpointMark, EndpointUpdate, EndpointWatch, NameChanges, ServiceEndpoints,
 };

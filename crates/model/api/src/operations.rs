@@ -15,7 +15,7 @@ use crate::Access::{
     Admin, Anyone, Deployer, DeployerOfAll, Known, Machine, Node, NodeOrAdmin, Server, Viewer, ViewerOfAll,
 };
 use crate::BodySize::{self, Large};
-use crate::RequestKind::{Compute, Heartbeat as Report, NodePlan, Read, Session, Stream, Write};
+use crate::RequestKind::{Compute, Heartbeat as Report, NodeConfig, Read, Session, Stream, Write};
 use crate::protocol::operation::{STALE, delete, get, post};
 use crate::{
     AdminTokenRequest, Alive, ApplyRequest, ApplyResponse, ArchivedLogs, AuditLog, BackupKeyRequest, BackupKeyResponse,
@@ -116,7 +116,7 @@ operations! {
     /// Returns a past spec, if it is still stored.
     GetPastSpec() -> Spec = get("past-spec", "/v1/history/{version}", Viewer, Read).query(READ);
     /// Lists the releases of a declaration, with their specs.
-    GetReleases() -> Releases = get("releases", "/v1/declarations/{declaration}", Viewer, Read).query(READ);
+    GetReleases() -> Releases = get("releases", "/v1/stacks/{stack}", Viewer, Read).query(READ);
     /// Lists the events, oldest first.
     ListEvents() -> Events = get("events", "/v1/events", Viewer, Read).query(&[
         ("after", "Only events with a greater number; waits for one as long as `wait` allows."),
@@ -148,7 +148,7 @@ operations! {
     GetEndpoints() -> ServiceEndpoints =
         get("endpoints", "/v1/services/{service}/endpoints", Known, Read).query(WATCH);
     /// Returns the endpoints of all services, or the changes since a given index.
-    GetAllEndpoints() -> EndpointChanges = get("endpoints-of-all", "/v1/endpoints", Known, NodePlan).query(&[
+    GetAllEndpoints() -> EndpointChanges = get("endpoints-of-all", "/v1/endpoints", Known, NodeConfig).query(&[
         (
             "after",
             "The last known index: waits for newer changes, and returns only those. Returns everything without it.",
@@ -206,7 +206,7 @@ operations! {
         post("base-rollout", "/v1/bases/{base}/rollout", DeployerOfAll, Write);
 
     /// Returns a node's generation; 404 if it has none. Units in `icefield-known-units` are left out; then 204 means no change.
-    GetNodePlan() -> Generation = get("node-plan", "/v1/nodes/{node}/plan", NodeOrAdmin, NodePlan).query(WATCH).relayed();
+    GetNodeConfig() -> Generation = get("node-config", "/v1/nodes/{node}/config", NodeOrAdmin, NodeConfig).query(WATCH).relayed();
     /// Reports and registers a node.
     SendHeartbeat(Heartbeat) -> HeartbeatReply = post("heartbeat", "/v1/nodes/{node}/heartbeat", Node, Report)
         .body(BodySize::Heartbeat)
@@ -287,7 +287,7 @@ operations! {
     /// Makes events of calls that no rule of the mesh allows, unless there have been many.
     ReportDeniedCalls(DeniedCalls) -> Done = post("denied-calls", "/v1/nodes/{node}/denied-calls", Node, Write).changes_nothing();
     /// Lists the nodes that a node may fetch a closure from, nearest first.
-    GetClosurePeers() -> ClosurePeers = get("node-peers", "/v1/nodes/{node}/peers", Node, NodePlan)
+    GetClosurePeers() -> ClosurePeers = get("node-peers", "/v1/nodes/{node}/peers", Node, NodeConfig)
         .query(&[("hash", "The hash at the start of the closure's store path: 32 characters.")]);
     /// Registers the public key with which the cluster key is sealed for a server.
     RegisterServerKey(ServerKeyRequest) -> Done = post("server-key", "/v1/servers/{server}/key", Server, Write);
@@ -350,7 +350,7 @@ operations! {
         .query(&[("port", "The port of `icefield agent --metrics`, to scrape nodes there and not through the servers.")]);
     /// Reports the measurements of a node, and returns what to measure next.
     SendSample(NodeSample) -> SampleResponse =
-        post("sample", "/v1/nodes/{node}/sample", Node, NodePlan).body(BodySize::Heartbeat).changes_nothing().relayed();
+        post("sample", "/v1/nodes/{node}/sample", Node, NodeConfig).body(BodySize::Heartbeat).changes_nothing().relayed();
     /// Returns the measurements of a subject over time.
     GetSeries() -> TimeSeries = get("series", "/v1/series", Viewer, Read).local().works_for(5).query(&[
         ("service", "A service. Without it and without `node`, the subject is the cluster."),
@@ -399,7 +399,7 @@ operations! {
     /// Passes on the messages of agents to the leader.
     Relay(RelayBatch) -> RelayResponse = post("relay", "/v1/relay", Server, Report).body(BodySize::Large).changes_nothing();
     /// Waits for changes of the endpoints of some services, and returns them as differences.
-    WatchEndpoints(EndpointWatch) -> EndpointUpdate = post("watch-endpoints", "/v1/endpoints/watch", Machine, NodePlan)
+    WatchEndpoints(EndpointWatch) -> EndpointUpdate = post("watch-endpoints", "/v1/endpoints/watch", Machine, NodeConfig)
         .body(BodySize::Heartbeat)
         .works_for(300)
         .changes_nothing()

@@ -1,12 +1,12 @@
 use icefield_infra::Infrastructure;
-use icefield_spec::{DeclarationName, Name, Spec};
+use icefield_spec::{StackName, Name, Spec};
 use serde::{Deserialize, Serialize};
 
 /// The surroundings of a team's file, which declares only a part of a cluster.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TeamContext {
-    /// The declaration that the file is.
-    pub declaration: DeclarationName,
+    /// The stack that the file is.
+    pub stack: StackName,
     /// The namespace of everything in the file.
     pub namespace: Name,
     /// The applied spec. The file's references and rules are checked against it.
@@ -14,9 +14,9 @@ pub struct TeamContext {
 }
 
 impl TeamContext {
-    /// Returns the applied spec with the services, jobs and log sinks of `file` in the place of the declaration.
+    /// Returns the applied spec with the services, jobs and log sinks of `file` in the place of the stack.
     pub(crate) fn whole(&self, file: &Spec) -> Spec {
-        self.in_force.clone().with_part(Some(&self.declaration), file.clone().into_workloads())
+        self.in_force.clone().with_part(Some(&self.stack), file.clone().into_workloads())
     }
 
     /// Returns the services, jobs and log sinks of `file` with the fleet's machines, which they must be built for.
@@ -26,7 +26,7 @@ impl TeamContext {
     }
 }
 
-/// Returns a note about the declarations in a team's file that only the fleet's may have. They are no error: with them, the
+/// Returns a note about the stacks in a team's file that only the fleet's may have. They are no error: with them, the
 /// same file runs under `icefield dev`.
 pub(crate) fn left_out(file: &Spec, infrastructure: &Infrastructure) -> Option<String> {
     let kinds = [

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use icefield_placement::{Assignment, Placement, ReplicaId};
 use icefield_spec::{FleetNode, LogSink, Name, ResolvedSpec, Revision, Run, ServiceName, Spec, TimeSync, Unit};
 
-use crate::{Endpoint, NodePlan, PLAN_SCHEMA, PlannedGateway, PlannedMesh, PlannedReplica, PlannedUnit};
+use crate::{Endpoint, NodeConfig, NODE_CONFIG_SCHEMA, PlannedGateway, PlannedMesh, PlannedReplica, PlannedUnit};
 
-/// The inputs of node plans, besides the placement.
+/// The inputs of node configs, besides the placement.
 #[derive(Debug, Clone)]
 pub struct Fleet<'a> {
     /// The applied spec.
@@ -42,13 +42,13 @@ pub fn units_of(spec: &ResolvedSpec) -> BTreeMap<Revision, PlannedUnit> {
 /// Makes the plan of one node from the replicas on it.
 ///
 /// Leaves out a replica whose revision is not in [`Fleet::units`], since nothing could start it.
-pub fn node_plan<'a>(
+pub fn node_config<'a>(
     fleet: &Fleet<'_>,
     node: &FleetNode<'_>,
     replicas: impl IntoIterator<Item = (ReplicaId, &'a Assignment)>,
-) -> NodePlan {
-    let mut plan = NodePlan {
-        schema: PLAN_SCHEMA,
+) -> NodeConfig {
+    let mut plan = NodeConfig {
+        schema: NODE_CONFIG_SCHEMA,
         cluster: fleet.spec.cluster.clone(),
         node: node.name.clone(),
         address: fleet.address(node),
@@ -117,14 +117,14 @@ fn environment_of(spec: &Spec, service: &ServiceName) -> Option<(Name, Name)> {
 }
 
 /// Makes the plans of all declared nodes, in the fleet's order.
-pub fn compile(fleet: &Fleet<'_>, placement: &Placement) -> Vec<NodePlan> {
+pub fn compile(fleet: &Fleet<'_>, placement: &Placement) -> Vec<NodeConfig> {
     let mut by_node: BTreeMap<&Name, Vec<(ReplicaId, &Assignment)>> = BTreeMap::new();
     for (replica, assignment) in placement.iter() {
         by_node.entry(&assignment.node).or_default().push((replica, assignment));
     }
     let plan = |node: FleetNode<'_>| {
         let replicas = by_node.remove(&node.name).unwrap_or_default();
-        node_plan(fleet, &node, replicas)
+        node_config(fleet, &node, replicas)
     };
     fleet.spec.fleet().map(plan).collect()
 }

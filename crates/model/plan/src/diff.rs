@@ -2,11 +2,11 @@ use icefield_placement::ReplicaId;
 use icefield_spec::{Name, StorePath};
 use serde::{Deserialize, Serialize};
 
-use crate::{NodePlan, PlannedSystem};
+use crate::{NodeConfig, PlannedSystem};
 
 /// The difference between two plans of the same node.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct PlanDiff {
+pub struct ConfigDiff {
     /// The base before and after, if it changed.
     pub base: Option<(Option<Name>, Option<Name>)>,
     /// The address before and after, if it changed.
@@ -40,7 +40,7 @@ pub enum ReplicaChange {
     Restarted,
 }
 
-impl PlanDiff {
+impl ConfigDiff {
     /// True if no difference was found.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
@@ -50,7 +50,7 @@ impl PlanDiff {
 /// Returns the difference from `old` to `new`, two plans of the same node. `old` may be the newer one.
 ///
 /// Units are compared by revision only, since a revision is the hash of its unit.
-pub fn diff(old: &NodePlan, new: &NodePlan) -> PlanDiff {
+pub fn diff(old: &NodeConfig, new: &NodeConfig) -> ConfigDiff {
     let mut replicas = Vec::new();
     for (id, replica) in &new.replicas {
         let change = match old.replicas.get(id) {
@@ -66,8 +66,8 @@ pub fn diff(old: &NodePlan, new: &NodePlan) -> PlanDiff {
     let removed = old.replicas.keys().filter(|id| !new.replicas.contains_key(*id));
     replicas.extend(removed.map(|id| (id.clone(), ReplicaChange::Removed)));
     replicas.sort_by(|a, b| a.0.cmp(&b.0));
-    let system = |plan: &NodePlan| plan.nixos.as_ref().map(|planned| planned.path.clone());
-    PlanDiff {
+    let system = |plan: &NodeConfig| plan.nixos.as_ref().map(|planned| planned.path.clone());
+    ConfigDiff {
         base: (old.base != new.base).then(|| (old.base.clone(), new.base.clone())),
         address: (old.address != new.address).then(|| (old.address.clone(), new.address.clone())),
         system: (old.system != new.system).then(|| (old.system.clone(), new.system.clone())),
@@ -77,7 +77,7 @@ pub fn diff(old: &NodePlan, new: &NodePlan) -> PlanDiff {
     }
 }
 
-fn activation(old: &NodePlan, new: &NodePlan) -> Option<(PlannedSystem, PlannedSystem)> {
+fn activation(old: &NodeConfig, new: &NodeConfig) -> Option<(PlannedSystem, PlannedSystem)> {
     let before = old.nixos.as_ref()?;
     let after = new.nixos.as_ref()?;
     let same_path = PlannedSystem { path: after.path.clone(), ..before.clone() };

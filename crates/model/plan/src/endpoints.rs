@@ -5,7 +5,7 @@ use icefield_spec::{Name, Protocols, ReplicaIndex, ServiceName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::NodePlan;
+use crate::NodeConfig;
 
 /// The address and ports of one replica of a service.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
@@ -52,7 +52,7 @@ pub fn endpoints(service: &str, placement: &Placement, address: &dyn Fn(&Name) -
 
 /// Returns the endpoints of every service with a replica in `plans`, ordered by index. The result is the same as that
 /// of [`endpoints`] with the protocols, for callers that have all plans but no placement.
-pub fn endpoints_in(plans: &[NodePlan]) -> BTreeMap<ServiceName, Vec<Endpoint>> {
+pub fn endpoints_in(plans: &[NodeConfig]) -> BTreeMap<ServiceName, Vec<Endpoint>> {
     let mut all: BTreeMap<ServiceName, Vec<Endpoint>> = BTreeMap::new();
     for plan in plans {
         for (replica, planned) in &plan.replicas {

@@ -5,9 +5,9 @@ use icefield_spec::Revision;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{GenerationNumber, NodePlan};
+use crate::{GenerationNumber, NodeConfig};
 
-/// A numbered and hashed node plan, which an agent carries out.
+/// A numbered and hashed node config, which an agent carries out.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Generation {
@@ -16,12 +16,12 @@ pub struct Generation {
     /// The plan's content hash.
     pub hash: Revision,
     /// The plan.
-    pub plan: NodePlan,
+    pub plan: NodeConfig,
 }
 
 impl Generation {
     /// Creates generation `number` of a node from its plan.
-    pub fn new(number: GenerationNumber, plan: NodePlan) -> Self {
+    pub fn new(number: GenerationNumber, plan: NodeConfig) -> Self {
         Self { number, hash: plan.hash(), plan }
     }
 

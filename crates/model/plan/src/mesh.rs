@@ -4,7 +4,7 @@ use icefield_spec::{Allow, MeshTarget, ServiceName, Spec};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::NodePlan;
+use crate::NodeConfig;
 
 /// The part of the mesh that concerns one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -24,7 +24,7 @@ pub struct PlannedMesh {
 
 impl PlannedMesh {
     /// Returns the mesh for the replicas and gateways of `plan`; `None` if `spec` has no mesh.
-    pub(crate) fn of(spec: &Spec, plan: &NodePlan) -> Option<Self> {
+    pub(crate) fn of(spec: &Spec, plan: &NodeConfig) -> Option<Self> {
         let settings = spec.mesh.as_deref()?;
         let (members, callers, targets) = Default::default();
         let mut mesh =

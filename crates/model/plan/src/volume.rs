@@ -1,4 +1,4 @@
-//! The identity of volumes, and what a node plan says about them.
+//! The identity of volumes, and what a node config says about them.
 
 use std::fmt;
 use std::str::FromStr;

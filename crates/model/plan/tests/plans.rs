@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_placement::{Assignment, Placement, ReplicaId};
 use icefield_plan::{
-    Epoch, Fleet, Generation, GenerationNumber, NodePlan, PlannedSystem, PlannedVolume, ReplicaChange, VolumeId,
-    compile, diff, endpoints, endpoints_in, node_plan, units_of,
+    Epoch, Fleet, Generation, GenerationNumber, NodeConfig, PlannedSystem, PlannedVolume, ReplicaChange, VolumeId,
+    compile, diff, endpoints, endpoints_in, node_config, units_of,
 };
 use icefield_spec::{Millis, Name, ReplicaIndex, Spec, Timestamp};
 use proptest::prelude::*;
@@ -44,7 +44,7 @@ fn assignment(spec: &Spec, service: &str, node: &str, port: Option<u16>) -> Assi
 }
 
 /// Makes the plans of all nodes from `(service, index, node, port)`.
-fn plans(spec: &Spec, placed: &[(&str, u32, &str, Option<u16>)]) -> Vec<NodePlan> {
+fn plans(spec: &Spec, placed: &[(&str, u32, &str, Option<u16>)]) -> Vec<NodeConfig> {
     let placement: Placement = placed
         .iter()
         .map(|(service, index, node, port)| {
@@ -73,7 +73,7 @@ fn a_registered_address_takes_precedence() {
     let addresses = BTreeMap::from([(name("metal-1"), "192.0.2.7".to_owned())]);
     let fleet = Fleet { spec: &spec, units: &units_of(&spec.clone().resolve()), addresses: &addresses };
     let node = spec.fleet_node("metal-1").expect("it is declared");
-    assert_eq!(node_plan(&fleet, &node, []).address, "192.0.2.7");
+    assert_eq!(node_config(&fleet, &node, []).address, "192.0.2.7");
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn a_replica_without_a_unit_is_left_out() {
     let fleet = Fleet { spec: &spec, units: &BTreeMap::new(), addresses: &BTreeMap::new() };
     let node = spec.fleet_node("metal-1").expect("it is declared");
     let lost = assignment(&spec, "web", "metal-1", None);
-    let plan = node_plan(&fleet, &node, [(ReplicaId::new(name("web"), ReplicaIndex::new(0)), &lost)]);
+    let plan = node_config(&fleet, &node, [(ReplicaId::new(name("web"), ReplicaIndex::new(0)), &lost)]);
     assert!(plan.replicas.is_empty() && plan.units.is_empty());
 }
 
@@ -92,7 +92,7 @@ fn equal_units_share_a_revision_and_stay_apart_by_replica() {
     let both = plans(&spec, &[("twin", 0, "metal-1", None), ("api", 0, "metal-1", None), ("twin", 1, "metal-2", None)]);
     assert_eq!(both[0].units.len(), 1);
     assert_eq!(both[0].replicas.len(), 2);
-    let services = |plan: &NodePlan| plan.units.values().map(|unit| unit.service.to_string()).collect::<Vec<_>>();
+    let services = |plan: &NodeConfig| plan.units.values().map(|unit| unit.service.to_string()).collect::<Vec<_>>();
     assert_eq!(services(&both[0]), ["api"]);
     assert_eq!(services(&both[1]), ["twin"], "the node has no replica of api, so its plan does not speak of it");
 }
@@ -153,7 +153,7 @@ fn every_setting_of_a_nixos_system_is_compared() {
     };
     let mut old = plans(&shop(), &[]).swap_remove(0);
     old.nixos = Some(system.clone());
-    let with = |changed: PlannedSystem| NodePlan { nixos: Some(changed), ..old.clone() };
+    let with = |changed: PlannedSystem| NodeConfig { nixos: Some(changed), ..old.clone() };
     let changed = [
         PlannedSystem { asked: Timestamp::from_millis(2), ..system.clone() },
         PlannedSystem { reboot: true, ..system.clone() },
@@ -177,7 +177,7 @@ fn a_plans_json_and_hash_are_these() {
     let json = serde_json::to_string_pretty(&plans[0]).expect("a plan can be written");
     insta::assert_snapshot!(json);
     insta::assert_snapshot!(plans[0].hash().to_string(), @"ab85deb2e73d876fb49788910123b61b495751f71bac68d9c2f1638569f640db");
-    let read: NodePlan = serde_json::from_str(&json).expect("what was written reads back");
+    let read: NodeConfig = serde_json::from_str(&json).expect("what was written reads back");
     assert_eq!(read, plans[0]);
     assert_eq!(Generation::new(GenerationNumber::new(7), read).hash, plans[0].hash());
 }
@@ -186,7 +186,7 @@ fn a_plans_json_and_hash_are_these() {
 fn a_plan_with_an_unknown_field_is_refused() {
     let plan = serde_json::to_string(&plans(&shop(), &[])[0]).expect("a plan can be written");
     let odd = plan.replacen('{', r#"{"surprise":1,"#, 1);
-    assert!(serde_json::from_str::<NodePlan>(&odd).is_err());
+    assert!(serde_json::from_str::<NodeConfig>(&odd).is_err());
 }
 
 /// Any placement of the shop's replicas: each is unplaced or on some node, with some port.
@@ -205,7 +205,7 @@ fn any_placement() -> impl Strategy<Value = Placement> {
     })
 }
 
-fn compiled(placement: &Placement) -> Vec<NodePlan> {
+fn compiled(placement: &Placement) -> Vec<NodeConfig> {
     let spec = shop();
     compile(&Fleet { spec: &spec, units: &units_of(&spec.clone().resolve()), addresses: &BTreeMap::new() }, placement)
 }
@@ -245,7 +245,7 @@ proptest! {
     #[test]
     fn hashes_survive_writing_and_reading(placement in any_placement()) {
         for plan in compiled(&placement) {
-            let read: NodePlan = serde_json::from_str(&serde_json::to_string(&plan).unwrap()).unwrap();
+            let read: NodeConfig = serde_json::from_str(&serde_json::to_string(&plan).unwrap()).unwrap();
             prop_assert_eq!(read.hash(), plan.hash());
             prop_assert_eq!(read, plan);
         }

@@ -36,7 +36,7 @@ pub use fleet::quota::Quota;
 pub use fleet::time_sync::{
     CLOCK_LABEL, Gps, GpsReceiver, MAX_DRIFT_PPM, Ptp, Pulse, TimeSync, clock_grade, is_interface,
 };
-pub use names::declaration_name::{DeclarationName, RepositoryName};
+pub use names::stack_name::{StackName, RepositoryName};
 pub use names::name::{InvalidName, Name};
 pub use names::qualified::SameName;
 pub use names::replica_index::ReplicaIndex;

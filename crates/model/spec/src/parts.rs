@@ -1,12 +1,12 @@
-//! The parts of a spec. A cluster runs one spec, which is put together from the fleet's declaration and those of teams.
+//! The parts of a spec. A cluster runs one spec, which is put together from the fleet's stack and those of teams.
 //!
 //! The fleet's part has the machines, the namespaces and the policies. Each service, job and log sink belongs to one part:
-//! that of [`Spec::declared_by`], or else the fleet's. Functions name a part by `Option<&DeclarationName>`, where `None` is the
+//! that of [`Spec::declared_by`], or else the fleet's. Functions name a part by `Option<&StackName>`, where `None` is the
 //! fleet's.
 
 use std::collections::BTreeSet;
 
-use crate::{DeclarationName, Name, Quota, Run, ServiceName, Spec};
+use crate::{StackName, Name, Quota, Run, ServiceName, Spec};
 
 impl Spec {
     /// Returns the names of all services, jobs and log sinks.
@@ -21,7 +21,7 @@ impl Spec {
     }
 
     /// Returns one part.
-    pub fn into_part(mut self, part: Option<&DeclarationName>) -> Self {
+    pub fn into_part(mut self, part: Option<&StackName>) -> Self {
         self.retain_parts(|owner| owner == part);
         self.declared_by.clear();
         self.namespaces.retain(|_, quota| quota.team.is_none());
@@ -30,7 +30,7 @@ impl Spec {
 
     /// Returns the spec with `new` in the place of a part. The part takes over what others declare under the same names; see
     /// [`Self::declared_elsewhere`].
-    pub fn with_part(mut self, part: Option<&DeclarationName>, mut new: Self) -> Self {
+    pub fn with_part(mut self, part: Option<&StackName>, mut new: Self) -> Self {
         self.retain_parts(|owner| owner != part);
         for name in new.workloads() {
             self.services.remove(name);
@@ -59,15 +59,15 @@ impl Spec {
     /// Returns the names in `new` that another part than `part` declares already, each with that part.
     pub fn declared_elsewhere<'a>(
         &'a self,
-        part: Option<&DeclarationName>,
+        part: Option<&StackName>,
         new: &Self,
-    ) -> Vec<(&'a ServiceName, Option<&'a DeclarationName>)> {
+    ) -> Vec<(&'a ServiceName, Option<&'a StackName>)> {
         let wanted = new.workloads();
         let taken = self.workloads().into_iter().filter(|name| wanted.contains(name));
         taken.map(|name| (name, self.declared_by.get(name))).filter(|(_, owner)| *owner != part).collect()
     }
 
-    fn retain_parts(&mut self, keeps: impl Fn(Option<&DeclarationName>) -> bool) {
+    fn retain_parts(&mut self, keeps: impl Fn(Option<&StackName>) -> bool) {
         let owners = &self.declared_by;
         self.services.retain(|name, _| keeps(owners.get(name)));
         self.jobs.retain(|name, _| keeps(owners.get(name)));

@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Base, DeclarationName, FleetNode, Job, LogSink, Machine, Mesh, Millis, Name, Node, Policy, Pool, PushPolicy, Quota,
+    Base, StackName, FleetNode, Job, LogSink, Machine, Mesh, Millis, Name, Node, Policy, Pool, PushPolicy, Quota,
     Service, ServiceName, Telemetry,
 };
 
@@ -57,7 +57,7 @@ pub struct Spec {
     pub mesh: Option<Box<Mesh>>,
     /// The declaration of each service, job and log sink that is not the fleet's. The cluster fills this in.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub declared_by: BTreeMap<ServiceName, DeclarationName>,
+    pub declared_by: BTreeMap<ServiceName, StackName>,
 }
 
 impl Spec {

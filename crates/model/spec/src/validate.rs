@@ -39,7 +39,7 @@ mod volumes;
 pub(crate) use self::syntax::is_label;
 use declared::Declared;
 
-use crate::{DeclarationName, Problem, Problems, SCHEMA_VERSION, ServiceIndex, ServiceName, Spec};
+use crate::{StackName, Problem, Problems, SCHEMA_VERSION, ServiceIndex, ServiceName, Spec};
 
 impl Spec {
     /// Returns all errors in the spec itself, in the order of its declarations. The fleet's current state does not matter.
@@ -52,7 +52,7 @@ impl Spec {
 
     /// Validates the spec after a change of one declaration, or of the fleet's if `part` is `None`. The other declarations of teams
     /// were valid when they were applied. Their references may dangle now, which must not block this change.
-    pub fn validate_change_of(&self, part: Option<&DeclarationName>) -> Problems {
+    pub fn validate_change_of(&self, part: Option<&StackName>) -> Problems {
         self.validate_only(|name| self.declared_by.get(name).is_none_or(|owner| Some(owner) == part))
     }
 

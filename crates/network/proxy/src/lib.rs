@@ -8,7 +8,7 @@
 //!
 //! # Invariants
 //!
-//! - Routes and their secrets are in the node plan, and not in the unit. So changing them restarts nothing.
+//! - Routes and their secrets are in the node config, and not in the unit. So changing them restarts nothing.
 //! - The agent gives a proxy new routes only once it has their secrets and endpoints. A proxy talks to no server.
 //! - A replica of the mesh starts only once the firewall has its user and ports, and the proxy has reported its certificate.
 //! - A node gets certificates only for the services that are placed on it. Rules are applied on the node of the called replica.

@@ -192,9 +192,9 @@ fn wrong_path(random: &mut Random) -> Vec<u8> {
         "//",
         "/v1",
         "/v2/status",
-        "/v1/nodes//plan",
-        "/v1/nodes/%00/plan",
-        "/v1/nodes/%ff%fe/plan",
+        "/v1/nodes//config",
+        "/v1/nodes/%00/config",
+        "/v1/nodes/%ff%fe/config",
         "/v1/nodes/../../etc/passwd",
         "/v1/services/web/replicas/-1/logs",
         "/v1/services/web/replicas/99999999999999999999/logs",
@@ -217,7 +217,7 @@ fn wrong_query(random: &mut Random) -> Vec<u8> {
         "&&&",
         "stale=true&stale=true",
     ]);
-    let path = random.one_of(&["/v1/status", "/v1/events", "/v1/nodes/n1/plan", "/v1/spec"]);
+    let path = random.one_of(&["/v1/status", "/v1/events", "/v1/nodes/n1/config", "/v1/spec"]);
     head("GET", &format!("{path}?{query}"), "")
 }
 

@@ -67,11 +67,11 @@ impl Node {
         let mut count = (0..replicas).take_while(|index| self.replica(name, *index).directory.exists()).count() as u32;
         while count < replicas {
             count = replicas.min(count + batch.max(1));
-            let declaration = format!(
+            let starlark = format!(
                 "service({name:?}, replicas = {count}, cpu = \"100m\", memory = \"{memory_mib}MiB\", run = {run}, \
                  update = rolling(deadline = \"1h\"), restart = restart(max_pause = \"100ms\"))\n"
             );
-            self.services.insert(name, declaration);
+            self.services.insert(name, starlark);
             let file = self.workspace.path().join("services.star");
             fs::write(&file, Self::HEAD.to_owned() + &self.services.values().cloned().collect::<String>())?;
             self.cluster.run(&["apply".as_ref(), file.as_os_str(), "--yes".as_ref()])?;

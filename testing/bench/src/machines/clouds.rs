@@ -16,7 +16,7 @@ use crate::{Common, Failure};
 const ROUNDS: usize = 3;
 
 /// The machines are `terraform_data`, and workers of a Kubernetes that is not there, so that no cloud and no cluster is asked.
-const DECLARATION: &str = r#"
+const STARLARK: &str = r#"
 cluster("bench")
 pool("web", count = var("count", default = 1), join = kubernetes("k8s:6443", token = secret("token"), ca_hash = "sha256:" + "0" * 64),
     machine = terraform_machine("terraform_data", {"input": each_machine("web").user_data}))
@@ -40,7 +40,7 @@ pub(super) fn measure(common: &Common, terraform: &Path, count: u32) -> Result<C
     let directory = tempfile::tempdir()?;
     let directory = directory.path();
     let binary = std::path::absolute(binary(common)?)?;
-    fs::write(directory.join("icefield.star"), DECLARATION)?;
+    fs::write(directory.join("icefield.star"), STARLARK)?;
     let resource = json!({"resource": {"terraform_data": {"web": {"count": count, "input": "web-${count.index}"}}}});
     fs::write(directory.join("main.tf.json"), resource.to_string())?;
     let icefield = |arguments: &[&str], count: u32| -> Result<(Duration, Vec<u8>), Failure> {

@@ -62,7 +62,7 @@ pub(crate) async fn measure(common: &Common, arguments: &MachinesArguments) -> R
     let project = tempfile::tempdir()?;
     let directory = project.path();
     fs::write(directory.join("nixos.nix"), icefield_lab::NIXOS)?;
-    fs::write(directory.join("icefield.star"), declaration(count, "nixpkgs = \"./nixos.nix\""))?;
+    fs::write(directory.join("icefield.star"), starlark(count, "nixpkgs = \"./nixos.nix\""))?;
     let evaluations =
         Command::new("nix").arg("--version").output().is_ok().then(|| evaluations(common, directory)).transpose()?;
 
@@ -110,7 +110,7 @@ pub(crate) async fn measure(common: &Common, arguments: &MachinesArguments) -> R
     })
 }
 
-fn declaration(count: u32, base: &str) -> String {
+fn starlark(count: u32, base: &str) -> String {
     format!(
         "cluster(\"bench\")\nbase(\"std\", {base})\npool(\"web\", count = {count}, base = \"std\", cpu = 1, memory = \"256MiB\")\n"
     )
@@ -145,7 +145,7 @@ fn evaluations(common: &Common, project: &Path) -> Result<[usize; 2], Failure> {
 
 fn boot(common: &Common, root: &Path) -> Result<[f64; 2], Failure> {
     let home = tempfile::tempdir()?;
-    fs::write(home.path().join("icefield.star"), declaration(1, &format!("root = {:?}", std::path::absolute(root)?)))?;
+    fs::write(home.path().join("icefield.star"), starlark(1, &format!("root = {:?}", std::path::absolute(root)?)))?;
     let binary = std::path::absolute(binary(common)?)?;
     let seconds = |arguments: &[&str]| {
         let began = Instant::now();

@@ -57,13 +57,13 @@ impl GitUser {
 
     /// Commits a service whose script differs in one line for each `version`, and returns the commit.
     pub(super) fn commit(&self, version: usize, healthy_for: Duration) -> Result<String, Failure> {
-        let declaration = format!(
+        let starlark = format!(
             "service(\"web\", run = exec([\"sh\", \"web.sh\"], package = directory(\"app\")), cpu = \"10m\", memory = \"16MiB\",\n    \
              update = rolling(healthy_for = \"{}ms\"))\n",
             healthy_for.as_millis()
         );
         fs::create_dir_all(self.directory.join("app"))?;
-        fs::write(self.directory.join("icefield.star"), declaration)?;
+        fs::write(self.directory.join("icefield.star"), starlark)?;
         fs::write(self.directory.join("app/web.sh"), format!("echo version {version}\nexec sleep 100000\n"))?;
         self.git(&["add", "-A"], &[])?;
         self.git(&["commit", "-q", "-m", "a change"], &[])?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use icefield_api::{Alive, Capacity, Heartbeat, ReplicaReport, ReplicaState};
 use icefield_client::Client;
 use icefield_placement::ReplicaId;
-use icefield_plan::{GenerationNumber, NodePlan};
+use icefield_plan::{GenerationNumber, NodeConfig};
 use icefield_spec::{Bytes, Cpu, Millis, Name, Revision, Timestamp};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
@@ -32,7 +32,7 @@ struct RolloutAgent {
 #[derive(Default)]
 struct SimulatedNode {
     generation: GenerationNumber,
-    plan: Option<NodePlan>,
+    plan: Option<NodeConfig>,
     processes: BTreeMap<ReplicaId, SimulatedProcess>,
 }
 
@@ -66,7 +66,7 @@ impl RolloutAgent {
     async fn follow(self: Arc<Self>) {
         loop {
             let own = self.machine().generation;
-            let generation = self.client.node_plan(&self.node, Some(own), Duration::from_secs(30)).await;
+            let generation = self.client.node_config(&self.node, Some(own), Duration::from_secs(30)).await;
             let Ok(Some(generation)) = generation else {
                 sleep(Self::PAUSE).await;
                 continue;

@@ -330,7 +330,7 @@ impl Agent {
                 (memory.generation, memory.known_units.clone())
             };
             let wait = Self::WAIT.max(HeartbeatBackoff::long_poll(self.every())).as_millis();
-            let path = format!("/v1/nodes/n-{}/plan?after={own}&wait={wait}", self.number);
+            let path = format!("/v1/nodes/n-{}/config?after={own}&wait={wait}", self.number);
             match Box::pin(line.ask(&path, Some((Generation::KNOWN_UNITS, &known)), None)).await? {
                 (200, body) => {
                     self.fleet.counts().bytes += body.len();

@@ -21,7 +21,7 @@ use crate::{Common, Failure};
 /// The number of clients, and the time between the requests of each: 2,000 a second.
 const CLIENTS: (usize, Duration) = (20, Duration::from_millis(10));
 
-const DECLARATION: &str = r#"cluster("traffic")
+const STARLARK: &str = r#"cluster("traffic")
 node("edge", cpu = 4, memory = "4GiB", labels = {"role": "edge"})
 pool("inner", count = 3, cpu = 4, memory = "4GiB", labels = {"role": "inner"})
 service("api", replicas = 3, require = {"role": "inner"}, spread = [spread("node")], ports = {"http": dynamic()}, health = tcp("http"),
@@ -50,7 +50,7 @@ pub(super) async fn measure(common: &Common) -> Result<Vec<Disturbance>, Failure
     std::fs::write(directory.path().join("nginx.conf"), kilobyte("LISTEN"))?;
     std::fs::write(
         directory.path().join("icefield.star"),
-        DECLARATION.replace("DIRECTORY", &directory.path().to_string_lossy()),
+        STARLARK.replace("DIRECTORY", &directory.path().to_string_lossy()),
     )?;
     let cluster = DevCluster::of(common, directory.path())?;
     let status = cluster.until(all_healthy).await?;

@@ -145,7 +145,7 @@ mod tests {
         let entry = |(version, spec): &(u64, Spec)| {
             let revision = spec.revision();
             HistoryEntry {
-                declaration: None,
+                stack: None,
                 version: StateVersion::new(*version),
                 revision,
                 at: Timestamp::EPOCH,

@@ -64,7 +64,7 @@ impl Record {
         let mut spec = self.target.0["spec"].clone();
         retrack(&mut spec);
         let mut labels = json!({ keys::TRACK: keys::NEXT, keys::ROLLOUT: "active" });
-        for key in [keys::DECLARATION, keys::SERVICE] {
+        for key in [keys::STACK, keys::SERVICE] {
             labels[key] = live.label(key).into();
         }
         let owner =

@@ -69,8 +69,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, Co
         None => SavedPlan::read(&wanted.source.file)?,
     };
     let is_saved = saved.is_some();
-    if is_saved && !(wanted.source.define.is_empty() && wanted.only.is_empty() && wanted.part.declaration.is_none()) {
-        return Err(CommandError::new("a plan is applied as it is; -D, --only and --declaration change nothing in it")
+    if is_saved && !(wanted.source.define.is_empty() && wanted.only.is_empty() && wanted.part.stack.is_none()) {
+        return Err(CommandError::new("a plan is applied as it is; -D, --only and --stack change nothing in it")
             .hint("`icefield plan FILE … --out PLAN` makes another one"));
     }
     let ((mut request, selection), report) = match saved.map(SavedPlan::into_request) {

@@ -11,7 +11,7 @@ use icefield_infra::{Infrastructure, Layout};
 use icefield_metrics::files::{NamedText, grafana_dashboards, openslo, prometheus_rules};
 use icefield_nix::{LockFile, neighbours};
 use icefield_placement::{Placement, Solution, Unplaced};
-use icefield_plan::{Fleet, NodePlan, compile, endpoints_in, units_of};
+use icefield_plan::{Fleet, NodeConfig, compile, endpoints_in, units_of};
 use icefield_provision::install::AGENT_PORT;
 use icefield_spec::{Mesh, Name, NixModule, ResolvedSpec, Run, ServiceName, Spec};
 
@@ -279,7 +279,7 @@ fn without_proxies(spec: &Spec) -> (ResolvedSpec, Vec<ServiceName>) {
     (rest.resolve(), left_out)
 }
 
-fn plans(spec: &ResolvedSpec, allow_unplaced: bool) -> Result<(Placement, Vec<NodePlan>), CommandError> {
+fn plans(spec: &ResolvedSpec, allow_unplaced: bool) -> Result<(Placement, Vec<NodeConfig>), CommandError> {
     let placement = place(spec, allow_unplaced)?;
     let plans = compile(&Fleet { spec, units: &units_of(spec), addresses: &BTreeMap::new() }, &placement);
     Ok((placement, plans))

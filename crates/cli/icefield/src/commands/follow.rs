@@ -5,10 +5,10 @@ use clap::{Args, ValueEnum};
 use icefield_api::operations::{ListFollows, SetFollow};
 use icefield_api::{BranchName, ErrorCode, Follow, FollowOutcome, FollowRequest, GitUrl};
 use icefield_client::{Client, ClientError};
-use icefield_spec::{DeclarationName, Millis, Name, Revision};
+use icefield_spec::{StackName, Millis, Name, Revision};
 
 use super::apply::{FAILED, UNFINISHED};
-use crate::args::{ClusterArgs, DeclarationArgs, JsonArgs};
+use crate::args::{ClusterArgs, StackArgs, JsonArgs};
 use crate::command_error::CommandError;
 use crate::source::variables;
 use crate::ssh_keys::{read_ssh_keys, read_text};
@@ -23,11 +23,11 @@ pub(crate) struct FollowBranchArgs {
     /// The repository: https://HOST/PATH, ssh://USER@HOST/PATH or USER@HOST:PATH; also http:// and git://
     url: Option<GitUrl>,
     #[command(flatten)]
-    part: DeclarationArgs,
+    part: StackArgs,
     /// The branch
     #[arg(long, default_value = "main", requires = "url")]
     branch: BranchName,
-    /// The directory of the repository with the declaration
+    /// The directory of the repository with the stack
     #[arg(long, value_name = "PATH", requires = "url")]
     directory: Option<String>,
     /// The time between two fetches, at least 5s. The webhook that this command prints starts one at once
@@ -39,7 +39,7 @@ pub(crate) struct FollowBranchArgs {
     /// Apply only commits that are signed by a key in this file, of SSH or OpenPGP; may be given several times
     #[arg(long, value_name = "FILE", requires = "url")]
     signer: Vec<PathBuf>,
-    /// The secret with USER:PASSWORD or a private SSH key for the repository, in the namespace of the declaration's team
+    /// The secret with USER:PASSWORD or a private SSH key for the repository, in the namespace of the stack's team
     #[arg(long, value_name = "SECRET", requires = "url")]
     credentials: Option<Name>,
     /// Push what the cluster has changed by itself to this branch, for review: digests of images, and numbers of replicas
@@ -51,7 +51,7 @@ pub(crate) struct FollowBranchArgs {
     /// Return at once
     #[arg(long, requires = "url")]
     no_wait: bool,
-    /// Stop following. The declaration stays as it is
+    /// Stop following. The stack stays as it is
     #[arg(long, conflicts_with = "url")]
     stop: bool,
     #[command(flatten)]
@@ -68,16 +68,16 @@ enum Drift {
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &FollowBranchArgs) -> Result<u8, CommandError> {
     let client = connect::require(cluster)?;
-    let declaration = arguments.part.declaration.clone();
-    let name = DeclarationName::describe(declaration.as_ref());
+    let stack = arguments.part.stack.clone();
+    let name = StackName::describe(stack.as_ref());
     connect::runtime()?.block_on(async {
         if arguments.stop {
-            client.call(SetFollow, [], &FollowRequest { declaration, follow: None }).await?;
+            client.call(SetFollow, [], &FollowRequest { stack, follow: None }).await?;
             return output::line(&format!("{name} follows no branch any more, and stays as it is")).map(|()| 0);
         }
         let Some(url) = &arguments.url else {
             let mut found = client.call(ListFollows, [], &()).await?;
-            found.follows.retain(|status| declaration.is_none() || status.declaration == declaration);
+            found.follows.retain(|status| stack.is_none() || status.stack == stack);
             return match (arguments.json.json, found.follows.is_empty()) {
                 (true, _) => output::json(&found),
                 (false, true) => output::line("No branch is followed; `icefield follow URL` begins with one."),
@@ -86,16 +86,16 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &FollowBranchArgs) -> Result
             .map(|()| 0);
         };
         let secret = icefield_gitops::random_hex()?;
-        let request = FollowRequest { declaration, follow: Some(arguments.follow(url, &secret)?) };
+        let request = FollowRequest { stack, follow: Some(arguments.follow(url, &secret)?) };
         client.call(SetFollow, [], &request).await.map_err(|error| match &error {
-            ClientError::Refused(body) if body.code == ErrorCode::Forbidden && request.declaration.is_none() => {
+            ClientError::Refused(body) if body.code == ErrorCode::Forbidden && request.stack.is_none() => {
                 CommandError::new(body.message.clone()).hint("a team follows a branch with -d NAMESPACE")
             }
             _ => error.into(),
         })?;
         output::line(&format!("{name} follows {} of {url}", arguments.branch))?;
         output::line(&format!("its webhook is POST /hooks/{secret} at the HTTPS address of any git endpoint"))?;
-        if arguments.no_wait { Ok(0) } else { first_round(&client, request.declaration.as_ref()).await }
+        if arguments.no_wait { Ok(0) } else { first_round(&client, request.stack.as_ref()).await }
     })
 }
 
@@ -124,13 +124,13 @@ impl FollowBranchArgs {
 }
 
 /// Waits for the first round, and shows its outcome.
-async fn first_round(client: &Client, declaration: Option<&DeclarationName>) -> Result<u8, CommandError> {
+async fn first_round(client: &Client, stack: Option<&StackName>) -> Result<u8, CommandError> {
     /// The time within which a running endpoint begins a round.
     const CLAIMED: Duration = Duration::from_secs(10);
     let start = Instant::now();
     loop {
         let follows = client.call(ListFollows, [], &()).await?.follows;
-        let status = follows.into_iter().find(|status| status.declaration.as_ref() == declaration);
+        let status = follows.into_iter().find(|status| status.stack.as_ref() == stack);
         let status = status.ok_or_else(|| CommandError::new("somebody has ended it meanwhile"))?;
         if let Some(outcome) = status.report.as_ref().map(|report| report.outcome) {
             output::print(&render::follows(&[status]))?;

@@ -1,7 +1,7 @@
 use clap::Args;
 use icefield_api::operations::GetReleases;
 
-use crate::args::{ClusterArgs, DeclarationArgs, JsonArgs, StaleArgs};
+use crate::args::{ClusterArgs, StackArgs, JsonArgs, StaleArgs};
 use crate::command_error::CommandError;
 use crate::{connect, output, render};
 
@@ -9,7 +9,7 @@ use crate::{connect, output, render};
 #[derive(Debug, Args)]
 pub(crate) struct HistoryArgs {
     #[command(flatten)]
-    part: DeclarationArgs,
+    part: StackArgs,
     #[command(flatten)]
     json: JsonArgs,
     #[command(flatten)]
@@ -20,14 +20,14 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &HistoryArgs) -> Result<u8, 
     let client = connect::require_to_read(cluster, arguments.stale)?;
     let runtime = connect::runtime()?;
     let mut history = runtime.block_on(client.history())?;
-    let part = arguments.part.declaration.as_ref();
-    history.entries.retain(|entry| entry.declaration.as_ref() == part);
+    let part = arguments.part.stack.as_ref();
+    history.entries.retain(|entry| entry.stack.as_ref() == part);
     let mut releases = Vec::new();
     if let Some(name) = part {
         releases = runtime.block_on(client.call(GetReleases, [name], &()))?.releases;
         if releases.is_empty() {
-            return Err(CommandError::new(format!("there is no declaration {name}"))
-                .hint("`icefield declaration list` shows those of teams"));
+            return Err(CommandError::new(format!("there is no stack {name}"))
+                .hint("`icefield stack list` shows those of teams"));
         }
         // The cluster's list is shared by all teams, so it may have lost some.
         history.kept = releases.iter().map(|release| release.entry.version).collect();

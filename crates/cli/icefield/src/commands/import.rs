@@ -66,7 +66,7 @@ pub(crate) fn run(arguments: &ImportArgs) -> Result<u8, CommandError> {
     let out = arguments.out.as_deref();
     if let Some(file) = import_compose::find_compose_file(Path::new(&arguments.flake)) {
         let cluster = arguments.cluster.as_ref().map(Name::as_str);
-        write(out, &import_compose::declaration(&file, out, cluster)?)?;
+        write(out, &import_compose::starlark(&file, out, cluster)?)?;
         return Ok(0);
     }
     let failed = |error: NixError| with_cause(CommandError::new("cannot import"), &error);

@@ -25,7 +25,7 @@ pub(crate) fn find_compose_file(given: &Path) -> Option<PathBuf> {
 }
 
 /// Returns the declaration for a Compose file, and prints the notes. Fails if `out` is in another directory.
-pub(super) fn declaration(file: &Path, out: Option<&Path>, cluster: Option<&str>) -> Result<String, CommandError> {
+pub(super) fn starlark(file: &Path, out: Option<&Path>, cluster: Option<&str>) -> Result<String, CommandError> {
     let text =
         read_small(file).map_err(|error| CommandError::caused_by(format!("cannot read {}", file.display()), &error))?;
     let directory = directory_of(file)?;
@@ -42,7 +42,7 @@ pub(super) fn declaration(file: &Path, out: Option<&Path>, cluster: Option<&str>
     for note in &conversion.notes {
         output::print_to_stderr(&format!("note: {note}\n"));
     }
-    Ok(conversion.declaration)
+    Ok(conversion.starlark)
 }
 
 fn directory_of(file: &Path) -> Result<PathBuf, CommandError> {

@@ -11,7 +11,7 @@ pub(crate) mod check;
 pub(crate) mod compile;
 pub(crate) mod completions;
 pub(crate) mod dashboard;
-pub(crate) mod declaration;
+pub(crate) mod stack;
 pub(crate) mod dev;
 pub(crate) mod diff;
 pub(crate) mod docs;

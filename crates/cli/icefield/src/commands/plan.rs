@@ -35,7 +35,7 @@ pub(crate) struct PlanArgs {
     #[arg(long)]
     allow_unplaced: bool,
     /// Plan for the machines that FILE declares, even if a cluster is running
-    #[arg(long, conflicts_with_all = ["version", "only", "declaration", "on"])]
+    #[arg(long, conflicts_with_all = ["version", "only", "stack", "on"])]
     offline: bool,
     /// Write the plan to a file; `icefield apply PLAN` applies it, as long as it would still do the same
     #[arg(long, value_name = "PLAN", conflicts_with_all = ["offline", "on"])]
@@ -65,7 +65,7 @@ impl PlanArgs {
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &PlanArgs) -> Result<u8, CommandError> {
     let wanted = &arguments.wanted;
-    let needs_cluster = wanted.version.is_some() || !wanted.only.is_empty() || wanted.part.declaration.is_some();
+    let needs_cluster = wanted.version.is_some() || !wanted.only.is_empty() || wanted.part.stack.is_some();
     let client = match arguments.offline {
         true => None,
         false if needs_cluster => Some(connect::require(cluster)?),

@@ -27,7 +27,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ShowArgs) -> Result<u8, Com
     let node = &arguments.node;
     let (spec, generation) = connect::runtime()?.block_on(async {
         let spec = client.spec().await?;
-        let generation = client.node_plan(node, None, connect::NO_WAIT).await?;
+        let generation = client.node_config(node, None, connect::NO_WAIT).await?;
         Ok::<_, CommandError>((spec, generation))
     })?;
     let (Some(spec), Some(generation)) = (spec, generation) else {

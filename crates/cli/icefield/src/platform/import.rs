@@ -59,8 +59,8 @@ impl ManifestImport<'_> {
     }
 
     /// Writes the declaration to the file of `--out`, which must not exist, or else to standard output.
-    pub fn write(&self, declaration: &str) -> Result<(), CommandError> {
-        crate::commands::import::write(self.out, declaration)
+    pub fn write(&self, starlark: &str) -> Result<(), CommandError> {
+        crate::commands::import::write(self.out, starlark)
     }
 }
 

@@ -11,7 +11,7 @@ use icefield_cache::Packages;
 use icefield_cluster::state::packages_of;
 use icefield_gitops::Sandbox;
 use icefield_nix::{Nix, NixConfig};
-use icefield_spec::{DeclarationName, Image, ImageReference, Run, Spec, StorePath};
+use icefield_spec::{StackName, Image, ImageReference, Run, Spec, StorePath};
 
 use super::worker::{BuildJob, BuildResponse, BuildStep, CLOSURES, VARIABLES, units};
 use super::{Pipeline, open_packages};
@@ -25,10 +25,10 @@ const LARGEST_SPEC: u64 = 32 << 20;
 
 /// The files of a commit, and what they are to be.
 pub(super) struct Commit<'a> {
-    /// The declaration; `None` for the fleet's.
-    pub(super) declaration: Option<&'a DeclarationName>,
+    /// The stack; `None` for the fleet's.
+    pub(super) stack: Option<&'a StackName>,
     pub(super) branch: &'a BranchName,
-    /// The directory with all files, and the path in it that has the declaration.
+    /// The directory with all files, and the path in it that has the stack.
     pub(super) source: (&'a Path, &'a str),
     pub(super) variables: &'a BTreeMap<String, String>,
 }
@@ -38,7 +38,7 @@ impl Pipeline<'_> {
     pub(super) fn build(&self, commit: &Commit<'_>, is_tried: bool) -> Result<Spec, CommandError> {
         let session = self.session;
         let in_force = session.wait(in_force(self.client));
-        let (policy, team) = match commit.declaration {
+        let (policy, team) = match commit.stack {
             None => (in_force.map(|spec| spec.push_policy()).unwrap_or_default(), None),
             Some(name) => {
                 in_force.and_then(|spec| Ok((spec.push_policy(), Some(Box::new(team_context(name, spec)?)))))?
@@ -54,7 +54,7 @@ impl Pipeline<'_> {
                 Ok::<_, CommandError>((request, login))
             });
             job.step = BuildStep::Build { logins: logins.collect::<Result<_, _>>()?, spec: Box::new(answer.spec) };
-            let team = commit.declaration.map(DeclarationName::team);
+            let team = commit.stack.map(StackName::team);
             let waiting = || (self.say)("… waiting for other builds on this server");
             // A team's directory has one user at a time. That also keeps one team from taking all builders.
             let lock = format!("team.{}", team.map_or("", |team| team.as_str()));
@@ -66,7 +66,7 @@ impl Pipeline<'_> {
         }
         let BuildResponse { spec, packages } = answer;
         // This drops all bases, whose systems are taken over unchecked.
-        let spec = if commit.declaration.is_some() { spec.into_workloads() } else { spec };
+        let spec = if commit.stack.is_some() { spec.into_workloads() } else { spec };
         // Otherwise the name of another team's package or closure would be enough to run it, and so to read it.
         let received: BTreeSet<StorePath> = packages.into_iter().flatten().map(|(path, _)| path).collect();
         if let Some(foreign) = packages_of(&spec).into_iter().find(|path| !received.contains(path)) {

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use clap::{Parser, Subcommand};
-use icefield_api::Declaration;
+use icefield_api::Stack;
 use icefield_api::operations::GetReleases;
 use icefield_gitops::{KeptRepository, Session};
-use icefield_spec::{DeclarationName, ServiceName};
+use icefield_spec::{StackName, ServiceName};
 
 use super::rollout::{Waiting, addresses, withdrawal};
 use super::{BuildSettings, Pipeline};
@@ -29,13 +29,13 @@ enum SshCommand {
     /// Shows what your branches run
     Status {
         /// Only this one: shop, shop/blog, or shop@staging for a branch
-        name: Option<DeclarationName>,
+        name: Option<StackName>,
     },
     Logs(LogsArgs),
     /// Goes back to the release before the present one, and moves the branch to its commit
     Rollback {
         /// The repository, with the branch if that is not main: shop, shop/blog, shop@staging
-        name: DeclarationName,
+        name: StackName,
     },
 }
 
@@ -64,10 +64,10 @@ pub(super) fn run(session: &Session, workshop: &BuildSettings, words: &[String])
     }
 }
 
-fn status(session: &Session, only: Option<&DeclarationName>) -> Result<(), CommandError> {
+fn status(session: &Session, only: Option<&StackName>) -> Result<(), CommandError> {
     let status = session.wait(session.client.status(None, connect::NO_WAIT))?;
     let is_wanted =
-        |name: &&DeclarationName| session.is_of(name.team().as_str()) && only.is_none_or(|only| only == *name);
+        |name: &&StackName| session.is_of(name.team().as_str()) && only.is_none_or(|only| only == *name);
     let mut shown = BTreeMap::new();
     for name in status.declared_by.values().filter(is_wanted) {
         if shown.contains_key(name) {
@@ -87,13 +87,13 @@ fn status(session: &Session, only: Option<&DeclarationName>) -> Result<(), Comma
         shown.insert(name, blocks.into_iter().filter(|block| !block.is_empty()).collect::<Vec<_>>().join("\n"));
     }
     match (shown.is_empty(), only) {
-        (true, Some(name)) => Err(CommandError::new(format!("your namespaces have no declaration {name}"))),
+        (true, Some(name)) => Err(CommandError::new(format!("your namespaces have no stack {name}"))),
         (true, None) => output::line("Nothing of yours runs yet; `git push` deploys a repository."),
         (false, _) => output::print(&shown.into_values().collect::<Vec<_>>().join("\n")),
     }
 }
 
-fn rollback(session: &Session, workshop: &BuildSettings, name: &DeclarationName) -> Result<(), CommandError> {
+fn rollback(session: &Session, workshop: &BuildSettings, name: &StackName) -> Result<(), CommandError> {
     // It goes on to its end without a reader.
     let say = |text: &str| drop(output::line(text.trim_end()));
     let mut kept =
@@ -103,7 +103,7 @@ fn rollback(session: &Session, workshop: &BuildSettings, name: &DeclarationName)
         releases.previous().ok_or_else(|| CommandError::new(format!("{name} has no earlier release to go back to")))?;
     let commit = previous.commit.as_ref().map_or_else(String::new, |commit| format!(", commit {}", commit.short()));
     say(&format!("going back to the release of {}{commit}", render::time(previous.entry.at, "%Y-%m-%d %H:%M:%S")));
-    let request = withdrawal(&Declaration::new(name.clone()), Some(previous), &previous.spec);
+    let request = withdrawal(&Stack::new(name.clone()), Some(previous), &previous.spec);
     let mut moving = kept.branch_of(name).map(|(branch, _)| branch.clone()).zip(previous.commit.as_ref());
     match &moving {
         Some((branch, commit)) if kept.can_move(branch, commit)? => kept.begin_trial(branch, Some(commit))?,

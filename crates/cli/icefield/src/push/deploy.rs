@@ -1,7 +1,7 @@
 //! The meaning of a pushed branch.
 
 use icefield_api::operations::GetReleases;
-use icefield_api::{ApplyRequest, Declaration};
+use icefield_api::{ApplyRequest, Stack};
 use icefield_gitops::{Deploy, Deployer, PushError, Session};
 use icefield_spec::{Bytes, Spec, StorePath};
 
@@ -47,7 +47,7 @@ fn refusal(error: &CommandError) -> PushError {
 impl Pipeline<'_> {
     fn deploy(
         &self,
-        Deploy { branch, declaration: name, source, options, .. }: &Deploy<'_>,
+        Deploy { branch, stack: name, source, options, .. }: &Deploy<'_>,
     ) -> Result<(), CommandError> {
         let releases = self.session.wait(self.client.call(GetReleases, [name], &()))?.releases;
         if branch.as_str() == "master" && releases.is_empty() {
@@ -64,14 +64,14 @@ impl Pipeline<'_> {
         }
         let spec = match source {
             Some((_, directory)) => self.build(
-                &Commit { declaration: Some(name), branch, source: (directory, ""), variables: &variables },
+                &Commit { stack: Some(name), branch, source: (directory, ""), variables: &variables },
                 options.dry_run,
             )?,
             None => Spec::empty(self.session.wait(in_force(self.client))?.cluster),
         };
         let commit = source.map(|(commit, _)| commit.clone());
-        let declaration = Some(Declaration { name: name.clone(), commit, variables, withdraws: false });
-        let request = ApplyRequest { declaration, ..ApplyRequest::whatever_is_there(spec) };
+        let stack = Some(Stack { name: name.clone(), commit, variables, withdraws: false });
+        let request = ApplyRequest { stack, ..ApplyRequest::whatever_is_there(spec) };
         let plan = self.plan(&request)?;
         let leaves_data = plan.changes.iter().any(|change| change.kind == "volume" && change.action == "orphan");
         let ends = !releases.is_empty() && request.spec.workloads().is_empty();

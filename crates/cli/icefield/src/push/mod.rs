@@ -45,7 +45,7 @@ pub(crate) fn run(session: &Session, workshop: &BuildSettings) -> Result<u8, Com
     match &session.ticket.task {
         Task::Git(request) => Ok(serve_git(session, request, &deploy::Deploys { session, workshop })),
         Task::Command(words) => commands::run(session, workshop, words),
-        Task::Round { declaration, turn } => round::run(session, workshop, declaration.as_ref(), *turn).map(|()| 0),
+        Task::Round { stack, turn } => round::run(session, workshop, stack.as_ref(), *turn).map(|()| 0),
     }
 }
 

@@ -3,7 +3,7 @@
 use icefield_api::{Forecast, Sizing};
 use icefield_client::{Client, ClientError};
 use icefield_lang::Edit;
-use icefield_spec::{Autosize, DeclarationName, ServiceName};
+use icefield_spec::{Autosize, StackName, ServiceName};
 
 use crate::connect::NO_WAIT;
 
@@ -13,10 +13,10 @@ const MOST_FORECASTS: usize = 20;
 /// Returns the proposals for the services of a declaration.
 pub(super) async fn recommended(
     client: &Client,
-    declaration: Option<&DeclarationName>,
+    stack: Option<&StackName>,
 ) -> Result<Vec<Edit>, ClientError> {
     let (Some(spec), mut edits) = (client.spec().await?, Vec::new()) else { return Ok(Vec::new()) };
-    let own = || spec.services.iter().filter(|(name, _)| spec.declared_by.get(*name) == declaration);
+    let own = || spec.services.iter().filter(|(name, _)| spec.declared_by.get(*name) == stack);
     let sized: Vec<_> = own().filter_map(|(name, service)| Some((name, service.unit.autosize?))).collect();
     if !sized.is_empty() {
         let status = client.status(None, NO_WAIT).await?;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use icefield_api::{
-    ApplyRequest, Declaration, PlanReport, Release, ReplicaState, RolloutAction, RolloutState, RolloutStatus,
+    ApplyRequest, Stack, PlanReport, Release, ReplicaState, RolloutAction, RolloutState, RolloutStatus,
     StateVersion, Status,
 };
 use icefield_client::LogRequest;
@@ -37,11 +37,11 @@ pub(super) struct Waiting {
 }
 
 /// Returns the request that puts an earlier release in force again; without one, that removes the declaration.
-pub(super) fn withdrawal(declaration: &Declaration, to: Option<&Release>, cluster: &Spec) -> ApplyRequest {
+pub(super) fn withdrawal(stack: &Stack, to: Option<&Release>, cluster: &Spec) -> ApplyRequest {
     let (commit, variables) = to.map(|release| (release.commit.clone(), release.variables.clone())).unwrap_or_default();
     let spec = to.map_or_else(|| Spec::empty(cluster.cluster.clone()), |release| Spec::clone(&release.spec));
-    let declaration = Declaration { name: declaration.name.clone(), commit, variables, withdraws: true };
-    ApplyRequest { declaration: Some(declaration), ..ApplyRequest::whatever_is_there(spec) }
+    let stack = Stack { name: stack.name.clone(), commit, variables, withdraws: true };
+    ApplyRequest { stack: Some(stack), ..ApplyRequest::whatever_is_there(spec) }
 }
 
 impl Pipeline<'_> {
@@ -56,7 +56,7 @@ impl Pipeline<'_> {
         }
     }
 
-    /// Applies a request and waits until what it changes is healthy. If that fails, a team's declaration goes back to the release
+    /// Applies a request and waits until what it changes is healthy. If that fails, a team's stack goes back to the release
     /// `before`. Returns the version of the apply.
     pub(super) fn roll_out(
         &self,
@@ -79,11 +79,11 @@ impl Pipeline<'_> {
         else {
             return Ok(applied.version);
         };
-        if let Some(declaration) = request.declaration.as_ref()
+        if let Some(stack) = request.stack.as_ref()
             && !self.lease.is_lost()
         {
             (self.say)(if before.is_some() { "going back to what ran before" } else { "removing it again" });
-            let back = withdrawal(declaration, before, &request.spec);
+            let back = withdrawal(stack, before, &request.spec);
             let not_back = |error: CommandError| {
                 CommandError::new("the rollout has failed, and so has the way back")
                     .code(FAILED)
@@ -152,9 +152,9 @@ impl Pipeline<'_> {
         let mut status = self.client.status(None, connect::NO_WAIT).await?;
         Followed { only: &[], ..scope }.restrict(&mut status);
         let name = request.part().map_or_else(|| "the fleet".into(), ToString::to_string);
-        let state = match &request.declaration {
+        let state = match &request.stack {
             _ if request.spec.workloads().is_empty() => "is stopped",
-            Some(declaration) if declaration.withdraws => "is back at its earlier release",
+            Some(stack) if stack.withdraws => "is back at its earlier release",
             _ => "is as declared",
         };
         (self.say)(&format!("✓ {name} {state}, after {:.1} s", start.elapsed().as_secs_f64()));

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 
 use icefield_api::operations::{GetReleases, StepRound};
 use icefield_api::{
-    ApplyRequest, CommitId, Declaration, Follow, FollowOutcome, FollowReport, PlanReport, Release, RoundStep,
+    ApplyRequest, CommitId, Stack, Follow, FollowOutcome, FollowReport, PlanReport, Release, RoundStep,
     ScaleRequest, StateVersion,
 };
 use icefield_gitops::{Remote, Session};
 use icefield_lang::{Edit, edit};
-use icefield_spec::{DeclarationName, Image, Revision, Run, Spec};
+use icefield_spec::{StackName, Image, Revision, Run, Spec};
 use parking_lot::Mutex;
 
 use super::build::Commit;
@@ -29,11 +29,11 @@ const FOR_GOOD: u32 = u32::MAX;
 pub(super) fn run(
     session: &Session,
     workshop: &BuildSettings,
-    declaration: Option<&DeclarationName>,
+    stack: Option<&StackName>,
     turn: u64,
 ) -> Result<(), CommandError> {
     let server = session.client.clone();
-    let claim = RoundStep::Claim { declaration: declaration.cloned(), turn };
+    let claim = RoundStep::Claim { stack: stack.cloned(), turn };
     let claimed = session.wait(server.call(StepRound, [], &claim))?;
     let Some(status) = claimed.status else { return Ok(()) };
     let lease = session.keep_lease(move || {
@@ -63,20 +63,20 @@ pub(super) fn run(
         details,
         failures: 0,
     });
-    let mut round = Round { pipeline, declaration, follow: &status.follow, report };
+    let mut round = Round { pipeline, stack, follow: &status.follow, report };
     if let Err(error) = round.run(claimed.credentials.as_ref()) {
         let output = output.lock();
         let lines = error.lines().take(10).chain(output.iter().map(String::as_str));
         round.report.details = lines.map(|line| line.to_owned().into()).collect();
     }
-    let step = RoundStep::Report { declaration: declaration.cloned(), turn, report: round.report };
+    let step = RoundStep::Report { stack: stack.cloned(), turn, report: round.report };
     session.wait(session.client.call(StepRound, [], &step))?;
     Ok(())
 }
 
 struct Round<'a> {
     pipeline: Pipeline<'a>,
-    declaration: Option<&'a DeclarationName>,
+    stack: Option<&'a StackName>,
     follow: &'a Follow,
     /// The report of the last round, which becomes that of this one.
     report: FollowReport,
@@ -93,7 +93,7 @@ impl Round<'_> {
             )));
         }
         let policy = session.wait(client.spec())?.map(|spec| spec.push_policy()).unwrap_or_default();
-        let remote = Remote::new(session, (&workshop.sandbox, &policy), self.declaration, (self.follow, credentials))?;
+        let remote = Remote::new(session, (&workshop.sandbox, &policy), self.stack, (self.follow, credentials))?;
         let commit = remote.fetch()?;
         let (releases, changed) = self.history()?;
         let (recommended, is_proposed) = self.recommended();
@@ -121,22 +121,22 @@ impl Round<'_> {
     /// Returns the proposals of `auto()`, and true if the last round has had the same ones. No deploy fails for want of them.
     fn recommended(&mut self) -> (Vec<Edit>, bool) {
         let Pipeline { session, client, .. } = self.pipeline;
-        let edits = self.follow.review.as_ref().and_then(|_| session.wait(recommended(client, self.declaration)).ok());
+        let edits = self.follow.review.as_ref().and_then(|_| session.wait(recommended(client, self.stack)).ok());
         let Some(edits) = edits else { return (Vec::new(), true) };
         let hash = (!edits.is_empty()).then(|| Revision::of(&edits.iter().map(describe).collect::<Vec<_>>()));
         let is_same = std::mem::replace(&mut self.report.recommended, hash) == hash;
         (edits, is_same)
     }
 
-    /// Returns the declaration's releases, and the version of its last change.
+    /// Returns the stack's releases, and the version of its last change.
     fn history(&self) -> Result<(Vec<Release>, Option<StateVersion>), CommandError> {
         let Pipeline { session, client, .. } = self.pipeline;
         let entries = session.wait(client.history())?.entries;
-        let releases = match self.declaration {
+        let releases = match self.stack {
             Some(name) => session.wait(client.call(GetReleases, [name], &()))?.releases,
             None => Vec::new(),
         };
-        let own = entries.iter().filter(|entry| entry.declaration.as_ref() == self.declaration);
+        let own = entries.iter().filter(|entry| entry.stack.as_ref() == self.stack);
         let released = releases.iter().map(|release| &release.entry).filter(|entry| !entry.changed.is_empty());
         let changed = own.chain(released).map(|entry| entry.version).max();
         Ok((releases, changed))
@@ -157,12 +157,12 @@ impl Round<'_> {
         let source = (directory.as_path(), follow.directory.as_str());
         let variables = &follow.variables;
         let mut spec = pipeline
-            .build(&Commit { declaration: self.declaration, branch: &follow.branch, source, variables }, false)?;
-        let declaration = self.declaration.cloned().map(Declaration::new);
-        let declaration =
-            declaration.map(|new| Declaration { commit: Some(commit.clone()), variables: variables.clone(), ..new });
+            .build(&Commit { stack: self.stack, branch: &follow.branch, source, variables }, false)?;
+        let stack = self.stack.cloned().map(Stack::new);
+        let stack =
+            stack.map(|new| Stack { commit: Some(commit.clone()), variables: variables.clone(), ..new });
         let mut edits = pinned_digests(&mut spec);
-        let request = ApplyRequest { declaration, ..ApplyRequest::whatever_is_there(spec) };
+        let request = ApplyRequest { stack, ..ApplyRequest::whatever_is_there(spec) };
         let mut plan = pipeline.plan(&request)?;
         let is_new = self.report.applied.as_ref() != Some(&commit);
         if is_new {

@@ -134,26 +134,26 @@ fn find_source(
         return Ok(Source::of_commit(directory, None, variables).of_team(team));
     }
     let mut team = team.ok_or_else(|| CommandError::new(format!("the branch has no {ROOT_FILE}")))?;
-    let text = match propose(&team.declaration.repository, &ComposeDirectory(PathBuf::from(directory)))? {
+    let text = match propose(&team.stack.repository, &ComposeDirectory(PathBuf::from(directory)))? {
         Proposal::Flake => {
             let name = team
-                .declaration
+                .stack
                 .branch
                 .clone()
                 .map_or_else(|| Name::new(branch.as_str()), Ok)
                 .map_err(io::Error::other)?;
             // The machines of a flake belong together.
-            team.namespace = team.declaration.team().clone();
+            team.namespace = team.stack.team().clone();
             say(&format!(
                 "found flake.nix: nixosConfigurations.{branch} becomes the virtual machine {}/{name}",
                 team.namespace
             ));
             flake_machine(&name, branch.as_str(), policy)
         }
-        Proposal::Application { found, declaration } => {
+        Proposal::Application { found, starlark } => {
             say(&format!("found {found} and no {ROOT_FILE}, so this one is used. Commit it to change it:"));
-            say(&format!("┈┈┈ {ROOT_FILE}\n{}\n┈┈┈", declaration.trim_end()));
-            declaration
+            say(&format!("┈┈┈ {ROOT_FILE}\n{}\n┈┈┈", starlark.trim_end()));
+            stack
         }
     };
     Ok(Source::of_commit(directory, Some(text), variables).of_team(Some(team)))

@@ -1,13 +1,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::PastGeneration;
-use icefield_plan::{PlanDiff, PlannedSystem, ReplicaChange};
+use icefield_plan::{ConfigDiff, PlannedSystem, ReplicaChange};
 use icefield_spec::{Bytes, StorePath, Timestamp};
 
 use crate::render::{amount, time};
 
 /// Returns a line for each difference between two generations.
-pub(crate) fn generation_diff(old: &PastGeneration, new: &PastGeneration, plans: &PlanDiff) -> String {
+pub(crate) fn generation_diff(old: &PastGeneration, new: &PastGeneration, plans: &ConfigDiff) -> String {
     let mut lines = Vec::new();
     let mut pair = |what: &str, pair: Option<(String, String)>| {
         lines.extend(pair.map(|(old, new)| format!("~ {what}  {old} → {new}")));
@@ -144,17 +144,17 @@ fn name_and_version(text: &str) -> (&str, &str) {
 
 #[cfg(test)]
 mod tests {
-    use icefield_plan::{Generation, GenerationNumber, NodePlan};
+    use icefield_plan::{Generation, GenerationNumber, NodeConfig};
 
     use super::*;
 
     /// Returns the lines for two generations whose plans differ by `change`: from the first to the second, and back.
-    fn both_ways(change: impl FnOnce(&mut NodePlan)) -> [String; 2] {
+    fn both_ways(change: impl FnOnce(&mut NodeConfig)) -> [String; 2] {
         let plan = r#"{"schema": 1, "cluster": "shop", "node": "n1", "address": "n1", "system": "x86_64-linux",
             "nixos": {"path": "/nix/store/aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa-nixos", "asked": 1, "healthy_for": "1s", "confirm": "1m"},
             "replicas": {"web/0": {"revision": "REVISION"}}}"#;
         let plan = plan.replace("REVISION", &icefield_spec::Revision::of("web").to_string());
-        let old: NodePlan = serde_json::from_str(&plan).expect("a plan");
+        let old: NodeConfig = serde_json::from_str(&plan).expect("a plan");
         let mut new = old.clone();
         change(&mut new);
         let past = |number, plan| PastGeneration {

@@ -1,21 +1,21 @@
 use std::collections::BTreeMap;
 
 use icefield_api::{FollowOutcome, FollowStatus, Repository};
-use icefield_spec::{DeclarationName, RepositoryName, ServiceName};
+use icefield_spec::{StackName, RepositoryName, ServiceName};
 
 use crate::paint::style;
 use crate::render::{Table, size, time};
 
-/// Returns a line for each declaration of a team.
-pub(crate) fn declarations(declared_by: &BTreeMap<ServiceName, DeclarationName>) -> String {
-    let mut parts: BTreeMap<&DeclarationName, Vec<&str>> = BTreeMap::new();
+/// Returns a line for each stack of a team.
+pub(crate) fn stacks(declared_by: &BTreeMap<ServiceName, StackName>) -> String {
+    let mut parts: BTreeMap<&StackName, Vec<&str>> = BTreeMap::new();
     for (service, owner) in declared_by {
         parts.entry(owner).or_default().push(service.as_str());
     }
     if parts.is_empty() {
-        return "There is only the fleet's declaration.\n".into();
+        return "There is only the fleet's stack.\n".into();
     }
-    let mut table = Table::new(["DECLARATION", "SERVICES"]);
+    let mut table = Table::new(["STACK", "SERVICES"]);
     parts.into_iter().for_each(|(name, services)| table.row([name.to_string(), services.join(", ")]));
     table.render()
 }
@@ -38,10 +38,10 @@ pub(crate) fn repositories(repositories: &BTreeMap<RepositoryName, Repository>) 
 
 /// Returns a line for each followed branch, and below them what is wrong with each.
 pub(crate) fn follows(follows: &[FollowStatus]) -> String {
-    let mut table = Table::new(["DECLARATION", "FOLLOWS", "BRANCH", "IN FORCE", "STATE", "CHECKED"]);
+    let mut table = Table::new(["STACK", "FOLLOWS", "BRANCH", "IN FORCE", "STATE", "CHECKED"]);
     let mut details = String::new();
-    for FollowStatus { declaration, follow, report, .. } in follows {
-        let name = declaration.as_ref().map_or_else(|| "(fleet)".into(), ToString::to_string);
+    for FollowStatus { stack, follow, report, .. } in follows {
+        let name = stack.as_ref().map_or_else(|| "(fleet)".into(), ToString::to_string);
         let mut applied = String::new();
         let mut state = "waiting".to_owned();
         let mut checked = String::new();

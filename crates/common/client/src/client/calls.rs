@@ -5,7 +5,7 @@ use std::time::Duration;
 use icefield_api::StateVersion;
 use icefield_api::operations::{
     AddNote, AddServer, Apply, CancelVolumeMove, ConfirmHeartbeat, ExplainService, GetAllEndpoints, GetBackup,
-    GetDrainReport, GetEndpoints, GetHistory, GetJob, GetNodeGeneration, GetNodeHistory, GetNodePlan, GetPastSpec,
+    GetDrainReport, GetEndpoints, GetHistory, GetJob, GetNodeGeneration, GetNodeHistory, GetNodeConfig, GetPastSpec,
     GetSpec, GetStatus, GetUsage, ListBaseRollouts, ListEvents, ListJobs, ListRollouts, ListServers, ListVolumes,
     MoveServer, MoveVolumes, Plan, PreviewVolumeMove, ProposeRebalance, ReleaseVolumes, RemoveServer, RemoveVolumes,
     RunJob, ScaleService, SendHeartbeat, StartRebalance, SteerBaseRollout, SteerNode, SteerRollout, StopRebalance,
@@ -247,13 +247,13 @@ impl Client {
 
     /// Returns the generation of `node` once its number is greater than `after`, or the current one when `wait` is
     /// over; `None` if it has none.
-    pub async fn node_plan(
+    pub async fn node_config(
         &self,
         node: &Name,
         after: Option<GenerationNumber>,
         wait: Duration,
     ) -> Result<Option<Generation>, ClientError> {
-        absent_is_none(self.answer(self.prepare(GetNodePlan, [node], &())?.wait(after, wait)).await)
+        absent_is_none(self.answer(self.prepare(GetNodeConfig, [node], &())?.wait(after, wait)).await)
     }
 
     /// Reports an agent's state. It is sent at most once to each server, because the next heartbeat replaces it.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use icefield_api::operations::{
-    Apply, GetBlock, GetForecast, GetKpis, GetMetrics, GetNodeMetrics, GetNodePlan, GetReplay, GetReplicaMetrics,
+    Apply, GetBlock, GetForecast, GetKpis, GetMetrics, GetNodeMetrics, GetNodeConfig, GetReplay, GetReplicaMetrics,
     GetSeries, ListBlocks,
 };
 use icefield_api::{
@@ -84,7 +84,7 @@ impl Client {
         self.answer(self.prepare(Apply, [], request)?.placing(&request.spec).within(parent)).await
     }
 
-    /// Does the same as [`Self::node_plan`], and also returns the spans of the replicas. The generation lacks the units that `known`
+    /// Does the same as [`Self::node_config`], and also returns the spans of the replicas. The generation lacks the units that `known`
     /// names; see [`Generation::known_units`]. It is `None` if there is no other one than `after`.
     pub async fn traced_plan(
         &self,
@@ -93,7 +93,7 @@ impl Client {
         wait: Duration,
     ) -> Result<Option<TracedGeneration>, ClientError> {
         let call =
-            self.prepare(GetNodePlan, [node], &())?.wait(Some(after), wait).header(Generation::KNOWN_UNITS, known);
+            self.prepare(GetNodeConfig, [node], &())?.wait(Some(after), wait).header(Generation::KNOWN_UNITS, known);
         let read = |response: Response| async {
             let header = response.headers().get(TraceParent::OF_REPLICAS).and_then(|value| value.to_str().ok());
             let entries = header.unwrap_or_default().split(',').filter_map(|entry| entry.split_once('='));

@@ -22,7 +22,7 @@ pub fn check_request_size(state: &State, request: &ApplyRequest, namespaces: &BT
         return Ok(());
     }
     // A tenant in the fleet's file sends all of that file.
-    let fleet = if request.declaration.is_none() { json_size(&state.spec) } else { 0 };
+    let fleet = if request.stack.is_none() { json_size(&state.spec) } else { 0 };
     let message = if json_size(&request.spec) > fleet + MAX_REQUEST_SIZE {
         format!("the spec is larger than {}; put large files into a package", Bytes::new(MAX_REQUEST_SIZE))
     } else if serde_json::to_value(&request.spec).is_ok_and(|spec| has_long_key(&spec)) {

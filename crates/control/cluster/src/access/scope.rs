@@ -92,7 +92,7 @@ impl<'a> Scope<'a> {
     /// Returns an entry of the history without what others have changed. Clients need each entry to follow their own apply.
     pub fn history_entry(self, entry: &HistoryEntry) -> HistoryEntry {
         let changed: Vec<ServiceName> = entry.changed.iter().filter(|name| self.has(name)).cloned().collect();
-        let team = entry.declaration.as_ref().map(|name| name.team().as_str());
+        let team = entry.stack.as_ref().map(|name| name.team().as_str());
         if self.has_namespace(team) || !changed.is_empty() {
             return HistoryEntry { changed, ..entry.clone() };
         }

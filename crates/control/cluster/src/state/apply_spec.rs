@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revision_that_failed_is_tried_again_only_if_its_declaration_changes() {
+    fn a_revision_that_failed_is_tried_again_only_if_its_spec_changes() {
         let mut sample = settled();
         sample.apply(&web("b", 2));
         sample.step("b", RolloutStep::Fail { reason: "it crashed".into() });
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_without_replicas_goes_with_its_declaration() {
+    fn a_service_without_replicas_goes_with_its_spec() {
         let mut sample = Sample::with(&NODES, &web("a", 2));
         sample.apply(&spec(&NODES, &[]));
         assert!(sample.state.services.is_empty());

@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
 use icefield_api::{
-    AuditFacts, Capacity, ClusterVersion, Condition, Declaration, EventKind, FollowRequest, NodeAction, NodeCondition,
+    AuditFacts, Capacity, ClusterVersion, Condition, Stack, EventKind, FollowRequest, NodeAction, NodeCondition,
     RepositoryChange, RolloutAction, RoundStep, StateVersion, SystemEntry,
 };
 use icefield_placement::{Change, ReplicaId};
@@ -34,7 +34,7 @@ pub enum Command {
         /// The time.
         at: Timestamp,
         /// The declaration.
-        declaration: Declaration,
+        stack: Stack,
         /// Its services, jobs and log sinks.
         spec: Arc<Spec>,
         /// The state that the spec was checked against. The command is refused if that has changed.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use icefield_api::StateVersion;
-use icefield_spec::{DeclarationName, Spec};
+use icefield_spec::{StackName, Spec};
 
 use super::{AccessRejection, Applied, Author, Command, Effect, Proposal, SpecRejection, State, register};
 
@@ -16,7 +16,7 @@ impl State {
         if let Some(first) = request.as_ref().and_then(|request| self.requests.outcome(request)) {
             return first;
         }
-        // From here on it is a whole spec, which no longer says whose declaration it was.
+        // From here on it is a whole spec, which no longer says whose stack it was.
         if let (Command::Declare { .. }, Some(author)) = (&command, &author)
             && let Err(refusal) = self.check_author(&command, author)
         {
@@ -38,11 +38,11 @@ impl State {
             let namespaces = author.as_ref().map_or(&everything, |author| &author.namespaces);
             let empty = Spec::empty(spec.cluster.clone());
             let declared = std::mem::replace(&mut **spec, empty);
-            match self.complete(declared, namespaces, release.as_ref().map(|release| &release.declaration.name)) {
+            match self.complete(declared, namespaces, release.as_ref().map(|release| &release.stack.name)) {
                 Ok(complete) => **spec = complete.into_spec(),
                 Err(missing) => return Applied::Refused(SpecRejection::MissingSecrets(missing).into()),
             }
-            let is_rollback = release.as_ref().is_some_and(|release| release.declaration.withdraws);
+            let is_rollback = release.as_ref().is_some_and(|release| release.stack.withdraws);
             if let Err(error) = self.check_volumes(spec, is_rollback) {
                 return Applied::Refused(SpecRejection::Volumes(error).into());
             }
@@ -58,10 +58,10 @@ impl State {
                 self.scales = lasting;
                 self.version = version;
             }
-            if let Some(rollback) = release.as_ref().filter(|release| release.declaration.withdraws)
+            if let Some(rollback) = release.as_ref().filter(|release| release.stack.withdraws)
                 && matches!(applied, Applied::Done(_))
             {
-                self.skip_jobs_of(&rollback.declaration.name);
+                self.skip_jobs_of(&rollback.stack.name);
             }
             self.keep_release(version, release, author.as_ref(), &applied);
         }
@@ -81,14 +81,14 @@ impl State {
     /// The change, and the namespaces that the author may change.
     pub fn check_author(&self, command: &Command, author: &Author) -> Result<(), AccessRejection> {
         match command {
-            // The fleet's spec comes without the declarations of teams, which it leaves alone.
+            // The fleet's spec comes without the stacks of teams, which it leaves alone.
             Command::Apply { spec, .. } if !author.namespaces.is_empty() => {
                 self.with_part(None, Spec::clone(spec)).map_or(Ok(()), |whole| self.check_namespaces(&whole, author))
             }
-            Command::Declare { declaration, .. } => self.check_team(Some(declaration.name.team()), author),
+            Command::Declare { stack, .. } => self.check_team(Some(stack.name.team()), author),
             Command::Repository { name, .. } => self.check_team(Some(&name.team), author),
             Command::Follow { change, .. } => {
-                self.check_team(change.declaration.as_ref().map(DeclarationName::team), author)
+                self.check_team(change.stack.as_ref().map(StackName::team), author)
             }
             Command::Steer { service, .. } | Command::Scale { service, .. } => self.check_namespace_of(service, author),
             Command::Job { job, .. } => self.check_job(job, author),

@@ -1,14 +1,14 @@
 //! The branches that the cluster follows. The git endpoints of the servers take turns in fetching and applying them.
 
 use icefield_api::{Follow, FollowRequest, FollowStatus, RoundStep, Turn};
-use icefield_spec::{DeclarationName, Name, Timestamp};
+use icefield_spec::{StackName, Name, Timestamp};
 
 use super::{Effect, GitRejection, State};
 
 impl State {
-    /// Returns the branch that a declaration follows; `None` names the fleet's.
-    pub fn follow_of(&self, declaration: Option<&DeclarationName>) -> Option<&FollowStatus> {
-        self.follows.iter().find(|status| status.declaration.as_ref() == declaration)
+    /// Returns the branch that a stack follows; `None` names the fleet's.
+    pub fn follow_of(&self, stack: Option<&StackName>) -> Option<&FollowStatus> {
+        self.follows.iter().find(|status| status.stack.as_ref() == stack)
     }
 
     /// Begins, changes or ends the following of a branch, with the rights of `user`.
@@ -16,29 +16,29 @@ impl State {
         &mut self,
         at: Timestamp,
         user: Option<Name>,
-        FollowRequest { declaration, follow }: FollowRequest,
+        FollowRequest { stack, follow }: FollowRequest,
     ) -> Result<Effect, GitRejection> {
-        let before = self.follow_of(declaration.as_ref());
+        let before = self.follow_of(stack.as_ref());
         if before.is_none() && follow.is_none() {
-            return Err(GitRejection::NotFollowed(declaration));
+            return Err(GitRejection::NotFollowed(stack));
         }
-        let team = declaration.as_ref().map(DeclarationName::team);
-        let of_team = self.follows.iter().filter(|other| other.declaration.as_ref().map(DeclarationName::team) == team);
-        let limit = self.spec.as_ref().map(|spec| spec.push_policy()).unwrap_or_default().declarations;
+        let team = stack.as_ref().map(StackName::team);
+        let of_team = self.follows.iter().filter(|other| other.stack.as_ref().map(StackName::team) == team);
+        let limit = self.spec.as_ref().map(|spec| spec.push_policy()).unwrap_or_default().stacks;
         if before.is_none() && team.is_some() && of_team.count() >= limit as usize {
-            return Err(GitRejection::Declarations { limit });
+            return Err(GitRejection::Stacks { limit });
         }
-        self.follows.retain(|status| status.declaration != declaration);
+        self.follows.retain(|status| status.stack != stack);
         // A round that is under way loses its turn, and so applies nothing more.
         self.follows.extend(follow.map(|follow| FollowStatus {
-            declaration,
+            stack,
             follow,
             user,
             due: at,
             turn: None,
             report: None,
         }));
-        self.follows.sort_by(|a, b| a.declaration.cmp(&b.declaration));
+        self.follows.sort_by(|a, b| a.stack.cmp(&b.stack));
         Ok(Effect::Noted)
     }
 
@@ -46,8 +46,8 @@ impl State {
     pub(super) fn step_round(&mut self, at: Timestamp, step: RoundStep) -> Result<Effect, GitRejection> {
         let status = self.follows.iter_mut().find(|status| match &step {
             RoundStep::Wake { hook } => status.follow.hook == *hook,
-            RoundStep::Claim { declaration, .. } | RoundStep::Report { declaration, .. } => {
-                status.declaration == *declaration
+            RoundStep::Claim { stack, .. } | RoundStep::Report { stack, .. } => {
+                status.stack == *stack
             }
         });
         let status = status.ok_or(GitRejection::LostTurn)?;
@@ -92,11 +92,11 @@ mod tests {
         let hook = Revision::of("secret");
         let follow =
             json!({"url": "https://a.example/r", "branch": "main", "every": "60s", "heal": true, "hook": hook});
-        let request = FollowRequest { declaration: None, follow: serde_json::from_value(follow).unwrap() };
+        let request = FollowRequest { stack: None, follow: serde_json::from_value(follow).unwrap() };
         sample.done(Command::Follow { at: time(0), user: None, change: request });
         let mut works =
             |at, step| !matches!(sample.command(Command::Round { at: time(at), step }), Applied::Refused(_));
-        let claim = |turn| RoundStep::Claim { declaration: None, turn };
+        let claim = |turn| RoundStep::Claim { stack: None, turn };
         let report = |turn| {
             let outcome = FollowOutcome::InSync;
             let details = Vec::new();
@@ -110,7 +110,7 @@ mod tests {
                 failures: 0,
                 recommended: None,
             };
-            RoundStep::Report { declaration: None, turn, report }
+            RoundStep::Report { stack: None, turn, report }
         };
         assert!(works(1, claim(1)) && !works(2, claim(2)) && works(3, report(1)));
         assert!(!works(4, claim(2)), "it is not due");

@@ -1,6 +1,6 @@
 //! The part of gateways and the mesh that reaches nodes without a rollout: routes, rules and secrets.
 
-use icefield_plan::NodePlan;
+use icefield_plan::NodeConfig;
 use icefield_spec::{MeshTarget, Name, ServiceName, Spec};
 
 use super::{SecretId, State};
@@ -8,7 +8,7 @@ use super::{SecretId, State};
 impl State {
     /// Gives the gateways in `plan` the newest versions of their secrets. They are not in the spec, so a renewed certificate makes no
     /// new version of it.
-    pub(super) fn plan_gateways(&self, plan: &mut NodePlan) {
+    pub(super) fn plan_gateways(&self, plan: &mut NodeConfig) {
         for (name, planned) in &mut plan.gateways {
             let service = self.spec.as_ref().and_then(|spec| spec.services.get(name));
             let issued = planned.gateway.acme(name).map(|(_, secret)| secret);

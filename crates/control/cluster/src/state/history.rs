@@ -7,7 +7,7 @@ use icefield_spec::{Revision, ServiceName, Spec, Timestamp};
 
 use super::State;
 
-/// The number of specs that the history lists of the fleet's declaration, and of all others together.
+/// The number of specs that the history lists of the fleet's stack, and of all others together.
 const HISTORY: usize = 100;
 
 impl State {
@@ -23,12 +23,12 @@ impl State {
         let mut changed = changed_services(before, spec);
         // A scale or a secret names no declaration. An apply does, and corrects this afterwards.
         let owners: BTreeSet<_> = changed.iter().map(|name| spec.declared_by.get(name)).collect();
-        let declaration = if owners.len() == 1 { owners.first().and_then(|owner| owner.cloned()) } else { None };
+        let stack = if owners.len() == 1 { owners.first().and_then(|owner| owner.cloned()) } else { None };
         let more_changed = changed.len().saturating_sub(HistoryEntry::NAMED) as u64;
         changed.truncate(HistoryEntry::NAMED);
         for is_fleet in [true, false] {
-            let is_alike = |entry: &HistoryEntry| entry.declaration.is_none() == is_fleet;
-            let limit = HISTORY - usize::from(declaration.is_none() == is_fleet);
+            let is_alike = |entry: &HistoryEntry| entry.stack.is_none() == is_fleet;
+            let limit = HISTORY - usize::from(stack.is_none() == is_fleet);
             if self.history.iter().filter(|entry| is_alike(entry)).count() > limit
                 && let Some(oldest) = self.history.iter().position(is_alike)
             {
@@ -45,7 +45,7 @@ impl State {
             more_changed,
             scaled_to,
             by,
-            declaration,
+            stack,
         });
     }
 }

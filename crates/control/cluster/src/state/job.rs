@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use icefield_api::{AttemptOutcome, RunOutcome, StateVersion};
 use icefield_placement::{Assignment, ReplicaId};
 use icefield_plan::PlannedUnit;
-use icefield_spec::{DeclarationName, ReplicaIndex, Revision, ServiceName, Spec, Timestamp};
+use icefield_spec::{StackName, ReplicaIndex, Revision, ServiceName, Spec, Timestamp};
 
 use super::event::{EventDetails, JobEvent};
 use super::{Effect, JobRecord, JobRejection, JobStep, Rejection, State, Unknown};
@@ -196,9 +196,9 @@ impl State {
     }
 
     /// Keeps the jobs without a schedule of a declaration from running, because it was rolled back.
-    pub(super) fn skip_jobs_of(&mut self, declaration: &DeclarationName) {
+    pub(super) fn skip_jobs_of(&mut self, stack: &StackName) {
         let Some(spec) = self.spec.clone() else { return };
-        for (name, job) in spec.jobs.iter().filter(|(name, _)| spec.declared_by.get(*name) == Some(declaration)) {
+        for (name, job) in spec.jobs.iter().filter(|(name, _)| spec.declared_by.get(*name) == Some(stack)) {
             if let Some(record) =
                 self.jobs.get_mut(name).filter(|record| job.schedule.is_none() && record.run.is_none())
             {

@@ -2,7 +2,7 @@
 //! same result.
 //!
 //! `command` lists all commands. Most subjects have a file with their record (`rollout_record`, `job_record`) and a
-//! file that carries out their commands (`rollout`, `job`). Node plans are not stored: `generation` computes them from
+//! file that carries out their commands (`rollout`, `job`). Node configs are not stored: `generation` computes them from
 //! the rest of the state, and gives a node a new generation when its plan has changed.
 
 mod anew;

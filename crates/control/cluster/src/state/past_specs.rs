@@ -94,7 +94,7 @@ impl State {
     pub fn kept_versions(&self) -> Vec<StateVersion> {
         let oldest = self.kept_specs.0.front().map(|kept| kept.version);
         let mut versions =
-            self.history.iter().rev().filter(|entry| entry.declaration.is_none()).map(|entry| entry.version);
+            self.history.iter().rev().filter(|entry| entry.stack.is_none()).map(|entry| entry.version);
         versions
             .next()
             .into_iter()

@@ -1,37 +1,37 @@
-//! The declarations of teams beside the fleet's, and their past releases.
+//! The stacks of teams beside the fleet's, and their past releases.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use icefield_api::{Declaration, HistoryEntry, Release, StateVersion};
-use icefield_spec::{DeclarationName, Name, Spec, Timestamp};
+use icefield_api::{Stack, HistoryEntry, Release, StateVersion};
+use icefield_spec::{StackName, Name, Spec, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{Applied, Author, Command, SpecRejection, State};
 
-/// The most releases that are kept of one declaration.
+/// The most releases that are kept of one stack.
 const RELEASES: usize = 10;
-/// The limit for the size of a declaration's past specs as JSON, in bytes. The two newest are kept in any case.
+/// The limit for the size of a stack's past specs as JSON, in bytes. The two newest are kept in any case.
 const BYTES: usize = 256 << 10;
 
-/// The last releases of each declaration, the one in force first.
+/// The last releases of each stack, the one in force first.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct RetainedReleases(BTreeMap<DeclarationName, Arc<Vec<Release>>>);
+pub struct RetainedReleases(BTreeMap<StackName, Arc<Vec<Release>>>);
 
 impl RetainedReleases {
-    /// Returns true if no team has a declaration.
+    /// Returns true if no team has a stack.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Returns the releases of a declaration, the one in force first.
-    pub fn of(&self, name: &DeclarationName) -> &[Release] {
+    /// Returns the releases of a stack, the one in force first.
+    pub fn of(&self, name: &StackName) -> &[Release] {
         self.0.get(name).map_or(&[], |releases| releases)
     }
 
-    /// Returns the names of all declarations.
-    pub fn names(&self) -> impl Iterator<Item = &DeclarationName> {
+    /// Returns the names of all stacks.
+    pub fn names(&self) -> impl Iterator<Item = &StackName> {
         self.0.keys()
     }
 
@@ -41,8 +41,8 @@ impl RetainedReleases {
     }
 
     /// Adds a release, unless it is the one in force. Returns true if it is added.
-    fn add(&mut self, declaration: Declaration, spec: Arc<Spec>, entry: HistoryEntry) -> bool {
-        let Declaration { name, commit, variables, withdraws } = declaration;
+    fn add(&mut self, stack: Stack, spec: Arc<Spec>, entry: HistoryEntry) -> bool {
+        let Stack { name, commit, variables, withdraws } = stack;
         let releases = Arc::make_mut(self.0.entry(name).or_default());
         if let Some(current) = releases.first().cloned() {
             if (&current.spec, &current.commit, &current.variables) == (&spec, &commit, &variables) {
@@ -72,7 +72,7 @@ impl RetainedReleases {
 
 /// The release that a command is about to put in force.
 pub(super) struct NewRelease {
-    pub(super) declaration: Declaration,
+    pub(super) stack: Stack,
     spec: Arc<Spec>,
     at: Timestamp,
 }
@@ -82,7 +82,7 @@ impl State {
     ///
     /// # Errors
     /// The part is a team's, and the fleet has not been declared yet.
-    pub fn with_part(&self, part: Option<&DeclarationName>, new: Spec) -> Result<Spec, SpecRejection> {
+    pub fn with_part(&self, part: Option<&StackName>, new: Spec) -> Result<Spec, SpecRejection> {
         match (&self.spec, part) {
             (None, Some(_)) => Err(SpecRejection::NoFleet),
             (Some(spec), _) if part.is_some() || !spec.declared_by.is_empty() => {
@@ -92,21 +92,21 @@ impl State {
         }
     }
 
-    /// Turns a command with the spec of one declaration into an apply of the whole spec. Other commands stay as they are.
+    /// Turns a command with the spec of one stack into an apply of the whole spec. Other commands stay as they are.
     pub(super) fn with_whole_spec(&self, command: Command) -> Result<(Command, Option<NewRelease>), SpecRejection> {
         Ok(match command {
             Command::Apply { at, spec, expect } => {
                 (Command::Apply { at, spec: Box::new(self.with_part(None, *spec)?), expect }, None)
             }
-            Command::Declare { at, declaration, spec, expect } => {
-                let whole = Box::new(self.with_part(Some(&declaration.name), Spec::clone(&spec))?);
-                (Command::Apply { at, spec: whole, expect }, Some(NewRelease { declaration, spec, at }))
+            Command::Declare { at, stack, spec, expect } => {
+                let whole = Box::new(self.with_part(Some(&stack.name), Spec::clone(&spec))?);
+                (Command::Apply { at, spec: whole, expect }, Some(NewRelease { stack, spec, at }))
             }
             other => (other, None),
         })
     }
 
-    /// Records the release of an apply that was accepted, and forgets the declarations that have nothing left.
+    /// Records the release of an apply that was accepted, and forgets the stacks that have nothing left.
     pub(super) fn keep_release(
         &mut self,
         version: StateVersion,
@@ -114,12 +114,12 @@ impl State {
         author: Option<&Author>,
         applied: &Applied,
     ) {
-        if let Some(NewRelease { declaration, spec, at }) = new
+        if let Some(NewRelease { stack, spec, at }) = new
             && let Some(last) = self.history.back_mut()
         {
             let entry = match applied {
                 Applied::Done(_) => {
-                    last.declaration = Some(declaration.name.clone());
+                    last.stack = Some(stack.name.clone());
                     last.clone()
                 }
                 // A new commit may declare the same as the one before.
@@ -131,22 +131,22 @@ impl State {
                     more_changed: 0,
                     scaled_to: None,
                     by: author.map(|author| author.who.clone()),
-                    declaration: Some(declaration.name.clone()),
+                    stack: Some(stack.name.clone()),
                 },
             };
-            if self.releases.add(declaration, spec, entry) {
+            if self.releases.add(stack, spec, entry) {
                 self.version = version;
             }
         } else if let Some(last) = self.history.back_mut().filter(|last| last.version == version) {
-            last.declaration = None;
+            last.stack = None;
         }
-        let used: BTreeSet<&DeclarationName> = self.spec.iter().flat_map(|spec| spec.declared_by.values()).collect();
+        let used: BTreeSet<&StackName> = self.spec.iter().flat_map(|spec| spec.declared_by.values()).collect();
         self.releases.0.retain(|name, _| used.contains(name));
     }
 
     /// Returns the team that `namespace` belongs to, whether it exists or not: `shop` for `shop-staging`.
     ///
-    /// A team is a namespace that the fleet declares, that a token or role binding names, or that has declarations. Of `shop` and `shop-eu`,
+    /// A team is a namespace that the fleet declares, that a token or role binding names, or that has stacks. Of `shop` and `shop-eu`,
     /// the second one owns `shop-eu` and `shop-eu-staging`. An environment that exists stays with its team.
     pub fn team_of<'a>(&self, namespace: &'a Name) -> Option<&'a str> {
         let quota = |name: &str| self.spec.as_ref().and_then(|spec| spec.namespaces.get(name));

@@ -5,9 +5,9 @@
 use std::sync::Arc;
 
 use icefield_api::{
-    BranchName, BranchTrial, CommitId, Declaration, Repository, RepositoryChange, RepositoryStep, StoredPack, Turn,
+    BranchName, BranchTrial, CommitId, Stack, Repository, RepositoryChange, RepositoryStep, StoredPack, Turn,
 };
-use icefield_spec::{Bytes, DeclarationName, PushPolicy, RepositoryName, Spec, Timestamp};
+use icefield_spec::{Bytes, StackName, PushPolicy, RepositoryName, Spec, Timestamp};
 
 use super::{Command, Effect, GitRejection, State};
 
@@ -82,9 +82,9 @@ impl State {
         Ok(Effect::Noted)
     }
 
-    /// Returns true if a trial has put its commit in force, or has removed its declaration.
+    /// Returns true if a trial has put its commit in force, or has removed its stack.
     fn is_in_force(&self, name: &RepositoryName, trial: &BranchTrial) -> bool {
-        match self.releases.of(&declaration_of(name, trial)).first() {
+        match self.releases.of(&stack_of(name, trial)).first() {
             Some(release) => trial.to.is_some() && release.commit == trial.to && release.entry.version > trial.since,
             None => trial.to.is_none(),
         }
@@ -93,20 +93,20 @@ impl State {
     /// Returns the command that takes back what an interrupted push has put in force; `None` if there is nothing to take back, or
     /// no way. A rollback and a deletion are not taken back.
     pub(crate) fn undo_trial(&self, name: &RepositoryName, trial: &BranchTrial, at: Timestamp) -> Option<Command> {
-        let declaration = declaration_of(name, trial);
-        let before = self.releases.of(&declaration).get(1);
+        let stack = stack_of(name, trial);
+        let before = self.releases.of(&stack).get(1);
         if trial.to.is_none() || !self.is_in_force(name, trial) || before.is_some_and(|before| before.withdrawn) {
             return None;
         }
         let nothing = Arc::new(Spec::empty(self.spec.as_ref()?.cluster.clone()));
         let spec = before.map_or(nothing, |before| Arc::clone(&before.spec));
-        let whole = self.with_part(Some(&declaration), Spec::clone(&spec)).ok()?;
+        let whole = self.with_part(Some(&stack), Spec::clone(&spec)).ok()?;
         let (commit, variables) =
             before.map(|before| (before.commit.clone(), before.variables.clone())).unwrap_or_default();
-        let declaration = Declaration { name: declaration, commit, variables, withdraws: true };
-        whole.validate_change_of(Some(&declaration.name)).is_empty().then_some(Command::Declare {
+        let stack = Stack { name: stack, commit, variables, withdraws: true };
+        whole.validate_change_of(Some(&stack.name)).is_empty().then_some(Command::Declare {
             at,
-            declaration,
+            stack,
             spec,
             expect: None,
         })
@@ -129,8 +129,8 @@ impl State {
     }
 }
 
-fn declaration_of(repository: &RepositoryName, trial: &BranchTrial) -> DeclarationName {
-    DeclarationName { repository: repository.clone(), branch: trial.environment.clone() }
+fn stack_of(repository: &RepositoryName, trial: &BranchTrial) -> StackName {
+    StackName { repository: repository.clone(), branch: trial.environment.clone() }
 }
 
 fn move_branch(repository: &mut Repository, branch: BranchName, to: Option<CommitId>) {

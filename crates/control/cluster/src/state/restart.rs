@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use icefield_api::{RolloutPhase, RolloutState, StateVersion};
 use icefield_placement::ReplicaId;
-use icefield_plan::NodePlan;
+use icefield_plan::NodeConfig;
 use icefield_spec::{ReplicaIndex, ServiceName, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +27,7 @@ impl State {
     }
 
     /// Writes the numbers of the replicas' last restarts into `plan`.
-    pub(super) fn plan_restarts(&self, plan: &mut NodePlan) {
+    pub(super) fn plan_restarts(&self, plan: &mut NodeConfig) {
         for (id, replica) in &mut plan.replicas {
             replica.restart = self.restart_of(id);
         }
@@ -146,7 +146,7 @@ mod tests {
     }
 
     fn planned(sample: &Sample, node: &str, text: &str) -> u64 {
-        let generation = sample.state.node_plan(&name(node)).unwrap();
+        let generation = sample.state.node_config(&name(node)).unwrap();
         assert_eq!(generation.hash, generation.plan.hash());
         generation.plan.replicas[&replica(text)].restart
     }

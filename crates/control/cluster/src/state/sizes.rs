@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use icefield_api::{SizeReason, StateVersion};
 use icefield_placement::ReplicaId;
-use icefield_plan::NodePlan;
+use icefield_plan::NodeConfig;
 use icefield_spec::{Name, ReplicaIndex, ServiceName, Size, Spec, Timestamp, Unit};
 use serde::{Deserialize, Serialize};
 
@@ -208,7 +208,7 @@ impl State {
     }
 
     /// Writes the sizes that the cluster chooses into `plan`.
-    pub(super) fn plan_sizes(&self, plan: &mut NodePlan) {
+    pub(super) fn plan_sizes(&self, plan: &mut NodeConfig) {
         for (id, replica) in &mut plan.replicas {
             if plan.units.get(&replica.revision).is_some_and(|planned| planned.unit.is_autosized()) {
                 replica.size = self.size_of(id);

@@ -1,6 +1,6 @@
 use icefield_api::{NodeAction, RepositoryChange, RepositoryStep};
 use icefield_pki::TokenId;
-use icefield_spec::DeclarationName;
+use icefield_spec::StackName;
 
 use super::{SecretStep, TrustStep, VolumeStep};
 use crate::Command;
@@ -12,7 +12,7 @@ impl Command {
             Self::Trust { step, .. } => subject_of_trust(step),
             Self::Secret { step: SecretStep::Set { id, .. }, .. } => Some(format!("secret {id}")),
             Self::Secret { step: SecretStep::Remove { id, .. }, .. } => Some(format!("secret {id}, removed")),
-            Self::Declare { declaration, .. } => Some(format!("declaration {}", declaration.name)),
+            Self::Declare { stack, .. } => Some(format!("stack {}", stack.name)),
             Self::Repository {
                 name,
                 change: RepositoryChange { step: RepositoryStep::Move { branch, to }, .. },
@@ -22,7 +22,7 @@ impl Command {
             }
             Self::Follow { change, .. } => {
                 let url = change.follow.as_ref().map_or("nothing", |follow| follow.url.as_str());
-                Some(format!("{}, follows {url}", DeclarationName::describe(change.declaration.as_ref())))
+                Some(format!("{}, follows {url}", StackName::describe(change.stack.as_ref())))
             }
             Self::Node { node, action, .. } => Some(format!("node {node}, {}", word(*action))),
             Self::Volume { step, .. } => Some(match step {

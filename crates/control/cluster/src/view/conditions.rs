@@ -166,12 +166,12 @@ fn failing_log_sink(node: &NodeStatus) -> Option<Condition> {
 }
 
 fn dangling_references(spec: &Spec) -> impl Iterator<Item = Condition> {
-    spec.declared_by.iter().filter_map(|(user, declaration)| {
+    spec.declared_by.iter().filter_map(|(user, stack)| {
         let used = spec.dangling_reference(user)?;
         let object = if spec.jobs.contains_key(user) { "job" } else { "service" };
         let message = format!("{user} uses {used}, which was removed or has changed its ports");
         let condition = Condition::new(ConditionKind::DanglingReference, Ticket, format!("{object}/{user}"), message);
-        Some(condition.hint(format!("update the declaration {declaration}, and apply it again")))
+        Some(condition.hint(format!("update the stack {stack}, and apply it again")))
     })
 }
 

@@ -4,7 +4,7 @@ mod base;
 mod closure_distribution;
 mod conditions;
 mod created;
-mod declaration;
+mod stack;
 mod difference;
 mod drain;
 mod ended_logs;

@@ -2,9 +2,9 @@ use std::collections::BTreeMap;
 
 use icefield_api::{PlanBasis, PlanReport, PlannedChange, RolloutState, SCHEMA, UnplacedReason, UnplacedReplica};
 use icefield_placement::{Assignment, Change, ChangeKind, Exclusion, Placement, Solution, Unplaced};
-use icefield_spec::{DeclarationName, ReplicaIndex, ResolvedSpec, Spec, Timestamp};
+use icefield_spec::{StackName, ReplicaIndex, ResolvedSpec, Spec, Timestamp};
 
-use super::declaration::{change, changes};
+use super::stack::{change, changes};
 use super::volume_changes::volume_changes;
 use crate::State;
 use crate::reconcile::{UnjoinedNodes, place_offline, solve};
@@ -47,7 +47,7 @@ pub fn plan_report(state: &State, spec: &ResolvedSpec) -> PlanReport {
 
 /// Leaves out what concerns only other declarations than `part`. Their replicas that wait for a place, or that are being rolled
 /// out, are not this plan's business. Those that it moves or takes off their nodes are, and stay in it.
-pub fn restrict_report(report: &mut PlanReport, state: &State, spec: &Spec, part: Option<&DeclarationName>) {
+pub fn restrict_report(report: &mut PlanReport, state: &State, spec: &Spec, part: Option<&StackName>) {
     let owner_before = |service: &str| state.spec.as_ref().and_then(|before| before.declared_by.get(service));
     let is_declared = |service: &str| spec.services.contains_key(service) || spec.jobs.contains_key(service);
     let is_own = |service: &str| match is_declared(service) {

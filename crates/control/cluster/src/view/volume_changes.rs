@@ -4,7 +4,7 @@ use icefield_api::{PlannedChange, VolumeOwner};
 use icefield_plan::VolumeId;
 use icefield_spec::{Name, Unit};
 
-use super::declaration::change;
+use super::stack::change;
 use crate::State;
 use crate::state::VolumeRecord;
 

@@ -179,7 +179,7 @@ fn check(state: &State) {
         }
     }
     for (node, record) in &state.nodes {
-        let plan = state.node_plan(node);
+        let plan = state.node_config(node);
         assert_eq!(plan.is_some(), record.generation > GenerationNumber::NONE);
         let Some(generation) = plan else { continue };
         assert_eq!(generation.hash, generation.plan.hash(), "the plan of {node} is that of its generation");

@@ -13,7 +13,7 @@ use super::auth::guard::front;
 use super::error::ApiError;
 use super::handler::{Route, route};
 use super::handlers::{
-    autoscale, bases, closure_cache, closures, cluster, declarations, endpoints, enroll, git, heartbeats, jobs, live,
+    autoscale, bases, closure_cache, closures, cluster, stacks, endpoints, enroll, git, heartbeats, jobs, live,
     login, mesh, metrics, nodes, packages, reachability, rebalance, rollouts, scale, secrets, series, servers,
     services, sessions, specs, trust, usage, volume_moves, volumes,
 };
@@ -39,7 +39,7 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(StopRebalance, rebalance::stop),
         route(GetHistory, specs::history),
         route(GetPastSpec, specs::past_spec),
-        route(GetReleases, declarations::releases),
+        route(GetReleases, stacks::releases),
         route(ListEvents, cluster::events),
         route(AddNote, cluster::note),
         route(ListJobs, jobs::list),
@@ -67,7 +67,7 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(GetNodeGeneration, nodes::generation),
         route(ListBaseRollouts, bases::history),
         route(SteerBaseRollout, bases::steer),
-        route(GetNodePlan, nodes::plan),
+        route(GetNodeConfig, nodes::plan),
         route(SendHeartbeat, heartbeats::report),
         route(ListVolumes, volumes::list),
         route(ReleaseVolumes, volumes::release),

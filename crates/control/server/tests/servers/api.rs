@@ -59,7 +59,7 @@ fn bad_requests_are_told_what_is_wrong() {
         ("POST", "/v1/nodes/N_1", Some(b"\"drain\"".to_vec()), ErrorCode::Invalid, "is not a name"),
         ("POST", "/v1/nodes/n1/heartbeat", Some(b"[]".to_vec()), ErrorCode::Invalid, "the body is a list"),
         ("POST", "/v1/ca", Some(b" []".to_vec()), ErrorCode::Invalid, "the body is a list"),
-        ("GET", "/v1/nodes/n1/plan?after=x", None, ErrorCode::Invalid, "after"),
+        ("GET", "/v1/nodes/n1/config?after=x", None, ErrorCode::Invalid, "after"),
         ("GET", "/v1/status?afer=1", None, ErrorCode::Invalid, "afer"),
         ("GET", "/v1/services/web/explain", None, ErrorCode::NotFound, "no service web"),
         ("GET", "/v1/services/web/replicas/0/logs", None, ErrorCode::NotFound, "web/0"),
@@ -215,7 +215,7 @@ fn nodes_join_get_their_plans_and_are_lost() {
         let client = group.client();
         let n1 = name("n1");
         let n2 = name("n2");
-        assert_eq!(client.node_plan(&n1, None, Duration::ZERO).await.unwrap(), None);
+        assert_eq!(client.node_config(&n1, None, Duration::ZERO).await.unwrap(), None);
         client.apply(&ApplyRequest::whatever_is_there(crate::harness::spec(2))).await.unwrap();
         let reply = client.heartbeat(&n1, &heartbeat()).await.unwrap();
         assert!(reply.every < reply.lease);
@@ -240,7 +240,7 @@ fn nodes_join_get_their_plans_and_are_lost() {
         // Now both replicas move to n1.
         let mut number = None;
         loop {
-            let plan = client.node_plan(&n1, number, Duration::from_secs(10)).await.unwrap().expect("n1 has a plan");
+            let plan = client.node_config(&n1, number, Duration::from_secs(10)).await.unwrap().expect("n1 has a plan");
             assert!(Some(plan.number) > number, "waited in vain for both replicas");
             if plan.plan.replicas.len() == 2 {
                 break;

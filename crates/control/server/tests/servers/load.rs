@@ -103,7 +103,7 @@ fn many_agents_wait_for_their_plans_and_hold_up_no_write() {
             let client = client.clone();
             let node = Name::new(&format!("m{number}")).unwrap();
             waiting.spawn(async move {
-                client.node_plan(&node, Some(GenerationNumber::NONE), Duration::from_secs(300)).await.unwrap()
+                client.node_config(&node, Some(GenerationNumber::NONE), Duration::from_secs(300)).await.unwrap()
             });
         }
         tokio::time::sleep(Duration::from_millis(500)).await;
@@ -112,7 +112,7 @@ fn many_agents_wait_for_their_plans_and_hold_up_no_write() {
         }
         assert!(waiting.try_join_next().is_none(), "they all still wait");
         let node = Name::new("impatient").unwrap();
-        let plan = client.node_plan(&node, Some(GenerationNumber::NONE), Duration::from_millis(100)).await;
+        let plan = client.node_config(&node, Some(GenerationNumber::NONE), Duration::from_millis(100)).await;
         assert_eq!(plan.unwrap(), None);
     });
 }

@@ -150,7 +150,7 @@ fn a_backup_becomes_a_cluster_that_agents_believe() {
     let before = group.block_on(async {
         let client = group.client();
         loop {
-            let generation = client.node_plan(&node, None, Duration::ZERO).await.unwrap().unwrap();
+            let generation = client.node_config(&node, None, Duration::ZERO).await.unwrap().unwrap();
             if generation.plan.replicas.len() == 2 {
                 return generation;
             }
@@ -173,7 +173,7 @@ fn a_backup_becomes_a_cluster_that_agents_believe() {
     group.configs[0] = ServerConfig { begin: Begin::Resume, data, ..group.configs[0].clone() };
     group.restart(0);
     group.wait_for(|status| status.revision == Some(applied.revision) && status.servers.len() == 1);
-    let after = group.block_on(group.client().node_plan(&node, None, Duration::ZERO)).unwrap().unwrap();
+    let after = group.block_on(group.client().node_config(&node, None, Duration::ZERO)).unwrap().unwrap();
     assert!(after.number.get() > before.number.get() + 100_000, "{} → {}", before.number, after.number);
     assert_eq!(after.plan.replicas, before.plan.replicas);
     assert!(after.plan.recovering, "the node has not reported its volumes");

@@ -60,7 +60,7 @@ fn whoever_is_content_with_it_gets_what_one_server_has_also_without_a_majority()
         assert_eq!(client.history().await.unwrap().stale.unwrap().version, status.stale.unwrap().version);
         assert!(!client.events(None, Duration::ZERO).await.unwrap().events.is_empty());
         assert_eq!(client.explain(&name("web")).await.unwrap().replicas.len(), 2);
-        assert!(client.node_plan(&name("n1"), None, Duration::ZERO).await.unwrap().is_some());
+        assert!(client.node_config(&name("n1"), None, Duration::ZERO).await.unwrap().is_some());
         let (code, words) = refused(client.endpoints(&name("web")).await);
         assert_eq!(code, ErrorCode::Conflict, "{words}");
         let heard = status.stale.unwrap().leader_heard;

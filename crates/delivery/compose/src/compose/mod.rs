@@ -43,7 +43,7 @@ pub enum ProjectEntry {
 #[derive(Debug)]
 pub struct ComposeConversion {
     /// The text of `icefield.star`. It has the notes as comments.
-    pub declaration: String,
+    pub starlark: String,
     /// The differences from the Compose file.
     pub notes: Vec<ComposeNote>,
 }

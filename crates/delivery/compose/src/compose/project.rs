@@ -62,22 +62,22 @@ pub fn convert(
     let jobs = relate(&mut drafts, &mut notes);
     let variables = variables.declarations(&mut notes);
     let machines = machines(&drafts, &mut notes);
-    let mut declaration = "# Imported from a Compose file. Paths are relative to its directory.\n".to_owned();
-    declaration.extend(notes.iter().map(|note| comment(note)));
+    let mut starlark = "# Imported from a Compose file. Paths are relative to its directory.\n".to_owned();
+    starlark.extend(notes.iter().map(|note| comment(note)));
     let separator = if variables.is_empty() { "" } else { "\n" };
-    declaration += &format!("\ncluster({})\n{separator}{variables}\n{machines}\n", quote(&cluster));
+    starlark += &format!("\ncluster({})\n{separator}{variables}\n{machines}\n", quote(&cluster));
     let mut notes: Vec<_> = notes.iter().map(|note| ComposeNote { service: None, message: one_line(note) }).collect();
     for mut draft in drafts {
         let call = call(&mut draft, &jobs);
         let mut seen = BTreeSet::new();
-        declaration.push('\n');
+        starlark.push('\n');
         for note in draft.notes.iter().filter(|note| seen.insert(*note)) {
-            declaration += &comment(note);
+            starlark += &comment(note);
             notes.push(ComposeNote { service: Some(draft.name.clone()), message: one_line(note) });
         }
-        declaration += &call;
+        starlark += &call;
     }
-    Ok(ComposeConversion { declaration, notes })
+    Ok(ComposeConversion { starlark, notes })
 }
 
 /// Gives each service that runs the image of another one's build that same build. Otherwise the name would be pulled from a registry.

@@ -22,13 +22,13 @@ impl ProjectFiles for FixtureDirectory {
 }
 
 fn converted(text: &str) -> Result<String, ComposeError> {
-    convert(text, "test", None, &FixtureDirectory("/nonexistent".into())).map(|conversion| conversion.declaration)
+    convert(text, "test", None, &FixtureDirectory("/nonexistent".into())).map(|conversion| conversion.starlark)
 }
 
 /// Returns a declaration without its comments and the contents of its strings.
-fn code(declaration: &str) -> String {
+fn code(starlark: &str) -> String {
     let mut code = String::new();
-    for line in declaration.lines().filter(|line| !line.starts_with('#')) {
+    for line in starlark.lines().filter(|line| !line.starts_with('#')) {
         let line = line.replace("\\\\", "").replace("\\\"", "");
         assert_eq!(line.matches('"').count() % 2, 0, "{line}");
         code.extend(line.split('"').step_by(2));
@@ -42,8 +42,8 @@ fn the_ten_projects_have_these_declarations() {
     for project in projects.map(Result::unwrap) {
         let name = project.file_name().into_string().unwrap();
         let files = FixtureDirectory(project.path());
-        let declaration = convert(&files.read("compose.yaml").unwrap(), &name, None, &files).unwrap().declaration;
-        insta::assert_snapshot!(name, declaration);
+        let starlark = convert(&files.read("compose.yaml").unwrap(), &name, None, &files).unwrap().starlark;
+        insta::assert_snapshot!(name, starlark);
     }
 }
 
@@ -62,8 +62,8 @@ fn keys_are_carried_over_or_noted() {
         ("deploy: {placement: {constraints: [a]}}", "deploy.placement.constraints is not carried over"),
         ("privileged: true", "privileged is not carried over"),
     ] {
-        let declaration = converted(&format!("services: {{a: {{image: b, {keys}}}}}")).unwrap();
-        assert!(declaration.contains(expected), "{keys}: {declaration}");
+        let starlark = converted(&format!("services: {{a: {{image: b, {keys}}}}}")).unwrap();
+        assert!(starlark.contains(expected), "{keys}: {starlark}");
     }
 }
 
@@ -72,13 +72,13 @@ fn a_built_image_is_shared_and_its_sources_are_not_mounted_over_it() {
     let directory = tempfile::tempdir().unwrap();
     let text =
         "services: {web: {build: ., image: shop, volumes: [/app/node_modules, '.:/app']}, worker: {image: shop}}";
-    let declaration = |instructions: &str| {
+    let starlark = |instructions: &str| {
         fs::write(directory.path().join("Dockerfile"), instructions).unwrap();
-        convert(text, "test", None, &FixtureDirectory(directory.path().into())).unwrap().declaration
+        convert(text, "test", None, &FixtureDirectory(directory.path().into())).unwrap().starlark
     };
-    let copied = declaration("FROM node\nCOPY --chown=node . /app\n");
+    let copied = starlark("FROM node\nCOPY --chown=node . /app\n");
     assert_eq!(copied.matches(r#"container(dockerfile("."))"#).count(), 2, "{copied}");
-    let mounted = declaration("FROM node\nCOPY --from=build . /app\n");
+    let mounted = starlark("FROM node\nCOPY --from=build . /app\n");
     assert!(
         mounted.contains(r#""/app": directory(".")"#) && mounted.contains("all files of . go to the cluster"),
         "{mounted}"
@@ -113,7 +113,7 @@ proptest! {
             cap_add: [T], devices: [T], ulimits: {T: 1}, profiles: [T], healthcheck: {test: T, interval: T}}";
         let hostile = parts.concat();
         variables::assignments(&hostile);
-        let declaration = converted(&text.replace('T', &crate::starlark::quote(&hostile))).unwrap();
-        prop_assert!(!code(&declaration).contains("evil") && !declaration.contains('\r'), "{declaration}");
+        let starlark = converted(&text.replace('T', &crate::starlark::quote(&hostile))).unwrap();
+        prop_assert!(!code(&starlark).contains("evil") && !starlark.contains('\r'), "{starlark}");
     }
 }

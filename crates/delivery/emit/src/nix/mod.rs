@@ -33,7 +33,7 @@ mod text;
 mod time;
 mod value;
 
-use icefield_plan::NodePlan;
+use icefield_plan::NodeConfig;
 use icefield_spec::{Base, Name, Run};
 use icefield_tsn::NodeSetup;
 
@@ -88,7 +88,7 @@ impl TargetWriter for Nix<'_> {
         Ok(files)
     }
 
-    fn node(&self, plan: &NodePlan, flows: Option<&NodeSetup>) -> Result<Vec<File>, EmitError> {
+    fn node(&self, plan: &NodeConfig, flows: Option<&NodeSetup>) -> Result<Vec<File>, EmitError> {
         let node = &plan.node;
         let mut written = vec![
             File::new(format!("nodes/{node}.nix"), node::text(&self.fleet, plan, flows.is_some())?),

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use icefield_plan::NodePlan;
+use icefield_plan::NodeConfig;
 
 use super::{mark, text};
 use crate::EmitError;
@@ -10,7 +10,7 @@ use crate::files;
 use crate::fleet::Fleet;
 use crate::replica::Replica;
 
-pub(super) fn text(fleet: &Fleet<'_>, plan: &NodePlan, has_flows: bool) -> Result<String, EmitError> {
+pub(super) fn text(fleet: &Fleet<'_>, plan: &NodeConfig, has_flows: bool) -> Result<String, EmitError> {
     let groups = fleet.groups(plan)?;
     let mut out = mark(&plan.cluster);
     let _ = writeln!(out, "#\n# The node {}: {}.", plan.node, replicas(plan.replicas.len()));

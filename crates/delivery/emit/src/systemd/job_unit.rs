@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use icefield_plan::NodePlan;
+use icefield_plan::NodeConfig;
 use icefield_spec::{Job, Revision, ServiceName};
 
 use crate::calendar::calendar;
@@ -41,7 +41,7 @@ pub(super) fn restart(out: &mut String, name: &ServiceName, revision: Revision, 
 }
 
 /// Returns the timer of a job, or `None` if it has no schedule.
-pub(super) fn timer(plan: &NodePlan, name: &ServiceName, job: &Job) -> Option<String> {
+pub(super) fn timer(plan: &NodeConfig, name: &ServiceName, job: &Job) -> Option<String> {
     let times = calendar(job.schedule.as_ref()?)?;
     let mut out = format!("# Made by Icefield from the cluster \"{}\"; edits are lost.\n", plan.cluster);
     let _ = write!(out, "\n[Unit]\nDescription=Times of the job {name}\n\n[Timer]\n");

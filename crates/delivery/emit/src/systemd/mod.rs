@@ -21,7 +21,7 @@ mod time;
 mod unit_file;
 pub(crate) mod word;
 
-use icefield_plan::NodePlan;
+use icefield_plan::NodeConfig;
 use icefield_spec::Run;
 use icefield_tsn::NodeSetup;
 
@@ -59,7 +59,7 @@ impl TargetWriter for Systemd<'_> {
         Ok(std::iter::once(File::new("README", readme)).chain(self.fleet.endpoint_files()).collect())
     }
 
-    fn node(&self, plan: &NodePlan, flows: Option<&NodeSetup>) -> Result<Vec<File>, EmitError> {
+    fn node(&self, plan: &NodeConfig, flows: Option<&NodeSetup>) -> Result<Vec<File>, EmitError> {
         let node = &plan.node;
         let mut written = Vec::with_capacity(plan.replicas.len() + 1);
         for group in self.fleet.groups(plan)? {

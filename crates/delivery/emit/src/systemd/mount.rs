@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use icefield_plan::NodePlan;
+use icefield_plan::NodeConfig;
 use icefield_spec::{ReplicaIndex, ServiceName, VolumeSource};
 
 use super::word::unquoted;
@@ -24,7 +24,7 @@ pub(super) fn name(directory: &str) -> String {
 }
 
 pub(super) fn text(
-    plan: &NodePlan,
+    plan: &NodeConfig,
     service: &ServiceName,
     index: ReplicaIndex,
     directory: &str,

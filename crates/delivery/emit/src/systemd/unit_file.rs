@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use icefield_plan::NodePlan;
+use icefield_plan::NodeConfig;
 use icefield_spec::{ReplicaIndex, Run, Unit, credential_name};
 
 use super::command::{PodmanRun, Start};
@@ -19,7 +19,7 @@ pub(super) const fn is_quadlet(service: &ServiceRevision<'_>) -> bool {
 }
 
 pub(super) fn text(
-    plan: &NodePlan,
+    plan: &NodeConfig,
     service: &ServiceRevision<'_>,
     index: ReplicaIndex,
     replica: &Replica<'_>,

@@ -64,6 +64,6 @@ fn the_manifest_is_the_plan() {
     let tree = emit(Target::Nix, &spec, &plans).expect("the shop can be written");
     for plan in &plans {
         let text = tree.get(&format!("nodes/{}.json", plan.node)).expect("every node has a manifest");
-        assert_eq!(&serde_json::from_str::<icefield_plan::NodePlan>(text).expect("a plan"), plan);
+        assert_eq!(&serde_json::from_str::<icefield_plan::NodeConfig>(text).expect("a plan"), plan);
     }
 }

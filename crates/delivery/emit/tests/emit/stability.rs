@@ -39,7 +39,7 @@ fn parts_make_the_whole_whatever_their_order() {
         let (first, second) = plans.split_at(plans.len() / 2);
         let mut tree = Tree::default();
         std::thread::scope(|scope| {
-            let write = |part: &[icefield_plan::NodePlan]| {
+            let write = |part: &[icefield_plan::NodeConfig]| {
                 part.iter().flat_map(|plan| emitter.node(plan).expect("the node can be written")).collect::<Vec<_>>()
             };
             let other = scope.spawn(move || write(second));

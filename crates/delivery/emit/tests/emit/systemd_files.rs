@@ -76,7 +76,7 @@ fn every_replica_is_a_unit_with_its_command_and_variables() {
             }
         }
         let manifest = tree.get(&format!("nodes/{}/manifest.json", plan.node)).expect("every node has a manifest");
-        assert_eq!(serde_json::from_str::<icefield_plan::NodePlan>(manifest).expect("a plan"), plan);
+        assert_eq!(serde_json::from_str::<icefield_plan::NodeConfig>(manifest).expect("a plan"), plan);
     }
 }
 

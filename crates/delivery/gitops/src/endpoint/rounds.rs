@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use icefield_api::operations::{ListFollows, StepRound};
 use icefield_api::{Follows, RoundStep};
-use icefield_spec::{DeclarationName, Name};
+use icefield_spec::{StackName, Name};
 
 use super::{Endpoint, Principal, Shares};
 use crate::Task;
@@ -39,13 +39,13 @@ pub async fn serve_rounds(endpoint: Arc<Endpoint>) {
 async fn start_due(endpoint: &Endpoint, rounds: &Shares<Option<Name>>, Follows { now, mut follows, .. }: Follows) {
     follows.retain(|status| status.turn.map_or(status.due, |turn| turn.until) <= now);
     follows.sort_by_key(|status| status.due);
-    for declaration in follows.into_iter().map(|status| status.declaration) {
-        let Some(share) = rounds.take(declaration.as_ref().map(DeclarationName::team).cloned()) else { continue };
+    for stack in follows.into_iter().map(|status| status.stack) {
+        let Some(share) = rounds.take(stack.as_ref().map(StackName::team).cloned()) else { continue };
         let Ok(turn) = random().map(|bytes| u64::from_le_bytes(bytes) >> 11) else { return };
         // Another endpoint may have been faster.
         if endpoint
             .client
-            .call(StepRound, [], &RoundStep::Claim { declaration: declaration.clone(), turn })
+            .call(StepRound, [], &RoundStep::Claim { stack: stack.clone(), turn })
             .await
             .is_err()
         {
@@ -53,7 +53,7 @@ async fn start_due(endpoint: &Endpoint, rounds: &Shares<Option<Name>>, Follows {
         }
         match endpoint.start(
             &Principal(None),
-            Task::Round { declaration, turn },
+            Task::Round { stack, turn },
             [Stdio::null(), Stdio::null(), Stdio::inherit()],
         ) {
             Ok(session) => drop(tokio::spawn(async move {

@@ -1,12 +1,12 @@
 use std::collections::BTreeMap;
 
-use icefield_spec::{DeclarationName, Millis, Name, Revision, Timestamp};
+use icefield_spec::{StackName, Millis, Name, Revision, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{BranchName, CommitId, GitUrl, Line, SecretValue, StateVersion, Turn};
 
-/// A branch elsewhere that the cluster keeps a declaration equal to.
+/// A branch elsewhere that the cluster keeps a stack equal to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Follow {
@@ -14,7 +14,7 @@ pub struct Follow {
     pub url: GitUrl,
     /// The branch.
     pub branch: BranchName,
-    /// The directory of the repository with the declaration; empty for its top.
+    /// The directory of the repository with the stack; empty for its top.
     #[serde(default)]
     pub directory: String,
     /// The time between two fetches.
@@ -24,7 +24,7 @@ pub struct Follow {
     /// The public keys of SSH or OpenPGP, one of which must have signed each new commit. Without any, no signature is needed.
     #[serde(default)]
     pub signers: Vec<String>,
-    /// The secret with `USER:PASSWORD` or a private SSH key for the repository. It is in the namespace of the declaration's team.
+    /// The secret with `USER:PASSWORD` or a private SSH key for the repository. It is in the namespace of the stack's team.
     #[serde(default)]
     pub credentials: Option<Name>,
     /// The branch that gets the cluster's own changes for review.
@@ -46,17 +46,17 @@ impl Follow {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct FollowRequest {
-    /// The declaration; none for the fleet's.
-    pub declaration: Option<DeclarationName>,
-    /// The branch to follow; none to stop. The declaration then stays as it is.
+    /// The stack; none for the fleet's.
+    pub stack: Option<StackName>,
+    /// The branch to follow; none to stop. The stack then stays as it is.
     pub follow: Option<Follow>,
 }
 
 /// A followed branch and the outcome of its last round.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FollowStatus {
-    /// The declaration; none for the fleet's.
-    pub declaration: Option<DeclarationName>,
+    /// The stack; none for the fleet's.
+    pub stack: Option<StackName>,
     /// The branch.
     pub follow: Follow,
     /// The user with whose rights it is applied; none in a cluster without users.
@@ -81,7 +81,7 @@ pub struct FollowReport {
     pub fetched: Option<CommitId>,
     /// The newest commit that was applied and has become healthy.
     pub applied: Option<CommitId>,
-    /// The version of the declaration's last change that was compared with the commit.
+    /// The version of the stack's last change that was compared with the commit.
     pub compared: Option<StateVersion>,
     /// The reasons of a failure, or the drift.
     pub details: Vec<Line>,
@@ -97,7 +97,7 @@ impl FollowReport {
     pub const DETAILS: usize = 30;
 }
 
-/// The relation between a declaration and the branch that it follows.
+/// The relation between a stack and the branch that it follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum FollowOutcome {
@@ -148,15 +148,15 @@ pub enum RoundStep {
     },
     /// Begins a round that is due, or renews the lease on it.
     Claim {
-        /// The declaration.
-        declaration: Option<DeclarationName>,
+        /// The stack.
+        stack: Option<StackName>,
         /// The id of the turn.
         turn: u64,
     },
     /// Ends a round.
     Report {
-        /// The declaration.
-        declaration: Option<DeclarationName>,
+        /// The stack.
+        stack: Option<StackName>,
         /// The id of the turn.
         turn: u64,
         /// The outcome.

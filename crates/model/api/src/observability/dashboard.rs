@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use icefield_spec::{DeclarationName, Name, Revision, ServiceName, Spec, Unit, Update};
+use icefield_spec::{StackName, Name, Revision, ServiceName, Spec, Unit, Update};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -111,7 +111,7 @@ pub struct EvaluateRequest {
     pub files: BTreeMap<String, String>,
     /// The declaration that they are, if that is not the fleet's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub declaration: Option<DeclarationName>,
+    pub stack: Option<StackName>,
 }
 
 /// The result of an evaluation.

@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use icefield_plan::GenerationNumber;
-use icefield_spec::{Bytes, Cpu, DeclarationName, Name, ReplicaIndex, Revision, ServiceName, Timestamp};
+use icefield_spec::{Bytes, Cpu, StackName, Name, ReplicaIndex, Revision, ServiceName, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -53,7 +53,7 @@ pub struct Status {
     pub nodes: Vec<NodeStatus>,
     /// The declaration of each service, job and log sink that is not the fleet's.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub declared_by: BTreeMap<ServiceName, DeclarationName>,
+    pub declared_by: BTreeMap<ServiceName, StackName>,
     /// The state that an outdated response is from; absent unless the request allowed one (`stale=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale: Option<Stale>,

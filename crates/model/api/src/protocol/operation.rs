@@ -192,8 +192,8 @@ mod tests {
         assert_eq!(GetStatus::OPERATION.kind_of(None), RequestKind::Read);
         assert_eq!(kind(GetStatus, "after=7&wait=1000"), RequestKind::Watch);
         assert_eq!(kind(ListEvents, "wait=1000&after=7"), RequestKind::Watch);
-        assert_eq!(kind(GetNodePlan, "after=7"), RequestKind::NodePlan);
-        assert_eq!(kind(GetAllEndpoints, "after=7&epoch=1"), RequestKind::NodePlan);
+        assert_eq!(kind(GetNodeConfig, "after=7"), RequestKind::NodeConfig);
+        assert_eq!(kind(GetAllEndpoints, "after=7&epoch=1"), RequestKind::NodeConfig);
         assert_eq!(kind(GetEndpoints, "after=7"), RequestKind::Watch);
         assert_eq!(kind(ExplainService, ""), RequestKind::Compute);
         assert_eq!(kind(GetDrainReport, ""), RequestKind::Compute);

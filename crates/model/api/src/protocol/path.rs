@@ -61,7 +61,7 @@ pub fn percent_encode(value: &dyn Display) -> String {
 #[cfg(test)]
 mod tests {
     use crate::TypedOperation;
-    use crate::operations::{Apply, GetLogs, GetNodePlan};
+    use crate::operations::{Apply, GetLogs, GetNodeConfig};
 
     #[test]
     fn values_are_encoded_and_found_again() {
@@ -73,6 +73,6 @@ mod tests {
         assert_eq!(logs.parameter("service", &path), Some("a%20b%2F%C3%BC%3F"));
         assert_eq!(logs.parameter("index", &path), Some("7"));
         assert_eq!(logs.parameter("node", &path), None);
-        assert_eq!(GetNodePlan::OPERATION.parameter("node", "/v1/nodes/n1/plan"), Some("n1"));
+        assert_eq!(GetNodeConfig::OPERATION.parameter("node", "/v1/nodes/n1/config"), Some("n1"));
     }
 }

@@ -6,7 +6,7 @@ pub enum RequestKind {
     Heartbeat,
     /// Agents that wait for their next plan or for changed endpoints, or ask where to get a closure. There are as many
     /// as there are agents, and each costs little.
-    NodePlan,
+    NodeConfig,
     /// People and programs that wait for something to change. A [`Self::Read`] that waits is one.
     Watch,
     /// Reads of existing data. Each may hold a copy of the whole status until its client has received it.
@@ -25,7 +25,7 @@ impl RequestKind {
     /// Every kind.
     pub const ALL: [Self; 8] = [
         Self::Heartbeat,
-        Self::NodePlan,
+        Self::NodeConfig,
         Self::Watch,
         Self::Read,
         Self::Write,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use icefield_placement::ReplicaId;
-use icefield_plan::{Epoch, NodePlan, PlannedVolume, Preparation, VolumeId, VolumeSend};
+use icefield_plan::{Epoch, NodeConfig, PlannedVolume, Preparation, VolumeId, VolumeSend};
 use icefield_spec::{Name, Revision};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -35,8 +35,8 @@ impl VolumeInventory {
     pub const MAX: usize = 10_000;
 
     /// Creates the report of a node that has `volumes` and follows `plan`.
-    pub fn new(volumes: BTreeMap<VolumeId, StoredVolume>, plan: Option<&NodePlan>) -> Self {
-        let stateful = plan.into_iter().flat_map(NodePlan::stateful_replicas);
+    pub fn new(volumes: BTreeMap<VolumeId, StoredVolume>, plan: Option<&NodeConfig>) -> Self {
+        let stateful = plan.into_iter().flat_map(NodeConfig::stateful_replicas);
         let replicas = stateful.map(|(id, planned)| {
             (id.clone(), StatefulReplica { revision: planned.revision, ports: planned.ports.clone() })
         });

@@ -1,8 +1,8 @@
-use icefield_spec::{DeclarationName, Revision, ServiceName, Spec, Timestamp};
+use icefield_spec::{StackName, Revision, ServiceName, Spec, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Declaration, PlanReport, Stale, StateVersion};
+use crate::{Stack, PlanReport, Stale, StateVersion};
 
 /// Applies a spec.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -17,10 +17,10 @@ pub struct ApplyRequest {
     /// answer says what has changed. Without it, the spec is applied whatever has changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expect: Option<PlanBasis>,
-    /// The declaration that the spec replaces. Without it, that is the fleet's. All others stay as they are.
+    /// The stack that the spec replaces. Without it, that is the fleet's. All others stay as they are.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub declaration: Option<Declaration>,
-    /// True to take over services and jobs that another declaration has under the same names. Otherwise that is refused.
+    pub stack: Option<Stack>,
+    /// True to take over services and jobs that another stack has under the same names. Otherwise that is refused.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub take_over: bool,
 }
@@ -28,12 +28,12 @@ pub struct ApplyRequest {
 impl ApplyRequest {
     /// Creates a request that puts `spec` in force whatever is there now, even if some replicas fit on no node.
     pub fn whatever_is_there(spec: Spec) -> Self {
-        Self { spec, allow_unplaced: true, expect: None, declaration: None, take_over: false }
+        Self { spec, allow_unplaced: true, expect: None, stack: None, take_over: false }
     }
 
-    /// Returns the name of the declaration; `None` for the fleet's.
-    pub fn part(&self) -> Option<&DeclarationName> {
-        self.declaration.as_ref().map(|declaration| &declaration.name)
+    /// Returns the name of the stack; `None` for the fleet's.
+    pub fn part(&self) -> Option<&StackName> {
+        self.stack.as_ref().map(|stack| &stack.name)
     }
 }
 
@@ -105,24 +105,24 @@ pub struct HistoryEntry {
     /// The user who asked for it: `user anna`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
-    /// The declaration that it changed, if that is not the fleet's.
+    /// The stack that it changed, if that is not the fleet's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub declaration: Option<DeclarationName>,
+    pub stack: Option<StackName>,
 }
 
 impl HistoryEntry {
     /// The most services that an entry names.
     pub const NAMED: usize = 20;
 
-    /// Returns true if all specs after the one with `revision` have changed other declarations than `part`. `entries` has the
+    /// Returns true if all specs after the one with `revision` have changed other stacks than `part`. `entries` has the
     /// newest one first. Returns false if that spec is not among them.
     pub fn only_others_since<'a>(
         entries: impl IntoIterator<Item = &'a Self>,
         revision: Revision,
-        part: Option<&DeclarationName>,
+        part: Option<&StackName>,
     ) -> bool {
         let mut entries = entries.into_iter();
-        let first = entries.find(|entry| entry.revision == revision || entry.declaration.as_ref() == part);
+        let first = entries.find(|entry| entry.revision == revision || entry.stack.as_ref() == part);
         first.is_some_and(|entry| entry.revision == revision)
     }
 }

@@ -1,7 +1,7 @@
 //! Applying specs, and operating services and jobs.
 
 pub(crate) mod apply;
-pub(crate) mod declaration;
+pub(crate) mod stack;
 pub(crate) mod endpoints;
 pub(crate) mod job;
 pub(crate) mod report;

@@ -16,7 +16,7 @@ pub(crate) static PUSH: Function = Function {
         parameters: &[
             optional("repositories", "5", "20", "The most repositories that one user may create."),
             optional("storage", "\"200MiB\"", "\"1GiB\"", "The most space for one user's pushes."),
-            optional("declarations", "10", "50", "The most declarations of one team. Each branch has one."),
+            optional("stacks", "10", "50", "The most stacks of one team. Each branch has one."),
             optional("build_time", "\"10m\"", "\"30m\"", "The longest time for the build of a branch."),
             optional("build_memory", "\"2GiB\"", "\"4GiB\"", "The most memory of a build."),
             optional("build_disk", "\"5GiB\"", "\"20GiB\"", "The most disk space for the builds of a team."),
@@ -51,7 +51,7 @@ pub(crate) static PUSH: Function = Function {
         let policy = PushPolicy {
             repositories: call.field_or("repositories", usual.repositories, number),
             storage: call.field_or("storage", usual.storage, |arg| arg.bytes()),
-            declarations: call.field_or("declarations", usual.declarations, number),
+            stacks: call.field_or("stacks", usual.stacks, number),
             build_time: call.field_or("build_time", usual.build_time, |arg| arg.millis()),
             build_memory: call.field_or("build_memory", usual.build_memory, |arg| arg.bytes()),
             build_disk: call.field_or("build_disk", usual.build_disk, |arg| arg.bytes()),
@@ -63,7 +63,7 @@ pub(crate) static PUSH: Function = Function {
             vm_disk: call.field("vm_disk", |arg| arg.bytes()),
             vm_ports: call.field_or("vm_ports", usual.vm_ports, published),
         };
-        if call.session.declarations.borrow_mut().spec.push.replace(Box::new(policy)).is_some() {
+        if call.session.stacks.borrow_mut().spec.push.replace(Box::new(policy)).is_some() {
             let report = Report::new(Location::callee(&call.site), "push() was called already");
             call.session.report(report.help("put all of it into one call".to_owned()));
         }

@@ -3,6 +3,6 @@
 mod common;
 mod documentation;
 mod language;
-mod mistakes;
+mod errors;
 mod properties;
 mod scale;

@@ -14,7 +14,7 @@ pub struct PushPolicy {
     /// The most bytes that one user's pushes may take up, over all repositories.
     pub storage: Bytes,
     /// The most declarations of one team. Each branch has one.
-    pub declarations: u32,
+    pub stacks: u32,
     /// The longest time that the build of a branch may take.
     pub build_time: Millis,
     /// The most memory of a build's processes together.
@@ -51,7 +51,7 @@ impl Default for PushPolicy {
         Self {
             repositories: 20,
             storage: Bytes::new(1 << 30),
-            declarations: 50,
+            stacks: 50,
             build_time: Millis::new(30 * 60_000),
             build_memory: Bytes::new(4 << 30),
             build_disk: Bytes::new(20 << 30),

@@ -1,6 +1,6 @@
 //! Validated names and identifiers.
 
-pub(crate) mod declaration_name;
+pub(crate) mod stack_name;
 pub(crate) mod name;
 pub(crate) mod qualified;
 pub(crate) mod replica_index;

@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// The content hash of a spec, a unit or a node plan: BLAKE3 over its canonical JSON, written as 64 hex digits.
+/// The content hash of a spec, a unit or a node config: BLAKE3 over its canonical JSON, written as 64 hex digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Revision([u8; 32]);
 

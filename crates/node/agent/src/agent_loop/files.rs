@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use icefield_plan::{NodePlan, ReplicaId};
+use icefield_plan::{NodeConfig, ReplicaId};
 use icefield_runtime::StartError;
 use icefield_runtime::launch::LaunchSpec;
 use icefield_runtime::log::make_room;
@@ -144,7 +144,7 @@ impl AgentLoop {
 }
 
 /// True if a replica runs with files, and as `plan` wants it.
-fn has_current_files(id: &ReplicaId, run: &Run, plan: &NodePlan) -> bool {
+fn has_current_files(id: &ReplicaId, run: &Run, plan: &NodeConfig) -> bool {
     let has_files =
         plan.unit(id).is_some_and(|planned| !planned.unit.files.is_empty()) || plan.gateways.contains_key(&id.service);
     let is_current = |revision| revision == run.order.incarnation.revision;

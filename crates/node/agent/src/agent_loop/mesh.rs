@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use icefield_fs::untrusted::remove_tree;
-use icefield_plan::{NodePlan, PlannedMesh, PlannedReplica, ReplicaId};
+use icefield_plan::{NodeConfig, PlannedMesh, PlannedReplica, ReplicaId};
 use icefield_runtime::data::{DataDir, access, record};
 use icefield_runtime::driver::bridge_address;
 use icefield_spec::{LocalService, Mesh, MeshConfig, Name, Run, ServiceName, Unit};
@@ -53,7 +53,7 @@ fn published(book: Option<&AddressBook>) -> Arc<MeshTargets> {
 }
 
 /// Returns the TCP ports of a replica. A team may have declared UDP ports before the cluster got its mesh.
-fn tcp_ports(plan: &NodePlan, id: &ReplicaId, replica: &PlannedReplica) -> impl Iterator<Item = (u16, Name)> {
+fn tcp_ports(plan: &NodeConfig, id: &ReplicaId, replica: &PlannedReplica) -> impl Iterator<Item = (u16, Name)> {
     let udp: Vec<&Name> = plan.unit(id).into_iter().flat_map(|planned| planned.unit.udp_ports()).collect();
     replica.ports.iter().filter(move |(name, _)| !udp.contains(name)).map(|(name, number)| (*number, name.clone()))
 }
@@ -118,11 +118,11 @@ impl AgentLoop {
         Some(Firewall { program: can.then(|| host.tool("nft").ok())?? })
     }
 
-    fn user_of(&self, plan: &NodePlan, id: &ReplicaId) -> Option<u32> {
+    fn user_of(&self, plan: &NodeConfig, id: &ReplicaId) -> Option<u32> {
         self.launcher.accounts.user_of(&id.service, &plan.unit(id)?.unit)
     }
 
-    fn listeners(&self, plan: &NodePlan, mesh: &PlannedMesh) -> BTreeMap<u16, u32> {
+    fn listeners(&self, plan: &NodeConfig, mesh: &PlannedMesh) -> BTreeMap<u16, u32> {
         let mut listeners = BTreeMap::new();
         for (id, replica) in &plan.replicas {
             let is_guarded = match plan.unit(id).map(|planned| &planned.unit.run) {
@@ -137,7 +137,7 @@ impl AgentLoop {
         listeners
     }
 
-    fn mesh_config(&self, plan: &NodePlan, mesh: &PlannedMesh, book: &AddressBook) -> MeshConfig {
+    fn mesh_config(&self, plan: &NodeConfig, mesh: &PlannedMesh, book: &AddressBook) -> MeshConfig {
         let mut local: BTreeMap<ServiceName, LocalService> = BTreeMap::new();
         let mut users: BTreeMap<u32, BTreeSet<&ServiceName>> = BTreeMap::new();
         for (id, replica) in &plan.replicas {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use icefield_plan::NodePlan;
+use icefield_plan::NodeConfig;
 use icefield_runtime::driver::Drivers;
 use icefield_spec::{Revision, Unit};
 use tokio::sync::{Mutex, oneshot};
@@ -41,7 +41,7 @@ impl Preparations {
     /// Starts to prepare the units of `plan` that need it. `has_files` is true for a unit whose packages and closures are there.
     pub(super) fn request(
         &mut self,
-        plan: &NodePlan,
+        plan: &NodeConfig,
         drivers: &Arc<Drivers>,
         has_files: impl Fn(&Unit) -> bool,
         tasks: &mut Tasks,

@@ -3,7 +3,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use icefield_nix::Nix;
-use icefield_plan::{NodePlan, ReplicaId};
+use icefield_plan::{NodeConfig, ReplicaId};
 use icefield_runtime::data::{DataDir, is_under_pressure};
 use icefield_runtime::time::Moment;
 use icefield_spec::{SecretVersion, ServiceName, StorePath, Unit};
@@ -58,12 +58,12 @@ impl Requirements {
     }
 
     /// Ensures that there are files with the endpoints of the services that `plan` uses, and of no others.
-    pub(super) fn use_endpoints(&mut self, plan: &NodePlan, mesh: Arc<MeshTargets>) {
+    pub(super) fn use_endpoints(&mut self, plan: &NodeConfig, mesh: Arc<MeshTargets>) {
         self.endpoints.use_only(used_services(&self.home, plan), mesh);
     }
 
     /// Requests the secrets and closures that `plan` lacks. Returns the replicas that cannot start yet, each with what it waits for.
-    fn request_missing(&mut self, plan: &NodePlan) -> BTreeMap<ReplicaId, String> {
+    fn request_missing(&mut self, plan: &NodeConfig) -> BTreeMap<ReplicaId, String> {
         set(&self.missing_secrets, self.secrets.retain_planned(plan));
         set(&self.missing_closures, self.closures.missing(&planned_closures(plan)));
         let mut waiting = BTreeMap::new();
@@ -79,7 +79,7 @@ impl Requirements {
     }
 
     /// Returns what the routes of a gateway wait for. Until then a running replica keeps its routes, so that none leads nowhere.
-    fn missing_of_gateway(&self, id: &ReplicaId, plan: &NodePlan) -> Option<String> {
+    fn missing_of_gateway(&self, id: &ReplicaId, plan: &NodeConfig) -> Option<String> {
         let planned = plan.gateways.get(&id.service)?;
         if let Err(error) = self.secrets.values_for_gateway(planned) {
             return Some(error.to_string());

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use icefield_api::TraceParent;
-use icefield_plan::{NodePlan, ReplicaId};
+use icefield_plan::{NodeConfig, ReplicaId};
 use icefield_runtime::StartError;
 use icefield_runtime::data::ReplicaDir;
 use icefield_runtime::driver::driver_of;
@@ -80,7 +80,7 @@ impl Runs {
     }
 
     /// Returns the replicas of `plan` with a port that a replica outside it still has, each with the reason to wait.
-    pub(super) fn waiting_for_ports(&self, plan: &NodePlan) -> BTreeMap<ReplicaId, String> {
+    pub(super) fn waiting_for_ports(&self, plan: &NodeConfig) -> BTreeMap<ReplicaId, String> {
         let stopping = self.runs.iter().filter(|(id, run)| run.process.is_some() && !plan.replicas.contains_key(id));
         let holders: BTreeMap<u16, &ReplicaId> =
             stopping.flat_map(|(id, run)| run.order.incarnation.ports.values().map(move |port| (*port, id))).collect();
@@ -93,7 +93,7 @@ impl Runs {
 
     /// Returns the new replicas of teams whose terminating replicas hold more memory than `plan` gives the team, each with the reason
     /// to wait. The leader has already released their quota, so a tenant could pile them up.
-    pub(super) fn waiting_for_terminating(&self, plan: &NodePlan, teams: &Teams) -> BTreeMap<ReplicaId, String> {
+    pub(super) fn waiting_for_terminating(&self, plan: &NodeConfig, teams: &Teams) -> BTreeMap<ReplicaId, String> {
         const SLOW_SHUTDOWN: Millis = Millis::new(15_000);
         let is_running = |id| self.runs.get(id).is_some_and(|run| run.process.is_some());
         let mut excess = BTreeMap::<String, i128>::new();

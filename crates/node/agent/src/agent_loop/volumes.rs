@@ -5,7 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use icefield_api::{VolumeFault, VolumeInventory, VolumeOwner};
-use icefield_plan::{NodePlan, PlannedReplica, PlannedVolume, ReplicaId};
+use icefield_plan::{NodeConfig, PlannedReplica, PlannedVolume, ReplicaId};
 use icefield_runtime::StartError;
 use icefield_runtime::time::Moment;
 use icefield_spec::{Name, Unit};
@@ -163,7 +163,7 @@ impl AgentLoop {
     }
 }
 
-fn wanted_volumes(plan: &NodePlan) -> Vec<DesiredVolume> {
+fn wanted_volumes(plan: &NodeConfig) -> Vec<DesiredVolume> {
     let mut wanted = Vec::new();
     for (id, replica) in &plan.replicas {
         for (key, planned) in &replica.volumes {

@@ -3,7 +3,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use icefield_cache::UnpackedPackages;
-use icefield_plan::NodePlan;
+use icefield_plan::NodeConfig;
 use icefield_spec::{StorePath, Unit};
 
 use super::FetchedClosure;
@@ -33,7 +33,7 @@ pub(crate) struct Released {
 }
 
 /// Returns the closures that `plan` needs.
-pub(crate) fn planned_closures(plan: &NodePlan) -> BTreeSet<StorePath> {
+pub(crate) fn planned_closures(plan: &NodeConfig) -> BTreeSet<StorePath> {
     plan.units.values().flat_map(|planned| planned.unit.run.paths_on(&plan.system)).cloned().collect()
 }
 

@@ -1,4 +1,4 @@
-use icefield_plan::{NodePlan, PlannedReplica, ReplicaId};
+use icefield_plan::{NodeConfig, PlannedReplica, ReplicaId};
 use icefield_runtime::launch::Incarnation;
 use icefield_runtime::time::Moment;
 use icefield_spec::{Health, Unit};
@@ -28,7 +28,7 @@ pub(crate) enum NodeTarget<'a> {
     /// No plan is known: running replicas go on, and nothing is started.
     Unknown,
     /// The replicas of this plan run.
-    Plan(&'a NodePlan),
+    Plan(&'a NodeConfig),
     /// No process runs. The replicas' files stay.
     Stopped,
 }
@@ -38,7 +38,7 @@ pub(crate) enum NodeTarget<'a> {
 enum ReplicaTarget<'a> {
     Unknown,
     /// The replica runs as planned.
-    This(&'a NodePlan, &'a PlannedReplica, &'a Unit),
+    This(&'a NodeConfig, &'a PlannedReplica, &'a Unit),
     Stopped,
     /// The replica belongs here, and must not run for now.
     Held,

@@ -3,7 +3,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use icefield_api::Endpoints;
-use icefield_plan::{Endpoint, NodePlan};
+use icefield_plan::{Endpoint, NodeConfig};
 use icefield_runtime::data::record::{self, RecordError};
 use icefield_runtime::data::{DataDir, access};
 use icefield_spec::{Revision, ServiceName};
@@ -23,7 +23,7 @@ pub(crate) struct EndpointFiles {
 }
 
 /// Returns the files with endpoints that replicas of `plan` need, each with its service.
-pub(crate) fn used_services(home: &DataDir, plan: &NodePlan) -> BTreeMap<PathBuf, ServiceName> {
+pub(crate) fn used_services(home: &DataDir, plan: &NodeConfig) -> BTreeMap<PathBuf, ServiceName> {
     let mut files = BTreeMap::new();
     let mut seen = BTreeSet::new();
     for (id, replica) in &plan.replicas {

@@ -1,4 +1,4 @@
-use icefield_plan::{Generation, GenerationNumber, NodePlan};
+use icefield_plan::{Generation, GenerationNumber, NodeConfig};
 use icefield_runtime::data::DataDir;
 use icefield_runtime::time::Moment;
 use icefield_spec::{Name, StorePath};
@@ -39,7 +39,7 @@ impl GenerationChoice {
     }
 
     /// Returns the plan of the generation to apply, if there is one.
-    pub(crate) fn plan(&self) -> Option<&NodePlan> {
+    pub(crate) fn plan(&self) -> Option<&NodeConfig> {
         self.current().map(|generation| &generation.plan)
     }
 

@@ -76,7 +76,7 @@ pub(crate) fn numbers(directory: &Path) -> Vec<GenerationNumber> {
 
 #[cfg(test)]
 mod tests {
-    use icefield_plan::{NodePlan, PLAN_SCHEMA, PlannedUnit};
+    use icefield_plan::{NodeConfig, NODE_CONFIG_SCHEMA, PlannedUnit};
     use icefield_spec::{Bytes, Cpu, NixSource, Run, Unit};
 
     use super::*;
@@ -94,8 +94,8 @@ mod tests {
     fn the_last_twenty_are_kept() {
         let directory = tempfile::tempdir().unwrap();
         let directory = directory.path().join("generations");
-        let plan = NodePlan {
-            schema: PLAN_SCHEMA,
+        let plan = NodeConfig {
+            schema: NODE_CONFIG_SCHEMA,
             cluster: "shop".parse().unwrap(),
             node: "n1".parse().unwrap(),
             address: "n1".into(),

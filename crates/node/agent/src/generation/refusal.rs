@@ -1,4 +1,4 @@
-use icefield_plan::{GenerationNumber, PLAN_SCHEMA, ReplicaId};
+use icefield_plan::{GenerationNumber, NODE_CONFIG_SCHEMA, ReplicaId};
 use icefield_spec::Name;
 
 /// The refusal of a generation that a server offered.
@@ -13,7 +13,7 @@ pub(crate) struct GenerationRejection {
 /// The reason for which a generation must not be applied.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum RejectionReason {
-    #[error("its schema is {0}, and this agent knows {PLAN_SCHEMA}")]
+    #[error("its schema is {0}, and this agent knows {NODE_CONFIG_SCHEMA}")]
     UnknownSchema(u32),
     #[error("it is for the node {offered}, and this is {own}")]
     OtherNode { offered: Name, own: Name },

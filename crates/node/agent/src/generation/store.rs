@@ -2,7 +2,7 @@ use std::cmp::Ordering;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use icefield_plan::{Generation, GenerationNumber, PLAN_SCHEMA};
+use icefield_plan::{Generation, GenerationNumber, NODE_CONFIG_SCHEMA};
 use icefield_runtime::data::DataDir;
 use icefield_runtime::data::record::{self, Durability, RecordError};
 use icefield_spec::Name;
@@ -104,7 +104,7 @@ impl GenerationStore {
     /// The generation must not be applied.
     fn is_newer(&self, offered: &Generation) -> Result<bool, RejectionReason> {
         let plan = &offered.plan;
-        if plan.schema != PLAN_SCHEMA {
+        if plan.schema != NODE_CONFIG_SCHEMA {
             return Err(RejectionReason::UnknownSchema(plan.schema));
         }
         if plan.node != self.node {
@@ -135,7 +135,7 @@ impl GenerationStore {
 mod tests {
     use std::collections::BTreeMap;
 
-    use icefield_plan::{NodePlan, PlannedReplica};
+    use icefield_plan::{NodeConfig, PlannedReplica};
     use icefield_spec::Revision;
 
     use super::*;
@@ -145,8 +145,8 @@ mod tests {
     }
 
     fn generation(number: u64, address: &str) -> Generation {
-        let plan = NodePlan {
-            schema: PLAN_SCHEMA,
+        let plan = NodeConfig {
+            schema: NODE_CONFIG_SCHEMA,
             cluster: name("shop"),
             node: name("n1"),
             address: address.into(),
@@ -228,7 +228,7 @@ mod tests {
     fn what_is_not_this_nodes_is_refused() {
         let directory = tempfile::tempdir().unwrap();
         let (mut store, _) = GenerationStore::open(directory.path().join("generation.json"), name("n1"));
-        let changed = |change: &dyn Fn(&mut NodePlan)| {
+        let changed = |change: &dyn Fn(&mut NodeConfig)| {
             let mut plan = generation(9, "a").plan;
             change(&mut plan);
             Generation::new(GenerationNumber::new(9), plan)

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use icefield_plan::NodePlan;
+use icefield_plan::NodeConfig;
 use icefield_runtime::accounts::SERVICE_UIDS;
 use icefield_runtime::data::record::{self, Durability};
 use icefield_runtime::driver::Drivers;
@@ -77,7 +77,7 @@ impl PortSets {
 
 impl NodePorts {
     /// Collects the ports of `plan`. Those of `running` replicas that it no longer has are private.
-    pub(crate) fn of(plan: &NodePlan, running: impl Iterator<Item = u16>) -> Self {
+    pub(crate) fn of(plan: &NodeConfig, running: impl Iterator<Item = u16>) -> Self {
         let mut ports = Self::default();
         for (id, replica) in &plan.replicas {
             let Some(planned) = plan.unit(id) else { continue };

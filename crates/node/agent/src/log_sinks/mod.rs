@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use icefield_api::LogSinkFailure;
-use icefield_plan::NodePlan;
+use icefield_plan::NodeConfig;
 use icefield_runtime::data::DataDir;
 use icefield_spec::{LogSink, ServiceName};
 use tokio::sync::{mpsc, watch};
@@ -67,7 +67,7 @@ impl LogSinks {
     /// Starts, changes and ends tasks as `plan` says. `is_used` is true for a sink that gets the output of a running replica.
     pub(crate) fn update(
         &mut self,
-        plan: &NodePlan,
+        plan: &NodeConfig,
         secrets: &SecretStore,
         teams: &Teams,
         is_used: impl Fn(&LogSink) -> bool,
@@ -109,7 +109,7 @@ impl LogSinks {
 
     /// Goes on with the sinks that an earlier agent had and `plan` does not have. Those with secrets cannot go on, because the
     /// servers give a node only the secrets of its plan.
-    fn resume_others(&mut self, plan: &NodePlan) {
+    fn resume_others(&mut self, plan: &NodeConfig) {
         for (name, sink) in progress::others(&self.home, plan) {
             if sink.secret_names().is_empty() {
                 let order = WorkerConfig { sink, secrets: Ok(BTreeMap::new()), is_last: false };

@@ -3,7 +3,7 @@ use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 
-use icefield_plan::{NodePlan, ReplicaId};
+use icefield_plan::{NodeConfig, ReplicaId};
 use icefield_runtime::data::DataDir;
 use icefield_runtime::data::record::{self, Durability};
 use icefield_runtime::time::unix_time;
@@ -105,7 +105,7 @@ pub(super) fn delete(home: &DataDir, sink: &ServiceName) {
 }
 
 /// Returns the log sinks that an earlier agent had and `plan` does not have.
-pub(super) fn others(home: &DataDir, plan: &NodePlan) -> Vec<(ServiceName, LogSink)> {
+pub(super) fn others(home: &DataDir, plan: &NodeConfig) -> Vec<(ServiceName, LogSink)> {
     let mut others = Vec::new();
     for entry in fs::read_dir(home.log_sinks()).into_iter().flatten().flatten() {
         let name = entry.file_name();

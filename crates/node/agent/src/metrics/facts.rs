@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use icefield_api::{LastExit, TraceParent};
 use icefield_openmetrics::exposition::image_of;
-use icefield_plan::{NodePlan, ReplicaId};
+use icefield_plan::{NodeConfig, ReplicaId};
 use icefield_runtime::data::DataDir;
 use icefield_runtime::launch::Outcome;
 use icefield_spec::{Bytes, Millis, Name, Revision};
@@ -43,7 +43,7 @@ pub(super) struct ReplicaFacts {
 
 impl Facts {
     /// Follows a new plan. What `state` has running with its planned revision is not starting.
-    pub(crate) fn follow(&mut self, plan: &NodePlan, home: &DataDir, state: &NodeState) {
+    pub(crate) fn follow(&mut self, plan: &NodeConfig, home: &DataDir, state: &NodeState) {
         self.cluster = Some(plan.cluster.clone());
         let mut before = std::mem::take(&mut self.replicas);
         for (id, planned) in &plan.replicas {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use icefield_api::TraceParent;
 use icefield_cgroup::Groups;
 use icefield_fs::untrusted::remove_tree;
-use icefield_plan::{NodePlan, PlannedReplica, ReplicaId};
+use icefield_plan::{NodeConfig, PlannedReplica, ReplicaId};
 use icefield_runtime::accounts::Accounts;
 use icefield_runtime::data::access::{self, Access};
 use icefield_runtime::data::record::{self, Durability};
@@ -68,7 +68,7 @@ impl Launcher {
     /// Prepares a run of a replica of `plan` with its secrets and files.
     pub(crate) fn prepare(
         &self,
-        plan: &NodePlan,
+        plan: &NodeConfig,
         id: &ReplicaId,
         incarnation: Incarnation,
         (secrets, files): (&SecretStore, &[RenderedFile]),
@@ -252,7 +252,7 @@ impl Launcher {
     /// Its files go on to use that, because nothing else about the process has changed.
     pub(crate) fn draft_files(
         &self,
-        plan: &NodePlan,
+        plan: &NodeConfig,
         id: &ReplicaId,
         started_as: &ReplicaId,
         incarnation: &Incarnation,
@@ -313,7 +313,7 @@ impl Launcher {
 }
 
 /// Returns the address at which a replica's ports must be free. The firewall of the mesh closes them on all of the machine's.
-fn claimed_address<'a>(plan: &'a NodePlan, id: &ReplicaId) -> &'a str {
+fn claimed_address<'a>(plan: &'a NodeConfig, id: &ReplicaId) -> &'a str {
     let is_member = plan.mesh.as_ref().is_some_and(|mesh| mesh.members.contains_key(&id.service));
     match plan.address.parse::<IpAddr>() {
         Ok(address) if !is_member || address.is_loopback() => &plan.address,
@@ -324,7 +324,7 @@ fn claimed_address<'a>(plan: &'a NodePlan, id: &ReplicaId) -> &'a str {
 }
 
 /// Returns the settings and the unit of a replica of `plan`.
-fn planned<'a>(plan: &'a NodePlan, id: &ReplicaId) -> Result<(&'a PlannedReplica, &'a Unit), StartError> {
+fn planned<'a>(plan: &'a NodeConfig, id: &ReplicaId) -> Result<(&'a PlannedReplica, &'a Unit), StartError> {
     let planned = plan.replicas.get(id).zip(plan.unit(id));
     let (replica, unit) = planned.ok_or_else(|| StartError::permanent("the plan has no unit for it"))?;
     Ok((replica, &unit.unit))

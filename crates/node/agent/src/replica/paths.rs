@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use icefield_plan::{NodePlan, ReplicaId};
+use icefield_plan::{NodeConfig, ReplicaId};
 use icefield_runtime::data::DataDir;
 use icefield_runtime::driver::sandbox;
 use icefield_runtime::launch::Incarnation;
@@ -53,7 +53,7 @@ impl ReplicaPaths {
     /// Returns the facts for the replica's variables and templates, as its program sees them.
     pub(super) fn context<'a>(
         &'a self,
-        plan: &'a NodePlan,
+        plan: &'a NodeConfig,
         id: &'a ReplicaId,
         uses: &'a BTreeMap<ServiceRef, ServiceName>,
         incarnation: &'a Incarnation,

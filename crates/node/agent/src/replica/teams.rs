@@ -14,7 +14,7 @@ impl Teams {
     /// Each branch of a repository has a namespace, so they come and go.
     const MAX_REMEMBERED: usize = 10_000;
 
-    /// Adds the [`teams`](icefield_plan::NodePlan::teams) of a plan.
+    /// Adds the [`teams`](icefield_plan::NodeConfig::teams) of a plan.
     pub(crate) fn extend(&self, planned: &BTreeMap<Name, Name>) {
         let mut known = self.0.lock();
         if known.len() > Self::MAX_REMEMBERED {

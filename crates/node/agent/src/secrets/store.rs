@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{NodeSecrets, SecretValue};
-use icefield_plan::{NodePlan, PlannedGateway};
+use icefield_plan::{NodeConfig, PlannedGateway};
 use icefield_spec::{LogSink, Name, SecretVersion, Unit};
 
 /// The secrets that this node's plan names. They are in memory only: the next agent requests them again.
@@ -12,7 +12,7 @@ pub(crate) struct SecretStore {
 
 impl SecretStore {
     /// Forgets the secrets that `plan` does not name. Returns the versions that are missing.
-    pub(crate) fn retain_planned(&mut self, plan: &NodePlan) -> BTreeSet<SecretVersion> {
+    pub(crate) fn retain_planned(&mut self, plan: &NodeConfig) -> BTreeSet<SecretVersion> {
         let of_units = plan.units.values().map(|planned| &planned.unit.secrets);
         let of_sinks = plan.log_sinks.values().map(|sink| &sink.secrets);
         let of_gateways = plan.gateways.values().map(|planned| &planned.secrets);
@@ -97,7 +97,7 @@ mod tests {
         });
         assert_eq!(store.values_for(&unit).unwrap()[&name("db")].reveal(), b"hunter2");
         assert!(!format!("{store:?}").contains("hunter2"));
-        let plan = NodePlan {
+        let plan = NodeConfig {
             schema: 1,
             cluster: name("c"),
             node: name("n"),

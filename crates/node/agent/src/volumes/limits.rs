@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use icefield_fs::untrusted::disk_usage;
-use icefield_plan::{NodePlan, ReplicaId};
+use icefield_plan::{NodeConfig, ReplicaId};
 use icefield_runtime::data::{DataDir, free_under_pressure};
 use icefield_spec::{Bytes, Name};
 use tokio::sync::{mpsc, watch};
@@ -42,7 +42,7 @@ pub(crate) struct Oversized {
 
 impl VolumeLimit {
     /// Returns the limits of a plan. The volume of a virtual machine is a disk image, which cannot outgrow its size.
-    pub(crate) fn all(home: &DataDir, plan: &NodePlan) -> Vec<Self> {
+    pub(crate) fn all(home: &DataDir, plan: &NodeConfig) -> Vec<Self> {
         let mut limits = Vec::new();
         for (id, replica) in &plan.replicas {
             let Some(planned) = plan.unit(id).filter(|planned| planned.unit.run.vm().is_none()) else { continue };

@@ -15,7 +15,7 @@ use icefield_agent::{
 use icefield_api::{Capacity, Heartbeat, ReplicaReport, ReplicaState, VolumeMetadata, VolumeOwner};
 use icefield_pki::LocalToken;
 use icefield_plan::{
-    Epoch, Generation, GenerationNumber, NodePlan, PLAN_SCHEMA, PlannedReplica, PlannedUnit, PlannedVolume, ReplicaId,
+    Epoch, Generation, GenerationNumber, NodeConfig, NODE_CONFIG_SCHEMA, PlannedReplica, PlannedUnit, PlannedVolume, ReplicaId,
     VolumeId,
 };
 use icefield_spec::{Bytes, Cpu, Health, Millis, Name, Probe, Run, Unit};
@@ -144,7 +144,7 @@ impl Fixture {
     }
 
     /// Puts the volumes of `plan` on the disk, as an earlier generation would have.
-    fn create_volumes(&self, plan: &NodePlan) {
+    fn create_volumes(&self, plan: &NodeConfig) {
         for (replica, planned) in &plan.replicas {
             for (key, PlannedVolume { id, epoch, .. }) in &planned.volumes {
                 let directory = self.data().join("volumes").join(id.to_string());
@@ -191,8 +191,8 @@ fn planned_volume(replica: &str, key: &Name) -> PlannedVolume {
 }
 
 pub(crate) fn generation(number: u64, replicas: &[Wanted<'_>]) -> Generation {
-    let mut plan = NodePlan {
-        schema: PLAN_SCHEMA,
+    let mut plan = NodeConfig {
+        schema: NODE_CONFIG_SCHEMA,
         cluster: name("test"),
         node: name("n1"),
         address: "127.0.0.1".into(),

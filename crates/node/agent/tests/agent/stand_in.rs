@@ -53,7 +53,7 @@ impl StandIn {
             StatusCode::NOT_FOUND
         };
         let router = axum::Router::new()
-            .route("/v1/nodes/n1/plan", get(plan))
+            .route("/v1/nodes/n1/config", get(plan))
             .route("/v1/nodes/n1/heartbeat", post(beat))
             .route("/v1/nodes/n1/alive", post(alive))
             .route("/v1/nodes/n1/alive/stream", post(refuse_stream))

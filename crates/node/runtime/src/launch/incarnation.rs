@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use icefield_plan::{NodePlan, PlannedReplica, VolumeId};
+use icefield_plan::{NodeConfig, PlannedReplica, VolumeId};
 use icefield_spec::{Name, Revision};
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +27,7 @@ fn is_zero(number: &u64) -> bool {
 
 impl Incarnation {
     /// Returns what `plan` wants `replica` to run as.
-    pub fn of(plan: &NodePlan, replica: &PlannedReplica) -> Self {
+    pub fn of(plan: &NodeConfig, replica: &PlannedReplica) -> Self {
         Self {
             revision: replica.revision,
             ports: replica.ports.clone(),
@@ -38,7 +38,7 @@ impl Incarnation {
     }
 
     /// True if the plan still wants the replica to run as this.
-    pub fn is_of(&self, plan: &NodePlan, replica: &PlannedReplica) -> bool {
+    pub fn is_of(&self, plan: &NodeConfig, replica: &PlannedReplica) -> bool {
         self.revision == replica.revision
             && self.ports == replica.ports
             && self.address == plan.address

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use icefield_plan::{NodePlan, ReplicaId};
+use icefield_plan::{NodeConfig, ReplicaId};
 use icefield_spec::{Run, Unit};
 use tokio::time::{Instant, sleep};
 
@@ -30,7 +30,7 @@ pub struct Systemd {
 #[derive(Debug, Clone, Copy)]
 pub struct UnitReplica<'a> {
     /// The configuration of its node.
-    pub plan: &'a NodePlan,
+    pub plan: &'a NodeConfig,
     /// The service and the index of the replica.
     pub id: &'a ReplicaId,
     /// The revision, ports and volumes that it starts with.

@@ -19,7 +19,7 @@ mod volume;
 use icefield_api::{Event, EventKind};
 use icefield_pki::Identity;
 use icefield_placement::ReplicaId;
-use icefield_spec::{DeclarationName, Name, Nanos, ServiceName, Timestamp};
+use icefield_spec::{StackName, Name, Nanos, ServiceName, Timestamp};
 use serde::{Deserialize, Serialize};
 
 pub use self::job::JobEvent;
@@ -168,7 +168,7 @@ impl EventDetails {
     fn namespace(&self) -> Option<Name> {
         let subject = self.subject();
         match subject.split_once(' ') {
-            Some(("follow", name)) => Some(name.parse::<DeclarationName>().ok()?.team().clone()),
+            Some(("follow", name)) => Some(name.parse::<StackName>().ok()?.team().clone()),
             Some(("service" | "job" | "secret", name)) => name.split_once('/')?.0.parse().ok(),
             Some(_) => None,
             None => namespace_in(&subject)?.parse().ok(),

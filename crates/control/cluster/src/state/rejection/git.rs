@@ -1,5 +1,5 @@
 use icefield_api::ErrorCode;
-use icefield_spec::{Bytes, DeclarationName};
+use icefield_spec::{Bytes, StackName};
 use serde::{Deserialize, Serialize};
 
 /// The reason for which a repository or a followed branch is not changed.
@@ -32,15 +32,15 @@ pub enum GitRejection {
         /// The limit.
         limit: u32,
     },
-    /// The team has as many declarations as allowed.
-    #[error("the team has {limit} declarations, which is its quota; delete a branch that is no longer needed")]
-    Declarations {
+    /// The team has as many stacks as allowed.
+    #[error("the team has {limit} stacks, which is its quota; delete a branch that is no longer needed")]
+    Stacks {
         /// The quota.
         limit: u32,
     },
-    /// The declaration follows no branch.
-    #[error("{} follows no branch; `icefield follow` lists those that do", DeclarationName::describe(.0.as_ref()))]
-    NotFollowed(Option<DeclarationName>),
+    /// The stack follows no branch.
+    #[error("{} follows no branch; `icefield follow` lists those that do", StackName::describe(.0.as_ref()))]
+    NotFollowed(Option<StackName>),
 }
 
 impl GitRejection {

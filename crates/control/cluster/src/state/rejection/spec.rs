@@ -18,7 +18,7 @@ pub enum SpecRejection {
         /// The name in the spec.
         declared: Name,
     },
-    /// A team's declaration comes before the fleet's.
+    /// A team's stack comes before the fleet's.
     #[error("the cluster has no machines yet; an operator declares them first, with `icefield apply FILE`")]
     NoFleet,
     /// The spec declares a service or job both with and without the namespace in its name.

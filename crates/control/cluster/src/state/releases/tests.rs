@@ -15,14 +15,14 @@ fn cluster() -> Sample {
     Sample::with(&["n1"], &fleet("a"))
 }
 
-/// Returns the command that gives a declaration one service, `web`.
-fn declare(declaration: &str, version: &str, withdraws: bool) -> Command {
-    let declaration = Declaration { withdraws, ..Declaration::new(declaration.parse().unwrap()) };
-    let namespace = declaration.name.namespace().unwrap();
+/// Returns the command that gives a stack one service, `web`.
+fn declare(stack: &str, version: &str, withdraws: bool) -> Command {
+    let stack = Stack { withdraws, ..Stack::new(stack.parse().unwrap()) };
+    let namespace = stack.name.namespace().unwrap();
     let mut part = spec(&[], &[]);
     let web = icefield_spec::Service { namespace: Some(namespace.clone()), ..service(version, 1) };
     part.services.insert(name(&format!("{namespace}/web")), web);
-    Command::Declare { at: time(5), declaration, spec: Arc::new(part), expect: None }
+    Command::Declare { at: time(5), stack, spec: Arc::new(part), expect: None }
 }
 
 fn services(sample: &Sample) -> Vec<&str> {
@@ -30,7 +30,7 @@ fn services(sample: &Sample) -> Vec<&str> {
 }
 
 #[test]
-fn a_declaration_and_the_fleet_leave_each_other_alone() {
+fn a_stack_and_the_fleet_leave_each_other_alone() {
     let mut sample = cluster();
     let first = sample.state.history.back().unwrap().version;
     sample.done(declare("shop", "a", false));
@@ -44,9 +44,9 @@ fn a_declaration_and_the_fleet_leave_each_other_alone() {
     assert_eq!(*sample.state.spec_of(first).unwrap(), fleet("a"), "a busy team does not push out the fleet's history");
     assert_eq!(sample.state.releases.of(&"shop@staging".parse().unwrap()).len(), RELEASES);
 
-    let declaration = Declaration::new("shop@staging".parse().unwrap());
+    let stack = Stack::new("shop@staging".parse().unwrap());
     let nothing = Arc::new(spec(&[], &[]));
-    sample.done(Command::Declare { at: time(7), declaration, spec: nothing, expect: None });
+    sample.done(Command::Declare { at: time(7), stack, spec: nothing, expect: None });
     assert_eq!(services(&sample), ["dns", "shop/web"]);
     assert!(sample.state.releases.names().eq([&"shop".parse().unwrap()]));
 }
@@ -76,10 +76,10 @@ fn rollbacks_go_further_back_and_skip_what_has_failed() {
 #[test]
 fn a_team_has_its_environments_and_not_those_of_a_team_with_a_longer_name() {
     let mut sample = cluster();
-    for (declaration, is_allowed) in
+    for (stack, is_allowed) in
         [("shop@staging", true), ("shop@eu", false), ("shop@eu-x", false), ("bank", false), ("shop-x", false)]
     {
-        let wanted = declaration.parse::<DeclarationName>().unwrap().namespace().unwrap();
+        let wanted = stack.parse::<StackName>().unwrap().namespace().unwrap();
         let namespaces = sample.state.with_environments([name("shop")].into(), Some(&wanted));
         let who = "user sam".into();
         let from = String::new();
@@ -89,9 +89,9 @@ fn a_team_has_its_environments_and_not_those_of_a_team_with_a_longer_name() {
         let version = sample.state.version.next();
         let applied = sample.state.apply(
             version,
-            Proposal { command: declare(declaration, "a", false), request: None, author, clock_error: None },
+            Proposal { command: declare(stack, "a", false), request: None, author, clock_error: None },
         );
-        assert_eq!(matches!(applied, Applied::Done(_)), is_allowed, "{declaration}: {applied:?}");
+        assert_eq!(matches!(applied, Applied::Done(_)), is_allowed, "{stack}: {applied:?}");
     }
     assert_eq!(
         sample.state.with_environments([name("shop")].into(), None),

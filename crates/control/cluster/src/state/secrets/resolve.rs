@@ -2,7 +2,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use icefield_spec::{DeclarationName, LogSink, Name, ResolvedSpec, SecretVersion, ServiceName, Spec, Unit};
+use icefield_spec::{StackName, LogSink, Name, ResolvedSpec, SecretVersion, ServiceName, Spec, Unit};
 use serde::{Deserialize, Serialize};
 
 use super::{SecretId, Secrets, how_to_set};
@@ -147,7 +147,7 @@ impl State {
         &self,
         mut spec: Spec,
         namespaces: &BTreeSet<Name>,
-        part: Option<&DeclarationName>,
+        part: Option<&StackName>,
     ) -> Result<ResolvedSpec, Vec<MissingSecret>> {
         self.fill_in_replicas(&mut spec);
         let mut missing = self.fill_in_secrets(&mut spec, namespaces, part);
@@ -171,7 +171,7 @@ impl State {
         &self,
         spec: &mut Spec,
         namespaces: &BTreeSet<Name>,
-        part: Option<&DeclarationName>,
+        part: Option<&StackName>,
     ) -> Vec<MissingSecret> {
         let has_others = !namespaces.is_empty() || part.is_some() || !spec.declared_by.is_empty();
         let Some(in_force) = self.spec.as_deref() else {

@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{OrphanReason, VolumeFault, VolumeOwner};
 use icefield_placement::ReplicaId;
-use icefield_plan::{Epoch, NodePlan, PlannedVolume, Preparation, VolumeId};
+use icefield_plan::{Epoch, NodeConfig, PlannedVolume, Preparation, VolumeId};
 use icefield_spec::{Name, ReplicaIndex, ServiceName, Timestamp};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
@@ -124,7 +124,7 @@ impl VolumeRecord {
         self.preparation == Some(Preparation::Create)
     }
 
-    /// Returns what a node plan says about it.
+    /// Returns what a node config says about it.
     pub fn planned(&self) -> PlannedVolume {
         PlannedVolume { id: self.id, epoch: self.epoch, preparation: self.preparation }
     }
@@ -230,7 +230,7 @@ impl State {
     }
 
     /// Writes the volumes of the node's replicas into its plan.
-    pub(super) fn plan_volumes(&self, plan: &mut NodePlan) {
+    pub(super) fn plan_volumes(&self, plan: &mut NodeConfig) {
         plan.recovering = self.recovery.is_some();
         self.plan_moves(plan);
         for (id, replica) in &mut plan.replicas {

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{CopyFailure, OrphanReason, StateVersion, VolumeOwner};
 use icefield_placement::ReplicaId;
-use icefield_plan::{Epoch, NodePlan, Preparation, VolumeFetch, VolumeId, VolumeSend};
+use icefield_plan::{Epoch, NodeConfig, Preparation, VolumeFetch, VolumeId, VolumeSend};
 use icefield_spec::{Name, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -227,7 +227,7 @@ impl State {
     }
 
     /// Writes the volumes that `plan`'s node sends or fetches into the plan.
-    pub(super) fn plan_moves(&self, plan: &mut NodePlan) {
+    pub(super) fn plan_moves(&self, plan: &mut NodeConfig) {
         for (replica, VolumeMove { from, to, epochs, .. }) in &self.moves {
             for record in self.volumes.attached(&VolumeOwner::of(replica, false)) {
                 let Some(epoch) = epochs.get(&record.id).copied() else { continue };

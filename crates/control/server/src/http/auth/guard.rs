@@ -107,7 +107,7 @@ async fn admit(app: &Arc<App>, operation: &'static Operation, parts: &Parts) -> 
     // nothing is changed or returned, before the state is confirmed. There are too many heartbeats and plan requests of
     // agents for that: their permission is only confirmed if it would be refused.
     let is_of_agent = token(&parts.headers).is_none();
-    let many = is_of_agent && matches!(operation.kind, RequestKind::Heartbeat | RequestKind::NodePlan);
+    let many = is_of_agent && matches!(operation.kind, RequestKind::Heartbeat | RequestKind::NodeConfig);
     let confirms = !many && !is_stale(operation, parts);
     if (verdict.is_err() || confirms) && !state.trust.is_empty() {
         match app.state().await {

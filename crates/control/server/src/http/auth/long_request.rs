@@ -46,7 +46,7 @@ impl LongRequest {
     pub(crate) fn new(app: &Arc<App>, operation: &'static Operation, parts: &Parts, sender: &Sender) -> Option<Self> {
         let kind = operation.kind_of(parts.uri.query());
         let is_stream = matches!(kind, RequestKind::Stream | RequestKind::Session);
-        let lasts = is_stream || matches!(kind, RequestKind::Watch | RequestKind::NodePlan);
+        let lasts = is_stream || matches!(kind, RequestKind::Watch | RequestKind::NodeConfig);
         if !lasts || sender.caller == Caller::Local {
             return None;
         }

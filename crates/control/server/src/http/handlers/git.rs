@@ -13,9 +13,9 @@ use icefield_api::{
 use icefield_cluster::access::{Caller, Credentials};
 use icefield_cluster::state::{Rejection, SecretId, SecretStep};
 use icefield_cluster::{Command, State as Agreed};
-use icefield_spec::{DeclarationName, GIT_HOST_KEY, RepositoryName, is_reserved_secret};
+use icefield_spec::{StackName, GIT_HOST_KEY, RepositoryName, is_reserved_secret};
 
-use super::declarations::check_variables;
+use super::stacks::check_variables;
 use super::secrets::{failure, key_to_seal_with};
 use crate::http::app::{App, name, settle};
 use crate::http::auth::sender::Sender;
@@ -119,7 +119,7 @@ pub(crate) async fn follows(State(app): State<Arc<App>>, sender: Sender) -> Resu
 
 fn visible_follows(app: &App, state: &Agreed, sender: &Sender) -> Follows {
     let is_visible = |status: &&FollowStatus| {
-        let team = status.declaration.as_ref().map(DeclarationName::team);
+        let team = status.stack.as_ref().map(StackName::team);
         !matches!(sender.caller, Caller::Node(_)) && sender.author.check_team(team).is_ok()
     };
     Follows {
@@ -186,19 +186,19 @@ pub(crate) async fn step_round(
             Some(_) => {}
         },
         RoundStep::Claim { .. } => {}
-        RoundStep::Report { declaration, report, .. } => {
+        RoundStep::Report { stack, report, .. } => {
             report.details.truncate(FollowReport::DETAILS);
             report.at = at;
-            notes.extend(before.follow_of(declaration.as_ref()).and_then(|status| news(status, report)));
+            notes.extend(before.follow_of(stack.as_ref()).and_then(|status| news(status, report)));
         }
     }
-    let claimed = if let RoundStep::Claim { declaration, .. } = &step { Some(declaration.clone()) } else { None };
+    let claimed = if let RoundStep::Claim { stack, .. } = &step { Some(stack.clone()) } else { None };
     settle(app.group.propose(Command::Round { at, step }).await?)?;
     if !notes.is_empty() {
         app.group.propose(Command::Note { at, notes }).await?;
     }
     let state = app.group.state().await;
-    if let Some(status) = claimed.and_then(|declaration| state.follow_of(declaration.as_ref())) {
+    if let Some(status) = claimed.and_then(|stack| state.follow_of(stack.as_ref())) {
         answer = RoundResponse { credentials: credentials(&app, &state, status)?, status: Some(status.clone()) };
     }
     Ok(Json(answer))
@@ -209,7 +209,7 @@ fn credentials(app: &App, state: &Agreed, status: &FollowStatus) -> Result<Optio
     let Some(name) = status.follow.credentials.clone().filter(|name| !is_reserved_secret(name)) else {
         return Ok(None);
     };
-    let id = SecretId { namespace: status.declaration.as_ref().map(|declaration| declaration.team().clone()), name };
+    let id = SecretId { namespace: status.stack.as_ref().map(|stack| stack.team().clone()), name };
     let (Some((_, version)), Some(key)) = (state.secrets.newest(&id), app.vault.cluster_key(state).map_err(failure)?)
     else {
         return Ok(None);
@@ -226,7 +226,7 @@ fn news(status: &FollowStatus, report: &FollowReport) -> Option<(EventKind, Stri
     if status.report.as_ref().is_some_and(is_same) {
         return None;
     }
-    let subject = status.declaration.as_ref().map_or_else(|| "fleet".into(), ToString::to_string);
+    let subject = status.stack.as_ref().map_or_else(|| "fleet".into(), ToString::to_string);
     let commit = report.fetched.as_ref().map_or_else(String::new, |commit| format!(" at {}", commit.short()));
     let reason = report.details.first().map_or_else(String::new, |line| format!(": {}", line.as_str()));
     let message = format!("branch {}{commit}: {}{reason}", status.follow.branch, report.outcome.words());

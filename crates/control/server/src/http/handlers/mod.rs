@@ -5,7 +5,7 @@ pub(crate) mod bases;
 pub(crate) mod closure_cache;
 pub(crate) mod closures;
 pub(crate) mod cluster;
-pub(crate) mod declarations;
+pub(crate) mod stacks;
 pub(crate) mod distribution_orders;
 pub(crate) mod endpoints;
 pub(crate) mod enroll;

@@ -14,7 +14,7 @@ use icefield_cluster::{Command, State as Agreed, view};
 use icefield_pki::SiteCertificate;
 use icefield_secrets::{ClusterKey, PublicKey, VaultError};
 use icefield_spec::{
-    DeclarationName, GatewayTls, Name, ResolvedSpec, SSO_CLIENT_SECRET, SecretVersion, Spec, Timestamp,
+    StackName, GatewayTls, Name, ResolvedSpec, SSO_CLIENT_SECRET, SecretVersion, Spec, Timestamp,
     is_reserved_secret,
 };
 use serde::Deserialize;
@@ -348,7 +348,7 @@ pub(crate) fn resolved(
     state: &Agreed,
     spec: Spec,
     namespaces: &BTreeSet<Name>,
-    part: Option<&DeclarationName>,
+    part: Option<&StackName>,
 ) -> Result<ResolvedSpec, ApiError> {
     let missing = match state.complete(spec, namespaces, part) {
         Ok(complete) => return Ok(complete),

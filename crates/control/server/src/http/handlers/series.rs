@@ -68,7 +68,7 @@ pub(crate) async fn take_sample(app: &App, node: &Name, mut sample: NodeSample) 
     let gateway = |service: &ServiceName| Some((service.clone(), spec.services.get(service)?.gateway.as_deref()?));
     let mut gateways: BTreeMap<_, _> = placed.iter().filter_map(|replica| gateway(&replica.service)).collect();
     // A team can forge the counts of its own gateway, and must not burn the error budgets of others with them.
-    let team = |service: &ServiceName| spec.declared_by.get(service).map(|declaration| declaration.team());
+    let team = |service: &ServiceName| spec.declared_by.get(service).map(|stack| stack.team());
     gateways.retain(|name, gateway| {
         team(name).is_none() || gateway.services().into_iter().all(|backend| team(backend) == team(name))
     });

@@ -11,9 +11,9 @@ use icefield_api::{
 use icefield_cluster::access::{Scope, check_overreach, check_request_size};
 use icefield_cluster::state::{ExpectedState, Outdated, Rejection, ago};
 use icefield_cluster::{Applied, Command, view};
-use icefield_spec::{DeclarationName, Name, Problems, ResolvedSpec, Revision, Spec, Timestamp};
+use icefield_spec::{StackName, Name, Problems, ResolvedSpec, Revision, Spec, Timestamp};
 
-use super::declarations::{is_shared, namespace, own_basis, prepare, whole_spec};
+use super::stacks::{is_shared, namespace, own_basis, prepare, whole_spec};
 use super::packages::{check_possessed, check_stored, unsent};
 use super::secrets::{check_telemetry, resolved};
 use crate::http::app::{App, outdated, settle};
@@ -143,11 +143,11 @@ pub(crate) async fn apply(
                 let asked = expect.map(|expect| ExpectedState { spec: expect.spec, basis: basis(&expect) });
                 let expect = asked.or_else(|| expected_state(&state, &spec, &namespaces, is_shared(&state, &request)));
                 let at = app.clock.now();
-                match (state.outdated(at, &spec, expect), request.declaration.clone()) {
+                match (state.outdated(at, &spec, expect), request.stack.clone()) {
                     (Some(outdated), _) => Applied::Outdated(outdated),
-                    (None, Some(declaration)) => {
+                    (None, Some(stack)) => {
                         let spec = Arc::new(request.spec.clone());
-                        app.offer(&write, Command::Declare { at, declaration, spec, expect }).await?
+                        app.offer(&write, Command::Declare { at, stack, spec, expect }).await?
                     }
                     (None, None) => {
                         // The log has the numbers of replicas of the file, and not those that someone has set.
@@ -196,7 +196,7 @@ fn check_author(
     request: &ApplyRequest,
     sender: &Sender,
 ) -> Result<(), ApiError> {
-    if request.declaration.is_none() {
+    if request.stack.is_none() {
         state.check_fleet_change(spec, &sender.author).map_err(Rejection::from)?;
     }
     Ok(())
@@ -209,7 +209,7 @@ fn check_priorities(state: &icefield_cluster::State, spec: &Spec) -> Result<(), 
 
 /// Refuses a spec under which a replica would start without its data.
 fn check_data(state: &icefield_cluster::State, spec: &Spec, request: &ApplyRequest) -> Result<(), ApiError> {
-    let is_rollback = request.declaration.as_ref().is_some_and(|declaration| declaration.withdraws);
+    let is_rollback = request.stack.as_ref().is_some_and(|stack| stack.withdraws);
     state.check_volumes(spec, is_rollback).map_err(|error| ApiError::new(ErrorCode::Conflict, error.to_string()))
 }
 
@@ -252,7 +252,7 @@ fn check_plan(
 }
 
 /// Checks a spec in which `part` has changed, without regard to the state. Its templates must have been checked.
-pub(crate) fn checked(spec: Spec, part: Option<&DeclarationName>) -> Result<Spec, ApiError> {
+pub(crate) fn checked(spec: Spec, part: Option<&StackName>) -> Result<Spec, ApiError> {
     invalid(&spec.validate_change_of(part))?;
     invalid(&unsent(&spec))?;
     Ok(spec)
@@ -275,7 +275,7 @@ fn report(
     state: &icefield_cluster::State,
     spec: Spec,
     namespaces: &BTreeSet<Name>,
-    part: Option<&DeclarationName>,
+    part: Option<&StackName>,
 ) -> Result<(ResolvedSpec, PlanReport), ApiError> {
     state.check_cluster(&spec).map_err(Rejection::from)?;
     let mut scaled = state.scales.planned(&spec);

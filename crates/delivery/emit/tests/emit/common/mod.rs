@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use icefield_emit::{Target, Tree};
 use icefield_placement::{Assignment, Placement, ReplicaId};
-use icefield_plan::{Fleet, NodePlan, PlannedUnit, compile, units_of};
+use icefield_plan::{Fleet, NodeConfig, PlannedUnit, compile, units_of};
 use icefield_spec::{ReplicaContext, ReplicaIndex, Spec, expand, replica_variables};
 use serde_json::json;
 
@@ -125,7 +125,7 @@ const PLACED: [Placed; 13] = [
     ("report", 0, "metal-2", &[]),
 ];
 
-pub(crate) fn plans(spec: &Spec) -> Vec<NodePlan> {
+pub(crate) fn plans(spec: &Spec) -> Vec<NodeConfig> {
     let mut units = units_of(&spec.clone().resolve());
     let mut before = spec.services["web"].unit.clone();
     before.env.insert("GREETING".into(), "good day".into());
@@ -155,7 +155,7 @@ pub(crate) fn emitted(target: Target) -> Tree {
 }
 
 /// Returns the command line and the variables that a replica must have, computed directly from the spec.
-pub(crate) fn expected(plan: &NodePlan, id: &ReplicaId) -> (Vec<String>, BTreeMap<String, String>) {
+pub(crate) fn expected(plan: &NodeConfig, id: &ReplicaId) -> (Vec<String>, BTreeMap<String, String>) {
     let replica = &plan.replicas[id];
     let unit = &plan.units[&replica.revision].unit;
     let volumes = unit.volume_paths(&format!("/var/lib/icefield/volumes/{}-{}", id.service, id.index));
@@ -182,7 +182,7 @@ pub(crate) fn expected(plan: &NodePlan, id: &ReplicaId) -> (Vec<String>, BTreeMa
 }
 
 /// Returns a cluster with one node and one service.
-pub(crate) fn one(env: &BTreeMap<String, String>, arguments: &[String]) -> (Spec, Vec<NodePlan>) {
+pub(crate) fn one(env: &BTreeMap<String, String>, arguments: &[String]) -> (Spec, Vec<NodeConfig>) {
     let literal = |text: &String| text.replace('$', "$$");
     let env: BTreeMap<_, _> = env.iter().map(|(name, value)| (name, literal(value))).collect();
     let command: Vec<String> = std::iter::once("run".into()).chain(arguments.iter().map(literal)).collect();
@@ -200,13 +200,13 @@ pub(crate) fn one(env: &BTreeMap<String, String>, arguments: &[String]) -> (Spec
 }
 
 /// Returns the plans for a spec of [`one`].
-pub(crate) fn plans_of_one(spec: &Spec) -> Vec<NodePlan> {
+pub(crate) fn plans_of_one(spec: &Spec) -> Vec<NodeConfig> {
     let assignment = Assignment { node: name("n"), revision: spec.services["s"].revision(), ports: BTreeMap::new() };
     let placement: Placement = [(ReplicaId::new(name("s"), ReplicaIndex::new(0)), assignment)].into_iter().collect();
     compile(&Fleet { spec, units: &units_of(&spec.clone().resolve()), addresses: &BTreeMap::new() }, &placement)
 }
 
 /// Returns all files of a cluster, with the real template engine.
-pub(crate) fn emit(target: Target, spec: &Spec, plans: &[NodePlan]) -> Result<Tree, icefield_emit::EmitError> {
+pub(crate) fn emit(target: Target, spec: &Spec, plans: &[NodeConfig]) -> Result<Tree, icefield_emit::EmitError> {
     icefield_emit::emit(target, spec, plans, icefield_template::render)
 }

@@ -40,7 +40,7 @@ struct RealProcesses {
 
 const IDS: [&str; 3] = ["web/0", "web/1", "web/2"];
 
-fn versions(versions: [u32; 3]) -> NodePlan {
+fn versions(versions: [u32; 3]) -> NodeConfig {
     let units = versions.map(|version| unit(version, (version == 2).then(health)));
     let wanted = IDS.iter().zip(&units).zip(versions).filter(|(_, version)| *version > 0);
     plan(&wanted.map(|((id, unit), _)| (*id, unit)).collect::<Vec<_>>())

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use icefield_api::{Exit, ReplicaState};
-use icefield_plan::{Epoch, NodePlan, PLAN_SCHEMA, PlannedReplica, PlannedUnit, PlannedVolume, ReplicaId, VolumeId};
+use icefield_plan::{Epoch, NodeConfig, NODE_CONFIG_SCHEMA, PlannedReplica, PlannedUnit, PlannedVolume, ReplicaId, VolumeId};
 use icefield_runtime::launch::Incarnation;
 use icefield_runtime::time::Moment;
 use icefield_spec::{Bytes, Cpu, Health, Millis, Port, Probe, RestartPolicy, Run, Unit};
@@ -37,9 +37,9 @@ fn health() -> Health {
     }
 }
 
-fn plan(replicas: &[(&str, &Unit)]) -> NodePlan {
-    let mut plan = NodePlan {
-        schema: PLAN_SCHEMA,
+fn plan(replicas: &[(&str, &Unit)]) -> NodeConfig {
+    let mut plan = NodeConfig {
+        schema: NODE_CONFIG_SCHEMA,
         cluster: name("test"),
         node: name("n1"),
         address: "10.0.0.1".into(),
@@ -80,13 +80,13 @@ fn plan(replicas: &[(&str, &Unit)]) -> NodePlan {
 /// A node with virtual time.
 struct World {
     state: NodeState,
-    plan: Option<NodePlan>,
+    plan: Option<NodeConfig>,
     stopped: bool,
     now: Moment,
 }
 
 impl World {
-    fn new(plan: NodePlan) -> Self {
+    fn new(plan: NodeConfig) -> Self {
         Self { state: NodeState::new(Timings::default()), plan: Some(plan), stopped: false, now: Duration::ZERO }
     }
 

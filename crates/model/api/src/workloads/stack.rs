@@ -1,18 +1,18 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use icefield_spec::{DeclarationName, Spec};
+use icefield_spec::{StackName, Spec};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{CommitId, HistoryEntry};
 
-/// The declaration that an apply replaces, if that is not the fleet's. A spec without services, jobs and log sinks removes it.
+/// The stack that an apply replaces, if that is not the fleet's. A spec without services, jobs and log sinks removes it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Declaration {
+pub struct Stack {
     /// Its name.
-    pub name: DeclarationName,
+    pub name: StackName,
     /// The commit that the spec was made from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<CommitId>,
@@ -24,17 +24,17 @@ pub struct Declaration {
     pub withdraws: bool,
 }
 
-impl Declaration {
+impl Stack {
     /// The most bytes in the names and values of [`Self::variables`] together.
     pub const VARIABLES: usize = 16 << 10;
 
-    /// Creates the declaration `name` for a spec that comes from no commit.
-    pub const fn new(name: DeclarationName) -> Self {
+    /// Creates the stack `name` for a spec that comes from no commit.
+    pub const fn new(name: StackName) -> Self {
         Self { name, commit: None, variables: BTreeMap::new(), withdraws: false }
     }
 }
 
-/// One spec that a declaration has had.
+/// One spec that a stack has had.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Release {
     /// Its version, time and author, and the services that it changed.
@@ -52,12 +52,12 @@ pub struct Release {
     pub spec: Arc<Spec>,
 }
 
-/// The releases of a declaration.
+/// The releases of a stack.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Releases {
     /// The version of the response's format.
     pub schema: u32,
-    /// The last releases, the one in force first. Empty if there is no such declaration.
+    /// The last releases, the one in force first. Empty if there is no such stack.
     pub releases: Vec<Release>,
 }
 

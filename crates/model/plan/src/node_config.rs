@@ -11,14 +11,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::{PlannedMesh, PlannedVolume, VolumeFetch, VolumeId, VolumeSend};
 
-/// The schema version of node plans. An agent refuses a plan with any other.
-pub const PLAN_SCHEMA: u32 = 1;
+/// The schema version of node configs. An agent refuses a plan with any other.
+pub const NODE_CONFIG_SCHEMA: u32 = 1;
 
 /// Everything one node must have. Equal plans have equal JSON and therefore equal hashes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct NodePlan {
-    /// The schema version; see [`PLAN_SCHEMA`].
+pub struct NodeConfig {
+    /// The schema version; see [`NODE_CONFIG_SCHEMA`].
     pub schema: u32,
     /// The cluster's name.
     pub cluster: Name,
@@ -120,7 +120,7 @@ pub struct PlannedUnit {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PlannedReplica {
-    /// The replica's service revision: a key of [`NodePlan::units`].
+    /// The replica's service revision: a key of [`NodeConfig::units`].
     pub revision: Revision,
     /// The replica's ports, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -151,7 +151,7 @@ impl PlannedReplica {
     }
 }
 
-impl NodePlan {
+impl NodeConfig {
     /// Returns the hash of the plan's content.
     pub fn hash(&self) -> Revision {
         Revision::of(self)

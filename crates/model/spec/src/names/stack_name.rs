@@ -15,16 +15,16 @@ pub struct RepositoryName {
     pub name: Option<Name>,
 }
 
-/// The name of a declaration beside the fleet's: a repository's name, followed by `@staging` for a branch other than `main`.
+/// The name of a stack beside the fleet's: a repository's name, followed by `@staging` for a branch other than `main`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct DeclarationName {
+pub struct StackName {
     /// The repository, which need not exist.
     pub repository: RepositoryName,
     /// The branch; `None` for production.
     pub branch: Option<Name>,
 }
 
-impl DeclarationName {
+impl StackName {
     /// Returns the team's namespace.
     pub const fn team(&self) -> &Name {
         &self.repository.team
@@ -46,9 +46,9 @@ impl DeclarationName {
         *self.team() == namespace || self.namespace().is_ok_and(|own| own == namespace)
     }
 
-    /// Words a declaration for messages; `None` is the fleet's.
-    pub fn describe(declaration: Option<&Self>) -> String {
-        declaration.map_or_else(|| "the fleet's declaration".into(), |name| format!("the declaration {name}"))
+    /// Words a stack for messages; `None` is the fleet's.
+    pub fn describe(stack: Option<&Self>) -> String {
+        stack.map_or_else(|| "the fleet's stack".into(), |name| format!("the stack {name}"))
     }
 }
 
@@ -69,7 +69,7 @@ impl FromStr for RepositoryName {
     }
 }
 
-impl FromStr for DeclarationName {
+impl FromStr for StackName {
     type Err = InvalidName;
 
     fn from_str(text: &str) -> Result<Self, InvalidName> {
@@ -85,7 +85,7 @@ impl fmt::Display for RepositoryName {
     }
 }
 
-impl fmt::Display for DeclarationName {
+impl fmt::Display for StackName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.repository)?;
         self.branch.iter().try_for_each(|branch| write!(f, "@{branch}"))
@@ -120,7 +120,7 @@ macro_rules! as_text {
 }
 
 as_text!(RepositoryName, "A team's namespace, and optionally '/' and a name: shop, shop/blog.");
-as_text!(DeclarationName, "A repository's name, and optionally '@' and a branch: shop, shop/blog@staging.");
+as_text!(StackName, "A repository's name, and optionally '@' and a branch: shop, shop/blog@staging.");
 
 #[cfg(test)]
 mod tests {
@@ -129,12 +129,12 @@ mod tests {
     #[test]
     fn a_branch_has_a_namespace_of_its_own() {
         for (text, namespace) in [("shop", "shop"), ("shop/blog", "shop"), ("shop/blog@staging", "shop-staging")] {
-            let name: DeclarationName = text.parse().unwrap();
+            let name: StackName = text.parse().unwrap();
             assert_eq!((name.to_string().as_str(), name.namespace().unwrap().as_str()), (text, namespace));
             assert!(name.may_use("shop") && !name.may_use("shop-other"));
         }
         for bad in ["", "@a", "a@", "a/b/c", "../a", "a@b@c", "-a", "a@b/c"] {
-            assert!(bad.parse::<DeclarationName>().is_err(), "{bad}");
+            assert!(bad.parse::<StackName>().is_err(), "{bad}");
         }
     }
 }

@@ -1,14 +1,14 @@
-//! The declarations of teams beside the fleet's: an apply replaces one of them, and is checked together with all others.
+//! The stacks of teams beside the fleet's: an apply replaces one of them, and is checked together with all others.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::extract::{Path, State};
 use axum::http::Uri;
-use icefield_api::{ApplyRequest, Declaration, ErrorBody, ErrorCode, HistoryEntry, PlanBasis, Releases, SCHEMA};
+use icefield_api::{ApplyRequest, Stack, ErrorBody, ErrorCode, HistoryEntry, PlanBasis, Releases, SCHEMA};
 use icefield_cluster::State as Agreed;
 use icefield_cluster::state::{Author, GitRejection, Rejection};
-use icefield_spec::{DeclarationName, Name, Spec};
+use icefield_spec::{StackName, Name, Spec};
 
 use super::specs::{checked, invalid};
 use crate::http::app::App;
@@ -19,14 +19,14 @@ use crate::http::reading::{Read, ReadResponse};
 /// The most names that a refusal lists.
 const LISTED: usize = 20;
 
-/// Returns the releases of a declaration.
+/// Returns the releases of a stack.
 pub(crate) async fn releases(
     State(app): State<Arc<App>>,
     sender: Sender,
     Path(name): Path<String>,
     uri: Uri,
 ) -> Result<ReadResponse<Releases>, ApiError> {
-    let name: DeclarationName = name.parse().map_err(|error| ApiError::invalid(format!("{error}")))?;
+    let name: StackName = name.parse().map_err(|error| ApiError::invalid(format!("{error}")))?;
     sender.author.check_team(Some(name.team())).map_err(Rejection::from)?;
     let read = Read::of(&app, &uri).await?;
     let releases = read.state.releases.of(&name).to_vec();
@@ -42,7 +42,7 @@ pub(crate) fn prepare(app: &App, request: &mut ApplyRequest) -> Result<(), ApiEr
     if app.extras.is_local {
         spec.make_gateways_local();
     }
-    let Some(declaration) = &request.declaration else {
+    let Some(stack) = &request.stack else {
         // A client may send the applied spec back with its changes. The fleet's part must hold without the others, which
         // their teams can remove at any time.
         let mut own = spec.into_part(None);
@@ -50,16 +50,16 @@ pub(crate) fn prepare(app: &App, request: &mut ApplyRequest) -> Result<(), ApiEr
         request.spec = checked(own, None)?;
         return Ok(());
     };
-    check_team_part(declaration, &spec)?;
+    check_team_part(stack, &spec)?;
     invalid(&app.templates.check(&mut spec))?;
     request.spec = spec;
     Ok(())
 }
 
 /// Refuses a team's spec that has anything but services, jobs and log sinks of its own namespace.
-fn check_team_part(declaration: &Declaration, spec: &Spec) -> Result<(), ApiError> {
-    let name = &declaration.name;
-    check_variables(&declaration.variables)?;
+fn check_team_part(stack: &Stack, spec: &Spec) -> Result<(), ApiError> {
+    let name = &stack.name;
+    check_variables(&stack.variables)?;
     if *spec != spec.clone().into_workloads() {
         let message = format!("{name} may declare only services, jobs and log sinks; the rest is the fleet's");
         return Err(ApiError::new(ErrorCode::InvalidSpec, message));
@@ -79,22 +79,22 @@ pub(crate) fn check_variables<'a>(
     variables: impl IntoIterator<Item = (&'a String, &'a String)>,
 ) -> Result<(), ApiError> {
     match variables.into_iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() {
-        0..=Declaration::VARIABLES => Ok(()),
+        0..=Stack::VARIABLES => Ok(()),
         _ => Err(ApiError::new(
             ErrorCode::TooLarge,
-            format!("variables have at most {} KiB together", Declaration::VARIABLES >> 10),
+            format!("variables have at most {} KiB together", Stack::VARIABLES >> 10),
         )),
     }
 }
 
-/// Returns the environment that the request's declaration may use.
+/// Returns the environment that the request's stack may use.
 pub(crate) fn namespace(request: &ApplyRequest) -> Option<Name> {
     request.part()?.namespace().ok()
 }
 
 /// True if the spec after the request has more than one part, or has had that before.
 pub(crate) fn is_shared(state: &Agreed, request: &ApplyRequest) -> bool {
-    request.declaration.is_some() || !state.releases.is_empty()
+    request.stack.is_some() || !state.releases.is_empty()
 }
 
 /// Returns the spec that the request leads to, with the numbers of replicas of the files, and checks it as a whole.
@@ -107,17 +107,17 @@ pub(crate) fn whole_spec(state: &Agreed, request: &ApplyRequest, author: Option<
     }
     let taken = state.spec.iter().flat_map(|spec| spec.declared_elsewhere(request.part(), &request.spec));
     let details: Vec<String> =
-        taken.take(LISTED).map(|(name, owner)| format!("{name} is in {}", DeclarationName::describe(owner))).collect();
+        taken.take(LISTED).map(|(name, owner)| format!("{name} is in {}", StackName::describe(owner))).collect();
     if !details.is_empty() && !request.take_over {
-        let message = "another declaration has these already; give them other names, or move them here with \
+        let message = "another stack has these already; give them other names, or move them here with \
                        `icefield apply --take-over`";
         return Err(ErrorBody { code: ErrorCode::Conflict, message: message.into(), details }.into());
     }
     checked(state.with_part(request.part(), request.spec.clone()).map_err(Rejection::from)?, request.part())
 }
 
-/// Refuses a declaration of another team, one in another team's namespace, and one too many.
-fn check_team(state: &Agreed, name: &DeclarationName, spec: &Spec, author: Option<&Author>) -> Result<(), ApiError> {
+/// Refuses a stack of another team, one in another team's namespace, and one too many.
+fn check_team(state: &Agreed, name: &StackName, spec: &Spec, author: Option<&Author>) -> Result<(), ApiError> {
     if let Some(author) = author {
         state.check_team(Some(name.team()), author).map_err(Rejection::from)?;
         let environment = name.namespace().ok();
@@ -128,15 +128,15 @@ fn check_team(state: &Agreed, name: &DeclarationName, spec: &Spec, author: Optio
             return Err(ApiError::new(ErrorCode::Forbidden, message));
         }
     }
-    let limit = state.spec.as_ref().map(|spec| spec.push_policy()).unwrap_or_default().declarations;
+    let limit = state.spec.as_ref().map(|spec| spec.push_policy()).unwrap_or_default().stacks;
     let others = state.releases.names().filter(|other| other.team() == name.team());
     if state.releases.of(name).is_empty() && !spec.workloads().is_empty() && others.count() >= limit as usize {
-        return Err(Rejection::from(GitRejection::Declarations { limit }).into());
+        return Err(Rejection::from(GitRejection::Stacks { limit }).into());
     }
     Ok(())
 }
 
-/// Returns the basis of the request's plan. Specs of other declarations since then do not make it outdated.
+/// Returns the basis of the request's plan. Specs of other stacks since then do not make it outdated.
 pub(crate) fn own_basis(state: &Agreed, request: &ApplyRequest) -> Option<PlanBasis> {
     let mut basis = request.expect?;
     if basis

@@ -1,4 +1,4 @@
-//! Tests the messages for typical errors. Each file in `mistakes/` has its snapshot beside it.
+//! Tests the messages for typical errors. Each file in `errors/` has its snapshot beside it.
 
 use std::path::Path;
 
@@ -6,7 +6,7 @@ use crate::common::{rendered, run};
 
 #[test]
 fn each_mistake_is_explained() {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/mistakes");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/errors");
     let mut files: Vec<_> = std::fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.retain(|path| path.extension().is_some_and(|extension| extension == "star"));
     files.sort();

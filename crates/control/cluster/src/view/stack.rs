@@ -1,13 +1,13 @@
 use std::collections::BTreeMap;
 
 use icefield_api::PlannedChange;
-use icefield_spec::{DeclarationName, Spec};
+use icefield_spec::{StackName, Spec};
 use serde::Serialize;
 
 use super::created;
 use super::difference::fields;
 
-/// Returns the declarations that differ between two specs, in the order of a file: the cluster, bases, nodes, pools,
+/// Returns the stacks that differ between two specs, in the order of a file: the cluster, bases, nodes, pools,
 /// namespaces, the policy, services, jobs, log sinks.
 pub(super) fn changes(before: Option<&Spec>, after: &Spec) -> Vec<PlannedChange> {
     let empty = Spec::empty(after.cluster.clone());
@@ -48,7 +48,7 @@ pub(super) fn changes(before: Option<&Spec>, after: &Spec) -> Vec<PlannedChange>
         let old = before.declared_by.get(name);
         let new = after.declared_by.get(name);
         if old != new {
-            let reason = format!("from {} to {}", DeclarationName::describe(old), DeclarationName::describe(new));
+            let reason = format!("from {} to {}", StackName::describe(old), StackName::describe(new));
             changes.push(change("owner of", name, "update", reason));
         }
     }

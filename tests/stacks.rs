@@ -1,4 +1,4 @@
-//! The declarations of teams beside the fleet's.
+//! The stacks of teams beside the fleet's.
 
 use crate::common::{DevCluster, TestEnvironment, service};
 
@@ -9,7 +9,7 @@ fn sleeper(name: &str, more: &str) -> String {
 }
 
 #[test]
-fn apply_plan_and_history_work_on_one_declaration() {
+fn apply_plan_and_history_work_on_one_stack() {
     let environment = TestEnvironment::new();
     let fleet = |services: &str| {
         format!("cluster(\"c\")\nnode(\"n1\", cpu = 2, memory = \"1GiB\")\nnamespace(\"shop\")\n{services}")
@@ -38,7 +38,7 @@ fn apply_plan_and_history_work_on_one_declaration() {
 
     ok(&sleeper("web", "uses = [\"db\"]"), "apply --yes -d shop");
     assert!(run(&sleeper("web", "uses = [\"dv\"]"), "plan -d shop").stderr.contains("file.star:1"));
-    // Plans stay good while other declarations change, even one whose replica fits nowhere.
+    // Plans stay good while other stacks change, even one whose replica fits nowhere.
     ok(&fleet(&(sleeper("dns", "replicas = 2") + &db)), "plan --out fleet.plan");
     ok(&sleeper("web", "replicas = 2"), "plan -d shop --out shop.plan");
     ok(
@@ -48,7 +48,7 @@ fn apply_plan_and_history_work_on_one_declaration() {
     environment.ok(["apply", "--yes", "fleet.plan"]);
     environment.ok(["apply", "--yes", "shop.plan"]);
     assert_eq!(names(), r#""bank/a bank/b dns shop/db shop/web""#);
-    environment.ok(["declaration", "remove", "bank", "--yes"]);
+    environment.ok(["stack", "remove", "bank", "--yes"]);
 
     let history = |arguments: &[&str]| {
         environment.json([&["history", "--json"], arguments].concat())["entries"].as_array().unwrap().clone()
@@ -64,9 +64,9 @@ fn apply_plan_and_history_work_on_one_declaration() {
     let both = sleeper("web", "") + &sleeper("db", "");
     let pid = || service(&cluster.status(), "shop/db")["replicas"][0]["pid"].clone();
     let before = pid();
-    assert!(run(&both, "apply --yes -d shop").stderr.contains("shop/db is in the fleet's declaration"));
+    assert!(run(&both, "apply --yes -d shop").stderr.contains("shop/db is in the fleet's stack"));
     ok(&both, "apply --yes -d shop --take-over");
-    assert!(run(&fleet(&(dns.clone() + &db)), "apply --yes").stderr.contains("shop/db is in the declaration shop"));
+    assert!(run(&fleet(&(dns.clone() + &db)), "apply --yes").stderr.contains("shop/db is in the stack shop"));
     assert!(ok(&fleet(&dns), "apply --yes").contains("No change"));
     assert_eq!(pid(), before);
     cluster.stop();
