@@ -8,7 +8,7 @@ mod client;
 mod forward;
 #[doc(hidden)]
 pub mod fuzz;
-mod look_up;
+mod lookup;
 mod resolv_conf;
 mod resolver;
 mod server;

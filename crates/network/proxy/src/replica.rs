@@ -8,13 +8,13 @@ use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::time::{Duration, Instant};
 
 use icefield_spec::{Mesh, ServiceName};
-use parking_lot::Mutex;
-use tokio::net::TcpStream;
+use parking_lot::{Mutex};
+use tokio::net::{TcpStream};
 use tokio::sync::{Semaphore, SetOnce};
 
-use crate::http::Pool;
-use crate::listener;
-use crate::record::Record;
+use crate::http::{Pool};
+use crate::{listener};
+use crate::stats::{Record};
 
 /// The longest wait for a connection. It has room for one repeated SYN.
 const CONNECT: Duration = Duration::from_millis(1_500);

@@ -6,16 +6,16 @@
 
 mod group;
 mod hierarchy;
-mod leftovers;
-mod memory_kills;
+mod orphans;
+mod oom;
 mod runtime;
 mod setting;
 mod tasks;
 
 pub use group::Groups;
 pub use hierarchy::groups_of;
-pub use leftovers::OrphanProcesses;
-pub use memory_kills::{killed_singly, last_killed, memory_kills};
+pub use orphans::{OrphanProcesses};
+pub use oom::{killed_singly, last_killed, memory_kills};
 pub use runtime::{
     delegate_to_container, group_for_monitor, groups_of_container, has_version_1, path_for_runtime,
     prepare_for_runtime, with_subgroups,

@@ -28,7 +28,7 @@ mod monitor;
 mod rate;
 mod receiver;
 mod segment;
-mod sentences;
+mod nmea;
 
 pub use chrony::CHRONY_ADDRESS;
 pub use monitor::{ClockConfig, ClockMeter, ClockMonitor};

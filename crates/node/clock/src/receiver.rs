@@ -6,17 +6,17 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::time::Duration;
 
-use icefield_spec::GpsReceiver;
+use icefield_spec::{GpsReceiver};
 use rustix::fs::{Mode, OFlags};
 use rustix::termios::{ControlModes, OptionalActions, QueueSelector, tcflush, tcgetattr, tcsetattr};
-use tokio::io::Interest;
-use tokio::io::unix::AsyncFd;
-use tokio::net::UnixDatagram;
-use tokio::sync::watch;
+use tokio::io::{Interest};
+use tokio::io::unix::{AsyncFd};
+use tokio::net::{UnixDatagram};
+use tokio::sync::{watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::monitor::wall;
-use crate::sentences::{Sentence, SentenceReader};
+use crate::monitor::{wall};
+use crate::nmea::{Sentence, SentenceReader};
 
 /// The time without a sentence after which the line is opened again, and the pause before that.
 const SILENCE: Duration = Duration::from_secs(5);

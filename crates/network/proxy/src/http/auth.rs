@@ -3,16 +3,16 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use data_encoding::BASE64;
+use data_encoding::{BASE64};
 use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, HeaderValue};
 use hyper::{HeaderMap, Request, Response};
 
 use super::body::{Content, Upload};
 use super::headers::{self, FORWARDED_METHOD, FORWARDED_URI, FORWARDED_USER};
-use super::inflow::Inflow;
-use super::rejection::Rejection;
+use super::incoming::{Inflow};
+use super::rejection::{Rejection};
 use super::upstream::{self, Upstream};
-use crate::table::Auth;
+use crate::table::{Auth};
 
 /// The names of users by the hash of `USER:PASSWORD`. Comparing hashes takes a time that tells nothing of a password.
 pub(crate) struct Users(HashMap<blake3::Hash, HeaderValue>);

@@ -9,24 +9,24 @@ use std::time::Duration;
 
 use hyper::body::{Body as _, Incoming};
 use hyper::server::conn::{http1, http2};
-use hyper::service::service_fn;
+use hyper::service::{service_fn};
 use hyper::{Method, Request, Uri};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use icefield_spec::ServiceName;
+use icefield_spec::{ServiceName};
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream};
 use tokio::time::{sleep, timeout};
-use tokio_rustls::server::TlsStream;
+use tokio_rustls::server::{TlsStream};
 
-use super::inflow::Inflow;
-use super::linger::Lingering;
-use super::pool::ClientId;
-use super::request::handle;
-use crate::certificates::ACME_PROTOCOL;
-use crate::limits::Slot;
-use crate::mesh::InboundCall;
-use crate::table::Table;
-use crate::worker::Proxy;
+use super::incoming::{Inflow};
+use super::linger::{Lingering};
+use super::pool::{ClientId};
+use super::request::{handle};
+use crate::certificates::{ACME_PROTOCOL};
+use crate::limits::{Slot};
+use crate::mesh::{InboundCall};
+use crate::table::{Table};
+use crate::worker::{Proxy};
 
 /// The longest wait for a handshake or for the first bytes.
 const GREETING: Duration = Duration::from_secs(10);

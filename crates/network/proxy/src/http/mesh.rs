@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
-use hyper::body::Body as _;
+use hyper::body::{Body as _};
 use hyper::header::{CONNECTION, HOST, HeaderValue};
 use hyper::{Method, Request, Response, Uri, Version};
 
 use super::body::{Content, Upload};
 use super::connection::{Connection, Role};
-use super::http1::close_after;
-use super::inflow::Inflow;
-use super::rejection::Rejection;
+use super::http1::{close_after};
+use super::incoming::{Inflow};
+use super::rejection::{Rejection};
 use super::upstream::{self, FAILURE, Upstream};
 use super::{headers, target};
-use crate::mesh::LAG;
-use crate::table::Table;
+use crate::mesh::{LAG};
+use crate::table::{Table};
 
 /// Gets the response to a request on a connection of the mesh.
 pub(super) async fn answer(

@@ -14,7 +14,7 @@ mod deadline;
 pub mod fuzz;
 mod headers;
 mod http1;
-mod inflow;
+mod incoming;
 mod linger;
 mod mesh;
 mod pool;

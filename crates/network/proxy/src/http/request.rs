@@ -6,21 +6,21 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use hyper::body::Body as _;
+use hyper::body::{Body as _};
 use hyper::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
-use hyper::http::uri::Authority;
+use hyper::http::uri::{Authority};
 use hyper::{Method, Request, Response, StatusCode, Uri, Version};
 use icefield_spec::{Bytes, Route, RouteAction};
 
 use super::body::{Content, Download, Upload};
 use super::connection::{Connection, Role};
 use super::headers::{self, Client, FORWARDED_PREFIX};
-use super::http1::close_after;
-use super::inflow::Inflow;
+use super::http1::{close_after};
+use super::incoming::{Inflow};
 use super::rejection::{Rejection, page, redirect};
 use super::upstream::{self, Upstream};
 use super::{auth, compress, deadline, mesh, target};
-use crate::limits::Slot;
+use crate::limits::{Slot};
 use crate::table::{Rule, Table};
 
 /// The path below which an authority asks for the responses of HTTP-01 (RFC 8555, 8.3).

@@ -5,21 +5,21 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use hyper::body::Body as _;
+use hyper::body::{Body as _};
 use hyper::header::{CONTENT_LENGTH, HOST, HeaderName, HeaderValue, TE, TRANSFER_ENCODING};
-use hyper::http::request::Parts;
-use hyper::upgrade::OnUpgrade;
+use hyper::http::request::{Parts};
+use hyper::upgrade::{OnUpgrade};
 use hyper::{Method, Request, Response, StatusCode, Uri, Version};
-use hyper_util::rt::TokioIo;
+use hyper_util::rt::{TokioIo};
 
 use super::body::{Content, Upload, UploadProgress};
-use super::connection::Connection;
-use super::inflow::Inflow;
+use super::connection::{Connection};
+use super::incoming::{Inflow};
 use super::pool::{Lease, SendError};
-use super::rejection::Rejection;
+use super::rejection::{Rejection};
 use super::{deadline, headers};
 use crate::balancer::{ATTEMPTS, Balancer};
-use crate::mesh::Identity;
+use crate::mesh::{Identity};
 
 /// The header by which the proxy on a replica's node says that a response is its own: 503 if the replica has not seen the request, and 502
 /// if it may have.

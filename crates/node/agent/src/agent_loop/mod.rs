@@ -1,6 +1,6 @@
 //! The agent's main loop: receives events, lets `core` decide, and carries out the decisions.
 
-mod ending;
+mod shutdown;
 mod event;
 mod files;
 mod firewall;
@@ -15,7 +15,7 @@ mod report;
 mod requirements;
 mod runs;
 mod server_link;
-mod sizes;
+mod resize;
 mod system;
 mod tasks;
 mod volumes;
@@ -75,7 +75,7 @@ pub(crate) struct AgentLoop {
     drift: Drift,
     memory_checks: MemoryChecks,
     foreign_ports: ForeignPorts,
-    sizes: sizes::Sizes,
+    sizes: resize::Sizes,
     ended_logs: ArchivedLogs,
     log_sinks: LogSinks,
     system: NodeSystem,
@@ -130,7 +130,7 @@ impl AgentLoop {
             drift: Drift::default(),
             memory_checks: MemoryChecks::default(),
             foreign_ports: ForeignPorts::default(),
-            sizes: sizes::Sizes::default(),
+            sizes: resize::Sizes::default(),
             ended_logs: ArchivedLogs::open(&launcher.home, config.ended_logs),
             log_sinks: LogSinks::new(launcher.home.clone(), context, sender.clone()),
             system: NodeSystem::new(activation),

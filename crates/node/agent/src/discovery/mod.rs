@@ -1,7 +1,7 @@
 //! The endpoints of services, for the replicas of this node: as answers to DNS queries, and as files.
 
 mod endpoint_files;
-mod following;
+mod queried;
 mod host_names;
 mod zone;
 

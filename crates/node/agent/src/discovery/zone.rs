@@ -4,22 +4,22 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use icefield_api::operations::WatchEndpoints;
+use icefield_api::operations::{WatchEndpoints};
 use icefield_api::{EndpointUpdate, EndpointWatch, Endpoints};
-use icefield_client::jitter;
-use icefield_dns::Zone;
-use icefield_plan::Endpoint;
-use icefield_runtime::data::DataDir;
+use icefield_client::{jitter};
+use icefield_dns::{Zone};
+use icefield_plan::{Endpoint};
+use icefield_runtime::data::{DataDir};
 use icefield_runtime::data::record::{self, Durability};
 use icefield_spec::{Name, Revision, ServiceName};
-use parking_lot::RwLock;
+use parking_lot::{RwLock};
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
+use tokio::sync::{watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::following::AskedServices;
-use super::host_names::HostNames;
-use crate::Timings;
+use super::queried::{AskedServices};
+use super::host_names::{HostNames};
+use crate::{Timings};
 use crate::mesh::{MeshTargets, through_mesh};
 use crate::servers::{Servers, retry_pause};
 

@@ -1,10 +1,10 @@
 //! The node's generations: the newest one on disk, the past ones, and the choice of the one to apply.
 
-mod choice;
+mod selector;
 mod crash_guard;
-pub(crate) mod past;
-mod refusal;
+pub(crate) mod history;
+mod rejection;
 mod store;
 
-pub(crate) use choice::GenerationChoice;
+pub(crate) use selector::{GenerationChoice};
 pub use store::accept_any_generation;

@@ -3,11 +3,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use icefield_plan::{Generation, GenerationNumber, NODE_CONFIG_SCHEMA};
-use icefield_runtime::data::DataDir;
+use icefield_runtime::data::{DataDir};
 use icefield_runtime::data::record::{self, Durability, RecordError};
-use icefield_spec::Name;
+use icefield_spec::{Name};
 
-use super::refusal::{GenerationRejection, RejectionReason};
+use super::rejection::{GenerationRejection, RejectionReason};
 
 /// The newest generation that the node has accepted, kept on disk.
 #[derive(Debug)]

@@ -5,33 +5,31 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use icefield_api::TraceParent;
-use icefield_cgroup::Groups;
-use icefield_fs::untrusted::remove_tree;
+use icefield_api::{TraceParent};
+use icefield_cgroup::{Groups};
+use icefield_fs::untrusted::{remove_tree};
 use icefield_plan::{NodeConfig, PlannedReplica, ReplicaId};
-use icefield_runtime::accounts::Accounts;
+use icefield_runtime::accounts::{Accounts};
 use icefield_runtime::data::access::{self, Access};
 use icefield_runtime::data::record::{self, Durability};
 use icefield_runtime::data::{DataDir, ReplicaDir, private, trash};
 use icefield_runtime::driver::{DriverSpec, Drivers, Launch};
-use icefield_runtime::launch::{
-    DEFERRED_ENV_PREFIX, ExecContext, Incarnation, LaunchSpec, ProgramSpec, SandboxSpec, SystemdUnits,
-};
-use icefield_runtime::log::record_time;
-use icefield_runtime::shim::extend_deadline;
+use icefield_runtime::launch::{DEFERRED_ENV_PREFIX, ExecContext, Incarnation, LaunchSpec, ProgramSpec, SandboxSpec, SystemdUnits};
+use icefield_runtime::log::{record_time};
+use icefield_runtime::shim::{extend_deadline};
 use icefield_runtime::systemd::{Systemd, SystemdError, UnitReplica};
 use icefield_runtime::time::{Uptime, unix_time};
 use icefield_runtime::{Account, StartError};
 use icefield_spec::{Bytes, Run, Size, Stop, StopSignal, StopTarget, Unit, replica_variables};
 
-use super::paths::ReplicaPaths;
-use super::ports::first_port_in_use;
-use super::{past_attempts, port_theft};
-use crate::LogLimits;
-use crate::core::drain;
+use super::paths::{ReplicaPaths};
+use super::ports::{first_port_in_use};
+use super::{past_attempts, port_hijack};
+use crate::{LogLimits};
+use crate::core::{drain};
 use crate::files::{self, Drafts, FileData, FileError, RenderedFile};
 use crate::secrets::{SecretStore, SecretTexts, secret_variables, write_environment};
-use crate::volumes::VolumeDirectories;
+use crate::volumes::{VolumeDirectories};
 
 /// The request to end that the monitor of a container or a virtual machine gets.
 const TO_MONITOR: Stop = Stop { signal: StopSignal::Term, to: StopTarget::Main };

@@ -2,14 +2,14 @@
 
 mod clock;
 mod connection;
-mod follow;
+mod generations;
 mod heartbeat;
 mod security;
 mod server_list;
 mod watcher;
 
 pub(crate) use connection::{Servers, retry_pause};
-pub(crate) use follow::GenerationFollower;
+pub(crate) use generations::{GenerationFollower};
 pub(crate) use heartbeat::{AckedHeartbeat, Heartbeats, Report};
 pub use security::Security;
 pub(crate) use server_list::keep_servers_current;

@@ -2,7 +2,7 @@
 //!
 //! The cgroups of a replica know both. On machines without them, its processes are added up.
 
-mod groups;
+mod cgroups;
 mod processes;
 
 use std::collections::BTreeMap;
@@ -61,7 +61,7 @@ pub(crate) struct Measured {
 impl Measured {
     /// Returns the time for which a limit has held it back, in microseconds.
     pub(crate) fn throttled_time(&self) -> u64 {
-        groups::throttled_time(&self.groups)
+        cgroups::throttled_time(&self.groups)
     }
 }
 
@@ -120,9 +120,9 @@ impl KnownRun {
         let (groups, memory_limit) = limited_part(&self.order, &self.process);
         let mut used = match &self.last {
             Some(last) if last.is_summed && last.groups == groups => {
-                Resources { cpu_time: None, memory: groups::memory(&groups) }
+                Resources { cpu_time: None, memory: cgroups::memory(&groups) }
             }
-            _ => groups::read(&groups),
+            _ => cgroups::read(&groups),
         };
         let is_summed = used.cpu_time.is_none();
         if used.cpu_time.is_none() || used.memory.is_none() {

@@ -21,7 +21,7 @@ use icefield_plan::{
 use icefield_spec::{Bytes, Cpu, Health, Millis, Name, Probe, Run, Unit};
 use icefield_worker::TemplateWorker;
 
-use crate::stand_in::StandIn;
+use crate::fake_server::StandIn;
 
 pub(crate) fn block_on(test: impl Future<Output = ()>) {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(test);

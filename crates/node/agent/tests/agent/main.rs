@@ -6,21 +6,21 @@
 mod adoption;
 mod bad_records;
 mod cgroup;
-mod ends;
+mod termination;
 mod fixture;
 mod health;
 mod http;
 mod jobs;
-mod life;
+mod lifecycle;
 mod logs;
-mod plans;
+mod generations;
 mod ports;
 mod runner;
 mod singletons;
-mod stand_in;
+mod fake_server;
 mod system;
 mod systemd;
-mod taking_up;
+mod crash_guard;
 mod templates;
 mod volumes;
 
@@ -45,9 +45,9 @@ fn main() -> ExitCode {
         }
         _ => {
             let all = [
-                life::TESTS,
-                ends::TESTS,
-                plans::TESTS,
+                lifecycle::TESTS,
+                termination::TESTS,
+                generations::TESTS,
                 ports::TESTS,
                 adoption::TESTS,
                 bad_records::TESTS,
@@ -58,9 +58,9 @@ fn main() -> ExitCode {
                 jobs::TESTS,
                 volumes::TESTS,
                 system::users::TESTS,
-                system::surroundings::TESTS,
+                system::exec_context::TESTS,
                 templates::TESTS,
-                taking_up::TESTS,
+                crash_guard::TESTS,
                 system::units::programs::TESTS,
             ];
             runner::run(&all.concat())

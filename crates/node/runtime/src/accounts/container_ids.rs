@@ -1,11 +1,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use icefield_spec::Revision;
+use icefield_spec::{Revision};
 use serde::{Deserialize, Serialize};
 
-use super::numbers::{NumberError, owners};
-use crate::data::DataDir;
+use super::uids::{NumberError, owners};
+use crate::data::{DataDir};
 use crate::data::record::{self, Durability};
 
 /// The range of a node's user and group IDs to which the containers of one namespace are mapped.

@@ -1,22 +1,22 @@
 //! The machine's users that services run as.
 
 mod container_ids;
-mod numbers;
+mod uids;
 mod passwd;
-mod rights;
+mod permissions;
 
 use std::path::{Path, PathBuf};
 
 use icefield_spec::{Privilege, Run, ServiceName, SystemGroup, SystemUser, Unit};
-use parking_lot::Mutex;
+use parking_lot::{Mutex};
 
 pub use container_ids::ContainerIds;
-use numbers::Numbers;
-pub use numbers::SERVICE_UIDS;
-use passwd::Passwd;
+use uids::{Numbers};
+pub use uids::{SERVICE_UIDS};
+use passwd::{Passwd};
 
-use crate::data::DataDir;
-use crate::data::access::closed_ancestor;
+use crate::data::{DataDir};
+use crate::data::access::{closed_ancestor};
 use crate::{Account, StartError};
 
 /// The user that owns the sockets of requests which the agent makes for a tenant.
@@ -132,7 +132,7 @@ impl Accounts {
                 account
             }
         };
-        rights::give(&mut account, &unit.process, &passwd, allowed)?;
+        permissions::give(&mut account, &unit.process, &passwd, allowed)?;
         if !account.is_root() {
             self.check_access().map_err(StartError::retryable)?;
         }
@@ -173,7 +173,7 @@ impl Accounts {
             let aliases = [account.name, account.uid.to_string()];
             drivers.extend(aliases.iter().filter_map(|alias| Some(SystemUser::new(alias).ok()?.driver())));
         }
-        let groups = rights::groups(allowed, &passwd);
+        let groups = permissions::groups(allowed, &passwd);
         let names =
             passwd.listed_groups().filter(|(_, number)| groups.contains(number)).map(|(name, _)| name.to_owned());
         let aliases = names.chain(groups.iter().map(u32::to_string));

@@ -2,11 +2,11 @@
 
 pub mod access;
 mod disk;
-mod home;
+mod layout;
 pub mod private;
 pub mod record;
 pub mod trash;
 
 pub use access::Access;
 pub use disk::{DiskWatch, free_under_pressure, is_under_pressure};
-pub use home::{DataDir, ReplicaDir, VolumeDir, replica_of};
+pub use layout::{DataDir, ReplicaDir, VolumeDir, replica_of};

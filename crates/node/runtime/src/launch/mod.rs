@@ -7,7 +7,7 @@ mod exec;
 mod exec_context;
 mod exec_error;
 mod exit_status;
-mod file_view;
+mod mount_namespace;
 mod incarnation;
 mod privileges;
 mod spec;
@@ -23,7 +23,7 @@ pub use exec_context::ExecContext;
 pub(crate) use exec_context::check_limit;
 pub use exec_error::ExecError;
 pub(crate) use exit_status::{FAILED, NOT_EXECUTED, fail};
-pub use file_view::renew_private_tmp;
+pub use mount_namespace::{renew_private_tmp};
 pub use incarnation::Incarnation;
 pub use spec::{
     DEFERRED_ENV_PREFIX, ExitRecord, LaunchSpec, Mount, Outcome, ProcessRecord, ProgramSpec, SandboxSpec,

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use icefield_spec::{Privilege, ProcessSettings, SystemGroup};
 
-use super::numbers::SERVICE_UIDS;
-use super::passwd::Passwd;
+use super::uids::{SERVICE_UIDS};
+use super::passwd::{Passwd};
 use crate::{Account, StartError};
 
 /// Gives `account` the groups that its service declares. `allowed` is what services may have on this node; `None` stands for

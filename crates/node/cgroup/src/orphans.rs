@@ -3,7 +3,8 @@ use std::path::PathBuf;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{memory_kills, with_subgroups};
+use crate::{oom};
+use super::{with_subgroups};
 
 /// The processes that a program leaves in its cgroups when it has ended.
 #[derive(Debug)]
