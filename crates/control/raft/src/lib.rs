@@ -26,7 +26,7 @@
 
 mod backup;
 mod blocking;
-mod confirm;
+mod read_barrier;
 mod directory;
 mod directory_error;
 mod disk;
@@ -39,7 +39,7 @@ mod group;
 mod leader;
 mod leader_contact;
 mod log;
-mod machine;
+mod state_machine;
 mod members;
 mod membership;
 mod network;
@@ -49,7 +49,7 @@ mod propose;
 mod rpc;
 mod runtime;
 mod snapshot;
-mod space;
+mod disk_space;
 mod start;
 mod step_down;
 #[cfg(test)]
@@ -73,7 +73,7 @@ pub use membership::{MemberInfo, MembershipError};
 pub use propose::ProposeError;
 pub use rpc::{GROUP_HEADER, Rpc, RpcError, TO_HEADER};
 pub use runtime::seed_elections;
-pub use space::DiskFull;
+pub use disk_space::{DiskFull};
 pub use start::Start;
 pub use timings::Timings;
 pub use transport::{Message, Transport, TransportError};

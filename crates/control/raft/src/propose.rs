@@ -1,18 +1,18 @@
 use std::future::Future;
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
-use icefield_cluster::Applied;
-use icefield_cluster::state::Proposal;
+use futures_util::{StreamExt};
+use futures_util::stream::{FuturesUnordered};
+use icefield_cluster::{Applied};
+use icefield_cluster::state::{Proposal};
 use openraft::errors::{ClientWriteError, ForwardReason};
-use openraft::impls::ProgressResponder;
-use tokio::sync::mpsc::error::TrySendError;
+use openraft::impls::{ProgressResponder};
+use tokio::sync::mpsc::error::{TrySendError};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::Instant;
+use tokio::time::{Instant};
 
-use super::machine::Shared;
-use super::space::DiskFull;
+use crate::state_machine::{Shared};
+use crate::disk_space::{DiskFull};
 use super::types::{Batch, Raft};
 
 /// The reason why a command was not applied, or is not known to have been.

@@ -1,9 +1,9 @@
-use bytes::Bytes;
+use bytes::{Bytes};
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use serde::{Deserialize, Serialize};
 
-use super::leader_contact::LeaderContact;
-use super::space::DiskFull;
+use super::leader_contact::{LeaderContact};
+use crate::disk_space::{DiskFull};
 use super::types::{Raft, Snapshot, SnapshotMeta, TypeConfig, Vote};
 
 /// A kind of message from one server to another.

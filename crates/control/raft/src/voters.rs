@@ -2,11 +2,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::async_runtime::WatchReceiver as _;
+use openraft::async_runtime::{WatchReceiver as _};
 use openraft::{ChangeMembers, ServerState};
 
-use super::machine::Shared;
-use super::members::Member;
+use crate::state_machine::{Shared};
+use super::members::{Member};
 use super::types::{Raft, TypeConfig};
 
 /// The maximum number of entries by which a learner may be behind when it gets its vote.

@@ -4,14 +4,14 @@ use icefield_api::{DrainOutcome, DrainWait, DrainedReplica, ReplicaMove};
 use icefield_placement::{Acceptance, Change, ChangeKind, Engine, Host, ReplicaId};
 use icefield_spec::{Name, ServiceName, Timestamp};
 
-use super::desired_replicas::DesiredReplicas;
-use super::drain::bond;
-use super::fitting::fitting;
+use super::desired_replicas::{DesiredReplicas};
+use super::drain::{bond};
+use super::displaced::{fitting};
 use super::host::{UnjoinedNodes, host};
-use super::placing::engine;
-use super::safe_moves::SafeMoves;
-use crate::State;
-use crate::observe::Observations;
+use super::placing::{engine};
+use super::safe_moves::{SafeMoves};
+use crate::{State};
+use crate::observe::{Observations};
 
 /// Returns the fate of each replica on `node` during a drain, and the moves of other nodes' replicas that make room.
 ///

@@ -5,15 +5,15 @@ use icefield_api::{Capacity, RiskLevel, StateVersion};
 use icefield_placement::{Acceptance, Assignment, Change, ChangeKind, Engine, Host, ReplicaId, Solution};
 use icefield_spec::{Bytes, FleetNode, MachineFacts, Name, ReplicaIndex, ServiceName, Size, Spec};
 
-use super::changed_nodes::ChangedNodes;
-use super::demands::Demands;
+use super::changed_nodes::{ChangedNodes};
+use super::demands::{Demands};
 use super::desired_replicas::{DesiredReplicas, nodes_of};
-use super::fitting::fitting;
+use super::displaced::{fitting};
 use super::host::{UnjoinedNodes, acceptance, host};
-use super::job_demands::JobInputs;
-use super::objective::objective;
-use crate::State;
-use crate::observe::ForeignPorts;
+use super::job_demands::{JobInputs};
+use super::objective::{objective};
+use crate::{State};
+use crate::observe::{ForeignPorts};
 use crate::state::{NodeRecord, ServiceRecord};
 
 /// A placement engine that is kept from one decision to the next, and gets only the changes.

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use icefield_api::Reservation;
+use icefield_api::{Reservation};
 use icefield_placement::{Change, ChangeKind, ReplicaId, Unplaced};
 use icefield_spec::{Name, Size, Timestamp};
 
-use super::incremental_planner::IncrementalPlanner;
-use crate::state::reservations::add;
+use super::incremental_planner::{IncrementalPlanner};
+use crate::state::placement::reservations::{add};
 use crate::state::{RebalanceStep, ReleaseCause};
 use crate::{Command, State};
 

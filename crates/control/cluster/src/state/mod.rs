@@ -1,118 +1,71 @@
 //! The replicated state. Everything here is pure: the log contains commands, and every server applies them with the
 //! same result.
 //!
-//! `command` lists all commands. Most subjects have a file with their record (`rollout_record`, `job_record`) and a
-//! file that carries out their commands (`rollout`, `job`). Node configs are not stored: `generation` computes them from
-//! the rest of the state, and gives a node a new generation when its plan has changed.
+//! [`Command`] lists all commands, and `commands::execute` dispatches them to the module of their subject. Node configs
+//! are not stored: `nodes::generation` derives them from the rest of the state, and gives a node a new generation when
+//! its config changes.
 
-mod anew;
-mod apply_spec;
-mod audit;
-mod author;
-mod autoscale;
-mod base;
-mod base_record;
-mod base_step;
-mod clocks;
-mod closures;
-mod cluster_version;
-mod command;
-mod evacuation;
+mod restore;
 mod event;
-mod execute;
-mod expected;
-mod fingerprint;
-mod follows;
-mod gateways;
-mod generation;
-mod history;
-mod holders;
-mod job;
-mod job_record;
-mod job_step;
-mod journal;
-mod lease;
-mod names;
-mod node;
-mod node_conditions;
-mod node_record;
-mod note;
-mod notified;
-mod packages;
-mod past_specs;
-mod place;
-mod placed;
-mod rebalance;
-mod register;
+mod git;
+pub(crate) mod placement;
+mod jobs;
+mod services;
+mod bases;
+mod nodes;
+mod specs;
+mod commands;
 mod rejection;
-mod releases;
-mod repositories;
-mod request;
-mod requests;
-pub(crate) mod reservations;
-mod restart;
-mod risks;
-mod rollout;
-mod rollout_record;
-mod rollout_steps;
-mod rollout_subject;
 #[cfg(test)]
 pub(crate) mod sample;
-mod scale;
 mod secrets;
-mod service_record;
-mod sizes;
-mod steer;
-mod subject;
-mod systems;
-mod traffic;
 mod truncated_list;
 mod trust;
 mod volumes;
 
-pub use audit::Audit;
-pub use author::Author;
-pub use autoscale::ReplicaChange;
-pub use base_record::{BaseNode, BaseRecord, SwitchProgress};
-pub use base_step::BaseStep;
-pub use clocks::ClockGrade;
-pub use closures::CachedClosure;
-pub use cluster_version::UnsupportedVersion;
-pub use command::{Applied, Command, RebalanceStep, RolloutStep};
-pub use evacuation::Evacuation;
+pub use commands::audit::{Audit};
+pub use commands::author::{Author};
+pub use services::autoscale::{ReplicaChange};
+pub use bases::record::{BaseNode, BaseRecord, SwitchProgress};
+pub use bases::step::{BaseStep};
+pub use nodes::clocks::{ClockGrade};
+pub use specs::closures::{CachedClosure};
+pub use commands::cluster_version::{UnsupportedVersion};
+pub use commands::command::{Applied, Command, RebalanceStep, RolloutStep};
+pub use nodes::evacuation::{Evacuation};
 pub use event::{
     EventDetails, EventRecord, JobEvent, NodeConditionEvent, NodeEvent, PlacementEvent, RebalanceEvent, RolloutEvent,
     SecretEvent, SpecEvent, SystemEvent, TrustEvent, VolumeEvent,
 };
-pub use expected::{ExpectedState, Outdated, ago};
-pub use fingerprint::Fingerprint;
-pub use holders::Holders;
-pub use job_record::JobRecord;
-pub use job_step::JobStep;
-pub use lease::FormerLease;
-pub use node_conditions::{NodeConditionStep, NodeConditions};
-pub use node_record::NodeRecord;
-pub use notified::Notified;
-pub use packages::{package_uses, packages_of};
-pub use past_specs::RetainedSpecs;
-pub use placed::{Decision, Placed};
-pub use rebalance::Rebalance;
+pub use specs::precondition::{ExpectedState, Outdated, ago};
+pub use commands::fingerprint::{Fingerprint};
+pub use placement::holders::{Holders};
+pub use jobs::record::{JobRecord};
+pub use jobs::step::{JobStep};
+pub use nodes::lease::{FormerLease};
+pub use nodes::conditions::{NodeConditionStep, NodeConditions};
+pub use nodes::lifecycle::{NodeRecord};
+pub use event::notified::{Notified};
+pub use specs::packages::{package_uses, packages_of};
+pub use specs::history::{RetainedSpecs};
+pub use placement::placed::{Decision, Placed};
+pub use placement::rebalance::{Rebalance};
 pub use rejection::{
     AccessRejection, GitRejection, JobRejection, NodeRejection, PlaceRejection, Rejection, RestartRejection,
     RolloutRejection, SecretRejection, SpecRejection, TrustRejection, Unknown, VolumeRejection,
 };
-pub use releases::RetainedReleases;
-pub use request::{Proposal, Request};
-pub use requests::Requests;
-pub use reservations::{ReleaseCause, Reservations};
-pub use restart::Restart;
-pub use rollout_record::Rollout;
-pub use rollout_subject::{RolloutSubject, RolloutTarget};
-pub use scale::Scales;
+pub use specs::releases::{RetainedReleases};
+pub use commands::request::{Proposal, Request};
+pub use commands::idempotency::{Requests};
+pub use placement::reservations::{ReleaseCause, Reservations};
+pub use services::restart::{Restart};
+pub use services::rollout_record::{Rollout};
+pub use services::rollout_record::{RolloutSubject, RolloutTarget};
+pub use services::scale::{Scales};
 pub use secrets::{Grant, KeyRecord, MissingSecret, SecretId, SecretRecord, SecretStep, Secrets, Version};
-pub use service_record::ServiceRecord;
-pub use sizes::{ChosenSizes, SizeChange, SizeGrants};
-pub use traffic::TrafficTable;
+pub use services::record::{ServiceRecord};
+pub use services::sizes::{ChosenSizes, SizeChange, SizeGrants};
+pub use placement::traffic::{TrafficTable};
 pub use truncated_list::TruncatedList;
 pub use trust::{
     Enrollment, JoinRecord, JoinTokenUse, PoolGrant, Renewal, Secret, SsoSession, Trust, TrustStep, UserRecord,
@@ -127,9 +80,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use icefield_api::{ClusterVersion, FollowStatus, HistoryEntry, Repository, StateVersion, SystemEntry};
-use icefield_placement::ReplicaId;
+use icefield_placement::{ReplicaId};
 use icefield_spec::{Name, RepositoryName, ServiceName, Spec};
-use imbl::OrdMap;
+use imbl::{OrdMap};
 use serde::{Deserialize, Serialize};
 
 /// The replicated state.

@@ -1,18 +1,18 @@
 use std::collections::BTreeSet;
 
 use icefield_api::{HoldStatus, SCHEMA, ServerStatus, ServiceStatus, Status};
-use icefield_spec::ServiceName;
+use icefield_spec::{ServiceName};
 
-use super::base::bases;
-use super::conditions::conditions;
-use super::job_status::job_statuses;
-use super::leftovers::leftovers;
-use super::node_status::nodes;
-use super::service_status::service_status;
-use crate::State;
-use crate::observe::Observations;
-use crate::reconcile::DesiredReplicas;
-use crate::state::Rebalance;
+use super::base::{bases};
+use super::conditions::{conditions};
+use super::job_status::{job_statuses};
+use super::orphan_replicas::{leftovers};
+use super::node_status::{nodes};
+use super::service_status::{service_status};
+use crate::{State};
+use crate::observe::{Observations};
+use crate::reconcile::{DesiredReplicas};
+use crate::state::{Rebalance};
 
 /// The servers, as the answering server knows them.
 #[derive(Debug, Clone, PartialEq, Eq)]

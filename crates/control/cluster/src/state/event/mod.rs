@@ -6,19 +6,21 @@
 mod job;
 mod log;
 mod node;
+mod note;
+pub(super) mod notified;
 mod placement;
 mod rebalance;
 mod rollout;
 mod secret;
 mod spec;
 mod system;
-mod trouble;
+mod condition;
 mod trust;
 mod volume;
 
 use icefield_api::{Event, EventKind};
-use icefield_pki::Identity;
-use icefield_placement::ReplicaId;
+use icefield_pki::{Identity};
+use icefield_placement::{ReplicaId};
 use icefield_spec::{StackName, Name, Nanos, ServiceName, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -31,11 +33,11 @@ pub use self::rollout::RolloutEvent;
 pub use self::secret::SecretEvent;
 pub use self::spec::SpecEvent;
 pub use self::system::SystemEvent;
-pub use self::trouble::NodeConditionEvent;
+pub use self::condition::{NodeConditionEvent};
 pub use self::trust::TrustEvent;
 pub use self::volume::VolumeEvent;
-use super::RolloutSubject;
-use crate::access::namespace_in;
+use super::{RolloutSubject};
+use crate::access::{namespace_in};
 
 /// An event as the state keeps it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -14,11 +14,11 @@ mod rollout;
 mod secret;
 mod spec;
 mod trust;
-mod unknown;
+mod not_found;
 mod volume;
 
 use icefield_api::{ClusterVersion, ErrorCode, StateVersion};
-use icefield_spec::Name;
+use icefield_spec::{Name};
 use serde::{Deserialize, Serialize};
 
 pub use self::access::AccessRejection;
@@ -31,7 +31,7 @@ pub use self::rollout::RolloutRejection;
 pub use self::secret::SecretRejection;
 pub use self::spec::SpecRejection;
 pub use self::trust::TrustRejection;
-pub use self::unknown::Unknown;
+pub use self::not_found::{Unknown};
 pub use self::volume::VolumeRejection;
 
 /// The reason for which the state refuses a command.

@@ -5,7 +5,7 @@
 //! with the cluster key (see [`icefield_secrets`]), so a log, a snapshot or a backup alone is not enough for that. Tokens
 //! are stored as hashes only.
 
-mod enrolment;
+mod enrollment;
 mod join_token;
 mod pool;
 mod revoked;
@@ -19,11 +19,11 @@ use std::sync::Arc;
 
 use icefield_api::{RotationPhase, SsoConfig, TrustRevisions};
 use icefield_pki::{Bundle, Fingerprint, Identity, Revocations, TokenId};
-use icefield_secrets::CaRecord;
+use icefield_secrets::{CaRecord};
 use icefield_spec::{Name, Timestamp};
 use serde::{Deserialize, Serialize};
 
-pub use self::enrolment::{Enrollment, Renewal, VALIDITY};
+pub use self::enrollment::{Enrollment, Renewal, VALIDITY};
 pub use self::join_token::{JoinRecord, JoinTokenUse};
 pub use self::pool::PoolGrant;
 pub use self::sso::SsoSession;

@@ -1,0 +1,200 @@
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use icefield_api::{RolloutEntry, RolloutPhase, RolloutState, StateVersion};
+use icefield_spec::{Base, Name, Revision, StorePath, Strategy, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use crate::state::{Rollout};
+
+/// The cluster's record of a base, besides its declaration. Its revisions are hashes of systems.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BaseRecord {
+    /// The system of every revision that this record mentions.
+    pub systems: BTreeMap<Revision, StorePath>,
+    /// The system that the base's nodes are to run. It differs from the declared one only after a rollback.
+    pub target: StorePath,
+    /// The last system that a rollout was completed with: the one that a failed rollout goes back to.
+    pub good: Option<StorePath>,
+    /// The good system before that one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previous: Option<StorePath>,
+    /// The rollout under way, or the last one.
+    pub rollout: Rollout,
+    /// The version of the state that last changed the base's declaration or rollout. Steps that were decided before it
+    /// are refused.
+    pub basis: StateVersion,
+    /// The version of the state that declared the present system. Bases with the same one share a rollout.
+    pub batch: StateVersion,
+    /// The nodes that were asked to run a system.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub nodes: BTreeMap<Name, BaseNode>,
+    /// The earlier rollouts, newest last.
+    #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
+    pub past: VecDeque<RolloutEntry>,
+}
+
+/// A node of a base, with the system that it was asked to run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BaseNode {
+    /// The system.
+    pub system: StorePath,
+    /// The time when the node was asked to run it.
+    pub asked: Timestamp,
+    /// The time of the node's last step.
+    pub since: Timestamp,
+    /// The progress of the switch to the system.
+    pub progress: SwitchProgress,
+    /// True if the node keeps its system until the base gets another one.
+    pub held: bool,
+}
+
+/// The progress of a node's switch to another system. `uncordon` is true if the node is drained for the reboot only, and
+/// takes replicas again afterwards.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum SwitchProgress {
+    /// The node was asked to run the system.
+    Asked {
+        /// True if the node was drained for an earlier system.
+        uncordon: bool,
+    },
+    /// The replicas are to leave the node, so that it can be rebooted.
+    Draining {
+        /// True if the node takes replicas again afterwards.
+        uncordon: bool,
+    },
+    /// The node is empty and may be rebooted.
+    MayReboot {
+        /// True if the node takes replicas again afterwards.
+        uncordon: bool,
+    },
+    /// The node runs the system and was healthy for long enough.
+    Proven {
+        /// True if the node was permitted to reboot for it.
+        rebooted: bool,
+    },
+}
+
+impl SwitchProgress {
+    /// Returns true if the node runs the system and was healthy for long enough.
+    pub const fn is_proven(self) -> bool {
+        matches!(self, Self::Proven { .. })
+    }
+
+    /// Returns true if the node may be rebooted for the system.
+    pub(in crate::state) const fn may_reboot(self) -> bool {
+        matches!(self, Self::MayReboot { .. } | Self::Proven { rebooted: true })
+    }
+
+    /// Returns true if the node takes replicas again after the switch, because it was drained for the reboot only.
+    pub(in crate::state) const fn uncordons(self) -> bool {
+        match self {
+            Self::Asked { uncordon } | Self::Draining { uncordon } | Self::MayReboot { uncordon } => uncordon,
+            Self::Proven { .. } => false,
+        }
+    }
+
+    /// Returns the same progress for a node that stays drained or was uncordoned already.
+    pub(in crate::state) const fn uncordoned(self) -> Self {
+        match self {
+            Self::Asked { .. } => Self::Asked { uncordon: false },
+            Self::Draining { .. } => Self::Draining { uncordon: false },
+            Self::MayReboot { .. } => Self::MayReboot { uncordon: false },
+            Self::Proven { .. } => self,
+        }
+    }
+}
+
+impl BaseRecord {
+    /// The number of earlier rollouts that are kept.
+    const PAST: usize = 20;
+
+    /// Creates the record of a base that declares a system for the first time.
+    pub(in crate::state) fn first(version: StateVersion, base: &Base, system: &StorePath, at: Timestamp) -> Self {
+        let to = Revision::of(system);
+        Self {
+            systems: BTreeMap::from([(to, system.clone())]),
+            target: system.clone(),
+            good: None,
+            previous: None,
+            rollout: Rollout::start(None, to, first_phase(base), at),
+            basis: version,
+            batch: version,
+            nodes: BTreeMap::new(),
+            past: VecDeque::new(),
+        }
+    }
+
+    /// Returns the revision of the target.
+    pub fn revision(&self) -> Revision {
+        Revision::of(&self.target)
+    }
+
+    /// Returns the systems whose rollouts have failed or were undone: no node goes back to one of these.
+    pub(in crate::state) fn given_up(&self) -> BTreeSet<Revision> {
+        let failed =
+            |state| matches!(state, RolloutState::Failed | RolloutState::RollingBack | RolloutState::RolledBack);
+        let past = self.past.iter().map(|entry| (entry.to, entry.state));
+        let all = past.chain([(self.rollout.to, self.rollout.state)]);
+        all.filter(|(_, state)| failed(*state)).map(|(to, _)| to).collect()
+    }
+
+    /// Updates the record to the declaration `base`; `before` is the previous declaration. Returns true if a rollout
+    /// starts.
+    ///
+    /// A system whose rollout has failed is tried again only if the declaration has changed.
+    pub(in crate::state) fn declare(&mut self, before: Option<&Base>, base: &Base, system: &StorePath, at: Timestamp) -> bool {
+        let to = Revision::of(system);
+        let has_failed = self.rollout.to == to
+            && matches!(
+                self.rollout.state,
+                RolloutState::Failed | RolloutState::RollingBack | RolloutState::RolledBack
+            );
+        let is_retried = before.is_none() && self.nodes.values().any(|node| node.held);
+        let starts = if has_failed {
+            before != Some(base)
+        } else {
+            self.rollout.to != to || self.target != *system || is_retried
+        };
+        if !starts {
+            return false;
+        }
+        let from = match &self.good {
+            Some(good) if good != system => Some(Revision::of(good)),
+            _ if self.target != *system => Some(self.revision()),
+            _ => self.rollout.from,
+        };
+        self.past.push_back(self.rollout.entry(Some(at)));
+        while self.past.len() > Self::PAST {
+            self.past.pop_front();
+        }
+        self.rollout = Rollout::start(from, to, first_phase(base), at);
+        self.target = system.clone();
+        self.systems.insert(to, system.clone());
+        for node in self.nodes.values_mut() {
+            node.held = false;
+        }
+        self.forget();
+        true
+    }
+
+    /// Dates the start of the rollout after all earlier questions to nodes.
+    pub(in crate::state) fn start_after_asks(&mut self) {
+        self.rollout.start_after(self.nodes.values().map(|node| node.asked).max());
+    }
+
+    /// Drops the systems that this record no longer mentions.
+    fn forget(&mut self) {
+        let named = [Some(&self.target), self.good.as_ref(), self.previous.as_ref()];
+        let mut kept: Vec<Revision> = named.into_iter().flatten().map(Revision::of).collect();
+        kept.extend(self.past.iter().flat_map(|entry| entry.from.into_iter().chain([entry.to])));
+        kept.extend(self.rollout.from.into_iter().chain([self.rollout.to]));
+        kept.extend(self.nodes.values().map(|node| Revision::of(&node.system)));
+        self.systems.retain(|revision, _| kept.contains(revision));
+    }
+}
+
+/// Returns the first phase of a rollout.
+fn first_phase(base: &Base) -> RolloutPhase {
+    if base.update().kind == Strategy::Rolling { RolloutPhase::Rolling } else { RolloutPhase::Trial }
+}

@@ -1,0 +1,470 @@
+//! The steps of a base rollout, which switches nodes to a new system.
+
+
+use icefield_api::{RolloutAction, RolloutPhase, RolloutState, StateVersion};
+use icefield_plan::{PlannedSystem};
+use icefield_spec::{Base, Millis, Name, Revision, Spec, StorePath, Timestamp, Wait};
+use serde::{Deserialize, Serialize};
+
+use crate::state::{BaseNode, BaseRecord, Effect, NodeRejection, Rejection, RolloutRejection, RolloutSubject, RolloutTarget, State, SwitchProgress, Unknown};
+use crate::state::event::{EventBatch, EventDetails, RolloutEvent, SystemEvent};
+use crate::state::services::rollout::{check_step};
+
+/// A step of a base's rollout.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "step", rename_all = "kebab-case")]
+pub enum BaseStep {
+    /// Asks nodes to run the target system.
+    Advance {
+        /// The nodes.
+        nodes: Vec<Name>,
+    },
+    /// Drains a node that must be rebooted for its system.
+    Drain {
+        /// The node.
+        node: Name,
+    },
+    /// Permits the reboot of a node without replicas.
+    Permit {
+        /// The node.
+        node: Name,
+    },
+    /// Records that a node runs its system and was healthy for long enough.
+    Prove {
+        /// The node.
+        node: Name,
+    },
+    /// Leaves a node as it is that failed after the rollout had ended.
+    Leave {
+        /// The node.
+        node: Name,
+        /// The reason.
+        reason: String,
+    },
+    /// Makes nodes that were switched by hand follow the base again, like nodes that have just joined.
+    Reclaim {
+        /// The nodes.
+        nodes: Vec<Name>,
+    },
+    /// Holds the rollout, because its trial succeeded.
+    Hold,
+    /// Goes on with the remaining nodes.
+    Proceed,
+    /// Completes the rollout: every node runs the target system and is healthy.
+    Finish,
+    /// Fails the rollout. It goes back if the base declares that, and otherwise stops where it is.
+    Fail {
+        /// The reason.
+        reason: String,
+    },
+    /// Carries out a user's action.
+    Steer {
+        /// The action.
+        action: RolloutAction,
+    },
+}
+
+impl State {
+    /// Updates the records of bases after a spec was applied. A base without a system leaves its nodes alone.
+    pub(in crate::state) fn declare_bases(
+        &mut self,
+        version: StateVersion,
+        at: Timestamp,
+        before: Option<&Spec>,
+        events: &mut EventBatch,
+    ) {
+        let Some(spec) = self.spec.clone() else { return };
+        for (name, base) in &spec.bases {
+            let Some(system) = &base.system else { continue };
+            let declared_before = before.and_then(|before| before.bases.get(name));
+            let starts = match self.bases.get_mut(name) {
+                Some(record) => {
+                    if declared_before != Some(base) {
+                        record.basis = version;
+                    }
+                    let starts = record.declare(declared_before, base, system, at);
+                    if starts {
+                        record.batch = version;
+                        record.start_after_asks();
+                    }
+                    starts
+                }
+                None => {
+                    self.bases.insert(name.clone(), BaseRecord::first(version, base, system, at));
+                    true
+                }
+            };
+            if starts {
+                let to = RolloutTarget::System(system.clone());
+                events.add(rollout(name, RolloutEvent::Started { from: None, to }));
+            }
+        }
+        let is_managed = |name: &Name| spec.bases.get(name).is_some_and(|base| !base.unmanaged);
+        for (name, record) in &mut self.bases {
+            let is_of = |node: &Name| {
+                is_managed(name)
+                    && spec
+                        .fleet_node(node.as_str())
+                        .is_some_and(|declared| declared.machine.base.as_ref() == Some(name))
+            };
+            let gone: Vec<Name> = record.nodes.keys().filter(|node| !is_of(node)).cloned().collect();
+            for node in gone {
+                let uncordons = record.nodes.remove(&node).is_some_and(|left| left.progress.uncordons());
+                if let Some(known) = self.nodes.get_mut(&node)
+                    && uncordons
+                {
+                    known.draining = false;
+                }
+            }
+        }
+        self.bases.retain(|name, _| is_managed(name));
+    }
+
+    /// Forgets the system that a removed node was asked to run: the node is asked again once it has joined again.
+    pub(in crate::state) fn forget_node_of_bases(&mut self, node: &Name) {
+        for record in self.bases.values_mut() {
+            record.nodes.remove(node);
+        }
+    }
+
+    /// Withdraws the permission to reboot `node`, because it takes replicas again. Returns true if it had that
+    /// permission.
+    pub(in crate::state) fn forbid_restart(&mut self, node: &Name) -> bool {
+        for asked in self.bases.values_mut().filter_map(|record| record.nodes.get_mut(node)) {
+            if let SwitchProgress::MayReboot { uncordon } = asked.progress {
+                asked.progress = SwitchProgress::Draining { uncordon };
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Refuses a step that was decided before the base's declaration or its rollout changed.
+    pub(in crate::state) fn check_base_basis(&self, base: &Name, seen: Option<StateVersion>) -> Result<(), Rejection> {
+        check_step(self.bases.get(base).map(|record| record.basis).unwrap_or_default(), seen)
+    }
+
+    /// Returns the system that a node is to run; `None` if it was never asked to run one.
+    pub(crate) fn planned_system(&self, node: &Name) -> Option<PlannedSystem> {
+        let spec = self.spec.as_deref()?;
+        let name = spec.fleet_node(node.as_str())?.machine.base.clone()?;
+        let base = spec.bases.get(&name)?;
+        let asked = self.bases.get(&name)?.nodes.get(node)?;
+        let update = base.update();
+        Some(PlannedSystem {
+            path: asked.system.clone(),
+            asked: asked.asked,
+            reboot: base.reboot,
+            drained: asked.progress.may_reboot(),
+            healthy_for: update.healthy_for,
+            confirm: update.deadline,
+            health: base.health.clone(),
+        })
+    }
+
+    pub(in crate::state) fn base(
+        &mut self,
+        at: Timestamp,
+        name: &Name,
+        to: Option<Revision>,
+        step: BaseStep,
+    ) -> Result<Effect, Rejection> {
+        let spec = self.spec.clone().ok_or(Unknown::Spec)?;
+        let (Some(base), Some(record)) = (spec.bases.get(name), self.bases.get_mut(name)) else {
+            return Err(Unknown::Base(name.clone()).into());
+        };
+        let rolled = || RolloutSubject::Base(name.clone());
+        if let Some(step) = to.filter(|to| *to != record.revision()) {
+            return Err(RolloutRejection::OtherTarget { subject: rolled(), target: record.revision(), step }.into());
+        }
+        let is_under_way = record.rollout.is_under_way();
+        let event = match step {
+            BaseStep::Advance { nodes } => return self.advance_nodes(at, name, nodes),
+            BaseStep::Drain { node } => return self.drain_node(at, name, node),
+            BaseStep::Permit { node } => {
+                let asked = of(record, &node)?;
+                asked.progress = SwitchProgress::MayReboot { uncordon: asked.progress.uncordons() };
+                asked.since = at;
+                self.refresh([&node]);
+                return Ok(Effect::Basis);
+            }
+            BaseStep::Prove { node } => return self.prove_node(at, name, node),
+            BaseStep::Leave { node, reason } => return self.leave_node(at, name, node, &reason),
+            BaseStep::Reclaim { nodes } => {
+                record.nodes.retain(|node, asked| !(nodes.contains(node) && asked.progress.is_proven()));
+                let event = RolloutEvent::Retried { to: RolloutTarget::System(record.target.clone()) };
+                self.refresh(&nodes);
+                event
+            }
+            BaseStep::Steer { action } => {
+                let Some(event) = steer(record, base, name, action, at)? else { return Ok(Effect::Nothing) };
+                if action == RolloutAction::Retry {
+                    record.start_after_asks();
+                }
+                event
+            }
+            _ if !is_under_way => return Err(RolloutRejection::Over { subject: rolled() }.into()),
+            BaseStep::Hold if record.rollout.phase == RolloutPhase::Held => {
+                return Err(RolloutRejection::Held { subject: rolled() }.into());
+            }
+            BaseStep::Hold => {
+                record.rollout.turn(RolloutPhase::Held, at);
+                let wait = match base.update().kind {
+                    icefield_spec::Strategy::Canary { wait: Wait::Hold(time), .. } => Some(time),
+                    _ => None,
+                };
+                RolloutEvent::Held { wait }
+            }
+            BaseStep::Proceed => {
+                record.rollout.turn(RolloutPhase::Rolling, at);
+                RolloutEvent::Continued
+            }
+            BaseStep::Finish => finish(record, at),
+            BaseStep::Fail { reason } => fail(record, base, &reason, at),
+        };
+        self.log(at, rollout(name, event));
+        Ok(Effect::Basis)
+    }
+
+    fn advance_nodes(&mut self, at: Timestamp, name: &Name, nodes: Vec<Name>) -> Result<Effect, Rejection> {
+        let spec = self.spec.clone().ok_or(Unknown::Spec)?;
+        let declared = |node: &Name| {
+            spec.fleet_node(node.as_str()).is_some_and(|declared| declared.machine.base.as_ref() == Some(name))
+        };
+        if let Some(node) = nodes.iter().find(|node| !declared(node) || !self.nodes.contains_key(*node)) {
+            return Err(NodeRejection::OtherBase { node: node.clone(), base: name.clone() }.into());
+        }
+        let record = self.bases.get_mut(name).ok_or_else(|| Unknown::Base(name.clone()))?;
+        if record.rollout.state == RolloutState::Failed {
+            return Err(RolloutRejection::Failed { subject: RolloutSubject::Base(name.clone()) }.into());
+        }
+        for node in &nodes {
+            let before = record.nodes.get(node);
+            let asked = BaseNode {
+                system: record.target.clone(),
+                // The time must rise with every question, although the leader's clock may be behind that of the one
+                // before.
+                asked: before.map_or(at, |before| at.max(before.asked + Millis::new(1))).max(record.rollout.started),
+                since: at,
+                progress: SwitchProgress::Asked { uncordon: before.is_some_and(|before| before.progress.uncordons()) },
+                held: false,
+            };
+            record.nodes.insert(node.clone(), asked);
+        }
+        record.rollout.stepped = at;
+        let mut events = EventBatch::new(at);
+        for node in &nodes {
+            events.add(system(node, SystemEvent::Asked { system: record.target.clone() }));
+        }
+        self.refresh(&nodes);
+        self.log_all(events);
+        Ok(Effect::Basis)
+    }
+
+    fn drain_node(&mut self, at: Timestamp, name: &Name, node: Name) -> Result<Effect, Rejection> {
+        let known = self.nodes.get_mut(&node).ok_or_else(|| Unknown::Node(node.clone()))?;
+        let record = self.bases.get_mut(name).ok_or_else(|| Unknown::Base(name.clone()))?;
+        let asked = of(record, &node)?;
+        asked.progress = SwitchProgress::Draining { uncordon: asked.progress.uncordons() || !known.draining };
+        asked.since = at;
+        known.draining = true;
+        self.log(at, system(&node, SystemEvent::Draining));
+        Ok(Effect::Basis)
+    }
+
+    fn prove_node(&mut self, at: Timestamp, name: &Name, node: Name) -> Result<Effect, Rejection> {
+        let record = self.bases.get_mut(name).ok_or_else(|| Unknown::Base(name.clone()))?;
+        let asked = of(record, &node)?;
+        let proven = asked.system.clone();
+        let uncordoned = asked.progress.uncordons();
+        asked.progress = SwitchProgress::Proven { rebooted: asked.progress.may_reboot() };
+        asked.since = at;
+        if let Some(known) = self.nodes.get_mut(&node)
+            && uncordoned
+        {
+            known.draining = false;
+        }
+        self.log(at, system(&node, SystemEvent::Proven { system: proven, uncordoned }));
+        Ok(Effect::Basis)
+    }
+
+    fn leave_node(&mut self, at: Timestamp, name: &Name, node: Name, reason: &str) -> Result<Effect, Rejection> {
+        let record = self.bases.get_mut(name).ok_or_else(|| Unknown::Base(name.clone()))?;
+        let asked = of(record, &node)?;
+        let uncordon = asked.progress.uncordons();
+        asked.progress = asked.progress.uncordoned();
+        asked.held = true;
+        asked.since = at;
+        if let Some(known) = self.nodes.get_mut(&node)
+            && uncordon
+        {
+            known.draining = false;
+        }
+        self.log(at, system(&node, SystemEvent::Left { reason: reason.to_owned() }));
+        Ok(Effect::Basis)
+    }
+
+    /// Sends a node back to the last other system that worked on it, where it stays until its base gets another system.
+    pub(in crate::state) fn return_system(&mut self, at: Timestamp, node: &Name) -> Result<Effect, Rejection> {
+        let bases = self.bases.iter_mut();
+        let Some((base, record)) = bases.into_iter().find(|(_, record)| record.nodes.contains_key(node)) else {
+            return Err(NodeRejection::NoSystem { node: node.clone() }.into());
+        };
+        let mut passed = record.given_up();
+        let asked = of(record, node)?;
+        passed.insert(Revision::of(&asked.system));
+        let past = self.systems.get(node).into_iter().flatten().rev();
+        let mut well = past.filter(|entry| entry.outcome == icefield_api::SystemState::Active);
+        let Some(entry) = well.find(|entry| !passed.contains(&Revision::of(&entry.system))) else {
+            return Err(NodeRejection::NoGoodSystem { node: node.clone() }.into());
+        };
+        *asked = BaseNode {
+            system: entry.system.clone(),
+            asked: at.max(asked.asked + Millis::new(1)),
+            since: at,
+            progress: SwitchProgress::Asked { uncordon: asked.progress.uncordons() },
+            held: true,
+        };
+        let event = SystemEvent::Returned { system: entry.system.clone(), base: base.clone() };
+        record.systems.insert(Revision::of(&entry.system), entry.system.clone());
+        self.refresh([node]);
+        self.log(at, system(node, event));
+        Ok(Effect::Basis)
+    }
+}
+
+fn rollout(base: &Name, event: RolloutEvent) -> EventDetails {
+    EventDetails::Rollout { subject: RolloutSubject::Base(base.clone()), event }
+}
+
+fn system(node: &Name, event: SystemEvent) -> EventDetails {
+    EventDetails::System { node: node.clone(), event }
+}
+
+fn of<'a>(record: &'a mut BaseRecord, node: &Name) -> Result<&'a mut BaseNode, NodeRejection> {
+    record.nodes.get_mut(node).ok_or_else(|| NodeRejection::NoSystem { node: node.clone() })
+}
+
+fn finish(record: &mut BaseRecord, at: Timestamp) -> RolloutEvent {
+    let proven =
+        record.nodes.values().filter(|node| node.progress.is_proven() && node.system == record.target).count() as u64;
+    let version = RolloutTarget::System(record.target.clone());
+    if record.rollout.to == record.revision() {
+        if proven > 0 {
+            record.previous = record.good.take().filter(|good| *good != record.target).or(record.previous.take());
+            record.good = Some(record.target.clone());
+        }
+        record.rollout.message = String::new();
+        record.rollout.end(RolloutState::Done, at);
+        RolloutEvent::Done { count: proven, version }
+    } else {
+        record.rollout.end(RolloutState::RolledBack, at);
+        RolloutEvent::RolledBack { count: proven, version }
+    }
+}
+
+fn fail(record: &mut BaseRecord, base: &Base, reason: &str, at: Timestamp) -> RolloutEvent {
+    let version = RolloutTarget::System(record.target.clone());
+    let message = match record.rollout.state {
+        RolloutState::RollingBack => format!("{}; going back failed: {reason}", record.rollout.message),
+        _ => reason.to_owned(),
+    };
+    let is_back = record.rollout.state == RolloutState::RollingBack;
+    let good = record.good.clone().filter(|good| base.update().rollback && *good != record.target && !is_back);
+    let back_to = good.clone().map(RolloutTarget::System);
+    match good {
+        Some(good) => go_to(record, good, message, at),
+        None => {
+            record.rollout.stepped = at;
+            record.rollout.message = message;
+            record.rollout.state = RolloutState::Failed;
+            record.rollout.ended = Some(at);
+        }
+    }
+    RolloutEvent::Failed { version, reason: reason.to_owned(), back_to }
+}
+
+fn go_to(record: &mut BaseRecord, system: StorePath, message: String, at: Timestamp) {
+    record.target = system;
+    record.rollout.turn_back(message, at);
+}
+
+/// Carries out a user's action on a rollout. Returns `None` if it changes nothing.
+fn steer(
+    record: &mut BaseRecord,
+    base: &Base,
+    name: &Name,
+    action: RolloutAction,
+    at: Timestamp,
+) -> Result<Option<RolloutEvent>, RolloutRejection> {
+    let subject = || RolloutSubject::Base(name.clone());
+    if !record.rollout.is_under_way() && !action.may_begin() {
+        return Err(RolloutRejection::NotUnderWay { subject: subject() });
+    }
+    let event = match action {
+        RolloutAction::Pause if record.rollout.paused.is_some() => return Ok(None),
+        RolloutAction::Pause => {
+            record.rollout.paused = Some(at);
+            RolloutEvent::Paused
+        }
+        RolloutAction::Resume => {
+            let Some(paused) = record.rollout.paused.take() else { return Ok(None) };
+            // The time of the pause counts neither towards the hold nor towards a deadline.
+            record.rollout.since += at - paused;
+            record.rollout.stepped = at;
+            for node in record.nodes.values_mut().filter(|node| !node.progress.is_proven()) {
+                node.since = at;
+            }
+            RolloutEvent::Resumed
+        }
+        RolloutAction::Confirm if record.rollout.phase != RolloutPhase::Held => {
+            return Err(RolloutRejection::NotHeld { subject: subject() });
+        }
+        RolloutAction::Confirm => {
+            record.rollout.turn(RolloutPhase::Rolling, at);
+            RolloutEvent::Confirmed
+        }
+        RolloutAction::Retry => retry(record, base, name, at)?,
+        RolloutAction::Undo => undo(record, name, at)?,
+        RolloutAction::UndoTo(_) => return Err(RolloutRejection::ChosenSystem { base: name.clone() }),
+        RolloutAction::Restart | RolloutAction::RestartReplica(_) => {
+            return Err(RolloutRejection::RestartedBase { base: name.clone() });
+        }
+    };
+    Ok(Some(event))
+}
+
+/// Starts another rollout to the declared system, which has failed or was undone.
+fn retry(record: &mut BaseRecord, base: &Base, name: &Name, at: Timestamp) -> Result<RolloutEvent, RolloutRejection> {
+    if record.rollout.state == RolloutState::Progressing {
+        return Err(RolloutRejection::UnderWay { subject: RolloutSubject::Base(name.clone()) });
+    }
+    // A declaration that is new is tried even if its system has failed before.
+    match &base.system {
+        Some(system) if record.declare(None, base, system, at) => {
+            Ok(RolloutEvent::Retried { to: RolloutTarget::System(system.clone()) })
+        }
+        _ => Err(RolloutRejection::NothingToRetry { subject: RolloutSubject::Base(name.clone()) }),
+    }
+}
+
+fn undo(record: &mut BaseRecord, name: &Name, at: Timestamp) -> Result<RolloutEvent, RolloutRejection> {
+    let subject = || RolloutSubject::Base(name.clone());
+    let current = RolloutTarget::System(record.target.clone());
+    let to = match record.rollout.state {
+        RolloutState::RollingBack => return Err(RolloutRejection::GoingBack { subject: subject() }),
+        RolloutState::RolledBack => return Err(RolloutRejection::AtLastGood { subject: subject(), current }),
+        RolloutState::Done => record.previous.take(),
+        RolloutState::Progressing | RolloutState::Failed | RolloutState::Superseded => {
+            record.good.clone().filter(|good| *good != record.target)
+        }
+    };
+    let Some(to) = to else { return Err(RolloutRejection::NoWayBack { subject: subject(), current }) };
+    let back_to = RolloutTarget::System(to.clone());
+    record.good = Some(to.clone());
+    go_to(record, to, "it was undone".into(), at);
+    Ok(RolloutEvent::Undone { version: current, back_to })
+}
+
+#[cfg(test)]
+mod tests;

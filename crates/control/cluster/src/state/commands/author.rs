@@ -1,0 +1,138 @@
+use std::collections::BTreeSet;
+
+use icefield_api::{AuditFacts};
+use icefield_spec::{Name, Revision, ServiceName, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use crate::state::{AccessRejection, SecretId};
+
+/// The author of a command and the request that it came with: for the audit log, and for the checks that only the state
+/// can make.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Author {
+    /// The time of the request.
+    pub at: Timestamp,
+    /// The author's name in the audit log: `user anna`, `node n1`, …
+    pub who: String,
+    /// The address that the request came from.
+    pub from: String,
+    /// The id of the API operation.
+    pub operation: String,
+    /// The object that the request is about: at first its path.
+    pub subject: String,
+    /// The namespaces that the author may change; all if empty.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub namespaces: BTreeSet<Name>,
+}
+
+impl Author {
+    /// The limit for the characters of [`Self::subject`]: anybody can choose a path, and the audit log keeps it.
+    pub const SUBJECT: usize = 300;
+
+    /// Returns the entry for the audit log.
+    pub fn facts(self, revision: Option<Revision>, outcome: String) -> AuditFacts {
+        let Self { at, who, from, operation, subject, .. } = self;
+        AuditFacts { at, who, from, operation, subject, revision, outcome }
+    }
+
+    /// Returns true if this author may change things of `namespace`; `None` stands for things of no namespace.
+    fn may_change(&self, namespace: Option<&Name>) -> bool {
+        self.namespaces.is_empty() || namespace.is_some_and(|namespace| self.namespaces.contains(namespace))
+    }
+
+    /// Refuses what belongs to another team; `None` stands for the fleet.
+    ///
+    /// # Errors
+    /// The author may not change the team's namespace.
+    pub fn check_team(&self, team: Option<&Name>) -> Result<(), AccessRejection> {
+        match self.may_change(team) {
+            true => Ok(()),
+            false => Err(AccessRejection::Team {
+                author: self.who.clone(),
+                allowed: self.namespaces.clone(),
+                needed: team.cloned(),
+            }),
+        }
+    }
+
+    /// Refuses a secret outside the author's namespaces.
+    ///
+    /// # Errors
+    /// The namespaces that the author may change.
+    pub fn check_secret(&self, id: &SecretId) -> Result<(), AccessRejection> {
+        match self.may_change(id.namespace.as_ref()) {
+            true => Ok(()),
+            false => Err(AccessRejection::Secret { author: self.who.clone(), allowed: self.namespaces.clone() }),
+        }
+    }
+}
+
+impl crate::state::State {
+    /// Like [`Author::check_team`], and refuses an environment in the place of a team: as a team, it would have no quota.
+    ///
+    /// # Errors
+    /// `team` is not one of the author's teams.
+    pub fn check_team(&self, team: Option<&Name>, author: &Author) -> Result<(), AccessRejection> {
+        author.check_team(team)?;
+        let is_environment = |name: &Name| self.team_of(name).is_some_and(|owner| name.as_str() != owner);
+        if author.namespaces.is_empty() || !team.is_some_and(is_environment) {
+            return Ok(());
+        }
+        let allowed = author.namespaces.iter().filter(|name| !is_environment(name)).cloned().collect();
+        Err(AccessRejection::Team { author: author.who.clone(), allowed, needed: team.cloned() })
+    }
+
+    /// Refuses a command about a service outside its author's namespaces.
+    pub(in crate::state) fn check_namespace_of(&self, service: &ServiceName, author: &Author) -> Result<(), AccessRejection> {
+        let declared = self.spec.as_ref().and_then(|spec| spec.services.get(service));
+        let namespace = declared.and_then(|service| service.namespace.as_ref());
+        if author.may_change(namespace) {
+            return Ok(());
+        }
+        Err(AccessRejection::Service {
+            author: author.who.clone(),
+            allowed: author.namespaces.clone(),
+            service: service.clone(),
+            namespace: namespace.cloned(),
+        })
+    }
+
+    /// Refuses a session with a replica of a service, or an attempt of a job, outside its author's namespaces. Whoever may deploy
+    /// there can see its secrets anyway.
+    pub fn check_reach(&self, name: &ServiceName, author: &Author) -> Result<(), AccessRejection> {
+        match self.spec.as_ref().is_some_and(|spec| spec.jobs.contains_key(name)) {
+            true => self.check_job(name, author),
+            false => self.check_namespace_of(name, author),
+        }
+    }
+
+    /// Refuses a command about a job outside its author's namespaces.
+    pub(in crate::state) fn check_job(&self, job: &ServiceName, author: &Author) -> Result<(), AccessRejection> {
+        let declared = self.spec.as_ref().and_then(|spec| spec.jobs.get(job));
+        let namespace = declared.and_then(|declared| declared.namespace.as_ref());
+        match author.may_change(namespace) {
+            true => Ok(()),
+            false => Err(AccessRejection::Job { author: author.who.clone(), allowed: author.namespaces.clone() }),
+        }
+    }
+
+    /// Refuses a spec that changes something outside its author's namespaces.
+    pub(in crate::state) fn check_namespaces(&self, spec: &icefield_spec::Spec, author: &Author) -> Result<(), AccessRejection> {
+        /// The number of changes that a refusal names.
+        const SHOWN: usize = 5;
+        if author.namespaces.is_empty() {
+            return Ok(());
+        }
+        // The spec has the numbers of replicas of its file. Numbers that others have set must not count as this
+        // author's change.
+        let mut spec = spec.clone();
+        self.fill_in_replicas(&mut spec);
+        let mut outside = crate::access::changes_outside(self.spec.as_deref(), &spec, &author.namespaces);
+        if outside.is_empty() {
+            return Ok(());
+        }
+        let more = outside.len().saturating_sub(SHOWN) as u64;
+        outside.truncate(SHOWN);
+        Err(AccessRejection::Spec { author: author.who.clone(), allowed: author.namespaces.clone(), outside, more })
+    }
+}

@@ -1,0 +1,410 @@
+use std::sync::Arc;
+
+use icefield_api::{AuditFacts, Capacity, ClusterVersion, Condition, Stack, EventKind, FollowRequest, NodeAction, NodeCondition, RepositoryChange, RolloutAction, RoundStep, StateVersion, SystemEntry};
+use icefield_placement::{Change, ReplicaId};
+use icefield_spec::{Name, ReplicaIndex, RepositoryName, Revision, ServiceName, Spec, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use crate::state::specs::precondition::{ExpectedState, Outdated};
+use crate::state::{BaseStep, JobStep, NodeConditionStep, Rejection, ReplicaChange, SecretStep, SizeChange, SizeGrants, TrustStep, VolumeStep};
+
+/// A change of the state, as the log stores it. All times (`at`) are in milliseconds since 1970, by the clock of the
+/// server that proposed the command. No field may be called like one of [`crate::state::Proposal`], which they are written beside.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "command", rename_all = "kebab-case")]
+pub enum Command {
+    /// Puts the fleet's applied spec. The declarations of teams stay.
+    Apply {
+        /// The time.
+        at: Timestamp,
+        /// The spec.
+        spec: Box<Spec>,
+        /// The state that the spec was planned against. The command is refused if that has changed.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        expect: Option<ExpectedState>,
+    },
+    /// Puts the spec of a team's applied declaration.
+    Declare {
+        /// The time.
+        at: Timestamp,
+        /// The declaration.
+        stack: Stack,
+        /// Its services, jobs and log sinks.
+        spec: Arc<Spec>,
+        /// The state that the spec was checked against. The command is refused if that has changed.
+        expect: Option<ExpectedState>,
+    },
+    /// Takes a step of a push.
+    Repository {
+        /// The time.
+        at: Timestamp,
+        /// The repository.
+        name: RepositoryName,
+        /// The user who pushes: `user anna`.
+        by: String,
+        /// The step.
+        change: RepositoryChange,
+    },
+    /// Begins, changes or ends the following of a branch.
+    Follow {
+        /// The time.
+        at: Timestamp,
+        /// The user with whose rights the branch is applied.
+        user: Option<Name>,
+        /// The declaration and the branch.
+        change: FollowRequest,
+    },
+    /// Takes a step of a followed branch's round.
+    Round {
+        /// The time.
+        at: Timestamp,
+        /// The step.
+        step: RoundStep,
+    },
+    /// Starts the ordinary replicas of an unreachable node elsewhere.
+    Evacuate {
+        /// The time.
+        at: Timestamp,
+        /// The version of the state that the changes were decided from; see [`Self::Place`].
+        seen: StateVersion,
+        /// The node.
+        node: Name,
+        /// The moves away from it.
+        changes: Vec<Change>,
+    },
+    /// Gives an evacuated node its replicas back, because it was heard of within its lease.
+    TakeBack {
+        /// The time.
+        at: Timestamp,
+        /// The version of the state that the changes were decided from; see [`Self::Place`].
+        seen: StateVersion,
+        /// The node.
+        node: Name,
+        /// The moves back to it.
+        changes: Vec<Change>,
+    },
+    /// Changes the placement.
+    Place {
+        /// The time.
+        at: Timestamp,
+        /// The version of the state that the changes were decided from. The command is refused if the spec, the nodes
+        /// or the placement have changed since.
+        seen: StateVersion,
+        /// The changes.
+        changes: Vec<Change>,
+    },
+    /// Registers the agent of a node, or records its new facts.
+    Register {
+        /// The time.
+        at: Timestamp,
+        /// The node.
+        node: Name,
+        /// The address of the node's replicas.
+        address: String,
+        /// The URL of the agent's own API.
+        api: String,
+        /// The machine's capacity.
+        capacity: Capacity,
+        /// The agent's drivers.
+        drivers: Vec<String>,
+        /// The time when the agent was started, by its own clock.
+        started: Timestamp,
+    },
+    /// Declares a node lost, or records that it is back.
+    Lease {
+        /// The time.
+        at: Timestamp,
+        /// The node.
+        node: Name,
+        /// True if the node is lost.
+        lost: bool,
+        /// The reason.
+        reason: String,
+    },
+    /// Carries out an operator's action on a node.
+    Node {
+        /// The time.
+        at: Timestamp,
+        /// The node.
+        node: Name,
+        /// The action.
+        action: NodeAction,
+    },
+    /// Takes a step of a service's rollout.
+    Rollout {
+        /// The time.
+        at: Timestamp,
+        /// The service.
+        service: ServiceName,
+        /// The revision that the rollout leads to. The command is refused if that has changed.
+        to: Revision,
+        /// The version of the state that the step was decided from. The command is refused if the service's declaration
+        /// or its rollout has changed since.
+        seen: StateVersion,
+        /// The step.
+        step: RolloutStep,
+    },
+    /// Carries out a user's action on a service's rollout.
+    Steer {
+        /// The time.
+        at: Timestamp,
+        /// The service.
+        service: ServiceName,
+        /// The action.
+        action: RolloutAction,
+    },
+    /// Sets a service's number of replicas, whatever its file says.
+    Scale {
+        /// The time.
+        at: Timestamp,
+        /// The service.
+        service: ServiceName,
+        /// The number; `None` for the number in the file.
+        replicas: Option<u32>,
+    },
+    /// Sets the numbers of replicas that the leader has chosen by the load.
+    Autoscale {
+        /// The time.
+        at: Timestamp,
+        /// The changes. Those that no longer fit the state are left out.
+        changes: Vec<ReplicaChange>,
+    },
+    /// Sets the sizes that the leader has chosen for services.
+    Resize {
+        /// The time.
+        at: Timestamp,
+        /// The changes. Those that no longer fit the state are left out.
+        changes: Vec<SizeChange>,
+    },
+    /// Gives replicas the sizes that their services want.
+    GrantSizes {
+        /// The time.
+        at: Timestamp,
+        /// The version of the state in which there was room for them.
+        seen: StateVersion,
+        /// The sizes.
+        grants: SizeGrants,
+    },
+    /// Records the risks of nodes.
+    Risks {
+        /// The time.
+        at: Timestamp,
+        /// The nodes whose risks have changed; `None` for those that have none any more.
+        changes: std::collections::BTreeMap<Name, Option<icefield_api::Risk>>,
+    },
+    /// Records the traffic that the mesh has measured.
+    Traffic {
+        /// The flows whose rates have changed; 0 for those that have ended.
+        changes: Vec<icefield_spec::Flow>,
+    },
+    /// Records the grades of the nodes' clocks.
+    Clocks {
+        /// The time.
+        at: Timestamp,
+        /// The nodes whose grades have changed; `None` for those that no longer have a source of time.
+        changes: std::collections::BTreeMap<Name, Option<crate::state::ClockGrade>>,
+    },
+    /// Takes a step of a base's rollout, or carries out a user's action on it.
+    Base {
+        /// The time.
+        at: Timestamp,
+        /// The base.
+        base: Name,
+        /// The revision of the system that the rollout leads to; `None` if it does not matter. The command is refused
+        /// if that has changed.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        to: Option<Revision>,
+        /// The version of the state that the step was decided from; `None` for a user's action. The command is refused
+        /// if the base's declaration or its rollout has changed since.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        seen: Option<StateVersion>,
+        /// The step.
+        step: BaseStep,
+    },
+    /// Records whether a node's switch to a system succeeded.
+    System {
+        /// The time.
+        at: Timestamp,
+        /// The node.
+        node: Name,
+        /// The system and the outcome.
+        entry: SystemEntry,
+    },
+    /// Adds a closure to the cluster's cache, and drops those that are no longer needed.
+    Closure {
+        /// Its first path.
+        root: icefield_spec::StorePath,
+        /// Its entry.
+        closure: crate::state::CachedClosure,
+    },
+    /// Takes a step of a job.
+    Job {
+        /// The time.
+        at: Timestamp,
+        /// The job.
+        job: ServiceName,
+        /// The step.
+        step: JobStep,
+    },
+    /// Starts or ends a rebalancing.
+    Rebalance {
+        /// The time.
+        at: Timestamp,
+        /// The start or the end.
+        step: RebalanceStep,
+    },
+    /// Releases a singleton from its last node, which certainly no longer runs it.
+    Release {
+        /// The time.
+        at: Timestamp,
+        /// The singleton.
+        replica: ReplicaId,
+        /// The node.
+        node: Name,
+        /// The reason for which that is certain.
+        reason: String,
+    },
+    /// Adds events that change nothing else.
+    Note {
+        /// The time.
+        at: Timestamp,
+        /// The events: the kind, the subject and the message of each.
+        notes: Vec<(EventKind, String, String)>,
+    },
+    /// Changes the cluster's CAs, machines or tokens.
+    Trust {
+        /// The time.
+        at: Timestamp,
+        /// The step.
+        step: TrustStep,
+    },
+    /// Changes the secrets, or the servers that can open them.
+    Secret {
+        /// The time.
+        at: Timestamp,
+        /// The step.
+        step: SecretStep,
+    },
+    /// Raises the cluster version. The leader proposes it once every server supports that version.
+    Upgrade {
+        /// The new cluster version.
+        to: ClusterVersion,
+    },
+    /// Records the begin or the end of a machine's trouble.
+    Trouble {
+        /// The time.
+        at: Timestamp,
+        /// The trouble.
+        trouble: NodeCondition,
+        /// The change.
+        step: NodeConditionStep,
+    },
+    /// Records that a receiver of alerts has got a notification.
+    Notified {
+        /// The hash of the receiver's declaration.
+        receiver: Revision,
+        /// The conditions that it knows as firing now.
+        firing: Vec<Condition>,
+    },
+    /// Changes the volumes on the nodes' own disks.
+    Volume {
+        /// The time.
+        at: Timestamp,
+        /// The step.
+        step: VolumeStep,
+    },
+    /// Adds an entry to the audit log for something that changes nothing else: a refusal, a backup, a node that read
+    /// secrets.
+    Audit {
+        /// The author, the operation and its outcome.
+        facts: AuditFacts,
+    },
+}
+
+/// A step of a service's rollout.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "step", rename_all = "kebab-case")]
+pub enum RolloutStep {
+    /// Starts the first replicas, because the service's dependencies are ready.
+    Begin,
+    /// Gives replicas the new revision.
+    Advance {
+        /// Their indexes.
+        indexes: Vec<ReplicaIndex>,
+    },
+    /// Starts additional replicas at the new revision.
+    Add {
+        /// Their indexes.
+        indexes: Vec<ReplicaIndex>,
+        /// True if discovery must not list them yet.
+        hidden: bool,
+    },
+    /// Ends additional replicas that are no longer needed.
+    Drop {
+        /// Their indexes.
+        indexes: Vec<ReplicaIndex>,
+    },
+    /// Holds the rollout, because its trial succeeded.
+    Hold,
+    /// Goes on with the remaining replicas.
+    Proceed,
+    /// Switches a blue/green rollout to the new replicas, all at once.
+    Switch,
+    /// Completes the rollout: every replica has the new revision and is healthy.
+    Finish,
+    /// Fails the rollout. It goes back if the service declares that, and otherwise stops where it is.
+    Fail {
+        /// The reason.
+        reason: String,
+    },
+}
+
+/// The start or the end of a rebalancing. The moves between both are ordinary changes of the placement.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "step", rename_all = "kebab-case")]
+pub enum RebalanceStep {
+    /// Starts a rebalancing.
+    Start {
+        /// The version of the state that the changes were decided from. The command is refused if the spec, the nodes
+        /// or the placement have changed since.
+        seen: StateVersion,
+        /// The moves, and the placements of replicas that are on no node.
+        changes: Vec<Change>,
+        /// The room to keep once they are made. It replaces all reservations.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        reservations: Vec<icefield_api::Reservation>,
+    },
+    /// Puts those of the planned reservations in force whose room is free, and drops the others.
+    Hold {
+        /// The version of the state in which the room is free.
+        seen: StateVersion,
+        /// The reservations.
+        reservations: Vec<icefield_api::Reservation>,
+    },
+    /// Gives up reservations.
+    Release {
+        /// The reason, which also says which ones.
+        cause: crate::state::ReleaseCause,
+    },
+    /// Ends the rebalancing early, and gives up all reservations.
+    End {
+        /// The reason.
+        reason: String,
+    },
+}
+
+/// The outcome of a command.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Applied {
+    /// The command was applied. The number is the version of the state after it.
+    Done(StateVersion),
+    /// The command changed nothing that runs, because the state is as wanted already. The number is the version of the
+    /// state. A spec can still end a scale, if it now declares the same number itself.
+    Unchanged(StateVersion),
+    /// The command was refused.
+    Refused(Rejection),
+    /// The command was refused, because the state that it was planned against has changed.
+    Outdated(Outdated),
+    /// The command was refused, because its request has the idempotency key of another request.
+    KeyReused,
+}

@@ -1,0 +1,209 @@
+//! The way of a command through the state: its checks, the function that carries it out, and its records.
+
+use std::collections::BTreeSet;
+
+use icefield_api::{StateVersion};
+use icefield_spec::{StackName, Spec};
+
+use crate::state::{AccessRejection, Applied, Author, Command, Effect, Proposal, SpecRejection, State};
+use crate::state::nodes::{register};
+
+impl State {
+    /// Applies the command that leads to `version`. Equal states and commands lead to equal states, and a refused
+    /// command changes nothing. Only the first command of a request is carried out; repetitions get the same outcome.
+    /// Commands that users have asked for are recorded in the audit log.
+    pub fn apply(&mut self, version: StateVersion, proposal: impl Into<Proposal>) -> Applied {
+        let Proposal { command, request, author, clock_error } = proposal.into();
+        if let Some(first) = request.as_ref().and_then(|request| self.requests.outcome(request)) {
+            return first;
+        }
+        // From here on it is a whole spec, which no longer says whose stack it was.
+        if let (Command::Declare { .. }, Some(author)) = (&command, &author)
+            && let Err(refusal) = self.check_author(&command, author)
+        {
+            return Applied::Refused(refusal.into());
+        }
+        let (mut command, release) = match self.with_whole_spec(command) {
+            Ok(whole) => whole,
+            Err(refusal) => return Applied::Refused(refusal.into()),
+        };
+        let before = self.before();
+        let mut lasting = None;
+        // The spec must be complete before it is compared with the one in force.
+        if let Command::Apply { spec, .. } = &mut command {
+            if let Err(same) = spec.with_namespaces() {
+                return Applied::Refused(SpecRejection::DuplicateName(same.0).into());
+            }
+            lasting = Some(self.scales.lasting(spec));
+            let everything = BTreeSet::new();
+            let namespaces = author.as_ref().map_or(&everything, |author| &author.namespaces);
+            let empty = Spec::empty(spec.cluster.clone());
+            let declared = std::mem::replace(&mut **spec, empty);
+            match self.complete(declared, namespaces, release.as_ref().map(|release| &release.stack.name)) {
+                Ok(complete) => **spec = complete.into_spec(),
+                Err(missing) => return Applied::Refused(SpecRejection::MissingSecrets(missing).into()),
+            }
+            let is_rollback = release.as_ref().is_some_and(|release| release.stack.withdraws);
+            if let Err(error) = self.check_volumes(spec, is_rollback) {
+                return Applied::Refused(SpecRejection::Volumes(error).into());
+            }
+        }
+        let last_event = self.last_event;
+        let volumes = self.volumes.clone();
+        let moves = self.moves.clone();
+        let applied = self.carry_out_for(version, command, author.as_ref());
+        self.refresh(&self.nodes_with_changed_volumes(&volumes, &moves));
+        self.bound_events(last_event, clock_error);
+        if let (Applied::Done(_) | Applied::Unchanged(_), Some(lasting)) = (&applied, lasting) {
+            if lasting != self.scales {
+                self.scales = lasting;
+                self.version = version;
+            }
+            if let Some(rollback) = release.as_ref().filter(|release| release.stack.withdraws)
+                && matches!(applied, Applied::Done(_))
+            {
+                self.skip_jobs_of(&rollback.stack.name);
+            }
+            self.keep_release(version, release, author.as_ref(), &applied);
+        }
+        self.keep_spec(version, before);
+        // A client makes a new plan after this outcome, and may then repeat its request.
+        if let Some(request) = request
+            && !matches!(applied, Applied::Outdated(_))
+        {
+            self.requests.remember(request, applied.clone());
+        }
+        applied
+    }
+
+    /// Refuses a command that changes something outside its author's namespaces.
+    ///
+    /// # Errors
+    /// The change, and the namespaces that the author may change.
+    pub fn check_author(&self, command: &Command, author: &Author) -> Result<(), AccessRejection> {
+        match command {
+            // The fleet's spec comes without the stacks of teams, which it leaves alone.
+            Command::Apply { spec, .. } if !author.namespaces.is_empty() => {
+                self.with_part(None, Spec::clone(spec)).map_or(Ok(()), |whole| self.check_namespaces(&whole, author))
+            }
+            Command::Declare { stack, .. } => self.check_team(Some(stack.name.team()), author),
+            Command::Repository { name, .. } => self.check_team(Some(&name.team), author),
+            Command::Follow { change, .. } => {
+                self.check_team(change.stack.as_ref().map(StackName::team), author)
+            }
+            Command::Steer { service, .. } | Command::Scale { service, .. } => self.check_namespace_of(service, author),
+            Command::Job { job, .. } => self.check_job(job, author),
+            Command::Secret { step, .. } => step.changes().map_or(Ok(()), |id| author.check_secret(id)),
+            _ => Ok(()),
+        }
+    }
+
+    fn carry_out_for(&mut self, version: StateVersion, command: Command, author: Option<&Author>) -> Applied {
+        let Some(author) = author else { return self.carry_out(version, command) };
+        let allowed = match &command {
+            // By now it has the whole spec.
+            Command::Apply { spec, .. } => self.check_namespaces(spec, author),
+            other => self.check_author(other, author),
+        };
+        if let Err(refusal) = allowed {
+            return Applied::Refused(refusal.into());
+        }
+        let is_spec = matches!(command, Command::Apply { .. });
+        let scaled = if let Command::Scale { service, .. } = &command { Some(service.clone()) } else { None };
+        let last = self.last_event;
+        let applied = self.carry_out(version, command);
+        if let Applied::Done(_) = applied {
+            self.sign_events(last, author);
+            if let Some(service) = scaled {
+                self.scales.sign(&service, &author.who);
+            }
+            if let Some(entry) = self.history.back_mut().filter(|entry| entry.version == version) {
+                entry.by = Some(author.who.clone());
+            }
+            let revision = if is_spec { self.history.back().map(|entry| entry.revision) } else { None };
+            self.audit.add(author.clone().facts(revision, "done".into()));
+        }
+        applied
+    }
+
+    fn carry_out(&mut self, version: StateVersion, command: Command) -> Applied {
+        let is_spec = matches!(command, Command::Apply { .. });
+        let (steered, base) = match &command {
+            Command::Rollout { service, .. } | Command::Steer { service, .. } => (Some(service.clone()), None),
+            Command::Base { base, .. } => (None, Some(base.clone())),
+            _ => (None, None),
+        };
+        let effect = match command {
+            Command::Apply { at, spec, expect } => match self.outdated(at, &spec, expect) {
+                Some(outdated) => return Applied::Outdated(outdated),
+                None => self.apply_spec(version, at, spec),
+            },
+            // `apply` has made an apply of the whole spec of it.
+            Command::Declare { .. } => Ok(Effect::Nothing),
+            Command::Repository { at, name, by, change } => {
+                self.change_repository(at, name, &by, change).map_err(Into::into)
+            }
+            Command::Follow { at, user, change } => self.set_follow(at, user, change).map_err(Into::into),
+            Command::Round { at, step } => self.step_round(at, step).map_err(Into::into),
+            Command::Place { at, seen, changes } => self.place(version, at, seen, changes),
+            Command::Evacuate { at, seen, node, changes } => self.evacuate(version, (at, seen), node, changes),
+            Command::TakeBack { at, seen, node, changes } => self.take_back(version, (at, seen), node, changes),
+            Command::Register { at, node, address, api, capacity, drivers, started } => {
+                let facts = register::NodeFacts { address, api, capacity, drivers, started };
+                Ok(self.register(at, node, facts))
+            }
+            Command::Lease { at, node, lost, reason } => self.lease(at, &node, lost, &reason),
+            Command::Node { at, node, action } => self.node(at, &node, action),
+            Command::Rollout { at, service, to, seen, step } => {
+                self.check_rollout_basis(&service, seen).and_then(|()| self.rollout(version, at, &service, to, step))
+            }
+            Command::Steer { at, service, action } => self.steer(version, at, &service, action),
+            Command::Scale { at, service, replicas } => self.scale(version, at, &service, replicas),
+            Command::Autoscale { at, changes } => Ok(self.autoscale(version, at, changes)),
+            Command::Resize { at, changes } => Ok(self.resize(at, changes)),
+            Command::GrantSizes { at, seen, grants } => self.grant_sizes(version, at, seen, grants),
+            Command::Risks { at, changes } => Ok(self.set_risks(at, changes)),
+            Command::Clocks { at, changes } => Ok(self.grade_clocks(at, changes)),
+            Command::Traffic { changes } => Ok(self.set_traffic(changes)),
+            Command::Base { at, base, to, seen, step } => {
+                self.check_base_basis(&base, seen).and_then(|()| self.base(at, &base, to, step))
+            }
+            Command::System { at, node, entry } => Ok(self.system(at, &node, entry)),
+            Command::Closure { root, closure } => Ok(self.publish_closure(root, closure)),
+            Command::Job { at, job, step } => self.job(version, at, &job, step),
+            Command::Rebalance { at, step } => self.rebalance(at, step),
+            Command::Release { at, replica, node, reason } => self.release_holder(at, &replica, &node, &reason),
+            Command::Note { at, notes } => Ok(self.note(at, notes)),
+            Command::Trust { at, step } => self.trust_step(at, step),
+            Command::Secret { at, step } => self.secret_step(version, at, step),
+            Command::Upgrade { to } => Ok(self.upgrade(to)),
+            Command::Trouble { at, trouble, step } => Ok(self.trouble(at, trouble, step)),
+            Command::Notified { receiver, firing } => Ok(self.set_notified(receiver, firing)),
+            Command::Volume { at, step } => self.volume_step(version, at, step),
+            Command::Audit { facts } => {
+                self.audit.add(facts);
+                Ok(Effect::Noted)
+            }
+        };
+        match effect {
+            Err(refusal) => return Applied::Refused(refusal),
+            // Applying an unchanged spec returns the version at which it was first applied.
+            Ok(Effect::Nothing) if is_spec => {
+                return Applied::Unchanged(self.history.back().map_or(self.version, |entry| entry.version));
+            }
+            Ok(Effect::Nothing) => return Applied::Unchanged(self.version),
+            Ok(Effect::Noted) => {}
+            Ok(Effect::Basis) => {
+                self.basis = version;
+                if let Some(record) = steered.and_then(|service| self.services.get_mut(&service)) {
+                    record.basis = version;
+                }
+                if let Some(record) = base.and_then(|base| self.bases.get_mut(&base)) {
+                    record.basis = version;
+                }
+            }
+        }
+        self.version = version;
+        Applied::Done(version)
+    }
+}

@@ -1,0 +1,84 @@
+use icefield_api::{FullDisk, NodeCondition, NodeConditionKind, runaway_words};
+use icefield_pki::{Identity};
+use icefield_spec::{Millis, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use crate::count::{count};
+use crate::state::specs::precondition::{span};
+
+/// The begin or the end of a machine's trouble.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum NodeConditionEvent {
+    /// The machine does not answer.
+    Silent,
+    /// The machine answers again.
+    Answers {
+        /// The time for which it was silent.
+        #[serde(with = "icefield_spec::plain_millis")]
+        after: Millis,
+    },
+    /// The machine's disk is nearly full.
+    FullDisk(FullDisk),
+    /// The disk has space again.
+    FreeDisk,
+    /// The machine's certificate expires soon.
+    OldCertificate {
+        /// The time that is left.
+        #[serde(with = "icefield_spec::plain_millis")]
+        left: Millis,
+    },
+    /// The certificate was renewed after all.
+    Renewed,
+    /// The machine's clock runs at another rate than its server's.
+    RunawayClock {
+        /// The parts per million by which it gains.
+        ppm: i32,
+    },
+    /// The clock has the right rate again.
+    SteadyClock,
+}
+
+impl NodeConditionEvent {
+    /// Describes a trouble that is recorded at `at`.
+    pub(in crate::state) fn begun(trouble: &NodeCondition, at: Timestamp) -> Self {
+        match &trouble.kind {
+            NodeConditionKind::Silent => Self::Silent,
+            NodeConditionKind::FullDisk(disk) => Self::FullDisk(disk.clone()),
+            NodeConditionKind::OldCertificate { ends } => Self::OldCertificate { left: *ends - at },
+            NodeConditionKind::RunawayClock { ppm } => Self::RunawayClock { ppm: *ppm },
+        }
+    }
+
+    /// Describes the end of a trouble at `at`.
+    pub(in crate::state) fn ended(trouble: &NodeCondition, at: Timestamp) -> Self {
+        match trouble.kind {
+            NodeConditionKind::Silent => Self::Answers { after: at - trouble.since },
+            NodeConditionKind::FullDisk(_) => Self::FreeDisk,
+            NodeConditionKind::OldCertificate { .. } => Self::Renewed,
+            NodeConditionKind::RunawayClock { .. } => Self::SteadyClock,
+        }
+    }
+
+    pub(super) fn message(&self, machine: &Identity) -> String {
+        match self {
+            Self::Silent => "does not answer".into(),
+            Self::Answers { after } => format!("answers again, after {}", span(*after)),
+            Self::FullDisk(disk) => {
+                let until = match machine {
+                    Identity::Server(_) => "takes no changes",
+                    Identity::Node(_) => "gets no new replicas",
+                };
+                format!("its disk is nearly full ({disk}): it {until} until there is space")
+            }
+            Self::FreeDisk => "its disk has space again".into(),
+            Self::OldCertificate { left } => match left.get() / (24 * 3_600_000) {
+                0 => "its certificate was not renewed, and ends within a day".into(),
+                days => format!("its certificate was not renewed, and ends in {}", count(days, "day")),
+            },
+            Self::Renewed => "its certificate is renewed".into(),
+            Self::RunawayClock { ppm } => format!("its clock {}; leases allow for 2%", runaway_words(*ppm)),
+            Self::SteadyClock => "its clock keeps pace again".into(),
+        }
+    }
+}

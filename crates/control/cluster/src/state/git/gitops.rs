@@ -1,0 +1,122 @@
+//! The branches that the cluster follows. The git endpoints of the servers take turns in fetching and applying them.
+
+use icefield_api::{Follow, FollowRequest, FollowStatus, RoundStep, Turn};
+use icefield_spec::{StackName, Name, Timestamp};
+
+use crate::state::{Effect, GitRejection, State};
+
+impl State {
+    /// Returns the branch that a stack follows; `None` names the fleet's.
+    pub fn follow_of(&self, stack: Option<&StackName>) -> Option<&FollowStatus> {
+        self.follows.iter().find(|status| status.stack.as_ref() == stack)
+    }
+
+    /// Begins, changes or ends the following of a branch, with the rights of `user`.
+    pub(in crate::state) fn set_follow(
+        &mut self,
+        at: Timestamp,
+        user: Option<Name>,
+        FollowRequest { stack, follow }: FollowRequest,
+    ) -> Result<Effect, GitRejection> {
+        let before = self.follow_of(stack.as_ref());
+        if before.is_none() && follow.is_none() {
+            return Err(GitRejection::NotFollowed(stack));
+        }
+        let team = stack.as_ref().map(StackName::team);
+        let of_team = self.follows.iter().filter(|other| other.stack.as_ref().map(StackName::team) == team);
+        let limit = self.spec.as_ref().map(|spec| spec.push_policy()).unwrap_or_default().stacks;
+        if before.is_none() && team.is_some() && of_team.count() >= limit as usize {
+            return Err(GitRejection::Stacks { limit });
+        }
+        self.follows.retain(|status| status.stack != stack);
+        // A round that is under way loses its turn, and so applies nothing more.
+        self.follows.extend(follow.map(|follow| FollowStatus {
+            stack,
+            follow,
+            user,
+            due: at,
+            turn: None,
+            report: None,
+        }));
+        self.follows.sort_by(|a, b| a.stack.cmp(&b.stack));
+        Ok(Effect::Noted)
+    }
+
+    /// Takes a step of a round.
+    pub(in crate::state) fn step_round(&mut self, at: Timestamp, step: RoundStep) -> Result<Effect, GitRejection> {
+        let status = self.follows.iter_mut().find(|status| match &step {
+            RoundStep::Wake { hook } => status.follow.hook == *hook,
+            RoundStep::Claim { stack, .. } | RoundStep::Report { stack, .. } => {
+                status.stack == *stack
+            }
+        });
+        let status = status.ok_or(GitRejection::LostTurn)?;
+        let holder = status.turn.filter(|turn| turn.until > at).map(|turn| turn.id);
+        match step {
+            RoundStep::Wake { .. } if status.due <= at => return Ok(Effect::Nothing),
+            RoundStep::Wake { .. } => status.due = at,
+            RoundStep::Claim { turn, .. } => {
+                match holder {
+                    Some(holder) if holder == turn => {}
+                    // The next round is planned now, so that a webhook during this one is not forgotten.
+                    None if status.due <= at || status.turn.is_some() => {
+                        status.due = at + status.follow.every.max(Follow::OFTEN)
+                    }
+                    _ => return Err(GitRejection::LostTurn),
+                }
+                status.turn = Some(Turn { id: turn, until: at + Turn::LEASE });
+            }
+            RoundStep::Report { turn, report, .. } if holder == Some(turn) => {
+                status.turn = None;
+                status.report = Some(report)
+            }
+            RoundStep::Report { .. } => return Err(GitRejection::LostTurn),
+        }
+        Ok(Effect::Noted)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use icefield_api::{FollowOutcome, FollowReport};
+    use icefield_spec::Revision;
+    use serde_json::json;
+
+    use super::*;
+    use crate::state::sample::{Sample, time};
+    use crate::state::{Applied, Command};
+
+    #[test]
+    fn one_server_at_a_time_carries_out_a_round_and_no_webhook_is_lost() {
+        let mut sample = Sample::default();
+        let hook = Revision::of("secret");
+        let follow =
+            json!({"url": "https://a.example/r", "branch": "main", "every": "60s", "heal": true, "hook": hook});
+        let request = FollowRequest { stack: None, follow: serde_json::from_value(follow).unwrap() };
+        sample.done(Command::Follow { at: time(0), user: None, change: request });
+        let mut works =
+            |at, step| !matches!(sample.command(Command::Round { at: time(at), step }), Applied::Refused(_));
+        let claim = |turn| RoundStep::Claim { stack: None, turn };
+        let report = |turn| {
+            let outcome = FollowOutcome::InSync;
+            let details = Vec::new();
+            let report = FollowReport {
+                at: time(0),
+                outcome,
+                fetched: None,
+                applied: None,
+                compared: None,
+                details,
+                failures: 0,
+                recommended: None,
+            };
+            RoundStep::Report { stack: None, turn, report }
+        };
+        assert!(works(1, claim(1)) && !works(2, claim(2)) && works(3, report(1)));
+        assert!(!works(4, claim(2)), "it is not due");
+        assert!(!works(5, RoundStep::Wake { hook: Revision::of("guess") }));
+        assert!(works(5, RoundStep::Wake { hook }) && works(6, claim(2)));
+        assert!(works(7, RoundStep::Wake { hook }) && works(8, report(2)) && works(9, claim(3)));
+        assert!(works(30_000, claim(4)) && !works(30_001, report(3)), "a dead server's round is taken over");
+    }
+}

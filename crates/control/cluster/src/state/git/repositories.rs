@@ -1,0 +1,223 @@
+//! The git repositories that the cluster keeps: their branches, and the names of the packages with their objects.
+//!
+//! Pushes to a repository wait in its queue, whichever servers they have reached. Only the first one may change it.
+
+use std::sync::Arc;
+
+use icefield_api::{BranchName, BranchTrial, CommitId, Stack, Repository, RepositoryChange, RepositoryStep, StoredPack, Turn};
+use icefield_spec::{Bytes, StackName, PushPolicy, RepositoryName, Spec, Timestamp};
+
+use crate::state::{Command, Effect, GitRejection, State};
+
+/// The most pushes that wait for one repository.
+const QUEUE: usize = 64;
+/// The most branches of a repository.
+const BRANCHES: usize = 1_000;
+
+impl State {
+    /// Carries out a step of a push by the user `by`.
+    pub(in crate::state) fn change_repository(
+        &mut self,
+        at: Timestamp,
+        name: RepositoryName,
+        by: &str,
+        RepositoryChange { turn, step }: RepositoryChange,
+    ) -> Result<Effect, GitRejection> {
+        let before = self.repositories.get(&name).map(|repository| Repository::clone(repository));
+        let mut repository = before.clone().unwrap_or_default();
+        repository.queue.retain(|waiting| waiting.until > at);
+        let place = repository.queue.iter().position(|waiting| waiting.id == turn);
+        let lease = Turn { id: turn, until: at + Turn::LEASE };
+        let policy = self.spec.as_ref().map(|spec| spec.push_policy()).unwrap_or_default();
+        match (step, place) {
+            (RepositoryStep::Enter | RepositoryStep::Renew, Some(place)) => repository.queue[place] = lease,
+            (RepositoryStep::Enter, None) if repository.queue.len() >= QUEUE => return Err(GitRejection::Crowded),
+            (RepositoryStep::Enter, None) => {
+                if is_abandoned(&repository, at) {
+                    self.check_repositories(at, by, &policy)?;
+                    repository = Repository { creator: by.to_owned(), ..Repository::default() };
+                }
+                repository.queue.push(lease);
+            }
+            (RepositoryStep::Leave, _) => {
+                repository.queue.retain(|waiting| waiting.id != turn);
+                repository.trial.take_if(|trial| trial.turn == turn && !self.is_in_force(&name, trial));
+            }
+            (RepositoryStep::Try { branch, environment, to }, Some(0)) => {
+                repository.trial = Some(BranchTrial { turn, branch, environment, to, since: self.version });
+            }
+            (RepositoryStep::Settle, None) => {
+                let trial = repository.trial.take_if(|trial| trial.turn == turn);
+                if let Some(trial) = trial.filter(|trial| self.is_in_force(&name, trial)) {
+                    move_branch(&mut repository, trial.branch, trial.to);
+                }
+            }
+            (RepositoryStep::Store { path, bytes, replaces, shallow }, Some(0)) => {
+                let used = self.stored_by(by, &name, &repository);
+                repository.packs.retain(|pack| !replaces && pack.path != path);
+                repository.packs.push(StoredPack { path, bytes, by: by.to_owned() });
+                repository.shallow = shallow;
+                let needed = self.stored_by(by, &name, &repository);
+                if needed > policy.storage.get() && needed > used {
+                    return Err(GitRejection::Storage { needed: Bytes::new(needed), limit: policy.storage });
+                }
+            }
+            (RepositoryStep::Move { branch, to }, Some(0)) => {
+                repository.trial = None;
+                move_branch(&mut repository, branch, to);
+                if repository.branches.len() > BRANCHES {
+                    return Err(GitRejection::Branches { limit: BRANCHES as u32 });
+                }
+            }
+            _ => return Err(GitRejection::LostTurn),
+        }
+        let after = Some(repository).filter(|repository| !is_abandoned(repository, at));
+        if after == before {
+            return Ok(Effect::Nothing);
+        }
+        self.repositories.retain(|other, repository| *other != name && !is_abandoned(repository, at));
+        self.repositories.extend(after.map(|repository| (name, Arc::new(repository))));
+        Ok(Effect::Noted)
+    }
+
+    /// Returns true if a trial has put its commit in force, or has removed its stack.
+    fn is_in_force(&self, name: &RepositoryName, trial: &BranchTrial) -> bool {
+        match self.releases.of(&stack_of(name, trial)).first() {
+            Some(release) => trial.to.is_some() && release.commit == trial.to && release.entry.version > trial.since,
+            None => trial.to.is_none(),
+        }
+    }
+
+    /// Returns the command that takes back what an interrupted push has put in force; `None` if there is nothing to take back, or
+    /// no way. A rollback and a deletion are not taken back.
+    pub(crate) fn undo_trial(&self, name: &RepositoryName, trial: &BranchTrial, at: Timestamp) -> Option<Command> {
+        let stack = stack_of(name, trial);
+        let before = self.releases.of(&stack).get(1);
+        if trial.to.is_none() || !self.is_in_force(name, trial) || before.is_some_and(|before| before.withdrawn) {
+            return None;
+        }
+        let nothing = Arc::new(Spec::empty(self.spec.as_ref()?.cluster.clone()));
+        let spec = before.map_or(nothing, |before| Arc::clone(&before.spec));
+        let whole = self.with_part(Some(&stack), Spec::clone(&spec)).ok()?;
+        let (commit, variables) =
+            before.map(|before| (before.commit.clone(), before.variables.clone())).unwrap_or_default();
+        let stack = Stack { name: stack, commit, variables, withdraws: true };
+        whole.validate_change_of(Some(&stack.name)).is_empty().then_some(Command::Declare {
+            at,
+            stack,
+            spec,
+            expect: None,
+        })
+    }
+
+    /// Refuses one more repository of the user `by`.
+    fn check_repositories(&self, at: Timestamp, by: &str, policy: &PushPolicy) -> Result<(), GitRejection> {
+        let own = self.repositories.values().filter(|other| other.creator == by && !is_abandoned(other, at));
+        match own.count() < policy.repositories as usize {
+            true => Ok(()),
+            false => Err(GitRejection::Repositories { limit: policy.repositories }),
+        }
+    }
+
+    /// Returns the bytes that the user `by` takes up if the repository `name` is `changed`.
+    fn stored_by(&self, by: &str, name: &RepositoryName, changed: &Repository) -> u64 {
+        let others = self.repositories.iter().filter(|(other, _)| *other != name).map(|(_, other)| &**other);
+        let packs = others.chain([changed]).flat_map(|repository| &repository.packs);
+        packs.filter(|pack| pack.by == by).fold(0, |sum, pack| sum.saturating_add(pack.bytes))
+    }
+}
+
+fn stack_of(repository: &RepositoryName, trial: &BranchTrial) -> StackName {
+    StackName { repository: repository.clone(), branch: trial.environment.clone() }
+}
+
+fn move_branch(repository: &mut Repository, branch: BranchName, to: Option<CommitId>) {
+    match to {
+        Some(commit) => repository.branches.insert(branch, commit),
+        None => repository.branches.remove(&branch),
+    };
+}
+
+/// True if a repository has no branch, and no push that could create one.
+fn is_abandoned(repository: &Repository, at: Timestamp) -> bool {
+    repository.branches.is_empty()
+        && repository.trial.is_none()
+        && repository.queue.iter().all(|waiting| waiting.until <= at)
+}
+
+#[cfg(test)]
+mod tests {
+    use icefield_spec::StorePath;
+
+    use super::*;
+    use crate::state::Applied;
+    use crate::state::sample::{Sample, spec, time};
+
+    fn step(
+        sample: &mut Sample,
+        at: u64,
+        (name, by): (&str, &str),
+        turn: u64,
+        step: RepositoryStep,
+    ) -> Result<(), String> {
+        let name = name.parse().unwrap();
+        let by = by.to_owned();
+        let change = RepositoryChange { turn, step };
+        match sample.command(Command::Repository { at: time(at), name, by, change }) {
+            Applied::Refused(refusal) => Err(refusal.to_string()),
+            _ => Ok(()),
+        }
+    }
+
+    fn move_main(digit: Option<&str>) -> RepositoryStep {
+        RepositoryStep::Move {
+            branch: "main".parse().unwrap(),
+            to: digit.map(|digit| digit.repeat(40).parse().unwrap()),
+        }
+    }
+
+    fn store(letter: &str, bytes: u64, replaces: bool) -> RepositoryStep {
+        let path = format!("{}/{}-{}", StorePath::PACKAGES, letter.repeat(32), letter.repeat(20)).parse().unwrap();
+        RepositoryStep::Store { path, bytes, replaces, shallow: Default::default() }
+    }
+
+    #[test]
+    fn only_the_first_push_moves_a_branch_and_a_dead_one_loses_its_place() {
+        let sample = &mut Sample::default();
+        let shop = ("shop", "user sam");
+        for turn in [1, 2, 3, 1] {
+            step(sample, 0, shop, turn, RepositoryStep::Enter).unwrap();
+        }
+        assert!(step(sample, 1, shop, 2, move_main(Some("2"))).is_err());
+        step(sample, 1, shop, 1, move_main(Some("1"))).unwrap();
+        step(sample, 15_000, shop, 3, RepositoryStep::Renew).unwrap();
+        step(sample, 15_000, shop, 2, RepositoryStep::Renew).unwrap();
+        assert!(step(sample, 21_000, shop, 1, RepositoryStep::Renew).is_err());
+        assert!(step(sample, 21_000, shop, 1, move_main(Some("1"))).is_err());
+        assert!(step(sample, 21_000, shop, 3, move_main(Some("3"))).is_err());
+        step(sample, 21_000, shop, 2, move_main(None)).unwrap();
+        step(sample, 21_000, shop, 2, RepositoryStep::Leave).unwrap();
+        step(sample, 21_000, shop, 3, RepositoryStep::Leave).unwrap();
+        assert!(sample.state.repositories.is_empty(), "it goes with its last branch");
+    }
+
+    #[test]
+    fn each_user_has_a_quota() {
+        let mut fleet = spec(&["n1"], &[]);
+        fleet.push = Some(Box::new(PushPolicy { repositories: 2, storage: Bytes::new(100), ..PushPolicy::default() }));
+        let sample = &mut Sample::with(&["n1"], &fleet);
+        for name in ["shop", "shop/blog"] {
+            step(sample, 0, (name, "user sam"), 1, RepositoryStep::Enter).unwrap();
+            step(sample, 0, (name, "user sam"), 1, store("a", 40, false)).unwrap();
+        }
+        assert!(
+            step(sample, 0, ("shop/more", "user sam"), 1, RepositoryStep::Enter)
+                .unwrap_err()
+                .contains("2 repositories")
+        );
+        step(sample, 0, ("shop/more", "user kim"), 1, RepositoryStep::Enter).unwrap();
+        assert!(step(sample, 0, ("shop", "user sam"), 1, store("b", 40, false)).unwrap_err().contains("quota"));
+        step(sample, 0, ("shop", "user sam"), 1, store("b", 60, true)).unwrap();
+        assert_eq!(sample.state.packages().len(), 2);
+    }
+}

@@ -1,0 +1,4 @@
+//! Jobs and their runs.
+
+pub(super) mod record;
+pub(super) mod step;

@@ -1,0 +1,124 @@
+use icefield_api::{NodeCondition, NodeConditionKind};
+use icefield_pki::{Identity};
+use icefield_spec::{Name, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use crate::state::event::{EventDetails, NodeConditionEvent};
+use crate::state::{Effect, State};
+
+/// The troubles of machines, sorted by machine. Each machine has at most one of each kind.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct NodeConditions(Vec<NodeCondition>);
+
+/// A change of a recorded trouble.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum NodeConditionStep {
+    /// The trouble has begun.
+    Begin,
+    /// The trouble is over.
+    End,
+    /// The machine no longer belongs to the cluster, so there is no event for the end.
+    Forget,
+}
+
+impl NodeConditions {
+    /// Sorts troubles by machine.
+    pub fn new(mut troubles: Vec<NodeCondition>) -> Self {
+        troubles.sort_by(|a, b| a.machine.cmp(&b.machine));
+        Self(troubles)
+    }
+
+    /// Returns true if there are no troubles.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns all troubles, sorted by machine.
+    pub fn all(&self) -> &[NodeCondition] {
+        &self.0
+    }
+
+    /// Returns the machine's trouble of this kind.
+    pub fn find(&self, machine: &Identity, kind: &NodeConditionKind) -> Option<&NodeCondition> {
+        self.of(machine).find(|trouble| trouble.kind.is_like(kind))
+    }
+
+    /// Returns true if the disk of the node is nearly full, so that it takes no new replicas.
+    pub fn has_full_disk(&self, node: &Name) -> bool {
+        let machine = Identity::Node(node.clone());
+        self.of(&machine).any(|trouble| matches!(trouble.kind, NodeConditionKind::FullDisk(_)))
+    }
+
+    fn of(&self, machine: &Identity) -> impl Iterator<Item = &NodeCondition> {
+        let first = self.0.partition_point(|trouble| trouble.machine < *machine);
+        let last = self.0.partition_point(|trouble| trouble.machine <= *machine);
+        self.0[first..last].iter()
+    }
+}
+
+impl State {
+    /// Records the begin or the end of a trouble.
+    pub(in crate::state) fn trouble(&mut self, at: Timestamp, trouble: NodeCondition, step: NodeConditionStep) -> Effect {
+        let NodeConditions(all) = &mut self.troubles;
+        let same = |one: &NodeCondition| one.machine == trouble.machine && one.kind.is_like(&trouble.kind);
+        let event = match (all.iter().position(same), step) {
+            (None, NodeConditionStep::Begin) => {
+                let place = all.partition_point(|one| one.machine <= trouble.machine);
+                all.insert(place, trouble.clone());
+                Some(NodeConditionEvent::begun(&trouble, at))
+            }
+            (Some(place), NodeConditionStep::End) => Some(NodeConditionEvent::ended(&all.remove(place), at)),
+            (Some(place), NodeConditionStep::Forget) => {
+                all.remove(place);
+                None
+            }
+            _ => return Effect::Nothing,
+        };
+        if let Some(event) = event {
+            self.log(at, EventDetails::Trouble { machine: trouble.machine.clone(), event });
+        }
+        match (&trouble.machine, &trouble.kind) {
+            (Identity::Node(_), NodeConditionKind::FullDisk(_)) => Effect::Basis,
+            _ => Effect::Noted,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use icefield_api::FullDisk;
+
+    use super::*;
+    use crate::state::sample::{Sample, name, spec, time};
+    use crate::state::{Applied, Command};
+
+    fn trouble(machine: &str, kind: NodeConditionKind, since: Timestamp) -> NodeCondition {
+        NodeCondition { machine: machine.parse().unwrap(), since, kind }
+    }
+
+    #[test]
+    fn each_is_told_of_once_when_it_comes_and_when_it_goes() {
+        let mut sample = Sample::with(&["n1"], &spec(&["n1"], &[]));
+        let full = NodeConditionKind::FullDisk(FullDisk::new(5 << 20, "/data".as_ref()));
+        let step = |at, trouble: &NodeCondition, step| Command::Trouble { at, trouble: trouble.clone(), step };
+        let silent = trouble("server/s2", NodeConditionKind::Silent, time(1_000));
+        let disk = trouble("node/n1", full, time(2_000));
+        sample.done(step(time(6_000), &disk, NodeConditionStep::Begin));
+        assert_eq!(
+            sample.last_message(),
+            "its disk is nearly full (5 MiB free at /data): it gets no new replicas until there is space"
+        );
+        assert_eq!(sample.state.basis, sample.state.version, "placement depends on it");
+        sample.done(step(time(6_000), &silent, NodeConditionStep::Begin));
+        assert!(matches!(sample.command(step(time(7_000), &silent, NodeConditionStep::Begin)), Applied::Unchanged(_)));
+        assert!(sample.state.troubles.has_full_disk(&name("n1")) && !sample.state.troubles.has_full_disk(&name("s2")));
+        assert_eq!(sample.state.troubles.find(&silent.machine, &NodeConditionKind::Silent), Some(&silent));
+        sample.done(step(time(91_000), &silent, NodeConditionStep::End));
+        assert_eq!(sample.last_message(), "answers again, after 90 s");
+        sample.done(step(time(92_000), &disk, NodeConditionStep::Forget));
+        assert_eq!(sample.last_message(), "answers again, after 90 s", "a machine that is gone has no good news");
+        assert!(sample.state.troubles.is_empty());
+    }
+}

@@ -1,0 +1,65 @@
+//! The replacement of the replicas of an unreachable node before its lease has expired, and the way back.
+
+use std::collections::BTreeMap;
+
+use icefield_api::{StateVersion};
+use icefield_placement::{Assignment, Change, ChangeKind, ReplicaId};
+use icefield_spec::{Name, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use crate::state::event::{EventDetails, NodeEvent};
+use crate::state::{Effect, Rejection, State, Unknown};
+
+/// The replicas that were started elsewhere because their node is unreachable.
+///
+/// The node gets no plan meanwhile. So if it is only cut off for a moment, its replicas still run when they are taken back.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Evacuation {
+    /// The places that they had on the node.
+    pub replicas: BTreeMap<ReplicaId, Assignment>,
+}
+
+impl State {
+    /// Returns true if a command with these changes would be carried out.
+    pub(crate) fn allows(&self, changes: &[Change]) -> bool {
+        self.check(changes).is_ok()
+    }
+
+    /// Marks `node` as unreachable and carries out `changes`, which move replicas away from it.
+    pub(in crate::state) fn evacuate(
+        &mut self,
+        version: StateVersion,
+        (at, seen): (Timestamp, StateVersion),
+        node: Name,
+        changes: Vec<Change>,
+    ) -> Result<Effect, Rejection> {
+        self.nodes.get(&node).ok_or_else(|| Unknown::Node(node.clone()))?;
+        self.check_basis(seen)?;
+        self.check(&changes)?;
+        let leaves = |change: &&Change| matches!(&change.kind, ChangeKind::Move { from, .. } if *from == node);
+        let place = |change: &Change| Some((change.replica.clone(), self.placed.get(&change.replica)?.clone()));
+        let replicas = changes.iter().filter(leaves).filter_map(place).collect();
+        self.unreachable.insert(node.clone(), Evacuation { replicas });
+        self.log(at, EventDetails::Node { node, event: NodeEvent::Unreachable });
+        self.place(version, at, seen, changes)?;
+        Ok(Effect::Basis)
+    }
+
+    /// Ends the evacuation of `node` and carries out `changes`, which move replicas back to it.
+    pub(in crate::state) fn take_back(
+        &mut self,
+        version: StateVersion,
+        (at, seen): (Timestamp, StateVersion),
+        node: Name,
+        changes: Vec<Change>,
+    ) -> Result<Effect, Rejection> {
+        self.check_basis(seen)?;
+        self.check(&changes)?;
+        if self.unreachable.remove(&node).is_none() {
+            return Ok(Effect::Nothing);
+        }
+        self.log(at, EventDetails::Node { node, event: NodeEvent::Reachable });
+        self.place(version, at, seen, changes)?;
+        Ok(Effect::Basis)
+    }
+}

@@ -1,0 +1,60 @@
+//! The part of gateways and the mesh that reaches nodes without a rollout: routes, rules and secrets.
+
+use icefield_plan::{NodeConfig};
+use icefield_spec::{MeshTarget, Name, ServiceName, Spec};
+
+use crate::state::{SecretId, State};
+
+impl State {
+    /// Gives the gateways in `plan` the newest versions of their secrets. They are not in the spec, so a renewed certificate makes no
+    /// new version of it.
+    pub(in crate::state) fn plan_gateways(&self, plan: &mut NodeConfig) {
+        for (name, planned) in &mut plan.gateways {
+            let service = self.spec.as_ref().and_then(|spec| spec.services.get(name));
+            let issued = planned.gateway.acme(name).map(|(_, secret)| secret);
+            let newest = |secret: Name| {
+                let id = SecretId { namespace: service?.namespace.clone(), name: secret };
+                let (number, _) = self.secrets.newest(&id)?;
+                Some((id.name, number))
+            };
+            planned.secrets = planned.gateway.secret_names().into_iter().chain(issued).filter_map(newest).collect();
+        }
+    }
+
+    /// Returns the nodes that run a gateway of the applied spec, or of the spec `before` it.
+    pub(in crate::state) fn gateway_nodes(&self, before: Option<&Spec>) -> Vec<Name> {
+        let gateways = self.spec.as_deref().into_iter().chain(before).flat_map(Spec::gateways);
+        let replicas = gateways.flat_map(|(name, _)| self.placed.placement().service(name.as_str()));
+        replicas.map(|(_, assignment)| assignment.node.clone()).collect()
+    }
+
+    /// Returns the nodes whose part of the mesh may differ from what it was with the spec `before`.
+    pub(in crate::state) fn with_other_mesh(&self, before: Option<&Spec>) -> Vec<Name> {
+        let Some(spec) = self.spec.as_deref() else { return Vec::new() };
+        let mut names = spec.services.keys().chain(before.into_iter().flat_map(|before| before.services.keys()));
+        let part = |spec: &Spec, name| spec.mesh_member(name).map(|own| (MeshTarget::of(name, own), own.allow.clone()));
+        let partners = |spec: &Spec| -> Vec<(ServiceName, ServiceName)> {
+            let named = spec.services.iter().map(|(name, service)| (name, service.rules.talks_to.keys()));
+            named.flat_map(|(name, others)| others.map(move |other| (name.clone(), other.clone()))).collect()
+        };
+        let is_same = before.and_then(|before| before.mesh.as_ref()) == spec.mesh.as_ref()
+            && (spec.mesh.is_none() || names.all(|name| part(spec, name) == before.and_then(|old| part(old, name))))
+            && (spec.mesh.is_none() || before.map(partners) == Some(partners(spec)));
+        if is_same { Vec::new() } else { self.nodes.keys().cloned().collect() }
+    }
+
+    /// Returns the gateways that use a secret. Those that Envoy serves get no secrets from the cluster.
+    pub(in crate::state) fn gateways_with(&self, id: &SecretId) -> Vec<ServiceName> {
+        let services = self.spec.iter().flat_map(|spec| &spec.services);
+        let users = services.filter(|(name, service)| {
+            let Some(gateway) = service.gateway.as_ref() else {
+                return false;
+            };
+            if !service.daemon || service.namespace != id.namespace {
+                return false;
+            }
+            gateway.secret_names().contains(&id.name) || gateway.acme(name).is_some_and(|(_, own)| own == id.name)
+        });
+        users.map(|(name, _)| name.clone()).collect()
+    }
+}

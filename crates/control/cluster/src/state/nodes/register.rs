@@ -1,0 +1,128 @@
+use icefield_api::{Capacity};
+use icefield_plan::{GenerationNumber};
+use icefield_spec::{FleetNode, Machine, Name, Size, Timestamp};
+
+use crate::state::event::{EventDetails, NodeEvent};
+use crate::state::{Effect, NodeRecord, State};
+
+/// The facts that an agent registers its node with.
+#[derive(Debug)]
+pub(in crate::state) struct NodeFacts {
+    pub(in crate::state) address: String,
+    pub(in crate::state) api: String,
+    pub(in crate::state) capacity: Capacity,
+    pub(in crate::state) drivers: Vec<String>,
+    pub(in crate::state) started: Timestamp,
+}
+
+impl State {
+    /// Returns the CPU and memory that a node has for replicas: as declared, or else as its agent has reported.
+    pub fn node_size(&self, node: &FleetNode<'_>) -> Size {
+        let machine = node.machine;
+        let Some(record) = self.nodes.get(&node.name) else { return Size { cpu: machine.cpu, memory: machine.memory } };
+        Size {
+            cpu: if machine.detect_cpu { record.capacity.cpu } else { machine.cpu },
+            memory: if machine.detect_memory { Machine::usable_memory(record.capacity.memory) } else { machine.memory },
+        }
+    }
+
+    /// Records the facts of a node.
+    pub(in crate::state) fn register(&mut self, at: Timestamp, node: Name, facts: NodeFacts) -> Effect {
+        let NodeFacts { address, api, capacity, drivers, started } = facts;
+        let event = match self.nodes.get_mut(&node) {
+            None => {
+                let record = NodeRecord {
+                    address,
+                    api,
+                    capacity,
+                    drivers,
+                    started,
+                    lost: false,
+                    removed: false,
+                    cordoned: false,
+                    draining: false,
+                    clock: None,
+                    generation: GenerationNumber::NONE,
+                    hash: None,
+                };
+                self.nodes.insert(node.clone(), record);
+                NodeEvent::Joined
+            }
+            Some(record) => {
+                let again = std::mem::take(&mut record.removed);
+                let same = record.address == address
+                    && record.api == api
+                    && record.capacity == capacity
+                    && record.drivers == drivers;
+                if same && !again && record.started == started {
+                    return Effect::Nothing;
+                }
+                let moved = record.address != address;
+                // A lost node is not back yet: its replicas must be known first.
+                record.lost &= !again;
+                record.address = address;
+                record.api = api;
+                record.capacity = capacity;
+                record.drivers = drivers;
+                record.started = started;
+                match (again, moved, same) {
+                    (true, ..) => NodeEvent::Rejoined,
+                    (false, true, _) => NodeEvent::Moved { address: record.address.clone() },
+                    (false, false, false) => NodeEvent::Changed,
+                    (false, false, true) => NodeEvent::AgentRestarted,
+                }
+            }
+        };
+        // Other nodes copy volumes from the URL of its agent.
+        let moving = self.moving_nodes();
+        self.refresh(moving.iter().chain([&node]));
+        self.log(at, EventDetails::Node { node, event });
+        Effect::Basis
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use icefield_api::NodeAction;
+
+    use crate::state::sample::{Sample, name, spec, time};
+    use crate::state::{Applied, Command};
+
+    #[test]
+    fn the_same_facts_again_change_nothing() {
+        let mut sample = Sample::with(&["n1"], &spec(&["n1"], &[]));
+        let version = sample.state.version;
+        assert_eq!(sample.register("n1", "10.0.0.1"), Applied::Unchanged(version));
+        assert_eq!(sample.state.version, version);
+    }
+
+    #[test]
+    fn another_address_is_a_new_generation() {
+        let mut sample = Sample::with(&["n1"], &spec(&["n1"], &[]));
+        sample.register("n1", "10.9.9.9");
+        assert_eq!(sample.generation("n1"), 2);
+        assert_eq!(sample.state.node_config(&name("n1")).unwrap().plan.address, "10.9.9.9");
+        assert_eq!(sample.last_message(), "has the address 10.9.9.9 now");
+    }
+
+    #[test]
+    fn a_lost_node_that_registers_is_still_to_show_what_it_has() {
+        let mut sample = Sample::with(&["n1"], &spec(&["n1"], &[]));
+        sample.done(Command::Lease { at: time(1), node: name("n1"), lost: true, reason: "silent".into() });
+        sample.register("n1", "10.0.0.9");
+        assert!(sample.state.nodes["n1"].lost);
+        assert_eq!(sample.last_message(), "has the address 10.0.0.9 now");
+    }
+
+    #[test]
+    fn a_removed_node_that_registers_goes_on_where_it_was() {
+        let mut sample = Sample::with(&["n1"], &spec(&["n1"], &[]));
+        sample.register("n1", "10.9.9.9");
+        let number = sample.generation("n1");
+        sample.done(Command::Node { at: time(1), node: name("n1"), action: NodeAction::ForceRemove });
+        sample.register("n1", "10.0.0.1");
+        let record = &sample.state.nodes["n1"];
+        assert!(!record.lost && !record.removed);
+        assert_eq!((sample.last_message().as_str(), record.generation.get()), ("joined again", number + 1));
+    }
+}

@@ -1,0 +1,208 @@
+//! Restarts: new processes for replicas that keep their revision, their node and their volumes.
+
+use std::collections::BTreeSet;
+
+use icefield_api::{RolloutPhase, RolloutState, StateVersion};
+use icefield_placement::{ReplicaId};
+use icefield_plan::{NodeConfig};
+use icefield_spec::{ReplicaIndex, ServiceName, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use crate::state::event::{EventDetails, PlacementEvent, RolloutEvent};
+use crate::state::{Effect, Rejection, RestartRejection, RolloutSubject, ServiceRecord, State, Unknown};
+
+/// A restart of all replicas of a service. It proceeds like a rollout, and is kept in the record of the last rollout,
+/// which is over.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Restart {
+    /// The time when that rollout ended.
+    pub ended: Option<Timestamp>,
+}
+
+impl State {
+    /// Returns the number of `replica`'s last restart for its agent; 0 if it was not restarted.
+    pub(crate) fn restart_of(&self, replica: &ReplicaId) -> u64 {
+        let restart = self.services.get(&replica.service).and_then(|record| record.restarts.get(&replica.index));
+        restart.map_or(0, |version| version.get())
+    }
+
+    /// Writes the numbers of the replicas' last restarts into `plan`.
+    pub(in crate::state) fn plan_restarts(&self, plan: &mut NodeConfig) {
+        for (id, replica) in &mut plan.replicas {
+            replica.restart = self.restart_of(id);
+        }
+    }
+
+    /// Drops the restart of a replica that is placed, because it gets a new process anyway.
+    pub(in crate::state) fn forget_restart(&mut self, replica: &ReplicaId) {
+        if let Some(record) = self.services.get_mut(&replica.service) {
+            record.restarts.remove(&replica.index);
+            if record.rollout.restart.is_some() {
+                record.rollout.advanced.insert(replica.index);
+            }
+        }
+    }
+
+    /// Starts a restart of all replicas of a service.
+    pub(in crate::state) fn restart(&mut self, at: Timestamp, service: &ServiceName) -> Result<Effect, Rejection> {
+        let placed = self.placed.placement().service(service.as_str()).count();
+        self.check_restart(service)?;
+        let declared = self.spec.as_ref().and_then(|spec| spec.services.get(service));
+        if declared.is_some_and(|declared| !declared.daemon && declared.replicas == 0) {
+            return Err(RestartRejection::NoReplicas { service: service.clone() }.into());
+        }
+        if placed == 0 {
+            return Err(RestartRejection::NonePlaced { service: service.clone() }.into());
+        }
+        let record = self.services.get_mut(service).ok_or_else(|| Unknown::Service(service.clone()))?;
+        check_rollout(service, record)?;
+        record.rollout.begin_restart(at);
+        let event = RolloutEvent::RestartStarted { replicas: placed as u64 };
+        self.log(at, EventDetails::Rollout { subject: RolloutSubject::Service(service.clone()), event });
+        Ok(Effect::Basis)
+    }
+
+    /// Restarts one replica at once, even during a rollout.
+    pub(in crate::state) fn restart_replica(
+        &mut self,
+        version: StateVersion,
+        at: Timestamp,
+        service: &ServiceName,
+        index: ReplicaIndex,
+    ) -> Result<Effect, Rejection> {
+        let replica = ReplicaId::new(service.clone(), index);
+        self.check_restart(service)?;
+        let Some(assignment) = self.placed.get(&replica) else {
+            return Err(RestartRejection::NotPlaced { replica }.into());
+        };
+        let event = PlacementEvent::Restarted { node: assignment.node.clone() };
+        self.renew(version, at, service, &[index]);
+        self.log(at, EventDetails::Placement { replica, event });
+        Ok(Effect::Basis)
+    }
+
+    /// Asks the agents of these replicas to replace their processes; `version` becomes the number of the restart.
+    pub(in crate::state) fn renew(
+        &mut self,
+        version: StateVersion,
+        at: Timestamp,
+        service: &ServiceName,
+        indexes: &[ReplicaIndex],
+    ) {
+        let mut nodes = BTreeSet::new();
+        for index in indexes {
+            let replica = ReplicaId::new(service.clone(), *index);
+            let Some(assignment) = self.placed.get(&replica) else { continue };
+            nodes.insert(assignment.node.clone());
+            self.placed.date(&replica, at);
+            if let Some(record) = self.services.get_mut(service) {
+                record.restarts.insert(*index, version);
+            }
+        }
+        self.refresh(&nodes);
+    }
+
+    /// Refuses to restart a service that is no longer declared.
+    fn check_restart(&self, service: &ServiceName) -> Result<(), RestartRejection> {
+        if !self.spec.as_ref().is_some_and(|spec| spec.services.contains_key(service)) {
+            return Err(RestartRejection::Undeclared { service: service.clone() });
+        }
+        Ok(())
+    }
+}
+
+/// Refuses to restart a service whose last rollout is not over.
+fn check_rollout(service: &ServiceName, record: &ServiceRecord) -> Result<(), RestartRejection> {
+    let rollout = &record.rollout;
+    let service = service.clone();
+    Err(match rollout.state {
+        RolloutState::Done | RolloutState::RolledBack => return Ok(()),
+        _ if rollout.restart.is_some() => RestartRejection::UnderWay { service },
+        RolloutState::Failed | RolloutState::Superseded => RestartRejection::RolloutFailed { service },
+        _ if rollout.paused.is_some() => RestartRejection::RolloutPaused { service },
+        _ if rollout.phase == RolloutPhase::Held => RestartRejection::RolloutHeld { service },
+        _ => RestartRejection::RollingOut { service },
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use icefield_api::RolloutAction;
+
+    use super::*;
+    use crate::state::sample::{Sample, name, refusal, replica, revision, spec, time};
+    use crate::state::{Command, RolloutStep};
+
+    fn settled() -> Sample {
+        let mut sample = Sample::with(&["n1", "n2"], &spec(&["n1", "n2"], &[("web", "a", 2)]));
+        sample.place("web/0", "n1");
+        sample.place("web/1", "n2");
+        sample.step("a", RolloutStep::Finish);
+        sample
+    }
+
+    fn steer(action: RolloutAction) -> Command {
+        Command::Steer { at: time(90), service: name("web"), action }
+    }
+
+    fn planned(sample: &Sample, node: &str, text: &str) -> u64 {
+        let generation = sample.state.node_config(&name(node)).unwrap();
+        assert_eq!(generation.hash, generation.plan.hash());
+        generation.plan.replicas[&replica(text)].restart
+    }
+
+    #[test]
+    fn one_replica_is_restarted_at_once_and_no_other_node_hears_of_it() {
+        let mut sample = settled();
+        let before = (sample.generation("n1"), sample.generation("n2"));
+        sample.done(steer(RolloutAction::RestartReplica(ReplicaIndex::new(1))));
+        assert_eq!((sample.generation("n1"), sample.generation("n2")), (before.0, before.1 + 1));
+        assert_eq!(planned(&sample, "n1", "web/0"), 0);
+        assert_eq!(planned(&sample, "n2", "web/1"), sample.state.version.get());
+        assert_eq!(sample.last_message(), "restarted on n2: someone asked for it");
+        assert_eq!(sample.state.services["web"].rollout.state, RolloutState::Done);
+        let first = planned(&sample, "n2", "web/1");
+        sample.done(steer(RolloutAction::RestartReplica(ReplicaIndex::new(1))));
+        assert!(planned(&sample, "n2", "web/1") > first, "once more");
+        sample.remove("web/1");
+        sample.place("web/1", "n1");
+        assert_eq!(planned(&sample, "n1", "web/1"), 0, "its process is a new one there");
+        let refused = sample.command(steer(RolloutAction::RestartReplica(ReplicaIndex::new(7))));
+        assert_eq!(refusal(refused), "web/7 is on no node, so there is nothing to restart");
+    }
+
+    #[test]
+    fn a_restart_is_no_rollout_to_history_and_leaves_what_was_rolled_back_so() {
+        let mut sample = settled();
+        sample.apply(&spec(&["n1", "n2"], &[("web", "b", 2)]));
+        sample.step("b", RolloutStep::Fail { reason: "web/0 crashed".into() });
+        sample.step("a", RolloutStep::Finish);
+        let before = sample.state.services["web"].rollout.clone();
+        sample.done(steer(RolloutAction::Restart));
+        let record = &sample.state.services["web"];
+        assert_eq!(record.rollout.entry(None), before.entry(None));
+        sample.step("a", RolloutStep::Advance { indexes: vec![ReplicaIndex::new(0)] });
+        assert!(planned(&sample, "n1", "web/0") > 0 && planned(&sample, "n2", "web/1") == 0);
+        let again = sample.command(steer(RolloutAction::Restart));
+        assert!(refusal(again).contains("being restarted already"));
+        sample.step("a", RolloutStep::Advance { indexes: vec![ReplicaIndex::new(1)] });
+        sample.step("a", RolloutStep::Finish);
+        let record = &sample.state.services["web"];
+        assert_eq!((record.rollout.state, record.target), (RolloutState::RolledBack, revision("a")));
+        assert_eq!(record.rollout.message, "web/0 crashed");
+        assert_eq!(record.past.len(), 1);
+        assert_eq!(sample.last_message(), "restarted: 2 replicas");
+    }
+
+    #[test]
+    fn another_revision_takes_the_place_of_a_restart() {
+        let mut sample = settled();
+        sample.done(steer(RolloutAction::Restart));
+        sample.apply(&spec(&["n1", "n2"], &[("web", "b", 2)]));
+        let record = &sample.state.services["web"];
+        assert_eq!((record.rollout.restart, record.rollout.to), (None, revision("b")));
+        assert_eq!(record.past.back().unwrap().state, RolloutState::Done);
+        let refused = sample.command(steer(RolloutAction::Restart));
+        assert!(refusal(refused).contains("under way"));
+    }
+}

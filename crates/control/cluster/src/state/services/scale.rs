@@ -1,0 +1,242 @@
+//! Numbers of replicas that users have set without changing the file.
+//!
+//! They are written into the applied spec, so that placement, rollouts, quotas, discovery and views need not know of
+//! them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use icefield_api::{PlannedScale, Scale, StateVersion};
+use icefield_spec::{Service, ServiceName, Spec, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use crate::state::event::{EventDetails, SpecEvent};
+use crate::state::{Effect, Rejection, SpecRejection, State, Unknown};
+
+/// The services that are scaled. A scale lasts until a file is applied that declares another number than at the time of
+/// the scale.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Scales(BTreeMap<ServiceName, Scale>);
+
+impl Scales {
+    /// Returns true if no service is scaled.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the scale of `service`; `None` if the service has the number of its file.
+    pub fn get(&self, service: &ServiceName) -> Option<&Scale> {
+        self.0.get(service)
+    }
+
+    /// Returns the scales that last when `spec` is applied. It must have the numbers of its file.
+    pub(in crate::state) fn lasting(&self, spec: &Spec) -> Self {
+        let lasts = |(name, scale): &(&ServiceName, &Scale)| {
+            let service = spec.services.get(*name).filter(|service| !service.daemon);
+            service.is_some_and(|service| service.replicas == scale.declared)
+        };
+        Self(self.0.iter().filter(lasts).map(|(name, scale)| (name.clone(), scale.clone())).collect())
+    }
+
+    /// Returns `spec` with the numbers of its file instead of the scaled ones.
+    pub(in crate::state) fn taken_out(&self, spec: &Arc<Spec>) -> Arc<Spec> {
+        if self.is_empty() && !spec.services.values().any(Service::is_autoscaled) {
+            return Arc::clone(spec);
+        }
+        let mut spec = Spec::clone(spec);
+        spec.reset_autoscaled();
+        for (name, scale) in &self.0 {
+            if let Some(service) = spec.services.get_mut(name) {
+                service.replicas = scale.declared;
+            }
+        }
+        Arc::new(spec)
+    }
+
+    /// Returns the scales of the services in `spec`, each with the number of the file. `spec` must have the numbers of
+    /// its file.
+    pub fn planned(&self, spec: &Spec) -> Vec<PlannedScale> {
+        let planned = |(name, scale): (&ServiceName, &Scale)| {
+            let file = spec.services.get(name).filter(|service| !service.daemon)?.replicas;
+            Some(PlannedScale { service: name.clone(), scale: scale.clone(), file })
+        };
+        self.0.iter().filter_map(planned).collect()
+    }
+
+    /// Records `who` as the author of the scale of `service`.
+    pub(in crate::state) fn sign(&mut self, service: &ServiceName, who: &str) {
+        if let Some(scale) = self.0.get_mut(service) {
+            scale.by = Some(who.to_owned());
+        }
+    }
+}
+
+impl State {
+    /// Returns the applied spec with another number of replicas for `service`; `None` stands for the number in the
+    /// file.
+    ///
+    /// # Errors
+    /// The service does not exist, is a daemon, or is not scaled and so cannot go back to its file.
+    pub fn scaled_spec(&self, service: &ServiceName, replicas: Option<u32>) -> Result<Spec, Rejection> {
+        let mut spec = self.spec.as_deref().cloned().ok_or(Unknown::Spec)?;
+        let declared = spec.services.get_mut(service).ok_or_else(|| Unknown::Service(service.clone()))?;
+        if declared.daemon {
+            return Err(SpecRejection::ScaledDaemon { service: service.clone() }.into());
+        }
+        declared.replicas = match (replicas, self.scales.get(service)) {
+            (Some(replicas), _) => replicas,
+            (None, Some(scale)) => {
+                declared.autoscale.as_ref().map_or(scale.declared, |auto| auto.clamp(scale.replicas))
+            }
+            (None, None) if declared.autoscale.is_some() => declared.replicas,
+            (None, None) => {
+                let service = service.clone();
+                let replicas = declared.replicas;
+                return Err(SpecRejection::NotScaled { service, replicas }.into());
+            }
+        };
+        Ok(spec)
+    }
+
+    /// Sets the number of replicas of `service`; `None` stands for the number in the file.
+    pub(in crate::state) fn scale(
+        &mut self,
+        version: StateVersion,
+        at: Timestamp,
+        service: &ServiceName,
+        replicas: Option<u32>,
+    ) -> Result<Effect, Rejection> {
+        let spec = self.scaled_spec(service, replicas)?;
+        let number = |spec: &Spec| spec.services.get(service).map_or(0, |service| service.replicas);
+        let before = self.spec.as_deref().map_or(0, number);
+        let after = number(&spec);
+        let min = spec.services.get(service).and_then(|service| service.autoscale.as_ref()).map(|auto| auto.min);
+        let declared = min.or(self.scales.get(service).map(|scale| scale.declared)).unwrap_or(before);
+        // Any number of a person stops the autoscaler, even the one that the service has.
+        let is_reset = if min.is_some() { replicas.is_none() } else { after == declared };
+        if before == after && is_reset == self.scales.get(service).is_none() {
+            return Ok(Effect::Nothing);
+        }
+        let former = self.spec.clone();
+        let events = self.take_up(version, at, spec.resolve());
+        self.refresh(&self.with_other_mesh(former.as_deref()));
+        self.log_all(events);
+        if let Some(entry) = self.history.back_mut() {
+            entry.scaled_to = Some(after);
+            if before == after {
+                entry.changed = vec![service.clone()];
+            }
+        }
+        let event = if is_reset {
+            self.scales.0.remove(service);
+            match min {
+                Some(_) => SpecEvent::Unpinned { service: service.clone() },
+                None => SpecEvent::Unscaled { service: service.clone(), replicas: after },
+            }
+        } else {
+            self.scales.0.insert(service.clone(), Scale { replicas: after, declared, at, by: None });
+            SpecEvent::Scaled { service: service.clone(), from: before, to: after, declared }
+        };
+        self.log(at, EventDetails::Spec(event));
+        Ok(Effect::Basis)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::sample::{Sample, name, refusal, spec, time};
+    use crate::state::{Applied, Author, Command, Proposal};
+
+    fn web(replicas: u32) -> Spec {
+        spec(&["n1"], &[("web", "a", replicas)])
+    }
+
+    fn scale(sample: &mut Sample, replicas: Option<u32>) -> Applied {
+        sample.command(Command::Scale { at: time(7), service: name("web"), replicas })
+    }
+
+    fn replicas(sample: &Sample) -> u32 {
+        let replicas = sample.state.spec.as_ref().unwrap().services["web"].replicas;
+        assert_eq!(sample.state.services["web"].own(replicas).len(), replicas as usize);
+        replicas
+    }
+
+    #[test]
+    fn a_number_lasts_until_the_files_own_changes() {
+        let mut sample = Sample::with(&["n1"], &web(3));
+        assert!(matches!(scale(&mut sample, Some(5)), Applied::Done(_)));
+        assert_eq!(replicas(&sample), 5);
+        assert_eq!(sample.last_message(), "scaled from 3 to 5 replicas; its file says 3");
+        let again = Command::Apply { at: time(8), spec: Box::new(web(3)), expect: None };
+        assert!(matches!(sample.command(again), Applied::Unchanged(_)));
+        sample.apply(&spec(&["n1"], &[("web", "b", 3)]));
+        assert_eq!(replicas(&sample), 5, "another change of the file keeps it");
+        sample.apply(&web(4));
+        assert_eq!((replicas(&sample), sample.state.scales.is_empty()), (4, true));
+        sample.apply(&web(3));
+        assert_eq!(replicas(&sample), 3);
+    }
+
+    #[test]
+    fn a_file_that_comes_to_say_the_same_ends_it_too() {
+        let mut sample = Sample::with(&["n1"], &web(3));
+        scale(&mut sample, Some(5));
+        let same = Command::Apply { at: time(8), spec: Box::new(web(5)), expect: None };
+        assert!(matches!(sample.command(same), Applied::Unchanged(_)));
+        assert!(sample.state.scales.is_empty());
+        sample.apply(&web(3));
+        assert_eq!(replicas(&sample), 3);
+    }
+
+    #[test]
+    fn a_deployer_may_apply_while_a_service_of_others_is_scaled() {
+        let file = |version: &str| {
+            let mut spec = spec(&["n1"], &[("web", "a", 3), ("api", version, 1)]);
+            for (service, namespace) in [("web", "front"), ("api", "back")] {
+                spec.services.get_mut(service).unwrap().namespace = Some(name(namespace));
+            }
+            spec
+        };
+        let mut sample = Sample::with(&["n1"], &file("a"));
+        let mut by = |namespace: &str, command: Command| {
+            let author = Author {
+                at: time(1),
+                who: format!("user of-{namespace}"),
+                from: "::1".into(),
+                operation: "apply".into(),
+                subject: "/v1/apply".into(),
+                namespaces: [name(namespace)].into(),
+            };
+            sample.command(Proposal { command, request: None, author: Some(author), clock_error: None })
+        };
+        let scale = || Command::Scale { at: time(7), service: name("front/web"), replicas: Some(5) };
+        assert!(matches!(by("back", scale()), Applied::Refused(_)));
+        assert!(matches!(by("front", scale()), Applied::Done(_)));
+        let apply = |spec: Spec| Command::Apply { at: time(8), spec: Box::new(spec), expect: None };
+        assert!(matches!(by("back", apply(file("b"))), Applied::Done(_)));
+        let mut other = file("b");
+        other.services.get_mut("web").unwrap().replicas = 4;
+        assert!(matches!(by("back", apply(other)), Applied::Refused(_)));
+        assert_eq!(sample.state.spec.as_ref().unwrap().services["front/web"].replicas, 5);
+        let reported: Vec<_> =
+            sample.state.history.iter().map(|entry| (entry.by.as_deref(), entry.scaled_to)).collect();
+        assert_eq!(reported, [(None, None), (Some("user of-front"), Some(5)), (Some("user of-back"), None)]);
+    }
+
+    #[test]
+    fn there_is_a_way_back() {
+        let mut sample = Sample::with(&["n1"], &web(3));
+        assert_eq!(refusal(scale(&mut sample, None)), "web is not scaled: it has the 3 of its file");
+        scale(&mut sample, Some(5));
+        scale(&mut sample, Some(7));
+        assert_eq!(sample.state.scales.get(&name("web")).unwrap().declared, 3);
+        scale(&mut sample, None);
+        assert_eq!((replicas(&sample), sample.state.scales.is_empty()), (3, true));
+        let mut daemon = web(0);
+        daemon.services.get_mut("web").unwrap().daemon = true;
+        sample.apply(&daemon);
+        assert!(refusal(scale(&mut sample, Some(2))).contains("daemon"));
+    }
+}
