@@ -97,7 +97,7 @@ fn machines_join_and_people_may_do_what_their_role_says() {
     assert_eq!(cluster.run_as(&viewer, &["status"]).code, Some(0));
     refused(&cluster.run_as(&deployer, &["node", "drain", "n1"]), "this is for the role admin");
     refused(&cluster.run_as(&front, &["token", "list"]), "this is for the role admin");
-    assert_eq!(cluster.environment.json(["show", "n1"])["plan"]["node"], "n1");
+    assert_eq!(cluster.environment.json(["show", "n1"])["config"]["node"], "n1");
     let show = ["show", "n1", "--target", "systemd"];
     refused(&cluster.run_as(&deployer, &show), "this is for the node itself and the role admin");
     assert!(cluster.environment.ok(show).contains("### "), "an admin sees what a node is");

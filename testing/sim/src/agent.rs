@@ -137,14 +137,14 @@ impl Agent {
             process.pass(may_fenced || !process.is_singleton, now);
         }
         let Machine { disk, generation, processes, .. } = machine;
-        if let Some(Generation { plan, .. }) = generation {
+        if let Some(Generation { config: plan, .. }) = generation {
             let running =
                 processes.iter().filter(|(_, process)| process.is_there()).map(|(replica, _)| replica.clone());
             hub.check(volumes::NAME, disk.write(plan, running, &mut hub.volumes()));
             disk.sync(plan, &mut hub.volumes(), now);
         }
-        let inventory = disk.inventory(generation.as_ref().map(|generation| &generation.plan));
-        let copies = generation.as_ref().map(|generation| disk.failed_copies(&generation.plan)).unwrap_or_default();
+        let inventory = disk.inventory(generation.as_ref().map(|generation| &generation.config));
+        let copies = generation.as_ref().map(|generation| disk.failed_copies(&generation.config)).unwrap_or_default();
         let address: Host = format!("{}.example", self.node).parse().expect("a host name");
         Some(Heartbeat {
             clock: None,

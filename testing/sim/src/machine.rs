@@ -109,7 +109,7 @@ impl Machine {
 
     /// True if its generation names secrets that it does not have.
     pub(crate) fn lacks_secrets(&self) -> bool {
-        let units = self.generation.iter().flat_map(|generation| generation.plan.units.values());
+        let units = self.generation.iter().flat_map(|generation| generation.config.units.values());
         let mut named = units.flat_map(|planned| planned.unit.secrets.values());
         named.any(|number| !self.secrets.contains_key(number))
     }
@@ -117,7 +117,7 @@ impl Machine {
     /// Applies its generation: starts new replicas, stops removed ones, and replaces those with another revision. A
     /// replica whose secrets are missing has to wait.
     pub(crate) fn apply_generation(&mut self, now: u64) {
-        let Some(Generation { plan, .. }) = &self.generation else { return };
+        let Some(Generation { config: plan, .. }) = &self.generation else { return };
         let is_sent = |replica: &ReplicaId| plan.sends.values().any(|send| send.replica == *replica);
         self.processes.retain(|replica, process| {
             let is_of =

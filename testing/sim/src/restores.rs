@@ -258,7 +258,7 @@ impl RestoreRun {
 
 impl Host {
     fn running(&self) -> impl Iterator<Item = &ReplicaId> {
-        let plans = self.generation.iter().map(|generation| &generation.plan);
+        let plans = self.generation.iter().map(|generation| &generation.config);
         plans.flat_map(|plan| plan.replicas.keys().filter(|replica| self.disk.is_ready(plan, replica)))
     }
 
@@ -269,7 +269,7 @@ impl Host {
     }
 
     fn work(&mut self, shared: &mut SharedVolumes, now: u64) -> Result<(), String> {
-        let Some(Generation { plan, .. }) = &self.generation else { return Ok(()) };
+        let Some(Generation { config: plan, .. }) = &self.generation else { return Ok(()) };
         if self.unmounted.is_none() {
             self.disk.sync(plan, shared, now);
         }
@@ -279,14 +279,14 @@ impl Host {
     fn receive(&mut self, offered: Option<Generation>) {
         let is_newer = |offered: &Generation| self.generation.as_ref().is_none_or(|own| own.number < offered.number);
         let Some(mut offered) = offered.filter(is_newer) else { return };
-        if offered.plan.recovering {
-            offered.plan.keep_stateful_replicas(self.generation.as_ref().map(|own| &own.plan));
+        if offered.config.recovering {
+            offered.config.keep_stateful_replicas(self.generation.as_ref().map(|own| &own.config));
         }
         self.generation = Some(offered);
     }
 
     fn heartbeat(&self, now: u64) -> Heartbeat {
-        let plan = self.generation.as_ref().map(|generation| &generation.plan);
+        let plan = self.generation.as_ref().map(|generation| &generation.config);
         let report = |replica: &ReplicaId| {
             let planned = &plan?.replicas[replica];
             Some(ReplicaReport {

@@ -92,7 +92,7 @@ impl System {
         heard: u64,
         now: u64,
     ) -> Power {
-        if let Some((newest, wanted)) = newest.and_then(|newest| Some((newest, newest.plan.nixos.as_ref()?))) {
+        if let Some((newest, wanted)) = newest.and_then(|newest| Some((newest, newest.config.nixos.as_ref()?))) {
             self.take_up(wanted, newest.number, now);
         }
         let Some(wanted) = self.wanted.clone() else { return Power::Stays };
@@ -116,7 +116,7 @@ impl System {
                 let in_contact = heard >= self.since && now.saturating_sub(heard) <= CONTACT;
                 // Replicas that have been moved to another node say nothing about this one.
                 let is_planned =
-                    |replica: &&ReplicaId| newest.is_some_and(|one| one.plan.replicas.contains_key(*replica));
+                    |replica: &&ReplicaId| newest.is_some_and(|one| one.config.replicas.contains_key(*replica));
                 let serves = self.served.iter().filter(is_planned).all(|replica| healthy.contains(replica));
                 let does_well = in_contact && !is("bad") && serves;
                 self.well = if does_well { self.well.or(Some(now)) } else { None };

@@ -116,7 +116,7 @@ fn validate(session: &Session<'_>, root: &str) {
         Some(team) => {
             // Of the others, a team knows only names and ports.
             let whole = team.whole(&declarations.spec);
-            whole.validate_only(|name| whole.declared_by.get(name) == Some(&team.declaration))
+            whole.validate_only(|name| whole.declared_by.get(name) == Some(&team.stack))
         }
         None => declarations.spec.validate(),
     };

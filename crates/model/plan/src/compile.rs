@@ -39,7 +39,7 @@ pub fn units_of(spec: &ResolvedSpec) -> BTreeMap<Revision, PlannedUnit> {
     spec.services.iter().rev().map(unit).chain(spec.jobs.iter().rev().map(attempt)).collect()
 }
 
-/// Makes the plan of one node from the replicas on it.
+/// Makes the config of one node from the replicas on it.
 ///
 /// Leaves out a replica whose revision is not in [`Fleet::units`], since nothing could start it.
 pub fn node_config<'a>(
@@ -47,7 +47,7 @@ pub fn node_config<'a>(
     node: &FleetNode<'_>,
     replicas: impl IntoIterator<Item = (ReplicaId, &'a Assignment)>,
 ) -> NodeConfig {
-    let mut plan = NodeConfig {
+    let mut config = NodeConfig {
         schema: NODE_CONFIG_SCHEMA,
         cluster: fleet.spec.cluster.clone(),
         node: node.name.clone(),
@@ -70,9 +70,9 @@ pub fn node_config<'a>(
     };
     for (replica, assignment) in replicas {
         let Some(unit) = fleet.units.get(&assignment.revision) else { continue };
-        let entry = plan.units.entry(assignment.revision);
+        let entry = config.units.entry(assignment.revision);
         // Services with equal units share a revision. The entry's service name is chosen from this node's replicas
-        // alone: otherwise a change of a service elsewhere would change this plan's hash.
+        // alone: otherwise a change of a service elsewhere would change this config's hash.
         let planned =
             entry.or_insert_with(|| PlannedUnit { service: replica.service.clone(), unit: Arc::clone(&unit.unit) });
         if replica.service < planned.service {
@@ -91,23 +91,23 @@ pub fn node_config<'a>(
             && let Some(gateway) = fleet.spec.services.get(&replica.service).and_then(|own| own.gateway.clone())
         {
             // The spec does not have the versions of these secrets: the caller fills them in.
-            plan.gateways.insert(replica.service.clone(), PlannedGateway { gateway, secrets: BTreeMap::new() });
+            config.gateways.insert(replica.service.clone(), PlannedGateway { gateway, secrets: BTreeMap::new() });
         }
-        plan.replicas.insert(replica, wiring);
+        config.replicas.insert(replica, wiring);
     }
-    plan.teams = plan.replicas.keys().filter_map(|replica| environment_of(fleet.spec, &replica.service)).collect();
+    config.teams = config.replicas.keys().filter_map(|replica| environment_of(fleet.spec, &replica.service)).collect();
     // Only these nodes get the secrets of a log sink.
-    let is_used = |sink: &LogSink| plan.replicas.keys().any(|replica| sink.covers(&replica.service));
+    let is_used = |sink: &LogSink| config.replicas.keys().any(|replica| sink.covers(&replica.service));
     let used = fleet.spec.log_sinks.iter().filter(|(_, sink)| is_used(sink));
-    plan.log_sinks = used.map(|(name, sink)| (name.clone(), sink.clone())).collect();
-    plan.mesh = PlannedMesh::of(fleet.spec, &plan).map(Arc::new);
-    if !plan.gateways.is_empty() || plan.mesh.is_some() {
-        plan.zone = node.machine.labels.get(Endpoint::ZONE).cloned();
+    config.log_sinks = used.map(|(name, sink)| (name.clone(), sink.clone())).collect();
+    config.mesh = PlannedMesh::of(fleet.spec, &config).map(Arc::new);
+    if !config.gateways.is_empty() || config.mesh.is_some() {
+        config.zone = node.machine.labels.get(Endpoint::ZONE).cloned();
     }
     if let Some(TimeSync::Gps(gps)) = fleet.spec.time_of(node) {
-        plan.receiver = Some(gps.receiver.clone());
+        config.receiver = Some(gps.receiver.clone());
     }
-    plan
+    config
 }
 
 /// Returns the namespace of `service` and its team, if those differ.
@@ -116,15 +116,15 @@ fn environment_of(spec: &Spec, service: &ServiceName) -> Option<(Name, Name)> {
     Some((namespace.clone(), quota.team.clone().filter(|team| team != namespace)?))
 }
 
-/// Makes the plans of all declared nodes, in the fleet's order.
+/// Makes the configs of all declared nodes, in the fleet's order.
 pub fn compile(fleet: &Fleet<'_>, placement: &Placement) -> Vec<NodeConfig> {
     let mut by_node: BTreeMap<&Name, Vec<(ReplicaId, &Assignment)>> = BTreeMap::new();
     for (replica, assignment) in placement.iter() {
         by_node.entry(&assignment.node).or_default().push((replica, assignment));
     }
-    let plan = |node: FleetNode<'_>| {
+    let config = |node: FleetNode<'_>| {
         let replicas = by_node.remove(&node.name).unwrap_or_default();
         node_config(fleet, &node, replicas)
     };
-    fleet.spec.fleet().map(plan).collect()
+    fleet.spec.fleet().map(config).collect()
 }

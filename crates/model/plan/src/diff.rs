@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{NodeConfig, PlannedSystem};
 
-/// The difference between two plans of the same node.
+/// The difference between two configs of the same node.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ConfigDiff {
     /// The base before and after, if it changed.
@@ -15,7 +15,7 @@ pub struct ConfigDiff {
     pub system: Option<(String, String)>,
     /// The NixOS system before and after, if it changed.
     pub nixos: Option<(Option<StorePath>, Option<StorePath>)>,
-    /// The settings for activating the NixOS system before and after, if both plans name a system and any setting other than
+    /// The settings for activating the NixOS system before and after, if both configs name a system and any setting other than
     /// the path changed.
     pub activation: Option<(PlannedSystem, PlannedSystem)>,
     /// The replicas that changed, ordered by service and index.
@@ -36,7 +36,7 @@ pub enum ReplicaChange {
     Rewired,
     /// The replica has the same revision and ports, and other volumes.
     Remounted,
-    /// The replica has another process, because a user requested a restart between the two plans.
+    /// The replica has another process, because a user requested a restart between the two configs.
     Restarted,
 }
 
@@ -47,7 +47,7 @@ impl ConfigDiff {
     }
 }
 
-/// Returns the difference from `old` to `new`, two plans of the same node. `old` may be the newer one.
+/// Returns the difference from `old` to `new`, two configs of the same node. `old` may be the newer one.
 ///
 /// Units are compared by revision only, since a revision is the hash of its unit.
 pub fn diff(old: &NodeConfig, new: &NodeConfig) -> ConfigDiff {
@@ -66,7 +66,7 @@ pub fn diff(old: &NodeConfig, new: &NodeConfig) -> ConfigDiff {
     let removed = old.replicas.keys().filter(|id| !new.replicas.contains_key(*id));
     replicas.extend(removed.map(|id| (id.clone(), ReplicaChange::Removed)));
     replicas.sort_by(|a, b| a.0.cmp(&b.0));
-    let system = |plan: &NodeConfig| plan.nixos.as_ref().map(|planned| planned.path.clone());
+    let system = |config: &NodeConfig| config.nixos.as_ref().map(|planned| planned.path.clone());
     ConfigDiff {
         base: (old.base != new.base).then(|| (old.base.clone(), new.base.clone())),
         address: (old.address != new.address).then(|| (old.address.clone(), new.address.clone())),

@@ -50,18 +50,18 @@ pub fn endpoints(service: &str, placement: &Placement, address: &dyn Fn(&Name) -
     all.collect()
 }
 
-/// Returns the endpoints of every service with a replica in `plans`, ordered by index. The result is the same as that
-/// of [`endpoints`] with the protocols, for callers that have all plans but no placement.
-pub fn endpoints_in(plans: &[NodeConfig]) -> BTreeMap<ServiceName, Vec<Endpoint>> {
+/// Returns the endpoints of every service with a replica in `configs`, ordered by index. The result is the same as that
+/// of [`endpoints`] with the protocols, for callers that have all configs but no placement.
+pub fn endpoints_in(configs: &[NodeConfig]) -> BTreeMap<ServiceName, Vec<Endpoint>> {
     let mut all: BTreeMap<ServiceName, Vec<Endpoint>> = BTreeMap::new();
-    for plan in plans {
-        for (replica, planned) in &plan.replicas {
+    for config in configs {
+        for (replica, planned) in &config.replicas {
             let endpoint = Endpoint {
                 index: replica.index,
-                node: plan.node.clone(),
-                address: plan.address.clone(),
+                node: config.node.clone(),
+                address: config.address.clone(),
                 ports: planned.ports.clone(),
-                protocols: plan.unit(replica).map(|planned| planned.unit.port_protocols()).unwrap_or_default(),
+                protocols: config.unit(replica).map(|planned| planned.unit.port_protocols()).unwrap_or_default(),
                 zone: None,
                 weight: None,
             };

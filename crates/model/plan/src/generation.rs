@@ -11,18 +11,18 @@ use crate::{GenerationNumber, NodeConfig};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Generation {
-    /// The generation's number. It rises with each change of this node's plan, and an agent refuses a lower number than its own.
+    /// The generation's number. It rises with each change of this node's config, and an agent refuses a lower number than its own.
     pub number: GenerationNumber,
-    /// The plan's content hash.
+    /// The config's content hash.
     pub hash: Revision,
-    /// The plan.
-    pub plan: NodeConfig,
+    /// The config.
+    pub config: NodeConfig,
 }
 
 impl Generation {
-    /// Creates generation `number` of a node from its plan.
-    pub fn new(number: GenerationNumber, plan: NodeConfig) -> Self {
-        Self { number, hash: plan.hash(), plan }
+    /// Creates generation `number` of a node from its config.
+    pub fn new(number: GenerationNumber, config: NodeConfig) -> Self {
+        Self { number, hash: config.hash(), config }
     }
 
     /// The header of a request for a generation in which an agent names the units that it has.
@@ -30,23 +30,23 @@ impl Generation {
 
     /// Returns the value of [`Self::KNOWN_UNITS`] for an agent with this generation: the short revisions of its first 200 units.
     pub fn known_units(&self) -> String {
-        self.plan.units.keys().take(200).map(Revision::short).collect::<Vec<_>>().join(",")
+        self.config.units.keys().take(200).map(Revision::short).collect::<Vec<_>>().join(",")
     }
 
     /// Removes the units that `known` names; see [`Self::known_units`].
     pub fn leave_out(&mut self, known: &str) {
         let known: BTreeSet<&str> = known.split(',').collect();
-        self.plan.units.retain(|revision, _| !known.contains(revision.short().as_str()));
+        self.config.units.retain(|revision, _| !known.contains(revision.short().as_str()));
     }
 
-    /// Takes the units that were left out from `before`. Returns `None` if the result is not the plan that the hash names.
+    /// Takes the units that were left out from `before`. Returns `None` if the result is not the config that the hash names.
     pub fn completed(mut self, before: &Self) -> Option<Self> {
-        let sent = self.plan.units.len();
-        for planned in self.plan.replicas.values() {
-            if let Entry::Vacant(missing) = self.plan.units.entry(planned.revision) {
-                missing.insert(before.plan.units.get(&planned.revision)?.clone());
+        let sent = self.config.units.len();
+        for planned in self.config.replicas.values() {
+            if let Entry::Vacant(missing) = self.config.units.entry(planned.revision) {
+                missing.insert(before.config.units.get(&planned.revision)?.clone());
             }
         }
-        (self.plan.units.len() == sent || self.plan.hash() == self.hash).then_some(self)
+        (self.config.units.len() == sent || self.config.hash() == self.hash).then_some(self)
     }
 }

@@ -23,18 +23,18 @@ pub struct PlannedMesh {
 }
 
 impl PlannedMesh {
-    /// Returns the mesh for the replicas and gateways of `plan`; `None` if `spec` has no mesh.
-    pub(crate) fn of(spec: &Spec, plan: &NodeConfig) -> Option<Self> {
+    /// Returns the mesh for the replicas and gateways of `config`; `None` if `spec` has no mesh.
+    pub(crate) fn of(spec: &Spec, config: &NodeConfig) -> Option<Self> {
         let settings = spec.mesh.as_deref()?;
         let (members, callers, targets) = Default::default();
         let mut mesh =
             Self { permissive: settings.permissive, report_only: settings.report_only, members, callers, targets };
         let mut seen = BTreeSet::new();
-        for (id, replica) in plan.replicas.iter().filter(|(id, replica)| seen.insert((&id.service, replica.revision))) {
+        for (id, replica) in config.replicas.iter().filter(|(id, replica)| seen.insert((&id.service, replica.revision))) {
             mesh.members.extend(spec.mesh_member(&id.service).map(|own| (id.service.clone(), own.allow.clone())));
-            let peers = plan.unit(id).map(|planned| planned.unit.peers()).unwrap_or_default();
+            let peers = config.unit(id).map(|planned| planned.unit.peers()).unwrap_or_default();
             let used = peers.iter().map(|used| replica.uses.get(used).unwrap_or(used.literal()));
-            let routed = plan.gateways.get(&id.service).into_iter().flat_map(|planned| planned.gateway.services());
+            let routed = config.gateways.get(&id.service).into_iter().flat_map(|planned| planned.gateway.services());
             for name in used.chain(routed) {
                 let Some(service) = spec.mesh_member(name) else { continue };
                 mesh.callers.insert(id.service.clone());

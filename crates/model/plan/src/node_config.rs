@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{PlannedMesh, PlannedVolume, VolumeFetch, VolumeId, VolumeSend};
 
-/// The schema version of node configs. An agent refuses a plan with any other.
+/// The schema version of node configs. An agent refuses a config with any other.
 pub const NODE_CONFIG_SCHEMA: u32 = 1;
 
-/// Everything one node must have. Equal plans have equal JSON and therefore equal hashes.
+/// Everything one node must have. Equal configs have equal JSON and therefore equal hashes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NodeConfig {
@@ -152,12 +152,12 @@ impl PlannedReplica {
 }
 
 impl NodeConfig {
-    /// Returns the hash of the plan's content.
+    /// Returns the hash of the config's content.
     pub fn hash(&self) -> Revision {
         Revision::of(self)
     }
 
-    /// Returns the unit of `replica`, if the replica is in the plan.
+    /// Returns the unit of `replica`, if the replica is in the config.
     pub fn unit(&self, replica: &ReplicaId) -> Option<&PlannedUnit> {
         self.units.get(&self.replicas.get(replica)?.revision)
     }
@@ -167,7 +167,7 @@ impl NodeConfig {
         self.replicas.iter().filter(|(id, _)| self.unit(id).is_some_and(|planned| !planned.unit.volumes.is_empty()))
     }
 
-    /// Replaces the replicas with volumes by those of `previous`, the plan that the node has followed so far.
+    /// Replaces the replicas with volumes by those of `previous`, the config that the node has followed so far.
     pub fn keep_stateful_replicas(&mut self, previous: Option<&Self>) {
         let offered: BTreeSet<ReplicaId> = self.stateful_replicas().map(|(id, _)| id.clone()).collect();
         self.replicas.retain(|id, _| !offered.contains(id));

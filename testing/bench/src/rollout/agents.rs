@@ -73,7 +73,7 @@ impl RolloutAgent {
             };
             let mut machine = self.machine();
             machine.generation = generation.number;
-            machine.plan = Some(generation.plan);
+            machine.plan = Some(generation.config);
             drop(machine);
             self.news.notify_one();
         }

@@ -73,7 +73,7 @@ struct DifferenceOutline {
 #[derive(serde::Deserialize)]
 struct GenerationOutline {
     number: GenerationNumber,
-    plan: PlanOutline,
+    config: PlanOutline,
 }
 
 #[derive(serde::Deserialize)]
@@ -353,7 +353,7 @@ impl Agent {
             return;
         }
         let mut old = std::mem::take(&mut memory.replicas);
-        let replicas = &generation.plan.replicas;
+        let replicas = &generation.config.replicas;
         counts.replicas = counts.replicas + replicas.len() - old.len();
         let since = replicas.iter().map(|(replica, planned)| {
             let same = old.remove(replica).filter(|(_, revision)| *revision == planned.revision);

@@ -30,13 +30,13 @@ pub(crate) struct DiffArgs {
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &DiffArgs) -> Result<u8, CommandError> {
     let client = connect::require(cluster)?;
     let (old, new) = connect::runtime()?.block_on(both(&client, arguments))?;
-    let plans = icefield_plan::diff(&old.generation.plan, &new.generation.plan);
+    let plans = icefield_plan::diff(&old.generation.config, &new.generation.config);
     if arguments.json.json {
         let size = |one: &PastGeneration| one.closure.as_ref().map(|closure| closure.values().sum::<u64>());
         output::json(&json!({
             "schema": old.schema,
             "node": arguments.node,
-            "plan": plans,
+            "config": plans,
             "closures": [old.closure, new.closure],
             "sizes": [size(&old), size(&new)],
         }))?;

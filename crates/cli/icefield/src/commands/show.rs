@@ -38,7 +38,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ShowArgs) -> Result<u8, Com
         output::json(&generation)?;
         return Ok(0);
     };
-    let plans = [generation.plan];
+    let plans = [generation.config];
     let [plan] = &plans;
     let inexpressible = |error: EmitError| {
         CommandError::new(error.to_string()).hint(format!("`icefield show {node}` shows all of it as JSON"))

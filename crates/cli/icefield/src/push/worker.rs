@@ -153,7 +153,7 @@ fn find_source(
         Proposal::Application { found, starlark } => {
             say(&format!("found {found} and no {ROOT_FILE}, so this one is used. Commit it to change it:"));
             say(&format!("┈┈┈ {ROOT_FILE}\n{}\n┈┈┈", starlark.trim_end()));
-            stack
+            starlark
         }
     };
     Ok(Source::of_commit(directory, Some(text), variables).of_team(Some(team)))

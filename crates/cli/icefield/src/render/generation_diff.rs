@@ -27,7 +27,7 @@ pub(crate) fn generation_diff(old: &PastGeneration, new: &PastGeneration, plans:
     }
     for (replica, change) in &plans.replicas {
         let revision = |one: &PastGeneration| {
-            let planned = one.generation.plan.replicas.get(replica);
+            let planned = one.generation.config.replicas.get(replica);
             planned.map(|planned| planned.revision.short()).unwrap_or_default()
         };
         lines.push(match change {
@@ -165,7 +165,7 @@ mod tests {
         let old = past(1, old);
         let new = past(2, new);
         let lines = |old: &PastGeneration, new: &PastGeneration| {
-            generation_diff(old, new, &icefield_plan::diff(&old.generation.plan, &new.generation.plan))
+            generation_diff(old, new, &icefield_plan::diff(&old.generation.config, &new.generation.config))
         };
         [lines(&old, &new), lines(&new, &old)]
     }

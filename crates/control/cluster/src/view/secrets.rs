@@ -9,9 +9,9 @@ use crate::state::{SecretId, Version};
 /// Returns the secrets that the plan of `node` names, by the numbers of their versions. Its agent gets these and no others.
 pub fn secrets_of<'s>(state: &'s State, node: &Name) -> BTreeMap<SecretVersion, (&'s SecretId, &'s Version)> {
     let Some(generation) = state.node_config(node) else { return BTreeMap::new() };
-    let units = generation.plan.units.values().map(|planned| &planned.unit.secrets);
-    let sinks = generation.plan.log_sinks.values().map(|sink| &sink.secrets);
-    let gateways = generation.plan.gateways.values().map(|planned| &planned.secrets);
+    let units = generation.config.units.values().map(|planned| &planned.unit.secrets);
+    let sinks = generation.config.log_sinks.values().map(|sink| &sink.secrets);
+    let gateways = generation.config.gateways.values().map(|planned| &planned.secrets);
     let numbers = units.chain(sinks).chain(gateways).flat_map(|secrets| secrets.values().copied());
     numbers.filter_map(|number| Some((number, state.secrets.version(number)?))).collect()
 }

@@ -86,7 +86,7 @@ impl Agent {
         if now >= self.paused {
             self.start(now);
             if let (Some(system), Some(newest)) = (&mut self.system, &self.newest) {
-                system.pass(newest.plan.nixos.as_ref(), newest.number, now);
+                system.pass(newest.config.nixos.as_ref(), newest.number, now);
             }
         }
     }
@@ -130,8 +130,8 @@ impl Agent {
         for process in self.processes.values_mut() {
             process.fence = process.fence.map(|before| before.max(self.fence));
         }
-        if let Some(offered) = newest.as_mut().filter(|offered| offered.plan.recovering) {
-            offered.plan.keep_stateful_replicas(self.newest.as_ref().map(|own| &own.plan));
+        if let Some(offered) = newest.as_mut().filter(|offered| offered.config.recovering) {
+            offered.config.keep_stateful_replicas(self.newest.as_ref().map(|own| &own.config));
         }
         self.newest = newest;
         if now >= self.paused {
@@ -144,7 +144,7 @@ impl Agent {
         let Some(generation) = &self.newest else { return };
         assert!(generation.number >= self.number, "an agent refuses an older generation");
         self.number = generation.number;
-        let plan = &generation.plan;
+        let plan = &generation.config;
         self.processes.retain(|replica, process| {
             let is_of =
                 |planned: &PlannedReplica| (planned.revision, planned.restart) == (process.revision, process.restart);
@@ -155,7 +155,7 @@ impl Agent {
 
     /// Starts new replicas; singletons only while it may run them.
     fn start(&mut self, now: u64) {
-        let Some(plan) = self.newest.as_ref().map(|generation| &generation.plan) else { return };
+        let Some(plan) = self.newest.as_ref().map(|generation| &generation.config) else { return };
         for (replica, PlannedReplica { restart, volumes, .. }) in &plan.replicas {
             let unit = &plan.unit(replica).expect("a plan holds the unit of each of its replicas").unit;
             for (key, planned) in volumes {
@@ -185,7 +185,7 @@ impl Agent {
             api: "https://10.0.0.1:1".parse().ok(),
             drivers: ["exec", "container"].map(|driver| driver.parse().expect("a name")).into(),
             killed: self.killed.clone(),
-            inventory: Some(VolumeInventory::new(self.disk.clone(), self.newest.as_ref().map(|newest| &newest.plan))),
+            inventory: Some(VolumeInventory::new(self.disk.clone(), self.newest.as_ref().map(|newest| &newest.config))),
             clock: self.clock.clone(),
             generation: self.number,
             replicas: self.processes.iter().map(|(replica, process)| process.report(replica, now)).collect(),

@@ -182,8 +182,8 @@ fn check(state: &State) {
         let plan = state.node_config(node);
         assert_eq!(plan.is_some(), record.generation > GenerationNumber::NONE);
         let Some(generation) = plan else { continue };
-        assert_eq!(generation.hash, generation.plan.hash(), "the plan of {node} is that of its generation");
-        assert_eq!(generation.plan.replicas.len(), state.placed.on_node(node.as_str()).count());
+        assert_eq!(generation.hash, generation.config.hash(), "the plan of {node} is that of its generation");
+        assert_eq!(generation.config.replicas.len(), state.placed.on_node(node.as_str()).count());
     }
 }
 

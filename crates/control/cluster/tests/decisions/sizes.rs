@@ -37,7 +37,7 @@ fn want(world: &mut World, service: &str, to: Size) -> Applied {
 /// Returns the sizes of the replicas of "web" in the plans of their nodes, sorted.
 fn sizes(world: &World) -> Vec<Size> {
     let plans = world.state.nodes.keys().filter_map(|node| world.state.node_config(node));
-    let replicas = plans.flat_map(|generation| generation.plan.replicas).filter(|(id, _)| id.service.name() == "web");
+    let replicas = plans.flat_map(|generation| generation.config.replicas).filter(|(id, _)| id.service.name() == "web");
     let mut sizes: Vec<Size> = replicas.filter_map(|(_, replica)| replica.size).collect();
     sizes.sort();
     sizes

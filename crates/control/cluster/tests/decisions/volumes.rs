@@ -47,7 +47,7 @@ fn data_of(world: &World, replica: &str) -> Vec<VolumeId> {
     let replica: icefield_placement::ReplicaId = replica.parse().unwrap();
     let nodes = world.agents.iter().filter(|(_, agent)| agent.processes.contains_key(&replica));
     let plans = nodes.filter_map(|(node, _)| world.state.offered_plan(node));
-    plans.flat_map(|offered| offered.plan.replicas[&replica].volume_ids().into_values()).collect()
+    plans.flat_map(|offered| offered.config.replicas[&replica].volume_ids().into_values()).collect()
 }
 
 fn step(world: &mut World, step: VolumeStep) -> Applied {

@@ -242,7 +242,7 @@ fn nodes_join_get_their_plans_and_are_lost() {
         loop {
             let plan = client.node_config(&n1, number, Duration::from_secs(10)).await.unwrap().expect("n1 has a plan");
             assert!(Some(plan.number) > number, "waited in vain for both replicas");
-            if plan.plan.replicas.len() == 2 {
+            if plan.config.replicas.len() == 2 {
                 break;
             }
             number = Some(plan.number);

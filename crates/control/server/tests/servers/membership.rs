@@ -151,7 +151,7 @@ fn a_backup_becomes_a_cluster_that_agents_believe() {
         let client = group.client();
         loop {
             let generation = client.node_config(&node, None, Duration::ZERO).await.unwrap().unwrap();
-            if generation.plan.replicas.len() == 2 {
+            if generation.config.replicas.len() == 2 {
                 return generation;
             }
         }
@@ -175,8 +175,8 @@ fn a_backup_becomes_a_cluster_that_agents_believe() {
     group.wait_for(|status| status.revision == Some(applied.revision) && status.servers.len() == 1);
     let after = group.block_on(group.client().node_config(&node, None, Duration::ZERO)).unwrap().unwrap();
     assert!(after.number.get() > before.number.get() + 100_000, "{} → {}", before.number, after.number);
-    assert_eq!(after.plan.replicas, before.plan.replicas);
-    assert!(after.plan.recovering, "the node has not reported its volumes");
+    assert_eq!(after.config.replicas, before.config.replicas);
+    assert!(after.config.recovering, "the node has not reported its volumes");
     // Other servers can join the restored cluster.
     let begin = Begin::Join { servers: vec![group.url(0)], replaces: None };
     let data = group.data(0).with_file_name("second");

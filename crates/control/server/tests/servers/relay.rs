@@ -39,7 +39,7 @@ fn a_follower_sends_a_plan_without_the_units_that_the_agent_has() {
         let whole = group.client().node_config(&node, None, Duration::ZERO).await.unwrap().unwrap();
         let before = GenerationNumber::new(whole.number.get() - 1);
         let (short, _) = plan(before, whole.known_units(), TIMEOUT).await.unwrap();
-        assert!(short.plan.units.is_empty() && !whole.plan.units.is_empty());
+        assert!(short.config.units.is_empty() && !whole.config.units.is_empty());
         assert_eq!(short.completed(&whole).as_ref(), Some(&whole));
         assert_eq!(plan(whole.number, String::new(), Duration::from_millis(300)).await, None);
     });

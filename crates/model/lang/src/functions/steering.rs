@@ -36,10 +36,10 @@ pub(super) fn namespace(call: &mut Call<'_, '_>) -> Option<Name> {
     let Some(team) = call.session.team else { return call.field("namespace", |arg| arg.name()) };
     // The same file serves all of a team's environments.
     call.field("namespace", |arg| match arg.name()? {
-        name if team.declaration.may_use(name.as_str()) => Some(name),
+        name if team.stack.may_use(name.as_str()) => Some(name),
         name => {
             let message =
-                format!("{} declares only what is in {}, and not in {name}", team.declaration, team.namespace);
+                format!("{} declares only what is in {}, and not in {name}", team.stack, team.namespace);
             arg.refuse(message, "leave out the namespace".to_owned())
         }
     });

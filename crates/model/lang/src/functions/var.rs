@@ -53,7 +53,7 @@ fn var<'v>(call: &mut Call<'_, 'v>) -> Outcome<'v> {
 /// Returns the variables that the file of a team has without anybody setting them.
 fn of_team<'a>(team: &'a TeamContext, name: &str) -> Option<&'a str> {
     match name {
-        "environment" => Some(team.declaration.branch.as_ref().map_or("production", Name::as_str)),
+        "environment" => Some(team.stack.branch.as_ref().map_or("production", Name::as_str)),
         "namespace" => Some(team.namespace.as_str()),
         _ => None,
     }

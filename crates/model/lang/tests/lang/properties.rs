@@ -7,8 +7,8 @@ use proptest::prelude::*;
 const EXAMPLES: [&str; 4] = [
     include_str!("../design.star"),
     include_str!("../placing.star"),
-    include_str!("../mistakes/load-mistake-inside.star"),
-    include_str!("../mistakes/failing-statements.star"),
+    include_str!("../errors/load-error-inside.star"),
+    include_str!("../errors/failing-statements.star"),
 ];
 
 fn sound(text: &str, evaluation: &Evaluation) {

@@ -43,8 +43,8 @@ impl AgentLoop {
         match self.generation.current() {
             Some(generation) => ActivationInput {
                 generation: generation.number,
-                wanted: generation.plan.nixos.clone(),
-                planned: generation.plan.replicas.keys().cloned().collect(),
+                wanted: generation.config.nixos.clone(),
+                planned: generation.config.replicas.keys().cloned().collect(),
                 healthy: self.state.healthy().cloned().collect(),
             },
             None => ActivationInput::default(),

@@ -70,7 +70,7 @@ async fn generation(source: Arc<(PathBuf, Option<SystemConfig>)>, number: String
         }
         Err(error) => return error_response(ErrorCode::Internal, error.to_string()),
     };
-    let closure = match (system, &generation.plan.nixos) {
+    let closure = match (system, &generation.config.nixos) {
         (Some(system), Some(planned)) => closure(system, &planned.path).await,
         _ => None,
     };

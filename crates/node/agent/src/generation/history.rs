@@ -31,7 +31,7 @@ impl PastGenerations {
     /// Saves `generation`, and deletes the oldest ones beyond the limit. An error is only logged: the generation that the node
     /// applies is also stored elsewhere.
     pub(super) fn save(&mut self, generation: &Generation) {
-        self.closures.insert(generation.number, planned_closures(&generation.plan));
+        self.closures.insert(generation.number, planned_closures(&generation.config));
         while self.closures.len() > LIMIT {
             self.closures.pop_first();
         }

@@ -40,7 +40,7 @@ impl GenerationChoice {
 
     /// Returns the plan of the generation to apply, if there is one.
     pub(crate) fn plan(&self) -> Option<&NodeConfig> {
-        self.current().map(|generation| &generation.plan)
+        self.current().map(|generation| &generation.config)
     }
 
     /// Returns the number of the newest generation, even if it is not applied for now; 0 if there is none.

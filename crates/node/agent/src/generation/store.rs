@@ -83,9 +83,9 @@ impl GenerationStore {
     ///
     /// While the servers recover from a restore, the replicas with volumes stay those of the previous generation.
     pub(super) fn offer(&mut self, mut offered: Generation) -> Result<Offer, RecordError> {
-        if offered.plan.recovering && offered.hash == offered.plan.hash() {
-            offered.plan.keep_stateful_replicas(self.newest.as_ref().map(|own| &own.plan));
-            offered.hash = offered.plan.hash();
+        if offered.config.recovering && offered.hash == offered.config.hash() {
+            offered.config.keep_stateful_replicas(self.newest.as_ref().map(|own| &own.config));
+            offered.hash = offered.config.hash();
         }
         match self.is_newer(&offered) {
             Ok(true) => {}
@@ -103,7 +103,7 @@ impl GenerationStore {
     /// # Errors
     /// The generation must not be applied.
     fn is_newer(&self, offered: &Generation) -> Result<bool, RejectionReason> {
-        let plan = &offered.plan;
+        let plan = &offered.config;
         if plan.schema != NODE_CONFIG_SCHEMA {
             return Err(RejectionReason::UnknownSchema(plan.schema));
         }
@@ -117,9 +117,9 @@ impl GenerationStore {
             return Err(RejectionReason::NoUnit(id.clone()));
         }
         let Some(own) = &self.newest else { return Ok(true) };
-        if plan.cluster != own.plan.cluster {
+        if plan.cluster != own.config.cluster {
             let offered = plan.cluster.clone();
-            let own = own.plan.cluster.clone();
+            let own = own.config.cluster.clone();
             return Err(RejectionReason::OtherCluster { offered, own });
         }
         match offered.number.cmp(&own.number) {
@@ -247,7 +247,7 @@ mod tests {
             plan.replicas.insert("web/0".parse().unwrap(), replica);
         });
         assert!(refused(store.offer(unknown).unwrap()).contains("what web/0 is to run"));
-        let forged = Generation { plan: generation(9, "b").plan, ..generation(9, "a") };
+        let forged = Generation { config: generation(9, "b").config, ..generation(9, "a") };
         assert!(refused(store.offer(forged).unwrap()).contains("hash"));
         store.offer(generation(1, "a")).unwrap();
         let moved = refused(store.offer(changed(&|plan| plan.cluster = name("other"))).unwrap());

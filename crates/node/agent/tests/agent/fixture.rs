@@ -134,7 +134,7 @@ impl Fixture {
 
     pub(crate) fn want_with_ports(&self, number: u64, replicas: &[Wanted<'_>]) {
         let generation = generation(number, replicas);
-        self.create_volumes(&generation.plan);
+        self.create_volumes(&generation.config);
         self.cluster.offer(generation);
     }
 

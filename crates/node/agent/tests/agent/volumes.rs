@@ -38,7 +38,7 @@ async fn a_replica_starts_only_after_its_volume_is_recorded_and_never_on_a_repla
     let mut unit = exec(&["sleep", "1000"]);
     unit.volumes.insert(name("data"), Volume::default());
     let ready = generation(2, &[("db/0", &unit, &[])]);
-    let mut creating = ready.plan.clone();
+    let mut creating = ready.config.clone();
     for volume in creating.replicas.values_mut().flat_map(|replica| replica.volumes.values_mut()) {
         volume.preparation = Some(Preparation::Create);
     }

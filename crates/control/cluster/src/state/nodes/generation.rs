@@ -11,7 +11,7 @@ impl State {
     /// The plan is not stored: it is computed from the rest of the state.
     pub fn node_config(&self, node: &Name) -> Option<Generation> {
         let record = self.nodes.get(node)?;
-        Some(Generation { number: record.generation, hash: record.hash?, plan: self.plan(node)? })
+        Some(Generation { number: record.generation, hash: record.hash?, config: self.plan(node)? })
     }
 
     /// Returns the generation that the agent of `node` gets: the newest one, but none while the node is evacuated.
@@ -79,9 +79,9 @@ mod tests {
         sample.apply(&spec(&["n1", "n2", "n3"], &[("web", "a", 2), ("api", "a", 2)]));
         assert_eq!((sample.generation("n1"), sample.generation("n2")), (2, 1));
         let plan = sample.state.node_config(&name("n1")).unwrap();
-        assert_eq!(plan.hash, plan.plan.hash());
-        assert_eq!(plan.plan.replicas.len(), 1);
-        assert_eq!(plan.plan.units.len(), 1);
+        assert_eq!(plan.hash, plan.config.hash());
+        assert_eq!(plan.config.replicas.len(), 1);
+        assert_eq!(plan.config.units.len(), 1);
     }
 
     #[test]
@@ -102,6 +102,6 @@ mod tests {
         let before = sample.generation("n1");
         sample.remove("web/0");
         assert!(sample.generation("n1") > before);
-        assert!(sample.state.node_config(&name("n1")).unwrap().plan.replicas.is_empty());
+        assert!(sample.state.node_config(&name("n1")).unwrap().config.replicas.is_empty());
     }
 }

@@ -101,7 +101,7 @@ mod tests {
         let mut sample = Sample::with(&["n1"], &spec(&["n1"], &[]));
         sample.register("n1", "10.9.9.9");
         assert_eq!(sample.generation("n1"), 2);
-        assert_eq!(sample.state.node_config(&name("n1")).unwrap().plan.address, "10.9.9.9");
+        assert_eq!(sample.state.node_config(&name("n1")).unwrap().config.address, "10.9.9.9");
         assert_eq!(sample.last_message(), "has the address 10.9.9.9 now");
     }
 

@@ -147,8 +147,8 @@ mod tests {
 
     fn planned(sample: &Sample, node: &str, text: &str) -> u64 {
         let generation = sample.state.node_config(&name(node)).unwrap();
-        assert_eq!(generation.hash, generation.plan.hash());
-        generation.plan.replicas[&replica(text)].restart
+        assert_eq!(generation.hash, generation.config.hash());
+        generation.config.replicas[&replica(text)].restart
     }
 
     #[test]

@@ -97,7 +97,7 @@ pub(crate) async fn generation(
     let state = app.state().await?;
     let generation: PastGeneration =
         AgentClient::of(&app, &state, &node)?.json(&format!("/v1/generations/{number}"), ANSWER, LARGEST).await?;
-    if generation.generation.number != number || generation.generation.plan.node != node {
+    if generation.generation.number != number || generation.generation.config.node != node {
         let message = format!("the agent of node {node} answers with something else than its generation {number}");
         return Err(ApiError::new(ErrorCode::Conflict, message));
     }
