@@ -50,7 +50,7 @@ let
     mkOption {
       type = types.nullOr types.str;
       default = null;
-      description = "The file with the output of `icefield join-token create ${arguments}`. It may be deleted after the first start.";
+      description = "The file with the output of `icefield auth join-token create ${arguments}`. It may be deleted after the first start.";
     };
 
   # `icefield install` writes the arguments of each unit to this file.

@@ -44,13 +44,13 @@ const FORWARDED: [(&str, &str); 13] = [
     ("rollout status --on kubernetes", "kubernetes"),
     ("rollout undo web --on nomad", "nomad"),
     ("explain web --on kubernetes", "kubernetes"),
-    ("rebalance --on kubernetes", "kubernetes"),
+    ("cluster rebalance --on kubernetes", "kubernetes"),
     ("compile --target nomad --out out", "nomad"),
     ("compile --target kubernetes --out out", "kubernetes"),
     ("import pod.yaml", "kubernetes"),
     ("import -", "kubernetes"),
     ("import --on kubernetes --namespace shop", "kubernetes"),
-    ("bridge --context a install --print", "kubernetes"),
+    ("kubernetes scheduler --context a install --print", "kubernetes"),
 ];
 
 #[test]
@@ -58,7 +58,7 @@ fn a_missing_addon_is_listed_and_names_the_command_that_installs_it() {
     let installation = Installation::new();
     let help = installation.run("--help").stdout;
     for (command, addon) in FORWARDED.into_iter().chain([("quantum run a.qasm", "quantum"), ("help nomad", "nomad")]) {
-        assert!(help.contains(&format!("\n  {addon} ")), "{help}");
+        assert!(help.lines().any(|line| line.starts_with("Add-ons:") && line.contains(addon)), "{help}");
         let Outcome { code, stderr, .. } = installation.run(command);
         assert_eq!(code, Some(1), "{command}");
         assert!(stderr.contains(&format!("cargo install --locked --path addons/{addon}\n")), "{command}: {stderr}");

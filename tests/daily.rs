@@ -49,7 +49,7 @@ fn a_service_is_restarted_a_replica_at_a_time_and_one_replica_at_once() {
     let cluster = DevCluster::start(&environment, &file, None);
     let before = cluster.status();
 
-    let mut restart = environment.command().args(["restart", "web"]).spawn().unwrap();
+    let mut restart = environment.command().args(["service", "restart", "web"]).spawn().unwrap();
     let ended = loop {
         let web = service(&cluster.status(), "web").clone();
         assert!(web["healthy"].as_u64().unwrap() >= 2, "more than one is down: {web:#}");
@@ -63,9 +63,9 @@ fn a_service_is_restarted_a_replica_at_a_time_and_one_replica_at_once() {
     are_restarted(&rows(&before, "web"), &rows(&after, "web"));
     assert_eq!(rows(&before, "db"), rows(&after, "db"));
 
-    let reported = environment.ok(["restart", "db/0"]);
+    let reported = environment.ok(["service", "restart", "db/0"]);
     assert!(reported.contains("db/0 is restarted"), "{reported}");
-    environment.ok(["restart", "log"]);
+    environment.ok(["service", "restart", "log"]);
     let last = cluster.status();
     for name in ["db", "log"] {
         are_restarted(&rows(&after, name), &rows(&last, name));
@@ -81,7 +81,7 @@ fn a_service_is_restarted_a_replica_at_a_time_and_one_replica_at_once() {
         ("web/7", "web/7 is on no node"),
         ("wbe", "did you mean web?"),
     ] {
-        let refused = environment.run(["restart", of]);
+        let refused = environment.run(["service", "restart", of]);
         assert!(refused.code == Some(1) && refused.stderr.contains(why), "{refused:#?}");
     }
     cluster.stop();
@@ -94,7 +94,7 @@ fn a_service_stays_scaled_until_the_files_own_number_changes() {
     let cluster = DevCluster::start(&environment, &file, None);
     let desired = || service(&cluster.status(), "web")["desired"].clone();
 
-    let scaled = environment.ok(["scale", "web", "4"]);
+    let scaled = environment.ok(["service", "scale", "web", "4"]);
     assert!(scaled.contains("web: 4 replicas, scaled on") && scaled.contains("the file says 2"), "{scaled}");
     assert!(all_healthy(&cluster.status()) && desired() == 4);
     let same = apply(&environment, &file);
@@ -108,18 +108,18 @@ fn a_service_stays_scaled_until_the_files_own_number_changes() {
     let ended = apply(&environment, &more);
     assert!(ended.code == Some(0) && ended.stdout.contains("goes by the file's 3 replicas again"), "{ended:#?}");
     assert_eq!(desired(), 3);
-    environment.ok(["scale", "web", "0"]);
-    let nothing = environment.run(["restart", "web"]);
-    assert!(nothing.stderr.contains("`icefield scale web N` gives it some"), "{nothing:#?}");
-    environment.ok(["scale", "web", "--reset"]);
+    environment.ok(["service", "scale", "web", "0"]);
+    let nothing = environment.run(["service", "restart", "web"]);
+    assert!(nothing.stderr.contains("`icefield service scale web N` gives it some"), "{nothing:#?}");
+    environment.ok(["service", "scale", "web", "--reset"]);
     assert_eq!(desired(), 3);
 
     for (arguments, why) in [
-        (["scale", "log", "2"], "log is a daemon"),
-        (["scale", "db", "1000"], "fit nowhere"),
-        (["scale", "web", "2000000"], "at most 100000 may be"),
-        (["scale", "migrate", "2"], "migrate is a job"),
-        (["scale", "web", "--reset"], "web is not scaled"),
+        (["service", "scale", "log", "2"], "log is a daemon"),
+        (["service", "scale", "db", "1000"], "fit nowhere"),
+        (["service", "scale", "web", "2000000"], "at most 100000 may be"),
+        (["service", "scale", "migrate", "2"], "migrate is a job"),
+        (["service", "scale", "web", "--reset"], "web is not scaled"),
     ] {
         let refused = environment.run(arguments);
         assert!(refused.code == Some(1) && refused.stderr.contains(why), "{refused:#?}");
@@ -144,7 +144,7 @@ fn a_plan_shows_old_and_new_values_and_a_past_version_comes_back() {
     let field = json!({ "field": "env.LOG_LEVEL", "old": "info", "new": "debug" });
     assert!(json["changes"][0]["fields"].as_array().unwrap().contains(&field), "{json:#}");
 
-    let history = environment.json(["history", "--json"]);
+    let history = environment.json(["cluster", "history", "--json"]);
     let first = history["entries"][0]["version"].to_string();
     assert_eq!(apply(&environment, &other).code, Some(0));
     let back = environment.run(["plan", "--version", &first]);
@@ -175,15 +175,15 @@ fn an_agent_that_was_away_restarts_what_it_was_asked_to() {
     cluster.environment.ok(["apply".as_ref(), file.as_os_str(), "--yes".as_ref()]);
     let before = cluster.environment.json(["status", "--json"]);
 
-    let create = ["token", "create", "anna", "--role", "deployer", "--namespace", "shop"];
+    let create = ["auth", "token", "create", "anna", "--role", "deployer", "--namespace", "shop"];
     let anna = cluster.token(&create);
-    let viewer = cluster.token(&["token", "create", "vera", "--role", "viewer"]);
-    for arguments in [&["restart", "web"][..], &["scale", "web", "2"]] {
+    let viewer = cluster.token(&["auth", "token", "create", "vera", "--role", "viewer"]);
+    for arguments in [&["service", "restart", "web"][..], &["service", "scale", "web", "2"]] {
         let refused = cluster.run_as(&viewer, arguments);
         assert!(refused.code == Some(1) && refused.stderr.contains("vera has the role viewer"), "{refused:#?}");
     }
     cluster.terminate("n1");
-    let asked = cluster.run_as(&anna, &["restart", "web/0", "--no-wait"]);
+    let asked = cluster.run_as(&anna, &["service", "restart", "web/0", "--no-wait"]);
     assert_eq!(asked.code, Some(0), "{asked:#?}");
     cluster.agent("n1", &["s1"], &[]);
     let after = cluster.until("it has another process", &["status", "--json"], |status| {
@@ -191,7 +191,7 @@ fn an_agent_that_was_away_restarts_what_it_was_asked_to() {
         row["state"] == "healthy" && row["pid"] != service(&before, "shop/web")["replicas"][0]["pid"]
     });
     are_restarted(&rows(&before, "shop/web"), &rows(&after, "shop/web"));
-    let scaled = cluster.run_as(&anna, &["scale", "web", "2"]);
+    let scaled = cluster.run_as(&anna, &["service", "scale", "web", "2"]);
     assert!(scaled.code == Some(0) && scaled.stdout.contains("scaled by anna on"), "{scaled:#?}");
     assert_eq!(service(&cluster.environment.json(["status", "--json"]), "shop/web")["scale"]["declared"], json!(1));
 }

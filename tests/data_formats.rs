@@ -52,7 +52,7 @@ fn an_old_server_directory_is_refused_and_left_untouched() {
         let files = [("server.json", label.as_str()), ("log-00000001", "a torn write")];
         assert_refused(&files, &["server", "--name", "s1", "--listen", "127.0.0.1:0"]);
         assert_refused(&files, &["server", "--name", "s1", "--listen", "127.0.0.1:0", "--new-cluster"]);
-        assert_refused(&files, &["recover", "--listen", "127.0.0.1:7700", "--yes"]);
+        assert_refused(&files, &["cluster", "recover", "--listen", "127.0.0.1:7700", "--yes"]);
     }
 }
 

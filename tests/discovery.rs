@@ -168,7 +168,7 @@ service("web", replicas = 1, cpu = "10m", memory = "16MiB", uses = ["db"],
     run = exec(["sh", "-c", "echo db is $DB_HOST:$DB_PORT_SQL; exec sleep 1000"]))
 "#,
     );
-    let token = cluster.token(&["join-token", "create", "--node", "n1"]);
+    let token = cluster.token(&["auth", "join-token", "create", "--node", "n1"]);
     cluster.agent("n1", &["s1"], &["--join", &token, "--dns", "127.77.0.1:0"]);
     cluster.until_heard(&["n1"]);
     cluster.environment.ok(["apply", file.to_str().unwrap(), "--yes"]);

@@ -77,7 +77,7 @@ fn logs_of_all_replicas_are_one() {
     following.wait().unwrap();
 
     // A replica that was removed is still there for a while.
-    environment.ok(["scale", "web", "2"]);
+    environment.ok(["service", "scale", "web", "2"]);
     let status =
         cluster.until("one is gone", |status| all_healthy(status) && service(status, "web")["replicas"][2].is_null());
     assert!(!logs(&[]).contains("web/2"), "{status}");

@@ -46,9 +46,9 @@ fn services_of_two_namespaces_share_their_names() {
         let found = until(dns, &format!("_sql._tcp.{host}"), Rtype::SRV, |found| found.len() == 1);
         assert_eq!(found.into_iter().collect::<Vec<_>>(), [format!("0 1 {port} 0.{host}")]);
     }
-    refused(&environment.run(["restart", "web"]), "web can be any of bank/web, shop/web; say which");
+    refused(&environment.run(["service", "restart", "web"]), "web can be any of bank/web, shop/web; say which");
     refused(&environment.run(["logs", "web/0"]), "bank/web, shop/web");
-    environment.ok(["restart", "bank/web/0"]);
+    environment.ok(["service", "restart", "bank/web/0"]);
     let pid = |status: &Value, name: &str| service(status, name)["replicas"][0]["pid"].clone();
     let after = cluster.status();
     assert_ne!(pid(&after, "bank/web"), pid(&status, "bank/web"));
@@ -63,15 +63,15 @@ fn a_deployer_changes_the_services_of_the_own_namespace_alone() {
     let file = cluster.environment.write("icefield.star", SERVICES);
     let file = file.to_str().unwrap();
     cluster.environment.ok(["apply", file, "--yes"]);
-    let sam = cluster.token(&["token", "create", "sam", "--role", "deployer", "--namespace", "shop"]);
+    let sam = cluster.token(&["auth", "token", "create", "sam", "--role", "deployer", "--namespace", "shop"]);
     refused(&cluster.run_as(&sam, &["apply", file, "-D", "bank=hi", "--yes"]), "service bank/web");
     let own = cluster.environment.write("own.star", "service(\"own\", run = exec([\"true\"]))\n");
-    refused(&cluster.run_as(&sam, &["apply", "-d", "bank", own.to_str().unwrap(), "--yes"]), "this needs bank");
-    cluster.until("a refused plan is audited", &["audit", "--json"], |log| log.to_string().contains("this needs bank"));
+    refused(&cluster.run_as(&sam, &["apply", "-s", "bank", own.to_str().unwrap(), "--yes"]), "this needs bank");
+    cluster.until("a refused plan is audited", &["cluster", "audit", "--json"], |log| log.to_string().contains("this needs bank"));
     let applied = cluster.run_as(&sam, &["apply", file, "-D", "shop=hi", "--yes"]);
     assert_eq!(applied.code, Some(0), "{applied:#?}");
     // For sam, "web" is the one of the own namespace.
-    let restarted = cluster.run_as(&sam, &["restart", "web"]);
+    let restarted = cluster.run_as(&sam, &["service", "restart", "web"]);
     assert!(restarted.stdout.contains("shop/web is restarted"), "{restarted:#?}");
-    refused(&cluster.run_as(&sam, &["restart", "bank/web"]), "may change services of the namespaces shop alone");
+    refused(&cluster.run_as(&sam, &["service", "restart", "bank/web"]), "may change services of the namespaces shop alone");
 }

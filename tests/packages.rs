@@ -47,9 +47,9 @@ fn packages(directory: &Path) -> Vec<String> {
 /// Adds a server to the cluster, and waits until it has a vote.
 fn add_server(cluster: &mut SecureCluster, name: &str) {
     let url = cluster.url("s1");
-    let token = cluster.token(&["join-token", "create", "--as-server"]);
+    let token = cluster.token(&["auth", "join-token", "create", "--as-server"]);
     cluster.server(name, &["--join", &url, "--token", &token]);
-    cluster.until("it votes", &["member", "list", "--json"], |answer| {
+    cluster.until("it votes", &["cluster", "member", "list", "--json"], |answer| {
         let servers = answer["servers"].as_array().into_iter().flatten();
         servers.into_iter().any(|one| one["name"] == name && one["voter"] == true && one["answers"] == true)
     });
@@ -99,7 +99,7 @@ fn a_changed_file_reaches_every_node_and_can_be_undone() {
     wait_for("the packages on the new server", || packages(&later) == both);
 
     // One server may be missing, when files are sent and when nodes get them.
-    let token = cluster.token(&["join-token", "create", "--node", "n4"]);
+    let token = cluster.token(&["auth", "join-token", "create", "--node", "n4"]);
     cluster.kill("s1");
     cluster.environment.write("app/text", "third\n");
     cluster.environment.ok([

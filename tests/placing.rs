@@ -69,17 +69,17 @@ fn rebalancing_spreads_what_a_new_node_could_take() {
     environment.ok(["node", "drain", "c"]);
     cluster.until("the node is empty", |status| crowded(status) == 0 && all_healthy(status));
     environment.ok(["node", "uncordon", "c"]);
-    let proposal = environment.json(["rebalance", "--seconds", "1", "--json"]);
+    let proposal = environment.json(["cluster", "rebalance", "--seconds", "1", "--json"]);
     assert!(proposal["before"].as_f64().unwrap() > proposal["after"].as_f64().unwrap(), "{proposal}");
     assert_eq!(crowded(&cluster.status()), 0, "it was only looked for");
-    let unasked = environment.run(["rebalance", "--seconds", "1"]);
+    let unasked = environment.run(["cluster", "rebalance", "--seconds", "1"]);
     assert_eq!(unasked.code, Some(1));
     assert!(unasked.stderr.contains("--yes"), "{unasked:#?}");
-    let reported = environment.ok(["rebalance", "--seconds", "1", "--yes"]);
+    let reported = environment.ok(["cluster", "rebalance", "--seconds", "1", "--yes"]);
     assert!(reported.contains("less") && reported.contains("rebalance done: 2 moves"), "{reported}");
     let status = cluster.status();
     assert!(crowded(&status) == 2 && all_healthy(&status), "{status:#}");
-    let again = environment.ok(["rebalance", "--seconds", "1", "--yes"]);
+    let again = environment.ok(["cluster", "rebalance", "--seconds", "1", "--yes"]);
     assert!(again.contains("No better layout was found"), "{again}");
     cluster.stop();
 }

@@ -90,7 +90,7 @@ fn everything_ends_with_the_client_and_with_the_replica(environment: &TestEnviro
     wait_for("the end of the command after its client", || running("1000.17") == 0);
 
     let mut client = start();
-    environment.ok(["restart", "web/0"]);
+    environment.ok(["service", "restart", "web/0"]);
     wait_for("the end of the command after its replica", || running("1000.17") == 0);
     assert_eq!(client.wait().unwrap().code(), Some(137));
     let mut reported = String::new();
@@ -202,10 +202,10 @@ for team in ["shop", "bank"]:
     service("web", namespace = team, cpu = "10m", memory = "64MiB", run = exec(["sleep", "1000"]))
 "#;
     let mut cluster = SecureCluster::start();
-    let token = cluster.token(&["join-token", "create", "--as-server"]);
+    let token = cluster.token(&["auth", "join-token", "create", "--as-server"]);
     let first = cluster.url("s1");
     cluster.server("s2", &["--join", &first, "--token", &token]);
-    cluster.until("there are two servers", &["member", "list", "--json"], |answer| {
+    cluster.until("there are two servers", &["cluster", "member", "list", "--json"], |answer| {
         let servers = answer["servers"].as_array();
         servers.is_some_and(|all| all.len() == 2 && all.iter().all(|server| server["voter"] == true))
     });
@@ -214,8 +214,8 @@ for team in ["shop", "bank"]:
     cluster.environment.ok(["apply".as_ref(), file.as_os_str(), "--yes".as_ref()]);
     cluster.until("all is healthy", &["status", "--json"], all_healthy);
 
-    let vera = cluster.token(&["token", "create", "vera", "--role", "viewer"]);
-    let sam = cluster.token(&["token", "create", "sam", "--role", "deployer", "--namespace", "shop"]);
+    let vera = cluster.token(&["auth", "token", "create", "vera", "--role", "viewer"]);
+    let sam = cluster.token(&["auth", "token", "create", "sam", "--role", "deployer", "--namespace", "shop"]);
     let refused = cluster.run_as(&vera, &["exec", "shop/web/0", "--", "id"]);
     assert!(refused.stderr.contains("this is for the role deployer, and vera has the role viewer"), "{refused:#?}");
     let refused = cluster.run_as(&sam, &["exec", "bank/web/0", "--", "id"]);
@@ -241,13 +241,13 @@ for team in ["shop", "bank"]:
         assert_eq!(line, "echo\n");
         sessions.push(child);
     }
-    cluster.environment.ok(["token", "revoke", "sam"]);
+    cluster.environment.ok(["auth", "token", "revoke", "sam"]);
     for mut child in sessions {
         wait_for("the end of a session whose user may have none any more", || child.try_wait().unwrap().is_some());
         assert_eq!(child.wait().unwrap().code(), Some(1));
     }
 
-    let audit = cluster.environment.json(["audit", "--json"]);
+    let audit = cluster.environment.json(["cluster", "audit", "--json"]);
     let entries = audit["entries"].as_array().unwrap();
     let of_sessions: Vec<&Value> = entries.iter().filter(|entry| entry["operation"] == "session").collect();
     let begun = |entry: &&&Value| entry["who"] == "user sam" && entry["subject"] == "shop/web/0 on n1: exec cat";

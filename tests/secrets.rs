@@ -148,7 +148,7 @@ fn search(cluster: &SecureCluster, values: &[&str]) -> Search {
     let held = IdentityDirectory::new(cluster.data("s1")).load().unwrap().unwrap();
     let http =
         Keyring::new(KeyringContent { credential: None, ..held }).http(HttpOptions::default(), ExpectedPeer::Server);
-    let history = cluster.environment.json(["history", "--json"]);
+    let history = cluster.environment.json(["cluster", "history", "--json"]);
     let version = history["entries"][0]["version"].to_string();
     // The live view has no end, and only parts of the status.
     for operation in OPERATIONS.iter().filter(|operation| operation.method == "GET" && operation.id != "live") {
@@ -169,11 +169,11 @@ fn search(cluster: &SecureCluster, values: &[&str]) -> Search {
     for arguments in [
         &["status"][..],
         &["events", "-n", "1000"],
-        &["history"],
+        &["cluster", "history"],
         &["explain", "web"],
         &["secret", "list"],
         &["secret", "list", "--json"],
-        &["audit", "-n", "1000"],
+        &["cluster", "audit", "-n", "1000"],
         &["logs", "web/0"],
     ] {
         let outcome = cluster.environment.run(arguments);
@@ -245,10 +245,10 @@ fn a_secret_reaches_its_node_and_is_nowhere_else() {
 
     // No file, answer or command line has any of the values.
     let key = cluster.environment.path("elsewhere.key");
-    let refused = cluster.environment.ok(["backup", cluster.environment.path("alone").to_str().unwrap()]);
+    let refused = cluster.environment.ok(["cluster", "backup", cluster.environment.path("alone").to_str().unwrap()]);
     assert!(refused.contains("--key-out"), "{refused}");
     let backup = cluster.environment.path("backup");
-    cluster.environment.ok(["backup", backup.to_str().unwrap(), "--key-out", key.to_str().unwrap()]);
+    cluster.environment.ok(["cluster", "backup", backup.to_str().unwrap(), "--key-out", key.to_str().unwrap()]);
     for target in ["nix", "systemd"] {
         let out = cluster.environment.path(target);
         let outcome = cluster.environment.run(["compile", &file, "--target", target, "--out", out.to_str().unwrap()]);
@@ -278,7 +278,7 @@ fn a_secret_reaches_its_node_and_is_nowhere_else() {
     let address = cluster.address("s1");
     let restore = |more: &[&str]| {
         let data = restored.to_str().unwrap();
-        let all = ["restore", backup.to_str().unwrap(), "--name", "s1", "--listen", &address, "--data", data];
+        let all = ["cluster", "restore", backup.to_str().unwrap(), "--name", "s1", "--listen", &address, "--data", data];
         cluster.environment.run([&all, more].concat())
     };
     let refused = restore(&[]);
@@ -353,7 +353,7 @@ fn who_joins_can_open_secrets_and_who_leaves_changes_their_key() {
         events.lines().any(|line| line.contains(subject) && line.contains(message))
     };
     for name in ["s2", "s3"] {
-        let token = cluster.token(&["join-token", "create", "--as-server"]);
+        let token = cluster.token(&["auth", "join-token", "create", "--as-server"]);
         cluster.server(name, &["--join", &url, "--token", &token]);
         wait_for("it to be granted the key", || happened(&cluster, &format!("server {name}"), "can open secrets"));
     }
@@ -364,7 +364,7 @@ fn who_joins_can_open_secrets_and_who_leaves_changes_their_key() {
     wait_for("the first value", || is_told(&cluster, FIRST));
 
     // Secrets are now encrypted with a new key, which the removed server does not have.
-    cluster.environment.ok(["member", "remove", "s3"]);
+    cluster.environment.ok(["cluster", "member", "remove", "s3"]);
     wait_for("another key", || happened(&cluster, "key of the secrets", "replaced by a new one"));
     assert_eq!(set(&cluster, &["db-password"], SECOND).code, Some(0));
     wait_for("the second value", || is_told(&cluster, SECOND));

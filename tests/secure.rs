@@ -46,22 +46,22 @@ fn machines_join_and_people_may_do_what_their_role_says() {
     let file = file.to_str().unwrap().to_owned();
 
     // Nodes join, each with a token that can be used once.
-    let token = cluster.token(&["join-token", "create", "--node", "n1"]);
+    let token = cluster.token(&["auth", "join-token", "create", "--node", "n1"]);
     cluster.agent("n1", &["s1"], &["--join", &token]);
-    let any = cluster.token(&["join-token", "create"]);
+    let any = cluster.token(&["auth", "join-token", "create"]);
     cluster.agent("n2", &["s1"], &["--join", &any]);
     cluster.until_heard(&["n1", "n2"]);
     cluster.agent("n3", &["s1"], &["--join", &any]);
     let log = cluster.ended("n3");
     assert!(log.contains("used already, by node/n2"), "{log}");
-    let short = cluster.token(&["join-token", "create", "--valid", "1s"]);
+    let short = cluster.token(&["auth", "join-token", "create", "--ttl", "1s"]);
     std::thread::sleep(Duration::from_millis(1_100));
     cluster.agent("n4", &["s1"], &["--join", &short]);
     assert!(cluster.ended("n4").contains("this join token has ended"));
-    let wrong = cluster.token(&["join-token", "create", "--as-server"]);
+    let wrong = cluster.token(&["auth", "join-token", "create", "--as-server"]);
     cluster.agent("n5", &["s1"], &["--join", &wrong]);
     assert!(cluster.ended("n5").contains("is for a server, and not for a node"));
-    let taken = cluster.token(&["join-token", "create"]);
+    let taken = cluster.token(&["auth", "join-token", "create"]);
     fs::create_dir_all(cluster.data("thief")).unwrap();
     let data = cluster.data("thief");
     let thief =
@@ -77,14 +77,14 @@ fn machines_join_and_people_may_do_what_their_role_says() {
     refused(&reported("http://127.0.0.1:7700"), "has an identity, and never speaks plain HTTP");
     refused(&reported("http://10.9.9.9:7700"), "write https://10.9.9.9:7700");
     let id = taken.split('.').nth(1).unwrap();
-    cluster.environment.ok(["join-token", "revoke", id]);
-    let listed = cluster.environment.ok(["join-token", "list"]);
+    cluster.environment.ok(["auth", "join-token", "revoke", id]);
+    let listed = cluster.environment.ok(["auth", "join-token", "list"]);
     assert!(listed.contains("node/n2") && !listed.contains(id), "{listed}");
 
     // A viewer may not write, and a deployer of one namespace may not change another.
-    let viewer = cluster.token(&["token", "create", "vera", "--role", "viewer"]);
-    let front = cluster.token(&["token", "create", "fred", "--role", "deployer", "--namespace", "front"]);
-    let deployer = cluster.token(&["token", "create", "dora", "--role", "deployer", "--valid", "1h"]);
+    let viewer = cluster.token(&["auth", "token", "create", "vera", "--role", "viewer"]);
+    let front = cluster.token(&["auth", "token", "create", "fred", "--role", "deployer", "--namespace", "front"]);
+    let deployer = cluster.token(&["auth", "token", "create", "dora", "--role", "deployer", "--ttl", "1h"]);
     refused(&cluster.run_as(&viewer, &["apply", &file, "--yes"]), "vera has the role viewer");
     refused(&cluster.run_as(&front, &["apply", &file, "--yes"]), "may change services of the namespaces front alone");
     assert_eq!(cluster.run_as(&deployer, &["apply", &file, "--yes"]).code, Some(0));
@@ -96,9 +96,9 @@ fn machines_join_and_people_may_do_what_their_role_says() {
     refused(&denied, "priority 1000 is above the highest of \"front\", which is 0");
     assert_eq!(cluster.run_as(&viewer, &["status"]).code, Some(0));
     refused(&cluster.run_as(&deployer, &["node", "drain", "n1"]), "this is for the role admin");
-    refused(&cluster.run_as(&front, &["token", "list"]), "this is for the role admin");
-    assert_eq!(cluster.environment.json(["show", "n1"])["config"]["node"], "n1");
-    let show = ["show", "n1", "--target", "systemd"];
+    refused(&cluster.run_as(&front, &["auth", "token", "list"]), "this is for the role admin");
+    assert_eq!(cluster.environment.json(["node", "show", "n1"])["config"]["node"], "n1");
+    let show = ["node", "show", "n1", "--target", "systemd"];
     refused(&cluster.run_as(&deployer, &show), "this is for the node itself and the role admin");
     assert!(cluster.environment.ok(show).contains("### "), "an admin sees what a node is");
     let of_fred = cluster.run_as(&viewer, &["events", "web", "--by", "fred"]).stdout;
@@ -147,7 +147,7 @@ fn machines_join_and_people_may_do_what_their_role_says() {
 
     // Users and machines of another cluster are not accepted.
     let other = SecureCluster::start();
-    let foreign = other.token(&["token", "create", "vera", "--role", "viewer"]);
+    let foreign = other.token(&["auth", "token", "create", "vera", "--role", "viewer"]);
     refused(&cluster.run_as(&foreign, &["status"]), "does not belong to the authority that the token or --ca names");
     let (status, body) = get_as(&cluster.data("n1"), &other.url("s1"));
     assert!(status == 0 && body.contains("InvalidCertificate"), "{status} {body}");
@@ -167,28 +167,28 @@ fn machines_join_and_people_may_do_what_their_role_says() {
     assert!(!cluster.data("n1").join("joining.pem").exists());
 
     // The audit log has all of this, but no secret.
-    let audit = cluster.environment.ok(["audit"]);
+    let audit = cluster.environment.ok(["cluster", "audit"]);
     for words in ["user fred", "user vera", "join token", "refused: this is for the role admin", "node/n1"] {
         assert!(audit.contains(words), "{words:?} is not in {audit}");
     }
-    assert!(cluster.environment.ok(["audit", "verify"]).contains("follow each other"));
+    assert!(cluster.environment.ok(["cluster", "audit", "verify"]).contains("follow each other"));
     let kept = cluster.data("s1").join("audit.jsonl");
-    let last = cluster.environment.json(["audit", "-n", "1", "--json"])["entries"][0]["number"].clone();
+    let last = cluster.environment.json(["cluster", "audit", "-n", "1", "--json"])["entries"][0]["number"].clone();
     wait_for("the file of the audit log", || {
         fs::read_to_string(&kept).unwrap().contains(&format!("\"number\":{last},"))
     });
-    cluster.environment.ok(["audit".as_ref(), "verify".as_ref(), kept.as_os_str()]);
+    cluster.environment.ok(["cluster".as_ref(), "audit".as_ref(), "verify".as_ref(), kept.as_os_str()]);
     let forged = cluster.environment.write("forged.jsonl", &fs::read_to_string(&kept).unwrap().replace("vera", "eve"));
-    refused(&cluster.environment.run(["audit".as_ref(), "verify".as_ref(), forged.as_os_str()]), "was changed");
+    refused(&cluster.environment.run(["cluster".as_ref(), "audit".as_ref(), "verify".as_ref(), forged.as_os_str()]), "was changed");
     let secret = |token: &str| token.split('.').nth(2).unwrap().to_owned();
     let shown = [
         audit,
         fs::read_to_string(&kept).unwrap(),
         cluster.environment.ok(["status", "--json"]),
         cluster.environment.ok(["events", "--json"]),
-        cluster.environment.ok(["ca", "status", "--json"]),
-        cluster.environment.ok(["token", "list", "--json"]),
-        cluster.environment.ok(["join-token", "list", "--json"]),
+        cluster.environment.ok(["auth", "ca", "status", "--json"]),
+        cluster.environment.ok(["auth", "token", "list", "--json"]),
+        cluster.environment.ok(["auth", "join-token", "list", "--json"]),
         cluster.read_log("s1"),
         cluster.read_log("n1"),
     ];
@@ -203,19 +203,19 @@ fn machines_join_and_people_may_do_what_their_role_says() {
 #[test]
 fn tokens_are_rotated_and_revoked() {
     let cluster = SecureCluster::start();
-    let first = cluster.token(&["token", "create", "vera", "--role", "viewer"]);
+    let first = cluster.token(&["auth", "token", "create", "vera", "--role", "viewer"]);
     let works = |token: &str| cluster.run_as(token, &["status"]).code == Some(0);
     assert!(works(&first));
-    let second = cluster.token(&["token", "rotate", "vera", "--overlap", "1h"]);
+    let second = cluster.token(&["auth", "token", "rotate", "vera", "--overlap", "1h"]);
     assert!(works(&first) && works(&second), "both are good for a while");
-    let third = cluster.token(&["token", "rotate", "vera", "--overlap", "0s"]);
+    let third = cluster.token(&["auth", "token", "rotate", "vera", "--overlap", "0s"]);
     refused(&cluster.run_as(&second, &["status"]), "not known here");
     assert!(works(&third));
-    refused(&cluster.environment.run(["token", "create", "vera", "--role", "admin"]), "has a token already");
-    refused(&cluster.environment.run(["token", "create", "x", "--role", "admin", "--namespace", "a"]), "whole cluster");
-    cluster.environment.ok(["token", "revoke", "vera"]);
+    refused(&cluster.environment.run(["auth", "token", "create", "vera", "--role", "admin"]), "has a token already");
+    refused(&cluster.environment.run(["auth", "token", "create", "x", "--role", "admin", "--namespace", "a"]), "whole cluster");
+    cluster.environment.ok(["auth", "token", "revoke", "vera"]);
     refused(&cluster.run_as(&third, &["status"]), "this token is not known here");
-    refused(&cluster.environment.run(["token", "revoke", "admin"]), "the only admin");
+    refused(&cluster.environment.run(["auth", "token", "revoke", "admin"]), "the only admin");
     refused(&cluster.run_as("icefield-user.abc", &["status"]), "cut short or mistyped");
     refused(&cluster.environment.run(["login", &cluster.url("s1"), "--token", &third]), "not known here");
 }
@@ -227,22 +227,22 @@ fn servers_join_and_are_shut_out_when_they_are_removed() {
     cluster.server("s2", &["--join", &url]);
     assert!(cluster.ended("s2").contains("joins with a token"));
     for name in ["s2", "s3"] {
-        let token = cluster.token(&["join-token", "create", "--as-server"]);
+        let token = cluster.token(&["auth", "join-token", "create", "--as-server"]);
         cluster.server(name, &["--join", &url, "--token", &token]);
-        cluster.until("it votes", &["member", "list", "--json"], |answer| {
+        cluster.until("it votes", &["cluster", "member", "list", "--json"], |answer| {
             let servers = answer["servers"].as_array();
             servers
                 .is_some_and(|servers| servers.iter().any(|server| server["name"] == name && server["voter"] == true))
         });
     }
     // Every server answers any client.
-    let viewer = cluster.token(&["token", "create", "vera", "--role", "viewer"]);
+    let viewer = cluster.token(&["auth", "token", "create", "vera", "--role", "viewer"]);
     for name in ["s1", "s2", "s3"] {
         let url = cluster.url(name);
         assert_eq!(cluster.run_as(&viewer, &["--server", &url, "status"]).code, Some(0));
-        refused(&cluster.run_as(&viewer, &["--server", &url, "token", "list"]), "this is for the role admin");
+        refused(&cluster.run_as(&viewer, &["--server", &url, "auth", "token", "list"]), "this is for the role admin");
     }
-    let token = cluster.token(&["join-token", "create", "--node", "n1"]);
+    let token = cluster.token(&["auth", "join-token", "create", "--node", "n1"]);
     cluster.agent("n1", &["s2"], &["--join", &token]);
     cluster.until_heard(&["n1"]);
     // A new join token for a node's name replaces the node's old identity.
@@ -257,7 +257,7 @@ fn servers_join_and_are_shut_out_when_they_are_removed() {
     fs::remove_dir_all(cluster.data("n1")).unwrap();
     // Certificates have times in whole seconds.
     std::thread::sleep(Duration::from_millis(1_100));
-    let token = cluster.token(&["join-token", "create", "--node", "n1"]);
+    let token = cluster.token(&["auth", "join-token", "create", "--node", "n1"]);
     cluster.agent("n1", &["s3"], &["--join", &token]);
     wait_for("the new one", || cluster.data("n1").join("identity.pem").exists());
     let (status, body) = get_as(&old, &plan);
@@ -270,7 +270,7 @@ fn servers_join_and_are_shut_out_when_they_are_removed() {
     assert!(status == 401 && body.contains("the machine was removed"), "{status} {body}");
 
     cluster.kill("n1");
-    let token = cluster.token(&["join-token", "create", "--node", "n1"]);
+    let token = cluster.token(&["auth", "join-token", "create", "--node", "n1"]);
     cluster.agent("n1", &["s1"], &["--join", &token]);
     wait_for("it to join anew", || get_as(&cluster.data("n1"), &plan).0 != 401);
 
@@ -282,11 +282,11 @@ fn servers_join_and_are_shut_out_when_they_are_removed() {
     // The command may still name the token that the server joined with, although its file is gone.
     cluster.kill("s2");
     cluster.server("s2", &["--join", &url, "--token", "@gone"]);
-    cluster.until("all answer again", &["member", "list", "--json"], |answer| {
+    cluster.until("all answer again", &["cluster", "member", "list", "--json"], |answer| {
         let servers = answer["servers"].as_array();
         servers.is_some_and(|servers| servers.len() == 3 && servers.iter().all(|server| server["answers"] == true))
     });
-    cluster.environment.ok(["member", "remove", "s3"]);
+    cluster.environment.ok(["cluster", "member", "remove", "s3"]);
     let (status, body) = get_as(&cluster.data("s3"), &format!("{url}/v1/nodes/n1/config"));
     assert!(status == 401 && body.contains("no longer valid"), "{status} {body}");
 }
@@ -296,15 +296,15 @@ fn the_authority_is_rotated_while_all_goes_on() {
     let mut cluster = SecureCluster::start();
     let file = cluster.environment.write("icefield.star", FILE);
     let url = cluster.url("s1");
-    let token = cluster.token(&["join-token", "create", "--as-server"]);
+    let token = cluster.token(&["auth", "join-token", "create", "--as-server"]);
     cluster.server("s2", &["--join", &url, "--token", &token]);
     for node in ["n1", "n2"] {
-        let token = cluster.token(&["join-token", "create", "--node", node]);
+        let token = cluster.token(&["auth", "join-token", "create", "--node", node]);
         cluster.agent(node, &["s1", "s2"], &["--join", &token]);
     }
     cluster.environment.ok(["apply".as_ref(), file.as_os_str(), "--yes".as_ref()]);
     cluster.until("all is healthy", &["status", "--json"], all_healthy);
-    let before = cluster.environment.json(["ca", "status", "--json"])["authorities"][0]["fingerprint"].clone();
+    let before = cluster.environment.json(["auth", "ca", "status", "--json"])["authorities"][0]["fingerprint"].clone();
     let lost = |cluster: &SecureCluster| cluster.environment.ok(["events"]).contains("lost");
 
     // Someone applies and reads all the time during the rotation.
@@ -327,14 +327,14 @@ fn the_authority_is_rotated_while_all_goes_on() {
             }
             count
         });
-        cluster.environment.ok(["ca", "rotate", "--spread", "0s"]);
-        cluster.until("the rotation is over", &["ca", "status", "--json"], |answer| {
+        cluster.environment.ok(["auth", "ca", "rotate", "--spread", "0s"]);
+        cluster.until("the rotation is over", &["auth", "ca", "status", "--json"], |answer| {
             answer["phase"].is_null() && answer["authorities"].as_array().is_some_and(|all| all.len() == 1)
         });
         over.store(true, Ordering::Relaxed);
         assert!(working.join().unwrap() > 0);
     });
-    let after = cluster.environment.json(["ca", "status", "--json"]);
+    let after = cluster.environment.json(["auth", "ca", "status", "--json"]);
     assert_ne!(after["authorities"][0]["fingerprint"], before);
     assert_eq!(after["outdated_tokens"], serde_json::json!(["admin"]));
     assert!(!lost(&cluster), "no node was lost by it");
@@ -347,23 +347,23 @@ fn the_authority_is_rotated_while_all_goes_on() {
     cluster.kill("n1");
     cluster.agent("n1", &["s1", "s2"], &[]);
     cluster.until("all is healthy", &["status", "--json"], all_healthy);
-    let viewer = cluster.token(&["token", "create", "vera", "--role", "viewer"]);
+    let viewer = cluster.token(&["auth", "token", "create", "vera", "--role", "viewer"]);
     assert_eq!(cluster.run_as(&viewer, &["status"]).code, Some(0));
     let old = fs::read_to_string(cluster.data("s1").join("admin-token")).unwrap();
     refused(&cluster.run_as(old.trim(), &["status"]), "was rotated since");
     // A rotation that waits for a lost machine can be finished by hand, with a warning.
     cluster.kill("n2");
-    cluster.environment.ok(["ca", "rotate", "--spread", "0s"]);
-    cluster.until("it waits for the one that is gone alone", &["ca", "status", "--json"], |answer| {
+    cluster.environment.ok(["auth", "ca", "rotate", "--spread", "0s"]);
+    cluster.until("it waits for the one that is gone alone", &["auth", "ca", "status", "--json"], |answer| {
         answer["waits_for"] == serde_json::json!(["node/n2"])
     });
-    refused(&cluster.environment.run(["ca", "rotate", "--finish"]), "this would lock out node/n2");
-    cluster.environment.ok(["ca", "rotate", "--finish", "--yes"]);
-    cluster.until("it waits for it again", &["ca", "status", "--json"], |answer| {
+    refused(&cluster.environment.run(["auth", "ca", "rotate", "--finish"]), "this would lock out node/n2");
+    cluster.environment.ok(["auth", "ca", "rotate", "--finish", "--yes"]);
+    cluster.until("it waits for it again", &["auth", "ca", "status", "--json"], |answer| {
         answer["phase"] == "renewing" && answer["waits_for"] == serde_json::json!(["node/n2"])
     });
-    cluster.environment.ok(["ca", "rotate", "--finish", "--yes"]);
-    assert!(cluster.environment.json(["ca", "status", "--json"])["phase"].is_null());
+    cluster.environment.ok(["auth", "ca", "rotate", "--finish", "--yes"]);
+    assert!(cluster.environment.json(["auth", "ca", "status", "--json"])["phase"].is_null());
     cluster.agent("n2", &["s1", "s2"], &[]);
     wait_for("its complaint", || cluster.read_log("n2").contains("was not taken"));
     assert!(cluster.is_running("n2"), "its replicas are not given up for that");
@@ -372,11 +372,11 @@ fn the_authority_is_rotated_while_all_goes_on() {
 #[test]
 fn a_restored_cluster_knows_its_machines_and_its_people() {
     let mut cluster = SecureCluster::start();
-    let viewer = cluster.token(&["token", "create", "vera", "--role", "viewer"]);
+    let viewer = cluster.token(&["auth", "token", "create", "vera", "--role", "viewer"]);
     cluster.join(&["n1"]);
     let backup = cluster.environment.path("backup");
     let key = cluster.environment.path("backup.key");
-    cluster.environment.ok(["backup".as_ref(), backup.as_os_str(), "--key-out".as_ref(), key.as_os_str()]);
+    cluster.environment.ok(["cluster".as_ref(), "backup".as_ref(), backup.as_os_str(), "--key-out".as_ref(), key.as_os_str()]);
     assert_eq!((mode(&backup), mode(&key)), (0o600, 0o600));
     cluster.kill("n1");
     cluster.kill("s1");
@@ -387,12 +387,12 @@ fn a_restored_cluster_knows_its_machines_and_its_people() {
     let data = cluster.data("s9");
     let backup = backup.to_str().unwrap();
     let key = key.to_str().unwrap();
-    let arguments = ["restore", backup, "--key", key, "--name", "s9", "--listen", &address, "--data"];
+    let arguments = ["cluster", "restore", backup, "--key", key, "--name", "s9", "--listen", &address, "--data"];
     cluster.environment.ok(arguments.into_iter().map(std::ffi::OsStr::new).chain([data.as_os_str()]));
     cluster.server("s9", &[]);
     let url = cluster.url("s9");
     wait_for("its people", || cluster.run_as(&viewer, &["--server", &url, "status"]).code == Some(0));
-    refused(&cluster.run_as(&viewer, &["--server", &url, "ca", "rotate"]), "this is for the role admin");
+    refused(&cluster.run_as(&viewer, &["--server", &url, "auth", "ca", "rotate"]), "this is for the role admin");
     cluster.agent("n1", &["s9"], &[]);
     wait_for("its node", || get_as(&cluster.data("n1"), &format!("{url}/v1/nodes/n1/config")).0 == 404);
     assert_eq!(get_as(&cluster.data("n1"), &format!("{url}/v1/nodes/n2/config")).0, 403);

@@ -36,14 +36,14 @@ fn apply_plan_and_history_work_on_one_stack() {
             .replace("\"\"", " ")
     };
 
-    ok(&sleeper("web", "uses = [\"db\"]"), "apply --yes -d shop");
-    assert!(run(&sleeper("web", "uses = [\"dv\"]"), "plan -d shop").stderr.contains("file.star:1"));
+    ok(&sleeper("web", "uses = [\"db\"]"), "apply --yes -s shop");
+    assert!(run(&sleeper("web", "uses = [\"dv\"]"), "plan -s shop").stderr.contains("file.star:1"));
     // Plans stay good while other stacks change, even one whose replica fits nowhere.
     ok(&fleet(&(sleeper("dns", "replicas = 2") + &db)), "plan --out fleet.plan");
-    ok(&sleeper("web", "replicas = 2"), "plan -d shop --out shop.plan");
+    ok(&sleeper("web", "replicas = 2"), "plan -s shop --out shop.plan");
     ok(
         &(sleeper("a", "memory = \"600MiB\"") + &sleeper("b", "memory = \"600MiB\"")),
-        "apply --yes -d bank --allow-unplaced",
+        "apply --yes -s bank --allow-unplaced",
     );
     environment.ok(["apply", "--yes", "fleet.plan"]);
     environment.ok(["apply", "--yes", "shop.plan"]);
@@ -51,12 +51,12 @@ fn apply_plan_and_history_work_on_one_stack() {
     environment.ok(["stack", "remove", "bank", "--yes"]);
 
     let history = |arguments: &[&str]| {
-        environment.json([&["history", "--json"], arguments].concat())["entries"].as_array().unwrap().clone()
+        environment.json([&["cluster", "history", "--json"], arguments].concat())["entries"].as_array().unwrap().clone()
     };
     let of_fleet = history(&[]);
-    let of_shop = history(&["-d", "shop"]);
+    let of_shop = history(&["-s", "shop"]);
     assert_eq!((of_fleet.len(), of_shop.len()), (2, 2));
-    environment.ok(["apply", "--yes", "-d", "shop", "--version", &of_shop[1]["version"].to_string()]);
+    environment.ok(["apply", "--yes", "-s", "shop", "--version", &of_shop[1]["version"].to_string()]);
     assert_eq!(["dns", "shop/web"].map(|name| service(&cluster.status(), name)["desired"].clone()), [2, 1]);
     environment.ok(["apply", "--yes", "--version", &of_fleet[1]["version"].to_string()]);
     assert_eq!(["dns", "shop/web"].map(|name| service(&cluster.status(), name)["desired"].clone()), [1, 1]);
@@ -64,8 +64,8 @@ fn apply_plan_and_history_work_on_one_stack() {
     let both = sleeper("web", "") + &sleeper("db", "");
     let pid = || service(&cluster.status(), "shop/db")["replicas"][0]["pid"].clone();
     let before = pid();
-    assert!(run(&both, "apply --yes -d shop").stderr.contains("shop/db is in the fleet's stack"));
-    ok(&both, "apply --yes -d shop --take-over");
+    assert!(run(&both, "apply --yes -s shop").stderr.contains("shop/db is in the fleet's stack"));
+    ok(&both, "apply --yes -s shop --take-over");
     assert!(run(&fleet(&(dns.clone() + &db)), "apply --yes").stderr.contains("shop/db is in the stack shop"));
     assert!(ok(&fleet(&dns), "apply --yes").contains("No change"));
     assert_eq!(pid(), before);

@@ -115,10 +115,10 @@ fn data_is_given_up_and_removed_only_by_a_person() {
     // Switches back to the first data, and from there to the newer data.
     shop.ok(&["node", "uncordon", &home]);
     for (node, starts) in [(home.as_str(), 2), (other, 2)] {
-        shop.ok(&["scale", "db", "0"]);
+        shop.ok(&["service", "scale", "db", "0"]);
         shop.until_gone();
         shop.ok(&["volume", "use", "db/0", node]);
-        shop.ok(&["scale", "db", "--reset"]);
+        shop.ok(&["service", "scale", "db", "--reset"]);
         assert_eq!((shop.home(), shop.starts(node)), (node.to_owned(), starts));
     }
 

@@ -32,14 +32,14 @@ in
         return json.loads(n1.execute("icefield status --json")[1])
 
     def join(node, role, arguments):
-        token = n1.succeed(f"icefield join-token create {arguments}").strip()
+        token = n1.succeed(f"icefield auth join-token create {arguments}").strip()
         node.succeed(f"umask 077; echo '{token}' >/root/{role}-token; systemctl restart icefield-{role}")
 
     start_all()
     n1.wait_until_succeeds("icefield login ${urlOf config.nodes.n1} </var/lib/icefield/server/admin-token")
     for node in [n2, n3]:
         join(node, "server", "--as-server")
-        n1.wait_until_succeeds(f"icefield member list | grep {node.name}")
+        n1.wait_until_succeeds(f"icefield cluster member list | grep {node.name}")
     for node in [n1, n2, n3]:
         join(node, "agent", f"--node {node.name}")
     retry(lambda _: len(status()["nodes"]) == 3)

@@ -50,7 +50,7 @@ in
     n1.succeed(
         "icefield apply --yes ${file}",
         'ssh-keygen -t ed25519 -N "" -f ~/.ssh/id_ed25519',
-        "icefield token create alice --role deployer --namespace shop --ssh-key ~/.ssh/id_ed25519.pub",
+        "icefield auth token create alice --role deployer --namespace shop --ssh-key ~/.ssh/id_ed25519.pub",
         "git init shop && cp ${flake} shop/flake.nix && git -C shop add .",
         "git -C shop -c user.name=alice -c user.email=alice@example.com commit -m guest",
         "git -C shop push ssh://git@${config.nodes.n1.networking.primaryIPAddress}:7722/shop HEAD:refs/heads/guest",

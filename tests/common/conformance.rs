@@ -82,7 +82,7 @@ impl Node {
 
     /// Starts the node's agent with these options.
     pub(crate) fn join(&mut self, options: &[&str]) {
-        let token = self.cluster.token(&["join-token", "create", "--node", &self.name]);
+        let token = self.cluster.token(&["auth", "join-token", "create", "--node", &self.name]);
         self.options = options.iter().chain(&["--join", token.as_str()]).map(|word| (*word).to_owned()).collect();
         self.start_agent();
         self.cluster.until_heard(&[&self.name]);

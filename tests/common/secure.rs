@@ -98,9 +98,9 @@ impl SecureCluster {
     /// Starts a further server, and waits until it votes.
     pub(crate) fn add_server(&mut self, server: &str) {
         let url = self.url("s1");
-        let token = self.token(&["join-token", "create", "--as-server"]);
+        let token = self.token(&["auth", "join-token", "create", "--as-server"]);
         self.server(server, &["--join", &url, "--token", &token]);
-        self.until("it votes", &["member", "list", "--json"], |answer| {
+        self.until("it votes", &["cluster", "member", "list", "--json"], |answer| {
             let mut servers = answer["servers"].as_array().into_iter().flatten();
             servers.any(|one| one["name"] == server && one["voter"] == true)
         });
@@ -151,7 +151,7 @@ impl SecureCluster {
              export ICEFIELD_NIX_STORE='{url}' NIX_REMOTE='{url}' NIX_RUN_DIRECTORY={own}-run XDG_CACHE_HOME={own}-xdg
              set -- \"$@\" --system-profile {own}-profiles/system --system-run {own}-run"
         );
-        let token = self.token(&["join-token", "create", "--node", node]);
+        let token = self.token(&["auth", "join-token", "create", "--node", node]);
         self.agent_after(node, &[&["--join", &token], more].concat(), &setup);
     }
 
@@ -265,7 +265,7 @@ impl SecureCluster {
     /// Lets nodes join, each with its own token, and waits for their first heartbeats.
     pub(crate) fn join(&mut self, nodes: &[&str]) {
         for node in nodes {
-            let token = self.token(&["join-token", "create", "--node", node]);
+            let token = self.token(&["auth", "join-token", "create", "--node", node]);
             self.agent(node, &["s1"], &["--join", &token]);
         }
         self.until_heard(nodes);

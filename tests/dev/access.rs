@@ -56,7 +56,7 @@ fn an_operator_leaves_a_note_and_reads_what_one_server_has() {
     assert!(events.lines().any(|line| line.contains("operator") && line.ends_with("deploying 42")), "{events}");
     let bad = environment.run(["events", "add", "two\nlines"]);
     assert!(bad.code == Some(1) && bad.stderr.contains("one line"), "{bad:#?}");
-    for command in [&["status"][..], &["events"], &["history"], &["explain", "sleeper"], &["node", "list"]] {
+    for command in [&["status"][..], &["events"], &["cluster", "history"], &["explain", "sleeper"], &["node", "list"]] {
         let outcome = environment.run(command.iter().chain(&["--stale"]));
         assert_eq!(outcome.code, Some(0), "{outcome:#?}");
         assert!(outcome.stderr.contains("This may be out of date"), "{outcome:#?}");

@@ -49,10 +49,10 @@ fn the_state_outlives_the_cluster() {
     let data = environment.path("data");
     let cluster = DevCluster::start(&environment, &file, Some(&data));
     environment.ok(["node", "cordon", "c"]);
-    let history = environment.json(["history", "--json"]);
+    let history = environment.json(["cluster", "history", "--json"]);
     cluster.stop();
     let cluster = DevCluster::start(&environment, &file, Some(&data));
-    assert_eq!(environment.json(["history", "--json"]), history, "the same spec is no new entry");
+    assert_eq!(environment.json(["cluster", "history", "--json"]), history, "the same spec is no new entry");
     let nodes = environment.json(["node", "list", "--json"]);
     let c = nodes["nodes"].as_array().unwrap().iter().find(|node| node["name"] == "c").unwrap().clone();
     assert_eq!(c["state"], "cordoned");

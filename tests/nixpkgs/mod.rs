@@ -106,7 +106,7 @@ fn images_and_guests_have_what_they_need_to_boot() {
     assert_eq!(evaluator.derivations("cases/machines.star", &[]).len(), 3);
     for format in Base::IMAGE_FORMATS {
         evaluator.icefield(&[
-            "image",
+            "machine", "image",
             "build",
             "web",
             "cases/machines.star",
@@ -115,7 +115,7 @@ fn images_and_guests_have_what_they_need_to_boot() {
         ]);
     }
     evaluator.environment.copy_example("kubernetes", "kubernetes");
-    evaluator.icefield(&["image", "build", "control", "kubernetes", "--dry-run"]);
+    evaluator.icefield(&["machine", "image", "build", "control", "kubernetes", "--dry-run"]);
 }
 
 #[test]

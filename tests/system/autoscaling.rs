@@ -82,12 +82,12 @@ fn replicas_follow_the_load_within_their_bounds_and_people_stay_in_charge() {
     load("20");
     until_it_has(&cluster, 2);
 
-    environment.ok(["scale", "web", "3"]);
+    environment.ok(["service", "scale", "web", "3"]);
     wait_for("the reason", || {
-        environment.run(["forecast", "web"]).stdout.contains("`icefield scale` has set its number")
+        environment.run(["service", "forecast", "web"]).stdout.contains("`icefield service scale` has set its number")
     });
     assert_eq!(service(&cluster.status(), "web")["desired"], 3);
-    environment.ok(["scale", "web", "--reset", "--no-wait"]);
+    environment.ok(["service", "scale", "web", "--reset", "--no-wait"]);
     until_it_has(&cluster, 2);
     environment.ok(["apply", "--yes", "-D", "v=2", "-D", "mode=recommend"]);
     load("40");
@@ -104,7 +104,7 @@ fn after_two_days_replicas_are_ordered_before_the_rush() {
     for days in [1, 2] {
         wait_for("another day", || {
             std::thread::sleep(std::time::Duration::from_millis(500));
-            environment.json(["replay", "web", "--json"])["outcomes"][1]["changes"].as_u64() >= Some(2 * days)
+            environment.json(["service", "replay", "web", "--json"])["outcomes"][1]["changes"].as_u64() >= Some(2 * days)
         });
     }
     wait_for("a forecast", || {
@@ -113,10 +113,10 @@ fn after_two_days_replicas_are_ordered_before_the_rush() {
     });
     // A plan is outdated by each change of the number, and there is nothing to reserve during a rush.
     wait_for("room for the next rush", || {
-        let plan = environment.run(["rebalance", "--seconds", "1", "--ahead", "20s", "--yes"]).stdout;
+        let plan = environment.run(["cluster", "rebalance", "--seconds", "1", "--ahead", "20s", "--yes"]).stdout;
         plan.contains("to reserve: room for") && environment.ok(["status"]).contains("reserved: room for")
     });
-    let replay = environment.ok(["replay", "web", "--days", "3"]);
+    let replay = environment.ok(["service", "replay", "web", "--days", "3"]);
     assert!(
         ["fixed", "HPA", "VPA", "predictive", "Icefield", "Proposed: replicas = "]
             .iter()

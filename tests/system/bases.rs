@@ -57,7 +57,7 @@ impl Fleet {
             let path = format!("{}/bin:{}", root.display(), std::env::var("PATH").unwrap());
             variables.insert("PATH".into(), path);
             fleet.variables.insert(node, variables);
-            let token = fleet.cluster.token(&["join-token", "create", "--node", node]);
+            let token = fleet.cluster.token(&["auth", "join-token", "create", "--node", node]);
             fleet.agent(node, &["--join", &token]);
         }
         fleet.cluster.until_heard(&NODES);
@@ -175,12 +175,12 @@ fn nodes_go_to_another_system_in_waves_and_all_go_back_from_a_bad_one() {
     assert_eq!(outcomes, ["active", "rolled-back", "active", "active", "active"], "{history:#}");
     // The node itself knows the difference between two of its generations.
     let of = |at: usize| entries[at]["generation"].to_string();
-    let text = environment.ok(["diff", "n3", &of(3), &of(2)]);
+    let text = environment.ok(["node", "diff", "n3", &of(3), &of(2)]);
     let v2 = short(&fleet.system("v2"));
     let v3 = short(&fleet.system("v3"));
     assert!(text.contains(&format!("~ system  {v2} → {v3}")), "{text}");
     assert!(text.contains("~ package kernel 1 → other") || text.contains("+ package kernel"), "{text}");
-    let wrong = environment.run(["diff", "n3", "1", "4711"]);
+    let wrong = environment.run(["node", "diff", "n3", "1", "4711"]);
     assert!(wrong.code == Some(1) && wrong.stderr.contains("no generation 4711"), "{wrong:#?}");
     let text = environment.ok(["rollout", "history", "base/std"]);
     assert!(text.contains("rolled back") && text.contains(&short(&fleet.system("v4"))), "{text}");

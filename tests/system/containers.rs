@@ -52,7 +52,7 @@ fn a_private_image_is_pinned_and_pulled_once() {
     node.ok(&["apply", "--yes"]);
     let log = || node.cluster.environment.run(["logs", "web/0", "--tail", "1"]).stdout;
     wait_for("the first image", || log() == "first\n");
-    assert!(node.ok(&["audit"]).contains("gave a login from registry"));
+    assert!(node.ok(&["cluster", "audit"]).contains("gave a login from registry"));
 
     // The tag moves. Replicas stay with their digest until the next apply, which needs the image's own stop signal to be quick.
     registry.push("shop/web", "1", &saying("second"));
@@ -332,7 +332,7 @@ fn containers_from_a_dockerfile_find_each_other_and_follow_their_files() {
         all_healthy(status)
             && status["services"].as_array().unwrap().iter().all(|one| one["rollout"]["state"] != "progressing")
     });
-    environment.ok(["scale", "db", "0"]);
+    environment.ok(["service", "scale", "db", "0"]);
     wait_for("the new file and its signal", || environment.run(["logs", "web/0"]).stdout.contains("0 of db"));
     let directory = cluster.directory().display().to_string();
     cluster.stop();

@@ -38,15 +38,15 @@ impl Fleet {
         let token = fs::read_to_string(token).unwrap();
         wait_for("the first login", || fleet.run(&["login", &url(1), "--token", token.trim()]).code == Some(0));
         for server in [2, 3] {
-            let token = fleet.ok(&["join-token", "create", "--as-server"]);
+            let token = fleet.ok(&["auth", "join-token", "create", "--as-server"]);
             fleet.server(server, &["--join", &url(1), "--token", token.trim()]);
-            fleet.until("it votes", &["member", "list", "--json"], |answer| {
+            fleet.until("it votes", &["cluster", "member", "list", "--json"], |answer| {
                 let servers = answer["servers"].as_array().unwrap();
                 servers.iter().filter(|server| server["voter"] == true).count() == usize::from(server)
             });
         }
         for node in NODES {
-            let token = fleet.ok(&["join-token", "create"]);
+            let token = fleet.ok(&["auth", "join-token", "create"]);
             fleet.agent(node, &["--join", token.trim()]);
         }
         // This login remembers all servers, not only the first.

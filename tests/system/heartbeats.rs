@@ -31,7 +31,7 @@ fn agents_move_to_the_leader_and_outlast_one_that_stands_still() {
     cluster.add_server("s2");
     cluster.add_server("s3");
     for node in nodes {
-        let token = cluster.token(&["join-token", "create", "--node", node]);
+        let token = cluster.token(&["auth", "join-token", "create", "--node", node]);
         cluster.agent(node, &["s1", "s2", "s3"], &["--join", &token]);
     }
     cluster.until_heard(&nodes);
@@ -84,12 +84,12 @@ fn the_connection_of_a_removed_machine_gets_nothing_more() {
 #[test]
 fn the_connection_of_a_machine_that_a_rotation_left_out_gets_nothing_more() {
     let refusal = refusal_after(|cluster| {
-        cluster.environment.ok(["ca", "rotate", "--spread", "0s"]);
+        cluster.environment.ok(["auth", "ca", "rotate", "--spread", "0s"]);
         for phase in ["spreading", "renewing"] {
-            cluster.until("it waits only for n1", &["ca", "status", "--json"], |answer| {
+            cluster.until("it waits only for n1", &["auth", "ca", "status", "--json"], |answer| {
                 answer["phase"] == phase && answer["waits_for"] == serde_json::json!(["node/n1"])
             });
-            cluster.environment.ok(["ca", "rotate", "--finish", "--yes"]);
+            cluster.environment.ok(["auth", "ca", "rotate", "--finish", "--yes"]);
         }
     });
     assert!(refusal.contains("the authority of this machine's certificate was replaced"), "{refusal}");
@@ -110,7 +110,7 @@ fn a_second_agent_of_a_node_starts_its_singleton_only_when_that_of_the_first_has
         commands.filter(|command| command.ends_with(format!("sleep\0{seconds}\0").as_bytes())).count()
     };
     wait_for("the first process", || running() == 1);
-    let token = cluster.token(&["join-token", "create", "--node", "n1"]);
+    let token = cluster.token(&["auth", "join-token", "create", "--node", "n1"]);
     // It has the directory and the address of n2, and the name of n1.
     let mut second = cluster.agent_arguments("n2", &["s1"], &["--join", &token]);
     second[2] = "n1".into();

@@ -130,11 +130,11 @@ fn who_reads_secrets_is_written_down_and_who_may_no_longer_read_is_cut_off() {
     let (url, sent) = collector();
     cluster.kill("s1");
     cluster.server("s1", &["--audit-to", &url]);
-    cluster.until("the server is back", &["member", "list", "--json"], |_| true);
-    let token = cluster.token(&["join-token", "create", "--as-server"]);
+    cluster.until("the server is back", &["cluster", "member", "list", "--json"], |_| true);
+    let token = cluster.token(&["auth", "join-token", "create", "--as-server"]);
     let first = cluster.url("s1");
     cluster.server("s2", &["--join", &first, "--token", &token]);
-    cluster.until("there are two servers", &["member", "list", "--json"], |answer| {
+    cluster.until("there are two servers", &["cluster", "member", "list", "--json"], |answer| {
         answer["servers"]
             .as_array()
             .is_some_and(|all| all.len() == 2 && all.iter().all(|server| server["voter"] == true))
@@ -147,7 +147,7 @@ fn who_reads_secrets_is_written_down_and_who_may_no_longer_read_is_cut_off() {
     cluster.until("all is healthy", &["status", "--json"], all_healthy);
 
     // Follows the log through each of the two servers, of which one does not lead.
-    let vera = cluster.token(&["token", "create", "vera", "--role", "viewer"]);
+    let vera = cluster.token(&["auth", "token", "create", "vera", "--role", "viewer"]);
     let mut following = Vec::new();
     for server in ["s1", "s2"] {
         let mut command = cluster.environment.command();
@@ -160,7 +160,7 @@ fn who_reads_secrets_is_written_down_and_who_may_no_longer_read_is_cut_off() {
         std::thread::spawn(move || std::io::copy(&mut log, &mut std::io::sink()));
         following.push(child);
     }
-    cluster.environment.ok(["token", "revoke", "vera"]);
+    cluster.environment.ok(["auth", "token", "revoke", "vera"]);
     for mut child in following {
         wait_for("the end of a log", || child.try_wait().unwrap().is_some());
         assert_eq!(child.wait().unwrap().code(), Some(1));
@@ -169,13 +169,13 @@ fn who_reads_secrets_is_written_down_and_who_may_no_longer_read_is_cut_off() {
     // Backups and the node's access to its secret are in the audit log, and reach the collector.
     let backup = cluster.environment.path("backup");
     let key = cluster.environment.path("key");
-    cluster.environment.ok(["backup".as_ref(), backup.as_os_str(), "--key-out".as_ref(), key.as_os_str()]);
+    cluster.environment.ok(["cluster".as_ref(), "backup".as_ref(), backup.as_os_str(), "--key-out".as_ref(), key.as_os_str()]);
     // Nobody has an admin's token any more, but one can be created on the machine of a server.
     fs::remove_dir_all(cluster.environment.path("home")).unwrap();
     let data = cluster.data("s1");
-    let recover = ["token", "recover", "--server", &first, "--data", data.to_str().unwrap()];
+    let recover = ["auth", "token", "recover", "--server", &first, "--data", data.to_str().unwrap()];
     let admin = cluster.token(&recover);
-    let audit = cluster.run_as(&admin, &["audit", "--json"]);
+    let audit = cluster.run_as(&admin, &["cluster", "audit", "--json"]);
     let audit: Value = serde_json::from_str(&audit.stdout).unwrap_or_else(|_| panic!("{audit:#?}"));
     let entries = audit["entries"].as_array().unwrap();
     let has = |who: &str, operation: &str, outcome: &str| {

@@ -134,7 +134,7 @@ fn a_machines_systemd_runs_services_with_users_of_their_own() {
     let file = cluster.environment.write("shop/icefield.star", FILE);
     cluster.environment.ok(["apply", file.to_str().unwrap(), "--yes", "--no-wait"]);
 
-    let token = cluster.token(&["join-token", "create", "--node", "n1"]);
+    let token = cluster.token(&["auth", "join-token", "create", "--node", "n1"]);
     let command = cluster.environment.command();
     let variables = command.get_envs().filter_map(|(name, value)| Some((name.to_str()?, value?.to_str()?)));
     let exports: String = variables.map(|(name, value)| format!("export {name}={}\n", quoted(value))).collect();

@@ -167,8 +167,8 @@ fn jobs_are_planned_run_followed_and_reverted() {
     assert_eq!(model.lock().registered, ["foreign", "shop-agent", "shop-migrate", "shop-migrate", "shop-web"]);
     assert_has(&expect(0, "plan"), &["No changes."]);
 
-    assert_has(&expect(4, "apply --yes -Dweb=2"), &["rollout confirm web --on nomad"]);
-    expect(0, "rollout confirm web");
+    assert_has(&expect(4, "apply --yes -Dweb=2"), &["rollout promote web --on nomad"]);
+    expect(0, "rollout promote web");
     expect(0, "rollout undo web");
     assert_eq!(state(), "1");
     assert_has(&expect(3, "apply --yes -Dweb=broken -Dagent=False"), &["- job shop-agent", "progress deadline"]);

@@ -117,7 +117,7 @@ impl Shop {
 
     fn agent(&mut self, node: u32, origin: &str, more: &[&str]) {
         let name = format!("n{node}");
-        let token = self.cluster.token(&["join-token", "create", "--node", &name]);
+        let token = self.cluster.token(&["auth", "join-token", "create", "--node", &name]);
         let at = |part: &str| self.cluster.environment.path(part).display().to_string();
         let store = at("store");
         let real = at(&format!("{name}-store"));

@@ -88,7 +88,7 @@ fn enrol(cluster: &SecureCluster, requests: &[EnrollRequest]) -> Vec<String> {
 }
 
 fn pool_token(cluster: &SecureCluster, pool: &str, limit: &str, valid: &str) -> JoinToken {
-    cluster.token(&["join-token", "create", "--pool", pool, "--limit", limit, "--valid", valid]).parse().unwrap()
+    cluster.token(&["auth", "join-token", "create", "--pool", pool, "--limit", limit, "--ttl", valid]).parse().unwrap()
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn machines_that_join_at_once_get_the_next_names_up_to_the_limit() {
     let names: BTreeSet<&String> = answers.iter().filter(|answer| answer.starts_with("web-")).collect();
     assert_eq!(names.len(), 30, "{answers:?}");
     assert_eq!(answers.iter().filter(|answer| answer.contains("is spent")).count(), 3, "{answers:?}");
-    assert!(cluster.environment.ok(["join-token", "list"]).contains("30 of 30"));
+    assert!(cluster.environment.ok(["auth", "join-token", "list"]).contains("30 of 30"));
 
     // A response that was lost is given again, until another machine has the name.
     let first = answers.iter().position(|answer| answer.starts_with("web-")).unwrap();
@@ -130,7 +130,7 @@ fn a_token_of_a_pool_opens_nothing_else() {
         (request(&token, Some("db-3"), "a"), "has no node db-3"),
         (request(&token, None, "a\nb"), "zone"),
         (as_server, "not for a server"),
-        (request(&cluster.token(&["join-token", "create"]).parse().unwrap(), None, "a"), "needs a name"),
+        (request(&cluster.token(&["auth", "join-token", "create"]).parse().unwrap(), None, "a"), "needs a name"),
     ] {
         let answer = answer(request);
         assert!(answer.contains(refusal), "{answer}");
@@ -141,7 +141,7 @@ fn a_token_of_a_pool_opens_nothing_else() {
     let short = pool_token(&cluster, "web", "1", "1s");
     std::thread::sleep(std::time::Duration::from_millis(1_100));
     assert!(answer(request(&short, None, "a")).contains("has ended"));
-    let unknown = cluster.environment.run(["join-token", "create", "--pool", "mail", "--limit", "1"]);
+    let unknown = cluster.environment.run(["auth", "join-token", "create", "--pool", "mail", "--limit", "1"]);
     assert!(unknown.stderr.contains("there is no pool mail"), "{unknown:?}");
 }
 

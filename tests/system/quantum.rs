@@ -77,7 +77,7 @@ namespace("physics", memory = "600MiB")"#;
     cluster.environment.ok(["apply", file.to_str().unwrap(), "--yes", "--no-wait"]);
     cluster.join(&["n1", "n2"]);
     cluster.until_heard(&["n1", "n2"]);
-    let student = cluster.token(&["token", "create", "sam", "--role", "deployer", "--namespace", "physics"]);
+    let student = cluster.token(&["auth", "token", "create", "sam", "--role", "deployer", "--namespace", "physics"]);
     let run = |token: &str, arguments: Vec<String>| {
         cluster.run_as(token, &arguments.iter().map(String::as_str).collect::<Vec<_>>())
     };
@@ -89,10 +89,10 @@ namespace("physics", memory = "600MiB")"#;
     let beyond = run(&student, chain(26, 1, ""));
     assert!(beyond.stderr.contains("quota") && beyond.stderr.contains("24 qubits would fit"), "{beyond:#?}");
     let elsewhere = run(&student, chain(12, 1, "--namespace quantum"));
-    let viewer = run(&cluster.token(&["token", "create", "vic", "--role", "viewer"]), chain(12, 1, ""));
+    let viewer = run(&cluster.token(&["auth", "token", "create", "vic", "--role", "viewer"]), chain(12, 1, ""));
     assert!(elsewhere.code == Some(1) && viewer.code == Some(1), "{elsewhere:#?} {viewer:#?}");
     // The placement problem covers all namespaces.
-    let rebalance = run(&student, words("rebalance --solver qaoa --seconds 1 --json"));
+    let rebalance = run(&student, words("cluster rebalance --solver qaoa --seconds 1 --json"));
     assert!(rebalance.code == Some(1) && rebalance.stderr.contains("namespace"), "{rebalance:#?}");
     assert_nothing_is_left(&cluster.environment);
 }
@@ -115,19 +115,19 @@ fn each_solver_finds_a_better_layout_and_a_rule_accepts_one() {
         environment.ok(["node", "uncordon", "c"]);
     };
     crowd();
-    let plan = environment.json(words("rebalance --solver auto --seconds 2 --json"));
+    let plan = environment.json(words("cluster rebalance --solver auto --seconds 2 --json"));
     let solvers: Vec<_> =
         plan["solvers"].as_array().unwrap().iter().map(|own| (own["solver"].clone(), own["won"].clone())).collect();
     assert_eq!(json!(solvers), json!([["search", true], ["bifurcation", false]]), "{plan}");
     assert!(plan["solvers"].as_array().unwrap().iter().all(|own| own["cost"].is_number()), "{plan}");
-    environment.ok(words("rebalance --solver bifurcation --seconds 1 --yes"));
+    environment.ok(words("cluster rebalance --solver bifurcation --seconds 1 --yes"));
     let explained = environment.ok(["explain", "web"]);
     assert!(explained.contains("bifurcation found the layout, which saves 12"), "{explained}");
 
     crowd();
-    let plan = environment.json(words("rebalance --solver qaoa --seconds 1 --moves 0 --ahead 90m --json"));
+    let plan = environment.json(words("cluster rebalance --solver qaoa --seconds 1 --moves 0 --ahead 90m --json"));
     assert!(plan["solvers"][0]["solver"] == "qaoa" && plan["changes"] == json!([]), "{plan}");
-    environment.ok(words("rebalance --solver qaoa --seconds 2 --yes"));
+    environment.ok(words("cluster rebalance --solver qaoa --seconds 2 --yes"));
     let explained = environment.ok(["explain", "web"]);
     assert!(explained.contains("qaoa found the layout, which saves 12"), "{explained}");
 

@@ -13,7 +13,7 @@ use crate::common::secure::{SecureCluster, wait_for};
 /// Joins a new server, in place of `replaces` if that is given, and waits until it is a voter.
 fn join(cluster: &mut SecureCluster, by: &str, server: &str, replaces: Option<&str>) {
     let url = cluster.url(by);
-    let token = cluster.token(&["join-token", "create", "--as-server"]);
+    let token = cluster.token(&["auth", "join-token", "create", "--as-server"]);
     let mut arguments = vec!["--join", &url, "--token", &token];
     arguments.extend(replaces.iter().flat_map(|replaced| ["--replace", replaced]));
     cluster.server(server, &arguments);
@@ -21,7 +21,7 @@ fn join(cluster: &mut SecureCluster, by: &str, server: &str, replaces: Option<&s
 }
 
 fn until_it_votes(cluster: &SecureCluster, server: &str) {
-    cluster.until(&format!("{server} votes"), &["member", "list", "--json"], |answer| {
+    cluster.until(&format!("{server} votes"), &["cluster", "member", "list", "--json"], |answer| {
         servers(answer).any(|one| one["name"] == server && one["voter"] == true && one["answers"] == true)
     });
 }
@@ -31,7 +31,7 @@ fn servers(answer: &Value) -> impl Iterator<Item = &Value> {
 }
 
 fn leader(cluster: &SecureCluster) -> String {
-    let answer = cluster.until("a server leads", &["member", "list", "--json"], |answer| {
+    let answer = cluster.until("a server leads", &["cluster", "member", "list", "--json"], |answer| {
         servers(answer).any(|one| one["leader"] == true)
     });
     let leader = servers(&answer).find(|one| one["leader"] == true).unwrap();
@@ -51,7 +51,7 @@ fn deploy(cluster: &SecureCluster, number: usize) {
 #[test]
 fn all_servers_are_replaced_one_by_one_and_nobody_loses_the_cluster() {
     let mut cluster = SecureCluster::start();
-    let token = cluster.token(&["join-token", "create", "--node", "n1"]);
+    let token = cluster.token(&["auth", "join-token", "create", "--node", "n1"]);
     // The node and the user know only the first server.
     cluster.agent("n1", &["s1"], &["--join", &token]);
     join(&mut cluster, "s1", "s2", None);
@@ -72,7 +72,7 @@ fn all_servers_are_replaced_one_by_one_and_nobody_loses_the_cluster() {
         knows(&cluster, new);
         deploy(&cluster, 1 + number);
     }
-    let all = cluster.environment.json(["member", "list", "--json"]);
+    let all = cluster.environment.json(["cluster", "member", "list", "--json"]);
     assert_eq!(servers(&all).map(|one| one["name"].as_str().unwrap()).collect::<Vec<_>>(), ["s4", "s5", "s6"]);
 
     // The servers that the agent has learned of survive its restart, although its arguments still name only the first
@@ -112,7 +112,7 @@ fn a_server_joins_though_the_leader_came_after_the_newest_snapshot() {
     join(&mut cluster, "s1", "s3", None);
     // A command gives the servers only a second to name each other, which a busy machine may miss.
     wait_for("the login to know all servers", || {
-        cluster.environment.run(["member", "list"]);
+        cluster.environment.run(["cluster", "member", "list"]);
         let login = fs::read_to_string(cluster.environment.path("home/cluster.json")).unwrap();
         ["s2", "s3"].iter().all(|server| login.contains(&cluster.url(server)))
     });
@@ -129,11 +129,11 @@ fn a_server_joins_at_the_address_of_the_only_server_that_the_snapshot_knows() {
     // The log of a restored cluster begins with a snapshot.
     let paths = [cluster.environment.path("backup"), cluster.environment.path("backup.key"), cluster.data("s1")];
     let [backup, key, data] = paths.each_ref().map(|path| path.to_str().unwrap());
-    wait_for("a backup", || cluster.environment.run(["backup", backup, "--key-out", key]).code == Some(0));
+    wait_for("a backup", || cluster.environment.run(["cluster", "backup", backup, "--key-out", key]).code == Some(0));
     cluster.kill("s1");
     fs::remove_dir_all(data).unwrap();
     let address = cluster.address("s1");
-    cluster.environment.ok(["restore", backup, "--key", key, "--name", "s1", "--listen", &address, "--data", data]);
+    cluster.environment.ok(["cluster", "restore", backup, "--key", key, "--name", "s1", "--listen", &address, "--data", data]);
     cluster.server("s1", &[]);
     until_it_votes(&cluster, "s1");
     join(&mut cluster, "s1", "s2", None);

@@ -211,18 +211,18 @@ fn a_canary_waits_for_a_person() {
     let caller = Caller::start(&cluster);
     let outcome = apply(&environment, "v2", CANARY);
     assert_eq!(outcome.code, Some(4), "{outcome:#?}");
-    assert!(outcome.stderr.contains("`icefield rollout confirm web`"), "{outcome:#?}");
+    assert!(outcome.stderr.contains("`icefield rollout promote web`"), "{outcome:#?}");
     assert_eq!(answers(&cluster), ["v1", "v2"]);
     let shown = environment.ok(["rollout", "status", "web"]);
     assert!(shown.contains("held") && shown.contains("1/4"), "{shown}");
-    environment.ok(["rollout", "confirm", "web"]);
+    environment.ok(["rollout", "promote", "web"]);
     let paused = environment.json(["rollout", "pause", "web", "--json"]);
     assert_eq!(paused["rollout"]["paused"], true);
     environment.ok(["rollout", "resume", "web"]);
     cluster.until("the rest has followed", |status| rollout(status)["state"] == "done" && all_healthy(status));
     assert_eq!(answers(&cluster), ["v2"]);
     caller.end();
-    let wrong = environment.run(["rollout", "confirm", "wep"]);
+    let wrong = environment.run(["rollout", "promote", "wep"]);
     assert!(wrong.stderr.contains("did you mean web?"), "{wrong:#?}");
     cluster.stop();
 }

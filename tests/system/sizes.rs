@@ -138,7 +138,7 @@ service("app", run = exec(["sleep", "1000"]), replicas = 4, cpu = var("cpu"), up
     fs::create_dir(&switches).unwrap();
     let start = format!("cd {switches:?} && echo $ICEFIELD_JOIN_TOKEN > new$$ && mv new$$ $ICEFIELD_NODE");
     let stop = format!("rm -f {switches:?}/$ICEFIELD_NODE");
-    let arguments = ["machine", "autoscale", "web", "--hold", "2s", "--start", &start, "--stop", &stop];
+    let arguments = ["machine", "autoscale", "web", "--scale-down-delay", "2s", "--start", &start, "--stop", &stop];
     cluster.spawn("scaler", arguments.map(Into::into).into());
     let mut running = std::collections::BTreeSet::new();
     let mut until_it_has = |cluster: &mut SecureCluster, machines: usize| {

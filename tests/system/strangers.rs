@@ -42,7 +42,7 @@ fn bad_handshakes_harm_nobody() {
         issue(&foreign, Identity::Node(name("n1")), now),
         issue(&old, Identity::Server(name("s1")), now - Millis::new(5_000_000)),
     ];
-    let healthz = || cluster.environment.run(["member", "list"]).code == Some(0);
+    let healthz = || cluster.environment.run(["cluster", "member", "list"]).code == Some(0);
     let mut half_open = Vec::new();
     for turn in 0..300 {
         let Ok(mut stream) = TcpStream::connect(&address) else { panic!("not connected at {turn}") };
@@ -87,7 +87,7 @@ fn answers_that_nobody_takes_keep_nobody_waiting() {
     let file = cluster.environment.write("icefield.star", FILE);
     cluster.environment.ok(["apply", file.to_str().unwrap(), "--yes", "--no-wait"]);
     let url = format!("{}/v1/services/web/explain", cluster.url("s1"));
-    let viewer = cluster.token(&["token", "create", "vera", "--role", "viewer"]);
+    let viewer = cluster.token(&["auth", "token", "create", "vera", "--role", "viewer"]);
     let bundle = IdentityDirectory::new(cluster.data("s1")).load().unwrap().unwrap().bundle;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
@@ -115,7 +115,7 @@ fn answers_that_nobody_takes_keep_nobody_waiting() {
 #[test]
 fn specs_that_would_take_all_memory() {
     let mut cluster = SecureCluster::start();
-    let deployer = cluster.token(&["token", "create", "sam", "--role", "deployer"]);
+    let deployer = cluster.token(&["auth", "token", "create", "sam", "--role", "deployer"]);
     let bundle = IdentityDirectory::new(cluster.data("s1")).load().unwrap().unwrap().bundle;
     let client =
         reqwest::Client::builder().tls_backend_preconfigured(client_config(&bundle, None, ExpectedPeer::Server));

@@ -67,7 +67,7 @@ fn machines_join_and_are_drained_before_they_are_replaced_or_destroyed() {
     let cloud = PretendCloud::start(r#"terraform_output("first", machines("web").id)"#);
     let planned = cloud.run("machine plan");
     assert!(planned.code == Some(2) && planned.stdout.contains("+ web-1 to web-3: 3 machines"), "{planned:#?}");
-    assert_eq!(cloud.ok("join-token list --json").matches("\"id\"").count(), 0, "a plan makes no token");
+    assert_eq!(cloud.ok("auth join-token list --json").matches("\"id\"").count(), 0, "a plan makes no token");
 
     // The cloud has only two, and the cluster does not declare any yet.
     let sold_out = cloud.cluster.environment.write("cloud/web-3.sold-out", "");

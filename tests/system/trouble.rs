@@ -31,7 +31,7 @@ fn a_node_with_a_full_disk_gets_no_new_replicas_until_there_is_space() {
     let mut cluster = SecureCluster::start();
     let disk = SmallDisk::mount(&cluster.data("n2"), "60m");
     for node in ["n1", "n2", "n3"] {
-        let token = cluster.token(&["join-token", "create", "--node", node]);
+        let token = cluster.token(&["auth", "join-token", "create", "--node", node]);
         cluster.agent(node, &["s1"], &["--join", &token]);
     }
     cluster.until_heard(&["n1", "n2", "n3"]);
@@ -75,9 +75,9 @@ fn a_silent_server_and_one_with_a_full_disk_are_named() {
     let disk = SmallDisk::mount(&cluster.data("s2"), "128m");
     for server in ["s2", "s3"] {
         let url = cluster.url("s1");
-        let token = cluster.token(&["join-token", "create", "--as-server"]);
+        let token = cluster.token(&["auth", "join-token", "create", "--as-server"]);
         cluster.server(server, &["--join", &url, "--token", &token]);
-        cluster.until("it votes", &["member", "list", "--json"], |answer| {
+        cluster.until("it votes", &["cluster", "member", "list", "--json"], |answer| {
             let mut servers = answer["servers"].as_array().into_iter().flatten();
             servers.any(|one| one["name"] == server && one["voter"] == true && one["answers"] == true)
         });
@@ -96,10 +96,10 @@ fn a_silent_server_and_one_with_a_full_disk_are_named() {
     assert_eq!(events(&cluster, "server s3", "does not answer"), 1);
 
     disk.fill();
-    cluster.until("its full disk is told of", &["member", "list", "--json"], |answer| {
+    cluster.until("its full disk is told of", &["cluster", "member", "list", "--json"], |answer| {
         has(answer, "server/s2", "disk-pressure")
     });
-    let listed = cluster.environment.ok(["member", "list"]);
+    let listed = cluster.environment.ok(["cluster", "member", "list"]);
     assert!(listed.lines().any(|line| line.starts_with("s2") && line.contains("disk full")), "{listed}");
     assert!(cluster.environment.ok(["status"]).contains("server s2 has a full disk"));
 
@@ -109,7 +109,7 @@ fn a_silent_server_and_one_with_a_full_disk_are_named() {
     assert_ne!(refused.code, Some(0));
     assert!(refused.stderr.contains("the disk of server s2 is nearly full (0 MiB free at "), "{refused:#?}");
     disk.empty();
-    cluster.until("changes are taken again", &["member", "list", "--json"], |answer| {
+    cluster.until("changes are taken again", &["cluster", "member", "list", "--json"], |answer| {
         !has(answer, "server/s2", "disk-pressure")
     });
     cluster.environment.ok(["events", "add", "another note"]);

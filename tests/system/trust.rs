@@ -48,7 +48,7 @@ fn wait_for_node(cluster: &SecureCluster, node: &str, url: &str) {
 /// has both.
 fn stolen_authority(cluster: &SecureCluster) -> Authority {
     let backup = cluster.environment.path("stolen");
-    cluster.environment.ok(["backup", backup.to_str().unwrap()]);
+    cluster.environment.ok(["cluster", "backup", backup.to_str().unwrap()]);
     let text = fs::read_to_string(&backup).unwrap();
     assert!(!text.contains("PRIVATE KEY"), "a backup alone opens nothing");
     let state: Value = serde_json::from_str(text.splitn(3, '\n').last().unwrap()).unwrap();
@@ -68,7 +68,7 @@ fn whoever_has_the_authoritys_key_can_pass_for_nobody() {
     let mut cluster = SecureCluster::start();
     cluster.add_server("s2");
     let url = cluster.url("s1");
-    let token = cluster.token(&["join-token", "create", "--node", "n1"]);
+    let token = cluster.token(&["auth", "join-token", "create", "--node", "n1"]);
     let agent = format!("127.77.0.1:{}", icefield_lab::reserve_port().unwrap().port());
     cluster.agent("n1", &["s1", "s2"], &["--join", &token, "--listen", &agent]);
     wait_for_node(&cluster, "n1", &url);
@@ -110,8 +110,8 @@ fn whoever_has_the_authoritys_key_can_pass_for_nobody() {
     assert!(refusal(run(client.move_server("s2", &evil))).contains("another key"));
 
     // During a rotation, only the machines themselves get new certificates.
-    cluster.environment.ok(["ca", "rotate", "--spread", "0s"]);
-    let is_over = || cluster.environment.json(["ca", "status", "--json"])["phase"].is_null();
+    cluster.environment.ok(["auth", "ca", "rotate", "--spread", "0s"]);
+    let is_over = || cluster.environment.json(["auth", "ca", "status", "--json"])["phase"].is_null();
     let mut tries = 0;
     while !is_over() {
         for thief in [&server, &node] {
@@ -122,10 +122,10 @@ fn whoever_has_the_authoritys_key_can_pass_for_nobody() {
             assert!(answer.is_err(), "{answer:?}");
         }
         tries += 1;
-        assert!(tries < 1_000, "the rotation does not end: {}", cluster.environment.ok(["ca", "status"]));
+        assert!(tries < 1_000, "the rotation does not end: {}", cluster.environment.ok(["auth", "ca", "status"]));
     }
     assert!(tries > 0);
-    let audit = cluster.environment.ok(["audit", "-n", "1000"]);
+    let audit = cluster.environment.ok(["cluster", "audit", "-n", "1000"]);
     assert!(audit.contains("nobody (claims to be server/s2)"), "{audit}");
     assert!(audit.lines().any(|line| line.contains("server s2") && line.contains("renew")), "{audit}");
 
@@ -143,7 +143,7 @@ fn a_removed_server_is_refused_by_agents_and_by_peoples_commands() {
     cluster.add_server("s3");
     let port = cluster.address("agent").rsplit_once(':').unwrap().1.to_owned();
     let listen = format!("127.77.0.1:{port}");
-    let token = cluster.token(&["join-token", "create", "--node", "n1"]);
+    let token = cluster.token(&["auth", "join-token", "create", "--node", "n1"]);
     cluster.agent("n1", &["s1", "s2"], &["--join", &token, "--listen", &listen]);
     // The identity of s3, as an attacker has it who has taken over that machine.
     let thief = KeyringContent::new(held(&cluster.data("s3")).bundle, held(&cluster.data("s3")).credential);
@@ -153,7 +153,7 @@ fn a_removed_server_is_refused_by_agents_and_by_peoples_commands() {
     };
     wait_for("the agent", || agent().0 == 200);
     let third = cluster.url("s3");
-    let ask = |cluster: &SecureCluster| -> Outcome { cluster.environment.run(["--server", &third, "member", "list"]) };
+    let ask = |cluster: &SecureCluster| -> Outcome { cluster.environment.run(["--server", &third, "cluster", "member", "list"]) };
     cluster.environment.ok(["login", &cluster.url("s1"), "--token", admin_token(&cluster).trim()]);
     assert_eq!(ask(&cluster).code, Some(0));
 
@@ -171,7 +171,7 @@ fn a_removed_server_is_refused_by_agents_and_by_peoples_commands() {
     let login = cluster.environment.path("home/cluster.json");
     let before = fs::read(&login).unwrap();
 
-    cluster.environment.ok(["member", "remove", "s3"]);
+    cluster.environment.ok(["cluster", "member", "remove", "s3"]);
     wait_for("the agent to hear of it", || agent().0 == 0);
     let answer = over_the_same_connection();
     assert!(!matches!(answer, Ok(200)), "{answer:?}");
@@ -189,14 +189,14 @@ fn a_removed_server_is_refused_by_agents_and_by_peoples_commands() {
     let answer = ask(&cluster);
     assert!(answer.stderr.contains("the certificate of server/s3 was revoked"), "{answer:#?}");
     // So is one that has only a token. The false server would not know the newest token, and would refuse it.
-    let viewer = cluster.token(&["token", "create", "vera", "--role", "viewer"]);
+    let viewer = cluster.token(&["auth", "token", "create", "vera", "--role", "viewer"]);
     let all = [third.clone(), cluster.url("s1"), cluster.url("s2")].join(",");
     let answer = cluster.run_as(&viewer, &["--server", &all, "status", "--stale"]);
     assert_eq!(answer.code, Some(0), "{answer:#?}");
 
     // A machine that has joined without any heartbeat is listed, and can be removed.
     let url = cluster.url("s1");
-    let token = cluster.token(&["join-token", "create", "--node", "n9"]).parse().unwrap();
+    let token = cluster.token(&["auth", "join-token", "create", "--node", "n9"]).parse().unwrap();
     let directory = IdentityDirectory::new(cluster.data("n9"));
     run(join(&directory, std::slice::from_ref(&url), &token, Identity::Node(name("n9")).into())).unwrap();
     let plan = format!("{url}/v1/nodes/n9/secrets");
@@ -215,13 +215,13 @@ fn admin_token(cluster: &SecureCluster) -> String {
 #[test]
 fn a_backup_without_its_key_becomes_a_cluster_with_another_authority() {
     let mut cluster = SecureCluster::start();
-    let token = cluster.token(&["join-token", "create", "--node", "n1"]);
+    let token = cluster.token(&["auth", "join-token", "create", "--node", "n1"]);
     cluster.agent("n1", &["s1"], &["--join", &token]);
     let url = cluster.url("s1");
     wait_for_node(&cluster, "n1", &url);
-    let vera = cluster.token(&["token", "create", "vera", "--role", "viewer"]);
+    let vera = cluster.token(&["auth", "token", "create", "vera", "--role", "viewer"]);
     let backup = cluster.environment.path("backup");
-    let reported = cluster.environment.ok(["backup", backup.to_str().unwrap()]);
+    let reported = cluster.environment.ok(["cluster", "backup", backup.to_str().unwrap()]);
     assert!(reported.contains("--key-out"), "{reported}");
     cluster.kill("n1");
     cluster.kill("s1");
@@ -229,7 +229,7 @@ fn a_backup_without_its_key_becomes_a_cluster_with_another_authority() {
     let restore = |cluster: &mut SecureCluster, server: &str, more: &[&str]| {
         let address = cluster.address(server);
         let data = cluster.data(server);
-        let arguments = ["restore", backup.to_str().unwrap(), "--name", server, "--listen", &address, "--data"];
+        let arguments = ["cluster", "restore", backup.to_str().unwrap(), "--name", server, "--listen", &address, "--data"];
         cluster.environment.run([&arguments[..], &[data.to_str().unwrap()], more].concat())
     };
     let refused = restore(&mut cluster, "s8", &[]);
@@ -261,9 +261,9 @@ fn a_backup_without_its_key_becomes_a_cluster_with_another_authority() {
     wait_for("the login", || cluster.environment.run(["login", &url, "--token", token.trim()]).code == Some(0));
     let refused = cluster.run_as(&vera, &["--server", &url, "status"]);
     assert!(refused.stderr.contains("does not belong to the authority"), "{refused:#?}");
-    let vera = cluster.token(&["token", "rotate", "vera"]);
+    let vera = cluster.token(&["auth", "token", "rotate", "vera"]);
     assert_eq!(cluster.run_as(&vera, &["--server", &url, "status"]).code, Some(0));
-    let token = cluster.token(&["join-token", "create", "--node", "n1"]);
+    let token = cluster.token(&["auth", "join-token", "create", "--node", "n1"]);
     cluster.agent("n1", &["s9"], &["--join", &token]);
     wait_for_node(&cluster, "n1", &url);
 }
@@ -271,7 +271,7 @@ fn a_backup_without_its_key_becomes_a_cluster_with_another_authority() {
 #[test]
 fn an_agent_leaves_the_directory_of_a_server_alone() {
     let cluster = SecureCluster::start();
-    let token = cluster.token(&["join-token", "create", "--node", "n1"]);
+    let token = cluster.token(&["auth", "join-token", "create", "--node", "n1"]);
     let directory = cluster.data("s1");
     let url = cluster.url("s1");
     let identity = fs::read(directory.join("identity.pem")).unwrap();

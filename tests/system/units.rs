@@ -1,4 +1,4 @@
-//! The units on a node match the Nix expression that `icefield show` prints, with the real Nix and the real systemd.
+//! The units on a node match the Nix expression that `icefield node show` prints, with the real Nix and the real systemd.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -65,7 +65,7 @@ fn what_is_shown_of_a_node_is_what_its_systemd_runs() {
     cluster.until("all is healthy", all_healthy);
 
     // Evaluates the whole expression.
-    let shown = environment.ok(["show", "node-a", "--target", "nix"]);
+    let shown = environment.ok(["node", "show", "node-a", "--target", "nix"]);
     for part in shown.split("### ").skip(1) {
         let (path, text) = part.split_once('\n').unwrap();
         environment.write(&format!("shown/{path}"), text);

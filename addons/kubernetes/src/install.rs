@@ -98,7 +98,7 @@ fn pods(image: &str, certificate: &str) -> [Object; 3] {
     let container = json!({
         "name": "bridge",
         "image": image,
-        "args": ["bridge", "run"],
+        "args": ["scheduler", "run"],
         "ports": [{ "name": "https", "containerPort": PORT }],
         "resources": { "requests": { "cpu": "100m", "memory": "256Mi" } },
         "readinessProbe": { "httpGet": { "path": "/healthz", "port": PORT, "scheme": "HTTPS" }, "periodSeconds": 2 },

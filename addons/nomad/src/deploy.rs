@@ -168,7 +168,7 @@ fn view<'a>(states: impl Iterator<Item = (&'a str, &'a JobState)>, mut tally: Ta
             JobState::Done => (style("done").green(), String::new()),
             JobState::Waiting(note) => (style("progressing").yellow(), one_line(note.clone())),
             JobState::NeedsConfirmation => {
-                (style("progressing").yellow(), format!("`icefield rollout confirm {name} --on nomad` goes on"))
+                (style("progressing").yellow(), format!("`icefield rollout promote {name} --on nomad` goes on"))
             }
             JobState::Failed(note) => (style("failed").red(), one_line(note.clone())),
         };

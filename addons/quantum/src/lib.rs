@@ -12,7 +12,7 @@
 //!
 //! Only `cli` knows the cluster. A replica finds the others in a file of endpoints, and reports its [`RunState`] in a file.
 //!
-//! [`Qaoa`] uses the same library as a solver for `icefield rebalance`.
+//! [`Qaoa`] uses the same library as a solver for `icefield cluster rebalance`.
 //!
 //! # Words
 //!

@@ -25,7 +25,7 @@ impl App {
         let source = concat!(env!("CARGO_MANIFEST_DIR"), "/app");
         stdout_of(Command::new("cp").args(["-rL", source]).arg(fleet.operator().host_path("/root/shop"))).unwrap();
         fleet.operator().run(
-            "icefield token create alice --role deployer --namespace shop --ssh-key .ssh/id_ed25519.pub
+            "icefield auth token create alice --role deployer --namespace shop --ssh-key .ssh/id_ed25519.pub
             head -c 16 /dev/urandom | base64 | icefield secret set db-password --namespace shop
             git config --global user.name Alice
             git config --global user.email alice@shop.test

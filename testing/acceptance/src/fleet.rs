@@ -65,7 +65,7 @@ impl Fleet {
         let address = self.machines[name].address();
         self.operator().run(&format!("icefield install --on ssh://root@{address} {role} --git --yes"));
         wait_for("the server to vote", || {
-            let Members { servers } = self.operator().query("member list")?;
+            let Members { servers } = self.operator().query("cluster member list")?;
             let votes = servers.iter().any(|server| server.api == server_url(address) && server.voter);
             if votes { Ok(()) } else { Err(format!("{servers:?}")) }
         });
@@ -110,7 +110,7 @@ impl Fleet {
     }
 
     fn check_servers(&self) -> Result<(), String> {
-        let Members { servers } = self.operator().query("member list")?;
+        let Members { servers } = self.operator().query("cluster member list")?;
         let urls: BTreeSet<String> = servers.iter().map(|server| server.api.clone()).collect();
         if urls == self.server_urls() && servers.iter().all(|server| server.voter && server.reachable) {
             return Ok(());

@@ -92,7 +92,7 @@ pub(crate) struct Node {
     state: String,
 }
 
-/// The output of `icefield member list`.
+/// The output of `icefield cluster member list`.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Members {
     pub(crate) servers: Vec<Member>,

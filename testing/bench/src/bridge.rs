@@ -196,7 +196,7 @@ pub(crate) fn schedule(spec: &ResolvedSpec, icefield: Option<&Path>, qps: u32) -
     let address = icefield_lab::reserve_port()?;
     if let Some(icefield) = icefield {
         Command::new(icefield)
-            .args(["bridge", "install", "--address", &address.to_string()])
+            .args(["kubernetes", "scheduler", "install", "--address", &address.to_string()])
             .env("KUBECONFIG", plane.kubeconfig())
             .output()?;
     }

@@ -77,7 +77,7 @@ impl Secured {
 
     /// Starts the agent of a node, and returns the address of the agent's own API.
     pub(crate) fn agent(&mut self, node: &str) -> Result<String, Failure> {
-        let join = self.run(&["join-token", "create", "--node", node])?;
+        let join = self.run(&["auth", "join-token", "create", "--node", node])?;
         let listen = reserve_addresses(1)?.remove(0);
         let mut command = Command::new(&self.binary);
         command.args(["agent", "--node", node, "--address", "127.0.0.1", "--listen", &listen, "--no-peers"]);

@@ -40,7 +40,7 @@ impl Instance {
         let mut command = lab.environment.command();
         let (_, kubeconfig) = lab.plane.login("icefield-system", "icefield-bridge");
         let instance = Self(
-            command.args(["bridge", "run", "--listen", address]).env("KUBECONFIG", kubeconfig).spawn().unwrap(),
+            command.args(["kubernetes", "scheduler", "run", "--listen", address]).env("KUBECONFIG", kubeconfig).spawn().unwrap(),
             address.into(),
         );
         wait_for("the instance to listen", || instance.metric("leader").is_some());
@@ -66,7 +66,7 @@ impl Instance {
 fn install(lab: &KubernetesLab) -> Instance {
     lab.environment.write("icefield.star", FILE);
     let address = reserve_port().unwrap().to_string();
-    lab.environment.ok(["bridge", "install", "--address", &address]);
+    lab.environment.ok(["kubernetes", "scheduler", "install", "--address", &address]);
     let instance = Instance::start(lab, &address);
     wait_for("the instance to lead", || instance.metric("leader") == Some(1));
     instance
@@ -117,10 +117,10 @@ fn the_bridge_places_explains_and_rebalances() {
     );
     let budget = "/apis/policy/v1/namespaces/lab/poddisruptionbudgets/web";
     lab.api.ok("PATCH", budget, &json!({ "spec": { "maxUnavailable": 0 } }));
-    assert_has(&lab.expect(4, "rebalance --yes --seconds 1 --timeout 2s"), &["disruption budget"]);
+    assert_has(&lab.expect(4, "cluster rebalance --yes --seconds 1 --timeout 2s"), &["disruption budget"]);
     assert!(nodes(&lab, "web").contains(&failing));
     lab.api.ok("PATCH", budget, &json!({ "spec": { "maxUnavailable": 1 } }));
-    lab.expect(0, "rebalance --yes --seconds 1");
+    lab.expect(0, "cluster rebalance --yes --seconds 1");
     assert!(!nodes(&lab, "web").contains(&failing));
     assert!(lab.pods("web").iter().any(|pod| reason(pod) == "moved by a rebalancing"));
     assert!(bridge.metric("pods_placed_total") >= Some(8));
@@ -144,7 +144,7 @@ fn the_bridge_places_explains_and_rebalances() {
 fn a_pod_goes_to_the_node_with_a_good_clock(lab: &KubernetesLab) {
     let server = TimeServer::start(ServerFaults { dispersion: 0.06, ..ServerFaults::default() });
     let chrony = Chrony::start(Chrony::free_address(), &server.line(), &[]);
-    let arguments = ["bridge", "clock", "--node", "n2", "--chrony", &chrony.address.to_string()];
+    let arguments = ["kubernetes", "scheduler", "clock", "--node", "n2", "--chrony", &chrony.address.to_string()];
     let labeller = Instance(lab.environment.command().args(arguments).spawn().unwrap(), String::new());
     let label = || lab.api.get("/api/v1/nodes/n2")["metadata"]["labels"]["icefield.dev/clock-error-ns"].clone();
     wait_for("the label", || label() == "100000000");
@@ -165,11 +165,11 @@ node("n2", cpu = 4, memory = "4GiB")
 service("web", run = exec(["sleep", "600"]), replicas = auto(min = 6, max = 9))
 "#;
     let _own = DevCluster::start(&lab.environment, &lab.environment.write("own/icefield.star", file), None);
-    assert_has(&lab.environment.ok(["bridge", "carry"]), &["the risk is gone", "web: room for 2 more replicas"]);
+    assert_has(&lab.environment.ok(["kubernetes", "sync"]), &["the risk is gone", "web: room for 2 more replicas"]);
     wait_for("the placeholders", || {
         lab.api.list("/api/v1/pods?labelSelector=icefield-reservation").iter().filter(|pod| is_ready(pod)).count() == 2
     });
-    assert_has(&lab.environment.ok(["bridge", "carry"]), &["No changes."]);
+    assert_has(&lab.environment.ok(["kubernetes", "sync"]), &["No changes."]);
 }
 
 #[test]
@@ -234,8 +234,8 @@ fn no_pod_waits_for_a_bridge_that_is_away() {
     assert!(bare_pod(&lab, "ordinary")["spec"]["schedulingGates"].is_null());
     drop(follower);
     lab.expect(0, "apply --yes -Dweb=5");
-    assert_has(&lab.environment.ok(["bridge", "uninstall"]), &["is removed"]);
-    lab.environment.ok(["bridge", "install", "--image", "example.com/icefield:1"]);
+    assert_has(&lab.environment.ok(["kubernetes", "scheduler", "uninstall"]), &["is removed"]);
+    lab.environment.ok(["kubernetes", "scheduler", "install", "--image", "example.com/icefield:1"]);
     wait_for("its own pods", || {
         lab.api.list("/api/v1/namespaces/icefield-system/pods").iter().filter(|pod| is_ready(pod)).count() == 2
     });

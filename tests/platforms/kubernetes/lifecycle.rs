@@ -122,7 +122,7 @@ fn observe(cluster: &impl Cluster) -> Observations {
     let before = cluster.replicas("canary");
     let code = apply(3);
     seen.push(("a canary that waits for a person", format!("exit code {code}; {}", change(&before, "canary"))));
-    assert_eq!([cluster.run("rollout confirm canary"), apply(3)], [0, 0]);
+    assert_eq!([cluster.run("rollout promote canary"), apply(3)], [0, 0]);
     seen.push(("the same, confirmed", change(&before, "canary")));
 
     let before = cluster.replicas("spread");

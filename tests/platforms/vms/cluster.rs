@@ -46,7 +46,7 @@ impl Cluster {
 
     /// Like [`join`](Self::join), with an agent that runs as this user of the guest.
     pub(crate) fn join_as(&self, guest: &Guest, node: &str, user: &str) {
-        let token = self.environment.ok(["join-token", "create", "--node", node]);
+        let token = self.environment.ok(["auth", "join-token", "create", "--node", node]);
         let address = guest.address();
         let url = &self.url;
         let token = token.trim();

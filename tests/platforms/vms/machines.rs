@@ -255,7 +255,7 @@ fn machines_join_by_credentials_and_are_installed_and_upgraded_by_ssh() {
     };
     let before = processes();
 
-    let upgrade = |to| operator(&["upgrade", "--to", to, "--yes", "--healthy-for=2s", "--deadline=120s"]);
+    let upgrade = |to| operator(&["cluster", "upgrade", "--to", to, "--yes", "--healthy-for=2s", "--deadline=120s"]);
     let installed = |number| computer.shell(number, "cat /usr/local/bin/icefield");
     computer.version("second", "# second");
     let outcome = upgrade("second");
@@ -271,7 +271,7 @@ fn machines_join_by_credentials_and_are_installed_and_upgraded_by_ssh() {
     // A node becomes a server, too. A server that does not come up goes back before the next one is touched.
     install(2, &["--as-server", "--yes"]);
     until("both servers vote", || {
-        let answer: Value = serde_json::from_str(&operator(&["member", "list", "--json"]).stdout).unwrap_or_default();
+        let answer: Value = serde_json::from_str(&operator(&["cluster", "member", "list", "--json"]).stdout).unwrap_or_default();
         answer["servers"][1]["voter"] == true && answer["servers"][1]["answers"] == true
     });
     computer.version("no-server", r#"[ "$1" = server ] && exit 1 # no-server"#);

@@ -114,7 +114,7 @@ fn envoy_answers_like_the_own_proxy_and_follows_the_cluster() {
         cluster.status()["nodes"].as_array().unwrap().iter().find(|node| node["name"] == "inner").unwrap()["address"]
             .clone();
     let other = Entrance { address: inner.as_str().unwrap().into(), replica: own.replica.clone() };
-    let xds = ["xds", "public", "--address", &other.address, "--listen", &format!("{}:7800", other.address)];
+    let xds = ["cluster", "xds", "public", "--address", &other.address, "--listen", &format!("{}:7800", other.address)];
     environment.write("bootstrap.json", &environment.ok([&xds[..], &["--bootstrap"]].concat()));
     let server = Running(environment.command().args(xds).spawn().unwrap());
     let mut envoy =

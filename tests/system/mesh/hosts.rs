@@ -117,7 +117,7 @@ fn nothing_is_in_the_clear_and_nobody_gets_around_the_mesh() {
     Hosts::enter(&hosts.namespace(STRANGER)).unwrap();
     let mut cluster = SecureCluster::start_at(Hosts::address(STRANGER));
     for node in [1, 2] {
-        let token = cluster.token(&["join-token", "create"]);
+        let token = cluster.token(&["auth", "join-token", "create"]);
         start_agent(&mut cluster, &hosts, node, &["--join", &token]);
     }
     // A third caller is on the node of the services.
@@ -159,7 +159,7 @@ service("neighbour", run = exec(["python3", "PROGRAM"]), ports = {"orders": dyna
     assert!(hosts.command(2).args(["nft", "flush ruleset"]).status().unwrap().success());
     let authorities = || ["n1", "n2"].map(|node| config(&cluster, node)["authorities"].as_str().unwrap().to_owned());
     let old = authorities()[0].clone();
-    cluster.environment.ok(["ca", "rotate", "--spread", "0s"]);
+    cluster.environment.ok(["auth", "ca", "rotate", "--spread", "0s"]);
     wait_for("the end of the old authority", || authorities().iter().all(|trusted| !trusted.contains(&old)));
     // Without a spread, a node may drop the old CA before all of its services have a new certificate.
     wait_for("the new certificates", || ["n1", "n2"].iter().all(|node| has_trusted_certificates(&cluster, node)));
@@ -197,7 +197,7 @@ fn containers_on_a_bridge_are_known_and_kept_apart() {
     let hosts = Hosts::new(STRANGER).expect("cannot create network namespaces");
     Hosts::enter(&hosts.namespace(STRANGER)).unwrap();
     let mut cluster = SecureCluster::start_at(Hosts::address(STRANGER));
-    let token = cluster.token(&["join-token", "create"]);
+    let token = cluster.token(&["auth", "join-token", "create"]);
     start_agent(&mut cluster, &hosts, 1, &["--join", &token]);
     TestImage::busybox().write_archive(&cluster.environment.path("image.tar"));
     cluster.environment.write("icefield.star", CONTAINERS);

@@ -29,7 +29,7 @@ fn the_history_outlives_its_leader_and_a_damaged_file() {
         (web["in_time"].as_f64().unwrap() - 0.9).abs() < 1e-3 && web["start_seconds"].as_f64() > Some(0.0),
         "{web}"
     );
-    let shown = environment.ok(["kpi"]);
+    let shown = environment.ok(["service", "slo"]);
     assert!(shown.contains("within 100ms") && shown.contains("99% within 300ms over 1h"), "{shown}");
 
     let series = |server: &Value, query: &str| -> Value {

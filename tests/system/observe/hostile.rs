@@ -61,7 +61,7 @@ for kind in ["large", "endless", "many", "page", "fickle"]:
             kpis(&environment, service)["problem"].as_str().is_some_and(|said| said.contains(problem))
         });
     }
-    let refused = environment.run(["metrics", "show", "page"]);
+    let refused = environment.run(["cluster", "metrics", "show", "page"]);
     assert!(refused.stdout.is_empty() && refused.stderr.contains("line 1"), "{refused:#?}");
     wait_for("the metric that stays the same", || {
         cluster.get("/v1/series?service=fickle").is_some_and(|series| series.contains("own.steady"))

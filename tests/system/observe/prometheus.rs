@@ -42,20 +42,20 @@ slo("there", service = "db", objective = 99.5)
 /// Starts the cluster, and a Prometheus at `address` with what the commands write.
 fn start(address: &str) -> (SecureCluster, Helper) {
     let mut cluster = SecureCluster::start();
-    let token = cluster.token(&["join-token", "create", "--as-server"]);
+    let token = cluster.token(&["auth", "join-token", "create", "--as-server"]);
     cluster.server("s2", &["--join", &cluster.url("s1"), "--token", &token]);
-    let token = cluster.token(&["join-token", "create", "--node", "n1"]);
+    let token = cluster.token(&["auth", "join-token", "create", "--node", "n1"]);
     let direct = cluster.address("direct");
     cluster.agent("n1", &["s1"], &["--join", &token, "--metrics", &direct]);
     cluster.until_heard(&["n1"]);
-    cluster.until("two servers", &["member", "list", "--json"], |answer| answer["servers"][1]["voter"] == true);
+    cluster.until("two servers", &["cluster", "member", "list", "--json"], |answer| answer["servers"][1]["voter"] == true);
     let environment = &cluster.environment;
     let fleet = format!("cluster(\"c\")\ntelemetry(prometheus = prometheus(\"http://{address}\"))");
     environment.write("icefield.star", &format!("{fleet}{OTHERS}{}", busy_service(environment, "")));
     environment.ok(["secret", "set", "key", "--file", "errors"]);
     environment.ok(["apply", "--yes", "--no-wait", "--allow-unplaced"]);
-    environment.ok(["metrics", "prometheus", "--out", "p"]);
-    environment.write("p/token", &cluster.token(&["token", "create", "prometheus", "--role", "viewer"]));
+    environment.ok(["cluster", "metrics", "prometheus", "--out", "p"]);
+    environment.write("p/token", &cluster.token(&["auth", "token", "create", "prometheus", "--role", "viewer"]));
     for (target, directory) in [("prometheus", "p/rules"), ("grafana", "grafana"), ("openslo", "openslo")] {
         environment.ok(["compile", "--target", target, "--out", directory]);
     }
@@ -74,9 +74,9 @@ fn start(address: &str) -> (SecureCluster, Helper) {
     });
     // A replica is listed before it listens, and a node's metrics are kept for a moment.
     for (of, expected) in [("--node=n1", r#"pod="web-1""#), ("web/1", "queue_length 7")] {
-        wait_for(expected, || environment.run(["metrics", "show", of]).stdout.contains(expected));
+        wait_for(expected, || environment.run(["cluster", "metrics", "show", of]).stdout.contains(expected));
     }
-    assert!(environment.ok(["metrics", "show"]).contains("kube_pod_info"));
+    assert!(environment.ok(["cluster", "metrics", "show"]).contains("kube_pod_info"));
     (cluster, prometheus)
 }
 

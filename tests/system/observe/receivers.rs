@@ -109,7 +109,7 @@ telemetry(every = "1s", alerts = [
     wait_for("the mail", || mail.lock().contains("Subject: [c] page: error-budget-burn"));
     assert!(mail.lock().contains("AUTH PLAIN AGFubmEAaHVudGVyMg=="));
     wait_for("the command", || fs::read_to_string(&piped).is_ok_and(|text| text.contains(r#""severity":"page""#)));
-    assert!(environment.ok(["kpi", "web"]).contains("page"));
+    assert!(environment.ok(["service", "slo", "web"]).contains("page"));
 
     environment.write("errors", "0");
     wait_for("the end of the alert", || find("resolved").is_some());
@@ -204,7 +204,7 @@ fn a_collector_gets_metrics_and_the_trace_of_an_apply_down_to_the_process() {
     }
     let printed = || environment.ok(["logs", "web/1", "-n", "1"]);
     assert_eq!(printed(), format!("trace 00-{trace}-{}-01\n", parent.as_str().unwrap()));
-    environment.ok(["restart", "web/1"]);
+    environment.ok(["service", "restart", "web/1"]);
     wait_for("a process outside of the trace", || printed() == "trace None\n");
 
     collector.set(Mood::Busy);

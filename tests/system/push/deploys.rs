@@ -113,7 +113,7 @@ fn a_canary_that_waits_for_a_person_goes_on_with_confirm() {
     let canary =
         |version| declaring(version).replace("update = rolling(", "replicas = 2, update = canary(confirm = True, ");
     for (version, options, expected) in
-        [("a", "", "is as declared"), ("b", "-o confirm", "confirmed the canary"), ("c", "", "rollout confirm")]
+        [("a", "", "is as declared"), ("b", "-o confirm", "confirmed the canary"), ("c", "", "rollout promote")]
     {
         let commit = anna.commit(&[("icefield.star", &canary(version))]);
         assert_has(&anna.push("shop", &format!("{options} main")), &[expected]);

@@ -50,13 +50,13 @@ struct Following<'a> {
 impl<'a> Following<'a> {
     /// Follows a branch so rarely that only the webhook starts rounds.
     fn begin(cluster: &'a DevCluster<'a>, url: &str, more: &[&str]) -> Self {
-        let said = cluster.environment.ok([&["follow", url, "--every", "1h"], more].concat());
+        let said = cluster.environment.ok([&["gitops", url, "--interval", "1h"], more].concat());
         let path = said.split_whitespace().find(|word| word.starts_with("/hooks/")).unwrap();
         Self { cluster, hook: format!("http://127.0.0.1:{}{path}", cluster.running()["git"]["http"]) }
     }
 
     fn report(&self) -> Value {
-        self.cluster.environment.json(["follow", "--json"])["follows"][0]["report"].clone()
+        self.cluster.environment.json(["gitops", "--json"])["follows"][0]["report"].clone()
     }
 
     /// Calls the webhook, expects that the round ends with `outcome`, and returns its details.
@@ -83,7 +83,7 @@ fn a_followed_branch_is_applied_and_its_drift_healed_or_proposed() {
     let forge = Forge::start(&anna);
     let web = |field: &str| service(&cluster.status(), "shop/web")[field].clone();
     anna.commit(&[("deploy/icefield.star", &declaring("one"))]);
-    let following = Following::begin(&cluster, &forge.url, &["-d", "shop", "--directory", "deploy"]);
+    let following = Following::begin(&cluster, &forge.url, &["-s", "shop", "--directory", "deploy"]);
     assert_eq!(web("healthy"), 1);
     assert_eq!(request(&format!("{}0", following.hook), "POST", "").0, 404);
 
@@ -94,11 +94,11 @@ fn a_followed_branch_is_applied_and_its_drift_healed_or_proposed() {
     environment.ok([
         "apply",
         "--yes",
-        "-d",
+        "-s",
         "shop",
         &environment.write("hand.star", &declaring("by-hand")).display().to_string(),
     ]);
-    environment.ok(["scale", "shop/web", "3"]);
+    environment.ok(["service", "scale", "shop/web", "3"]);
     assert_has(&following.round("healed"), &["service shop/web differs", "scaled to 3"]);
     assert_eq!((web("revision"), web("desired")), (revision.clone(), 1.into()));
     assert_eq!(following.round("in-sync"), "[]");
@@ -108,10 +108,10 @@ fn a_followed_branch_is_applied_and_its_drift_healed_or_proposed() {
         "service(\"web\", run = exec([\"false\"]), update = rolling(deadline = \"3s\"))",
     )]);
     assert_has(&following.round("failed"), &["the rollout has failed"]);
-    let history = environment.ok(["history", "-d", "shop"]);
+    let history = environment.ok(["cluster", "history", "-s", "shop"]);
     following.round("failed");
     assert_eq!(
-        (environment.ok(["history", "-d", "shop"]), web("revision")),
+        (environment.ok(["cluster", "history", "-s", "shop"]), web("revision")),
         (history, revision),
         "it is not tried again"
     );
@@ -121,9 +121,9 @@ fn a_followed_branch_is_applied_and_its_drift_healed_or_proposed() {
     let following = Following::begin(
         &cluster,
         &forge.url,
-        &["-d", "shop", "--directory", "deploy", "--drift", "report", "--review", "proposed"],
+        &["-s", "shop", "--directory", "deploy", "--drift", "report", "--review", "proposed"],
     );
-    environment.ok(["scale", "shop/web", "3"]);
+    environment.ok(["service", "scale", "shop/web", "3"]);
     assert_has(&following.round("drifted"), &["scaled to 3", "on the branch proposed"]);
     assert_eq!((web("desired"), anna.ok(&["rev-parse", "main"])), (3.into(), two));
     assert_has(
@@ -136,7 +136,7 @@ fn a_followed_branch_is_applied_and_its_drift_healed_or_proposed() {
     drop(forge);
     assert_has(&following.round("unreachable"), &["unable to connect"]);
     assert_has(&environment.ok(["events", "-n", "200"]), &["follow shop", "drifted: shop/web was scaled to 3"]);
-    environment.ok(["follow", "--stop", "-d", "shop"]);
+    environment.ok(["gitops", "--stop", "-s", "shop"]);
     assert_eq!((web("healthy"), request(&following.hook, "POST", "").0), (3.into(), 404));
     cluster.stop();
 }
@@ -243,7 +243,7 @@ fn the_digest_of_an_image_is_proposed_for_review() {
         "icefield.star",
         "service(\"idle\", run = container(\"busybox:1.37\", [\"sleep\", \"1000\"], init = True))\n",
     )]);
-    let following = Following::begin(&cluster, &forge.url, &["-d", "shop", "--review", "pins"]);
+    let following = Following::begin(&cluster, &forge.url, &["-s", "shop", "--review", "pins"]);
     assert_has(&anna.ok(&["show", "pins:icefield.star"]), &[&format!("container(\"busybox:1.37@{digest}\", ")]);
     anna.ok(&["merge", "-q", "--ff-only", "pins"]);
     assert_eq!(following.round("in-sync"), "[]");

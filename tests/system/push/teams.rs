@@ -43,7 +43,7 @@ fn endpoint(cluster: &mut SecureCluster, server: &str) -> [u16; 2] {
 fn user(cluster: &SecureCluster, name: &str, rights: &[&str], port: u16) -> (Pusher, String) {
     let mut pusher = Pusher::new(&cluster.environment, name);
     pusher.port = port;
-    let token = cluster.token(&[&["token", "create", name, "--ssh-key", &pusher.public_key()], rights].concat());
+    let token = cluster.token(&[&["auth", "token", "create", name, "--ssh-key", &pusher.public_key()], rights].concat());
     (pusher, token)
 }
 
@@ -70,7 +70,7 @@ fn no_team_reaches_another() {
 
     assert_eq!(set("shop-qa-one"), Some(0));
     let capturing =
-        cluster.environment.run(["token", "create", "fred", "--role", "deployer", "--namespace", "shop-qa"]);
+        cluster.environment.run(["auth", "token", "create", "fred", "--role", "deployer", "--namespace", "shop-qa"]);
     assert_has(&capturing.stderr, &["shop-qa-one, an environment of shop"]);
 
     anna.commit(&[("icefield.star", &declaring("a"))]);
@@ -99,12 +99,12 @@ fn no_team_reaches_another() {
     anna.commit(&[("icefield.star", ""), ("noise", &noise)]);
     anna.refused("shop", "main", "100KiB, which is your quota");
 
-    assert_has(&cluster.environment.ok(["audit"]), &["repository shop, branch staging", "user anna"]);
+    assert_has(&cluster.environment.ok(["cluster", "audit"]), &["repository shop, branch staging", "user anna"]);
     assert_has(
-        &cluster.environment.run(["token", "keys", "vera", &anna.public_key()]).stderr,
+        &cluster.environment.run(["auth", "token", "keys", "vera", &anna.public_key()]).stderr,
         &["anna has this SSH key"],
     );
-    cluster.environment.ok(["token", "revoke", "anna"]);
+    cluster.environment.ok(["auth", "token", "revoke", "anna"]);
     assert_has(&anna.ssh(&[], "status").stderr, &["Permission denied"]);
 }
 
@@ -137,13 +137,13 @@ fn a_push_whose_endpoint_dies_is_taken_back() {
 fn a_push_survives_its_server_and_any_other_one_goes_on() {
     let mut cluster = cluster("");
     for server in ["s2", "s3"] {
-        let token = cluster.token(&["join-token", "create", "--as-server"]);
+        let token = cluster.token(&["auth", "join-token", "create", "--as-server"]);
         cluster.server(server, &["--join", &cluster.url("s1"), "--token", &token]);
     }
     let voters = |answer: &serde_json::Value| {
         answer["servers"].as_array().unwrap().iter().filter(|server| server["voter"] == true).count()
     };
-    cluster.until("all servers vote", &["member", "list", "--json"], |answer| voters(answer) == 3);
+    cluster.until("all servers vote", &["cluster", "member", "list", "--json"], |answer| voters(answer) == 3);
     let ports: BTreeMap<&str, [u16; 2]> =
         ["s1", "s2", "s3"].map(|server| (server, endpoint(&mut cluster, server))).into();
     let (mut anna, token) = user(&cluster, "anna", &["--role", "deployer", "--namespace", "shop"], ports["s3"][0]);
@@ -185,7 +185,7 @@ fn a_push_survives_its_server_and_any_other_one_goes_on() {
 
     let authority = cluster.environment.path("authority.pem");
     let port = ports["s3"][1];
-    fs::write(&authority, cluster.environment.ok(["git", "authority", "--server", &cluster.url("s2")])).unwrap();
+    fs::write(&authority, cluster.environment.ok(["git", "ca", "--server", &cluster.url("s2")])).unwrap();
     let settings = [
         format!("http.sslCAInfo={}", authority.display()),
         format!("http.curloptResolve=server.icefield:{port}:127.0.0.1"),

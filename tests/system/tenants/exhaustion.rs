@@ -19,7 +19,7 @@ fn a_template_with_huge_constants_is_rejected_and_audited() {
     fleet.apply("bank", r#"program("db")"#);
     fleet
         .cluster
-        .until("it is audited", &["audit", "--json"], |log| log.to_string().contains("the spec has a problem"));
+        .until("it is audited", &["cluster", "audit", "--json"], |log| log.to_string().contains("the spec has a problem"));
 }
 
 #[test]
@@ -40,14 +40,14 @@ fn a_reference_does_not_block_the_owner_of_a_service() {
     fleet.assert_rejected(r#"program("web", uses = ["redis"])"#, r#"in full: "bank/redis""#);
 
     fleet.submit(web);
-    fleet.ok("shop", &["apply", "-d", "shop@staging", "team.star", "--yes"]);
+    fleet.ok("shop", &["apply", "-s", "shop@staging", "team.star", "--yes"]);
     fleet.apply("bank", r#"program("other")"#);
     fleet.declare("");
     fleet.until_status_has("shop", "dangling-reference");
-    fleet.ok("shop", &["restart", "shop/web/0"]);
+    fleet.ok("shop", &["service", "restart", "shop/web/0"]);
     assert_eq!(fleet.exec("shop", "web", "echo $BANK_REDIS_PORT_P"), "6380\n");
     // Nor does it block its own team.
-    fleet.ok("shop", &["scale", "shop/web", "2"]);
+    fleet.ok("shop", &["service", "scale", "shop/web", "2"]);
     fleet.apply("shop", r#"program("web")"#);
 }
 
@@ -100,7 +100,7 @@ fn a_noisy_team_pushes_out_only_its_own_events() {
 fn an_environment_does_not_become_a_team_without_a_quota() {
     let fleet = Fleet::start(r#"namespace("shop", replicas = 1)"#);
     fleet.submit(r#"program("web")"#);
-    let outcome = fleet.run("shop", &["apply", "-d", "shop-x", "team.star", "--yes"]);
+    let outcome = fleet.run("shop", &["apply", "-s", "shop-x", "team.star", "--yes"]);
     assert_ne!(outcome.code, Some(0), "{outcome:#?}");
     let unit = &fleet.spec("shop")["services"]["shop/web"]["unit"];
     let services = json!({"shop-x/web": {"namespace": "shop-x", "replicas": 2, "unit": unit}});

@@ -160,7 +160,7 @@ fn fuzz(seed: u64, mut continues: impl FnMut(usize) -> bool) {
     eprintln!("seed {seed}: responses by status: {statuses:?}");
     assert!(statuses.contains_key(&200) && statuses.len() > 1);
     assert_eq!(untouched(&fleet), before, "seed {seed}");
-    fleet.ok("bank", &["restart", "db/0", "--timeout=1m"]);
+    fleet.ok("bank", &["service", "restart", "db/0", "--timeout=1m"]);
     wait_for("a working agent", || fleet.exec("bank", "db", "cat $VOLUME_DATA/rows") == CANARY);
     assert!(!["s1", "n1"].iter().any(|name| fleet.cluster.read_log(name).contains("panicked")), "seed {seed}");
 }

@@ -59,11 +59,11 @@ impl Fleet {
         agent.args(["unshare", "--mount", "sh", "-ec", &format!("{script}\nexec \"$@\""), "sh"]);
         agent.arg(cluster.environment.command().get_program()).args(["agent", "--node", "n1"]);
         agent.args(["--address", &Self::node().to_string(), "--server", &cluster.url("s1")]);
-        agent.args(["--join", &cluster.token(&["join-token", "create"]), "--data"]).arg(cluster.data("n1"));
+        agent.args(["--join", &cluster.token(&["auth", "join-token", "create"]), "--data"]).arg(cluster.data("n1"));
         cluster.start_process("n1", &mut agent, &BTreeMap::new());
         cluster.until_heard(&["n1"]);
         TestImage::busybox().write_archive(&cluster.environment.path("image.tar"));
-        let token = |team| (team, cluster.token(&["token", "create", team, "--role", "deployer", "--namespace", team]));
+        let token = |team| (team, cluster.token(&["auth", "token", "create", team, "--role", "deployer", "--namespace", team]));
         let fleet = Self { tokens: ["shop", "bank"].map(token).into(), cluster, hosts };
         fleet.declare(more);
         fleet
@@ -93,7 +93,7 @@ impl Fleet {
 
     fn try_apply(&self, team: &str, text: &str, option: &str) -> Outcome {
         self.cluster.environment.write("team.star", &format!("{PRELUDE}{text}\n"));
-        self.run(team, &["apply", "-d", team, "team.star", "--yes", option])
+        self.run(team, &["apply", "-s", team, "team.star", "--yes", option])
     }
 
     /// Applies a team's stack, and waits until it runs.

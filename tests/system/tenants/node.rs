@@ -58,7 +58,7 @@ fn a_tenant_cannot_publish_an_input_addressed_path() {
 fn a_restarted_container_is_reachable_on_a_node_without_shared_mounts() {
     let fleet = Fleet::start_after("", "while umount -l /run/netns; do :; done");
     fleet.apply("shop", r#"boxed("web", ports = {"http": 8081}, drain = "0s")"#);
-    fleet.ok("shop", &["restart", "web"]);
+    fleet.ok("shop", &["service", "restart", "web"]);
     fleet.exec("shop", "web", "busybox httpd -p 8081 >/dev/null 2>&1");
     std::net::TcpStream::connect((Fleet::node(), 8081)).unwrap();
 }

@@ -29,7 +29,7 @@ fn aimed_at_bank(path: &str, version: &str) -> String {
 #[test]
 fn no_operation_shows_a_tenant_what_belongs_to_another() {
     let fleet = Fleet::start(&format!(r#"program("shared", env = {{"KEY": "{CANARY}"}})"#));
-    let version = fleet.cluster.environment.json(["history", "--json"])["entries"][0]["version"].to_string();
+    let version = fleet.cluster.environment.json(["cluster", "history", "--json"])["entries"][0]["version"].to_string();
     let secret = json!({"name": CANARY, "namespace": "bank", "value": "YQ=="});
     assert_eq!(fleet.request("bank", "/v1/secrets", Some(&secret)).0, 200);
     fleet.apply(

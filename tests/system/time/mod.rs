@@ -44,7 +44,7 @@ telemetry(every = "1s")
 
 /// Lets a node join whose agent asks the chrony at `address`.
 fn join(cluster: &mut SecureCluster, node: &str, address: std::net::SocketAddr) {
-    let token = cluster.token(&["join-token", "create", "--node", node]);
+    let token = cluster.token(&["auth", "join-token", "create", "--node", node]);
     let segment = cluster.environment.path(node);
     let segment = segment.join("shm0").display().to_string();
     cluster.agent(node, &["s1"], &["--join", &token, "--chrony", &address.to_string(), "--clockbound", &segment]);
@@ -63,7 +63,7 @@ fn a_service_runs_only_where_the_time_is_good() {
     let behind = Chrony::start(two, &late.line(), &[]);
     cluster.terminate("s1");
     cluster.server("s1", &["--chrony", &one.to_string()]);
-    cluster.until("the server is back", &["member", "list", "--json"], |_| true);
+    cluster.until("the server is back", &["cluster", "member", "list", "--json"], |_| true);
     join(&mut cluster, "n1", one);
     join(&mut cluster, "n2", two);
     until_listed(&cluster.environment, "n1", &["synchronised", " 100ms"]);
@@ -126,7 +126,7 @@ fn logs_and_deadlines_say_what_the_clocks_leave_open() {
         let [met, unknowable] = ["in_time", "unknowable"].map(|share| kpis[share].as_f64().unwrap_or(0.0));
         met > 0.5 && unknowable > 0.09 && met + unknowable > 0.999
     });
-    assert!(cluster.environment.ok(["kpi", "web"]).contains("% unknowable"));
+    assert!(cluster.environment.ok(["service", "slo", "web"]).contains("% unknowable"));
     let logs = cluster.environment.ok(["logs", "tick"]);
     assert!(logs.starts_with("  tick/") && logs.contains("\n~ tick/"), "{logs}");
     assert_eq!(cluster.environment.json(["logs", "tick", "-n", "1", "--json"])["error"], "100ms");
@@ -139,7 +139,7 @@ fn a_clock_that_runs_fast_raises_an_alarm() {
     cluster.join(&["n1"]);
     let library = format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH);
     let fast = BTreeMap::from([("LD_PRELOAD".to_owned(), library), ("FAKETIME".to_owned(), "+0 x1.015".to_owned())]);
-    let token = cluster.token(&["join-token", "create", "--node", "n2"]);
+    let token = cluster.token(&["auth", "join-token", "create", "--node", "n2"]);
     cluster.agent_in("n2", &["s1"], &["--join", &token], &fast);
     until_listed(&cluster.environment, "n2", &["% faster than its server's"]);
     wait_for("its event", || cluster.environment.ok(["events"]).contains("leases allow for 2%"));

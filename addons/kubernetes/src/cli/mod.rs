@@ -1,6 +1,7 @@
 //! The commands. Only this module prints.
 
-mod bridge;
+mod scheduler;
+mod sync;
 mod compile;
 mod deploy;
 mod import;
@@ -24,10 +25,10 @@ const PLATFORM: Platform = Platform::Kubernetes;
 ///
 /// `icefield` runs this add-on for these commands:
 ///
-///   icefield plan|apply|status|rollout|explain|rebalance|import … --on kubernetes
+///   icefield plan|apply|status|rollout|explain|import … --on kubernetes
+///   icefield cluster rebalance … --on kubernetes
 ///   icefield compile … --target kubernetes
 ///   icefield import MANIFESTS
-///   icefield bridge …
 #[derive(Debug, Args)]
 #[command(verbatim_doc_comment)]
 struct Cli {
@@ -37,7 +38,8 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    Bridge(bridge::BridgeArgs),
+    Scheduler(scheduler::SchedulerArgs),
+    Sync(sync::SyncArgs),
     #[command(external_subcommand)]
     Forwarded(Vec<OsString>),
 }
@@ -45,7 +47,8 @@ enum Command {
 /// Runs the command line of this process, and returns its exit code.
 pub fn main() -> ExitCode {
     addon::main(PLATFORM.name(), |cluster, Cli { command }| match command {
-        Command::Bridge(arguments) => bridge::run(cluster, &arguments),
+        Command::Scheduler(arguments) => scheduler::run(&arguments),
+        Command::Sync(arguments) => sync::run(cluster, &arguments),
         Command::Forwarded(arguments) => run_forwarded(PLATFORM, arguments, run),
     })
 }

@@ -102,7 +102,7 @@ pub(crate) async fn rebalance(
     ))?;
     if !has_leader(&api).await {
         return Err(CommandError::new("no bridge runs that would lead the new pods to these nodes")
-            .hint("`icefield bridge install`"));
+            .hint("`icefield kubernetes scheduler install`"));
     }
     let limit = follow.ok_or_else(|| CommandError::new("it is this command that evicts the pods, so it must wait"))?;
     ask(yes, "Evict them, one after the other?")?;

@@ -77,7 +77,7 @@ fn note(rollout: &Rollout, counts: &ReplicaCounts, all: &[Rollout]) -> (String, 
             return (format!("{healthy}/{} of {target} on trial healthy", record.trial.unwrap_or(0)), true);
         }
         Phase::Holding if record.needs_confirmation() => {
-            format!("{target} is healthy; `icefield rollout confirm {} --on kubernetes` goes on", record.policy.service)
+            format!("{target} is healthy; `icefield rollout promote {} --on kubernetes` goes on", record.policy.service)
         }
         Phase::Holding => format!("{target} is healthy, and must stay so for a while"),
         Phase::Switched => format!("switched to {target}; the old replicas are kept for a while"),

@@ -33,7 +33,7 @@ pub const SECRET_VERSION: &str = "icefield.dev/secret-version";
 pub const MESH: [&str; 2] = ["sidecar.istio.io/inject", "istio.io/dataplane-mode"];
 /// The label with the name of a node.
 pub const HOSTNAME: &str = "kubernetes.io/hostname";
-/// The label with the grade of a node's clock, in nanoseconds. `icefield bridge clock` keeps it.
+/// The label with the grade of a node's clock, in nanoseconds. `icefield kubernetes scheduler clock` keeps it.
 pub const CLOCK: &str = "icefield.dev/clock-error-ns";
 
 /// Icefield's usual labels of nodes, each with its counterpart.

@@ -374,7 +374,7 @@ impl Record {
         }
     }
 
-    /// True if the rollout waits for `icefield rollout confirm`.
+    /// True if the rollout waits for `icefield rollout promote`.
     pub fn needs_confirmation(&self) -> bool {
         let asks = matches!(
             self.policy.update.kind,

@@ -127,7 +127,7 @@ impl Compiler<'_> {
             (
                 require.contains_key(icefield_spec::CLOCK_LABEL),
                 "require clock",
-                "only nodes that run `icefield bridge clock` have one",
+                "only nodes that run `icefield kubernetes scheduler clock` have one",
             ),
             (*layout != Layout::Balanced, "layout", only_bridge),
             (!talks_to.is_empty(), "talks_to", "it has no effect"),

@@ -69,7 +69,7 @@ enum QuantumCommand {
         /// The run
         run: ServiceName,
     },
-    /// Searches for a better layout with QAOA, and prints the proposal as JSON, for `icefield rebalance --solver qaoa`
+    /// Searches for a better layout with QAOA, and prints the proposal as JSON, for `icefield cluster rebalance --solver qaoa`
     #[command(hide = true)]
     Propose(ProposeArgs),
     /// Reads a circuit for another process, which limits this one

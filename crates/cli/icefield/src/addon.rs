@@ -20,7 +20,6 @@ use rustix::fs::{Access, access};
 use crate::args::ClusterArgs;
 use crate::command_error::CommandError;
 use crate::environment::{variable, without_empty_variables};
-use crate::platform::Platform;
 use crate::{cli, render};
 
 /// The names and summaries of the add-ons in this repository.
@@ -30,8 +29,6 @@ pub(crate) const KNOWN: [(&str, &str); 3] = [
     ("quantum", "Simulates quantum circuits"),
 ];
 
-/// A command of the Kubernetes add-on that also works without the add-on's name before it.
-const BRIDGE: &str = "bridge";
 
 /// The environment variable with the path of the `icefield` binary.
 const ICEFIELD: &str = "ICEFIELD";
@@ -69,8 +66,7 @@ pub fn reference<A: Args>(name: &'static str) -> String {
 
 /// Returns placeholders for the known add-ons, for help, completion and suggestions. [`dispatch`] runs before they could match.
 pub(crate) fn placeholders() -> impl Iterator<Item = Command> {
-    let bridge = Command::new(BRIDGE).about("Short for `icefield kubernetes bridge`");
-    KNOWN.into_iter().map(|(name, about)| Command::new(name).about(about)).chain([bridge])
+    KNOWN.into_iter().map(|(name, about)| Command::new(name).about(about))
 }
 
 /// Replaces this process with the add-on that its command line names. Returns `Ok` if it names none.
@@ -157,10 +153,6 @@ impl Invocation {
         if name == "help" && !arguments.is_empty() {
             name = arguments.remove(0).into_string().ok()?;
             arguments.push("--help".into());
-        }
-        if name == BRIDGE {
-            name = Platform::Kubernetes.name().into();
-            arguments.insert(0, BRIDGE.into());
         }
         if name == "help" || name.contains('/') || cli::Command::has_subcommand(&name) {
             return None;

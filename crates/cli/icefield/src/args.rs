@@ -8,8 +8,7 @@ use icefield_spec::StackName;
 /// The option that names the cluster to talk to.
 #[derive(Debug, Clone, Args)]
 pub struct ClusterArgs {
-    /// The URL of a server; may be given several times. Without it, the command uses the dev cluster that runs here, else the
-    /// cluster that you are logged in to.
+    /// Server URL, repeatable [default: the local dev cluster, else the cluster you logged in to]
     #[arg(long, global = true, env = "ICEFIELD_SERVER", value_delimiter = ',', value_name = "URL")]
     pub server: Vec<String>,
 }

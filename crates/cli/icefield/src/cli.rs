@@ -9,20 +9,13 @@ use crate::environment::without_empty_variables;
 use crate::platform::Delegation;
 use crate::{addon, commands};
 
-/// Runs a fleet of Linux machines from one file.
-///
-/// Declare services and machines in icefield.star; Icefield decides what runs where, keeps it true,
-/// and shows why.
-///
-///   icefield dev examples/hello      a whole cluster on this machine
-///   icefield status                  the present state (in a second terminal)
-///   icefield docs                    the functions that icefield.star can use
-///   icefield COMMAND --help          everything about a command
-///
-/// Exit codes: 0 success; 1 error; 2 there are changes (`plan` only); 3 a rollout has failed;
-/// 4 it goes on but is no longer followed (`apply` and `dev --detach`); 130 Ctrl-C.
+const EXIT_CODES: &str = "Exit codes: 0 success, 1 error, 2 changes pending (`plan` only), 3 rollout failed,\n\
+                          4 rollout still in progress (`apply`, `dev --detach`), 130 Ctrl-C";
+
+/// Runs a fleet of Linux machines from one file. Try: icefield dev examples/hello
 #[derive(Debug, Parser)]
-#[command(name = "icefield", version, verbatim_doc_comment, max_term_width = 110)]
+#[command(name = "icefield", version, max_term_width = 110)]
+#[command(after_help = EXIT_CODES)]
 #[command(subcommands = addon::placeholders())]
 pub(crate) struct Cli {
     #[command(flatten)]
@@ -56,57 +49,36 @@ impl Cli {
             Command::Import(arguments) => commands::import::run(&arguments),
             Command::Completions(arguments) => commands::completions::run(&arguments, Self::command()),
             Command::Status(arguments) => commands::status::run(cluster, &arguments),
-            Command::Watch(arguments) => commands::watch::run(cluster, &arguments),
             Command::Logs(arguments) => commands::logs::run(cluster, &arguments),
-            Command::Exec(arguments) => commands::reach::exec::run(cluster, &arguments),
-            Command::Cp(arguments) => commands::reach::cp::run(cluster, &arguments),
-            Command::PortForward(arguments) => commands::reach::port_forward::run(cluster, &arguments),
-            Command::Top(arguments) => commands::reach::top::run(cluster, &arguments),
+            Command::Exec(arguments) => commands::replica::exec::run(cluster, &arguments),
+            Command::Cp(arguments) => commands::replica::cp::run(cluster, &arguments),
+            Command::PortForward(arguments) => commands::replica::port_forward::run(cluster, &arguments),
+            Command::Top(arguments) => commands::replica::top::run(cluster, &arguments),
             Command::Dashboard(arguments) => commands::dashboard::run(cluster, &arguments),
             Command::Proxy(arguments) => commands::proxy::run(arguments),
-            Command::Forecast(arguments) => commands::forecast::run(cluster, &arguments),
-            Command::Replay(arguments) => commands::replay::run(cluster, &arguments),
-            Command::Kpi(arguments) => commands::kpi::run(cluster, &arguments),
-            Command::Metrics(arguments) => commands::metrics::run(cluster, &arguments),
             Command::Explain(arguments) => commands::explain::run(cluster, &arguments),
             Command::Events(arguments) => commands::events::run(cluster, &arguments),
-            Command::History(arguments) => commands::history::run(cluster, &arguments),
-            Command::Show(arguments) => commands::show::run(cluster, &arguments),
-            Command::Diff(arguments) => commands::diff::run(cluster, &arguments),
             Command::Plan(arguments) => commands::plan::run(cluster, &arguments),
             Command::Apply(arguments) => commands::apply::run(cluster, &arguments),
             Command::Stack(arguments) => commands::stack::run(cluster, &arguments),
-            Command::Follow(arguments) => commands::follow::run(cluster, &arguments),
+            Command::Gitops(arguments) => commands::gitops::run(cluster, &arguments),
             Command::Git(arguments) => commands::git::run(cluster, arguments),
             Command::Rollout(arguments) => commands::rollout::run(cluster, &arguments),
-            Command::Restart(arguments) => commands::restart::run(cluster, &arguments),
-            Command::Scale(arguments) => commands::scale::run(cluster, &arguments),
             Command::Job(arguments) => commands::job::run(cluster, &arguments),
             Command::Secret(arguments) => commands::secret::run(cluster, &arguments),
             Command::Volume(arguments) => commands::volume::run(cluster, &arguments),
-            Command::Rebalance(arguments) => commands::rebalance::run(cluster, &arguments),
             Command::Lock(arguments) => commands::lock::run(&arguments),
             Command::Build(arguments) => commands::build::run(cluster, &arguments),
+            Command::Service(arguments) => commands::service::run(cluster, &arguments),
+            Command::Auth(arguments) => commands::auth::run(cluster, &arguments),
+            Command::Cluster(arguments) => commands::cluster::run(cluster, &arguments),
             Command::Node(arguments) => commands::node::run(cluster, &arguments),
             Command::Install(arguments) => commands::install::run(cluster, &arguments),
-            Command::Upgrade(arguments) => commands::upgrade::run(cluster, &arguments),
-            Command::Image(arguments) => commands::image::run(cluster, &arguments),
             Command::Machine(arguments) => commands::machine::run(cluster, *arguments),
-            Command::JoinToken(arguments) => commands::join_token::run(cluster, &arguments),
             Command::Agent(arguments) => commands::agent::run(*arguments),
             Command::Server(arguments) => commands::server::run(arguments),
-            Command::Member(arguments) => commands::member::run(cluster, &arguments),
             Command::Cache(arguments) => commands::cache::run(arguments),
             Command::Compile(arguments) => commands::compile::run(&arguments),
-            Command::Xds(arguments) => commands::xds::run(cluster, &arguments),
-            Command::Token(arguments) => commands::token::run(cluster, &arguments),
-            Command::Sso(arguments) => commands::sso::run(cluster, &arguments),
-            Command::Security(arguments) => commands::security::run(cluster, &arguments),
-            Command::Audit(arguments) => commands::audit::run(cluster, &arguments),
-            Command::Backup(arguments) => commands::backup::run(cluster, &arguments),
-            Command::Restore(arguments) => commands::restore::run(&arguments),
-            Command::Recover(arguments) => commands::recover::run(&arguments),
-            Command::Ca(arguments) => commands::ca::run(cluster, &arguments),
             Command::EvalWorker => {
                 let code = icefield_lang::worker_main(&mut std::io::stdin().lock(), &mut std::io::stdout().lock());
                 Ok(u8::try_from(code).unwrap_or(1))
@@ -124,56 +96,35 @@ pub(crate) enum Command {
     Import(commands::import::ImportArgs),
     Completions(commands::completions::CompletionsArgs),
     Status(commands::status::StatusArgs),
-    Watch(commands::watch::WatchArgs),
     Logs(commands::logs::LogsArgs),
-    Exec(commands::reach::exec::ExecArgs),
-    Cp(commands::reach::cp::CpArgs),
-    PortForward(commands::reach::port_forward::PortForwardArgs),
-    Top(commands::reach::top::TopArgs),
+    Exec(commands::replica::exec::ExecArgs),
+    Cp(commands::replica::cp::CpArgs),
+    PortForward(commands::replica::port_forward::PortForwardArgs),
+    Top(commands::replica::top::TopArgs),
     Dashboard(commands::dashboard::DashboardArgs),
-    Kpi(commands::kpi::KpiArgs),
-    Forecast(commands::forecast::ForecastArgs),
-    Replay(commands::replay::ReplayArgs),
-    Metrics(commands::metrics::MetricsArgs),
     Explain(commands::explain::ExplainArgs),
     Events(commands::events::EventsArgs),
-    History(commands::history::HistoryArgs),
-    Show(commands::show::ShowArgs),
-    Diff(commands::diff::DiffArgs),
     Plan(commands::plan::PlanArgs),
     Apply(commands::apply::ApplyArgs),
     Stack(commands::stack::StacksArgs),
-    Follow(commands::follow::FollowBranchArgs),
+    Gitops(commands::gitops::FollowBranchArgs),
     Git(commands::git::GitArgs),
     Rollout(commands::rollout::RolloutArgs),
-    Restart(commands::restart::RestartArgs),
-    Scale(commands::scale::ScaleArgs),
     Job(commands::job::JobArgs),
     Secret(commands::secret::SecretArgs),
     Volume(commands::volume::VolumeArgs),
-    Rebalance(commands::rebalance::RebalanceArgs),
     Build(commands::build::BuildArgs),
     Lock(commands::lock::LockArgs),
+    Service(commands::service::ServiceArgs),
+    Auth(commands::auth::AuthArgs),
+    Cluster(commands::cluster::ClusterAdminArgs),
     Node(commands::node::NodeArgs),
     Install(commands::install::InstallArgs),
-    Upgrade(commands::upgrade::UpgradeArgs),
-    Image(commands::image::ImageArgs),
     Machine(Box<commands::machine::MachineArgs>),
-    JoinToken(commands::join_token::JoinTokenArgs),
     Agent(Box<commands::agent::AgentArgs>),
     Server(commands::server::ServerArgs),
-    Member(commands::member::MemberArgs),
     Cache(commands::cache::CacheArgs),
     Compile(commands::compile::CompileArgs),
-    Xds(commands::xds::XdsArgs),
-    Token(commands::token::TokenArgs),
-    Sso(commands::sso::SsoArgs),
-    Security(commands::security::SecurityArgs),
-    Audit(commands::audit::AuditArgs),
-    Backup(commands::backup::BackupArgs),
-    Restore(commands::restore::RestoreArgs),
-    Recover(commands::recover::RecoverArgs),
-    Ca(commands::ca::CaArgs),
     /// Evaluates a .star file for another process
     #[command(hide = true)]
     EvalWorker,
@@ -191,7 +142,7 @@ impl Command {
             Self::Rollout(arguments) => arguments.delegation(),
             Self::Explain(arguments) => arguments.delegation(),
             Self::Import(arguments) => arguments.delegation(),
-            Self::Rebalance(arguments) => Ok(arguments.delegation()),
+            Self::Cluster(arguments) => Ok(arguments.delegation()),
             Self::Compile(arguments) => Ok(arguments.delegation()),
             _ => Ok(None),
         }

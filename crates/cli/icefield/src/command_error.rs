@@ -109,7 +109,7 @@ impl From<ClientError> for CommandError {
                         refused.hint("ask an admin of the cluster for it, or for a token with that role")
                     }
                     ErrorCode::PlanOutdated => {
-                        refused.hint("`icefield plan` shows what would happen now; `icefield history` what was applied")
+                        refused.hint("`icefield plan` shows what would happen now; `icefield cluster history` what was applied")
                     }
                     ErrorCode::Unavailable => {
                         refused.hint("try again in a moment; with --stale, commands that read need no leader")

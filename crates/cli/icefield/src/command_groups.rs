@@ -2,46 +2,28 @@ use std::fmt::Write as _;
 
 use clap::Command;
 
-/// The groups of commands, and the commands in each, in the order in which people need them.
-pub(crate) const GROUPS: [(&str, &[&str]); 9] = [
-    ("Start here", &["dev", "check", "docs", "login", "import", "completions"]),
-    ("Look at a cluster", &["status", "watch", "logs", "explain", "events", "history", "show", "diff"]),
-    ("See how well it does", &["dashboard", "kpi", "metrics", "forecast", "replay"]),
-    ("Reach into running replicas", &["exec", "cp", "port-forward", "top"]),
-    (
-        "Change a cluster",
-        &["plan", "apply", "rollout", "restart", "scale", "job", "secret", "volume", "rebalance", "build", "lock"],
-    ),
-    ("Deploy from git, team by team", &["git", "follow", "stack"]),
-    (
-        "Set up machines",
-        &[
-            "node",
-            "machine",
-            "image",
-            "install",
-            "upgrade",
-            "join-token",
-            "agent",
-            "server",
-            "member",
-            "cache",
-            "compile",
-            "xds",
-        ],
-    ),
-    ("Administer a cluster", &["token", "sso", "security", "audit", "backup", "restore", "recover", "ca"]),
-    ("Add-ons (separate programs)", &["kubernetes", "bridge", "nomad", "quantum"]),
+/// The top-level commands by group, most used first.
+pub(crate) const GROUPS: [(&str, &[&str]); 6] = [
+    ("Deploy", &["dev", "check", "plan", "apply", "rollout"]),
+    ("Inspect and debug", &["status", "logs", "events", "explain", "top", "dashboard", "exec", "cp", "port-forward"]),
+    ("Manage", &["service", "job", "secret", "volume", "stack", "gitops", "node", "machine", "cluster", "auth"]),
+    ("Setup", &["login", "install", "server", "agent", "cache", "git"]),
+    ("Tools", &["docs", "import", "build", "lock", "compile", "completions"]),
+    ("Add-ons", &["kubernetes", "nomad", "quantum"]),
 ];
 
-/// Makes the help of the whole program list its commands in groups.
+/// The number of groups listed with summaries. The others get one line each, so that the help fits on a screen.
+const DETAILED_GROUPS: usize = 3;
+
+/// Makes the top-level help list the commands by group.
 pub(crate) fn with_groups(program: Command) -> Command {
     let styles = program.get_styles();
     let header = *styles.get_header();
     let literal = *styles.get_literal();
     let width = GROUPS.iter().flat_map(|(_, names)| names.iter()).map(|name| name.len()).max().unwrap_or(0);
     let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n\n");
-    for (title, names) in GROUPS {
+    let (detailed, compact) = GROUPS.split_at(DETAILED_GROUPS);
+    for &(title, names) in detailed {
         let _ = writeln!(template, "{header}{title}:{header:#}");
         for name in names {
             let about = program.find_subcommand(name).and_then(Command::get_about);
@@ -50,7 +32,11 @@ pub(crate) fn with_groups(program: Command) -> Command {
         }
         template.push('\n');
     }
-    let _ = write!(template, "{header}Options:{header:#}\n{{options}}");
+    for (title, names) in compact {
+        let title = format!("{title}:");
+        let _ = writeln!(template, "{header}{title:<width$}{header:#}    {literal}{}{literal:#}", names.join(", "));
+    }
+    let _ = write!(template, "\n{header}Options:{header:#}\n{{options}}{{after-help}}");
     program.help_template(template)
 }
 
@@ -75,8 +61,9 @@ mod tests {
 
     #[test]
     fn the_list_of_commands_fits_on_a_terminal() {
-        let help = with_groups(Cli::command()).render_help().to_string();
-        let (_, list) = help.split_once("Start here:").unwrap();
+        let help = Cli::from_command_line(["icefield".into(), "--help".into()]).unwrap_err().to_string();
+        assert!(help.lines().count() <= 48, "{help}");
+        let (_, list) = help.split_once("Deploy:").unwrap();
         let (list, options) = list.split_once("Options:").unwrap();
         assert!(options.contains("--server"), "{options}");
         for line in list.lines() {

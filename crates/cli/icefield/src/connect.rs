@@ -109,7 +109,7 @@ pub(crate) fn anonymous(urls: Vec<String>, ca: Fingerprint) -> Client {
 /// Parses a user's token.
 pub(crate) fn read_token(text: &str) -> Result<UserToken, CommandError> {
     text.parse().map_err(|error: icefield_pki::InvalidToken| {
-        CommandError::new(error.to_string()).hint("`icefield token create NAME --role ROLE` makes one")
+        CommandError::new(error.to_string()).hint("`icefield auth token create NAME --role ROLE` makes one")
     })
 }
 

@@ -106,7 +106,7 @@ fn fits_nowhere(service: &ServiceStatus) -> usize {
 
 /// Returns true if a rollout waits for a person to confirm or resume it.
 fn needs_approval(rollout: &RolloutStatus) -> bool {
-    rollout.paused || (rollout.phase == Some(RolloutPhase::Held) && rollout.message.contains("rollout confirm"))
+    rollout.paused || (rollout.phase == Some(RolloutPhase::Held) && rollout.message.contains("rollout promote"))
 }
 
 /// Returns what a service waits for (`Ok`), or why it has failed (`Err`); `None` if it is as declared. `without_place` is the
@@ -311,7 +311,7 @@ pub(crate) mod tests {
         let mut status = status([HEALTHY, HEALTHY], RolloutState::Progressing);
         let rollout = status.services[0].rollout.as_mut().unwrap();
         rollout.phase = Some(RolloutPhase::Held);
-        rollout.message = "`icefield rollout confirm web`".into();
+        rollout.message = "`icefield rollout promote web`".into();
         let revision = Revision::of("spec");
         assert!(matches!(progress(&status, &revision, false), Progress::NeedsApproval(_)));
         status.services[0].rollout.as_mut().unwrap().message = "goes on after 5s".into();

@@ -40,7 +40,7 @@ impl Selection {
         let runtime = connect::runtime()?;
         if !runtime.block_on(client.call(GetCaller, [], &()))?.namespaces.is_empty() {
             return Err(CommandError::new("--only must read the whole spec, and your token is limited to namespaces")
-                .hint("apply your team's own stack: `icefield apply -d TEAM FILE`"));
+                .hint("apply your team's own stack: `icefield apply -s TEAM FILE`"));
         }
         let in_force = runtime.block_on(client.spec())?.ok_or_else(|| {
             CommandError::new("nothing is in force yet, so there is nothing to leave as it is").hint("leave out --only")
@@ -50,7 +50,7 @@ impl Selection {
         }
         if let Some((name, owner)) = names.iter().find_map(|name| in_force.declared_by.get_key_value(name)) {
             return Err(CommandError::new(format!("{name} is in the stack {owner}, and not in the fleet's"))
-                .hint(format!("`icefield apply -d {owner} FILE` changes that one")));
+                .hint(format!("`icefield apply -s {owner} FILE` changes that one")));
         }
         let base = in_force.revision();
         let in_force = in_force.into_part(None);

@@ -25,7 +25,7 @@ pub(crate) struct DesiredSpecArgs {
     pub(crate) source: SourceArgs,
     #[command(flatten)]
     pub(crate) part: StackArgs,
-    /// Use the spec of this earlier version (see `icefield history`) instead of a file's. Secrets and `icefield scale` keep their
+    /// Use the spec of this earlier version (see `icefield cluster history`) instead of a file's. Secrets and `icefield service scale` keep their
     /// present values
     #[arg(long, value_name = "N", conflicts_with_all = ["file", "define"])]
     pub(crate) version: Option<StateVersion>,
@@ -141,7 +141,7 @@ async fn past_spec(
     let release = releases.into_iter().find(|release| release.entry.version == version).ok_or_else(|| {
         let name = &stack.name;
         CommandError::new(format!("version {version} of {name} is not kept"))
-            .hint(format!("`icefield history -d {name}` lists those that are"))
+            .hint(format!("`icefield cluster history -s {name}` lists those that are"))
     })?;
     stack.commit = release.commit;
     stack.variables = release.variables;

@@ -49,5 +49,5 @@ export function loginPage(problem, onToken) {
     h("div.stack.tight", h("label", { for: "token" }, "Token"), token),
     h("button", "Log in with the token"),
     h("p.soft", "On your own machine, ", h("code", "icefield dashboard"), " prints an address that needs none. An admin makes one with ",
-      h("code", "icefield token create"), "."));
+      h("code", "icefield auth token create"), "."));
 }

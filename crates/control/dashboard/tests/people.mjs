@@ -16,7 +16,7 @@ writeFileSync("sso.yaml", `users:
     - {claims: {email: anna@example.org}, role: deployer}
     - {claims: {groups: shop-devs}, role: deployer, namespaces: [shop]}
 `);
-await icefield("sso", "apply", "sso.yaml");
+await icefield("auth", "sso", "apply", "sso.yaml");
 writeFileSync("icefield.star", `cluster("c")
 node("n1", cpu = 2, memory = "1GiB")
 pool("far", count = 300, cpu = 1, memory = "1GiB", labels = {"zone": "b"})
@@ -26,7 +26,7 @@ service("web", run = exec(["sh", "-c", "echo '${SCRIPT}'; exec sleep 999"]), env
 await icefield("apply", "--yes");
 await icefield("events", "add", SCRIPT);
 await icefield("apply", "--yes", "--no-wait", "-D", "v=2");
-const viewer = await icefield("token", "create", "vera", "--role", "viewer");
+const viewer = await icefield("auth", "token", "create", "vera", "--role", "viewer");
 
 const browser = await launch();
 const page = await open(browser, [server, issuer]);
@@ -63,7 +63,7 @@ await page.locator("[aria-current=step]", { hasText: "Hold" }).waitFor();
 assert.equal(await page.getByRole("button", { name: /Confirm|Undo|Pause/ }).count() + await page.getByRole("link", { name: "Plan" }).count(), 0);
 assert.ok(await page.evaluate((markup) => { try { document.body.innerHTML = markup; } catch { return true; } }, SCRIPT), "the policy forbids markup");
 page.problems.length = 0;
-await icefield("token", "revoke", "vera");
+await icefield("auth", "token", "revoke", "vera");
 await page.getByRole("heading", { name: "Log in" }).waitFor();
 
 await logInAs("anna");
@@ -72,13 +72,13 @@ await page.getByRole("button", { name: "Confirm" }).click();
 await card(page, "Version and rollout").locator(".pill:visible", { hasText: "done" }).waitFor();
 await page.getByRole("link", { name: "Activity" }).click();
 await sees(card(page, "Who did what"), "user sso-anna-");
-const audit = await icefield("audit", "-n", "100");
+const audit = await icefield("cluster", "audit", "-n", "100");
 assert.match(audit, /sso-anna-.*logged in as deployer[^]*sso-anna-.*rollout/);
 assert.ok(!page.problems.some((problem) => !problem.startsWith("Failed to load")), page.problems.join("\n"));
 
 // A tenant's pages show its own services only, and request nothing that is forbidden.
 writeFileSync("shop.star", `service("cart", run = exec(["sh", "-c", "echo open; exec sleep 999"]), require = {"node": "n1"}, cpu = "100m")`);
-await icefield("apply", "-d", "shop", "shop.star", "--yes", "--no-wait");
+await icefield("apply", "-s", "shop", "shop.star", "--yes", "--no-wait");
 await page.getByRole("button", { name: "Log out" }).click();
 await logInAs("bert");
 await page.getByRole("button", { name: "Log out" }).waitFor();

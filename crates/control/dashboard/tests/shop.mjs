@@ -95,7 +95,7 @@ page.on("request", (request) => request.url().endsWith("/v1/live") && streams++)
 await page.context().setOffline(true);
 await page.evaluate(() => { const now = Date.now; Date.now = () => now() + 86_400_000 + performance.now() * 1000; });
 await sees(page, "The connection is lost");
-await icefield("scale", "web", "1", "--no-wait");
+await icefield("service", "scale", "web", "1", "--no-wait");
 await page.evaluate(() => { const day = 86_400_000; Date.now = () => new Date().getTime() + day; });
 await page.context().setOffline(false);
 await card(page, "Services").getByRole("row").filter({ hasText: /^web1\/1/ }).waitFor();

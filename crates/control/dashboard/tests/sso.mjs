@@ -33,7 +33,7 @@ ci:
     bindings:
       - {claims: {repository_id: 42, ref: refs/heads/main}, role: deployer, namespaces: [shop]}
 `;
-const configure = (text) => (writeFileSync("sso.yaml", text), icefield("sso", "apply", "sso.yaml"));
+const configure = (text) => (writeFileSync("sso.yaml", text), icefield("auth", "sso", "apply", "sso.yaml"));
 
 /** Runs `icefield` with the saved login of `user`. */
 function as(user, words, input = "") {
@@ -57,7 +57,7 @@ async function logIn(user, words, act = (page) => signIn(page, user)) {
 await assert.rejects(configure(CONFIG.replace(issuer, `${issuer}/typo`)), /404/);
 await assert.rejects(configure(CONFIG.replace("[shop]", "")), /cannot use sso.yaml/);
 const login = (await configure(CONFIG)).match(/icefield (login .*) --sso/)[1].split(" ");
-await configure(await icefield("sso", "show"));
+await configure(await icefield("auth", "sso", "show"));
 await assert.rejects(as("bert", [...login, "--device"]), /invalid_client/);
 writeFileSync("secret", `${CLIENT_SECRET}\n`);
 await icefield("secret", "set", "icefield-sso-client-secret", "--file", "secret");
@@ -74,7 +74,7 @@ assert.match(await logIn("bert", [...login, "--sso"], async (page) => {
 const setSecret = (user, namespace) => as(user, ["secret", "set", "key", "--namespace", namespace, "--file", "secret"]);
 assert.doesNotMatch((await setSecret("bert", "shop-staging")).stderr, /your token/);
 await assert.rejects(setSecret("bert", "bank"), /bank/);
-await assert.rejects(as("bert", ["sso", "disable"]), /admin/);
+await assert.rejects(as("bert", ["auth", "sso", "disable"]), /admin/);
 assert.match(await logIn("bert", ["login", "--sso", "--role", "viewer"]), /viewer of the cluster/);
 
 await assert.rejects(logIn("anna", [...login, "--device"], (page) => page.getByRole("button", { name: "Abort" }).click()), /access_denied/);
@@ -85,9 +85,9 @@ const anna = await logIn("anna", [...login, "--device"], async (page) => {
   await signIn(page, "anna");
 });
 await browser.close();
-assert.match((await as("anna", ["token", "list"])).stdout, /sso-bert-\w+ +deployer +shop/);
-await icefield("token", "revoke", anna.match(/sso-anna-\w+/)[0]);
-await assert.rejects(as("anna", ["token", "list"]), /revoked/);
+assert.match((await as("anna", ["auth", "token", "list"])).stdout, /sso-bert-\w+ +deployer +shop/);
+await icefield("auth", "token", "revoke", anna.match(/sso-anna-\w+/)[0]);
+await assert.rejects(as("anna", ["auth", "token", "list"]), /revoked/);
 
 const now = Math.round(Date.now() / 1000);
 const job = { iss: ci.url, aud: "production", sub: "repo:acme/shop", repository_id: "42", ref: "refs/heads/main", iat: now, exp: now + 600 };
@@ -113,9 +113,9 @@ await configure(CONFIG.replace("heads/main", "heads/release"));
 await assert.rejects(setSecret("job", "shop"), /revoked/);
 await as("bert", ["status"]);
 // Bert's session as a viewer ends with the one as a deployer.
-await icefield("token", "revoke", (await icefield("token", "list")).match(/(sso-bert-\w+) +deployer/)[1]);
+await icefield("auth", "token", "revoke", (await icefield("auth", "token", "list")).match(/(sso-bert-\w+) +deployer/)[1]);
 await assert.rejects(as("bert", ["status"]), /revoked/);
 
-const audit = await icefield("audit", "-n", "100");
+const audit = await icefield("cluster", "audit", "-n", "100");
 assert.match(audit, /refused: no role binding matches mallory/);
 assert.match(audit, /sso-ci-shop-.*repo:acme\/shop.*logged in as deployer of shop/);

@@ -77,7 +77,7 @@ pub enum DirectoryError {
     /// A file in the directory is damaged.
     #[error(
         "{path} is damaged: {reason}; if the other servers run, move the directory {} away, remove this server \
-         (`icefield member remove`) and join it again; otherwise restore a backup", path.parent().unwrap_or(path).display()
+         (`icefield cluster member remove`) and join it again; otherwise restore a backup", path.parent().unwrap_or(path).display()
     )]
     Damaged {
         /// The file.

@@ -40,7 +40,7 @@ pub enum MembershipError {
     UnderWay,
     /// There already is a server of this name; the second value is its URL.
     #[error(
-        "there is a server {0} at {1}; give the new one another name, or remove that one first (`icefield member remove {0}`)"
+        "there is a server {0} at {1}; give the new one another name, or remove that one first (`icefield cluster member remove {0}`)"
     )]
     NameTaken(String, String),
     /// There is no server of this name.

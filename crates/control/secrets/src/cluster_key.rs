@@ -61,7 +61,7 @@ impl ClusterKey {
         &self.id
     }
 
-    /// Returns the key in the form that `icefield restore` takes. It is never shown or sent unsealed.
+    /// Returns the key in the form that `icefield cluster restore` takes. It is never shown or sent unsealed.
     pub(super) fn to_text(&self) -> Zeroizing<String> {
         Zeroizing::new(format!("{}.{}", self.id, encode(&*self.bytes)))
     }

@@ -12,7 +12,7 @@ pub struct RecoveryKey(ClusterKey);
 pub enum RecoveryError {
     /// Something is sealed, and no key was given.
     #[error(
-        "the private key of the certificate authority and the secrets ({0}) are sealed in the backup; give the file of `icefield backup \
+        "the private key of the certificate authority and the secrets ({0}) are sealed in the backup; give the file of `icefield cluster backup \
          --key-out` with --key, or leave them behind with --without-secrets: then there will be a new authority, every machine \
          joins again, and the secrets are set anew"
     )]

@@ -151,7 +151,7 @@ impl<'a> Remote<'a> {
         if let Some(applied) = applied {
             if !self.git.is_ancestor(applied, commit)? {
                 return Err(PushError::refused(format!(
-                    "{} does not come after {}, which is in force\nif the history was rewritten on purpose, run `icefield follow` again",
+                    "{} does not come after {}, which is in force\nif the history was rewritten on purpose, run `icefield gitops` again",
                     commit.short(),
                     applied.short()
                 )));
@@ -165,7 +165,7 @@ impl<'a> Remote<'a> {
         }
         if commits.lines().count() > SIGNED {
             return Err(PushError::refused(format!(
-                "there are more than {SIGNED} new commits; run `icefield follow` again"
+                "there are more than {SIGNED} new commits; run `icefield gitops` again"
             )));
         }
         // A tenant chooses the keys and the signatures, and a kilobyte of either can keep GnuPG busy for hours.

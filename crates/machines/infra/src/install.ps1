@@ -8,7 +8,7 @@ param(
     [Parameter(Mandatory = $true)] [string] $Program,
     # The URL of a server of the cluster.
     [Parameter(Mandatory = $true)] [string] $Server,
-    # A file with the output of `icefield join-token create`.
+    # A file with the output of `icefield auth join-token create`.
     [Parameter(Mandatory = $true)] [string] $TokenFile,
     # The name of the node.
     [string] $Name = '@NAME@',

@@ -187,7 +187,7 @@ operations! {
     /// Removes a server.
     RemoveServer() -> Servers = delete("remove", "/v1/servers/{server}", Admin, Write)
         .query(&[("force", "`true` to remove it even if too few of the remaining servers answer.")]);
-    /// Returns the whole state, for `icefield restore`.
+    /// Returns the whole state, for `icefield cluster restore`.
     GetBackup() -> Text = get("backup", "/v1/backup", Admin, Read);
 
     /// Cordons, drains, uncordons, rolls back or removes a node.

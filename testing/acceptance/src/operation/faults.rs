@@ -101,7 +101,7 @@ pub(super) fn destroy(scenario: &mut Scenario, victim: Victim<'_>) -> Expected {
     }
     scenario.fleet.machines.remove(name).unwrap().power_off();
     wait_for_failover(scenario, victim);
-    scenario.fleet.operator().run(&format!("icefield node remove {name}; icefield member remove {name}"));
+    scenario.fleet.operator().run(&format!("icefield node remove {name}; icefield cluster member remove {name}"));
     add_machine(&mut scenario.fleet);
     Disruption::AllRequests.with_node_event(victim)
 }

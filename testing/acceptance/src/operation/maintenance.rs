@@ -10,9 +10,9 @@ use crate::status::Status;
 use crate::{Machine, Scenario, Shell, wait_for};
 
 pub(super) fn rotate_ca(fleet: &Fleet) -> Expected {
-    fleet.operator().run("icefield ca rotate --spread 1s");
+    fleet.operator().run("icefield auth ca rotate --spread 1s");
     wait_for("the old CA to be gone", || {
-        let status: Value = fleet.operator().query("ca status")?;
+        let status: Value = fleet.operator().query("auth ca status")?;
         let is_done = status["phase"].is_null() && status["authorities"].as_array().unwrap().len() == 1;
         if is_done { Ok(()) } else { Err(status.to_string()) }
     });
@@ -21,7 +21,7 @@ pub(super) fn rotate_ca(fleet: &Fleet) -> Expected {
 
 pub(super) fn upgrade(fleet: &Fleet) -> Expected {
     // One more byte makes it another program.
-    fleet.operator().run(&format!("echo >> {PROGRAM}; icefield upgrade --yes --healthy-for 2s"));
+    fleet.operator().run(&format!("echo >> {PROGRAM}; icefield cluster upgrade --yes --healthy-for 2s"));
     let new_size = fleet.operator().run(&format!("stat -c %s {PROGRAM}"));
     for (name, machine) in &fleet.machines {
         for unit in ["icefield-server", "icefield-agent", "icefield-git"] {
@@ -41,9 +41,9 @@ pub(super) fn restore_drill(fleet: &Fleet) -> Expected {
     fs::copy(fleet.operator().host_path(PROGRAM), shell.host_path(PROGRAM)).unwrap();
     let address = format!("{}:7700", spare.address());
     let server = format!("--name spare --listen {address} --data /root/restored");
-    shell.run(&format!("icefield restore backup --key backup.key {server}; systemd-run icefield server {server}"));
+    shell.run(&format!("icefield cluster restore backup --key backup.key {server}; systemd-run icefield server {server}"));
     let login =
-        format!("icefield token recover --server https://{address} --data restored | icefield login https://{address}");
+        format!("icefield auth token recover --server https://{address} --data restored | icefield login https://{address}");
     wait_for("the restored server", || shell.try_run(&login));
 
     let revisions = |status: Status| -> Vec<_> {
@@ -91,7 +91,7 @@ pub(super) fn restore_servers(fleet: &Fleet) {
     }
     let address = machine.address();
     machine.shell().run(&format!(
-        "icefield restore backup --key backup.key --name {first} --listen {address}:7700 --data /var/lib/icefield/server
+        "icefield cluster restore backup --key backup.key --name {first} --listen {address}:7700 --data /var/lib/icefield/server
         chown -R icefield-server: /var/lib/icefield/server
         systemctl start icefield-server icefield-git"
     ));
@@ -103,7 +103,7 @@ pub(super) fn restore_servers(fleet: &Fleet) {
 
 /// Makes the files `backup` and `backup.key` on the laptop.
 pub(super) fn back_up(fleet: &Fleet) {
-    fleet.operator().run("rm -f backup backup.key; icefield backup backup --key-out backup.key");
+    fleet.operator().run("rm -f backup backup.key; icefield cluster backup backup --key-out backup.key");
 }
 
 fn copy_backup(fleet: &Fleet, destination: Shell) {
@@ -168,7 +168,7 @@ fn retire(Scenario { fleet, client, .. }: &Scenario, victim: Victim<'_>) {
     fleet.operator().run(&format!(
         "icefield node drain {name} --wait
         icefield node remove {name}
-        icefield member remove {name}"
+        icefield cluster member remove {name}"
     ));
     wait_for("the removed server to exit", || machine.shell().try_run("! systemctl is-active icefield-server"));
 }

@@ -47,7 +47,7 @@ pub(super) fn undo_and_retry(Scenario { app, fleet, .. }: &mut Scenario) -> Expe
 }
 
 pub(super) fn scale(Scenario { app, fleet, .. }: &mut Scenario, replicas: usize) -> Expected {
-    fleet.operator().run(&format!("icefield scale shop/web {replicas}"));
+    fleet.operator().run(&format!("icefield service scale shop/web {replicas}"));
     app.replicas = replicas;
     // There is none if the number stays the same.
     Disruption::None.without_event()

@@ -61,15 +61,15 @@ fn only_the_gateway_and_public_ports_are_open_to_the_outside() {
     let other = public_machine(&network, "other", "203.0.113.2");
     check_open(vps.shell(), &[80, 2300, 5432, 9999]).unwrap();
     check_open(other.shell(), &[80, 2300]).unwrap();
-    let report = vps.shell().run("icefield security check");
+    let report = vps.shell().run("icefield cluster security check");
     assert!(["pass  2.7", "pass  2.8"].iter().all(|item| report.contains(item)), "{report}");
 
     // The machine's own firewall is reloaded, and its DHCP lease renewed.
     vps.shell().run("systemctl stop icefield-agent; nft flush table inet icefield");
-    let report = vps.shell().try_run("icefield security check").unwrap_err();
+    let report = vps.shell().try_run("icefield cluster security check").unwrap_err();
     assert!(report.contains("has no rules"), "{report}");
     vps.shell().run("nft flush ruleset; : > /etc/resolv.conf");
-    let report = vps.shell().try_run("icefield security check").unwrap_err();
+    let report = vps.shell().try_run("icefield cluster security check").unwrap_err();
     assert!(report.contains("there is no nftables table") && report.contains("0.0.0.0:5432"), "{report}");
     vps.shell().run("systemctl start icefield-agent");
     wait_for("the firewall", || check_open(other.shell(), &[80, 2300]));
@@ -116,24 +116,24 @@ mod platforms {
         let store = r#"service("store", run = exec(["sleep", "1000"]), volumes = {"data": volume()})"#;
         let data = "/var/lib/icefield/agent/volumes/*/data";
         shell.run(&format!("echo '{store}' >> icefield.star; icefield apply --yes; cd {data}; echo kept > file"));
-        shell.run("icefield backup backup");
+        shell.run("icefield cluster backup backup");
         other.shell().run("systemctl disable --now icefield-server");
         shell.run(&format!(
             "systemctl stop icefield-server
             mv /var/lib/icefield/server old
-            icefield restore backup --without-secrets --name vps --listen {VPS}:7700 --data /var/lib/icefield/server
+            icefield cluster restore backup --without-secrets --name vps --listen {VPS}:7700 --data /var/lib/icefield/server
             chown -R icefield-server: /var/lib/icefield/server
             systemctl start icefield-server"
         ));
         let login = format!("icefield login https://{VPS}:7700 < /var/lib/icefield/server/admin-token");
         wait_for("the restored server", || shell.try_run(&login));
 
-        let with_token = format!("--server https://{VPS}:7700 --token $(icefield join-token create --node vps)");
+        let with_token = format!("--server https://{VPS}:7700 --token $(icefield auth join-token create --node vps)");
         for arguments in ["", &with_token] {
             let refusal = shell.try_run(&format!("icefield install --yes {arguments}")).unwrap_err();
             assert!(refusal.contains("--rejoin lets it join"), "{refusal}");
         }
-        shell.run("systemctl try-restart 'icefield-git*'; icefield join-token create --node vps > token");
+        shell.run("systemctl try-restart 'icefield-git*'; icefield auth join-token create --node vps > token");
         let rejoin = format!("icefield install --rejoin --yes --server https://{VPS}:7700 --token @token");
         shell.run(&rejoin);
         let refusal = shell.try_run(&rejoin).unwrap_err();
@@ -141,7 +141,7 @@ mod platforms {
         let refusal = shell.try_run(install_other).unwrap_err();
         assert!(refusal.contains("--rejoin lets it join"), "{refusal}");
         shell.run(&format!("{install_other} --rejoin"));
-        wait_for("the other server", || shell.try_run("icefield member list | grep 'other.*answers'"));
+        wait_for("the other server", || shell.try_run("icefield cluster member list | grep 'other.*answers'"));
         wait_for("the services", || shell.try_run("icefield apply --yes"));
         assert_eq!(shell.run("icefield exec store -- sh -c 'cat $VOLUME_DATA/file'"), "kept\n");
     }

@@ -92,7 +92,7 @@ pub(super) async fn measure(common: &Common) -> Result<Crowds, Failure> {
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    let viewer = secured.run(&["token", "create", "vera", "--role", "viewer"])?;
+    let viewer = secured.run(&["auth", "token", "create", "vera", "--role", "viewer"])?;
     let server = secured.address.parse()?;
     let bundle = client.trust().await?.bundle;
     let taken = take_nothing(server, bundle.clone(), viewer).await;

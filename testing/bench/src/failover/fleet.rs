@@ -51,18 +51,18 @@ impl Fleet {
             fleet.ok(&["login", &url, "--token", token.trim()]).map_err(|error| error.to_string())
         })?;
         for name in ["s2", "s3"] {
-            let token = fleet.ok(&["join-token", "create", "--as-server"])?;
+            let token = fleet.ok(&["auth", "join-token", "create", "--as-server"])?;
             let server = format!("server --name {name} --listen ADDRESS:7700 --join {url}");
             fleet.add(name, &server, &["--token", token.trim()])?;
             fleet.until("the server to vote", |fleet| {
                 let Servers { servers, .. } =
-                    fleet.read(&["member", "list", "--json"]).map_err(|error| error.to_string())?;
+                    fleet.read(&["cluster", "member", "list", "--json"]).map_err(|error| error.to_string())?;
                 let votes = servers.iter().any(|server| server.name == name && server.voter && server.answers);
                 if votes { Ok(()) } else { Err(format!("{servers:?}")) }
             })?;
         }
         for name in nodes {
-            let token = fleet.ok(&["join-token", "create", "--node", name])?;
+            let token = fleet.ok(&["auth", "join-token", "create", "--node", name])?;
             let agent =
                 format!("agent --node {name} --address ADDRESS --listen ADDRESS:7701 --dns ADDRESS:53 --server {url}");
             fleet.add(name, &agent, &["--join", token.trim()])?;

@@ -127,7 +127,7 @@ fn evaluations(common: &Common, project: &Path) -> Result<[usize; 2], Failure> {
         fs::write(&log, "")?;
         let mut command = Command::new(binary(common)?);
         command
-            .args(["image", "build", "web", "--impure", "--nix"])
+            .args(["machine", "image", "build", "web", "--impure", "--nix"])
             .arg(&nix)
             .arg(project)
             .env("ICEFIELD_HOME", home.path());
@@ -157,7 +157,7 @@ fn boot(common: &Common, root: &Path) -> Result<[f64; 2], Failure> {
             .env_remove("ICEFIELD_SERVER");
         succeed(&mut command).map(|()| began.elapsed().as_secs_f64())
     };
-    let image = seconds(&["image", "build", "web"])?;
+    let image = seconds(&["machine", "image", "build", "web"])?;
     let boot = seconds(&["machine", "create", "web"]);
     seconds(&["machine", "destroy", "--all", "--yes"])?;
     Ok([image, boot?])

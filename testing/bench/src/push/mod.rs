@@ -82,7 +82,7 @@ pub(crate) async fn measure(common: &Common, arguments: &PushArguments) -> Resul
         let user = GitUser::create(home.path(), &name)?;
         let rights =
             ["--role", "deployer", "--namespace", &name, "--namespace", "shared", "--ssh-key", &user.public_key()];
-        cluster.run(&[&["token", "create", &name], &rights[..]].concat())?;
+        cluster.run(&[&["auth", "token", "create", &name], &rights[..]].concat())?;
         Ok(user)
     };
     let users = (0..=arguments.users).map(create).collect::<Result<Vec<_>, _>>()?;

@@ -27,7 +27,7 @@ use crate::{connect, output, packages, render};
 ///
 /// Shows what would change, asks, applies, and follows: a line for each service says what it waits for and since when. The exit
 /// code is 0 when every replica is as declared and healthy; 3 when a rollout has failed or was rolled back; 4 when --timeout is
-/// over or a rollout waits for a person (`icefield rollout confirm`, `resume`). Ctrl-C while following leaves the cluster at
+/// over or a rollout waits for a person (`icefield rollout promote`, `resume`). Ctrl-C while following leaves the cluster at
 /// work and exits with 130; `icefield rollout status` shows the progress.
 ///
 /// FILE may be a plan that `icefield plan --out` wrote. If it would do anything else by now than what it showed, nothing is
@@ -312,7 +312,7 @@ pub(crate) async fn follow_progress(
                 return Err(shortened(asking).into_iter().fold(error, CommandError::cause));
             }
             Progress::Superseded => {
-                let command = if on.is_some() { "status" } else { "history" };
+                let command = if on.is_some() { "status" } else { "cluster history" };
                 let error = CommandError::new("another spec was put in force meanwhile");
                 return Err(error.hint(format!("`icefield {command}{option}` shows which")));
             }

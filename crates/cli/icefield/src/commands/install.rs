@@ -1,23 +1,21 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use clap::Args;
-use icefield_agent::is_public;
+use clap::{Args};
+use icefield_agent::{is_public};
 use icefield_pki::{Bundle, JoinToken};
-use icefield_provision::install::{
-    FirstStart, Installation, Program, SERVER_DATA, SERVER_PORT, Shell, SshTarget, Step, Survey,
-};
+use icefield_provision::install::{FirstStart, Installation, Program, SERVER_DATA, SERVER_PORT, Shell, SshTarget, Step, Survey};
 use icefield_spec::{Millis, Name};
 
-use super::apply::confirmed;
-use super::join_token::{self, TokenHolder};
-use super::login::log_in;
-use super::machine::server_urls;
-use crate::args::ClusterArgs;
-use crate::command_error::CommandError;
-use crate::login_file::LoginFile;
-use crate::paint::style;
-use crate::token_argument::token_or_file;
+use super::apply::{confirmed};
+use super::auth::join_token::{self, TokenHolder};
+use super::login::{log_in};
+use super::machine::{server_urls};
+use crate::args::{ClusterArgs};
+use crate::command_error::{CommandError};
+use crate::login_file::{LoginFile};
+use crate::paint::{style};
+use crate::token_argument::{token_or_file};
 use crate::{connect, output};
 
 /// The time for which the token of a machine is valid. It is used at once.
@@ -39,7 +37,7 @@ pub(crate) struct InstallArgs {
     /// Run a server, too; a cluster should have three or five
     #[arg(long)]
     as_server: bool,
-    /// Give the server a git endpoint, for `git push` and `icefield follow`. The machine needs git and bubblewrap
+    /// Give the server a git endpoint, for `git push` and `icefield gitops`. The machine needs git and bubblewrap
     #[arg(long)]
     git: bool,
     /// Run only the server, and no replicas
@@ -196,7 +194,7 @@ impl InstallArgs {
             return Err(CommandError::new(format!(
                 "{place} has joined a cluster in another way, from an image, by its NixOS configuration or by hand"
             ))
-            .hint("`icefield upgrade` replaces its program; docs/install.md shows how to remove it"));
+            .hint("`icefield cluster upgrade` replaces its program; docs/install.md shows how to remove it"));
         }
         let name = match (&self.name, known.first()) {
             (Some(name), _) => name.clone(),
@@ -226,7 +224,7 @@ impl InstallArgs {
         let rejoin_token = if self.rejoin && !self.no_agent { self.token()? } else { None };
         if rejoin_token.as_ref().is_some_and(|token| Some(token.id()) == survey.node_token) {
             return Err(CommandError::new(format!("{name} has joined with this token before"))
-                .hint(format!("`icefield join-token create --node {name}` makes a new one")));
+                .hint(format!("`icefield auth join-token create --node {name}` makes a new one")));
         }
         let program = Program::read(&self.program.clone().unwrap_or_else(|| crate::own_binary().into()))?;
         Ok(Installation {
@@ -368,7 +366,7 @@ fn first_node_token(shell: &Shell, installation: &Installation) -> Result<JoinTo
     let url = &installation.servers[0];
     // A new server writes the admin's token a moment before it accepts it.
     let script = format!(
-        "create() {{ ICEFIELD_TOKEN=$(cat {SERVER_DATA}/admin-token) icefield --server {url} join-token create --valid {TOKEN_VALIDITY}; }}
+        "create() {{ ICEFIELD_TOKEN=$(cat {SERVER_DATA}/admin-token) icefield --server {url} auth join-token create --ttl {TOKEN_VALIDITY}; }}
         for _ in 1 2 3 4 5; do create 2>/dev/null && exit; sleep 1; done; create"
     );
     parse(&shell.run(&script).map_err(|error| CommandError::caused_by("no join token can be made", &error))?)

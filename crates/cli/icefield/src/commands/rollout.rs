@@ -2,13 +2,13 @@ use clap::{Args, Subcommand};
 use icefield_api::{ErrorCode, RolloutAction, RolloutState, RolloutStatus, ServiceStatus};
 use icefield_client::{Client, ClientError};
 use icefield_spec::{Name, Revision, ServiceName};
-use serde_json::json;
+use serde_json::{json};
 
 use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
-use crate::command_error::CommandError;
-use crate::commands::following::{FollowArgs, FollowState, follow};
+use crate::command_error::{CommandError};
+use super::wait::{FollowArgs, FollowState, follow};
 use crate::commands::naming::{full_name, service_or_replica};
-use crate::commands::rollout_target::RolloutTarget;
+use crate::commands::rollout_target::{RolloutTarget};
 use crate::commands::status::{on_platform, unknown_service};
 use crate::platform::{Delegation, OnArgs, RolloutRequest, Task, unsupported};
 use crate::{connect, output, render};
@@ -75,7 +75,7 @@ enum RolloutCommand {
     /// Lets a paused rollout go on
     Resume(RolloutTargetArgs),
     /// Confirms that the new replicas are good: the others follow, or discovery switches to the new ones
-    Confirm(RolloutTargetArgs),
+    Promote(RolloutTargetArgs),
 }
 
 #[derive(Debug, Args)]
@@ -98,7 +98,7 @@ impl RolloutArgs {
             RolloutCommand::History { .. } => return Ok(None),
             RolloutCommand::Undo { of, to: None, follow } => (of, Some(RolloutRequest::Undo), follow.limit()),
             RolloutCommand::Retry { of, follow } => (of, Some(RolloutRequest::Retry), follow.limit()),
-            RolloutCommand::Confirm(of) => (of, Some(RolloutRequest::Confirm), Some(CONFIRM_TIMEOUT)),
+            RolloutCommand::Promote(of) => (of, Some(RolloutRequest::Confirm), Some(CONFIRM_TIMEOUT)),
             RolloutCommand::Undo { of, .. } | RolloutCommand::Pause(of) | RolloutCommand::Resume(of) => {
                 (of, None, None)
             }
@@ -127,7 +127,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &RolloutArgs) -> Result<u8, 
         RolloutCommand::Retry { of, follow } => (of, RolloutAction::Retry, None, Some(*follow)),
         RolloutCommand::Pause(of) => (of, RolloutAction::Pause, None, None),
         RolloutCommand::Resume(of) => (of, RolloutAction::Resume, None, None),
-        RolloutCommand::Confirm(of) => (of, RolloutAction::Confirm, None, None),
+        RolloutCommand::Promote(of) => (of, RolloutAction::Confirm, None, None),
     };
     let client = connect::require(cluster)?;
     connect::runtime()?.block_on(async {

@@ -45,7 +45,7 @@ pub(crate) struct ServerArgs {
         help_heading = "Joining a cluster"
     )]
     join: Vec<String>,
-    /// The join token (`icefield join-token create --as-server`), or @FILE with it, which may be deleted once the server has
+    /// The join token (`icefield auth join-token create --as-server`), or @FILE with it, which may be deleted once the server has
     /// joined
     #[arg(
         long,
@@ -174,7 +174,7 @@ async fn serve(config: ServerConfig) -> Result<Shutdown, CommandError> {
     }
     if joins {
         output::line(&format!(
-            "this server is at {}; `icefield member list` shows when it has caught up and votes",
+            "this server is at {}; `icefield cluster member list` shows when it has caught up and votes",
             server.address()
         ))?;
     }

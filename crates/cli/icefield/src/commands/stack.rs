@@ -10,7 +10,7 @@ use crate::{connect, output, render};
 
 /// Lists or removes the stacks of teams
 ///
-/// A cluster has the fleet's stack, and one for each team, repository or branch. `git push` and `icefield apply -d NAME`
+/// A cluster has the fleet's stack, and one for each team, repository or branch. `git push` and `icefield apply -s NAME`
 /// create them.
 #[derive(Debug, Args)]
 pub(crate) struct StacksArgs {

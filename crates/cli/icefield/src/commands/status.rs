@@ -15,6 +15,9 @@ pub(crate) struct StatusArgs {
     /// Show only this service, with the nodes that it runs on
     #[arg(value_name = "SERVICE")]
     service: Option<String>,
+    /// Redraw after every change, until Ctrl-C. With --json, print one line per change
+    #[arg(short, long, conflicts_with_all = ["service", "on"])]
+    watch: bool,
     #[command(flatten)]
     json: JsonArgs,
     #[command(flatten)]
@@ -41,6 +44,9 @@ impl StatusArgs {
 }
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &StatusArgs) -> Result<u8, CommandError> {
+    if arguments.watch {
+        return super::watch::run(cluster, arguments.json, arguments.stale);
+    }
     let client = connect::require_to_read(cluster, arguments.stale)?;
     let mut status = connect::runtime()?.block_on(client.status(None, connect::NO_WAIT))?;
     if let Some(written) = &arguments.service {

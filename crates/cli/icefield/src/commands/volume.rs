@@ -1,15 +1,15 @@
 use clap::{Args, Subcommand};
 use icefield_api::operations::{DetachVolume, ResumeVolumes};
 use icefield_api::{ConditionKind, VolumeChoice, VolumeDetach, VolumeOwner, VolumeRemoval};
-use icefield_client::Client;
-use icefield_plan::VolumeId;
+use icefield_client::{Client};
+use icefield_plan::{VolumeId};
 use icefield_spec::{Name, ServiceName};
 
 use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
-use crate::command_error::CommandError;
-use crate::commands::apply;
-use crate::commands::naming::full_name;
-use crate::commands::reach::volumes::{self, ExportArgs, VolumeImportArgs};
+use crate::command_error::{CommandError};
+use crate::commands::{apply};
+use crate::commands::naming::{full_name};
+use super::replica::volumes::{self, ExportArgs, VolumeImportArgs};
 use crate::commands::volume_move::{self, MoveArgs};
 use crate::{connect, output, render};
 
@@ -63,7 +63,7 @@ enum VolumeCommand {
     /// Lets a replica or job continue with its volumes on one node, and orphans the others
     ///
     /// It resolves a conflict after a restore, and brings back released volumes. A replica that runs on other data must be stopped
-    /// first: `icefield scale db 0`.
+    /// first: `icefield service scale db 0`.
     Use {
         /// The replica, like db/0, or the job
         owner: VolumeOwner,

@@ -48,7 +48,7 @@ fn tokens_end(tokens: &[UserTokenStatus]) -> Finding {
         "Every person's token ends",
         Outcome::Fail,
         endless.map(|token| format!("the token of {} ({}) has no end", token.name, token.role)).collect(),
-        "icefield token rotate NAME",
+        "icefield auth token rotate NAME",
     )
 }
 
@@ -64,7 +64,7 @@ fn join_tokens(tokens: &[JoinTokenStatus], now: Timestamp) -> Finding {
         "No unused join token is good for days",
         Outcome::Warn,
         tokens.iter().filter(lies_about).map(line).collect(),
-        "icefield join-token revoke ID",
+        "icefield auth join-token revoke ID",
     )
 }
 
@@ -104,7 +104,7 @@ fn backups(facts: &ClusterFacts, now: Timestamp) -> Finding {
         TITLE,
         Outcome::Warn,
         details,
-        "icefield backup FILE --key-out ELSEWHERE, each day with new names",
+        "icefield cluster backup FILE --key-out ELSEWHERE, each day with new names",
     )
 }
 
@@ -119,7 +119,7 @@ fn authorities(status: &CaStatus, now: Timestamp) -> Finding {
         "The authority is good for months, and no rotation is stuck",
         Outcome::Warn,
         details,
-        "icefield ca status shows more; icefield ca rotate makes a new authority",
+        "icefield auth ca status shows more; icefield auth ca rotate makes a new authority",
     )
 }
 

@@ -90,7 +90,7 @@ async fn send_one(
         }
         if complete.get_or_insert_with(Instant::now).elapsed() > SPREADING {
             let message = format!("the package {} was sent, but most servers do not get it", path.short());
-            let error = CommandError::new(message).hint("`icefield member list` shows which servers answer");
+            let error = CommandError::new(message).hint("`icefield cluster member list` shows which servers answer");
             return Err(SendError::Other(error));
         }
         part = Bytes::new();

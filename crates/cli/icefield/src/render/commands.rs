@@ -68,7 +68,7 @@ fn details(command: &Command) -> String {
     text
 }
 
-/// Returns the form of a command line: `icefield show [OPTIONS] --target TARGET NODE`.
+/// Returns the form of a command line: `icefield node show [OPTIONS] --target TARGET NODE`.
 fn usage(line: &str, command: &Command) -> String {
     let shown = command.get_arguments().filter(|argument| !argument.is_hide_set());
     let (values, options): (Vec<&Arg>, Vec<&Arg>) = shown.partition(|argument| argument.is_positional());

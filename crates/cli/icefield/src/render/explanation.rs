@@ -106,7 +106,7 @@ fn verdict(node: &str, explanation: &Explanation) -> String {
         None => format!("  {node} is the only node that can take it.\n"),
         Some((more, other)) if more >= 0.005 => format!(
             "  {other} would be better by {} points now. A running replica is not moved just for a better score; \
-             `icefield rebalance` looks for moves that are worth it.\n",
+             `icefield cluster rebalance` looks for moves that are worth it.\n",
             points(more)
         ),
         Some((more, _)) if more > -0.005 => format!("  No node is better than {node} now.\n"),

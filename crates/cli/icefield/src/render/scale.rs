@@ -10,7 +10,7 @@ pub(crate) fn scaled(service: &ServiceName, scale: &Scale) -> String {
     let who = who(scale);
     let declared = scale.declared;
     format!(
-        "{service}: {replicas}, scaled{who}; the file says {declared} (`icefield scale {service} --reset` goes back to it)"
+        "{service}: {replicas}, scaled{who}; the file says {declared} (`icefield service scale {service} --reset` goes back to it)"
     )
 }
 

@@ -30,7 +30,7 @@ pub(crate) fn authorities(status: &CaStatus) -> String {
     }
     for name in &status.outdated_tokens {
         text.push_str(&format!(
-            "\n{} the token of {name} names an authority that is gone: no new login is possible with it; `icefield token \
+            "\n{} the token of {name} names an authority that is gone: no new login is possible with it; `icefield auth token \
              rotate {name}` makes another\n",
             style("!").yellow()
         ));
@@ -85,7 +85,7 @@ pub(crate) fn user_tokens(tokens: &[UserTokenStatus], now: Timestamp) -> String 
 /// Returns the warning for a user whose token ends soon.
 pub(crate) fn token_end(ends: Timestamp, now: Timestamp) -> String {
     format!(
-        "{} your token ends {}, at {}; log in with a new one, which an admin makes (`icefield token rotate NAME`)\n",
+        "{} your token ends {}, at {}; log in with a new one, which an admin makes (`icefield auth token rotate NAME`)\n",
         style("!").yellow(),
         ends_in(ends, now),
         time(ends, TIME)

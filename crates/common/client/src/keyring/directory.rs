@@ -30,7 +30,7 @@ pub enum IdentityError {
     },
     /// A file has unexpected content.
     #[error(
-        "{path} cannot be used: {source}; move it away and join again with a new token (`icefield join-token create`)"
+        "{path} cannot be used: {source}; move it away and join again with a new token (`icefield auth join-token create`)"
     )]
     Damaged {
         /// The file.

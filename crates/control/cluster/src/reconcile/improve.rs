@@ -44,7 +44,7 @@ pub enum SearchRejection {
     /// An earlier rebalancing is not done.
     #[error(
         "a better layout is being carried out already: {left} of {moves} moves are left; let it end, or stop it by \
-         `icefield rebalance --stop`"
+         `icefield cluster rebalance --stop`"
     )]
     Rebalancing {
         /// The number of its moves that are left.

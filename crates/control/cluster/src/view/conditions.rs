@@ -83,7 +83,7 @@ pub fn machine_condition(NodeCondition { machine, since, kind }: &NodeCondition,
     };
     match kind {
         NodeConditionKind::Silent => new(ConditionKind::ServerLost, Ticket, "does not respond".into())
-            .hint(format!("bring it back, or `icefield member remove {name}` if it is gone for good")),
+            .hint(format!("bring it back, or `icefield cluster member remove {name}` if it is gone for good")),
         NodeConditionKind::FullDisk(disk) => {
             new(ConditionKind::DiskPressure, Page, format!("has a full disk ({disk}) and {effect}"))
                 .hint("free some space there")
@@ -99,7 +99,7 @@ pub fn machine_condition(NodeCondition { machine, since, kind }: &NodeCondition,
             let hint = match machine {
                 Identity::Node(_) if has_expired => {
                     format!(
-                        "run `icefield install` for it again, or give its agent a token of `icefield join-token create --node {name}`"
+                        "run `icefield install` for it again, or give its agent a token of `icefield auth join-token create --node {name}`"
                     )
                 }
                 _ => "see its log, and check that it reaches the servers".into(),

@@ -262,7 +262,7 @@ fn a_person_steers_it() {
     world.until(30_000, |world| world.state.bases["std"].rollout.phase == RolloutPhase::Held);
     world.run(30_000);
     assert_eq!(running(&world).len(), 2, "it waits for someone");
-    assert!(world.status().bases[0].rollout.message.contains("icefield rollout confirm base/std"));
+    assert!(world.status().bases[0].rollout.message.contains("icefield rollout promote base/std"));
     steer(&mut world, RolloutAction::Pause);
     steer(&mut world, RolloutAction::Confirm);
     world.run(10_000);

@@ -94,7 +94,7 @@ fn canaries_that_wait_for_a_person_wait_as_long_as_it_takes() {
     world.until(20_000, |world| world.phase() == RolloutPhase::Held);
     world.run(100_000);
     assert_eq!(world.known_revisions().len(), 2);
-    assert!(world.status().services[0].rollout.as_ref().unwrap().message.contains("rollout confirm web"));
+    assert!(world.status().services[0].rollout.as_ref().unwrap().message.contains("rollout promote web"));
     // Replacing the replicas of a node that is lost meanwhile starts no more of the new version.
     let lost = world.node_of("web/3").unwrap();
     world.agents.get_mut(&lost).unwrap().lose_power();

@@ -32,7 +32,7 @@ pub fn prometheus_config(servers: &[String], agent_port: Option<u16>) -> String 
         |port| job("icefield-nodes", &format!("nodes?port={port}"), false),
     );
     format!(
-        "# Written by `icefield metrics prometheus`.
+        "# Written by `icefield cluster metrics prometheus`.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

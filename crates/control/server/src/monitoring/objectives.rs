@@ -54,7 +54,7 @@ impl Objectives {
             if let Some(severity) = status.alert {
                 let subject = format!("objective/{service}/{}", status.name);
                 let condition = Condition::new(ConditionKind::ErrorBudgetBurn, severity, subject, message);
-                conditions.push(condition.hint(format!("see `icefield kpi {service}`")));
+                conditions.push(condition.hint(format!("see `icefield service slo {service}`")));
             }
             self.0.insert(key, status.alert);
         }

@@ -63,11 +63,11 @@ pub enum SecurityError {
     #[error("{0:?} cannot be a server's name; take lower-case letters, digits and dashes")]
     Name(String),
     /// The join token is malformed.
-    #[error("{0}; `icefield join-token create --as-server` makes one")]
+    #[error("{0}; `icefield auth join-token create --as-server` makes one")]
     Token(#[from] InvalidToken),
     /// A server is to join without a join token.
     #[error(
-        "a server joins with a token, and none was given; create one with `icefield join-token create --as-server` on the cluster, \
+        "a server joins with a token, and none was given; create one with `icefield auth join-token create --as-server` on the cluster, \
          and pass it with --token"
     )]
     NoToken,
@@ -80,7 +80,7 @@ pub enum SecurityError {
     /// The server's identity is gone, and the other servers accept no other.
     #[error(
         "there is no identity in {data}, and the other servers admit only the key that was in it; remove this server \
-         (`icefield member remove {name}`), move the directory away, and join it again"
+         (`icefield cluster member remove {name}`), move the directory away, and join it again"
     )]
     LostIdentity {
         /// The directory.
@@ -91,7 +91,7 @@ pub enum SecurityError {
     /// The sealed private key of the certificate authority cannot be opened.
     #[error(
         "{data} has the certificate authority's private key sealed, and it cannot be opened ({source}); if other servers run, \
-         remove this one (`icefield member remove`), move the directory away, and join it again"
+         remove this one (`icefield cluster member remove`), move the directory away, and join it again"
     )]
     Sealed {
         /// The directory.

@@ -100,7 +100,7 @@ fn a_directory_that_a_recovery_left_half_way_is_none_to_begin_with() {
         fs::remove_file(config.data.join(file)).unwrap();
     }
     let refusal = refusal(&group, config);
-    assert!(refusal.contains("a snapshot beside it") && refusal.contains("`icefield recover`"), "{refusal}");
+    assert!(refusal.contains("a snapshot beside it") && refusal.contains("`icefield cluster recover`"), "{refusal}");
 }
 
 #[test]

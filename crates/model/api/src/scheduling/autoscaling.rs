@@ -62,7 +62,7 @@ impl fmt::Display for ScalingBlocker {
             Self::Unmeasured => "there are no measurements for its target, so no replica is taken away",
             Self::AtMax => "its load needs more replicas than its max",
             Self::NoRoom => "its load needs more replicas than there is room for",
-            Self::Pinned => "`icefield scale` has set its number, which stays until `--reset`",
+            Self::Pinned => "`icefield service scale` has set its number, which stays until `--reset`",
         })
     }
 }

@@ -99,7 +99,7 @@ pub struct HistoryEntry {
     /// The number of further services that it added, changed or removed.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub more_changed: u64,
-    /// The number of replicas that `icefield scale` gave the one service in [`Self::changed`], if this entry is not from an apply.
+    /// The number of replicas that `icefield service scale` gave the one service in [`Self::changed`], if this entry is not from an apply.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scaled_to: Option<u32>,
     /// The user who asked for it: `user anna`.

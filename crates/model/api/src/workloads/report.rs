@@ -18,7 +18,7 @@ pub struct PlanReport {
     pub placement: BTreeMap<ServiceName, BTreeMap<ReplicaIndex, Name>>,
     /// The replicas that would fit on no node.
     pub unplaced: Vec<UnplacedReplica>,
-    /// The services that `icefield scale` has scaled, with the number in the file.
+    /// The services that `icefield service scale` has scaled, with the number in the file.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub scaled: Vec<PlannedScale>,
     /// The sizes that the cluster chooses, and the declared ones that are far from the measured use.

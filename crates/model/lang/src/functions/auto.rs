@@ -30,7 +30,7 @@ pub(crate) struct Auto {
 pub(crate) static AUTO: Function = Function {
     doc: FunctionDoc {
         name: "auto",
-        summary: "A number of replicas that follows the load, or their cpu or memory that follows their use. `icefield forecast` and \
+        summary: "A number of replicas that follows the load, or their cpu or memory that follows their use. `icefield service forecast` and \
                   `icefield status` show what the cluster expects, and why it acts.",
         parameters: &[
             optional("min", "2", "None", "The least: by default 1 replica, \"10m\" of cpu, or \"64MiB\" of memory."),

@@ -64,7 +64,7 @@ pub(crate) static GATEWAY: Function = Function {
                 "proxy",
                 "\"envoy\"",
                 "\"icefield\"",
-                "\"envoy\" if your own Envoy serves the routes, by `icefield xds`. Then no node runs the gateway.",
+                "\"envoy\" if your own Envoy serves the routes, by `icefield cluster xds`. Then no node runs the gateway.",
             ),
             optional("cpu", "1", "\"100m\"", "The CPU time that is reserved on each node."),
             optional("memory", "\"1GiB\"", "\"256MiB\"", "The memory on each node, which is also its limit."),

@@ -27,7 +27,7 @@ pub(super) const DEADLINE: ParameterDoc = optional(
     "deadline",
     "\"50ms\"",
     "None",
-    "The time within which answers are due; `icefield kpi` shows how many are in time.",
+    "The time within which answers are due; `icefield service slo` shows how many are in time.",
 );
 pub(super) const DEADLINE_FROM: ParameterDoc = optional(
     "deadline_from",

@@ -43,7 +43,7 @@ pub(crate) static PLACEMENT: Function = Function {
                 "rebalance",
                 "\"1h\"",
                 "None",
-                "The time after which the cluster makes a plan of moves and reservations as `icefield rebalance` does, and \
+                "The time after which the cluster makes a plan of moves and reservations as `icefield cluster rebalance` does, and \
                  carries it out.",
             ),
             optional(

@@ -25,7 +25,7 @@ pub(crate) static RESTART: Function = Function {
                 "5",
                 "None",
                 "The number of restarts in a row after which the replica stays down, until another revision or `icefield \
-                 restart`. By default there is no limit.",
+                 service restart`. By default there is no limit.",
             ),
         ],
         example: "restart = restart(pause = \"1s\", max_pause = \"1m\", attempts = 5)",

@@ -34,7 +34,7 @@ const DEADLINE: ParameterDoc = optional(
 const ROLLBACK: ParameterDoc =
     optional("rollback", "True", "True", "True if a failed update returns to the last good revision.");
 const CONFIRM: ParameterDoc =
-    optional("confirm", "True", "False", "Wait for `icefield rollout confirm` instead of for a time.");
+    optional("confirm", "True", "False", "Wait for `icefield rollout promote` instead of for a time.");
 
 pub(crate) static ROLLING: Function = Function {
     doc: FunctionDoc {

@@ -26,7 +26,7 @@ pub struct Policy {
     pub rebalance: Option<RebalanceRule>,
 }
 
-/// A rule that makes and accepts plans as `icefield rebalance` does.
+/// A rule that makes and accepts plans as `icefield cluster rebalance` does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RebalanceRule {

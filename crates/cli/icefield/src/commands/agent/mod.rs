@@ -38,7 +38,7 @@ pub(crate) struct AgentArgs {
     node: Name,
     #[command(flatten)]
     cluster: ClusterArgs,
-    /// Join the cluster with this token (`icefield join-token create --node NAME`), or with the one in @FILE. Once it has
+    /// Join the cluster with this token (`icefield auth join-token create --node NAME`), or with the one in @FILE. Once it has
     /// joined, the agent uses the identity in its data directory, and FILE may be deleted; another token makes it join again
     #[arg(long, env = "ICEFIELD_JOIN_TOKEN", hide_env_values = true, value_name = "TOKEN")]
     join: Option<String>,
@@ -356,7 +356,7 @@ async fn security(arguments: &AgentArgs) -> Result<Security, CommandError> {
     }
     let Some(token) = token else {
         return Err(CommandError::new(format!("node {} has not joined yet", arguments.node)).hint(format!(
-            "`icefield join-token create --node {}` makes a token, --join gives it to the agent",
+            "`icefield auth join-token create --node {}` makes a token, --join gives it to the agent",
             arguments.node
         )));
     };
@@ -365,7 +365,7 @@ async fn security(arguments: &AgentArgs) -> Result<Security, CommandError> {
             JoinError::Refused { source, .. } => match *source {
                 ClientError::Refused(body) if body.code == ErrorCode::Unauthenticated => {
                     CommandError::new(body.message)
-                        .hint(format!("`icefield join-token create --node {}` makes a new token", arguments.node))
+                        .hint(format!("`icefield auth join-token create --node {}` makes a new token", arguments.node))
                 }
                 source => CommandError::from(source),
             },

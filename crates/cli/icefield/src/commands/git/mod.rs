@@ -36,7 +36,7 @@ enum GitCommand {
         json: JsonArgs,
     },
     /// Prints the cluster's certificate authority, which git needs for HTTPS unless the endpoints have a certificate of their own
-    Authority,
+    Ca,
     Serve(Box<GitServeArgs>),
     /// Prints the line of authorized_keys for a user's key; it is the AuthorizedKeysCommand of the system's sshd
     Keys(SshdKeyArgs),
@@ -83,7 +83,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: GitArgs) -> Result<u8, Comma
             if json.json { output::json(&found) } else { output::print(&render::repositories(&found.repositories)) }
                 .map(|()| 0)
         }
-        GitCommand::Authority => {
+        GitCommand::Ca => {
             let trust = connect::runtime()?.block_on(connect::require(cluster)?.trust())?;
             output::content(&trust.bundle.to_pem()).map(|()| 0)
         }

@@ -26,7 +26,7 @@ pub(super) struct SsoLoginArgs {
     /// Exchange the OIDC ID token of a CI job, read from standard input
     #[arg(long, group = "flow")]
     id_token: bool,
-    /// The fingerprint of the cluster's CA, for the first single sign-on; `icefield sso show` prints it
+    /// The fingerprint of the cluster's CA, for the first single sign-on; `icefield auth sso show` prints it
     #[arg(long, value_name = "FINGERPRINT", requires = "flow")]
     ca: Option<Fingerprint>,
     /// Take this role instead of your highest one
@@ -62,7 +62,7 @@ pub(super) fn run(
         (None, Some(last)) if last.has(&urls) => last.anonymous_client(urls.clone()),
         _ => {
             return Err(CommandError::new("the first login to a cluster needs its URL and --ca")
-                .hint("ask an admin for the command that `icefield sso show` prints"));
+                .hint("ask an admin for the command that `icefield auth sso show` prints"));
         }
     };
     let runtime = connect::runtime()?;

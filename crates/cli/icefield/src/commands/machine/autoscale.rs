@@ -4,19 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use clap::Args;
-use icefield_api::operations::AddNote;
+use clap::{Args};
+use icefield_api::operations::{AddNote};
 use icefield_api::{DrainOutcome, NodeAction, NodeState, NodeStatus, NoteRequest, PinReason, Status};
-use icefield_client::Client;
+use icefield_client::{Client};
 use icefield_spec::{Millis, Name, Spec};
-use tokio::process::Command;
-use tokio::task::JoinSet;
+use tokio::process::{Command};
+use tokio::task::{JoinSet};
 
 use super::reservation::{any_is_empty, as_it_is, expected_replicas, is_usable, lacks_room, needed_machines};
-use crate::args::ClusterArgs;
-use crate::command_error::CommandError;
-use crate::commands::join_token::{self, TokenHolder};
-use crate::render::count;
+use crate::args::{ClusterArgs};
+use crate::command_error::{CommandError};
+use crate::commands::auth::join_token::{self, TokenHolder};
+use crate::render::{count};
 use crate::{connect, daemon, output};
 
 /// The time that a command gets, and that a machine gets to join.

@@ -2,13 +2,13 @@ use std::io::{self, IsTerminal as _, Read as _, Write as _};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 
-use clap::Args;
-use icefield_spec::Name;
+use clap::{Args};
+use icefield_spec::{Name};
 
-use super::site::Site;
-use crate::command_error::CommandError;
-use crate::commands::reach::terminal::RawTerminal;
-use crate::output;
+use super::site::{Site};
+use crate::command_error::{CommandError};
+use crate::commands::replica::terminal::{RawTerminal};
+use crate::{output};
 
 /// The key that leaves the console: Ctrl-].
 const ESCAPE: u8 = 0x1d;

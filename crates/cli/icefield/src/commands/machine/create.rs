@@ -4,22 +4,22 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 use icefield_api::{ApplyRequest, NodeState, PoolLimit};
-use icefield_client::Client;
-use icefield_provision::image::Format;
+use icefield_client::{Client};
+use icefield_provision::image::{Format};
 use icefield_provision::local::{Bridge, LocalMachine, MachineSettings, SeedForm, has_kvm};
 use icefield_provision::seed::{Network, Seed};
 use icefield_spec::{Bytes, Millis, Name, Pool, Spec, Timestamp};
 
-use super::join::CONSOLE_PREFIX;
+use super::join::{CONSOLE_PREFIX};
 use super::seed::{SshKeyArgs, free_names, server_urls};
-use super::site::Site;
+use super::site::{Site};
 use crate::args::{ClusterArgs, SourceArgs};
-use crate::command_error::CommandError;
-use crate::commands::image::summary;
-use crate::commands::join_token::{self, TokenHolder};
+use crate::command_error::{CommandError};
+use crate::commands::image::{summary};
+use crate::commands::auth::join_token::{self, TokenHolder};
 use crate::paint::{one_line, style};
 use crate::pool_image::{ImageOptions, PoolImage, find_pool};
-use crate::source::Source;
+use crate::source::{Source};
 use crate::{connect, output, render};
 
 /// The memory in bytes that a machine has for its system, besides that for replicas.

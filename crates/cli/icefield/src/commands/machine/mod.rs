@@ -21,7 +21,7 @@ use crate::command_error::CommandError;
 
 /// Makes machines in clouds or here, and gives them their identity
 ///
-/// All machines of a pool boot the same image (`icefield image build`). Each becomes a particular node by its seed: a name, an
+/// All machines of a pool boot the same image (`icefield machine image build`). Each becomes a particular node by its seed: a name, an
 /// address, a host key and a join token.
 #[derive(Debug, Args)]
 pub(crate) struct MachineArgs {
@@ -52,6 +52,7 @@ enum MachineCommand {
     },
     Destroy(manage::DestroyArgs),
     Autoscale(autoscale::AutoscaleArgs),
+    Image(Box<super::image::ImageArgs>),
     Seed(seed::SeedArgs),
     Serve(serve::ServeSeedsArgs),
     Join(join::JoinArgs),
@@ -74,6 +75,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: MachineArgs) -> Result<u8, C
         MachineCommand::Start { name } => manage::start(&name),
         MachineCommand::Destroy(arguments) => manage::destroy(&arguments),
         MachineCommand::Autoscale(arguments) => autoscale::run(cluster, &arguments),
+        MachineCommand::Image(arguments) => return super::image::run(cluster, &arguments),
         MachineCommand::Seed(arguments) => seed::run(cluster, &arguments),
         MachineCommand::Serve(arguments) => serve::run(&arguments),
         MachineCommand::Join(arguments) => return join::run(arguments),

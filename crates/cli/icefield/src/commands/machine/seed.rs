@@ -1,21 +1,21 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use clap::Args;
+use clap::{Args};
 use icefield_api::{NodeStatus, PoolLimit};
-use icefield_client::Client;
-use icefield_infra::Role;
+use icefield_client::{Client};
+use icefield_infra::{Role};
 use icefield_provision::seed::{Interface, Network, Seed, SeedDirectory, authorized_keys};
 use icefield_spec::{MachineFacts, Millis, Name};
-use ipnet::IpNet;
+use ipnet::{IpNet};
 
 use super::kubernetes::{KubernetesSeeder, infrastructure_directory};
 use crate::args::{ClusterArgs, SourceArgs};
-use crate::command_error::CommandError;
-use crate::commands::join_token::{self, TokenHolder};
-use crate::paint::style;
-use crate::pool_image::find_pool;
-use crate::render::count;
+use crate::command_error::{CommandError};
+use crate::commands::auth::join_token::{self, TokenHolder};
+use crate::paint::{style};
+use crate::pool_image::{find_pool};
+use crate::render::{count};
 use crate::source::{Evaluated, Source};
 use crate::{connect, output};
 
@@ -30,7 +30,7 @@ pub(super) struct SeedArgs {
     #[arg(value_name = "POOL|NODE")]
     name: Name,
     /// The declaration, for a pool of Kubernetes machines: no cluster of Icefield knows those
-    #[arg(long, conflicts_with_all = ["shared", "valid"])]
+    #[arg(long, conflicts_with_all = ["shared", "ttl"])]
     file: Option<PathBuf>,
     /// Set the value that var("NAME") has in --file; may be given several times
     #[arg(short = 'D', long, value_name = "NAME=VALUE", requires = "file")]

@@ -110,7 +110,7 @@ impl Fleet {
                 "server {} does not answer, so the cluster cannot spare another one",
                 silent.name
             ))
-            .hint("start it, or remove it with `icefield member remove`"));
+            .hint("start it, or remove it with `icefield cluster member remove`"));
         }
         let is_known = |name: &&Name| {
             servers.iter().any(|server| server.name == name.as_str())

@@ -15,7 +15,7 @@ pub(crate) fn base_waits_for(view: &BaseView<'_>) -> Option<String> {
             Strategy::Canary { wait: Wait::Hold(time), .. } => {
                 format!("the trial succeeded; goes on after {time}")
             }
-            _ => format!("the trial succeeded; `icefield rollout confirm base/{name}` continues it"),
+            _ => format!("the trial succeeded; `icefield rollout promote base/{name}` continues it"),
         });
     }
     if view.members.is_empty() {

@@ -34,7 +34,7 @@ impl RolloutView<'_> {
                 return Some(match self.wait() {
                     Wait::Hold(time) => format!("the trial succeeded; goes on after {time}"),
                     Wait::Confirm => {
-                        format!("the trial succeeded; `icefield rollout confirm {}` continues it", self.name)
+                        format!("the trial succeeded; `icefield rollout promote {}` continues it", self.name)
                     }
                 });
             }

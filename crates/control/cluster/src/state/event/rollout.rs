@@ -120,7 +120,7 @@ impl RolloutEvent {
             }
             Self::Paused => "rollout paused".into(),
             Self::Resumed => "rollout resumed".into(),
-            Self::Confirmed => "rollout confirmed: it goes on".into(),
+            Self::Confirmed => "rollout promoteed: it goes on".into(),
             Self::Undone { version, back_to } => {
                 format!("rollout of {} undone; going back to {}", named(version), back_to.short())
             }

@@ -39,7 +39,7 @@ pub enum GitRejection {
         limit: u32,
     },
     /// The stack follows no branch.
-    #[error("{} follows no branch; `icefield follow` lists those that do", StackName::describe(.0.as_ref()))]
+    #[error("{} follows no branch; `icefield gitops` lists those that do", StackName::describe(.0.as_ref()))]
     NotFollowed(Option<StackName>),
 }
 

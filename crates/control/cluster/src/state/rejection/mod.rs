@@ -88,7 +88,7 @@ pub enum Rejection {
     /// Not all servers support the command yet.
     #[error(
         "this change needs cluster version {required}, but the cluster is at version {current}; upgrade all servers \
-         (`icefield upgrade`), and check that all are reachable (`icefield member list`)"
+         (`icefield cluster upgrade`), and check that all are reachable (`icefield cluster member list`)"
     )]
     NeedsUpgrade {
         /// The version that the command needs.

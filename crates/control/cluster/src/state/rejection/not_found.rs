@@ -27,9 +27,9 @@ pub enum Unknown {
     #[error("there is no secret {0}; `icefield secret list` shows all secrets")]
     Secret(SecretId),
     /// A join token.
-    #[error("there is no join token {0}; `icefield join-token list` shows all join tokens")]
+    #[error("there is no join token {0}; `icefield auth join-token list` shows all join tokens")]
     JoinToken(TokenId),
     /// A person or program with a token.
-    #[error("{0} has no token; `icefield token list` shows who has one")]
+    #[error("{0} has no token; `icefield auth token list` shows who has one")]
     User(Name),
 }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "kebab-case")]
 pub enum RestartRejection {
     /// The service is scaled to zero.
-    #[error("{service} has no replicas; `icefield scale {service} N` gives it some")]
+    #[error("{service} has no replicas; `icefield service scale {service} N` gives it some")]
     NoReplicas {
         /// The service.
         service: ServiceName,
@@ -39,7 +39,7 @@ pub enum RestartRejection {
     /// The last rollout has failed and was not undone.
     #[error(
         "the last rollout of {service} has failed; `icefield rollout retry {service}` tries it again, \
-         `icefield restart {service}/N` restarts one replica at once"
+         `icefield service restart {service}/N` restarts one replica at once"
     )]
     RolloutFailed {
         /// The service.
@@ -48,7 +48,7 @@ pub enum RestartRejection {
     /// A rollout is paused.
     #[error(
         "a rollout of {service} is paused; `icefield rollout resume {service}` continues it, \
-         `icefield restart {service}/N` restarts one replica at once"
+         `icefield service restart {service}/N` restarts one replica at once"
     )]
     RolloutPaused {
         /// The service.
@@ -56,7 +56,7 @@ pub enum RestartRejection {
     },
     /// A rollout waits for confirmation, or for its hold to end.
     #[error(
-        "a rollout of {service} is under way and held; `icefield restart {service}/N` restarts one replica at once"
+        "a rollout of {service} is under way and held; `icefield service restart {service}/N` restarts one replica at once"
     )]
     RolloutHeld {
         /// The service.
@@ -64,7 +64,7 @@ pub enum RestartRejection {
     },
     /// A rollout is replacing the replicas anyway.
     #[error(
-        "a rollout of {service} is under way and replaces its replicas anyway; `icefield restart {service}/N` restarts one \
+        "a rollout of {service} is under way and replaces its replicas anyway; `icefield service restart {service}/N` restarts one \
          replica at once"
     )]
     RollingOut {

@@ -30,7 +30,7 @@ pub enum TrustRejection {
     /// A rotation needs the keys of all machines: otherwise others could renew certificates in their names.
     #[error(
         "the keys of {0} are not known yet, so somebody else could renew a certificate in their name; start them and try again, or \
-         remove them first (`icefield node remove NAME`, `icefield member remove NAME`)"
+         remove them first (`icefield node remove NAME`, `icefield cluster member remove NAME`)"
     )]
     UnknownKeys(TruncatedList<Identity>),
     /// No join token has this secret.
@@ -117,11 +117,11 @@ pub enum TrustRejection {
         limit: u64,
     },
     /// A join token would be valid for too short or too long.
-    #[error("a join token is good for a second to seven days; say another --valid")]
+    #[error("a join token is good for a second to seven days; say another --ttl")]
     JoinTokenValidity,
     /// The user has a token.
     #[error(
-        "{0} has a token already; `icefield token rotate {0}` gives another one, `icefield token revoke {0}` takes it away"
+        "{0} has a token already; `icefield auth token rotate {0}` gives another one, `icefield auth token revoke {0}` takes it away"
     )]
     UserExists(Name),
     /// Another user has the SSH key.
@@ -137,10 +137,10 @@ pub enum TrustRejection {
     #[error("an admin is one of the whole cluster; leave the namespaces out, or take the role deployer")]
     RestrictedAdmin,
     /// A user's token would have expired before it is created.
-    #[error("the token would have ended already; say another --valid")]
+    #[error("the token would have ended already; say another --ttl")]
     TokenExpired,
     /// Without this user nobody could administer the cluster.
-    #[error("{0} is the only admin; make another one first (`icefield token create NAME --role admin`)")]
+    #[error("{0} is the only admin; make another one first (`icefield auth token create NAME --role admin`)")]
     OnlyAdmin(Name),
     /// Users of single sign-on have no permanent tokens and no SSH keys.
     #[error(
@@ -202,11 +202,11 @@ fn phase(phase: RotationPhase) -> &'static str {
 fn taken(identity: &Identity) -> String {
     match identity {
         Identity::Node(name) => format!(
-            "there is a node {name} already; if this one replaces it, use a token made for it (`icefield join-token create \
+            "there is a node {name} already; if this one replaces it, use a token made for it (`icefield auth join-token create \
              --node {name}`), else give this one another name"
         ),
         Identity::Server(name) => format!(
-            "there is a server {name} already; remove it first (`icefield member remove {name}`), or give this one another name"
+            "there is a server {name} already; remove it first (`icefield cluster member remove {name}`), or give this one another name"
         ),
     }
 }

@@ -63,7 +63,7 @@ pub enum VolumeRejection {
 
 fn stop_first(owner: &VolumeOwner) -> String {
     match owner.index {
-        Some(_) => format!("stop it with `icefield scale {} 0`", owner.service),
+        Some(_) => format!("stop it with `icefield service scale {} 0`", owner.service),
         None => "wait for the end of its run".into(),
     }
 }

@@ -159,7 +159,7 @@ pub(crate) fn no_signer(error: VaultError) -> ApiError {
             ApiError::new(ErrorCode::Unavailable, message)
         }
         VaultError::Lost => {
-            let message = "no server can open the certificate authority's private key any more; `icefield ca rotate` makes a new \
+            let message = "no server can open the certificate authority's private key any more; `icefield auth ca rotate` makes a new \
                            authority";
             ApiError::new(ErrorCode::Conflict, message)
         }

@@ -140,7 +140,7 @@ pub(crate) async fn set_follow(
     let user = match &sender.caller {
         Caller::User { name, .. } if request.follow.is_some() && name.as_str().starts_with(SSO_USER_PREFIX) => {
             let message = "a followed branch is deployed with your rights, which expire with this session; use a token from \
-                           `icefield token create`";
+                           `icefield auth token create`";
             return Err(ApiError::new(ErrorCode::Forbidden, message));
         }
         Caller::User { name, .. } => Some(name.clone()),

@@ -191,7 +191,7 @@ pub(crate) async fn check_stored(app: &App, spec: &Spec) -> Result<(), ApiError>
         if !app.packages.is_stored(hash).await {
             let short = path.short();
             let message = format!(
-                "the files {short} are not on most servers; `icefield apply FILE` sends them, and `icefield member list` shows \
+                "the files {short} are not on most servers; `icefield apply FILE` sends them, and `icefield cluster member list` shows \
                  which servers answer"
             );
             return Err(ErrorBody::new(ErrorCode::Conflict, message).into());

@@ -51,7 +51,7 @@ pub(crate) async fn rotate(
             TrustStep::Advance { phase, without: state.trust.waits_for().into_iter().cloned().collect() }
         }
         (true, None) => {
-            let message = "no rotation is under way, so there is none to finish; `icefield ca rotate` starts one";
+            let message = "no rotation is under way, so there is none to finish; `icefield auth ca rotate` starts one";
             return Err(ApiError::new(ErrorCode::Conflict, message));
         }
         (false, _) => {

@@ -30,7 +30,7 @@ fn millis(seconds: u32) -> Millis {
 pub(crate) async fn forecast(app: &App, name: ServiceName, service: Service) -> Result<Forecast, ApiError> {
     let Some(auto) = &service.autoscale else {
         let message =
-            format!("{name} has a fixed number of replicas; `icefield replay {name}` shows what auto() would do");
+            format!("{name} has a fixed number of replicas; `icefield service replay {name}` shows what auto() would do");
         return Err(ApiError::new(ErrorCode::Conflict, message));
     };
     let autoscaler =

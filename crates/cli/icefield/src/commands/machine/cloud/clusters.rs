@@ -5,20 +5,20 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use icefield_api::{DrainOutcome, DrainReport, NodeAction, NodeState, NodeStatus, PoolLimit, SecretRequest};
-use icefield_client::Client;
+use icefield_client::{Client};
 use icefield_infra::{MachineAddress, Role};
 use icefield_provision::kubernetes::{Kubectl, KubernetesCa};
-use icefield_provision::seed::Seed;
+use icefield_provision::seed::{Seed};
 use icefield_spec::{Millis, Name};
-use tokio::runtime::Runtime;
+use tokio::runtime::{Runtime};
 
-use super::Project;
-use super::known_cluster::KnownCluster;
-use super::view::names;
-use crate::args::ClusterArgs;
-use crate::command_error::CommandError;
-use crate::commands::join_token::{self, TokenHolder};
-use crate::commands::machine::kubernetes::KubernetesSeeder;
+use super::{Project};
+use super::known_cluster::{KnownCluster};
+use super::view::{names};
+use crate::args::{ClusterArgs};
+use crate::command_error::{CommandError};
+use crate::commands::auth::join_token::{self, TokenHolder};
+use crate::commands::machine::kubernetes::{KubernetesSeeder};
 use crate::{connect, output, render};
 
 /// The most machines that can join before the cluster declares them. Each needs a token of its own, and tokens are limited.

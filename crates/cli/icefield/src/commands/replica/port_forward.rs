@@ -3,16 +3,16 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use clap::Args;
-use icefield_api::SessionRequest;
+use clap::{Args};
+use icefield_api::{SessionRequest};
 use icefield_client::{Client, Session, SessionError};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex};
 
-use super::replica::choose;
-use super::streams::lost;
-use crate::args::ClusterArgs;
-use crate::command_error::CommandError;
+use super::target::{choose};
+use super::streams::{lost};
+use crate::args::{ClusterArgs};
+use crate::command_error::{CommandError};
 use crate::{connect, output};
 
 /// Makes a port of a replica reachable on this machine

@@ -2,17 +2,17 @@ use std::fs::File;
 use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
-use bytes::Bytes;
-use clap::Args;
+use bytes::{Bytes};
+use clap::{Args};
 use futures_util::{Stream, StreamExt as _};
-use icefield_api::SessionRequest;
+use icefield_api::{SessionRequest};
 use icefield_client::{Client, Session, SessionError};
-use icefield_placement::ReplicaId;
+use icefield_placement::{ReplicaId};
 
-use super::replica::choose;
+use super::target::{choose};
 use super::streams::{file, lost, standard_input, text};
-use crate::command_error::CommandError;
-use crate::output;
+use crate::command_error::{CommandError};
+use crate::{output};
 
 /// The arguments of `icefield volume export`.
 #[derive(Debug, Args)]

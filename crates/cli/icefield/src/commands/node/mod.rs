@@ -1,13 +1,18 @@
+//! The `icefield node` subcommands.
+
+mod diff;
+pub(crate) mod drain;
+mod show;
+
 use clap::{Args, Subcommand};
 use icefield_api::{ErrorCode, NodeAction, NodeHistory, NodeState, NodeStatus};
 use icefield_client::{Client, ClientError};
-use icefield_spec::Name;
-use serde_json::json;
+use icefield_spec::{Name};
+use serde_json::{json};
 
 use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
-use crate::command_error::CommandError;
-use crate::commands::apply;
-use crate::commands::drain::{self, DrainArgs};
+use crate::command_error::{CommandError};
+use crate::commands::{apply};
 use crate::{connect, output, render};
 
 /// Lists, drains, rolls back or removes nodes
@@ -29,7 +34,9 @@ enum NodeCommand {
         #[command(flatten)]
         stale: StaleArgs,
     },
-    Drain(DrainArgs),
+    Show(show::ShowArgs),
+    Diff(diff::DiffArgs),
+    Drain(drain::DrainArgs),
     /// Places no new replicas on a node; it keeps those that it has
     Cordon {
         /// The node
@@ -106,6 +113,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &NodeArgs) -> Result<u8, Com
             }
             return Ok(0);
         }
+        NodeCommand::Show(arguments) => return show::run(&client, arguments),
+        NodeCommand::Diff(arguments) => return diff::run(&client, arguments),
         NodeCommand::Drain(arguments) => return runtime.block_on(drain::run(&client, arguments)),
         NodeCommand::Rollback { node } => (node, NodeAction::Rollback),
         NodeCommand::Cordon { node } => (node, NodeAction::Cordon),

@@ -109,7 +109,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &RebalanceArgs) -> Result<u8
         }
         output::print(&render::proposal(&proposal))?;
         if arguments.ahead.is_some() && proposal.measured.forecasts == 0 {
-            output::line("No service is expected to grow in that time. Forecasts need two days of history; see `icefield forecast`.")?;
+            output::line("No service is expected to grow in that time. Forecasts need two days of history; see `icefield service forecast`.")?;
         }
         if proposal.changes.is_empty() && proposal.reservations.is_empty() {
             return Ok(0);
@@ -169,7 +169,7 @@ async fn follow(client: &Client, last: u64, limit: Duration) -> Result<u8, Comma
         let left = limit.saturating_sub(start.elapsed());
         if left.is_zero() {
             let message = format!("not all replicas have moved after {:.1} s", limit.as_secs_f64());
-            return Err(CommandError::new(message).hint("the cluster goes on; `icefield rebalance --stop` ends it"));
+            return Err(CommandError::new(message).hint("the cluster goes on; `icefield cluster rebalance --stop` ends it"));
         }
         let Some(status) = statuses.next(left.min(Duration::from_secs(1))).await? else { continue };
         if let Some(rebalance) = status.rebalance {

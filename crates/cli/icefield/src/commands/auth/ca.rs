@@ -23,7 +23,7 @@ enum CaCommand {
     /// Replaces the CA while everything runs
     ///
     /// First every machine learns of the new CA, then each one gets a new certificate from it, then the old one is no
-    /// longer trusted. The rotation goes on by itself; `icefield ca status` shows which machines it waits for.
+    /// longer trusted. The rotation goes on by itself; `icefield auth ca status` shows which machines it waits for.
     Rotate {
         /// The shortest time for which the new CA is announced. People who are logged in learn of it with their next
         /// command; those who use no command in that time must log in again
@@ -60,7 +60,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &CaArgs) -> Result<u8, Comma
                 let status = client.rotate_ca(&RotateRequest { finish: *finish, spread: *spread }).await?;
                 if *finish && status.phase.is_some() {
                     output::print_to_stderr(
-                        "the old authority is still trusted until the others have new certificates; if `icefield ca status` \
+                        "the old authority is still trusted until the others have new certificates; if `icefield auth ca status` \
                          then waits only for machines that are gone, run this command again\n",
                     );
                 }

@@ -1,16 +1,16 @@
 use std::io::IsTerminal as _;
 
-use clap::Args;
+use clap::{Args};
 use icefield_api::{SessionEnd, SessionRequest};
 use icefield_client::{Client, Session};
-use icefield_placement::ReplicaId;
+use icefield_placement::{ReplicaId};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::replica::choose;
+use super::target::{choose};
 use super::streams::{copy, lost, standard_input};
 use super::terminal::{self, RawTerminal};
-use crate::args::ClusterArgs;
-use crate::command_error::CommandError;
+use crate::args::{ClusterArgs};
+use crate::command_error::{CommandError};
 use crate::{connect, output};
 
 /// Runs a command beside a running replica

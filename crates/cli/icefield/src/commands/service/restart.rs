@@ -1,16 +1,16 @@
 use std::str::FromStr;
 
-use clap::Args;
+use clap::{Args};
 use icefield_api::{ReplicaState, RolloutAction, RolloutState, ServiceStatus};
-use icefield_placement::ReplicaId;
-use icefield_spec::ServiceName;
+use icefield_placement::{ReplicaId};
+use icefield_spec::{ServiceName};
 
-use crate::args::ClusterArgs;
-use crate::command_error::CommandError;
-use crate::commands::following::{FollowArgs, FollowState, follow, is_job};
+use crate::args::{ClusterArgs};
+use crate::command_error::{CommandError};
+use crate::commands::wait::{FollowArgs, FollowState, follow, is_job};
 use crate::commands::naming::{full_name, split};
-use crate::commands::rollout::explained;
-use crate::connect;
+use crate::commands::rollout::{explained};
+use crate::{connect};
 
 /// Restarts the replicas of a service, a few at a time
 ///

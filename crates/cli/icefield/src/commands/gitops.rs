@@ -80,7 +80,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &FollowBranchArgs) -> Result
             found.follows.retain(|status| stack.is_none() || status.stack == stack);
             return match (arguments.json.json, found.follows.is_empty()) {
                 (true, _) => output::json(&found),
-                (false, true) => output::line("No branch is followed; `icefield follow URL` begins with one."),
+                (false, true) => output::line("No branch is followed; `icefield gitops URL` begins with one."),
                 (false, false) => output::print(&render::follows(&found.follows)),
             }
             .map(|()| 0);
@@ -89,7 +89,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &FollowBranchArgs) -> Result
         let request = FollowRequest { stack, follow: Some(arguments.follow(url, &secret)?) };
         client.call(SetFollow, [], &request).await.map_err(|error| match &error {
             ClientError::Refused(body) if body.code == ErrorCode::Forbidden && request.stack.is_none() => {
-                CommandError::new(body.message.clone()).hint("a team follows a branch with -d NAMESPACE")
+                CommandError::new(body.message.clone()).hint("a team follows a branch with -s NAMESPACE")
             }
             _ => error.into(),
         })?;

@@ -2,16 +2,16 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use icefield_api::operations::ListServers;
+use icefield_api::operations::{ListServers};
 use icefield_client::{Client, MetricsOf};
-use icefield_fs::write_private;
-use icefield_metrics::files::prometheus_config;
-use icefield_plan::ReplicaId;
+use icefield_fs::{write_private};
+use icefield_metrics::files::{prometheus_config};
+use icefield_plan::{ReplicaId};
 use icefield_spec::{Name, ReplicaIndex};
 
-use super::naming::{full_name, service_or_replica};
-use crate::args::ClusterArgs;
-use crate::command_error::CommandError;
+use crate::commands::naming::{full_name, service_or_replica};
+use crate::args::{ClusterArgs};
+use crate::command_error::{CommandError};
 use crate::{connect, output};
 
 /// Prints metrics, or sets up a Prometheus for them
@@ -88,7 +88,7 @@ async fn configure(client: &Client, directory: &Path, agent_port: Option<u16>) -
         fs::write(directory.join("authority.pem"), client.trust().await?.bundle.to_pem()).map_err(cannot)?;
         next.extend(
             (!token.exists())
-                .then(|| format!("(umask 077; icefield token create prometheus --role viewer > {})", token.display())),
+                .then(|| format!("(umask 077; icefield auth token create prometheus --role viewer > {})", token.display())),
         );
     } else if let Some(local) = connect::local_token(&servers)? {
         write_private(&token, local.reveal().as_bytes()).map_err(cannot)?;

@@ -3,7 +3,7 @@
 pub(crate) mod cp;
 pub(crate) mod exec;
 pub(crate) mod port_forward;
-mod replica;
+mod target;
 mod streams;
 pub(super) mod terminal;
 pub(crate) mod top;

@@ -1,9 +1,9 @@
-use clap::Args;
-use icefield_spec::ServiceName;
+use clap::{Args};
+use icefield_spec::{ServiceName};
 
-use super::naming::full_name;
+use crate::commands::naming::{full_name};
 use crate::args::{ClusterArgs, JsonArgs};
-use crate::command_error::CommandError;
+use crate::command_error::{CommandError};
 use crate::{connect, output, render};
 
 /// Shows what each rule for scaling would have done

@@ -17,7 +17,7 @@ This makes a new cluster of this server alone, from what it knows.
   - Changes that this one had received and most had not agreed on come into force.
   - If the others start again, there are two clusters, and agents obey both. Make sure that they never do.
 
-If several of the old servers are left, take the one with the highest version (`icefield recover` without --yes shows it).
+If several of the old servers are left, take the one with the highest version (`icefield cluster recover` without --yes shows it).
 Once it runs, join others to it.";
 
 /// Makes a new cluster from one server if the others are lost

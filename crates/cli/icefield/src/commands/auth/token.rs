@@ -146,7 +146,7 @@ fn print_expiry(tokens: &UserTokens, name: &Name, id: TokenId) {
     if let Some(ends) = ends {
         let day = render::time(ends, "%Y-%m-%d");
         output::print_to_stderr(&format!(
-            "the token of {name} ends on {day}; `icefield token rotate {name}` gives another one\n"
+            "the token of {name} ends on {day}; `icefield auth token rotate {name}` gives another one\n"
         ));
     }
 }

@@ -5,28 +5,28 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use axum::body::Body;
+use axum::body::{Body};
 use axum::extract::{Path, State};
-use axum::http::StatusCode;
-use axum::routing::post;
+use axum::http::{StatusCode};
+use axum::routing::{post};
 use axum::{Json, Router};
-use clap::Args;
-use hyper_util::service::TowerToHyperService;
+use clap::{Args};
+use hyper_util::service::{TowerToHyperService};
 use icefield_client::{Client, ClientError};
 use icefield_emit::{EnvoyGateway, EnvoyResources};
 use icefield_listen::{Host, HttpService, Limits, NewClient, Security, network};
-use icefield_plan::Endpoint;
+use icefield_plan::{Endpoint};
 use icefield_spec::{Revision, ServiceName, Spec};
-use parking_lot::Mutex;
-use serde::Deserialize;
+use parking_lot::{Mutex};
+use serde::{Deserialize};
 use serde_json::{Value, json};
-use tokio::net::TcpListener;
-use tokio::sync::watch;
+use tokio::net::{TcpListener};
+use tokio::sync::{watch};
 use tokio::time::{sleep, timeout};
 
-use super::naming::full_name;
-use crate::args::ClusterArgs;
-use crate::command_error::CommandError;
+use crate::commands::naming::{full_name};
+use crate::args::{ClusterArgs};
+use crate::command_error::{CommandError};
 use crate::{connect, daemon, output};
 
 /// The longest time that a request is held without news. Envoy waits for 30 s.

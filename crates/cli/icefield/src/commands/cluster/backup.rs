@@ -15,7 +15,7 @@ use crate::{connect, output};
 
 /// Saves the whole state of the cluster to a file
 ///
-/// `icefield restore` makes a new cluster from it. Secrets and the private key of the certificate authority are encrypted in
+/// `icefield cluster restore` makes a new cluster from it. Secrets and the private key of the certificate authority are encrypted in
 /// it. Only the key in the file of --key-out opens them: keep that file elsewhere.
 #[derive(Debug, Args)]
 pub(crate) struct BackupArgs {
@@ -57,7 +57,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &BackupArgs) -> Result<u8, C
         (Some(_), None) => output::line("nothing in it is sealed, so there is no key to it")?,
         (None, _) if !runtime.block_on(has_sealed(&client))? => {}
         (None, _) => output::line(
-            "its secrets and the private key of its certificate authority are sealed: `icefield backup --key-out KEY` also \
+            "its secrets and the private key of its certificate authority are sealed: `icefield cluster backup --key-out KEY` also \
              writes what opens them; without that, a restore makes a new authority and every machine joins again",
         )?,
     }

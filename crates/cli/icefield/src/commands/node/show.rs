@@ -1,12 +1,13 @@
 use std::fmt::Write as _;
 
-use clap::Args;
+use icefield_client::Client;
+use clap::{Args};
 use icefield_emit::{EmitError, Emitter, File, Target};
-use icefield_spec::Name;
+use icefield_spec::{Name};
 
-use super::compile::targets;
-use crate::args::ClusterArgs;
-use crate::command_error::CommandError;
+use crate::commands::compile::{targets};
+use crate::args::{ClusterArgs};
+use crate::command_error::{CommandError};
 use crate::{connect, output};
 
 /// Shows the whole configuration of a node
@@ -22,8 +23,7 @@ pub(crate) struct ShowArgs {
     target: Option<Target>,
 }
 
-pub(crate) fn run(cluster: &ClusterArgs, arguments: &ShowArgs) -> Result<u8, CommandError> {
-    let client = connect::require(cluster)?;
+pub(crate) fn run(client: &Client, arguments: &ShowArgs) -> Result<u8, CommandError> {
     let node = &arguments.node;
     let (spec, generation) = connect::runtime()?.block_on(async {
         let spec = client.spec().await?;
@@ -41,7 +41,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ShowArgs) -> Result<u8, Com
     let plans = [generation.config];
     let [plan] = &plans;
     let inexpressible = |error: EmitError| {
-        CommandError::new(error.to_string()).hint(format!("`icefield show {node}` shows all of it as JSON"))
+        CommandError::new(error.to_string()).hint(format!("`icefield node show {node}` shows all of it as JSON"))
     };
     let emitter = Emitter::new(target, &spec, &plans, icefield_template::render).map_err(inexpressible)?;
     let own = emitter.node(plan).map_err(inexpressible)?;

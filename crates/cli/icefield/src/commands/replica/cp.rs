@@ -1,19 +1,19 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use bytes::Bytes;
-use clap::Args;
-use futures_util::StreamExt as _;
-use icefield_api::SessionRequest;
+use bytes::{Bytes};
+use clap::{Args};
+use futures_util::{StreamExt as _};
+use icefield_api::{SessionRequest};
 use icefield_client::{Client, Session};
-use icefield_placement::ReplicaId;
-use tokio::sync::mpsc;
+use icefield_placement::{ReplicaId};
+use tokio::sync::{mpsc};
 
-use super::replica::choose;
+use super::target::{choose};
 use super::streams::{StreamSource, StreamWriter, lost, received, text};
-use crate::args::ClusterArgs;
-use crate::command_error::CommandError;
-use crate::commands::naming::split;
+use crate::args::{ClusterArgs};
+use crate::command_error::{CommandError};
+use crate::commands::naming::{split};
 use crate::{connect, output};
 
 /// Copies files and directories from and to running replicas

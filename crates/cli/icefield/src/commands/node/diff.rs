@@ -1,3 +1,4 @@
+use icefield_client::Client;
 use clap::Args;
 use icefield_api::PastGeneration;
 use icefield_client::Client;
@@ -5,7 +6,7 @@ use icefield_plan::GenerationNumber;
 use icefield_spec::Name;
 use serde_json::json;
 
-use crate::args::{ClusterArgs, JsonArgs};
+use crate::args::JsonArgs;
 use crate::command_error::CommandError;
 use crate::{connect, output, render};
 
@@ -27,9 +28,8 @@ pub(crate) struct DiffArgs {
     json: JsonArgs,
 }
 
-pub(crate) fn run(cluster: &ClusterArgs, arguments: &DiffArgs) -> Result<u8, CommandError> {
-    let client = connect::require(cluster)?;
-    let (old, new) = connect::runtime()?.block_on(both(&client, arguments))?;
+pub(crate) fn run(client: &Client, arguments: &DiffArgs) -> Result<u8, CommandError> {
+    let (old, new) = connect::runtime()?.block_on(both(client, arguments))?;
     let plans = icefield_plan::diff(&old.generation.config, &new.generation.config);
     if arguments.json.json {
         let size = |one: &PastGeneration| one.closure.as_ref().map(|closure| closure.values().sum::<u64>());

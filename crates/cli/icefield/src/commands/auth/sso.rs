@@ -87,7 +87,7 @@ fn read(path: &Path) -> Result<SsoConfig, CommandError> {
     }
     let config: SsoConfig = serde_saphyr::from_str(&text).map_err(|error| invalid(error.to_string()))?;
     if config == SsoConfig::default() {
-        return Err(invalid("it has no provider".into()).hint("`icefield sso disable` turns single sign-on off"));
+        return Err(invalid("it has no provider".into()).hint("`icefield auth sso disable` turns single sign-on off"));
     }
     config.validate().map_err(invalid)?;
     Ok(config)

@@ -11,7 +11,7 @@ use crate::{connect, output, render};
 
 /// Shows who changed what, and who was refused
 ///
-/// Oldest first. Each entry holds the hash of the one before: `icefield audit verify` finds any entry that was changed or left
+/// Oldest first. Each entry holds the hash of the one before: `icefield cluster audit verify` finds any entry that was changed or left
 /// out.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -60,7 +60,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &AuditArgs) -> Result<u8, Co
 fn verify(entries: &[AuditEntry]) -> Result<u8, CommandError> {
     AuditEntry::verify(entries).map_err(|broken| {
         CommandError::caused_by("the audit log is not what was written", &broken)
-            .hint("compare it with another server's audit.jsonl, and with `icefield audit`")
+            .hint("compare it with another server's audit.jsonl, and with `icefield cluster audit`")
     })?;
     match (entries.first(), entries.last()) {
         (Some(first), Some(last)) => output::line(&format!(

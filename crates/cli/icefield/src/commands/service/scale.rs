@@ -1,13 +1,13 @@
-use clap::Args;
+use clap::{Args};
 use icefield_api::{RolloutState, ScaleRequest, ServiceStatus};
-use icefield_spec::ServiceName;
+use icefield_spec::{ServiceName};
 
-use crate::args::ClusterArgs;
-use crate::command_error::CommandError;
-use crate::commands::following::{FollowArgs, FollowState, follow, is_job};
-use crate::commands::naming::full_name;
-use crate::commands::rollout::explained;
-use crate::progress::service_progress;
+use crate::args::{ClusterArgs};
+use crate::command_error::{CommandError};
+use crate::commands::wait::{FollowArgs, FollowState, follow, is_job};
+use crate::commands::naming::{full_name};
+use crate::commands::rollout::{explained};
+use crate::progress::{service_progress};
 use crate::{connect, output, render};
 
 /// Changes the number of replicas of a service
@@ -52,7 +52,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ScaleArgs) -> Result<u8, Co
             .is_some_and(|spec| spec.services.get(service).is_some_and(|own| own.autoscale.is_some()));
         output::line(&match &answer.scale {
             Some(_) if is_auto => format!(
-                "{service} keeps {} until `icefield scale {service} --reset`",
+                "{service} keeps {} until `icefield service scale {service} --reset`",
                 render::count(answer.replicas.into(), "replica")
             ),
             None if is_auto => format!("the number of replicas of {service} is left to auto() again"),

@@ -1,9 +1,9 @@
-use clap::Args;
-use icefield_spec::Millis;
+use clap::{Args};
+use icefield_spec::{Millis};
 
-use super::naming::{full_name, service_or_replica};
+use crate::commands::naming::{full_name, service_or_replica};
 use crate::args::{ClusterArgs, JsonArgs};
-use crate::command_error::CommandError;
+use crate::command_error::{CommandError};
 use crate::{connect, output, render};
 
 /// Shows how well services do, and their error budgets

@@ -28,7 +28,7 @@ pub(crate) struct RestoreArgs {
     /// The server's data directory; must be empty
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
-    /// The key that decrypts the backup's secrets and its certificate authority: the file of `icefield backup --key-out`. Not
+    /// The key that decrypts the backup's secrets and its certificate authority: the file of `icefield cluster backup --key-out`. Not
     /// needed if the data directory has the `secrets.key` of the old cluster
     #[arg(long, value_name = "FILE", conflicts_with = "without_secrets")]
     key: Option<PathBuf>,
@@ -67,7 +67,7 @@ pub(crate) fn run(arguments: &RestoreArgs) -> Result<u8, CommandError> {
     if restored.left_authority {
         output::line(&format!(
             "it will have another certificate authority: log in with {} once it runs, let each machine join again \
-             (`icefield install --rejoin`), and give people new tokens (`icefield token rotate NAME`)",
+             (`icefield install --rejoin`), and give people new tokens (`icefield auth token rotate NAME`)",
             data.join("admin-token").display()
         ))?;
     }

@@ -1,0 +1,66 @@
+//! The `icefield cluster` subcommands.
+
+pub(crate) mod audit;
+pub(crate) mod backup;
+pub(crate) mod history;
+pub(crate) mod member;
+pub(crate) mod metrics;
+pub(crate) mod rebalance;
+pub(crate) mod recover;
+pub(crate) mod restore;
+pub(crate) mod security;
+pub(crate) mod xds;
+
+use clap::{Args, Subcommand};
+
+use crate::args::ClusterArgs;
+use crate::command_error::CommandError;
+use crate::commands::upgrade;
+use crate::platform::Delegation;
+
+/// Administers the cluster: members, upgrades, backups, audit
+#[derive(Debug, Args)]
+pub(crate) struct ClusterAdminArgs {
+    #[command(subcommand)]
+    command: ClusterCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum ClusterCommand {
+    History(history::HistoryArgs),
+    Member(member::MemberArgs),
+    Upgrade(upgrade::UpgradeArgs),
+    Rebalance(rebalance::RebalanceArgs),
+    Metrics(metrics::MetricsArgs),
+    Audit(audit::AuditArgs),
+    Security(security::SecurityArgs),
+    Backup(backup::BackupArgs),
+    Restore(restore::RestoreArgs),
+    Recover(recover::RecoverArgs),
+    Xds(xds::XdsArgs),
+}
+
+impl ClusterAdminArgs {
+    pub(crate) fn delegation(&self) -> Delegation<'_> {
+        match &self.command {
+            ClusterCommand::Rebalance(arguments) => arguments.delegation(),
+            _ => None,
+        }
+    }
+}
+
+pub(crate) fn run(cluster: &ClusterArgs, arguments: &ClusterAdminArgs) -> Result<u8, CommandError> {
+    match &arguments.command {
+        ClusterCommand::History(arguments) => history::run(cluster, arguments),
+        ClusterCommand::Member(arguments) => member::run(cluster, arguments),
+        ClusterCommand::Upgrade(arguments) => upgrade::run(cluster, arguments),
+        ClusterCommand::Rebalance(arguments) => rebalance::run(cluster, arguments),
+        ClusterCommand::Metrics(arguments) => metrics::run(cluster, arguments),
+        ClusterCommand::Audit(arguments) => audit::run(cluster, arguments),
+        ClusterCommand::Security(arguments) => security::run(cluster, arguments),
+        ClusterCommand::Backup(arguments) => backup::run(cluster, arguments),
+        ClusterCommand::Restore(arguments) => restore::run(arguments),
+        ClusterCommand::Recover(arguments) => recover::run(arguments),
+        ClusterCommand::Xds(arguments) => xds::run(cluster, arguments),
+    }
+}
