@@ -73,7 +73,8 @@ fn commands_for_other_platforms_are_forwarded_unchanged() {
     }
     for (command, addon) in FORWARDED {
         let outcome = installation.run(command);
-        assert_eq!(outcome.stdout, format!("{addon} {command}\n"), "{}", outcome.stderr);
+        let arguments = command.strip_prefix("kubernetes ").unwrap_or(command);
+        assert_eq!(outcome.stdout, format!("{addon} {arguments}\n"), "{}", outcome.stderr);
         assert_eq!(outcome.code, Some(2), "{command}");
     }
 }

@@ -32,7 +32,7 @@ pub(crate) struct FollowBranchArgs {
     directory: Option<String>,
     /// The time between two fetches, at least 5s. The webhook that this command prints starts one at once
     #[arg(long, value_name = "TIME", default_value = "1m", requires = "url")]
-    every: Millis,
+    interval: Millis,
     /// The response to changes by other means, such as `apply` and `scale`
     #[arg(long, value_enum, default_value_t = Drift::Heal, requires = "url")]
     drift: Drift,
@@ -112,7 +112,7 @@ impl FollowBranchArgs {
             url: url.clone(),
             branch: self.branch.clone(),
             directory: self.directory.as_deref().unwrap_or_default().trim_end_matches('/').to_owned(),
-            every: self.every,
+            every: self.interval,
             heal: self.drift == Drift::Heal,
             signers,
             credentials: self.credentials.clone(),

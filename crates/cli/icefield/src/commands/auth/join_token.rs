@@ -36,7 +36,7 @@ enum JoinTokenCommand {
         limit: Option<u32>,
         /// The time for which the token is valid: seven days at most
         #[arg(long, value_name = "TIME", default_value = "1h")]
-        valid: Millis,
+        ttl: Millis,
     },
     /// Lists the tokens
     List {
@@ -54,13 +54,13 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &JoinTokenArgs) -> Result<u8
     let client = connect::require(cluster)?;
     connect::runtime()?.block_on(async {
         match &arguments.command {
-            JoinTokenCommand::Create { as_server, node, pool, limit, valid } => {
+            JoinTokenCommand::Create { as_server, node, pool, limit, ttl } => {
                 let holder = match (node.clone(), pool.clone().zip(*limit)) {
                     _ if *as_server => TokenHolder::Server,
                     (_, Some((name, limit))) => TokenHolder::Pool(PoolLimit { name, limit }),
                     (node, None) => TokenHolder::Node(node),
                 };
-                output::line(&create(&client, holder, *valid).await?.reveal())?;
+                output::line(&create(&client, holder, *ttl).await?.reveal())?;
             }
             JoinTokenCommand::List { json } => {
                 let tokens = client.join_tokens().await?;
@@ -91,7 +91,7 @@ pub(crate) enum TokenHolder {
 }
 
 /// Makes a join token, and registers it with the cluster.
-pub(crate) async fn create(client: &Client, holder: TokenHolder, valid: Millis) -> Result<JoinToken, CommandError> {
+pub(crate) async fn create(client: &Client, holder: TokenHolder, ttl: Millis) -> Result<JoinToken, CommandError> {
     let token = JoinToken::generate(client.trust().await?.signer);
     let token = token.map_err(|error| CommandError::caused_by("no token can be made", &error))?;
     let (role, name, pool) = match holder {
@@ -99,6 +99,6 @@ pub(crate) async fn create(client: &Client, holder: TokenHolder, valid: Millis) 
         TokenHolder::Node(name) => (JoinRole::Node, name, None),
         TokenHolder::Pool(pool) => (JoinRole::Node, None, Some(pool)),
     };
-    client.create_join_token(&JoinTokenRequest { id: token.id(), hash: token.hash(), role, name, pool, valid }).await?;
+    client.create_join_token(&JoinTokenRequest { id: token.id(), hash: token.hash(), role, name, pool, valid: ttl }).await?;
     Ok(token)
 }

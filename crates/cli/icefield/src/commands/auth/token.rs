@@ -38,7 +38,7 @@ enum TokenCommand {
         namespace: Vec<Name>,
         /// The time for which the token is valid, like 30d, or `forever`
         #[arg(long, value_name = "TIME", default_value_t)]
-        valid: Validity,
+        ttl: Validity,
         /// Let the owner push with the public keys in this file, as long as the token is valid; may be given several times
         #[arg(long, value_name = "FILE")]
         ssh_key: Vec<PathBuf>,
@@ -70,7 +70,7 @@ enum TokenCommand {
         overlap: Millis,
         /// The time for which the new token is valid, like 30d, or `forever`
         #[arg(long, value_name = "TIME", default_value_t)]
-        valid: Validity,
+        ttl: Validity,
     },
     /// Makes a new token for an admin and prints it, on a server's own machine: for when no admin has a valid one
     ///
@@ -93,23 +93,23 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &TokenArgs) -> Result<u8, Co
     let client = connect::require(cluster)?;
     connect::runtime()?.block_on(async {
         match &arguments.command {
-            TokenCommand::Create { name, role, namespace, valid, ssh_key } => {
+            TokenCommand::Create { name, role, namespace, ttl, ssh_key } => {
                 let (token, proof) = new_token(&client).await?;
                 let request = UserTokenRequest {
                     name: name.clone(),
                     token: proof,
                     role: *role,
                     namespaces: namespace.iter().cloned().collect(),
-                    valid: Some(*valid),
+                    valid: Some(*ttl),
                     ssh_keys: read_ssh_keys(ssh_key)?,
                 };
                 let tokens = client.create_token(&request).await?;
                 output::line(&token.reveal())?;
                 print_expiry(&tokens, name, token.id());
             }
-            TokenCommand::Rotate { name, overlap, valid } => {
+            TokenCommand::Rotate { name, overlap, ttl } => {
                 let (token, proof) = new_token(&client).await?;
-                let request = UserTokenRotation { token: proof, overlap: *overlap, valid: Some(*valid) };
+                let request = UserTokenRotation { token: proof, overlap: *overlap, valid: Some(*ttl) };
                 let tokens = client.rotate_token(name, &request).await?;
                 output::line(&token.reveal())?;
                 print_expiry(&tokens, name, token.id());

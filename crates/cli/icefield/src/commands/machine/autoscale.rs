@@ -48,10 +48,10 @@ pub(crate) struct AutoscaleArgs {
     min: u32,
     /// The time for which a machine stays after it was last needed
     #[arg(long, value_name = "TIME", default_value = "10m")]
-    hold: Millis,
+    scale_down_delay: Millis,
     /// The time that a machine takes to join, until one was measured
     #[arg(long, value_name = "TIME", default_value = "5m")]
-    lead: Millis,
+    startup_time: Millis,
 }
 
 struct PoolScaler<'a> {
@@ -115,7 +115,7 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &AutoscaleArgs) -> Result<()
 
 impl PoolScaler<'_> {
     async fn run(&mut self) {
-        let pause = (self.arguments.hold.duration() / 4).clamp(Duration::from_secs(1), Duration::from_secs(10));
+        let pause = (self.arguments.scale_down_delay.duration() / 4).clamp(Duration::from_secs(1), Duration::from_secs(10));
         let mut last_error = None;
         loop {
             let error = self.round().await.err().map(|error| error.text());
@@ -168,7 +168,7 @@ impl PoolScaler<'_> {
             let free: Vec<Name> = free.take((needed - has).min(AT_ONCE)).map(|node| node.name.clone()).collect();
             return self.start(free, needed).await;
         }
-        if needed < usable && self.needed_at.elapsed() >= self.arguments.hold.duration() {
+        if needed < usable && self.needed_at.elapsed() >= self.arguments.scale_down_delay.duration() {
             return self.drain_one(own, needed).await;
         }
         Ok(())
@@ -179,7 +179,7 @@ impl PoolScaler<'_> {
         let most = self.most(&spec)?;
         let now = connect::now();
         // A quarter more allows for the pause between rounds, and for a slower start.
-        let lead = self.measured_lead.map_or(self.arguments.lead, Millis::from) * 5 / 4;
+        let lead = self.measured_lead.map_or(self.arguments.startup_time, Millis::from) * 5 / 4;
         for (name, service) in spec.services.iter_mut().filter(|(_, service)| service.autoscale.is_some()) {
             service.replicas = expected_replicas(&self.client.forecast(name).await?, now, lead);
         }

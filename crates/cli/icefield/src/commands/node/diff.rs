@@ -1,4 +1,3 @@
-use icefield_client::Client;
 use clap::Args;
 use icefield_api::PastGeneration;
 use icefield_client::Client;

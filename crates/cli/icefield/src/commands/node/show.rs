@@ -6,7 +6,6 @@ use icefield_emit::{EmitError, Emitter, File, Target};
 use icefield_spec::{Name};
 
 use crate::commands::compile::{targets};
-use crate::args::{ClusterArgs};
 use crate::command_error::{CommandError};
 use crate::{connect, output};
 
