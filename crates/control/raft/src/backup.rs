@@ -86,7 +86,7 @@ pub fn restore(
     backup: &[u8],
     prepare: impl FnOnce(&mut State) -> Result<(), RestoreError>,
 ) -> Result<Restored, RestoreError> {
-    let (position, mut state) = snapshot::decode(backup).map_err(RestoreError::Damaged)?;
+    let (position, mut state) = snapshot::decode(backup).map_err(|error| RestoreError::Damaged(error.to_string()))?;
     state.check_supported().map_err(DirectoryError::from)?;
     let io = |source| DirectoryError::Io { path: disk.path(""), source };
     let names = disk.names().map_err(io)?;

@@ -80,7 +80,7 @@ pub enum GroupError {
 pub struct Group {
     pub(super) raft: Raft,
     log: Mutex<Option<LogStore>>,
-    shared: machine::Shared,
+    shared: state_machine::Shared,
     proposer: Proposer,
     confirmer: ReadBarrier,
     name: String,
@@ -119,7 +119,7 @@ impl Group {
         let log = LogStore::open(Arc::clone(&disk)).await?;
         let shared = machine.shared();
 
-        let raft_config = timings.raft_config().map_err(GroupError::Timings)?;
+        let raft_config = timings.raft_config().map_err(|error| GroupError::Timings(error.to_string()))?;
         let fresh = log.is_fresh().await.map_err(|error| unusable(error.to_string()))?;
         let contact = Arc::new(LeaderContact::new(timings));
         let group = label.group.as_str().into();
@@ -151,7 +151,7 @@ impl Group {
         tasks.spawn(watch_failure(raft.clone(), failure_sender));
         tasks.spawn(voters::promote(raft.clone(), shared.clone(), timings.heartbeat));
         let (full_sender, full) = watch::channel(None);
-        tasks.spawn(space::watch(name.clone(), Arc::clone(&disk), full_sender));
+        tasks.spawn(disk_space::watch(name.clone(), Arc::clone(&disk), full_sender));
         let probes = Arc::<Probes>::default();
         tasks.spawn(send_probes(label.number, network, leader.clone()));
         let flushed = log.flushed();
@@ -163,7 +163,7 @@ impl Group {
             stepping_down: steps_down,
         };
         tasks.spawn(step_down.run());
-        if let (Start::Form(founders), true) = (start, fresh) {
+        if fresh && let Start::Form(founders) = start {
             tasks.spawn(form(raft.clone(), founders, label.number, timings));
         }
         Ok(Self {

@@ -60,35 +60,52 @@ fn hash(first: &[u8], state: &[u8]) -> String {
     blake3::Hasher::new().update(first).update(b"\n").update(state).finalize().to_hex().to_string()
 }
 
-/// Decodes a snapshot. The error describes the damage.
-pub(super) fn decode(bytes: &[u8]) -> Result<(Position, State), String> {
+/// An error from decoding a snapshot.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum DecodeError {
+    #[error("missing header line")]
+    MissingHeader,
+    #[error("invalid header: {0}")]
+    InvalidHeader(serde_json::Error),
+    #[error("it has format {0}, written by a newer icefield")]
+    Newer(u64),
+    #[error(
+        "it was written by a development build from before the first release; restore it with that build, \
+         or create a new cluster and apply your files again"
+    )]
+    Unreleased,
+    #[error("missing hash line")]
+    MissingHash,
+    #[error("its content does not match its hash")]
+    HashMismatch,
+    #[error("invalid state: {0}")]
+    InvalidState(serde_json::Error),
+}
+
+/// Decodes a snapshot and verifies its hash.
+pub(super) fn decode(bytes: &[u8]) -> Result<(Position, State), DecodeError> {
     let (header, state) = split(bytes)?;
-    let state = serde_json::from_slice(state).map_err(|error| format!("its content: {error}"))?;
+    let state = serde_json::from_slice(state).map_err(DecodeError::InvalidState)?;
     Ok((header.position(), state))
 }
 
 /// Decodes a snapshot's first line and checks the hash, without parsing the state.
-pub(super) fn decode_position(bytes: &[u8]) -> Result<Position, String> {
+pub(super) fn decode_position(bytes: &[u8]) -> Result<Position, DecodeError> {
     split(bytes).map(|(header, _)| header.position())
 }
 
-fn split(bytes: &[u8]) -> Result<(Header, &[u8]), String> {
-    let (first, rest) = line(bytes).ok_or("it has no first line")?;
-    let malformed = |error| format!("its first line: {error}");
-    let header = serde_json::from_slice(first).map_err(malformed)?;
+fn split(bytes: &[u8]) -> Result<(Header, &[u8]), DecodeError> {
+    let (first, rest) = line(bytes).ok_or(DecodeError::MissingHeader)?;
+    let header = serde_json::from_slice(first).map_err(DecodeError::InvalidHeader)?;
     match mismatch(&header, FORMAT_VERSION) {
-        Some(Mismatch::Newer(found)) => return Err(format!("it has format {found}, written by a newer icefield")),
-        Some(Mismatch::Unreleased) => {
-            let reason = "it was written by a development build from before the first release; restore it with that build, \
-                or create a new cluster and apply your files again";
-            return Err(reason.into());
-        }
+        Some(Mismatch::Newer(found)) => return Err(DecodeError::Newer(found)),
+        Some(Mismatch::Unreleased) => return Err(DecodeError::Unreleased),
         None => {}
     }
-    let header = serde_json::from_value(header).map_err(malformed)?;
-    let (second_line, state) = line(rest).ok_or("it has no second line")?;
+    let header = serde_json::from_value(header).map_err(DecodeError::InvalidHeader)?;
+    let (second_line, state) = line(rest).ok_or(DecodeError::MissingHash)?;
     if hash(first, state).as_bytes() != second_line {
-        return Err("its content does not match its hash".into());
+        return Err(DecodeError::HashMismatch);
     }
     Ok((header, state))
 }
@@ -166,7 +183,7 @@ impl SnapshotFile {
         let bytes = self.read().map_err(|source| DirectoryError::Io { path: self.path(), source })?;
         match bytes {
             Some(bytes) => {
-                let damaged = |reason| DirectoryError::Damaged { path: self.path(), reason };
+                let damaged = |error: DecodeError| DirectoryError::Damaged { path: self.path(), reason: error.to_string() };
                 let (position, state) = decode(&bytes).map_err(damaged)?;
                 state.check_supported()?;
                 *self.applied.lock() = position.applied;
@@ -203,7 +220,7 @@ mod tests {
 
     #[test]
     fn a_snapshot_of_another_format_is_refused() {
-        let error = |header: &str| decode(format!("{header}\n\n{{}}").as_bytes()).unwrap_err();
+        let error = |header: &str| decode(format!("{header}\n\n{{}}").as_bytes()).unwrap_err().to_string();
         assert!(error(r#"{"format":1}"#).contains("before the first release"));
         assert!(error(r#"{"format":5}"#).contains("before the first release"));
         assert!(error(r#"{"format_version":2}"#).contains("newer icefield"));

@@ -47,7 +47,7 @@ impl Timings {
         Self { heartbeat, lease, election, leader_timeout: usual.leader_timeout.max(lease * 2), ..usual }
     }
 
-    pub(super) fn raft_config(&self) -> Result<openraft::Config, String> {
+    pub(super) fn raft_config(&self) -> Result<openraft::Config, openraft::ConfigError> {
         let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         openraft::Config {
             cluster_name: "icefield".into(),
@@ -67,6 +67,5 @@ impl Timings {
             ..openraft::Config::default()
         }
         .validate()
-        .map_err(|error| error.to_string())
     }
 }

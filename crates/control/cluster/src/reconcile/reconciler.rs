@@ -91,7 +91,7 @@ impl Reconciler {
         now: Timestamp,
     ) -> Vec<Command> {
         health::judge(state, seen, config, now);
-        troubles::judge(state, seen, now);
+        conditions::judge(state, seen, now);
         seen.loads.follow(state, now);
         seen.spread_rounds.advance(state, now);
         let (mut commands, placing) = self.decide(state, seen, config, now);
@@ -169,7 +169,7 @@ impl Reconciler {
         let mut leases = leases::due(state, seen, config, now);
         leases.extend(holders::due(state, seen, config, now));
         leases.extend(upgrade::due(state, seen));
-        leases.extend(troubles::due(state, seen, now));
+        leases.extend(conditions::due(state, seen, now));
         leases.extend(clocks::due(state, seen, now));
         leases.extend(moves::due(state, seen, now));
         leases.extend(sizes::after_kills(state, seen, now));

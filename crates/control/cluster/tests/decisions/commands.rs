@@ -228,7 +228,7 @@ proptest! {
                 }
                 None => prop_assert_ne!(&applied, &Applied::KeyReused),
             }
-            if let Some(key) = key.filter(|_| !matches!(applied, Applied::Outdated(_))) {
+            if let Some(key) = key && !matches!(applied, Applied::Outdated(_)) {
                 answered.insert(key, (text, applied.clone()));
             }
             match applied {

@@ -3,6 +3,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::Change;
+use super::error::Corruption;
 use super::record::Record;
 use crate::disk::DiskFile;
 use crate::types::{LogId, Vote};
@@ -42,17 +43,17 @@ pub(super) struct EntryLocation {
 
 impl Contents {
     /// Applies a record from the file with the number `file`.
-    pub(super) fn take(&mut self, record: Record, file: u64) -> Result<(), String> {
+    pub(super) fn take(&mut self, record: Record, file: u64) -> Result<(), Corruption> {
         match record {
             Record::Entry { index, place } => {
                 let end = self.first + self.entries.len() as u64;
                 if self.entries.is_empty() {
                     self.first = index;
                 } else if index != end {
-                    return Err(format!("entry {index} comes after entry {}", end - 1));
+                    return Err(Corruption::EntryOutOfOrder { index, previous: end - 1 });
                 }
                 let number =
-                    |place: usize| u32::try_from(place).map_err(|_| format!("entry {index} is too far behind"));
+                    |place: usize| u32::try_from(place).map_err(|_| Corruption::OffsetOverflow(index));
                 let at = number(place.start)?;
                 let length = number(place.len())?;
                 self.entries.push_back(Place { file, at, length });
@@ -75,12 +76,12 @@ impl Contents {
     }
 
     /// Checks that the entries follow the purged ones without a gap.
-    pub(super) fn check(&self) -> Result<(), String> {
+    pub(super) fn check(&self) -> Result<(), Corruption> {
         let expected = self.purged.map_or(0, |purged| purged.index + 1);
         match self.entries.is_empty() || self.first <= expected.max(1) {
             true => Ok(()),
             false => {
-                Err(format!("its entries begin with {}, though only those before {expected} were purged", self.first))
+                Err(Corruption::MissingEntries { first: self.first, expected })
             }
         }
     }

@@ -1,6 +1,6 @@
 use std::ops::Range;
 
-use super::error::LogError;
+use super::error::{Corruption, LogError};
 
 /// The first bytes of every frame.
 const MAGIC: [u8; 4] = *b"ifr1";
@@ -67,7 +67,7 @@ impl Frame {
     /// the number of the first frame, if it is known.
     ///
     /// It is an error if valid frames follow after that place: then the missing frame was not the last write.
-    pub(super) fn scan(bytes: &[u8], first: Option<u64>) -> Result<Vec<Self>, String> {
+    pub(super) fn scan(bytes: &[u8], first: Option<u64>) -> Result<Vec<Self>, Corruption> {
         let mut frames: Vec<Self> = Vec::new();
         let mut at = 0;
         let mut next = first;
@@ -82,7 +82,7 @@ impl Frame {
         let later =
             (at..bytes.len()).step_by(ALIGN).find_map(|at| Self::parse(bytes, at).filter(|it| it.number >= next));
         match later {
-            Some(later) => Err(format!("write {next} is damaged or missing, though write {} is there", later.number)),
+            Some(later) => Err(Corruption::MissingWrite { missing: next, found: later.number }),
             None => Ok(frames),
         }
     }
@@ -113,7 +113,7 @@ mod tests {
     }
 
     fn numbers(bytes: &[u8], first: Option<u64>) -> Result<Vec<u64>, String> {
-        Ok(Frame::scan(bytes, first)?.iter().map(|frame| frame.number).collect())
+        Ok(Frame::scan(bytes, first).map_err(|error| error.to_string())?.iter().map(|frame| frame.number).collect())
     }
 
     #[test]

@@ -180,9 +180,9 @@ fn verified_json(bytes: &[u8]) -> Option<&[u8]> {
 }
 
 fn read(found: &EntryLocation) -> Result<Entry, LogError> {
-    let damaged = |reason: String| LogError::Damaged { file: name(found.number), reason };
+    let damaged = |reason| LogError::Damaged { file: name(found.number), reason };
     let mut bytes = vec![0; found.length];
     found.file.read_at(found.at, &mut bytes)?;
-    let json = verified_json(&bytes).ok_or_else(|| damaged("an entry does not match its hash".into()))?;
-    serde_json::from_slice(json).map_err(|error| damaged(error.to_string()))
+    let json = verified_json(&bytes).ok_or_else(|| damaged(error::Corruption::HashMismatch))?;
+    serde_json::from_slice(json).map_err(|error| damaged(error.into()))
 }

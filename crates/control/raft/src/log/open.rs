@@ -4,7 +4,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::contents::Contents;
-use super::error::LogError;
+use super::error::{Corruption, LogError};
 use super::frame::Frame;
 use super::tail::{LastFile, Tail};
 use super::{LogFiles, mark, name, numbers, record};
@@ -39,7 +39,7 @@ fn read(disk: &dyn Disk) -> Result<(Contents, Tail), LogError> {
     let numbers = numbers(disk)?;
     for number in &numbers {
         let is_first = tail.file.is_none();
-        let damaged = |reason: String| LogError::Damaged { file: name(*number), reason };
+        let damaged = |reason| LogError::Damaged { file: name(*number), reason };
         let bytes = disk.read(&name(*number))?.unwrap_or_default();
         let frames = Frame::scan(&bytes, (!is_first).then_some(tail.next)).map_err(damaged)?;
         let Some(last) = frames.last() else {
@@ -48,12 +48,12 @@ fn read(disk: &dyn Disk) -> Result<(Contents, Tail), LogError> {
                 disk.remove(&name(*number))?;
                 break;
             }
-            return Err(damaged(if bytes.is_empty() { "it is empty" } else { "it cannot be read as a log" }.into()));
+            return Err(damaged(if bytes.is_empty() { Corruption::EmptyFile } else { Corruption::NotALog }));
         };
         if let Some(before) = &tail.file
             && before.number + 1 != *number
         {
-            return Err(damaged(format!("the one before, {}, is missing", name(number - 1))));
+            return Err(damaged(Corruption::MissingPreviousFile(name(number - 1))));
         }
         for frame in &frames {
             let take = |record| contents.take(record, *number);
@@ -71,12 +71,12 @@ fn read(disk: &dyn Disk) -> Result<(Contents, Tail), LogError> {
     let damaged = |reason| LogError::Damaged { file: file.clone(), reason };
     contents.check().map_err(damaged)?;
     if tail.file.is_none() && mark::is_set(disk)? {
-        return Err(damaged("it is missing".into()));
+        return Err(damaged(Corruption::MissingFile));
     }
     match mark::get(disk)? {
         Some(marked) if marked >= tail.next => {
             let last = tail.next - 1;
-            Err(damaged(format!("it ends with write {last}, though write {marked} was made and acknowledged")))
+            Err(damaged(Corruption::LostWrites { last, marked }))
         }
         _ => Ok((contents, tail)),
     }

@@ -3,7 +3,7 @@ use std::ops::Range;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::error::LogError;
+use super::error::{Corruption, LogError};
 use super::{Change, HASH_SIZE};
 use crate::types::{LogId, Vote};
 
@@ -81,14 +81,14 @@ fn record(
 pub(super) fn read(
     body: &[u8],
     place: usize,
-    mut each: impl FnMut(Record) -> Result<(), String>,
-) -> Result<(), String> {
+    mut each: impl FnMut(Record) -> Result<(), Corruption>,
+) -> Result<(), Corruption> {
     let mut rest = body;
     while let Some((head, behind)) = rest.split_first_chunk::<HEAD>() {
         let length = u32::from_le_bytes([head[1], head[2], head[3], head[4]]) as usize;
         let start = place + body.len() - behind.len();
         let content;
-        (content, rest) = behind.split_at_checked(length).ok_or("a record is not whole")?;
+        (content, rest) = behind.split_at_checked(length).ok_or(Corruption::TruncatedRecord)?;
         each(match head[0] {
             ENTRY if length >= 8 + HASH_SIZE => {
                 Record::Entry { index: number(content)?, place: start + 8..start + length }
@@ -97,16 +97,16 @@ pub(super) fn read(
             PURGE => Record::Purge(value(content)?),
             VOTE => Record::Vote(value(content)?),
             COMMITTED => Record::Committed(value(content)?),
-            kind => return Err(format!("a record of the unknown kind {kind}")),
+            kind => return Err(Corruption::UnknownRecordKind(kind)),
         })?;
     }
-    if rest.is_empty() { Ok(()) } else { Err("a record is not whole".to_owned()) }
+    if rest.is_empty() { Ok(()) } else { Err(Corruption::TruncatedRecord) }
 }
 
-fn number(content: &[u8]) -> Result<u64, String> {
-    content.first_chunk().map(|number| u64::from_le_bytes(*number)).ok_or_else(|| "a number is not whole".to_owned())
+fn number(content: &[u8]) -> Result<u64, Corruption> {
+    content.first_chunk().map(|number| u64::from_le_bytes(*number)).ok_or(Corruption::TruncatedRecord)
 }
 
-fn value<T: DeserializeOwned>(content: &[u8]) -> Result<T, String> {
-    serde_json::from_slice(content).map_err(|error| error.to_string())
+fn value<T: DeserializeOwned>(content: &[u8]) -> Result<T, Corruption> {
+    serde_json::from_slice(content).map_err(Corruption::Json)
 }

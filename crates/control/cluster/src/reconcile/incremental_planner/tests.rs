@@ -154,7 +154,9 @@ proptest! {
     /// It holds for an engine that gets every single change, and for one that gets several at once.
     #[test]
     fn decides_as_one_that_is_made_afresh(happenings in prop::collection::vec((happening(), any::<bool>()), 1..50)) {
-        let (mut sample, mut each, mut some) = (Sample::default(), IncrementalPlanner::default(), IncrementalPlanner::default());
+        let mut sample = Sample::default();
+        let mut each = IncrementalPlanner::default();
+        let mut some = IncrementalPlanner::default();
         for (happening, reported) in &happenings {
             happen(&mut sample, happening);
             if sample.state.spec.is_none() {

@@ -195,7 +195,7 @@ impl State {
                 Some(VolumeFault::SentTo(other)) => Some(other),
                 _ => (newest.epoch > record.epoch).then_some(&newest.node),
             };
-            if let (Some(newer), false) = (newer_on, choice.allow_outdated) {
+            if !choice.allow_outdated && let Some(newer) = newer_on {
                 return Err(VolumeRejection::Outdated { owner: owner(), node: node(), newer: newer.clone() });
             }
             let unit = self.spec.as_ref().and_then(|spec| declared_unit(spec, &choice.owner));
