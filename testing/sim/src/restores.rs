@@ -248,7 +248,7 @@ impl RestoreRun {
     }
 
     fn propose(&mut self, command: Command) -> bool {
-        !matches!(self.state.apply(self.state.version.next(), command), Applied::Refused(_))
+        !matches!(self.state.apply(self.state.version.next(), command), Applied::Rejected(_))
     }
 
     const fn time(&self) -> Timestamp {

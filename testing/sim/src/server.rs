@@ -246,7 +246,7 @@ impl Server {
     fn refusal(&self, error: ProposeError) -> Rejection {
         let leader = match &*self.group.leader().borrow() {
             Leader::Other(member) => Some(member.api.clone()),
-            Leader::Me(_) | Leader::Nobody => None,
+            Leader::Me(_) | Leader::Unknown => None,
         };
         Rejection { error, leader }
     }

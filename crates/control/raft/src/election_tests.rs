@@ -101,7 +101,7 @@ async fn a_follower_that_was_cut_off_knows_no_leader_meanwhile_and_does_not_unse
     let before = three.leader_of("a");
     three.delay("c", Duration::MAX);
     sleep(Duration::from_secs(3)).await;
-    assert_eq!(three.leader_of("c"), Leader::Nobody);
+    assert_eq!(three.leader_of("c"), Leader::Unknown);
     three.delay("c", Duration::ZERO);
     sleep(Duration::from_secs(2)).await;
     assert_eq!(three.leader_of("a"), before);
@@ -136,7 +136,7 @@ async fn a_leader_that_accepts_no_connections_is_replaced_within_fifteen_seconds
     three.links.lock().unreachable = Some("a");
     sleep(Duration::from_secs(15)).await;
     let after = NAMES.map(|name| three.leader_of(name));
-    assert!(matches!(after, [Leader::Nobody, Leader::Me(_), _] | [Leader::Nobody, _, Leader::Me(_)]), "{after:?}");
+    assert!(matches!(after, [Leader::Unknown, Leader::Me(_), _] | [Leader::Unknown, _, Leader::Me(_)]), "{after:?}");
     sleep(Duration::from_secs(30)).await;
     assert_eq!(NAMES.map(|name| three.leader_of(name)), after);
 }

@@ -140,7 +140,7 @@ impl Group {
         tasks.spawn(propose);
         let (confirmer, confirm) = ReadBarrier::new(raft.clone(), shared.clone());
         tasks.spawn(confirm);
-        let (leader_sender, leader) = watch::channel(Leader::Nobody);
+        let (leader_sender, leader) = watch::channel(Leader::Unknown);
         let (members_sender, members) = watch::channel(LogIndex::default());
         let watching =
             watch_leader(raft.clone(), Arc::clone(&addresses), contact.silence(), leader_sender, members_sender);
@@ -256,7 +256,7 @@ impl Group {
     pub async fn propose(&self, command: Command) -> Result<Applied, ProposeError> {
         self.check_space()?;
         if let Err(refusal) = self.state().await.check_required_version(&command) {
-            return Ok(Applied::Refused(refusal));
+            return Ok(Applied::Rejected(refusal));
         }
         self.proposer.propose(&self.with_clock_error(command.into())).await
     }
@@ -265,7 +265,7 @@ impl Group {
     pub async fn try_propose(&self, proposal: Proposal) -> Result<Applied, ProposeError> {
         self.check_space()?;
         if let Err(refusal) = self.state().await.check_required_version(&proposal.command) {
-            return Ok(Applied::Refused(refusal));
+            return Ok(Applied::Rejected(refusal));
         }
         self.proposer.try_propose(&self.with_clock_error(proposal)).await
     }

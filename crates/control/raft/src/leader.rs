@@ -40,9 +40,9 @@ pub(super) async fn watch_leader(
                 (ServerState::Leader, _) => Leader::Me(metrics.vote.leader_id().term),
                 (_, Some(other)) if other != metrics.id && !is_silent => {
                     let member = metrics.membership_config.membership().get_node(&other);
-                    member.map_or(Leader::Nobody, |member| Leader::Other(addresses.of(member)))
+                    member.map_or(Leader::Unknown, |member| Leader::Other(addresses.of(member)))
                 }
-                _ => Leader::Nobody,
+                _ => Leader::Unknown,
             }
         };
         leader.send_if_modified(|before| {
@@ -56,7 +56,7 @@ pub(super) async fn watch_leader(
             changed = is_silent.changed() => changed.is_ok(),
         };
         if !is_running {
-            leader.send_replace(Leader::Nobody);
+            leader.send_replace(Leader::Unknown);
             return;
         }
     }

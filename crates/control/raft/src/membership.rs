@@ -238,7 +238,7 @@ impl Group {
             RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => MembershipError::NotLeader,
             RaftError::APIError(ClientWriteError::ChangeMembershipError(
                 ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_),
-            )) => MembershipError::UnderWay,
+            )) => MembershipError::InProgress,
             other => MembershipError::Failed(other.to_string()),
         })
     }

@@ -52,7 +52,7 @@ async fn a_command_stays_out_of_the_log_until_the_cluster_has_its_version() {
     let data = tempfile::tempdir().unwrap();
     let behind = leader_at(&data, current).await.unwrap();
     let [_, stored, _] = behind.progress();
-    let refused = Ok(Applied::Refused(Rejection::NeedsUpgrade { required, current }));
+    let refused = Ok(Applied::Rejected(Rejection::NeedsUpgrade { required, current }));
     assert_eq!(behind.propose(note()).await, refused);
     assert_eq!(behind.try_propose(note().into()).await, refused);
     assert_eq!(behind.progress()[1], stored);

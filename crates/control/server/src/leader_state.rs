@@ -251,7 +251,7 @@ impl LeaderState {
             match outcome {
                 Ok(Applied::Done(version)) if is_placement && number == 0 => reconciler.placed(version),
                 Ok(Applied::Done(_) | Applied::Unchanged(_)) => {}
-                Ok(refused @ (Applied::Refused(_) | Applied::Outdated(_) | Applied::KeyReused)) => {
+                Ok(refused @ (Applied::Rejected(_) | Applied::Outdated(_) | Applied::KeyReused)) => {
                     tracing::debug!(?refused, "a command was refused: the state has changed meanwhile");
                     return false;
                 }

@@ -36,7 +36,7 @@ pub fn allows(caller: &Caller, access: Access, node: Option<&str>) -> Result<(),
         return Ok(());
     }
     Err(match caller {
-        Caller::Nobody(reason) => Denied { code: ErrorCode::Unauthenticated, message: (*reason).to_owned() },
+        Caller::Anonymous(reason) => Denied { code: ErrorCode::Unauthenticated, message: (*reason).to_owned() },
         Caller::User { name, role, namespaces } => {
             let only = match namespaces.is_empty() {
                 true => String::new(),
@@ -74,7 +74,7 @@ mod tests {
     fn table() {
         let callers = [
             ("local", Caller::Local),
-            ("nobody", Caller::Nobody("the request has neither a token nor a certificate")),
+            ("nobody", Caller::Anonymous("the request has neither a token nor a certificate")),
             ("node n1", Caller::Node(name("n1"))),
             ("node n2", Caller::Node(name("n2"))),
             ("server", Caller::Server(name("s1"))),
@@ -99,7 +99,7 @@ mod tests {
         assert_eq!(denied.message, "this is for the role admin, and anna has the role viewer");
         let denied = allows(&user(Role::Deployer, &["shop"]), Access::DeployerOfAll, None).unwrap_err();
         assert!(denied.message.ends_with("anna has the role deployer for the namespaces shop"), "{}", denied.message);
-        let denied = allows(&Caller::Nobody("this token has ended"), Access::Viewer, None).unwrap_err();
+        let denied = allows(&Caller::Anonymous("this token has ended"), Access::Viewer, None).unwrap_err();
         assert_eq!(denied.code, ErrorCode::Unauthenticated);
         assert_eq!(denied.message, "this token has ended");
     }

@@ -66,7 +66,7 @@ pub(crate) fn assignment(node: &str, version: &str) -> Assignment {
 /// Returns the words of the refusal that a command must have met with.
 pub(crate) fn refusal(applied: Applied) -> String {
     match applied {
-        Applied::Refused(refusal) => refusal.to_string(),
+        Applied::Rejected(refusal) => refusal.to_string(),
         other => panic!("it was not refused: {other:?}"),
     }
 }

@@ -258,7 +258,7 @@ fn a_person_steers_it() {
         let step = BaseStep::Steer { action };
         world.propose(Command::Base { at: world.time(), base: name("std"), to: None, seen: None, step })
     };
-    assert!(matches!(steer(&mut world, RolloutAction::Confirm), Applied::Refused(_)));
+    assert!(matches!(steer(&mut world, RolloutAction::Confirm), Applied::Rejected(_)));
     world.until(30_000, |world| world.state.bases["std"].rollout.phase == RolloutPhase::Held);
     world.run(30_000);
     assert_eq!(running(&world).len(), 2, "it waits for someone");
@@ -281,7 +281,7 @@ fn one_node_goes_back_alone_and_stays_there() {
     let back = |world: &mut World| {
         world.propose(Command::Node { at: world.time(), node: name("n1"), action: NodeAction::Rollback })
     };
-    assert_eq!(back(&mut world), Applied::Refused(NodeRejection::NoGoodSystem { node: name("n1") }.into()));
+    assert_eq!(back(&mut world), Applied::Rejected(NodeRejection::NoGoodSystem { node: name("n1") }.into()));
     world.apply(&fleet(2, "v2", update()));
     follow(&mut world, 1);
     assert!(matches!(back(&mut world), Applied::Done(_)));
@@ -402,6 +402,6 @@ fn a_step_that_was_decided_before_the_base_changed_is_refused() {
         world.propose(Command::Base { at: world.time(), base: name("std"), to: None, seen: Some(seen), step })
     };
     let refused = proceed(before);
-    assert!(matches!(refused, Applied::Refused(Rejection::Stale { seen, .. }) if seen == before), "{refused:?}");
+    assert!(matches!(refused, Applied::Rejected(Rejection::Stale { seen, .. }) if seen == before), "{refused:?}");
     assert!(matches!(proceed(StateVersion::new(u64::MAX)), Applied::Done(_)));
 }

@@ -76,7 +76,7 @@ fn a_removed_node_is_forgotten_until_its_agent_is_started_anew() {
     let services = [("web", service("v1", 2)), ("db", store("v1", 2))];
     let mut world = World::settled(&spec(2, &services));
     let number = world.state.nodes["n1"].generation;
-    assert!(matches!(ask(&mut world, "n1", NodeAction::Remove), Applied::Refused(_)));
+    assert!(matches!(ask(&mut world, "n1", NodeAction::Remove), Applied::Rejected(_)));
     ask(&mut world, "n1", NodeAction::ForceRemove);
     assert!(matches!(ask(&mut world, "n1", NodeAction::ForceRemove), Applied::Unchanged(_)));
     world.until(10_000, |world| world.state.placed.on_node("n2").count() == 3);

@@ -89,7 +89,7 @@ fn canaries_are_held_and_then_the_rest_follows() {
 #[test]
 fn canaries_that_wait_for_a_person_wait_as_long_as_it_takes() {
     let mut world = World::settled(&canary("v1", Share::Count(1), Wait::Confirm));
-    assert!(matches!(world.steer(RolloutAction::Confirm), Applied::Refused(_)));
+    assert!(matches!(world.steer(RolloutAction::Confirm), Applied::Rejected(_)));
     world.apply(&canary("v2", Share::Count(1), Wait::Confirm));
     world.until(20_000, |world| world.phase() == RolloutPhase::Held);
     world.run(100_000);
@@ -181,13 +181,13 @@ fn what_is_undone_goes_back_in_its_own_way() {
         (blue_green("v1", AT_ONCE, 0), blue_green("v2", AT_ONCE, 0)),
     ] {
         let mut world = World::settled(&one);
-        assert!(matches!(world.steer(RolloutAction::Undo), Applied::Refused(_)), "there is none before");
+        assert!(matches!(world.steer(RolloutAction::Undo), Applied::Rejected(_)), "there is none before");
         world.apply(&two);
         world.run(1_500);
         world.steer(RolloutAction::Undo);
         world.until(20_000, World::is_settled);
         assert_eq!((world.rollout(), world.revisions()), (RolloutState::RolledBack, only("v1")), "on the way");
-        assert!(matches!(world.steer(RolloutAction::Undo), Applied::Refused(_)), "it is there already");
+        assert!(matches!(world.steer(RolloutAction::Undo), Applied::Rejected(_)), "it is there already");
         // The undone version is tried again only if another one was applied in between.
         world.apply(&one);
         world.apply(&two);

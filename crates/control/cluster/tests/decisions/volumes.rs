@@ -56,7 +56,7 @@ fn step(world: &mut World, step: VolumeStep) -> Applied {
 
 #[track_caller]
 fn assert_refused(applied: Applied, reason: &str) {
-    assert!(matches!(&applied, Applied::Refused(refusal) if refusal.to_string().contains(reason)), "{applied:?}");
+    assert!(matches!(&applied, Applied::Rejected(refusal) if refusal.to_string().contains(reason)), "{applied:?}");
 }
 
 #[track_caller]
@@ -81,7 +81,7 @@ fn a_replica_waits_for_an_undeclared_node_until_its_data_is_released() {
     world.until(20_000, World::is_settled);
     assert_eq!(data_of(&world, "web/1"), before);
     let release = || VolumeStep::Release { owner: "web/1".parse().unwrap() };
-    assert!(matches!(step(&mut world, release()), Applied::Refused(_)), "it is in service");
+    assert!(matches!(step(&mut world, release()), Applied::Rejected(_)), "it is in service");
 
     world.apply(&without);
     world.run(5_000);
@@ -182,7 +182,7 @@ fn a_restore_from_before_a_database_neither_stops_nor_replaces_it() {
     world.run(20_000);
     assert_eq!(world.healthy("web"), 1);
     assert_condition(&world, &format!("icefield volume use web/0 {home}"));
-    assert!(matches!(step(&mut world, VolumeStep::Resume { unplanned: Vec::new() }), Applied::Refused(_)));
+    assert!(matches!(step(&mut world, VolumeStep::Resume { unplanned: Vec::new() }), Applied::Rejected(_)));
 
     step(
         &mut world,

@@ -233,7 +233,7 @@ impl App {
     /// Returns the list of the servers for responses.
     pub(crate) fn servers(&self) -> view::Group {
         let leader = match &*self.group.leader().borrow() {
-            Leader::Nobody => None,
+            Leader::Unknown => None,
             Leader::Other(member) => Some(member.name.clone()),
             Leader::Me(_) => Some(self.group.name().to_owned()),
         };
@@ -289,7 +289,7 @@ impl App {
 pub(crate) fn settle(applied: Applied) -> Result<StateVersion, ApiError> {
     match applied {
         Applied::Done(version) | Applied::Unchanged(version) => Ok(version),
-        Applied::Refused(refusal) => Err(refusal.into()),
+        Applied::Rejected(refusal) => Err(refusal.into()),
         Applied::Outdated(Outdated::Spec(details)) => Err(outdated("another spec was put in force", details)),
         Applied::Outdated(Outdated::Basis) => Err(outdated("the nodes or the placement have changed", Vec::new())),
         Applied::KeyReused => Err(ApiError::new(

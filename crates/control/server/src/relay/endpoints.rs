@@ -103,7 +103,7 @@ pub(super) async fn keep(app: Arc<App>) {
             match &leader {
                 Leader::Me(_) => compute(&app, table).await,
                 Leader::Other(member) => copy(&app, member, table).await,
-                Leader::Nobody => std::future::pending().await,
+                Leader::Unknown => std::future::pending().await,
             }
         };
         tokio::select! {

@@ -75,7 +75,7 @@ impl Relay {
         // An agent without a response takes its server for dead and connects to another one, which only adds to the load.
         let answer = match longest_wait(app).await {
             Some(longest) => timeout(longest, answer).await.map_err(|_| match *app.group.leader().borrow() {
-                Leader::Nobody => ApiError::leaderless(&app.peer_reports.silent()),
+                Leader::Unknown => ApiError::leaderless(&app.peer_reports.silent()),
                 Leader::Me(_) | Leader::Other(_) => ApiError::overloaded("the leader is busy".to_owned()),
             })?,
             None => answer.await,
@@ -185,7 +185,7 @@ async fn send(app: &Arc<App>, http: &Http, leader: &Leader, batch: &mut RelayBat
                     ApiError::not_leader()
                 })
             }
-            Leader::Nobody => Err(ApiError::not_leader()),
+            Leader::Unknown => Err(ApiError::not_leader()),
         }
     };
     tokio::select! {

@@ -58,7 +58,7 @@ impl<A: ServerDiscovery> Search<A> {
     /// Returns true if there is no leader, or if this server leads and a majority has not answered it for a while.
     fn is_alone(&self) -> bool {
         match *self.group.leader().borrow() {
-            Leader::Nobody => true,
+            Leader::Unknown => true,
             Leader::Me(_) => self.group.since_quorum_ack().is_none_or(|ago| ago >= Self::LEADERLESS_TIMEOUT),
             Leader::Other(_) => false,
         }

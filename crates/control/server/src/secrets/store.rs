@@ -170,7 +170,7 @@ async fn act(group: &Group, vault: &SecretStore, http: &Http, clock: Clock) -> R
             registered.map(|_| true).map_err(|error| error.to_string())
         }
         (None, Some(step), _) => propose(group, clock, step).await,
-        (Some(_), _, Leader::Nobody) | (None, None, _) => Ok(false),
+        (Some(_), _, Leader::Unknown) | (None, None, _) => Ok(false),
     }
 }
 
@@ -305,7 +305,7 @@ mod tests {
         let refused =
             state.apply(StateVersion::new(99), Command::Secret { at: Timestamp::from_millis(1), step: without });
         assert!(
-            matches!(refused, icefield_cluster::Applied::Refused(_)),
+            matches!(refused, icefield_cluster::Applied::Rejected(_)),
             "the authority's key would be lost: {refused:?}"
         );
         done(&mut state, change);

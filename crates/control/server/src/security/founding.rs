@@ -106,7 +106,7 @@ impl PendingIdentity {
                 }
                 let key = vault.cluster_key(state)?.ok_or(VaultError::Closed)?;
                 let Bootstrap { authority, server, admin, token } = &**founding;
-                TrustStep::Found {
+                TrustStep::Bootstrap {
                     authority: key.seal_authority(authority)?.into(),
                     server: server.clone(),
                     admin: admin.clone(),
@@ -143,12 +143,12 @@ pub(crate) async fn write_down(
         };
         let is_last = matches!(command, Command::Trust { .. });
         match group.propose(command).await {
-            Ok(Applied::Refused(reason)) if is_last && !group.state().await.trust.is_empty() => {
+            Ok(Applied::Rejected(reason)) if is_last && !group.state().await.trust.is_empty() => {
                 // An earlier run has stored it before it crashed.
                 tracing::debug!(%reason, "the cluster has its authority already");
                 break;
             }
-            Ok(Applied::Refused(reason)) => tracing::debug!(%reason, "the cluster has no authority yet"),
+            Ok(Applied::Rejected(reason)) => tracing::debug!(%reason, "the cluster has no authority yet"),
             Ok(_) if is_last => break,
             Ok(_) => continue,
             Err(error) => tracing::debug!(%error, "the cluster has no authority yet"),

@@ -82,7 +82,7 @@ impl BaseView<'_> {
         let waits = member.report.is_some_and(|report| report.state == SystemState::NeedsReboot);
         match progress {
             _ if !waits => return None,
-            SwitchProgress::Asked { .. } => return Some(BaseStep::Drain { node: node() }),
+            SwitchProgress::Requested { .. } => return Some(BaseStep::Drain { node: node() }),
             SwitchProgress::Draining { .. } => {}
             SwitchProgress::MayReboot { .. } | SwitchProgress::Proven { .. } => return None,
         }
@@ -94,7 +94,7 @@ impl BaseView<'_> {
         let is_empty = is_draining
             && self.state.placed.on_node(member.node.as_str()).all(|(replica, _)| must_stay(replica))
             && self.seen.node(member.node.as_str()).is_some_and(|observed| observed.replicas.keys().all(must_stay));
-        is_empty.then(|| BaseStep::Permit { node: node() })
+        is_empty.then(|| BaseStep::AllowReboot { node: node() })
     }
 
     /// Returns the reason for which the rollout has failed on this node, if it has.
@@ -180,7 +180,7 @@ impl BaseView<'_> {
         let mut under_way = self.members.iter().filter(|member| member.progress == NodeProgress::UnderWay);
         let failed = under_way.find_map(|member| Some((member.node.clone(), self.failure(member)?)));
         match failed {
-            Some((node, reason)) => Some(BaseStep::Leave { node, reason }),
+            Some((node, reason)) => Some(BaseStep::Skip { node, reason }),
             None => self.advance(usize::MAX),
         }
     }

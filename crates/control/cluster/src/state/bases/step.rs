@@ -181,7 +181,7 @@ impl State {
         let event = match step {
             BaseStep::Advance { nodes } => return self.advance_nodes(at, name, nodes),
             BaseStep::Drain { node } => return self.drain_node(at, name, node),
-            BaseStep::Permit { node } => {
+            BaseStep::AllowReboot { node } => {
                 let asked = of(record, &node)?;
                 asked.progress = SwitchProgress::MayReboot { uncordon: asked.progress.uncordons() };
                 asked.since = at;
@@ -189,7 +189,7 @@ impl State {
                 return Ok(Effect::Basis);
             }
             BaseStep::Prove { node } => return self.prove_node(at, name, node),
-            BaseStep::Leave { node, reason } => return self.leave_node(at, name, node, &reason),
+            BaseStep::Skip { node, reason } => return self.leave_node(at, name, node, &reason),
             BaseStep::Reclaim { nodes } => {
                 record.nodes.retain(|node, asked| !(nodes.contains(node) && asked.progress.is_proven()));
                 let event = RolloutEvent::Retried { to: RolloutTarget::System(record.target.clone()) };
@@ -246,7 +246,7 @@ impl State {
                 // before.
                 asked: before.map_or(at, |before| at.max(before.asked + Millis::new(1))).max(record.rollout.started),
                 since: at,
-                progress: SwitchProgress::Asked { uncordon: before.is_some_and(|before| before.progress.uncordons()) },
+                progress: SwitchProgress::Requested { uncordon: before.is_some_and(|before| before.progress.uncordons()) },
                 held: false,
             };
             record.nodes.insert(node.clone(), asked);
@@ -254,7 +254,7 @@ impl State {
         record.rollout.stepped = at;
         let mut events = EventBatch::new(at);
         for node in &nodes {
-            events.add(system(node, SystemEvent::Asked { system: record.target.clone() }));
+            events.add(system(node, SystemEvent::Requested { system: record.target.clone() }));
         }
         self.refresh(&nodes);
         self.log_all(events);
@@ -300,7 +300,7 @@ impl State {
         {
             known.draining = false;
         }
-        self.log(at, system(&node, SystemEvent::Left { reason: reason.to_owned() }));
+        self.log(at, system(&node, SystemEvent::Skipped { reason: reason.to_owned() }));
         Ok(Effect::Basis)
     }
 
@@ -322,7 +322,7 @@ impl State {
             system: entry.system.clone(),
             asked: at.max(asked.asked + Millis::new(1)),
             since: at,
-            progress: SwitchProgress::Asked { uncordon: asked.progress.uncordons() },
+            progress: SwitchProgress::Requested { uncordon: asked.progress.uncordons() },
             held: true,
         };
         let event = SystemEvent::Returned { system: entry.system.clone(), base: base.clone() };

@@ -21,18 +21,18 @@ impl State {
         if let (Command::Declare { .. }, Some(author)) = (&command, &author)
             && let Err(refusal) = self.check_author(&command, author)
         {
-            return Applied::Refused(refusal.into());
+            return Applied::Rejected(refusal.into());
         }
         let (mut command, release) = match self.with_whole_spec(command) {
             Ok(whole) => whole,
-            Err(refusal) => return Applied::Refused(refusal.into()),
+            Err(refusal) => return Applied::Rejected(refusal.into()),
         };
         let before = self.before();
         let mut lasting = None;
         // The spec must be complete before it is compared with the one in force.
         if let Command::Apply { spec, .. } = &mut command {
             if let Err(same) = spec.with_namespaces() {
-                return Applied::Refused(SpecRejection::DuplicateName(same.0).into());
+                return Applied::Rejected(SpecRejection::DuplicateName(same.0).into());
             }
             lasting = Some(self.scales.lasting(spec));
             let everything = BTreeSet::new();
@@ -41,11 +41,11 @@ impl State {
             let declared = std::mem::replace(&mut **spec, empty);
             match self.complete(declared, namespaces, release.as_ref().map(|release| &release.stack.name)) {
                 Ok(complete) => **spec = complete.into_spec(),
-                Err(missing) => return Applied::Refused(SpecRejection::MissingSecrets(missing).into()),
+                Err(missing) => return Applied::Rejected(SpecRejection::MissingSecrets(missing).into()),
             }
             let is_rollback = release.as_ref().is_some_and(|release| release.stack.withdraws);
             if let Err(error) = self.check_volumes(spec, is_rollback) {
-                return Applied::Refused(SpecRejection::Volumes(error).into());
+                return Applied::Rejected(SpecRejection::Volumes(error).into());
             }
         }
         let last_event = self.last_event;
@@ -106,7 +106,7 @@ impl State {
             other => self.check_author(other, author),
         };
         if let Err(refusal) = allowed {
-            return Applied::Refused(refusal.into());
+            return Applied::Rejected(refusal.into());
         }
         let is_spec = matches!(command, Command::Apply { .. });
         let scaled = if let Command::Scale { service, .. } = &command { Some(service.clone()) } else { None };
@@ -186,7 +186,7 @@ impl State {
             }
         };
         match effect {
-            Err(refusal) => return Applied::Refused(refusal),
+            Err(refusal) => return Applied::Rejected(refusal),
             // Applying an unchanged spec returns the version at which it was first applied.
             Ok(Effect::Nothing) if is_spec => {
                 return Applied::Unchanged(self.history.back().map_or(self.version, |entry| entry.version));

@@ -163,8 +163,8 @@ mod tests {
     #[test]
     fn is_read_as_it_is_written() {
         let mut requests = Requests::default();
-        requests.remember(request(1, time(5)), Applied::Refused(Rejection::Spec(crate::state::SpecRejection::NoFleet)));
-        requests.remember(request(3, time(5)), Applied::Refused(Unknown::Spec.into()));
+        requests.remember(request(1, time(5)), Applied::Rejected(Rejection::Spec(crate::state::SpecRejection::NoFleet)));
+        requests.remember(request(3, time(5)), Applied::Rejected(Unknown::Spec.into()));
         requests.remember(request(2, time(90_000)), Applied::Unchanged(version(2)));
         let text = serde_json::to_string(&requests).unwrap();
         assert_eq!(serde_json::from_str::<Requests>(&text).unwrap(), requests);

@@ -87,7 +87,7 @@ mod tests {
             let command = Command::Node { at: time(1), node: name("n2"), action: icefield_api::NodeAction::Drain };
             Proposal { command, request: request(key), author: None, clock_error: None }
         };
-        let refused = Applied::Refused(Unknown::Node(name("n2")).into());
+        let refused = Applied::Rejected(Unknown::Node(name("n2")).into());
         assert_eq!(sample.command(drain("drain")), refused);
         sample.register("n2", "10.0.0.2");
         assert_eq!(sample.command(drain("drain")), refused);

@@ -11,7 +11,7 @@ use crate::state::specs::precondition::{span};
 #[serde(rename_all = "kebab-case")]
 pub enum NodeConditionEvent {
     /// The machine does not answer.
-    Silent,
+    Unreachable,
     /// The machine answers again.
     Answers {
         /// The time for which it was silent.
@@ -43,7 +43,7 @@ impl NodeConditionEvent {
     /// Describes a trouble that is recorded at `at`.
     pub(in crate::state) fn begun(trouble: &NodeCondition, at: Timestamp) -> Self {
         match &trouble.kind {
-            NodeConditionKind::Silent => Self::Silent,
+            NodeConditionKind::Silent => Self::Unreachable,
             NodeConditionKind::FullDisk(disk) => Self::FullDisk(disk.clone()),
             NodeConditionKind::OldCertificate { ends } => Self::OldCertificate { left: *ends - at },
             NodeConditionKind::RunawayClock { ppm } => Self::RunawayClock { ppm: *ppm },
@@ -62,7 +62,7 @@ impl NodeConditionEvent {
 
     pub(super) fn message(&self, machine: &Identity) -> String {
         match self {
-            Self::Silent => "does not answer".into(),
+            Self::Unreachable => "does not answer".into(),
             Self::Answers { after } => format!("answers again, after {}", span(*after)),
             Self::FullDisk(disk) => {
                 let until = match machine {

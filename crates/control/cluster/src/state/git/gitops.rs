@@ -95,7 +95,7 @@ mod tests {
         let request = FollowRequest { stack: None, follow: serde_json::from_value(follow).unwrap() };
         sample.done(Command::Follow { at: time(0), user: None, change: request });
         let mut works =
-            |at, step| !matches!(sample.command(Command::Round { at: time(at), step }), Applied::Refused(_));
+            |at, step| !matches!(sample.command(Command::Round { at: time(at), step }), Applied::Rejected(_));
         let claim = |turn| RoundStep::Claim { stack: None, turn };
         let report = |turn| {
             let outcome = FollowOutcome::InSync;

@@ -164,7 +164,7 @@ mod tests {
         let by = by.to_owned();
         let change = RepositoryChange { turn, step };
         match sample.command(Command::Repository { at: time(at), name, by, change }) {
-            Applied::Refused(refusal) => Err(refusal.to_string()),
+            Applied::Rejected(refusal) => Err(refusal.to_string()),
             _ => Ok(()),
         }
     }

@@ -82,6 +82,6 @@ mod tests {
     #[test]
     fn an_unknown_node_is_refused() {
         let mut sample = Sample::default();
-        assert_eq!(sample.command(lease("n9", true)), Applied::Refused(Unknown::Node(name("n9")).into()));
+        assert_eq!(sample.command(lease("n9", true)), Applied::Rejected(Unknown::Node(name("n9")).into()));
     }
 }

@@ -226,7 +226,7 @@ fn a_deployer_of_a_namespace_sets_its_secrets_alone() {
     let reason = refusal(by(set(&key, "db", "x"), "shop"));
     assert!(reason.starts_with("user fred may change secrets of the namespaces shop alone"), "{reason}");
     assert!(matches!(by(set(&key, "shop/db", "x"), "shop"), Applied::Done(_)));
-    assert!(matches!(by(remove("shop/db", false), "bank"), Applied::Refused(_)));
+    assert!(matches!(by(remove("shop/db", false), "bank"), Applied::Rejected(_)));
     let audit = serde_json::to_string(&sample.state.audit).unwrap();
     assert!(audit.contains("secret-set") && !audit.contains("sealed"), "{audit}");
 }
@@ -257,12 +257,12 @@ fn a_new_key_takes_over_all_of_a_moment_or_nothing() {
     };
     let early = change(&sample, 1);
     sample.done(set(&key, "late", "x"));
-    assert!(matches!(sample.command(early), Applied::Refused(_)), "one more was set meanwhile");
+    assert!(matches!(sample.command(early), Applied::Rejected(_)), "one more was set meanwhile");
     let change = change(&sample, 2);
     sample.done(change);
     let names: Vec<&String> = sample.state.secrets.servers.keys().collect();
     assert_eq!(names, ["s2"]);
     let (id, version) = sample.state.secrets.version(SecretVersion::new(1)).unwrap();
     assert_eq!(next.open(&id.to_string(), &version.sealed).unwrap().reveal(), b"hunter2");
-    assert!(matches!(sample.command(set(&key, "db", "x")), Applied::Refused(_)), "sealed with the key before");
+    assert!(matches!(sample.command(set(&key, "db", "x")), Applied::Rejected(_)), "sealed with the key before");
 }

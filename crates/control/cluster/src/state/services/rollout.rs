@@ -324,7 +324,7 @@ mod tests {
         assert_eq!(record.previous, Some(revision("a")));
         assert_eq!(record.units.len(), 2, "there is a way back to the revision before");
         assert_eq!(sample.last_message(), format!("rollout done: 2 replicas at revision {}", revision("b").short()));
-        assert!(matches!(try_step(&mut sample, "b", RolloutStep::Finish), Applied::Refused(_)));
+        assert!(matches!(try_step(&mut sample, "b", RolloutStep::Finish), Applied::Rejected(_)));
     }
 
     #[test]
@@ -376,7 +376,7 @@ mod tests {
     #[test]
     fn refuses_steps_that_no_longer_fit() {
         let mut sample = under_way();
-        assert!(matches!(try_step(&mut sample, "a", fail()), Applied::Refused(_)));
+        assert!(matches!(try_step(&mut sample, "a", fail()), Applied::Rejected(_)));
         let beyond = RolloutStep::Advance { indexes: vec![ReplicaIndex::new(2)] };
         assert_eq!(refusal(try_step(&mut sample, "b", beyond)), "web/2 is not declared");
         let unknown = Command::Rollout {
@@ -403,10 +403,10 @@ mod tests {
             Command::Rollout { at: time(50), service: name("web"), to: revision("b"), seen, step }
         };
         let basis = sample.state.services["web"].basis;
-        assert_eq!(sample.command(advance(seen)), Applied::Refused(Rejection::Stale { seen, basis }));
+        assert_eq!(sample.command(advance(seen)), Applied::Rejected(Rejection::Stale { seen, basis }));
         let seen = sample.state.version;
         assert!(matches!(sample.command(advance(seen)), Applied::Done(_)));
-        assert!(matches!(sample.command(advance(seen)), Applied::Refused(_)), "nor twice from the same");
+        assert!(matches!(sample.command(advance(seen)), Applied::Rejected(_)), "nor twice from the same");
     }
 
     #[test]

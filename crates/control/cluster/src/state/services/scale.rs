@@ -212,13 +212,13 @@ mod tests {
             sample.command(Proposal { command, request: None, author: Some(author), clock_error: None })
         };
         let scale = || Command::Scale { at: time(7), service: name("front/web"), replicas: Some(5) };
-        assert!(matches!(by("back", scale()), Applied::Refused(_)));
+        assert!(matches!(by("back", scale()), Applied::Rejected(_)));
         assert!(matches!(by("front", scale()), Applied::Done(_)));
         let apply = |spec: Spec| Command::Apply { at: time(8), spec: Box::new(spec), expect: None };
         assert!(matches!(by("back", apply(file("b"))), Applied::Done(_)));
         let mut other = file("b");
         other.services.get_mut("web").unwrap().replicas = 4;
-        assert!(matches!(by("back", apply(other)), Applied::Refused(_)));
+        assert!(matches!(by("back", apply(other)), Applied::Rejected(_)));
         assert_eq!(sample.state.spec.as_ref().unwrap().services["front/web"].replicas, 5);
         let reported: Vec<_> =
             sample.state.history.iter().map(|entry| (entry.by.as_deref(), entry.scaled_to)).collect();

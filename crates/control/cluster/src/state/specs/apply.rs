@@ -376,7 +376,7 @@ mod tests {
         let other = Spec { cluster: crate::state::sample::name("other"), ..web("a", 2) };
         let before = sample.state.clone();
         match sample.command(Command::Apply { at: time(9), spec: Box::new(other), expect: None }) {
-            Applied::Refused(refusal) => {
+            Applied::Rejected(refusal) => {
                 let cluster = name("test");
                 let declared = name("other");
                 assert_eq!(refusal, SpecRejection::OtherCluster { cluster, declared }.into());

@@ -142,19 +142,19 @@ pub enum TrustStep {
 impl State {
     /// Changes the CAs, machines or tokens.
     pub(in crate::state) fn trust_step(&mut self, at: Timestamp, step: TrustStep) -> Result<Effect, Rejection> {
-        if let TrustStep::Found { authority, .. } | TrustStep::Rotate { authority, .. } = &step
+        if let TrustStep::Bootstrap { authority, .. } | TrustStep::Rotate { authority, .. } = &step
             && self.secrets.key.as_ref().is_none_or(|key| key.id != authority.key.key)
         {
             return Err(SecretRejection::KeyReplaced.into());
         }
-        if let TrustStep::Enrol { token, request, chain, .. } = &step
+        if let TrustStep::Join { token, request, chain, .. } = &step
             && let Some(record) = self.trust.join_tokens.get(token).filter(|record| !record.has_served(*request))
             && let Some(grant) = &record.pool
         {
             self.check_member(&grant.pool.name, chain.identity())?;
         }
         // The labels of a machine that replaces another one may differ from those that replicas were placed by.
-        let relabels = matches!(&step, TrustStep::Enrol { chain, facts, .. }
+        let relabels = matches!(&step, TrustStep::Join { chain, facts, .. }
             if self.nodes.contains_key(chain.identity().name()) && self.facts(chain.identity().name()) != facts.as_ref());
         match Arc::make_mut(&mut self.trust).carry_out(at, step)? {
             StepOutcome::Unchanged => return Ok(Effect::Nothing),
@@ -177,12 +177,12 @@ enum StepOutcome {
 
 impl Trust {
     fn carry_out(&mut self, at: Timestamp, step: TrustStep) -> Result<StepOutcome, Rejection> {
-        if self.is_empty() && !matches!(step, TrustStep::Found { .. }) {
+        if self.is_empty() && !matches!(step, TrustStep::Bootstrap { .. }) {
             return Err(TrustRejection::NoCertificates.into());
         }
         let changed = |changed| if changed { StepOutcome::Changed } else { StepOutcome::Unchanged };
         let event = match step {
-            TrustStep::Found { authority, server, admin, token } => {
+            TrustStep::Bootstrap { authority, server, admin, token } => {
                 self.found(at, *authority, &server, admin, token)?;
                 TrustEvent::Founded
             }
@@ -196,7 +196,7 @@ impl Trust {
                 self.join_tokens.remove(&id).ok_or(Unknown::JoinToken(id))?;
                 TrustEvent::JoinTokenRevoked { id }
             }
-            TrustStep::Enrol { token, request, chain, facts } => {
+            TrustStep::Join { token, request, chain, facts } => {
                 let machine = chain.identity().clone();
                 if !self.enrol(at, token, request, chain, facts)? {
                     return Ok(StepOutcome::Unchanged);
@@ -210,7 +210,7 @@ impl Trust {
                 self.take_in(&chain, None, at);
                 TrustEvent::Adopted { machine: chain.identity().clone() }
             }
-            TrustStep::Told { identity, authority, bundle, key, renewal } => {
+            TrustStep::Report { identity, authority, bundle, key, renewal } => {
                 return Ok(changed(self.report(&identity, Report { authority, bundle, key, renewal })?));
             }
             TrustStep::Pin { identity, key } => return Ok(changed(self.pin(&identity, key))),

@@ -53,7 +53,7 @@ impl Cluster {
         let admin = name("admin");
         let secret = secret(&token, None);
         let authority = self.sealed(&authority);
-        self.done(TrustStep::Found { authority, server, admin, token: secret });
+        self.done(TrustStep::Bootstrap { authority, server, admin, token: secret });
         token
     }
 
@@ -115,7 +115,7 @@ impl Cluster {
         let token = self.join_token(JoinRole::Node, Some(text));
         let step = self.enrol(&token, text, node(text));
         self.done(step.clone());
-        let TrustStep::Enrol { chain, .. } = step else { panic!() };
+        let TrustStep::Join { chain, .. } = step else { panic!() };
         chain
     }
 
@@ -125,11 +125,11 @@ impl Cluster {
         let identity = shown.identity().clone();
         let authority = shown.authority();
         let key = shown.key();
-        TrustStep::Told { identity, authority, bundle: self.trust().mark.unwrap().bundle, key, renewal }
+        TrustStep::Report { identity, authority, bundle: self.trust().mark.unwrap().bundle, key, renewal }
     }
 
     fn enrol(&self, token: &JoinToken, request: &str, identity: Identity) -> TrustStep {
-        TrustStep::Enrol { token: token.id(), request: Revision::of(request), chain: self.chain(identity), facts: None }
+        TrustStep::Join { token: token.id(), request: Revision::of(request), chain: self.chain(identity), facts: None }
     }
 
     /// Applies the commands that the reconciler proposes. Returns true if it then proposes more.
@@ -171,7 +171,7 @@ fn a_join_token_is_good_once_for_what_it_says_and_for_a_time() {
     cluster.refused(step, "was revoked");
     let other = issue(&authority(), node("n3"), time(NOW));
     let token = cluster.join_token(JoinRole::Node, None);
-    let step = TrustStep::Enrol { token: token.id(), request: Revision::of("d"), chain: other, facts: None };
+    let step = TrustStep::Join { token: token.id(), request: Revision::of("d"), chain: other, facts: None };
     cluster.refused(step, "the authority was replaced");
 }
 
@@ -199,7 +199,7 @@ fn certificates_count_from_the_first_one_on() {
     assert!(!cluster.admits(&first) && !cluster.admits(&renewed));
     let again = cluster.renewal(&renewed, Some(&of_others));
     cluster.refused(again, "another machine has become");
-    let TrustStep::Enrol { chain: second, .. } = step else { panic!() };
+    let TrustStep::Join { chain: second, .. } = step else { panic!() };
     assert!(cluster.admits(&second));
     let revoked = |cluster: &Cluster, chain: &Chain| cluster.trust().revoked.contains(chain.identity(), chain.starts());
     assert!(
@@ -240,7 +240,7 @@ fn servers_reach_the_servers_of_the_cluster_alone() {
     let token = cluster.join_token(JoinRole::Server, None);
     let step = cluster.enrol(&token, "s2", Identity::Server(name("s2")));
     cluster.done(step.clone());
-    let TrustStep::Enrol { chain: s2, .. } = step else { panic!() };
+    let TrustStep::Join { chain: s2, .. } = step else { panic!() };
     let refuses = |cluster: &Cluster, members: &[&str], chain: &Chain| {
         let members: BTreeSet<String> = members.iter().map(|one| (*one).to_owned()).collect();
         cluster.trust().policy_of_servers(&members).check(&chain.certificates()[0]).is_err()
@@ -308,7 +308,7 @@ fn a_cluster_that_begins_anew_has_one_server_and_learns_keys_again() {
     let token = cluster.join_token(JoinRole::Server, None);
     let step = cluster.enrol(&token, "s2", Identity::Server(name("s2")));
     cluster.done(step.clone());
-    let TrustStep::Enrol { chain: s2, .. } = step else { panic!() };
+    let TrustStep::Join { chain: s2, .. } = step else { panic!() };
     cluster.now += Millis::new(1_000);
     let renewed = cluster.chain(node("n1"));
     assert!(!cluster.admits(&renewed));
@@ -325,7 +325,7 @@ fn a_rotation_waits_for_everyone_in_both_phases() {
     let token = cluster.join_token(JoinRole::Node, None);
     let step = cluster.enrol(&token, "n2", node("n2"));
     cluster.done(step.clone());
-    let TrustStep::Enrol { chain: n2, .. } = step else { panic!() };
+    let TrustStep::Join { chain: n2, .. } = step else { panic!() };
     cluster.done(TrustStep::Forget { identity: server });
     let old = cluster.trust().mark.unwrap();
     let next = authority();
@@ -380,7 +380,7 @@ fn no_debug_output_no_event_and_no_state_shows_a_secret() {
 fn a_cluster_without_certificates_has_nothing_of_it() {
     let mut sample = Sample::default();
     let step = TrustStep::Forget { identity: node("n1") };
-    let refused = Applied::Refused(TrustRejection::NoCertificates.into());
+    let refused = Applied::Rejected(TrustRejection::NoCertificates.into());
     assert_eq!(sample.command(Command::Trust { at: time(1), step }), refused);
     assert!(!serde_json::to_string(&sample.state).unwrap().contains("enrolled"));
 }

@@ -31,7 +31,7 @@ pub(crate) async fn front(app: Arc<App>, route: &Route, request: Request) -> Res
     let shows_nothing =
         peer(request.extensions()).presented == Credentials::Nothing && token(request.headers()).is_none();
     let authorization = request.headers().get(AUTHORIZATION).cloned();
-    let nobody = Caller::Nobody("the request has neither a token nor a certificate");
+    let nobody = Caller::Anonymous("the request has neither a token nor a certificate");
     let admitted = if shows_nothing { allows(&nobody, route.operation.access, None) } else { Ok(()) };
     let mut response = match admitted {
         Ok(()) => dispatch(&app, route, request).await,
@@ -151,7 +151,7 @@ fn authorise(app: &App, state: &Agreed, operation: &Operation, parts: &Parts) ->
 /// certificate claims.
 fn who(caller: &Caller, presented: &Credentials) -> String {
     match (caller, presented) {
-        (Caller::Nobody(_), Credentials::Certificate { identity, .. }) => format!("nobody (claims to be {identity})"),
+        (Caller::Anonymous(_), Credentials::Certificate { identity, .. }) => format!("nobody (claims to be {identity})"),
         _ => caller.to_string(),
     }
 }

@@ -123,7 +123,7 @@ impl LongRequest {
         let leader = self.app.group.leader().borrow().clone();
         match leader {
             Leader::Other(_) => true,
-            Leader::Nobody => false,
+            Leader::Unknown => false,
             Leader::Me(_) => tokio::time::timeout(Self::LOOK, self.app.state()).await.is_ok_and(|state| state.is_ok()),
         }
     }

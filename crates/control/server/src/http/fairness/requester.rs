@@ -34,7 +34,7 @@ impl Requester {
             Caller::Local | Caller::Server(_) => Self::Trusted,
             Caller::Node(name) => Self::Node(name),
             Caller::User { name, .. } => Self::User(name),
-            Caller::Nobody(_) => Self::Stranger(network(peer.from.parse().unwrap_or(Ipv4Addr::UNSPECIFIED.into()))),
+            Caller::Anonymous(_) => Self::Stranger(network(peer.from.parse().unwrap_or(Ipv4Addr::UNSPECIFIED.into()))),
         }
     }
 

@@ -47,7 +47,7 @@ pub(crate) async fn enrol(
         };
         record.allows(&identity).map_err(Rejection::from)?;
         let chain = issue(&app, &state, &request, &identity, (now, state.trust.first_start(&identity)))?;
-        let step = TrustStep::Enrol { token: token.id(), request: hash, chain: chain.clone(), facts };
+        let step = TrustStep::Join { token: token.id(), request: hash, chain: chain.clone(), facts };
         let author =
             Author { who: format!("join token {}", token.id()), subject: identity.to_string(), ..sender.author };
         let command = Command::Trust { at: now, step };
@@ -119,7 +119,7 @@ pub(crate) async fn renew(
         // Renewals of servers are written into the audit log. There are few of them, and a false server could do the
         // most harm. The renewals of thousands of nodes would push everything else out of the log.
         let author = (renewal.is_some() && matches!(identity, Identity::Server(_))).then_some(sender.author);
-        let step = TrustStep::Told { identity, authority, bundle: has, key, renewal };
+        let step = TrustStep::Report { identity, authority, bundle: has, key, renewal };
         let proposal = Proposal { command: Command::Trust { at: now, step }, request: None, author, clock_error: None };
         settle(app.group.try_propose(proposal).await?)?;
     }

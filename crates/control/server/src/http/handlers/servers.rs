@@ -187,7 +187,7 @@ impl From<MembershipError> for ApiError {
         let code = match &error {
             MembershipError::NotLeader => return Self::not_leader(),
             MembershipError::Unknown { .. } => ErrorCode::NotFound,
-            MembershipError::Failed(_) | MembershipError::UnderWay => ErrorCode::Unavailable,
+            MembershipError::Failed(_) | MembershipError::InProgress => ErrorCode::Unavailable,
             _ => ErrorCode::Conflict,
         };
         Self::new(code, error.to_string())

@@ -168,10 +168,10 @@ async fn leaders_answer(app: &Arc<App>, route: &Route, parts: &Parts, body: Byte
                     }
                 }
             }
-            Leader::Nobody => {}
+            Leader::Unknown => {}
         }
         // A new leader is tried at once. If the leader stays the same, it is tried again after a pause.
-        let pause = if leader.borrow().clone() == Leader::Nobody { until } else { Instant::now() + PAUSE };
+        let pause = if leader.borrow().clone() == Leader::Unknown { until } else { Instant::now() + PAUSE };
         tokio::select! {
             _ = leader.changed() => {}
             () = tokio::time::sleep_until(pause) => {}
@@ -195,7 +195,7 @@ async fn forward_until_replaced(
     let replaced = |leader: &Leader| match leader {
         Leader::Me(_) => true,
         Leader::Other(member) => member != to,
-        Leader::Nobody => false,
+        Leader::Unknown => false,
     };
     tokio::select! {
         response = Box::pin(forward::forward(app, to, operation, parts, body)) => response,

@@ -66,15 +66,15 @@ async fn own_answer(app: &Arc<App>, route: &Route, request: Request) -> Result<R
 
 async fn leaders_answer(app: &Arc<App>, route: &Route, request: Request) -> Result<Response, ApiError> {
     let mut leader = app.group.leader();
-    let known = leader.wait_for(|leader| *leader != Leader::Nobody);
+    let known = leader.wait_for(|leader| *leader != Leader::Unknown);
     let leader = match tokio::time::timeout(app.timings.leader_timeout, known).await {
         Ok(Ok(leader)) => leader.clone(),
-        Ok(Err(_)) | Err(_) => Leader::Nobody,
+        Ok(Err(_)) | Err(_) => Leader::Unknown,
     };
     match leader {
         Leader::Me(_) => Ok(guard(app, route, request).await),
         _ if request.headers().contains_key(FORWARDED) => Err(ApiError::not_leader()),
-        Leader::Nobody => Err(ApiError::leaderless(&app.peer_reports.silent())),
+        Leader::Unknown => Err(ApiError::leaderless(&app.peer_reports.silent())),
         Leader::Other(member) => {
             let (parts, body) = request.into_parts();
             let body = reqwest::Body::wrap_stream(body.into_data_stream());

@@ -78,7 +78,7 @@ pub(super) async fn watch_quorum(app: &Arc<App>) {
         sleep(Duration::from_secs(1)).await;
         let leader = app.group.leader().borrow().clone();
         let has_leader = match leader {
-            Leader::Nobody => false,
+            Leader::Unknown => false,
             Leader::Other(_) => true,
             Leader::Me(_) => app.group.since_quorum_ack().is_some_and(|ago| ago < NO_LEADER / 3),
         };
