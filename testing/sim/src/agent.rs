@@ -35,11 +35,11 @@ pub(crate) struct Agent {
 
 impl Agent {
     /// The time from one heartbeat to the next.
-    const EVERY: Duration = Duration::from_millis(250);
+    const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
     /// The timeout of a request.
     const REQUEST_TIMEOUT: Duration = Duration::from_millis(375);
     /// The pause before another server is asked.
-    const PAUSE: Duration = Duration::from_millis(20);
+    const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
     /// Creates the agent of a machine that has no work yet.
     pub(crate) fn new(node: Name, site: Site, named: Vec<String>, setup: Setup) -> Self {
@@ -83,19 +83,19 @@ impl Agent {
                             Some(other) => leader = Some(other),
                             None => current = any(&mut rng),
                         }
-                        sleep_until(sent + Self::PAUSE).await;
+                        sleep_until(sent + Self::RETRY_INTERVAL).await;
                         continue;
                     }
                     Err(_) => {
                         let known = self.servers().urls();
                         let next = known.iter().position(|url| *url == current).map_or(0, |at| at + 1);
                         current = known[next % known.len()].clone();
-                        sleep_until(sent + Self::PAUSE).await;
+                        sleep_until(sent + Self::RETRY_INTERVAL).await;
                         continue;
                     }
                 }
             }
-            sleep_until(sent + Self::EVERY).await;
+            sleep_until(sent + Self::HEARTBEAT_INTERVAL).await;
         }
     }
 

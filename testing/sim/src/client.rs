@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 use crate::declare::{BASES, SECRETS, SERVICES, SpecVariant, name, node_name, skeleton};
 use crate::history::History;
-use crate::hub::{Hub, NoAnswer};
+use crate::hub::{Hub, NoResponse};
 use crate::network::Site;
 use crate::rng::Rng;
 use crate::server::{Rejection, Server};
@@ -51,9 +51,9 @@ impl Client {
     /// The timeout of a request.
     const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
     /// The number of servers that are tried for one write.
-    const TRIES: usize = 6;
+    const MAX_ATTEMPTS: usize = 6;
     /// The pause before the next server is tried.
-    const PAUSE: Duration = Duration::from_millis(50);
+    const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
     /// Performs random actions until `over` is true.
     pub(crate) async fn run(mut self, over: Arc<AtomicBool>) {
@@ -89,14 +89,14 @@ impl Client {
     pub(crate) async fn settle(mut self) {
         // Earlier requests without a response may still take effect until a newer command is committed.
         while !self.change_node(0, NodeAction::Uncordon).await {
-            sleep(Self::PAUSE).await;
+            sleep(Self::RETRY_INTERVAL).await;
         }
         while !self.set_secrets().await {
-            sleep(Self::PAUSE).await;
+            sleep(Self::RETRY_INTERVAL).await;
         }
         for node in 0..self.nodes {
             while !self.change_node(node, NodeAction::Uncordon).await {
-                sleep(Self::PAUSE).await;
+                sleep(Self::RETRY_INTERVAL).await;
             }
         }
         loop {
@@ -105,7 +105,7 @@ impl Client {
             if self.apply(spec).await {
                 return;
             }
-            sleep(Self::PAUSE).await;
+            sleep(Self::RETRY_INTERVAL).await;
         }
     }
 
@@ -321,7 +321,7 @@ impl Client {
     /// Sends a command to one server after the other, as long as none can have applied it. The command gets the time of
     /// the server's clock.
     async fn write(&mut self, command: &Command) -> WriteResult {
-        for _ in 0..Self::TRIES {
+        for _ in 0..Self::MAX_ATTEMPTS {
             let command = command.clone();
             let handle = async move |server: Arc<Server>| {
                 let at = server.clock.now();
@@ -334,13 +334,13 @@ impl Client {
                     return WriteResult::Unknown;
                 }
                 Ok((Err(refusal), _)) => self.turn(Some(&refusal)),
-                Err(NoAnswer::Refused) => self.turn(None),
-                Err(NoAnswer::Lost) => {
+                Err(NoResponse::Refused) => self.turn(None),
+                Err(NoResponse::Lost) => {
                     self.turn(None);
                     return WriteResult::Unknown;
                 }
             }
-            sleep(Self::PAUSE).await;
+            sleep(Self::RETRY_INTERVAL).await;
         }
         WriteResult::Refused
     }

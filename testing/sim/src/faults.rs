@@ -140,14 +140,14 @@ async fn make(world: &Arc<World>, fault: Fault, lasts: Duration, mut rng: Rng) {
             links.iter().for_each(|(from, to)| hub.network.cut(*from, *to));
             let is_apart = |server: Site, agent: Site| side.contains(&server) != side.contains(&agent);
             report_unreachable(world, lasts, is_apart).await;
-            links.iter().for_each(|(from, to)| hub.network.mend(*from, *to));
+            links.iter().for_each(|(from, to)| hub.network.heal(*from, *to));
         }
         Fault::OneWay(from, to) => {
             hub.fault(kind, description);
             let to = world.member(to);
             hub.network.cut(from, to);
             sleep(lasts).await;
-            hub.network.mend(from, to);
+            hub.network.heal(from, to);
         }
         Fault::Stall(site) => {
             hub.fault(kind, description);

@@ -31,7 +31,7 @@ pub(crate) struct Hub {
 
 /// The reason why a request has no result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum NoAnswer {
+pub(crate) enum NoResponse {
     /// There is no server at this URL.
     Refused,
     /// No response came, so the request may have been carried out or not.
@@ -110,12 +110,12 @@ impl Hub {
         to: &str,
         patience: Duration,
         handle: impl FnOnce(Arc<Server>) -> F + Send + 'static,
-    ) -> Result<T, NoAnswer>
+    ) -> Result<T, NoResponse>
     where
         T: Send + 'static,
         F: Future<Output = T> + Send,
     {
-        let Some(to) = self.find(to) else { return Err(NoAnswer::Refused) };
+        let Some(to) = self.find(to) else { return Err(NoResponse::Refused) };
         let until = Instant::now() + patience;
         let (reply, answer) = oneshot::channel();
         let hub = Arc::clone(self);
@@ -125,7 +125,7 @@ impl Hub {
             }
             let Some(server) = hub.server(to) else {
                 if hub.network.carry(to, from).await {
-                    let _ = reply.send(Err(NoAnswer::Refused));
+                    let _ = reply.send(Err(NoResponse::Refused));
                 }
                 return;
             };
@@ -139,9 +139,9 @@ impl Hub {
             Ok(Ok(answer)) => answer,
             Ok(Err(_)) => {
                 sleep_until(until).await;
-                Err(NoAnswer::Lost)
+                Err(NoResponse::Lost)
             }
-            Err(_) => Err(NoAnswer::Lost),
+            Err(_) => Err(NoResponse::Lost),
         }
     }
 

@@ -90,7 +90,7 @@ impl Network {
     }
 
     /// Lets messages from one site to another through again.
-    pub(crate) fn mend(&self, from: Site, to: Site) {
+    pub(crate) fn heal(&self, from: Site, to: Site) {
         self.lock().cut.remove(&(from, to));
     }
 

@@ -40,7 +40,7 @@ pub(crate) struct Observer {
 
 impl Observer {
     /// Checks all invariants once.
-    pub(crate) async fn look(&mut self, world: &World, history: &History) {
+    pub(crate) async fn observe(&mut self, world: &World, history: &History) {
         let hub = &world.hub;
         for server in hub.running() {
             if let Leader::Me(term) = *server.group.leader().borrow() {
@@ -68,7 +68,7 @@ impl Observer {
             hub.check(availability::NAME, self.availability.check(newest));
             hub.check(versions::NAME, self.secret_versions.check(newest));
         }
-        self.look_at_systems(world);
+        self.observe_systems(world);
         let singletons = |agent: &Arc<crate::agent::Agent>| {
             let node = agent.node.clone();
             agent.singletons().into_iter().map(move |replica| (node.clone(), replica))
@@ -90,7 +90,7 @@ impl Observer {
     }
 
     /// Checks the invariants about the nodes' systems.
-    fn look_at_systems(&mut self, world: &World) {
+    fn observe_systems(&mut self, world: &World) {
         let hub = &world.hub;
         let now = world.hub.trace.elapsed();
         let Some(newest) = self.agreement.newest() else { return };

@@ -9,7 +9,7 @@ const WARM_UP: u64 = 250;
 /// The time from the start to the end of a version that crashes, in milliseconds.
 const CRASH_AFTER: u64 = 150;
 /// The time from the end of a process to its next start, in milliseconds.
-const PAUSE: u64 = 300;
+const RESTART_BACKOFF: u64 = 300;
 /// The run time of a process that runs once, in milliseconds.
 const RUN: u64 = 600;
 
@@ -100,7 +100,7 @@ impl Process {
             return;
         }
         match self.state {
-            ReplicaState::Failed if may && age >= PAUSE => {
+            ReplicaState::Failed if may && age >= RESTART_BACKOFF => {
                 self.restarts += 1;
                 self.turn(ReplicaState::Starting, now);
             }

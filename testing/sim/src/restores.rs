@@ -31,7 +31,7 @@ const STEP: u64 = 250;
 /// A replica has run without some of its writes, or does not run again once all faults are over. The text ends with the faults.
 pub fn run(seed: u64) -> Result<Vec<&'static str>, String> {
     let mut fleet = RestoreRun::new(Rng::new(seed, "restores"));
-    let Err(error) = fleet.endure() else { return Ok(fleet.faults) };
+    let Err(error) = fleet.run_faults() else { return Ok(fleet.faults) };
     let volumes = fleet.state.volumes.iter().map(|(owner, record)| format!("{owner}: {record:?}\n"));
     Err(format!("seed {seed}: {error}\n{}{:?}", volumes.collect::<String>(), fleet.faults))
 }
@@ -75,7 +75,7 @@ impl RestoreRun {
         }
     }
 
-    fn endure(&mut self) -> Result<(), String> {
+    fn run_faults(&mut self) -> Result<(), String> {
         self.apply(Spec { services: BTreeMap::new(), ..spec("v1", "data", 2) });
         self.pass(4)?;
         self.backups.push(self.state.clone());
@@ -173,7 +173,7 @@ impl RestoreRun {
         // The generations of a restored cluster follow from the time, which must pass those of the last restore.
         self.now += 24 * 3_600_000;
         self.state = self.backups[self.rng.below(self.backups.len())].clone();
-        self.state.begin_anew("s1", self.time());
+        self.state.reset_after_restore("s1", self.time());
         self.seen = Observations::new(self.time());
         self.reconciler = Reconciler::new();
         self.shared.deletions.clear();

@@ -22,7 +22,7 @@ use crate::server::server_name;
 use crate::world::World;
 
 /// The time between two checks of the invariants.
-const LOOK: Duration = Duration::from_millis(20);
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The time in which the cluster must converge after the last fault.
 const BOUND: Duration = Duration::from_secs(60);
@@ -172,8 +172,8 @@ impl Watch<'_> {
 
     /// Lets a moment pass. Returns true if all invariants still hold.
     async fn step(&mut self) -> bool {
-        sleep(LOOK).await;
-        self.observer.look(self.world, self.history).await;
+        sleep(CHECK_INTERVAL).await;
+        self.observer.observe(self.world, self.history).await;
         self.world.hub.failure().is_none()
     }
 }

@@ -93,7 +93,7 @@ impl System {
         now: u64,
     ) -> Power {
         if let Some((newest, wanted)) = newest.and_then(|newest| Some((newest, newest.config.nixos.as_ref()?))) {
-            self.take_up(wanted, newest.number, now);
+            self.apply_request(wanted, newest.number, now);
         }
         let Some(wanted) = self.wanted.clone() else { return Power::Stays };
         let is = |word: &str| wanted.path.as_str().ends_with(word);
@@ -118,14 +118,14 @@ impl System {
                 let is_planned =
                     |replica: &&ReplicaId| newest.is_some_and(|one| one.config.replicas.contains_key(*replica));
                 let serves = self.served.iter().filter(is_planned).all(|replica| healthy.contains(replica));
-                let does_well = in_contact && !is("bad") && serves;
-                self.well = if does_well { self.well.or(Some(now)) } else { None };
+                let is_healthy = in_contact && !is("bad") && serves;
+                self.well = if is_healthy { self.well.or(Some(now)) } else { None };
                 if self.well.is_some_and(|well| now.saturating_sub(well) >= wanted.healthy_for.get()) {
                     self.end(SystemState::Active, "", now);
                 } else if now >= self.deadline {
                     let unwell = self.served.iter().find(|replica| is_planned(replica) && !healthy.contains(*replica));
                     let unwell = unwell.map_or(String::new(), |replica| format!(": {replica} does not do well"));
-                    self.go_back(&format!("not confirmed in time{unwell}"), now);
+                    self.roll_back(&format!("not confirmed in time{unwell}"), now);
                 }
             }
             SystemState::RollingBack if age >= SWITCH => {
@@ -139,14 +139,14 @@ impl System {
     }
 
     /// Takes up a request. If the last change is not confirmed yet, it is undone first.
-    fn take_up(&mut self, wanted: &PlannedSystem, generation: GenerationNumber, now: u64) {
+    fn apply_request(&mut self, wanted: &PlannedSystem, generation: GenerationNumber, now: u64) {
         if let Some(current) = self.wanted.as_mut().filter(|current| current.asked == wanted.asked) {
             current.clone_from(wanted);
             return;
         }
         match self.state {
             SystemState::Switching | SystemState::Confirming => {
-                return self.go_back("another system was asked for", now);
+                return self.roll_back("another system was asked for", now);
             }
             SystemState::Rebooting | SystemState::RollingBack => return,
             _ => {}
@@ -164,7 +164,7 @@ impl System {
         self.well = None;
         match self.state {
             SystemState::Switching | SystemState::Confirming if self.tries >= TRIES => {
-                self.go_back("the machine was restarted too often before it was confirmed", now);
+                self.roll_back("the machine was restarted too often before it was confirmed", now);
             }
             SystemState::Rebooting => self.since = now.saturating_sub(RESTART),
             _ => self.since = now,
@@ -176,7 +176,7 @@ impl System {
     pub(crate) fn break_down(&mut self, now: u64) {
         match self.state {
             SystemState::Fetching | SystemState::NeedsReboot => self.end(SystemState::Failed, "it broke", now),
-            SystemState::Switching | SystemState::Confirming => self.go_back("it broke", now),
+            SystemState::Switching | SystemState::Confirming => self.roll_back("it broke", now),
             _ => {}
         }
     }
@@ -228,7 +228,7 @@ impl System {
         self.turn(SystemState::Confirming, now);
     }
 
-    fn go_back(&mut self, reason: &str, now: u64) {
+    fn roll_back(&mut self, reason: &str, now: u64) {
         self.message = reason.to_owned();
         self.turn(SystemState::RollingBack, now);
     }

@@ -123,7 +123,7 @@ impl World {
         let urls = members.iter().map(|server| (server_name(*server), self.hub.address(*server))).collect();
         members.into_iter().try_for_each(|member| {
             let server = self.hub.server(member).ok_or_else(|| format!("{} is down", server_name(member)))?;
-            votes::check(server.group.name(), &server.group.seats(), &urls)
+            votes::check(server.group.name(), &server.group.member_infos(), &urls)
         })
     }
 

@@ -26,7 +26,7 @@ struct Entry {
 
 impl EndpointCatalog {
     /// The number of deleted services that are remembered beyond the number of existing ones.
-    const GONE: usize = 1_000;
+    const MAX_TOMBSTONES: usize = 1_000;
 
     /// Creates an empty catalog for a leader whose term is `epoch`.
     pub fn new(epoch: u64) -> Self {
@@ -86,7 +86,7 @@ impl EndpointCatalog {
     /// Forgets deleted services once there are too many.
     fn forget(&mut self) {
         let there = self.services.values().filter(|entry| entry.endpoints.is_some()).count();
-        if self.services.len() > 2 * there + Self::GONE {
+        if self.services.len() > 2 * there + Self::MAX_TOMBSTONES {
             self.services.retain(|_, entry| entry.endpoints.is_some());
             let services = &self.services;
             self.by_index.retain(|_, names| {
@@ -198,7 +198,7 @@ mod tests {
     #[test]
     fn what_is_gone_is_not_remembered_for_ever() {
         let mut catalog = EndpointCatalog::new(1);
-        let early = (0..EndpointCatalog::GONE + 5).map(|n| (format!("job-{n}"), 0)).collect::<Vec<_>>();
+        let early = (0..EndpointCatalog::MAX_TOMBSTONES + 5).map(|n| (format!("job-{n}"), 0)).collect::<Vec<_>>();
         let early: Vec<(&str, u32)> = early.iter().map(|(name, count)| (name.as_str(), *count)).collect();
         catalog.update(None, list(&early), time(1));
         let mark = catalog.mark;

@@ -36,7 +36,7 @@ impl RateLimit {
     }
 
     /// Returns true if the limit is full again.
-    pub(crate) fn is_whole(&self, now: Timestamp) -> bool {
+    pub(crate) fn is_full(&self, now: Timestamp) -> bool {
         let missing = u64::from(self.rate.burst - self.left);
         now - self.since >= self.rate.refill * missing
     }
@@ -82,7 +82,7 @@ impl<K: Ord + Clone> RateLimits<K> {
     /// Returns true if an event is allowed for `key` at `now`, and counts it.
     pub fn take(&mut self, key: &K, now: Timestamp) -> bool {
         if self.begun.len() >= self.sweep_at && !self.begun.contains_key(key) {
-            self.begun.retain(|_, limit| !limit.is_whole(now));
+            self.begun.retain(|_, limit| !limit.is_full(now));
             self.sweep_at = 2 * self.begun.len();
         }
         self.begun.entry(key.clone()).or_insert_with(|| RateLimit::new(self.rate, now)).take(now)
@@ -104,7 +104,7 @@ mod tests {
         assert_eq!(taken(&mut limit, time(1_500)), 1);
         assert_eq!(taken(&mut limit, time(3_900)), 2);
         assert_eq!(taken(&mut limit, time(4_500)), 1, "a part of the time is not lost");
-        assert!(!limit.is_whole(time(7_499)) && limit.is_whole(time(7_500)));
+        assert!(!limit.is_full(time(7_499)) && limit.is_full(time(7_500)));
         assert_eq!(taken(&mut limit, Timestamp::MAX), 3);
         assert_eq!(taken(&mut limit, time(0)), 0, "a clock that goes back gives nothing");
     }

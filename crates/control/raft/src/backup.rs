@@ -48,7 +48,7 @@ pub struct Restored {
     /// The number of log entries that were taken over although this server does not know whether they were committed.
     pub unconfirmed: u64,
     /// True if the certificate authority was left out, so that the server creates a new one when it starts.
-    pub left_authority: bool,
+    pub orphaned_ca: bool,
 }
 
 /// The contents of a stopped server's directory.
@@ -96,13 +96,13 @@ pub fn restore(
     }
     let version = state.version;
     prepare(&mut state)?;
-    let left_authority = state.trust.left_authority();
-    if left_authority && names.iter().any(|name| name == "identity.pem") {
+    let orphaned_ca = state.trust.orphaned_ca();
+    if orphaned_ca && names.iter().any(|name| name == "identity.pem") {
         // The server would take this identity for one of the new cluster, but the old CA issued it.
         return Err(RestoreError::NotEmpty { path: disk.path("") });
     }
     write_new_group(disk, me, group, now, position.commands, state)?;
-    Ok(Restored { version, unconfirmed: 0, left_authority })
+    Ok(Restored { version, unconfirmed: 0, orphaned_ca })
 }
 
 /// Turns the directory of a server whose peers are gone for good into that of a new group with this server alone. `copy`
@@ -129,7 +129,7 @@ pub fn recover(
     // incomplete rest.
     disk.remove(LABEL).map_err(|source| io(&**disk, LABEL, source))?;
     write_new_group(disk, Member::new(server, api), group, now, commands, state)?;
-    Ok(Restored { version, unconfirmed, left_authority: false })
+    Ok(Restored { version, unconfirmed, orphaned_ca: false })
 }
 
 impl DirectoryContents {
@@ -194,7 +194,7 @@ fn write_new_group(
     commands: u64,
     mut state: State,
 ) -> Result<(), DirectoryError> {
-    state.begin_anew(&me.name, now);
+    state.reset_after_restore(&me.name, now);
     let label = Label::alone(&me.name, group);
     let applied = log_id(1, label.number, 1);
     let members = openraft::Membership::from(BTreeMap::from([(label.number, me)]));

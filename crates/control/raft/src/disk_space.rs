@@ -17,7 +17,7 @@ const RESUME_FREE: u64 = 24 << 20;
 const RESERVE: u64 = 8 << 20;
 
 /// The interval between two checks of the disk.
-const EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The error that a server's disk is nearly full.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -64,6 +64,6 @@ pub(super) async fn watch(server: String, disk: Arc<dyn Disk>, full: watch::Send
             Ok(Err(error)) => tracing::debug!(%error, "how full the disk is cannot be told"),
             Err(_) => return,
         }
-        tokio::time::sleep(EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -303,7 +303,7 @@ impl Group {
             self.check_space()?;
         }
         match rpc {
-            Rpc::Alive => return self.answer_alive(&body),
+            Rpc::Alive => return self.handle_alive(&body),
             Rpc::Removed => self.leave(),
             Rpc::Append | Rpc::PreVote | Rpc::Vote | Rpc::TransferLeader | Rpc::Snapshot => {}
         }

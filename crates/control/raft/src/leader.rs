@@ -12,7 +12,7 @@ use super::types::Raft;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Leader {
     /// There is no leader, or this server does not know it.
-    Nobody,
+    Unknown,
     /// Another server.
     Other(Member),
     /// This server, in this term.

@@ -37,7 +37,7 @@ pub enum MembershipError {
     NotLeader,
     /// Another membership change is still in progress.
     #[error("the servers are just being changed; try again in a moment")]
-    UnderWay,
+    InProgress,
     /// There already is a server of this name; the second value is its URL.
     #[error(
         "there is a server {0} at {1}; give the new one another name, or remove that one first (`icefield cluster member remove {0}`)"
@@ -72,34 +72,34 @@ pub enum MembershipError {
 
 impl Group {
     /// Returns the servers of the group with their current URLs, sorted by name.
-    pub fn seats(&self) -> Vec<MemberInfo> {
-        let mut seats = self.recorded_seats();
-        seats.iter_mut().for_each(|seat| seat.member = self.addresses.of(&seat.member));
-        seats
+    pub fn member_infos(&self) -> Vec<MemberInfo> {
+        let mut member_infos = self.recorded_members();
+        member_infos.iter_mut().for_each(|info| info.member = self.addresses.of(&info.member));
+        member_infos
     }
 
     /// Returns true if this server is a member, as far as it knows. A server that joins reads the log from its beginning, where a
     /// removed one may have its name, so only its number counts.
-    pub fn has_seat(&self) -> bool {
-        self.recorded_seats().iter().any(|seat| seat.number == self.number())
+    pub fn is_member(&self) -> bool {
+        self.recorded_members().iter().any(|info| info.number == self.number())
     }
 
     /// Returns the servers with the URLs in the group's membership, ignoring the URLs that this server was started
     /// with.
-    fn recorded_seats(&self) -> Vec<MemberInfo> {
+    fn recorded_members(&self) -> Vec<MemberInfo> {
         let metrics = self.raft.metrics();
         let membership = Arc::clone(&metrics.borrow_watched().membership_config);
         // During a change, both the old and the new voters must agree. Only a server that is in both sets counts as a
         // voter.
         let configs = membership.membership().get_joint_config();
-        let seat = |(number, member): (&u64, &Member)| MemberInfo {
+        let info = |(number, member): (&u64, &Member)| MemberInfo {
             number: *number,
             member: member.clone(),
             votes: configs.iter().all(|voters| voters.contains(number)),
         };
-        let mut seats: Vec<MemberInfo> = membership.nodes().map(seat).collect();
-        seats.sort_by(|a, b| a.member.name.cmp(&b.member.name));
-        seats
+        let mut member_infos: Vec<MemberInfo> = membership.nodes().map(info).collect();
+        member_infos.sort_by(|a, b| a.member.name.cmp(&b.member.name));
+        member_infos
     }
 
     /// Returns this server's URL in the group's membership, and true if that membership is committed; `None` if the
@@ -114,18 +114,18 @@ impl Group {
 
     /// Fails as [`Self::add`] would, and changes nothing. Returns the server's number if it was added already.
     pub fn check_addition(&self, member: &Member) -> Result<Option<u64>, MembershipError> {
-        let seats = self.seats();
-        if let Some(seat) = seats.iter().find(|seat| seat.member.name == member.name) {
+        let member_infos = self.member_infos();
+        if let Some(info) = member_infos.iter().find(|info| info.member.name == member.name) {
             // A server that was added but stopped before it could store its number asks again.
-            if !seat.votes && seat.member == *member {
-                return Ok(Some(seat.number));
+            if !info.votes && info.member == *member {
+                return Ok(Some(info.number));
             }
-            return Err(MembershipError::NameTaken(seat.member.name.clone(), seat.member.api.clone()));
+            return Err(MembershipError::NameTaken(info.member.name.clone(), info.member.api.clone()));
         }
         if let Some(replaced) = &member.replaces {
-            find(&seats, replaced)?;
-        } else if seats.len() >= MAX_SERVERS {
-            return Err(MembershipError::TooMany(seats.len()));
+            find(&member_infos, replaced)?;
+        } else if member_infos.len() >= MAX_SERVERS {
+            return Err(MembershipError::TooMany(member_infos.len()));
         }
         Ok(None)
     }
@@ -142,28 +142,28 @@ impl Group {
 
     /// Fails unless the group has a server of this name.
     pub fn check_member(&self, name: &str) -> Result<(), MembershipError> {
-        find(&self.seats(), name).map(drop)
+        find(&self.member_infos(), name).map(drop)
     }
 
     /// Records that a server is reached at another URL than before.
     pub async fn relocate(&self, name: &str, api: &str) -> Result<(), MembershipError> {
-        let seats = self.recorded_seats();
-        let seat = find(&seats, name)?;
-        if seat.member.api == api {
+        let member_infos = self.recorded_members();
+        let info = find(&member_infos, name)?;
+        if info.member.api == api {
             return Ok(());
         }
-        let member = Member { api: api.into(), ..seat.member.clone() };
-        self.change(ChangeMembers::SetNodes([(seat.number, member)].into())).await
+        let member = Member { api: api.into(), ..info.member.clone() };
+        self.change(ChangeMembers::SetNodes([(info.number, member)].into())).await
     }
 
     /// Fails as [`Self::remove`] would, and changes nothing. Returns the server's seat.
     pub async fn check_removal(&self, name: &str, force: bool) -> Result<MemberInfo, MembershipError> {
-        let seats = self.seats();
-        let seat = find(&seats, name)?;
-        if !seat.votes {
-            return Ok(seat.clone());
+        let member_infos = self.member_infos();
+        let info = find(&member_infos, name)?;
+        if !info.votes {
+            return Ok(info.clone());
         }
-        let left: Vec<&MemberInfo> = seats.iter().filter(|other| other.votes && other.number != seat.number).collect();
+        let left: Vec<&MemberInfo> = member_infos.iter().filter(|other| other.votes && other.number != info.number).collect();
         if left.is_empty() {
             return Err(MembershipError::Last(name.into()));
         }
@@ -174,22 +174,22 @@ impl Group {
                 return Err(MembershipError::NoQuorum { alive, needed });
             }
         }
-        Ok(seat.clone())
+        Ok(info.clone())
     }
 
     /// Removes a server. Unless `force` is true, this fails if too few of the remaining servers answer to form a
     /// majority.
     pub async fn remove(&self, name: &str, force: bool) -> Result<(), MembershipError> {
-        let seat = self.check_removal(name, force).await?;
-        if !seat.votes {
-            return self.change(ChangeMembers::RemoveNodes([seat.number].into())).await;
+        let info = self.check_removal(name, force).await?;
+        if !info.votes {
+            return self.change(ChangeMembers::RemoveNodes([info.number].into())).await;
         }
-        self.change(ChangeMembers::RemoveVoters([seat.number].into())).await?;
-        if seat.number != self.number() {
+        self.change(ChangeMembers::RemoveVoters([info.number].into())).await?;
+        if info.number != self.number() {
             // The removed server should know, if it is running. If the message is lost, the other servers still ignore
             // it.
             let message = Message {
-                to: seat.member.clone(),
+                to: info.member.clone(),
                 group: self.group_name().into(),
                 rpc: Rpc::Removed,
                 body: Vec::new(),
@@ -200,24 +200,24 @@ impl Group {
     }
 
     /// Returns the names of the servers that answer.
-    pub async fn alive(&self, seats: &[&MemberInfo]) -> Vec<String> {
-        let answers = self.ask_alive(seats).await;
-        seats.iter().zip(answers).filter_map(|(seat, answer)| answer.map(|_| seat.member.name.clone())).collect()
+    pub async fn alive(&self, member_infos: &[&MemberInfo]) -> Vec<String> {
+        let answers = self.probe_alive(member_infos).await;
+        member_infos.iter().zip(answers).filter_map(|(info, answer)| answer.map(|_| info.member.name.clone())).collect()
     }
 
     /// Asks all servers of the group for their condition; `None` stands for a server that does not answer.
-    pub async fn ask_all(&self) -> Vec<(MemberInfo, Option<ServerPresence>)> {
-        let seats = self.seats();
-        let answers = self.ask_alive(&seats.iter().collect::<Vec<_>>()).await;
-        seats.into_iter().zip(answers).collect()
+    pub async fn probe_all(&self) -> Vec<(MemberInfo, Option<ServerPresence>)> {
+        let member_infos = self.member_infos();
+        let answers = self.probe_alive(&member_infos.iter().collect::<Vec<_>>()).await;
+        member_infos.into_iter().zip(answers).collect()
     }
 
     /// Asks servers for their condition; `None` stands for a server that does not answer.
-    async fn ask_alive(&self, seats: &[&MemberInfo]) -> Vec<Option<ServerPresence>> {
-        let ask = |seat: &&MemberInfo| {
+    async fn probe_alive(&self, member_infos: &[&MemberInfo]) -> Vec<Option<ServerPresence>> {
+        let ask = |info: &&MemberInfo| {
             let message =
-                Message { to: seat.member.clone(), group: self.group_name().into(), rpc: Rpc::Alive, body: Vec::new() };
-            let answer = (seat.number != self.number()).then(|| self.transport.ask(message, RESPONSE_TIMEOUT));
+                Message { to: info.member.clone(), group: self.group_name().into(), rpc: Rpc::Alive, body: Vec::new() };
+            let answer = (info.number != self.number()).then(|| self.transport.ask(message, RESPONSE_TIMEOUT));
             async move {
                 match answer {
                     Some(answer) => serde_json::from_slice(&answer.await.ok()?).ok(),
@@ -225,7 +225,7 @@ impl Group {
                 }
             }
         };
-        join_all(seats.iter().map(ask)).await
+        join_all(member_infos.iter().map(ask)).await
     }
 
     async fn change(&self, change: ChangeMembers<u64, Member>) -> Result<(), MembershipError> {
@@ -244,12 +244,12 @@ impl Group {
     }
 }
 
-fn find<'a>(seats: &'a [MemberInfo], name: &str) -> Result<&'a MemberInfo, MembershipError> {
+fn find<'a>(member_infos: &'a [MemberInfo], name: &str) -> Result<&'a MemberInfo, MembershipError> {
     let unknown = || {
-        let servers = seats.iter().map(|seat| seat.member.name.clone()).collect();
+        let servers = member_infos.iter().map(|info| info.member.name.clone()).collect();
         MembershipError::Unknown { name: name.into(), servers }
     };
-    seats.iter().find(|seat| seat.member.name == name).ok_or_else(unknown)
+    member_infos.iter().find(|info| info.member.name == name).ok_or_else(unknown)
 }
 
 #[cfg(test)]
@@ -266,9 +266,9 @@ mod tests {
     use crate::{DirectoryDisk, GroupConfig, Start, Timings, Transport, TransportError};
 
     #[derive(Debug)]
-    struct Unplugged;
+    struct DisconnectedTransport;
 
-    impl Transport for Unplugged {
+    impl Transport for DisconnectedTransport {
         fn ask(&self, _: Message, _: Duration) -> BoxFuture<'static, Result<Bytes, TransportError>> {
             Box::pin(future::pending())
         }
@@ -281,7 +281,7 @@ mod tests {
             name: "a".into(),
             start: Start::Join { number: 4, group: "g".into() },
             disk: Arc::new(DirectoryDisk::open(home.path().join("a")).unwrap()),
-            transport: Arc::new(Unplugged),
+            transport: Arc::new(DisconnectedTransport),
             timings: Timings::default(),
         };
         let group = Group::start(config).await.unwrap();
@@ -291,7 +291,7 @@ mod tests {
             AppendEntriesRequest { vote: Vote::new_committed(2, 2), prev_log_id: None, entries, leader_commit: None };
         group.raft.append_entries(first).await.unwrap().unwrap();
         tokio::time::sleep(Duration::from_millis(100)).await;
-        assert_eq!(group.seats().len(), 1);
-        assert!(!group.has_seat());
+        assert_eq!(group.member_infos().len(), 1);
+        assert!(!group.is_member());
     }
 }

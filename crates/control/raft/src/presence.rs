@@ -14,8 +14,8 @@ impl Group {
     }
 
     /// Answers another server that asks for this one's condition.
-    pub(super) fn answer_alive(&self, question: &Bytes) -> Result<Vec<u8>, RpcError> {
-        self.probes.receive(question);
+    pub(super) fn handle_alive(&self, request: &Bytes) -> Result<Vec<u8>, RpcError> {
+        self.probes.receive(request);
         serde_json::to_vec(&self.presence()).map_err(|error| RpcError::Stopped(error.to_string()))
     }
 }

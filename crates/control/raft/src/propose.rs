@@ -88,7 +88,7 @@ impl Proposer {
         Self::applied(answer).await
     }
 
-    async fn applied(answer: Answer) -> Result<Applied, ProposeError> {
+    async fn applied(answer: ResponseSender) -> Result<Applied, ProposeError> {
         match tokio::time::timeout(Self::TIMEOUT, answer).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) | Err(_) => Err(ProposeError::Unknown),
@@ -96,9 +96,9 @@ impl Proposer {
     }
 }
 
-type Answer = oneshot::Receiver<Result<Applied, ProposeError>>;
+type ResponseSender = oneshot::Receiver<Result<Applied, ProposeError>>;
 
-fn waiting(proposal: &Proposal) -> Result<(PendingProposal, Answer), ProposeError> {
+fn waiting(proposal: &Proposal) -> Result<(PendingProposal, ResponseSender), ProposeError> {
     let command = serde_json::to_string(proposal).map_err(|error| ProposeError::Stopped(error.to_string()))?;
     let (reply, answer) = oneshot::channel();
     Ok((PendingProposal { command, reply }, answer))

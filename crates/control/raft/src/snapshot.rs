@@ -162,7 +162,7 @@ impl SnapshotFile {
     /// Does the same, but waits while the disk is full.
     pub(super) async fn write_when_space(&self, position: &Position, bytes: &Bytes) -> io::Result<()> {
         /// The interval between attempts.
-        const EVERY: Duration = Duration::from_secs(1);
+        const POLL_INTERVAL: Duration = Duration::from_secs(1);
         loop {
             let file = self.clone();
             let position = position.clone();
@@ -171,7 +171,7 @@ impl SnapshotFile {
             match blocking(move || file.write(&position, &bytes)).await.map_err(io::Error::other)? {
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => {
                     tracing::warn!("{} has to wait: there is no room for {size} bytes", self.path().display());
-                    tokio::time::sleep(EVERY).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
                 done => return done,
             }

@@ -25,7 +25,7 @@ use super::voters::{voters};
 /// The time without a completed write, or without probes from a majority, after which a leader steps down.
 const TIMEOUT: Duration = Duration::from_secs(8);
 /// The time after which a leader that nobody has replaced resumes. An election takes less.
-const PAUSE: Duration = Duration::from_secs(3);
+const COOLDOWN: Duration = Duration::from_secs(3);
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The start of the body of an [`Rpc::Alive`] that is a probe. The sender's number follows, in eight bytes.
@@ -102,19 +102,19 @@ impl StepDown {
             let is_stalled = has_others && now - written_at >= TIMEOUT;
 
             // Followers that are down send no probes either, and would elect nobody.
-            let is_heard = since_quorum_ack(&self.raft).is_some_and(|since| since < PAUSE);
+            let is_heard = since_quorum_ack(&self.raft).is_some_and(|since| since < COOLDOWN);
             if !is_heard {
                 reached_at = now;
             } else if now - reached_at >= TIMEOUT && self.is_unreachable(metrics.id) {
                 tracing::warn!("stepping down: a majority of the servers cannot connect to this one");
                 reached_at = now;
-                resume_at = now + PAUSE;
+                resume_at = now + COOLDOWN;
             }
 
             // Only once: if all disks are full, a leader that serves reads is better than none.
             let is_full = self.full.borrow().is_some();
             if is_full && has_others && (!was_full || is_leader && !was_leader) {
-                resume_at = now + PAUSE;
+                resume_at = now + COOLDOWN;
             }
             was_full = is_full;
             was_leader = is_leader;

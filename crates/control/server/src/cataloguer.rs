@@ -104,7 +104,7 @@ impl CatalogUpdater {
             observation_changes.borrow_and_update();
             let agreed = self.group.current_state().await;
             if let Ok(state) = agreed
-                && self.leading.look(|seen| view::is_heard_of(&state, seen)).await.unwrap_or(false)
+                && self.leading.look(|seen| view::has_reported(&state, seen)).await.unwrap_or(false)
             {
                 return;
             }

@@ -68,7 +68,7 @@ impl Availability {
     pub(crate) fn led(&mut self, term: u64) {
         if term > self.term {
             self.term = term;
-            self.earlier = Some(self.before.as_deref().map_or(0, last_to_lead));
+            self.earlier = Some(self.before.as_deref().map_or(0, last_leader));
         }
     }
 
@@ -77,7 +77,7 @@ impl Availability {
         let Some(before) = self.before.replace(Arc::clone(state)) else { return Ok(()) };
         let Some(spec) = &state.spec else { return Ok(()) };
         // A new leader first adds an event that names it. Steps before that event are decisions of the last leader.
-        if state.version <= before.version || self.earlier.is_some_and(|earlier| last_to_lead(&before) <= earlier) {
+        if state.version <= before.version || self.earlier.is_some_and(|earlier| last_leader(&before) <= earlier) {
             return Ok(());
         }
         for (name, service) in &spec.services {
@@ -87,11 +87,11 @@ impl Availability {
             let serving = serving.collect::<BTreeSet<_>>().len();
             // The declaration may have changed before or after the rollout's step, so the smaller number counts.
             let declared = before.spec.as_ref().and_then(|spec| spec.services.get(name));
-            let least = declared.map_or(least(service), |declared| least(declared).min(least(service)));
+            let min_available = declared.map_or(min_available(service), |declared| min_available(declared).min(min_available(service)));
             if let Some(replica) = taken
-                && serving < least
+                && serving < min_available
             {
-                return Err(format!("{replica} was taken down, and {serving} of {least} are left"));
+                return Err(format!("{replica} was taken down, and {serving} of {min_available} are left"));
             }
         }
         Ok(())
@@ -153,7 +153,7 @@ impl Availability {
 }
 
 /// Returns the number of the last event that names a leader.
-fn last_to_lead(state: &State) -> u64 {
+fn last_leader(state: &State) -> u64 {
     let leader = state.events.iter().rev().find(|event| event.kind() == EventKind::Leader);
     leader.map_or(0, |event| event.number)
 }
@@ -173,7 +173,7 @@ fn is_known(state: &State, replica: &ReplicaId) -> bool {
 }
 
 /// Returns the number of replicas that must keep serving during a rollout.
-fn least(service: &Service) -> usize {
+fn min_available(service: &Service) -> usize {
     let unavailable = match service.update.kind {
         Strategy::BlueGreen { .. } => 0,
         Strategy::Rolling | Strategy::Canary { .. } => service.update.max_unavailable,

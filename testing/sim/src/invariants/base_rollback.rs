@@ -44,7 +44,7 @@ impl BaseRollbacks {
                 if state.nodes.get(node).is_none_or(|node| node.lost) {
                     continue;
                 }
-                let is_there = asked.progress.is_proven() && asked.system == record.target;
+                let is_there = asked.progress.is_ready_long_enough() && asked.system == record.target;
                 let runs_it = view.running == record.target || view.asked != asked.asked;
                 if !is_there || !runs_it {
                     let target = record.target.short();

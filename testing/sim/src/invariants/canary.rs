@@ -60,7 +60,7 @@ fn asked(record: &BaseRecord) -> usize {
 /// Returns the number of nodes that have proved themselves with the system. It includes nodes that were asked for it in
 /// an earlier rollout.
 fn proven(record: &BaseRecord) -> usize {
-    record.nodes.values().filter(|asked| asked.system == record.target && asked.progress.is_proven()).count()
+    record.nodes.values().filter(|asked| asked.system == record.target && asked.progress.is_ready_long_enough()).count()
 }
 
 #[cfg(test)]

@@ -19,11 +19,11 @@ pub(crate) fn check(availability: &Availability, state: &State) -> Result<(), St
     for (name, service) in &spec.services {
         let Some(replica) = left(availability, before, state, name) else { continue };
         let declared = before.spec.as_ref().and_then(|spec| spec.services.get(name));
-        let least = declared.map_or(least(service), |declared| least(declared).min(least(service)));
+        let min_available = declared.map_or(min_available(service), |declared| min_available(declared).min(min_available(service)));
         let serving = availability.serving(state, name).count();
-        if serving < least {
+        if serving < min_available {
             let reason = state.placed.decision(&replica).map_or("", |decision| &decision.reason);
-            return Err(format!("{replica} had to leave its node ({reason}), and {serving} of {least} are left"));
+            return Err(format!("{replica} had to leave its node ({reason}), and {serving} of {min_available} are left"));
         }
     }
     Ok(())
@@ -49,7 +49,7 @@ fn has_left(after: &State, replica: &ReplicaId, from: &Name) -> bool {
 }
 
 /// Returns the number of replicas that must keep serving while a node is drained.
-fn least(service: &Service) -> usize {
+fn min_available(service: &Service) -> usize {
     service.replicas.saturating_sub(service.update.max_unavailable.max(1)) as usize
 }
 

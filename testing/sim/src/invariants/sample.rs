@@ -52,7 +52,7 @@ impl Fleet {
 
     /// Records that a node of the first base has proved itself.
     pub(crate) fn prove(&mut self, at: usize) {
-        let step = BaseStep::Prove { node: node_name(at) };
+        let step = BaseStep::MarkReady { node: node_name(at) };
         self.done(Command::Base { at: Timestamp::from_millis(1), base: name("std"), to: None, seen: None, step });
     }
 

@@ -14,7 +14,7 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
         let Some(record) = state.services.get(name) else { continue };
         let Rollout { surge, green, retired, .. } = &record.rollout;
         let beside = surge.len() + green.len() + retired.len();
-        if beside > most(service) {
+        if beside > max_allowed(service) {
             return Err(format!("{name} has {beside} replicas beside its own: {surge:?} {green:?} {retired:?}"));
         }
         if let Some(own) = &record.own {
@@ -31,7 +31,7 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
 
 /// Returns the largest number of additional replicas. For blue/green it is at least two, which is the most that a
 /// service here ever declares, since that number may have been lowered after the additional replicas were started.
-fn most(service: &Service) -> usize {
+fn max_allowed(service: &Service) -> usize {
     match service.update.kind {
         Strategy::BlueGreen { .. } => service.replicas.max(2) as usize,
         Strategy::Rolling | Strategy::Canary { .. } => service.update.max_surge as usize,

@@ -7,9 +7,9 @@ use icefield_raft::MemberInfo;
 pub(crate) const NAME: &str = "every joined server votes in the end";
 
 /// Compares the seats that `server` knows with the expected servers, whose URLs `members` has by name.
-pub(crate) fn check(server: &str, seats: &[MemberInfo], members: &BTreeMap<String, String>) -> Result<(), String> {
+pub(crate) fn check(server: &str, member_infos: &[MemberInfo], members: &BTreeMap<String, String>) -> Result<(), String> {
     for (name, url) in members {
-        let seat = seats.iter().find(|seat| seat.member.name == *name);
+        let seat = member_infos.iter().find(|seat| seat.member.name == *name);
         match seat {
             None => return Err(format!("{server} does not know {name}, which has joined")),
             Some(seat) if seat.member.api != *url => {
@@ -19,7 +19,7 @@ pub(crate) fn check(server: &str, seats: &[MemberInfo], members: &BTreeMap<Strin
             Some(_) => {}
         }
     }
-    match seats.iter().find(|seat| !members.contains_key(&seat.member.name)) {
+    match member_infos.iter().find(|seat| !members.contains_key(&seat.member.name)) {
         Some(seat) => Err(format!("{server} still counts {}, which was removed", seat.member.name)),
         None => Ok(()),
     }

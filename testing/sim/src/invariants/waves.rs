@@ -42,11 +42,11 @@ impl Waves {
             }
         }
         for (base, nodes) in changing {
-            let Some(most) = spec.bases.get(base).map(|base| base.update().max_unavailable) else { continue };
+            let Some(max_allowed) = spec.bases.get(base).map(|base| base.update().max_unavailable) else { continue };
             let zones: BTreeSet<&str> = nodes.iter().map(|(_, zone)| *zone).collect();
-            if nodes.len() > most as usize || zones.len() > 1 {
+            if nodes.len() > max_allowed as usize || zones.len() > 1 {
                 return Err(format!(
-                    "of base {base}, {most} of one zone may be changed at once, and these are: {nodes:?}"
+                    "of base {base}, {max_allowed} of one zone may be changed at once, and these are: {nodes:?}"
                 ));
             }
         }

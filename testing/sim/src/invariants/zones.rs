@@ -33,7 +33,7 @@ impl Zones {
             let Some(old) = before.bases.get(name) else { continue };
             let is_same = old.target == record.target && old.rollout.started == record.rollout.started;
             // Nodes that are already changing decide which zone comes next.
-            if !is_same || old.nodes.values().any(|node| !node.progress.is_proven()) {
+            if !is_same || old.nodes.values().any(|node| !node.progress.is_ready_long_enough()) {
                 continue;
             }
             let zone = |node: &Name| spec.nodes.get(node).and_then(|node| node.machine.labels.get("zone"));

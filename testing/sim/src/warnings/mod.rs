@@ -36,7 +36,7 @@ const REPLICAS: u32 = 10;
 /// The seconds of a step by the clock of the scores.
 const STEP: u64 = 600;
 /// The time between two looks at the cluster.
-const LOOK: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The longest wait for replicas to leave a node with a high risk.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest wait for all replicas and machines. By the leader's clock the failures come within minutes, so it takes a machine with
@@ -69,7 +69,7 @@ pub enum Reaction {
 
 /// The result of a run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Harm {
+pub struct Impact {
     /// The replicas that were on a machine when it failed.
     pub interrupted: usize,
     /// The starts of replicas on other machines, those after failures included.
@@ -94,16 +94,16 @@ pub enum RunError {
 ///
 /// # Errors
 /// The simulated cluster does not work as it must.
-pub fn run(scenario: &Scenario, reaction: Reaction) -> Result<Harm, RunError> {
+pub fn run(scenario: &Scenario, reaction: Reaction) -> Result<Impact, RunError> {
     seed_elections(scenario.seed);
     Builder::new_current_thread().enable_time().start_paused(true).build()?.block_on(async {
         let script = script::draw(scenario, reaction);
         let mut fleet = FailingFleet::start(scenario.seed, reaction).await?;
         for step in 0..script.keys().next_back().map_or(0, |last| last + 1) {
-            script.get(&step).into_iter().flatten().for_each(|(node, incident)| fleet.suffer(*node, *incident));
+            script.get(&step).into_iter().flatten().for_each(|(node, incident)| fleet.inject_incident(*node, *incident));
             fleet.judge((step * STEP) as u32).await?;
         }
-        Ok(fleet.harm)
+        Ok(fleet.impact)
     })
 }
 
@@ -119,7 +119,7 @@ struct FailingFleet {
     nodes: Option<Vec<NodeStatus>>,
     /// The replicas at the last look, with their machines.
     running: BTreeSet<(usize, ReplicaId)>,
-    harm: Harm,
+    impact: Impact,
 }
 
 impl FailingFleet {
@@ -134,24 +134,24 @@ impl FailingFleet {
         // All nodes are to be there for the first placement.
         sleep(Duration::from_secs(5)).await;
         let hardware = vec![Hardware { memory_errors: 0, disk_errors: 0, clock: Timestamp::EPOCH }; NODES];
-        let (watch, nodes, running, harm) = Default::default();
-        let mut fleet = Self { world, server, watch, hardware, failures: vec![0; NODES], nodes, running, harm };
+        let (watch, nodes, running, impact) = Default::default();
+        let mut fleet = Self { world, server, watch, hardware, failures: vec![0; NODES], nodes, running, impact };
         fleet
             .propose(Command::Apply { at: fleet.server.clock.now(), spec: Box::new(spec(reaction)), expect: None })
             .await?;
         fleet.nodes = Some(fleet.rest().await?);
-        fleet.harm = Harm::default();
+        fleet.impact = Impact::default();
         Ok(fleet)
     }
 
-    fn suffer(&mut self, node: usize, incident: Incident) {
+    fn inject_incident(&mut self, node: usize, incident: Incident) {
         let agent = &self.world.agents[node];
         let was_off = self.failures[node] > 0;
         match incident {
             Incident::MemoryError => self.hardware[node].memory_errors += 1,
             Incident::DiskError => self.hardware[node].disk_errors += 1,
             Incident::Failure => {
-                self.harm.interrupted += agent.processes().len();
+                self.impact.interrupted += agent.processes().len();
                 self.failures[node] += 1;
             }
             Incident::Return => self.failures[node] -= 1,
@@ -186,7 +186,7 @@ impl FailingFleet {
     async fn rest(&mut self) -> Result<Vec<NodeStatus>, RunError> {
         let began = Instant::now();
         loop {
-            sleep(LOOK).await;
+            sleep(CHECK_INTERVAL).await;
             let state = self.server.group.state().await;
             let is_complete = self.count_moves(&state);
             let is_known = |(agent, failures): (&Arc<Agent>, &u32)| {
@@ -200,7 +200,7 @@ impl FailingFleet {
             let is_late = began.elapsed() > WAIT_TIMEOUT;
             if is_whole && (is_late || !self.running.iter().any(is_at_risk)) {
                 let group = view::Group { api: String::new(), leader: None, servers: Vec::new() };
-                let nodes = self.server.leading.look(|seen| view::status(&state, seen, group).nodes).await;
+                let nodes = self.server.leading.observe(|seen| view::status(&state, seen, group).nodes).await;
                 return nodes.map_err(|_| RunError::Refused);
             } else if began.elapsed() > GIVE_UP {
                 return Err(RunError::Incomplete);
@@ -222,7 +222,7 @@ impl FailingFleet {
         let placed = |(node, replica): &&(usize, ReplicaId)| {
             state.placed.on_node(self.world.agents[*node].node.as_str()).any(|(placed, _)| placed == replica)
         };
-        self.harm.moves += running.difference(&self.running).filter(placed).count();
+        self.impact.moves += running.difference(&self.running).filter(placed).count();
         self.running = running;
         are_healthy && self.running.len() == SERVICES * REPLICAS as usize
     }

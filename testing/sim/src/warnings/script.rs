@@ -31,9 +31,9 @@ pub(super) fn draw(scenario: &Scenario, reaction: Reaction) -> Script {
     let Scenario { seed, failures, announced, false_alarms } = *scenario;
     let [mut places, mut errors, mut others] = ["failures", "errors", "others"].map(|purpose| Rng::new(seed, purpose));
     let warned = (f64::from(failures) * announced).round();
-    let in_vain = (warned * false_alarms / (1.0 - false_alarms)).round() as u32;
+    let false_alarm = (warned * false_alarms / (1.0 - false_alarms)).round() as u32;
     let mut script = Script::new();
-    for case in 0..failures + in_vain {
+    for case in 0..failures + false_alarm {
         let node = places.below(NODES);
         let end = places.within(0..u64::from(failures) * APART);
         if case < failures {

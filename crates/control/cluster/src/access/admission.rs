@@ -13,11 +13,11 @@ const MAX_SHUTDOWN: Millis = Millis::new(360_000);
 ///
 /// # Errors
 /// The response to send, which says what the spec affects.
-pub fn check_overreach(state: &State, spec: &Spec, namespaces: &BTreeSet<Name>) -> Result<(), ErrorBody> {
+pub fn check_admission(state: &State, spec: &Spec, namespaces: &BTreeSet<Name>) -> Result<(), ErrorBody> {
     if namespaces.is_empty() {
         return Ok(());
     }
-    let details = overreach(state, spec, namespaces);
+    let details = violations(state, spec, namespaces);
     if details.is_empty() {
         return Ok(());
     }
@@ -74,7 +74,7 @@ pub fn check_rollback(
 /// is nothing.
 ///
 /// The applied spec was checked when it was applied, so the parts that it already has are allowed.
-fn overreach(state: &State, after: &Spec, namespaces: &BTreeSet<Name>) -> Vec<String> {
+fn violations(state: &State, after: &Spec, namespaces: &BTreeSet<Name>) -> Vec<String> {
     let before = state.spec.as_deref();
     // Changes outside the author's own namespaces are found by `outside`.
     let is_own = |namespace: &Option<Name>| namespace.as_ref().is_some_and(|own| namespaces.contains(own));
@@ -94,8 +94,8 @@ fn overreach(state: &State, after: &Spec, namespaces: &BTreeSet<Name>) -> Vec<St
             found.extend(missing_grants(&quota, rules, unit).into_iter().map(|what| format!("{kind} {name} {what}")));
         }
         let before = before.map(|(rules, _)| rules);
-        let kept_away = newly_kept_away(rules, before).map(|other| (other, "keep away", "anti_affinity"));
-        let attracted = newly_attracted(rules, before).map(|other| (other, "attract", "talks_to"));
+        let kept_away = new_anti_affinities(rules, before).map(|other| (other, "keep away", "anti_affinity"));
+        let attracted = new_affinities(rules, before).map(|other| (other, "attract", "talks_to"));
         for (other, effect, rule) in kept_away.chain(attracted) {
             let Some(service) = after.services.get(other) else { continue };
             let whose = match &service.namespace {
@@ -122,11 +122,11 @@ fn too_many_replicas(before: Option<&Spec>, after: &Spec, namespace: &Name) -> O
         own.map(|service| u64::from(service.most_replicas())).sum()
     };
     let quota = after.namespaces.get(namespace).and_then(|quota| quota.replicas);
-    let wanted = count(after);
-    let most = quota.map_or(MAX_REPLICAS, |quota| u64::from(quota) + MAX_BEYOND_QUOTA);
-    let are_too_many = wanted > most && wanted > before.map_or(0, count);
+    let desired = count(after);
+    let max = quota.map_or(MAX_REPLICAS, |quota| u64::from(quota) + MAX_BEYOND_QUOTA);
+    let are_too_many = desired > max && desired > before.map_or(0, count);
     are_too_many
-        .then(|| format!("namespace {namespace} would have {wanted} replicas, and at most {most} may be declared"))
+        .then(|| format!("namespace {namespace} would have {desired} replicas, and at most {max} may be declared"))
 }
 
 /// True if two units differ only in the fields that the cluster itself writes: the versions of secrets and the used ports.
@@ -164,13 +164,13 @@ fn missing_grants(quota: &Quota, rules: &Rules, unit: &Unit) -> Vec<String> {
 }
 
 /// Returns the services that `rules` keep away (`anti_affinity`) and that the same rules did not keep away before.
-fn newly_kept_away<'a>(rules: &'a Rules, before: Option<&'a Rules>) -> impl Iterator<Item = &'a ServiceName> {
+fn new_anti_affinities<'a>(rules: &'a Rules, before: Option<&'a Rules>) -> impl Iterator<Item = &'a ServiceName> {
     let known = move |company| before.is_some_and(|before| before.anti_affinity.contains(company));
     rules.anti_affinity.iter().filter(move |company| !known(company)).map(|company| &company.service)
 }
 
 /// Returns the services with which `rules` declare more traffic (`talks_to`) than the same rules did before.
-fn newly_attracted<'a>(rules: &'a Rules, before: Option<&'a Rules>) -> impl Iterator<Item = &'a ServiceName> {
+fn new_affinities<'a>(rules: &'a Rules, before: Option<&'a Rules>) -> impl Iterator<Item = &'a ServiceName> {
     let known = move |other: &ServiceName| before.and_then(|before| before.talks_to.get(other));
     rules.talks_to.iter().filter(move |(other, traffic)| Some(*traffic) > known(other)).map(|(other, _)| other)
 }
@@ -200,7 +200,7 @@ mod tests {
     fn a_service_keeps_away_those_of_its_authors_namespaces_alone() {
         let shop = BTreeSet::from([name("shop")]);
         let sample = Sample::with(&["n1"], &declared(&["log"]));
-        let found = |anti_affinity: &[&str]| overreach(&sample.state, &declared(anti_affinity), &shop);
+        let found = |anti_affinity: &[&str]| violations(&sample.state, &declared(anti_affinity), &shop);
         assert_eq!(found(&["shop/api", "shop/web"]), [""; 0]);
         assert_eq!(found(&["log"]), [""; 0], "an operator has let it");
         assert_eq!(
@@ -208,7 +208,7 @@ mod tests {
             ["service shop/web would keep away service bank/vault, of namespace bank, wherever it is (anti_affinity)"]
         );
         let both = BTreeSet::from([name("shop"), name("bank")]);
-        assert_eq!(overreach(&sample.state, &declared(&["bank/vault"]), &both), [""; 0]);
+        assert_eq!(violations(&sample.state, &declared(&["bank/vault"]), &both), [""; 0]);
     }
 
     #[test]
@@ -218,7 +218,7 @@ mod tests {
         let traffic = ["shop/api", "bank/vault"].map(|other| (other.parse().unwrap(), Bytes::new(1)));
         spec.services.get_mut("shop/web").unwrap().rules.talks_to = traffic.into();
         assert_eq!(
-            overreach(&sample.state, &spec, &BTreeSet::from([name("shop")])),
+            violations(&sample.state, &spec, &BTreeSet::from([name("shop")])),
             ["service shop/web would attract service bank/vault, of namespace bank, wherever it is (talks_to)"]
         );
     }
@@ -229,7 +229,7 @@ mod tests {
         let mut as_root = declared(&[]);
         let unit = &mut as_root.services.get_mut("shop/web").unwrap().unit;
         unit.user = serde_json::from_value("root".into()).unwrap();
-        let found = |before: &Spec, after: &Spec| overreach(&Sample::with(&["n1"], before).state, after, &shop);
+        let found = |before: &Spec, after: &Spec| violations(&Sample::with(&["n1"], before).state, after, &shop);
         assert_eq!(
             found(&declared(&[]), &as_root),
             ["service shop/web has the user root, which needs namespace(privileged = True)"]
@@ -251,7 +251,7 @@ mod tests {
             spec
         };
         let shop = BTreeSet::from([name("shop")]);
-        let found = |before, after| overreach(&Sample::with(&["n1"], &declared(before)).state, &declared(after), &shop);
+        let found = |before, after| violations(&Sample::with(&["n1"], &declared(before)).state, &declared(after), &shop);
         assert_eq!(found(2, 150), [""; 0]);
         let reported = "namespace shop would have 1000000 replicas, and at most 150 may be declared";
         let budget = "your namespaces would have 1000000 replicas; the limit is 20050";
@@ -277,8 +277,8 @@ mod tests {
         for change in greedy {
             let mut spec = declared(&[]);
             change(&mut spec.services.get_mut("shop/web").unwrap().unit);
-            assert_eq!(overreach(&sample.state, &spec, &[name("shop")].into()).len(), 1);
-            assert_eq!(overreach(&sample.state, &spec, &[name("bank")].into()), [""; 0]);
+            assert_eq!(violations(&sample.state, &spec, &[name("shop")].into()).len(), 1);
+            assert_eq!(violations(&sample.state, &spec, &[name("bank")].into()), [""; 0]);
         }
     }
 }

@@ -27,7 +27,7 @@ pub enum Caller {
         namespaces: BTreeSet<Name>,
     },
     /// An unknown caller, with the reason why it was not recognised.
-    Nobody(&'static str),
+    Anonymous(&'static str),
 }
 
 /// The other end of a connection, and how it has identified itself.
@@ -78,12 +78,12 @@ impl Caller {
         match (presented, token) {
             (Credentials::Plain, _) if trust.is_empty() => Self::Local,
             (Credentials::Certificate { identity, starts, key, authority }, _) => match identity {
-                _ if !trust.admits(identity, *starts, *key) => Self::Nobody(
+                _ if !trust.admits(identity, *starts, *key) => Self::Anonymous(
                     "this machine's certificate is no longer valid: the machine was removed or replaced, or the certificate is for \
                      another key than the machine's; join again with a new token, or retire it (SIGINT stops an agent and its \
                      replicas)",
                 ),
-                _ if !trust.trusts(*authority) => Self::Nobody(
+                _ if !trust.trusts(*authority) => Self::Anonymous(
                     "the authority of this machine's certificate was replaced; join again with a new token",
                 ),
                 // A server has the CA's key, so acting for a user gives it no power that it lacks.
@@ -93,18 +93,18 @@ impl Caller {
                         Some((name, record)) => {
                             Self::User { name: name.clone(), role: record.role, namespaces: record.namespaces.clone() }
                         }
-                        None => Self::Nobody("this user has no valid token any more; ask an admin for a new one"),
+                        None => Self::Anonymous("this user has no valid token any more; ask an admin for a new one"),
                     },
                 },
                 Identity::Node(name) => Self::Node(name.clone()),
             },
-            (_, None) => Self::Nobody("the request has neither a token nor a certificate"),
+            (_, None) => Self::Anonymous("the request has neither a token nor a certificate"),
             (_, Some(token)) => match token.parse::<UserToken>() {
                 Err(_) => {
-                    Self::Nobody("the token in this request is not a user token; those start with icefield-user.")
+                    Self::Anonymous("the token in this request is not a user token; those start with icefield-user.")
                 }
                 Ok(token) => match trust.user(&token, now) {
-                    Err(reason) => Self::Nobody(reason),
+                    Err(reason) => Self::Anonymous(reason),
                     Ok((name, record)) => {
                         let namespaces = record.namespaces.clone();
                         Self::User { name: name.clone(), role: record.role, namespaces }
@@ -130,7 +130,7 @@ impl fmt::Display for Caller {
             Self::Server(name) => write!(f, "server {name}"),
             Self::Node(name) => write!(f, "node {name}"),
             Self::User { name, .. } => write!(f, "user {name}"),
-            Self::Nobody(_) => f.write_str("nobody"),
+            Self::Anonymous(_) => f.write_str("nobody"),
         }
     }
 }

@@ -7,7 +7,7 @@ use icefield_placement::Unplaced;
 use icefield_spec::{Affinity, Port, Quota, ReplicaIndex, Service, ServiceName, Spec, Volume};
 use proptest::prelude::*;
 
-use super::check_overreach;
+use super::check_admission;
 use crate::reconcile::{UnjoinedNodes, solve};
 use crate::state::sample::{Sample, name, service, spec, time};
 use crate::state::{Author, Proposal, RolloutStep};
@@ -77,8 +77,8 @@ fn settle(sample: &mut Sample) -> Vec<Unplaced> {
             sample.done(Command::Place { at: time(1), seen: sample.state.version, changes: solution.changes });
             continue;
         }
-        let under_way = sample.state.services.iter().find(|(_, record)| record.rollout.is_under_way());
-        let Some((service, record)) = under_way.map(|(service, record)| (service.clone(), record.clone())) else {
+        let in_progress = sample.state.services.iter().find(|(_, record)| record.rollout.is_in_progress());
+        let Some((service, record)) = in_progress.map(|(service, record)| (service.clone(), record.clone())) else {
             return solution.unplaced;
         };
         let placed = sample.state.placed.placement().service(service.as_str());
@@ -108,7 +108,7 @@ fn apply(sample: &mut Sample, spec: &Spec) -> Result<(), String> {
     if !excessive.is_empty() {
         return Err(format!("{excessive:?}"));
     }
-    check_overreach(&sample.state, spec, &namespaces).map_err(|failure| format!("{failure:?}"))?;
+    check_admission(&sample.state, spec, &namespaces).map_err(|failure| format!("{failure:?}"))?;
     let author = Author {
         at: time(1),
         who: "user sam".into(),

@@ -16,7 +16,7 @@ pub use allows::{Denied, allows};
 pub use budget::check_request_size;
 pub use caller::{Caller, Credentials, Peer};
 pub use namespaces::changes_outside;
-pub use admission::{check_overreach, check_rollback, check_session};
+pub use admission::{check_admission, check_rollback, check_session};
 pub use scope::Scope;
 pub(crate) use scope::namespace_in;
 pub use secret_reads::{NewSecretRead, SecretReads};

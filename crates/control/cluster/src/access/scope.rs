@@ -22,7 +22,7 @@ impl<'a> Scope<'a> {
     }
 
     /// True if the caller may read everything.
-    pub fn is_whole(self) -> bool {
+    pub fn is_unrestricted(self) -> bool {
         self.namespaces.is_empty()
     }
 
@@ -33,7 +33,7 @@ impl<'a> Scope<'a> {
             name.starts_with(team.as_str())
                 && Name::new(name).is_ok_and(|name| self.state.team_of(&name) == Some(team.as_str()))
         };
-        self.is_whole()
+        self.is_unrestricted()
             || namespace.is_some_and(|name| self.namespaces.iter().any(|own| own == name || is_environment(name, own)))
     }
 
@@ -49,7 +49,7 @@ impl<'a> Scope<'a> {
 
     /// Returns the number of the newest event that the caller may read; 0 if there is none.
     pub fn last_event(self) -> u64 {
-        if self.is_whole() {
+        if self.is_unrestricted() {
             return self.state.last_event;
         }
         self.state.events_after(0).into_iter().rfind(|event| self.has_event(event)).map_or(0, |event| event.number)
@@ -59,7 +59,7 @@ impl<'a> Scope<'a> {
     pub fn has_condition(self, condition: &Condition) -> bool {
         // These are about the cluster or a node, but their messages quote tenants.
         if matches!(condition.kind, ConditionKind::Recovering | ConditionKind::LogSinkFailing) {
-            return self.is_whole();
+            return self.is_unrestricted();
         }
         match condition.subject.split_once('/') {
             None | Some(("server" | "node", _)) => true,
@@ -67,13 +67,13 @@ impl<'a> Scope<'a> {
             Some(("objective", name)) => {
                 self.has_namespace(name.rsplit_once('/').and_then(|(service, _)| namespace_in(service)))
             }
-            Some(_) => self.is_whole(),
+            Some(_) => self.is_unrestricted(),
         }
     }
 
     /// Removes from a status what the caller may not read.
     pub fn restrict_status(self, status: &mut Status) {
-        if self.is_whole() {
+        if self.is_unrestricted() {
             return;
         }
         status.services.retain(|service| self.has(&service.name));
@@ -83,7 +83,7 @@ impl<'a> Scope<'a> {
         status.bases.clear();
         status.reservations.clear();
         for node in &mut status.nodes {
-            node.log_sinks.retain(|trouble| self.has(&trouble.sink));
+            node.log_sinks.retain(|node_condition| self.has(&node_condition.sink));
             node.message = None;
             node.system = None;
         }
@@ -101,7 +101,7 @@ impl<'a> Scope<'a> {
 
     /// Returns what the caller may read of a spec. That is enough to evaluate and check the caller's own declarations.
     pub fn spec(self, spec: &Spec) -> Spec {
-        if self.is_whole() {
+        if self.is_unrestricted() {
             return spec.clone();
         }
         // The pattern has no `..`, so that a new field does not compile until it is considered here.

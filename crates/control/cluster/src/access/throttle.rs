@@ -12,12 +12,12 @@ use crate::rate_limit::{Rate, RateLimit};
 /// program that keeps asking for one thing does not hide that its bearer tried another.
 #[derive(Debug, Default)]
 pub struct RejectionThrottle {
-    callers: BTreeMap<String, Refused>,
+    callers: BTreeMap<String, CallerRejections>,
 }
 
 /// The refusals of one caller.
 #[derive(Debug)]
-struct Refused {
+struct CallerRejections {
     all: RateLimit,
     operations: BTreeMap<String, RateLimit>,
     /// The number of refusals that were not logged since the last one that was.
@@ -38,9 +38,9 @@ impl RejectionThrottle {
         // Only the name of an unrecognised caller has a slash: `nobody (claims to be node/n1)`.
         let who = who.split_once('/').map_or(who, |(kind, _)| kind);
         if self.callers.len() >= Self::MAX_CALLERS && !self.callers.contains_key(who) {
-            self.callers.retain(|_, refused| refused.held_back > 0 || !refused.all.is_whole(now));
+            self.callers.retain(|_, refused| refused.held_back > 0 || !refused.all.is_full(now));
         }
-        let refused = self.callers.entry(who.to_owned()).or_insert_with(|| Refused {
+        let refused = self.callers.entry(who.to_owned()).or_insert_with(|| CallerRejections {
             all: RateLimit::new(Self::ALL, now),
             operations: BTreeMap::new(),
             held_back: 0,

@@ -7,7 +7,7 @@ use crate::State;
 
 /// The reason why a node cannot be reached as it says.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ReachRejection {
+pub enum AddressRejection {
     /// A URL is without TLS.
     #[error("{0} is not secured, and the agents of this cluster are reached over https")]
     Plain(AgentUrl),
@@ -31,19 +31,19 @@ pub enum ReachRejection {
 ///
 /// # Errors
 /// A URL is without TLS, or the address is declared for another node.
-pub fn check_reach(state: &State, node: &Name, heartbeat: &mut Heartbeat, from: &str) -> Result<(), ReachRejection> {
+pub fn check_advertised_address(state: &State, node: &Name, heartbeat: &mut Heartbeat, from: &str) -> Result<(), AddressRejection> {
     if state.trust.is_empty() {
         return Ok(());
     }
     if let Some(plain) = heartbeat.api.iter().chain(&heartbeat.cache).find(|url| !url.is_secure()) {
-        return Err(ReachRejection::Plain(plain.clone()));
+        return Err(AddressRejection::Plain(plain.clone()));
     }
     let is_new = state.nodes.get(node).is_none_or(|record| record.address != *heartbeat.address);
     if is_new && let Some(other) = declared_for(state, node, &heartbeat.address) {
         let node = node.clone();
         let address = heartbeat.address.clone();
         let other = other.clone();
-        return Err(ReachRejection::ForeignAddress { node, address, other });
+        return Err(AddressRejection::ForeignAddress { node, address, other });
     }
     let from = from.parse().ok().map(|ip: IpAddr| Host::from(ip.to_canonical()));
     let address = heartbeat.address.clone();
@@ -92,7 +92,7 @@ mod tests {
         let mut own_message = heartbeat(Vec::new());
         own_message.api = Some(api.parse().unwrap());
         own_message.address = address.parse().unwrap();
-        check_reach(&sample.state, &name("n3"), &mut own_message, from)
+        check_advertised_address(&sample.state, &name("n3"), &mut own_message, from)
             .map(|()| own_message)
             .map_err(|refusal| refusal.to_string())
     }

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use serde_json::Value;
 
 use super::sample::{heartbeat, report};
-use super::{Observations, check_reach, registration};
+use super::{Observations, check_advertised_address, registration};
 use crate::State;
 use crate::state::sample::{Sample, name, spec, time};
 
@@ -93,7 +93,7 @@ fn anything() -> impl Strategy<Value = Value> {
 #[test]
 fn the_whole_heartbeat_is_taken() {
     let mut sent: Heartbeat = serde_json::from_value(serde_json::to_value(whole()).unwrap()).unwrap();
-    check_reach(&STATE, &name("n1"), &mut sent, "10.0.0.1").unwrap();
+    check_advertised_address(&STATE, &name("n1"), &mut sent, "10.0.0.1").unwrap();
     assert_eq!(sent, whole());
 }
 
@@ -111,7 +111,7 @@ proptest! {
         }
         let Ok(mut sent) = serde_json::from_value::<Heartbeat>(sent) else { return Ok(()) };
         let node = name("n1");
-        if check_reach(&STATE, &node, &mut sent, from).is_err() {
+        if check_advertised_address(&STATE, &node, &mut sent, from).is_err() {
             return Ok(());
         }
         let kept = serde_json::to_value(&sent).unwrap();

@@ -21,7 +21,7 @@ pub(crate) struct ChangedServices {
 
 impl ChangedServices {
     /// The most services that are kept. Nodes can make up names.
-    const MOST: usize = 20_000;
+    const MAX_TRACKED: usize = 20_000;
 
     pub(super) fn note(&mut self, node: &Name, before: Option<&NodeObservation>, after: &NodeObservation) {
         match before {
@@ -29,7 +29,7 @@ impl ChangedServices {
             Some(before) => self.services.extend(before.services_that_differ(after).cloned()),
             None => self.nodes.push(node.clone()),
         }
-        if self.services.len() > Self::MOST {
+        if self.services.len() > Self::MAX_TRACKED {
             *self = Self { is_all: true, ..Self::default() };
         }
     }

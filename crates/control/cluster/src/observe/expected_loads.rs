@@ -7,7 +7,7 @@ use icefield_spec::{Millis, Name, ServiceName, Timestamp};
 use crate::State;
 
 /// The time for which new loads can move replicas. After it, a fleet without room is not searched again at every change.
-const FRESH: Millis = Millis::new(120_000);
+const TTL: Millis = Millis::new(120_000);
 
 /// The CPU that replicas are expected to use, and the moves that this leader has lately made for it.
 #[derive(Debug, Clone, Default)]
@@ -29,7 +29,7 @@ impl ExpectedLoads {
     pub fn set(&mut self, by_service: BTreeMap<ServiceName, Load>, day: Millis, now: Timestamp) {
         self.by_service = by_service;
         self.day = day;
-        self.until = now + FRESH;
+        self.until = now + TTL;
     }
 
     /// Counts the proposed move if `state` has it, and forgets those that are a day old.

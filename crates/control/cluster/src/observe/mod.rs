@@ -29,7 +29,7 @@ pub(crate) use health::Health;
 pub(crate) use node_observation::NodeObservation;
 pub(crate) use observations::is_healthy;
 pub use observations::{FindingSource, Observations};
-pub use advertised_address::{ReachRejection, check_reach};
+pub use advertised_address::{AddressRejection, check_advertised_address};
 pub use registration::{is_removed, registration};
 pub(crate) use reconnect_rate::{ReconnectRate};
 pub use traffic::TrafficAverages;

@@ -16,11 +16,11 @@ use super::recent_gap::RecentGap;
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct NodeObservation {
     /// The time of the last sign of life.
-    pub(crate) heard_at: Timestamp,
+    pub(crate) last_seen_at: Timestamp,
     /// The time of the agent's last full report.
     pub(crate) reported_at: Timestamp,
     /// This server's total deafness until `at`; see [`super::Observations`].
-    pub(super) deaf: Millis,
+    pub(super) stalled_for: Millis,
     /// The longest recent gap between its signs of life.
     pub(super) recent_gap: RecentGap,
     /// The time until which it was promised that it may run its singletons.
@@ -73,19 +73,19 @@ pub(crate) struct NodeObservation {
     /// True if the node's facts differ from its record, and changed too often lately to be recorded at once.
     pub(super) unrecorded: bool,
     /// The sessions of the servers that answer its heartbeats themselves, and vouch for it.
-    pub(super) vouched_by: Vec<u64>,
+    pub(super) relayed_by: Vec<u64>,
 }
 
 impl NodeObservation {
-    /// Creates the knowledge from a `heartbeat` that arrived at `at`, when this server's total deafness was `deaf`.
+    /// Creates the knowledge from a `heartbeat` that arrived at `at`, when this server's total deafness was `stalled_for`.
     /// `before` is the knowledge so far.
-    pub(super) fn new(heartbeat: Heartbeat, at: Timestamp, deaf: Millis, before: Option<&Self>) -> Self {
+    pub(super) fn new(heartbeat: Heartbeat, at: Timestamp, stalled_for: Millis, before: Option<&Self>) -> Self {
         let predecessors = Predecessors::of(&heartbeat, before);
         let replicas = heartbeat.replicas.into_iter().map(|report| (report.replica.clone(), report)).collect();
         let mut observed = Self {
-            heard_at: at,
+            last_seen_at: at,
             reported_at: at,
-            deaf,
+            stalled_for,
             recent_gap: RecentGap::default(),
             promised: before.map_or(Timestamp::EPOCH, |before| before.promised),
             started: heartbeat.started,
@@ -113,23 +113,23 @@ impl NodeObservation {
             endpoints: heartbeat.endpoints,
             replicas: Arc::new(replicas),
             unrecorded: false,
-            vouched_by: Vec::new(),
+            relayed_by: Vec::new(),
         };
         // A restarted agent was not late; it was not running.
         if let Some(before) = before.filter(|before| before.started == observed.started) {
-            observed.vouched_by.clone_from(&before.vouched_by);
+            observed.relayed_by.clone_from(&before.relayed_by);
             observed.recent_gap = before.recent_gap;
-            observed.recent_gap.note(before.silence(at, deaf), at);
+            observed.recent_gap.note(before.silence(at, stalled_for), at);
         }
         observed
     }
 
     /// Notes that the last full report is still true.
-    pub(super) fn renew(&mut self, at: Timestamp, deaf: Millis) {
-        let gap = self.silence(at, deaf);
+    pub(super) fn renew(&mut self, at: Timestamp, stalled_for: Millis) {
+        let gap = self.silence(at, stalled_for);
         self.recent_gap.note(gap, at);
-        self.heard_at = at;
-        self.deaf = deaf;
+        self.last_seen_at = at;
+        self.stalled_for = stalled_for;
     }
 
     /// Returns the longest recent gap between its signs of life.
@@ -143,8 +143,8 @@ impl NodeObservation {
     }
 
     /// Returns for how long it has been silent at `now`, without the time in which this server was deaf.
-    pub(super) fn silence(&self, now: Timestamp, deaf: Millis) -> Millis {
-        (now - self.heard_at) - (deaf - self.deaf)
+    pub(super) fn silence(&self, now: Timestamp, stalled_for: Millis) -> Millis {
+        (now - self.last_seen_at) - (stalled_for - self.stalled_for)
     }
 
     /// Returns the services whose replicas serve in one of the two observations and not in the other.

@@ -35,7 +35,7 @@ pub struct Observations {
     since: Timestamp,
     /// The time when this server last listened, its total deafness until then, and how late it was lately.
     listened: Timestamp,
-    pub(super) deaf: Millis,
+    pub(super) stalled_for: Millis,
     lateness: RecentGap,
     index: u64,
     inventory_revision: u64,
@@ -77,7 +77,7 @@ impl Observations {
         Self {
             since: now,
             listened: now,
-            deaf: Millis::default(),
+            stalled_for: Millis::default(),
             lateness: RecentGap::default(),
             // Starting from the time makes the index higher than any that an earlier leader has given.
             index: now.millis(),
@@ -132,7 +132,7 @@ impl Observations {
         const NOTES: usize = 200;
         self.catch_up(node);
         let before = self.nodes.get(node);
-        let observed = NodeObservation::new(heartbeat, now, self.deaf, before);
+        let observed = NodeObservation::new(heartbeat, now, self.stalled_for, before);
         self.changed.note(node, before, &observed);
         if before.and_then(|before| before.inventory.as_ref()) != observed.inventory.as_ref() {
             self.inventory_revision += 1;
@@ -216,7 +216,7 @@ impl Observations {
         let known =
             |observed: &&mut NodeObservation| (observed.started, observed.number) == (alive.started, alive.number);
         let Some(observed) = self.nodes.get_mut(node).filter(known) else { return false };
-        observed.renew(now, self.deaf);
+        observed.renew(now, self.stalled_for);
         !(observed.unrecorded && self.may_record(node, now))
     }
 

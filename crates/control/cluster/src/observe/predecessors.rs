@@ -20,7 +20,7 @@ pub(super) struct Predecessors {
 
 impl Predecessors {
     /// The number of agents that are remembered.
-    const MOST: usize = 8;
+    const MAX_PREDECESSORS: usize = 8;
     /// The silence of the current agent after which an earlier one may take its place again.
     const SILENCE: Millis = Millis::new(60_000);
 
@@ -34,7 +34,7 @@ impl Predecessors {
         }
         all.started.retain(|known| *known != started);
         all.started.push(before.started);
-        if all.started.len() > Self::MOST {
+        if all.started.len() > Self::MAX_PREDECESSORS {
             all.started.remove(0);
         }
         // A new agent with the same directory on the same machine takes over what still runs. Any other would start it a second time.

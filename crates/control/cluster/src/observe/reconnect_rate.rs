@@ -9,7 +9,7 @@ pub(crate) struct ReconnectRate {
     /// The beginning of the present count, and the number of nodes that have returned since.
     counted: (Timestamp, usize),
     /// The first and the last time at which the count was reached without a break.
-    rush: Option<(Timestamp, Timestamp)>,
+    storm: Option<(Timestamp, Timestamp)>,
     /// The number of registered nodes at the last look.
     registered: Option<usize>,
 }
@@ -18,18 +18,18 @@ impl ReconnectRate {
     /// The time within which nodes count as returning together. It is longer than an agent waits between attempts.
     const WINDOW: Millis = Millis::new(30_000);
     /// The longest time for which returning nodes keep others from being lost.
-    const LONGEST: Millis = Millis::new(300_000);
+    const MAX_STORM_DURATION: Millis = Millis::new(300_000);
 
     /// Counts nodes that have returned, in a fleet of `fleet` nodes.
     pub(crate) fn add(&mut self, returned: usize, fleet: usize, now: Timestamp) {
         if now - self.counted.0 > Self::WINDOW {
             self.counted = (now, 0);
         }
-        self.rush = self.rush.filter(|(_, last)| now - *last <= Self::WINDOW);
+        self.storm = self.storm.filter(|(_, last)| now - *last <= Self::WINDOW);
         self.counted.1 += returned;
         if self.counted.1 >= (fleet / 100).max(100) {
             self.counted = (now, 0);
-            self.rush = Some((self.rush.map_or(now, |(first, _)| first), now));
+            self.storm = Some((self.storm.map_or(now, |(first, _)| first), now));
         }
     }
 
@@ -39,8 +39,8 @@ impl ReconnectRate {
     }
 
     /// Returns true while so many nodes return that the silent ones are probably on their way, too.
-    pub(crate) fn is_rush(&self) -> bool {
-        self.rush.is_some_and(|(first, last)| last - first < Self::LONGEST)
+    pub(crate) fn is_storm(&self) -> bool {
+        self.storm.is_some_and(|(first, last)| last - first < Self::MAX_STORM_DURATION)
     }
 }
 
@@ -53,14 +53,14 @@ mod tests {
         let mut returns = ReconnectRate::default();
         let at = |seconds: u64| Timestamp::from_millis(1_000_000 + seconds * 1_000);
         returns.add(499, 50_000, at(0));
-        assert!(!returns.is_rush());
+        assert!(!returns.is_storm());
         returns.add(1, 50_000, at(1));
-        assert!(returns.is_rush());
+        assert!(returns.is_storm());
         returns.add(0, 50_000, at(32));
-        assert!(!returns.is_rush());
+        assert!(!returns.is_storm());
         let lasted = (40..400).take_while(|second| {
             returns.add(500, 50_000, at(*second));
-            returns.is_rush()
+            returns.is_storm()
         });
         assert_eq!(lasted.count(), 300);
     }

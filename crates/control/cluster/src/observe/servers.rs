@@ -14,7 +14,7 @@ use crate::state::NodeConditions;
 #[derive(Debug, Clone, Default)]
 pub(super) struct ServerObservations {
     servers: BTreeMap<Name, ServerObservation>,
-    troubles: NodeConditions,
+    node_conditions: NodeConditions,
     /// The budgets for recording troubles of servers; those of nodes are charged to the nodes.
     budgets: BTreeMap<Name, Budget>,
 }
@@ -38,7 +38,7 @@ impl ServerObservation {
     const MAX_MISSED_PROBES: u32 = 5;
 
     /// Returns the time since when the server has been silent; `None` if it is not.
-    pub(crate) fn silent_since(&self) -> Option<Timestamp> {
+    pub(crate) fn unreachable_since(&self) -> Option<Timestamp> {
         self.unanswered.filter(|(_, times)| *times >= Self::MAX_MISSED_PROBES).map(|(since, _)| since)
     }
 
@@ -82,21 +82,21 @@ impl Observations {
     }
 
     /// Returns the troubles of all machines, as last judged.
-    pub fn troubles(&self) -> &NodeConditions {
-        &self.watch.troubles
+    pub fn node_conditions(&self) -> &NodeConditions {
+        &self.watch.node_conditions
     }
 
     /// Stores the current troubles of all machines.
-    pub(crate) fn set_troubles(&mut self, troubles: NodeConditions, now: Timestamp) {
-        if self.watch.troubles != troubles {
-            self.watch.troubles = troubles;
+    pub(crate) fn set_node_conditions(&mut self, node_conditions: NodeConditions, now: Timestamp) {
+        if self.watch.node_conditions != node_conditions {
+            self.watch.node_conditions = node_conditions;
             self.bump_index(now);
         }
     }
 
     /// Returns true if the start or end of a trouble of this machine may be recorded in the log now. A trouble that
     /// comes and goes all the time has to wait.
-    pub(crate) fn may_record_trouble(&self, machine: &Identity, now: Timestamp) -> bool {
+    pub(crate) fn may_record_condition(&self, machine: &Identity, now: Timestamp) -> bool {
         match machine {
             Identity::Node(node) => self.may_record(node, now),
             Identity::Server(server) => self.watch.budgets.get(server).is_none_or(|budget| budget.may_record(now)),
@@ -104,7 +104,7 @@ impl Observations {
     }
 
     /// Counts the recorded start or end of a trouble.
-    pub(crate) fn record_trouble(&mut self, machine: &Identity, now: Timestamp) {
+    pub(crate) fn record_condition(&mut self, machine: &Identity, now: Timestamp) {
         match machine {
             Identity::Node(node) => self.record(node, now),
             Identity::Server(server) => {
@@ -125,7 +125,7 @@ mod tests {
         let mut ask = |answers: bool, now| {
             let presence = ServerPresence { supports: ClusterVersion::FIRST, disk: None };
             seen.survey([(name("s2"), true, answers.then_some(presence))], now);
-            seen.servers()["s2"].silent_since().map(Timestamp::millis)
+            seen.servers()["s2"].unreachable_since().map(Timestamp::millis)
         };
         assert_eq!(ask(true, time(1)), None);
         let silent: Vec<_> = (2..8).map(|now| ask(false, time(now))).collect();

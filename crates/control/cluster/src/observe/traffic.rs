@@ -9,9 +9,9 @@ use crate::State;
 /// The steps of the history after which earlier traffic has decayed to about 37 % of its weight.
 const STEPS: f64 = 30.0;
 /// The bytes per second from which a flow is recorded. That much is worth one point.
-const LEAST: f64 = (1 << 20) as f64;
+const MIN_RATE: f64 = (1 << 20) as f64;
 /// The most that counts for each replica of the smaller service. It is half of what outweighs a wish to spread.
-const MOST: f64 = 64.0 * LEAST;
+const MAX_RATE: f64 = 64.0 * MIN_RATE;
 /// The factor by which a rate must differ from the recorded one to be recorded again.
 const CHANGE: f64 = 1.5;
 /// The most flows that are recorded, and the most changes of one step.
@@ -50,11 +50,11 @@ impl TrafficAverages {
             let now: f64 = sums.get(pair).copied().unwrap_or(0.0);
             *average = (*average + (now.min(most) - *average) / STEPS).min(most);
             let rate = match recorded.get(pair) {
-                None if *average >= LEAST && room > 0 => {
+                None if *average >= MIN_RATE && room > 0 => {
                     room -= 1;
                     Some(*average)
                 }
-                Some(_) if *average < LEAST / CHANGE => Some(0.0),
+                Some(_) if *average < MIN_RATE / CHANGE => Some(0.0),
                 Some(before) if *average > before * CHANGE || *average < before / CHANGE => Some(*average),
                 _ => None,
             };
@@ -63,7 +63,7 @@ impl TrafficAverages {
                 service: pair.1.clone(),
                 rate: rate as u64,
             }));
-            *average >= LEAST / 1_024.0 || recorded.contains_key(pair)
+            *average >= MIN_RATE / 1_024.0 || recorded.contains_key(pair)
         });
         changes.truncate(CHANGES);
         changes
@@ -80,5 +80,5 @@ fn limit(spec: &Spec, index: &ServiceIndex<'_>, caller: &ServiceName, called: &S
     let is_used =
         || one.unit.peers().iter().any(|used| index.find(used, caller.namespace()).is_ok_and(|found| found == called));
     let counts = caller != called && one.namespace == other.namespace && !one.daemon && !other.daemon && is_used();
-    counts.then(|| MOST * f64::from(one.replicas.min(other.replicas)))
+    counts.then(|| MAX_RATE * f64::from(one.replicas.min(other.replicas)))
 }

@@ -9,7 +9,7 @@ use crate::state::ClockGrade;
 use crate::{Command, State};
 
 /// The most nodes in one command.
-const AT_ONCE: usize = 1_000;
+const BATCH_SIZE: usize = 1_000;
 
 /// Returns the command that records the grades that have changed. A worse grade counts at once. A better one waits for the node's
 /// budget, so that a clock that wavers cannot move replicas to and fro.
@@ -24,6 +24,6 @@ pub(super) fn due(state: &State, seen: &Observations, now: Timestamp) -> Option<
         let must_wait = grade.is_some() && grade < record.clock && !seen.may_improve_clock(node, now);
         (grade != record.clock && !must_wait).then(|| (node.clone(), grade))
     });
-    let changes: BTreeMap<_, _> = changes.take(AT_ONCE).collect();
+    let changes: BTreeMap<_, _> = changes.take(BATCH_SIZE).collect();
     (!changes.is_empty()).then_some(Command::Clocks { at: now, changes })
 }

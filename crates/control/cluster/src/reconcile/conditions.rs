@@ -9,13 +9,13 @@ use crate::state::{Enrollment, NodeConditionStep, NodeConditions};
 use crate::{Command, State};
 
 /// A certificate that has less than this left should have been renewed a week ago.
-const NEAR_END: Millis = Millis::new(7 * 24 * 3_600_000);
+const EXPIRY_WARNING: Millis = Millis::new(7 * 24 * 3_600_000);
 
 /// Finds the present troubles of all machines, and stores them in `seen`.
-pub(super) fn judge(state: &State, seen: &mut Observations, now: Timestamp) {
+pub(super) fn evaluate(state: &State, seen: &mut Observations, now: Timestamp) {
     let mut found: Vec<(Identity, Timestamp, NodeConditionKind)> = Vec::new();
     for (server, observed) in seen.servers() {
-        let silent = observed.silent_since().map(|since| (since, NodeConditionKind::Silent));
+        let silent = observed.unreachable_since().map(|since| (since, NodeConditionKind::Silent));
         let full = observed.disk.clone().map(|disk| (now, NodeConditionKind::FullDisk(disk)));
         found.extend(
             silent.into_iter().chain(full).map(|(since, kind)| (Identity::Server(server.clone()), since, kind)),
@@ -29,18 +29,18 @@ pub(super) fn judge(state: &State, seen: &mut Observations, now: Timestamp) {
             }
         }
     }
-    for (machine, enrolment) in &state.trust.enrolled {
-        let ends = enrolment.ends();
-        if ends - now < NEAR_END && !is_renewed(state, seen, machine, ends, now) {
-            found.push((machine.clone(), ends - NEAR_END, NodeConditionKind::OldCertificate { ends }));
+    for (machine, enrollment) in &state.trust.enrolled {
+        let ends = enrollment.ends();
+        if ends - now < EXPIRY_WARNING && !is_renewed(state, seen, machine, ends, now) {
+            found.push((machine.clone(), ends - EXPIRY_WARNING, NodeConditionKind::OldCertificate { ends }));
         }
     }
-    let troubles = found.into_iter().map(|(machine, since, kind)| {
-        let known = state.troubles.find(&machine, &kind).or_else(|| seen.troubles().find(&machine, &kind));
+    let node_conditions = found.into_iter().map(|(machine, since, kind)| {
+        let known = state.node_conditions.find(&machine, &kind).or_else(|| seen.node_conditions().find(&machine, &kind));
         NodeCondition { since: known.map_or(since, |known| known.since), machine, kind }
     });
-    let troubles = NodeConditions::new(troubles.collect());
-    seen.set_troubles(troubles, now);
+    let node_conditions = NodeConditions::new(node_conditions.collect());
+    seen.set_node_conditions(node_conditions, now);
 }
 
 /// Returns true if a machine needs no renewal, or has certainly had one that is not recorded.
@@ -48,7 +48,7 @@ fn is_renewed(state: &State, seen: &Observations, machine: &Identity, ends: Time
     match machine {
         // A server that was off for long issues itself a certificate.
         Identity::Server(server) => {
-            ends <= now && seen.servers().get(server).is_none_or(|observed| observed.silent_since().is_none())
+            ends <= now && seen.servers().get(server).is_none_or(|observed| observed.unreachable_since().is_none())
         }
         // Nobody needs a lost node that is not declared.
         Identity::Node(node) => {
@@ -67,23 +67,23 @@ pub(super) fn due(state: &State, seen: &Observations, now: Timestamp) -> Vec<Com
         return Vec::new();
     }
     let begun =
-        seen.troubles().all().iter().filter(|trouble| state.troubles.find(&trouble.machine, &trouble.kind).is_none());
-    let begun = begun.map(|trouble| (trouble, NodeConditionStep::Begin));
-    let over = state.troubles.all().iter().filter_map(|trouble| Some((trouble, over(state, seen, trouble)?)));
-    let steps = begun.chain(over).filter(|(trouble, _)| seen.may_record_trouble(&trouble.machine, now));
-    steps.map(|(trouble, step)| Command::Trouble { at: now, trouble: trouble.clone(), step }).collect()
+        seen.node_conditions().all().iter().filter(|node_condition| state.node_conditions.find(&node_condition.machine, &node_condition.kind).is_none());
+    let begun = begun.map(|node_condition| (node_condition, NodeConditionStep::Begin));
+    let over = state.node_conditions.all().iter().filter_map(|node_condition| Some((node_condition, over(state, seen, node_condition)?)));
+    let steps = begun.chain(over).filter(|(node_condition, _)| seen.may_record_condition(&node_condition.machine, now));
+    steps.map(|(node_condition, step)| Command::Condition { at: now, node_condition: node_condition.clone(), step }).collect()
 }
 
 /// Returns how a recorded trouble has ended, if it has.
-fn over(state: &State, seen: &Observations, trouble: &NodeCondition) -> Option<NodeConditionStep> {
-    if seen.troubles().find(&trouble.machine, &trouble.kind).is_some() {
+fn over(state: &State, seen: &Observations, node_condition: &NodeCondition) -> Option<NodeConditionStep> {
+    if seen.node_conditions().find(&node_condition.machine, &node_condition.kind).is_some() {
         return None;
     }
-    if let NodeConditionKind::OldCertificate { ends } = trouble.kind {
-        let newest = state.trust.enrolled.get(&trouble.machine).map_or(Timestamp::EPOCH, Enrollment::ends);
+    if let NodeConditionKind::OldCertificate { ends } = node_condition.kind {
+        let newest = state.trust.enrolled.get(&node_condition.machine).map_or(Timestamp::EPOCH, Enrollment::ends);
         return Some(if newest > ends { NodeConditionStep::End } else { NodeConditionStep::Forget });
     }
-    match &trouble.machine {
+    match &node_condition.machine {
         Identity::Server(server) => match seen.servers().get(server) {
             None => Some(NodeConditionStep::Forget),
             // The disk of a silent server may still be full.
@@ -155,17 +155,17 @@ mod tests {
         assert_eq!(case.messages("server s3"), ["does not answer"]);
         case.seen = Observations::new(case.now);
         (0..9).for_each(|_| case.pass(true, false));
-        assert_eq!(case.seen.troubles().all()[0].since, time(2_000), "the new leader knows since when");
+        assert_eq!(case.seen.node_conditions().all()[0].since, time(2_000), "the new leader knows since when");
         case.pass(true, true);
         assert_eq!(case.messages("server s3"), ["does not answer", "answers again, after 18 s"]);
-        assert!(case.seen.troubles().is_empty());
+        assert!(case.seen.node_conditions().is_empty());
     }
 
     #[test]
     fn nothing_is_recorded_without_a_majority() {
         let mut case = Case::new();
         (0..9).for_each(|_| case.pass(false, false));
-        assert_eq!((case.seen.troubles().all().len(), case.messages("server s3").len()), (2, 0));
+        assert_eq!((case.seen.node_conditions().all().len(), case.messages("server s3").len()), (2, 0));
     }
 
     #[test]
@@ -209,12 +209,12 @@ mod tests {
         let mut case = Case::new();
         let fingerprint =
             icefield_pki::Authority::create(&name("test"), time(1_700_000_000_000)).unwrap().fingerprint();
-        let enrolment = serde_json::json!({ "since": 0, "starts": 0, "newest": 0, "authority": fingerprint });
-        let enrolment: Enrollment = serde_json::from_value(enrolment).unwrap();
-        Arc::make_mut(&mut case.sample.state.trust).enrolled.insert("node/n1".parse().unwrap(), enrolment);
+        let enrollment = serde_json::json!({ "since": 0, "starts": 0, "newest": 0, "authority": fingerprint });
+        let enrollment: Enrollment = serde_json::from_value(enrollment).unwrap();
+        Arc::make_mut(&mut case.sample.state.trust).enrolled.insert("node/n1".parse().unwrap(), enrollment);
         case.now = time(20 * DAY);
         case.pass(true, true);
-        assert!(case.seen.troubles().is_empty());
+        assert!(case.seen.node_conditions().is_empty());
         case.now = time(24 * DAY);
         case.pass(true, true);
         let last = |case: &Case| case.messages("node n1").pop().unwrap();

@@ -53,7 +53,7 @@ impl Config {
     /// The largest difference between the rates of two machines' clocks: one part in this many.
     const CLOCK_RATE: u64 = 50;
     /// The longest time between heartbeats, however large the fleet is.
-    const RAREST: Millis = Millis::new(30_000);
+    const MAX_HEARTBEAT_INTERVAL: Millis = Millis::new(30_000);
 
     /// Returns these settings with the lease that the applied spec declares. The longest lease is then at least three
     /// times as long.
@@ -77,9 +77,9 @@ impl Config {
     /// lease send a third of [`Self::heartbeats_per_second`], because their servers have more else to do.
     pub(crate) fn every(&self, nodes: usize) -> Millis {
         let paced = (nodes as u64).saturating_mul(1_000) / u64::from(self.heartbeats_per_second.max(1));
-        let paced = Millis::new(paced.min(Self::RAREST.get()));
+        let paced = Millis::new(paced.min(Self::MAX_HEARTBEAT_INTERVAL.get()));
         if paced > self.every_with_singletons() {
-            (paced * 3).min(Self::RAREST).max(self.heartbeat)
+            (paced * 3).min(Self::MAX_HEARTBEAT_INTERVAL).max(self.heartbeat)
         } else {
             paced.max(self.heartbeat)
         }
@@ -126,7 +126,7 @@ impl Config {
 
     /// Returns the time at which a promise of at most `longest`, which ends at `until` by this server's clock, has
     /// certainly ended on the node. The node's clock may be a little slower.
-    pub(crate) fn surely_over(&self, until: Timestamp, longest: Millis) -> Timestamp {
+    pub(crate) fn guaranteed_expiry(&self, until: Timestamp, longest: Millis) -> Timestamp {
         until + longest / Self::CLOCK_RATE + self.fence_margin
     }
 }

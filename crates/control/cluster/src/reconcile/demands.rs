@@ -51,8 +51,8 @@ impl Demands {
                 state.placed.placement().service(name.as_str()).collect();
             for index in wanted.all(name, service, record) {
                 let has = current.get(&index).map(|assignment| assignment.revision);
-                let is_beside = record.rollout.is_beside(index);
-                alike.entry((is_beside, record.wanted(index, has))).or_default().push(index);
+                let is_extra = record.rollout.is_extra(index);
+                alike.entry((is_extra, record.wanted(index, has))).or_default().push(index);
             }
         }
         let mut demands = Vec::new();

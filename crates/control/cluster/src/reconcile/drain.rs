@@ -59,7 +59,7 @@ fn bound(state: &State, node: &Name) -> Vec<Change> {
     let waits = |replica: &ReplicaId| {
         let rollout = state.services.get(&replica.service).map(|record| &record.rollout);
         bond(state, replica) == Some(PinReason::Volumes)
-            && rollout.is_some_and(|rollout| rollout.is_under_way() && !rollout.rests())
+            && rollout.is_some_and(|rollout| rollout.is_in_progress() && !rollout.is_inactive())
     };
     on_it()
         .filter(|replica| !waits(replica))

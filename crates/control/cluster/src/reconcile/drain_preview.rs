@@ -96,7 +96,7 @@ fn leave(engine: &mut Engine, state: &State, host: Host) -> Vec<Change> {
 /// Returns the reason for which a replica of `service` cannot move now.
 fn wait(state: &State, service: &ServiceName) -> DrainWait {
     let rollout = state.services.get(service).map(|record| &record.rollout);
-    match rollout.is_some_and(|rollout| rollout.is_under_way() && !rollout.rests()) {
+    match rollout.is_some_and(|rollout| rollout.is_in_progress() && !rollout.is_inactive()) {
         true => DrainWait::Rollout,
         false => DrainWait::Health,
     }

@@ -16,7 +16,7 @@ use crate::{Command, State};
 pub(super) type FailedEvacuations = BTreeMap<Name, StateVersion>;
 
 /// Returns the command that gives an evacuated node its replicas back, if one was heard of again.
-pub(super) fn take_back(
+pub(super) fn revert_evacuation(
     state: &State,
     seen: &Observations,
     planner: &mut IncrementalPlanner,
@@ -35,7 +35,7 @@ pub(super) fn take_back(
     let changes: Vec<Change> = evacuation.replicas.iter().filter_map(back).collect();
     // If the rules no longer allow the way back, the replacements stay.
     let changes = planner.fitting(state, &changes).filter(|changes| state.allows(changes)).unwrap_or_default();
-    Some(Command::TakeBack { at: now, seen: state.version, node: node.clone(), changes })
+    Some(Command::RevertEvacuation { at: now, seen: state.version, node: node.clone(), changes })
 }
 
 fn returned<'a>(state: &'a State, seen: &Observations) -> Option<(&'a Name, &'a Evacuation)> {

@@ -16,7 +16,7 @@ const USE: &str = "cpu-in-use";
 /// The amount of it that every node has. No node runs out of it, so it only costs points.
 const PLENTY: u64 = 1 << 40;
 /// The percentage of a node's CPUs that can be in use at no cost.
-const COMFORT: u64 = 70;
+const SOFT_CAPACITY: u64 = 70;
 /// The cost of each thousandth of a core beyond that, in billionths of a point: 100 points for a core.
 const OVERLOAD: Weight = Weight { factor: 100_000_000, shift: 0 };
 
@@ -42,7 +42,7 @@ impl Forecasts {
             return;
         }
         for mut host in spec.fleet().filter_map(|node| host(state, &node, UnjoinedNodes::Absent)) {
-            let comfort = (host.cpu.millis().saturating_mul(COMFORT) / 100).min(PLENTY);
+            let comfort = (host.cpu.millis().saturating_mul(SOFT_CAPACITY) / 100).min(PLENTY);
             host.resources.insert(USE.into(), Amount::Count(PLENTY));
             host.reserve.resources.insert(USE.into(), Amount::Count(PLENTY - comfort));
             engine.set_host(host);

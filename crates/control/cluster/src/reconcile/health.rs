@@ -14,7 +14,7 @@ use crate::observe::{Health, Observations};
 /// together, they are held for a while, because then the network or this server is more likely to have failed than the
 /// nodes. After that they are declared lost in batches. An agent that has announced its end is lost at once; one that
 /// is being upgraded has time to come back.
-pub(super) fn judge(state: &State, seen: &mut Observations, config: &Config, now: Timestamp) {
+pub(super) fn evaluate(state: &State, seen: &mut Observations, config: &Config, now: Timestamp) {
     seen.listen(now);
     seen.pace = config.pace(state);
     seen.measure_gaps(now);
@@ -28,7 +28,7 @@ pub(super) fn judge(state: &State, seen: &mut Observations, config: &Config, now
     // While a large fleet joins, a node that has lost its connection waits for its turn like the others.
     let joined = seen.returns.newly_joined(state.nodes.len());
     seen.returns.add(returned + if seen.pace > config.heartbeat { joined } else { 0 }, silent.count, now);
-    let is_rush = seen.returns.is_rush();
+    let is_storm = seen.returns.is_storm();
     let before = seen.health();
     let mut health = Health { last_batch: before.last_batch, flapping: silent.flapping.clone(), ..Health::default() };
     for one in &silent.nodes {
@@ -39,7 +39,7 @@ pub(super) fn judge(state: &State, seen: &mut Observations, config: &Config, now
             health.declare_lost.insert(node.clone(), "its agent has ended, and its replicas with it".into());
         } else if !one.is_expired() {
             continue;
-        } else if !is_rush && silent.together(one, config) <= Config::at_once(silent.count)
+        } else if !is_storm && silent.together(one, config) <= Config::at_once(silent.count)
             || before.declare_lost.contains_key(node)
         {
             health.declare_lost.insert(node.clone(), before.declare_lost.get(node).cloned().unwrap_or_else(silence));
@@ -47,7 +47,7 @@ pub(super) fn judge(state: &State, seen: &mut Observations, config: &Config, now
             health.held.insert(node.clone(), before.held.get(node).copied().unwrap_or(now));
         }
     }
-    declare_lost(&mut health, &silent, config, now, is_rush);
+    declare_lost(&mut health, &silent, config, now, is_storm);
     let event = hold_event(before, &health, silent.count, config);
     seen.set_health(health, now);
     if let Some(message) = event {
@@ -104,7 +104,7 @@ impl<'a> UnreachableNodes<'a> {
         let mut lost = Vec::new();
         let nodes = state.nodes.iter().filter(|(_, record)| !record.removed);
         for (node, record, observed) in seen.with_observation(nodes) {
-            let silence = seen.silence_of(observed, now);
+            let silence = seen.time_since_heartbeat_of(observed, now);
             let returning = observed.is_some_and(|observed| observed.handing_over);
             let lease = match returning {
                 true => config.time_to_return(state.has_singletons(node.as_str())),
@@ -154,10 +154,10 @@ impl<'a> UnreachableNodes<'a> {
 
 /// Declares the next batch of held nodes lost, if it is due. Batches have a limited size, and there is a pause between
 /// them.
-fn declare_lost(health: &mut Health, silent: &UnreachableNodes<'_>, config: &Config, now: Timestamp, is_rush: bool) {
+fn declare_lost(health: &mut Health, silent: &UnreachableNodes<'_>, config: &Config, now: Timestamp, is_storm: bool) {
     let hold_for = config.hold_for;
     let next = health.last_batch.map_or(Timestamp::EPOCH, |batch| batch + config.hold_step);
-    if now >= next && !is_rush {
+    if now >= next && !is_storm {
         let mut due: Vec<(Timestamp, Name)> = health.held.iter().map(|(node, since)| (*since, node.clone())).collect();
         due.retain(|(since, _)| now - *since >= hold_for);
         due.sort();
@@ -183,11 +183,11 @@ fn declare_lost(health: &mut Health, silent: &UnreachableNodes<'_>, config: &Con
 /// Returns the message of an event, if a hold begins or ends.
 fn hold_event(before: &Health, after: &Health, nodes: usize, config: &Config) -> Option<String> {
     /// The most nodes that the message names.
-    const NAMED: usize = 50;
+    const MAX_LISTED: usize = 50;
     match (before.held.is_empty(), after.held.is_empty()) {
         (true, false) => {
-            let mut names: Vec<&str> = after.held.keys().take(NAMED).map(Name::as_str).collect();
-            names.extend((after.held.len() > NAMED).then_some("and others"));
+            let mut names: Vec<&str> = after.held.keys().take(MAX_LISTED).map(Name::as_str).collect();
+            names.extend((after.held.len() > MAX_LISTED).then_some("and others"));
             let silent = after.suspects.len();
             let hold_for = config.hold_for;
             Some(format!(
@@ -238,7 +238,7 @@ mod tests {
                         self.seen.heartbeat(&name(node), heartbeat(vec![]), self.now);
                     }
                 }
-                judge(&self.sample.state, &mut self.seen, &Config::default(), self.now);
+                evaluate(&self.sample.state, &mut self.seen, &Config::default(), self.now);
                 for (node, reason) in self.seen.health().declare_lost.clone() {
                     self.sample.done(Command::Lease { at: self.now, node, lost: true, reason });
                 }
@@ -383,7 +383,7 @@ mod tests {
     fn a_node_that_never_joined_is_not_missed() {
         let sample = Sample::with(&[], &spec(&["n1"], &[]));
         let mut seen = Observations::new(time(0));
-        judge(&sample.state, &mut seen, &Config::default(), time(1_000_000));
+        evaluate(&sample.state, &mut seen, &Config::default(), time(1_000_000));
         assert_eq!(seen.health(), &Health::default());
     }
 }

@@ -25,7 +25,7 @@ pub(super) fn due(state: &State, seen: &Observations, config: &Config, now: Time
             && !may_run_elsewhere(seen, config, node, now);
         let reason = if has_stopped {
             "it has stopped it"
-        } else if now >= config.surely_over(until(seen, inherited, node.as_str()), inherited) {
+        } else if now >= config.guaranteed_expiry(until(seen, inherited, node.as_str()), inherited) {
             "its lease has run out"
         } else {
             continue;
@@ -44,7 +44,7 @@ fn until(seen: &Observations, inherited: Millis, node: &str) -> Timestamp {
 
 /// Returns true if an earlier agent of `node` may still run singletons that the current one does not know of.
 fn may_run_elsewhere(seen: &Observations, config: &Config, node: &Name, now: Timestamp) -> bool {
-    seen.promised_elsewhere(node.as_str()).is_some_and(|until| now < config.surely_over(until, config.longest_lease))
+    seen.promised_elsewhere(node.as_str()).is_some_and(|until| now < config.guaranteed_expiry(until, config.longest_lease))
 }
 
 /// Promises `node`, which has just sent a heartbeat, that it may run its singletons for the returned time. Returns

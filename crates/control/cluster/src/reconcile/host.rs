@@ -62,7 +62,7 @@ pub(super) fn acceptance(state: &State, node: &Name, record: &NodeRecord) -> Acc
         Acceptance::Draining
     } else if record.cordoned {
         Acceptance::Cordoned
-    } else if state.troubles.has_full_disk(node) {
+    } else if state.node_conditions.has_full_disk(node) {
         Acceptance::Full
     } else {
         Acceptance::Ready

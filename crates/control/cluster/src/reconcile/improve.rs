@@ -21,7 +21,7 @@ pub struct Search<'a> {
     /// The solvers, which run side by side.
     pub solvers: &'a [&'a dyn Solver],
     /// The measured use and the expected load.
-    pub outlook: &'a Forecasts,
+    pub forecasts: &'a Forecasts,
     /// The most replicas that may move. The default is a tenth of the placed replicas, and at least 10.
     pub moves: Option<u32>,
     /// The number of threads.
@@ -67,16 +67,16 @@ pub enum SearchRejection {
 pub fn propose(state: &State, search: &Search<'_>) -> Result<RebalanceProposal, SearchRejection> {
     ensure_settled(state)?;
     let state = &without_reservations(state);
-    let proposal = search_with(state, search, search.outlook, None);
+    let proposal = search_with(state, search, search.forecasts, None);
     if proposal.reservations.is_empty() || check(state, &proposal.changes).is_ok() {
         return Ok(proposal);
     }
     // The moves keep a rule only together with replicas that do not exist yet. The time is spent, so this search is short.
-    let outlook = Forecasts { expected: BTreeMap::new(), ..search.outlook.clone() };
+    let forecasts = Forecasts { expected: BTreeMap::new(), ..search.forecasts.clone() };
     let unreserved = proposal.unreserved + proposal.reservations.len() as u32;
     Ok(RebalanceProposal {
         unreserved,
-        ..search_with(state, &Search { stop: &|| false, ..*search }, &outlook, Some(100_000))
+        ..search_with(state, &Search { stop: &|| false, ..*search }, &forecasts, Some(100_000))
     })
 }
 
@@ -85,7 +85,7 @@ fn ensure_settled(state: &State) -> Result<(), SearchRejection> {
     if state.spec.is_none() {
         return Err(SearchRejection::NoSpec);
     }
-    if let Some((name, _)) = state.services.iter().find(|(_, record)| record.rollout.is_under_way()) {
+    if let Some((name, _)) = state.services.iter().find(|(_, record)| record.rollout.is_in_progress()) {
         return Err(SearchRejection::Rollout(name.clone()));
     }
     if let Some(rebalance) = &state.rebalance {
@@ -102,8 +102,8 @@ fn without_reservations(state: &State) -> State {
     State { reservations: Reservations::default(), ..state.clone() }
 }
 
-fn search_with(state: &State, search: &Search<'_>, outlook: &Forecasts, steps: Option<u64>) -> RebalanceProposal {
-    let (mut engine, placeholders) = engine_with(state, outlook);
+fn search_with(state: &State, search: &Search<'_>, forecasts: &Forecasts, steps: Option<u64>) -> RebalanceProposal {
+    let (mut engine, placeholders) = engine_with(state, forecasts);
     let moves = search.moves.unwrap_or_else(|| default_moves(state));
     let effort = Effort {
         seed: state.version.get(),
@@ -121,26 +121,26 @@ fn search_with(state: &State, search: &Search<'_>, outlook: &Forecasts, steps: O
         won: Some(result.solver) == improvement.winner,
     };
     let solvers = improvement.results.iter().map(outcome).collect();
-    to_proposal(state, outlook, &placeholders, improvement, solvers)
+    to_proposal(state, forecasts, &placeholders, improvement, solvers)
 }
 
 fn to_proposal(
     state: &State,
-    outlook: &Forecasts,
+    forecasts: &Forecasts,
     placeholders: &Placeholders,
     improvement: Improvement,
     solvers: Vec<SolverOutcome>,
 ) -> RebalanceProposal {
     let Improvement { mut changes, before, after, .. } = improvement;
-    let reservations = placeholders.reserve(&mut changes, outlook.until);
+    let reservations = placeholders.reserve(&mut changes, forecasts.until);
     if let Some(credit) = credit(before.points(), &solvers) {
         changes.iter_mut().for_each(|change| change.reason = format!("{}; {credit}", change.reason));
     }
     let measured = MeasuredInputs {
-        usage: outlook.usage.len() as u32,
+        usage: forecasts.usage.len() as u32,
         traffic: state.services.keys().filter(|name| !state.measured_traffic(name).is_empty()).count() as u32,
         risks: state.risks.keys().filter(|node| state.avoided(node).is_some()).count() as u32,
-        forecasts: outlook.expected.len() as u32,
+        forecasts: forecasts.expected.len() as u32,
     };
     RebalanceProposal {
         schema: SCHEMA,
@@ -169,11 +169,11 @@ fn credit(before: f64, solvers: &[SolverOutcome]) -> Option<String> {
 }
 
 /// Creates an engine that also knows the outlook.
-fn engine_with(state: &State, outlook: &Forecasts) -> (Engine, Placeholders) {
+fn engine_with(state: &State, forecasts: &Forecasts) -> (Engine, Placeholders) {
     let mut engine = engine(state, UnjoinedNodes::Absent);
     let mut placeholders = Placeholders::default();
     let Some(spec) = state.spec.as_deref() else { return (engine, placeholders) };
-    outlook.price_usage(&mut engine, state, spec);
+    forecasts.price_usage(&mut engine, state, spec);
     let demands = Demands::of(spec);
     for (name, service) in &spec.services {
         let Some(record) = state.services.get(name) else { continue };
@@ -184,7 +184,7 @@ fn engine_with(state: &State, outlook: &Forecasts) -> (Engine, Placeholders) {
             wanted.set(state, name, placed.map(|(index, assignment)| (index, assignment.node.clone())).collect());
         }
         let mut own = demands.make(state, &wanted, name, service, record);
-        outlook.extend(name, &mut own, &mut placeholders);
+        forecasts.extend(name, &mut own, &mut placeholders);
         engine.set_service(name.clone(), own);
     }
     (engine, placeholders)

@@ -145,10 +145,10 @@ impl IncrementalPlanner {
 
     /// Returns moves of `replicas` to nodes that have room for the memory that their services want. The state must have been solved
     /// before.
-    pub(super) fn with_wanted_memory(&mut self, state: &State, replicas: &BTreeSet<ReplicaId>) -> Vec<Change> {
+    pub(super) fn with_desired_memory(&mut self, state: &State, replicas: &BTreeSet<ReplicaId>) -> Vec<Change> {
         let mut replicas = replicas.clone();
         let changes = loop {
-            let changes = self.place_with_wanted_memory(state, &replicas);
+            let changes = self.place_with_desired_memory(state, &replicas);
             // A replica that finds no node stays where it is, so its room is not free for the others.
             let placed: BTreeSet<&ReplicaId> = changes.iter().map(|change| &change.replica).collect();
             if replicas.extract_if(.., |replica| !placed.contains(replica)).count() == 0 || replicas.is_empty() {
@@ -175,7 +175,7 @@ impl IncrementalPlanner {
     }
 
     /// Returns the changes if `replicas` were placed again with the memory that their services want. The engine stays as it was.
-    fn place_with_wanted_memory(&mut self, state: &State, replicas: &BTreeSet<ReplicaId>) -> Vec<Change> {
+    fn place_with_desired_memory(&mut self, state: &State, replicas: &BTreeSet<ReplicaId>) -> Vec<Change> {
         let mut records: BTreeMap<&ServiceName, ServiceRecord> = BTreeMap::new();
         for replica in replicas {
             let Some(record) = state.services.get(&replica.service) else { continue };
@@ -209,9 +209,9 @@ impl IncrementalPlanner {
         has_spec && self.version.is_some_and(|own| own >= state.basis || state.placed.changed_since(own).is_some())
     }
 
-    /// Returns the room on a node, as of the last decision; see [`Engine::room_on`].
-    pub(super) fn room_on(&mut self, node: &Name) -> Size {
-        self.engine.room_on(node)
+    /// Returns the room on a node, as of the last decision; see [`Engine::free_capacity_on`].
+    pub(super) fn free_capacity_on(&mut self, node: &Name) -> Size {
+        self.engine.free_capacity_on(node)
     }
 
     /// Returns the nodes that a replica could move to, as of the last decision; see [`Engine::equally_good_nodes`].
@@ -219,9 +219,9 @@ impl IncrementalPlanner {
         self.engine.equally_good_nodes(replica)
     }
 
-    /// Returns the room in a quota, as of the last decision; see [`Engine::room_in`].
-    pub(super) fn room_in(&mut self, namespace: &Name) -> Option<(Name, Size)> {
-        self.engine.room_in(namespace)
+    /// Returns the room in a quota, as of the last decision; see [`Engine::free_quota_in`].
+    pub(super) fn free_quota_in(&mut self, namespace: &Name) -> Option<(Name, Size)> {
+        self.engine.free_quota_in(namespace)
     }
 
     /// Returns the replicas that the services are to have, as of the last decision.

@@ -67,7 +67,7 @@ impl JobView<'_> {
             return Some(scheduled);
         }
         match &self.record.run {
-            Some(run) => self.goes_on(run),
+            Some(run) => self.continues_run(run),
             None if self.job.schedule.is_none() && self.record.tried != Some(self.record.revision) => {
                 let revision = self.record.revision;
                 Some(JobStep::Start { cause: RunCause::Declared, revision, next: None })
@@ -137,7 +137,7 @@ impl JobView<'_> {
         Some(JobStep::Next { due: timetable.after(self.now)?, skips: None })
     }
 
-    fn goes_on(&self, run: &JobRun) -> Option<JobStep> {
+    fn continues_run(&self, run: &JobRun) -> Option<JobStep> {
         let overdue = |started: Timestamp| started + self.job.deadline <= self.now;
         if run.started.is_some_and(overdue) {
             return Some(JobStep::Fail { run: run.number, reason: late(self.job.deadline) });

@@ -80,7 +80,7 @@ mod tests {
         }
         let mut at = |now| {
             seen.heartbeat(&name("n1"), heartbeat(vec![]), time(now));
-            health::judge(&sample.state, &mut seen, &Config::default(), time(now));
+            health::evaluate(&sample.state, &mut seen, &Config::default(), time(now));
             let until = view::node_status(&sample.state, &seen, &name("n1")).unwrap().returns;
             (returns(&sample, &seen, time(now)), until)
         };

@@ -5,7 +5,7 @@
 //! and rebalancing. It stops at the first of these with commands. So rollouts can rely on a placement that needs no
 //! changes.
 //!
-//! `health` judges which nodes are silent, and `troubles` which problems need an operator. `incremental_planner`
+//! `health` judges which nodes are silent, and `node_conditions` which problems need an operator. `incremental_planner`
 //! holds the placement engine between two decisions and tells it only what has changed.
 
 mod bases;

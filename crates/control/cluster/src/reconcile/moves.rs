@@ -34,7 +34,7 @@ fn step(state: &State, seen: &Observations, replica: &ReplicaId, running: &Volum
     }
     // Something else may have taken the room meanwhile.
     if obstacles(state, replica, to).is_some() {
-        return abort(MoveAbort::NoRoom);
+        return abort(MoveAbort::NoCapacity);
     }
     Some(VolumeStep::CompleteMove { replica: replica.clone(), number: *number })
 }

@@ -45,7 +45,7 @@ fn move_cost(service: &Service) -> Option<u32> {
 /// True if a replica waits for more memory. Such a replica is not moved against overload, which could undo its move for memory.
 fn lacks_memory(state: &State, replica: &ReplicaId) -> bool {
     let wanted =
-        state.services.get(&replica.service).and_then(|record| Some(record.wanted_size(record.target_unit()?)));
+        state.services.get(&replica.service).and_then(|record| Some(record.desired_size(record.target_unit()?)));
     wanted.zip(state.size_of(replica)).is_some_and(|(wanted, present)| present.memory < wanted.memory)
 }
 

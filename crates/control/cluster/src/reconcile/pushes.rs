@@ -16,8 +16,8 @@ const MARGIN: Millis = Millis::new(2_000);
 pub(super) fn due(state: &State, undone: &mut BTreeSet<u64>, now: Timestamp) -> Option<Command> {
     let (name, trial) = state.repositories.iter().find_map(|(name, repository)| {
         let trial = repository.trial.as_ref()?;
-        let goes_on = repository.queue.iter().any(|turn| turn.id == trial.turn && turn.until + MARGIN > now);
-        (!goes_on).then_some((name, trial))
+        let continues_run = repository.queue.iter().any(|turn| turn.id == trial.turn && turn.until + MARGIN > now);
+        (!continues_run).then_some((name, trial))
     })?;
     if undone.insert(trial.turn)
         && let Some(undo) = state.undo_trial(name, trial, now)

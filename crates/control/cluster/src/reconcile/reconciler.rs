@@ -90,8 +90,8 @@ impl Reconciler {
         config: &Config,
         now: Timestamp,
     ) -> Vec<Command> {
-        health::judge(state, seen, config, now);
-        conditions::judge(state, seen, now);
+        health::evaluate(state, seen, config, now);
+        conditions::evaluate(state, seen, now);
         seen.loads.follow(state, now);
         seen.spread_rounds.advance(state, now);
         let (mut commands, placing) = self.decide(state, seen, config, now);
@@ -105,9 +105,9 @@ impl Reconciler {
         for command in &commands {
             match command {
                 Command::System { node, .. }
-                | Command::TakeBack { node, .. }
+                | Command::RevertEvacuation { node, .. }
                 | Command::Lease { node, lost: false, .. } => seen.record(node, now),
-                Command::Trouble { trouble, .. } => seen.record_trouble(&trouble.machine, now),
+                Command::Condition { node_condition, .. } => seen.record_condition(&node_condition.machine, now),
                 Command::Volume { step: VolumeStep::Sync { updates, .. }, .. } => {
                     let nodes: BTreeSet<&Name> =
                         updates.iter().filter_map(|one| volumes::unasked(state, one)).collect();
@@ -172,7 +172,7 @@ impl Reconciler {
         leases.extend(conditions::due(state, seen, now));
         leases.extend(clocks::due(state, seen, now));
         leases.extend(moves::due(state, seen, now));
-        leases.extend(sizes::after_kills(state, seen, now));
+        leases.extend(sizes::after_oom_kills(state, seen, now));
         if !leases.is_empty() || state.spec.is_none() {
             return (leases, None);
         }
@@ -200,7 +200,7 @@ impl Reconciler {
         });
         match placing {
             Some((changes, placing)) if !placing.settled => {
-                if let Some(release) = reservations::in_the_way(state, &changes, &placing.unplaced, now) {
+                if let Some(release) = reservations::blocking_reservations(state, &changes, &placing.unplaced, now) {
                     return (vec![release], None);
                 }
                 let changes = self.batches.begin(changes);
@@ -208,7 +208,7 @@ impl Reconciler {
             }
             // After the placement, so that a replica on no node is known to fit on none.
             placing => {
-                let urgent = evacuations::take_back(state, seen, &mut self.planner, now)
+                let urgent = evacuations::revert_evacuation(state, seen, &mut self.planner, now)
                     .or_else(|| {
                         evacuations::evacuate(state, seen, &mut self.planner, &mut self.failed_evacuations, now)
                     })

@@ -22,7 +22,7 @@ pub(super) enum ReplicaHealth {
     /// The replica serves, but not for long enough.
     Healthy,
     /// The replica has served for long enough.
-    Proven,
+    Ready,
 }
 
 /// A declared replica with its assignment, report and health.
@@ -46,18 +46,18 @@ impl<'a> ReplicaView<'a> {
         let assignment = state.placed.get(&replica);
         let (health, report) = match assignment {
             None => (ReplicaHealth::Nowhere, None),
-            Some(assignment) => judge(state, seen, &replica, assignment, healthy_for, now),
+            Some(assignment) => evaluate(state, seen, &replica, assignment, healthy_for, now),
         };
         Self { id: replica, assignment, report, health }
     }
 
     /// Returns true if the replica serves.
     pub(super) fn serves(&self) -> bool {
-        matches!(self.health, ReplicaHealth::Healthy | ReplicaHealth::Proven)
+        matches!(self.health, ReplicaHealth::Healthy | ReplicaHealth::Ready)
     }
 }
 
-fn judge<'a>(
+fn evaluate<'a>(
     state: &State,
     seen: &'a Observations,
     replica: &ReplicaId,
@@ -88,10 +88,10 @@ fn judge<'a>(
     let has_lasted = |report| {
         let by_now = seen.age(node, report, now) >= healthy_for;
         // One report is not enough: the replica may have brought its node down since.
-        by_now && seen.age_when_heard(node, report) >= healthy_for.min(WITNESSED)
+        by_now && seen.age_when_received(node, report) >= healthy_for.min(WITNESSED)
     };
     let health = match report {
-        Some(report) if is_healthy(report) && has_lasted(report) => ReplicaHealth::Proven,
+        Some(report) if is_healthy(report) && has_lasted(report) => ReplicaHealth::Ready,
         Some(report) if is_healthy(report) => ReplicaHealth::Healthy,
         // The replica may have become healthy since the last heartbeat.
         _ if seen.is_outdated(node, now) => ReplicaHealth::Unknown,
@@ -122,7 +122,7 @@ mod tests {
         seen.heartbeat(&name("n1"), healthy(450), time(1_450));
         assert_eq!(health(&seen, time(1_600)), ReplicaHealth::Healthy);
         seen.heartbeat(&name("n1"), healthy(500), time(1_500));
-        assert_eq!(health(&seen, time(1_600)), ReplicaHealth::Proven);
+        assert_eq!(health(&seen, time(1_600)), ReplicaHealth::Ready);
     }
 
     #[test]

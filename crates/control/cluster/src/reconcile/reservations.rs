@@ -24,7 +24,7 @@ pub(super) fn due(state: &State, planner: &mut IncrementalPlanner, now: Timestam
     // Room that is not free would be taken from the replicas that have it.
     let mut taken: BTreeMap<Name, Size> = BTreeMap::new();
     let fits = |own: &&Reservation| {
-        let room = planner.room_on(&own.node);
+        let room = planner.free_capacity_on(&own.node);
         let taken = taken.entry(own.node.clone()).or_default();
         let sum = add(*taken, own.size);
         let fits = sum.cpu <= room.cpu && sum.memory <= room.memory;
@@ -36,7 +36,7 @@ pub(super) fn due(state: &State, planner: &mut IncrementalPlanner, now: Timestam
 }
 
 /// Returns the command that gives up all reservations, if `changes` would leave a running replica without a node while there are any.
-pub(super) fn in_the_way(state: &State, changes: &[Change], unplaced: &[Unplaced], now: Timestamp) -> Option<Command> {
+pub(super) fn blocking_reservations(state: &State, changes: &[Change], unplaced: &[Unplaced], now: Timestamp) -> Option<Command> {
     state.reservations.held().next()?;
     let unplaced: BTreeSet<&ReplicaId> = unplaced.iter().map(|own| &own.replica).collect();
     let is_stopped =

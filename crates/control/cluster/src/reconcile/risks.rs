@@ -13,9 +13,9 @@ use crate::{Command, State};
 /// The label under which the placement engine knows the risk of a node.
 pub(super) const LABEL: &str = "risk-of-failing";
 /// The most replicas that leave in one step.
-const AT_ONCE: usize = 4;
+const MAX_CONCURRENT_MOVES: usize = 4;
 /// The least time between two steps.
-const PAUSE: Millis = Millis::new(5_000);
+const MOVE_INTERVAL: Millis = Millis::new(5_000);
 
 /// Returns the preferences that make a risk a cost of every replica. Spreading still outweighs them.
 pub(super) fn costs() -> [Prefer; 2] {
@@ -40,7 +40,7 @@ pub(super) fn due(
     let is_left = |node: &&Name| state.avoided(node) == Some(RiskLevel::High) && has_replicas(node);
     let nodes: Vec<&Name> = state.risks.keys().filter(is_left).collect();
     let has_left = |event: &EventRecord| matches!(&event.details, EventDetails::Placement { event: PlacementEvent::Moved { from, .. }, .. } if state.risks.contains_key(from));
-    let mut recent = state.events.iter().rev().take_while(|event| event.at <= now && now - event.at < PAUSE);
+    let mut recent = state.events.iter().rev().take_while(|event| event.at <= now && now - event.at < MOVE_INTERVAL);
     if nodes.is_empty() || recent.any(has_left) {
         return None;
     }
@@ -53,5 +53,5 @@ pub(super) fn due(
     };
     let from = (state.basis, seen.health().suspects.clone());
     moves.update(from, || planner.without(state, &nodes).into_iter().filter_map(with_reason).collect());
-    moves.step(state, seen, planner, AT_ONCE, now)
+    moves.step(state, seen, planner, MAX_CONCURRENT_MOVES, now)
 }

@@ -43,7 +43,7 @@ pub(super) fn may_go_down(
         ReplicaView::new(state, seen, ReplicaId::new(name.clone(), index), service.update.healthy_for, now).health
     };
     let unproven =
-        wanted.own(name, service, record).into_iter().filter(|index| health(*index) != ReplicaHealth::Proven);
+        wanted.own(name, service, record).into_iter().filter(|index| health(*index) != ReplicaHealth::Ready);
     service.update.max_unavailable.max(1).saturating_sub(u32::try_from(unproven.count()).unwrap_or(u32::MAX))
 }
 
@@ -58,7 +58,7 @@ impl SafeMoves {
     ) -> Self {
         let mut possible = Self { basis: state.basis, ..Self::default() };
         for change in changes {
-            match possible.judge(state, seen, wanted, change, now) {
+            match possible.evaluate(state, seen, wanted, change, now) {
                 Some(change) => possible.moves.push(change),
                 None => possible.waits = true,
             }
@@ -67,7 +67,7 @@ impl SafeMoves {
     }
 
     /// Returns the move for a change; `None` if it must wait.
-    fn judge(
+    fn evaluate(
         &mut self,
         state: &State,
         seen: &Observations,
@@ -78,7 +78,7 @@ impl SafeMoves {
         let name = &change.replica.service;
         let service = state.spec.as_deref()?.services.get(name)?;
         let record = state.services.get(name)?;
-        if record.rollout.is_under_way() && !record.rollout.rests() {
+        if record.rollout.is_in_progress() && !record.rollout.is_inactive() {
             return None;
         }
         let view = ReplicaView::new(state, seen, change.replica.clone(), service.update.healthy_for, now);
@@ -86,8 +86,8 @@ impl SafeMoves {
         let serves = match view.health {
             // A replica that does not serve can move at any time.
             ReplicaHealth::Down | ReplicaHealth::Nowhere => false,
-            ReplicaHealth::Healthy | ReplicaHealth::Proven if allowed > 0 => true,
-            ReplicaHealth::Healthy | ReplicaHealth::Proven | ReplicaHealth::Unknown => return None,
+            ReplicaHealth::Healthy | ReplicaHealth::Ready if allowed > 0 => true,
+            ReplicaHealth::Healthy | ReplicaHealth::Ready | ReplicaHealth::Unknown => return None,
         };
         let mut change = change.clone();
         if let ChangeKind::Place { to } | ChangeKind::Move { to, .. } = &mut change.kind {

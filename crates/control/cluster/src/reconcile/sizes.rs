@@ -20,11 +20,11 @@ pub(super) type SizeMoves = PendingMoves<(StateVersion, BTreeSet<Name>, BTreeSet
 /// Returns the command that doubles the memory of services with a replica that was killed for want of it.
 ///
 /// A node is believed only about its own replicas, and only about the limit that they have now.
-pub(super) fn after_kills(state: &State, seen: &Observations, now: Timestamp) -> Option<Command> {
+pub(super) fn after_oom_kills(state: &State, seen: &Observations, now: Timestamp) -> Option<Command> {
     let change = |node: &Name, (replica, limit): &(ReplicaId, Bytes)| {
         let record = state.services.get(&replica.service)?;
         let unit = record.target_unit()?;
-        let from = record.wanted_size(unit);
+        let from = record.desired_size(unit);
         let is_true = state.placed.get(replica)?.node == *node && state.size_of(replica)?.memory == *limit;
         let to = unit.nearest_size(Size { memory: Bytes::new(limit.get().saturating_mul(2)), ..from });
         let service = replica.service.clone();
@@ -80,7 +80,7 @@ pub(super) fn due(
         return None;
     }
     moves.update((state.version, seen.health().suspects.clone(), cramped.clone()), || {
-        planner.with_wanted_memory(state, &cramped)
+        planner.with_desired_memory(state, &cramped)
     });
     moves.step(state, seen, planner, usize::MAX, now)
 }
@@ -113,17 +113,17 @@ impl GrantRound<'_> {
         if state.waiting_for_size(name).next().is_none() {
             grants.insert(name.clone(), Vec::new());
         }
-        let quota = service.namespace.as_ref().and_then(|namespace| self.planner.room_in(namespace));
+        let quota = service.namespace.as_ref().and_then(|namespace| self.planner.free_quota_in(namespace));
         let mut unlimited = Size { cpu: Cpu::from_millis(u64::MAX), memory: Bytes::new(u64::MAX) };
         let quota = quota.map_or(&mut unlimited, |(namespace, left)| self.quotas.entry(namespace).or_insert(left));
-        let is_rolling = record.rollout.is_under_way() && !record.rollout.rests();
+        let is_rolling = record.rollout.is_in_progress() && !record.rollout.is_inactive();
         let was_killed = record.sizes.as_ref().is_some_and(|sizes| sizes.killed.is_some());
         let mut restarts = None;
         for (index, node, unit) in state.waiting_for_size(name) {
             let replica = ReplicaId::new(name.clone(), index);
-            let room = self.nodes.entry(node.clone()).or_insert_with(|| room_on(state, self.planner, node));
+            let room = self.nodes.entry(node.clone()).or_insert_with(|| free_capacity_on(state, self.planner, node));
             let from = record.size_of(index, unit);
-            let wanted = record.wanted_size(unit);
+            let wanted = record.desired_size(unit);
             let allowed = within(from, wanted, *quota);
             let mut to = within(from, allowed, *room);
             if to.memory != allowed.memory && can_move(service, unit) {
@@ -152,8 +152,8 @@ impl GrantRound<'_> {
 }
 
 /// Returns the room that the replicas of a node may grow into.
-fn room_on(state: &State, planner: &mut IncrementalPlanner, node: &Name) -> Size {
-    let free = planner.room_on(node);
+fn free_capacity_on(state: &State, planner: &mut IncrementalPlanner, node: &Name) -> Size {
+    let free = planner.free_capacity_on(node);
     let declared = state.spec.as_ref().and_then(|spec| spec.fleet_node(node.as_str()));
     Size { cpu: declared.map_or(free.cpu, |declared| room_to_grow(state.node_size(&declared).cpu, free.cpu)), ..free }
 }

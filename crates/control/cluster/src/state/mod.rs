@@ -140,7 +140,7 @@ pub struct State {
     pub cluster_version: ClusterVersion,
     /// The troubles of machines that have been logged as events. So there is one event of each, whichever server leads.
     #[serde(default, skip_serializing_if = "NodeConditions::is_empty")]
-    pub troubles: NodeConditions,
+    pub node_conditions: NodeConditions,
     /// The alerts that each receiver knows as firing.
     #[serde(default, skip_serializing_if = "Notified::is_empty")]
     pub notified: Notified,
@@ -163,7 +163,7 @@ pub struct State {
     pub history: VecDeque<HistoryEntry>,
     /// The newest past specs, without the one in force.
     #[serde(default, skip_serializing_if = "RetainedSpecs::is_empty")]
-    pub kept_specs: RetainedSpecs,
+    pub retained_specs: RetainedSpecs,
     /// The releases of the teams' declarations.
     #[serde(default, skip_serializing_if = "RetainedReleases::is_empty")]
     pub releases: RetainedReleases,

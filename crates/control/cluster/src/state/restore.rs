@@ -20,7 +20,7 @@ impl State {
     /// the present time, so that they are also above those of another cluster that was started from the same backup.
     ///
     /// `me` is the only server of the new cluster, `at` the time.
-    pub fn begin_anew(&mut self, me: &str, at: Timestamp) {
+    pub fn reset_after_restore(&mut self, me: &str, at: Timestamp) {
         for (node, mut record) in std::mem::take(&mut self.nodes) {
             record.generation = GenerationNumber::new(at.millis().max(record.generation.get() + LEAP));
             self.nodes.insert(node, record);
@@ -29,7 +29,7 @@ impl State {
         let seconds = u32::try_from((at.millis() / 1_000).saturating_sub(YEAR_2026)).unwrap_or(0);
         self.attempts = seconds.max(self.attempts.saturating_add(LEAP as u32));
         if !self.trust.is_empty() {
-            Arc::make_mut(&mut self.trust).begin_anew(me, at);
+            Arc::make_mut(&mut self.trust).reset_after_restore(me, at);
         }
     }
 
@@ -37,7 +37,7 @@ impl State {
     pub fn drop_sealed(&mut self) {
         Arc::make_mut(&mut self.secrets).drop_all();
         if !self.trust.is_empty() {
-            Arc::make_mut(&mut self.trust).drop_authority();
+            Arc::make_mut(&mut self.trust).drop_ca();
         }
     }
 }
@@ -50,7 +50,7 @@ mod tests {
     fn generations_are_newer_than_any_that_an_agent_can_have() {
         let mut sample = Sample::with(&["n1"], &spec(&["n1"], &[]));
         let before = sample.generation("n1");
-        sample.state.begin_anew("s1", time(1));
+        sample.state.reset_after_restore("s1", time(1));
         assert!(sample.generation("n1") > before + 100_000);
         sample.register("n1", "10.9.9.9");
         assert!(sample.generation("n1") > before + 100_001);
@@ -62,7 +62,7 @@ mod tests {
         let sample = Sample::with(&["n1"], &spec(&["n1"], &[]));
         let begun = |at| {
             let mut state = sample.state.clone();
-            state.begin_anew("s1", at);
+            state.reset_after_restore("s1", at);
             (state.nodes.values().next().unwrap().generation.get(), state.attempts)
         };
         let first = begun(time(1_800_000_000_000));

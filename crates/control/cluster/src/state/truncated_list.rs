@@ -15,7 +15,7 @@ pub struct TruncatedList<T> {
 
 impl<T> TruncatedList<T> {
     /// The most items that are kept.
-    const MOST: usize = 10;
+    const MAX_LISTED: usize = 10;
 
     /// Returns true if the list is empty.
     pub fn is_empty(&self) -> bool {
@@ -25,8 +25,8 @@ impl<T> TruncatedList<T> {
 
 impl<T> From<Vec<T>> for TruncatedList<T> {
     fn from(mut all: Vec<T>) -> Self {
-        let more = all.len().saturating_sub(Self::MOST) as u64;
-        all.truncate(Self::MOST);
+        let more = all.len().saturating_sub(Self::MAX_LISTED) as u64;
+        all.truncate(Self::MAX_LISTED);
         Self { first: all, more }
     }
 }

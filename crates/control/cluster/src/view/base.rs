@@ -35,7 +35,7 @@ fn status(view: &BaseView<'_>) -> BaseStatus {
         name: name.clone(),
         system: record.target.clone(),
         desired: number(view.able()),
-        updated: number(view.count(NodeProgress::Through)),
+        updated: number(view.count(NodeProgress::Updated)),
         unable: number(view.count(NodeProgress::Unable)),
         pending: number(view.pending()),
         held: number(view.left_behind().count()),
@@ -65,7 +65,7 @@ fn rollout(view: &BaseView<'_>, record: &BaseRecord) -> RolloutStatus {
         _ => rollout.message.clone(),
     };
     let is_waiting = view.stopped_by().is_some()
-        && view.count(NodeProgress::UnderWay) == 0
+        && view.count(NodeProgress::InProgress) == 0
         && rollout.paused.is_none()
         && rollout.phase != RolloutPhase::Held;
     RolloutStatus {
@@ -73,7 +73,7 @@ fn rollout(view: &BaseView<'_>, record: &BaseRecord) -> RolloutStatus {
         to: rollout.to,
         state: rollout.state,
         message,
-        phase: rollout.is_under_way().then_some(if is_waiting { RolloutPhase::Waiting } else { rollout.phase }),
+        phase: rollout.is_in_progress().then_some(if is_waiting { RolloutPhase::Waiting } else { rollout.phase }),
         restarted: None,
         paused: rollout.paused.is_some(),
         since: rollout.paused.or(rollout.ended).unwrap_or(rollout.stepped),

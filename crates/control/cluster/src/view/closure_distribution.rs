@@ -13,7 +13,7 @@ const CHILDREN: usize = 4;
 /// and this many of all zones.
 const OTHERS: usize = 4;
 /// The most peers that a node is given.
-const MOST: usize = 12;
+const MAX_PEERS: usize = 12;
 /// The label that names a node's zone, in which nodes are near each other. Nodes without it form a zone of their own.
 const ZONE: &str = "zone";
 
@@ -100,7 +100,7 @@ impl ClosureDistribution {
         let peer =
             |candidate: &Candidate| Some(ClosurePeer { node: candidate.node.clone(), url: candidate.url.clone()? });
         let mut listed = BTreeSet::from([node]);
-        above.chain(others).filter(|one| listed.insert(&one.node)).filter_map(peer).take(MOST).collect()
+        above.chain(others).filter(|one| listed.insert(&one.node)).filter_map(peer).take(MAX_PEERS).collect()
     }
 }
 
@@ -201,7 +201,7 @@ mod tests {
         let mut across = 0;
         for (node, (zone, _)) in &distribution.place {
             let above = distribution.peers_for(node);
-            assert!(above.len() <= MOST && above.iter().all(|peer| peer.node != *node));
+            assert!(above.len() <= MAX_PEERS && above.iter().all(|peer| peer.node != *node));
             match above.first() {
                 None => roots += 1,
                 Some(peer) => {

@@ -20,7 +20,7 @@ const MAX_DIFFERENCES: usize = 10;
 
 /// Returns all conditions, the most urgent first. `status` needs everything but them.
 pub(super) fn conditions(state: &State, seen: &Observations, status: &Status) -> Vec<Condition> {
-    let mut all = recorded_conditions(state, seen.troubles().all(), seen.listened(), status);
+    let mut all = recorded_conditions(state, seen.node_conditions().all(), seen.listened(), status);
     all.extend(quorum_at_risk(seen));
     all.extend(recovering(state, seen));
     all.extend(status.nodes.iter().filter_map(failing_log_sink));
@@ -33,11 +33,11 @@ pub(super) fn conditions(state: &State, seen: &Observations, status: &Status) ->
 /// Returns the conditions that any server knows of, because they are in the replicated state.
 pub(super) fn recorded_conditions(
     state: &State,
-    troubles: &[NodeCondition],
+    node_conditions: &[NodeCondition],
     now: Timestamp,
     status: &Status,
 ) -> Vec<Condition> {
-    let mut all: Vec<Condition> = troubles.iter().map(|trouble| machine_condition(trouble, now)).collect();
+    let mut all: Vec<Condition> = node_conditions.iter().map(|node_condition| machine_condition(node_condition, now)).collect();
     all.extend(status.nodes.iter().filter_map(lost));
     all.extend(state.volume_problems().map(|problem| {
         let kind = if problem.is_conflict() { ConditionKind::VolumeConflict } else { ConditionKind::VolumeUnavailable };
@@ -122,7 +122,7 @@ pub fn expiry(ends: Timestamp, now: Timestamp) -> String {
 fn quorum_at_risk(seen: &Observations) -> Option<Condition> {
     let voters = seen.servers().values().filter(|server| server.votes);
     let all = voters.clone().count();
-    let working = voters.filter(|server| server.silent_since().is_none() && server.disk.is_none()).count();
+    let working = voters.filter(|server| server.unreachable_since().is_none() && server.disk.is_none()).count();
     if working == all || working > all / 2 + 1 {
         return None;
     }

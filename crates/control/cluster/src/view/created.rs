@@ -22,12 +22,12 @@ fn size(machine: &Machine) -> String {
 
 pub(super) fn quota(quota: &Quota) -> String {
     let limits = [
-        quota.replicas.map(|most| format!("at most {most} replicas")),
-        quota.cpu.map(|most| format!("cpu {most}")),
-        quota.memory.map(|most| format!("memory {most}")),
+        quota.replicas.map(|max| format!("at most {max} replicas")),
+        quota.cpu.map(|max| format!("cpu {max}")),
+        quota.memory.map(|max| format!("memory {max}")),
     ];
     let priority = (quota.max_priority != 0).then(|| format!("priorities up to {}", quota.max_priority));
-    let others = quota.resources.iter().map(|(resource, most)| format!("{resource} {most}"));
+    let others = quota.resources.iter().map(|(resource, max)| format!("{resource} {max}"));
     let limits: Vec<String> = limits.into_iter().flatten().chain(others).chain(priority).collect();
     match &quota.team {
         _ if limits.is_empty() => "without limits".into(),

@@ -95,7 +95,7 @@ pub fn all_endpoints(state: &State, seen: &Observations) -> BTreeMap<ServiceName
 }
 
 /// Returns true if this server has heard of every node that has replicas and is not lost.
-pub fn is_heard_of(state: &State, seen: &Observations) -> bool {
+pub fn has_reported(state: &State, seen: &Observations) -> bool {
     state.placed.placement().iter().all(|(_, assignment)| {
         let node = assignment.node.as_str();
         seen.node(node).is_some() || state.nodes.get(node).is_none_or(|record| record.lost)

@@ -17,7 +17,7 @@ const LEAD: usize = 20;
 /// The most changed lines that are shown of a text.
 const LINES: usize = 12;
 /// Levels of the JSON that are left out of a field's path, because they mean nothing to users.
-const SILENT: [&str; 10] =
+const OMITTED_KEYS: [&str; 10] =
     ["unit", "gateway", "machine", "rules", "content", "text", "command", "probe", "fixed", "in"];
 
 /// Returns the fields that differ from `old` to `new`.
@@ -87,7 +87,7 @@ fn walk(found: &mut Vec<FieldChange>, path: &str, old: Option<&Value>, new: Opti
 }
 
 fn join(path: &str, key: &str) -> String {
-    match (path, SILENT.contains(&key)) {
+    match (path, OMITTED_KEYS.contains(&key)) {
         (_, true) => path.to_owned(),
         ("", false) => key.to_owned(),
         (_, false) => format!("{path}.{key}"),
@@ -135,7 +135,7 @@ fn text(value: &Value) -> String {
         Value::Array(entries) => all(entries.iter().map(text).collect(), " "),
         Value::Object(entries) => {
             let entry = |(key, value): (&String, &Value)| match text(value) {
-                value if SILENT.contains(&key.as_str()) => value,
+                value if OMITTED_KEYS.contains(&key.as_str()) => value,
                 value => format!("{key} {value}"),
             };
             all(entries.iter().map(entry).collect(), ", ")

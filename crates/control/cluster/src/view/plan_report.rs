@@ -16,7 +16,7 @@ pub fn plan_report(state: &State, spec: &ResolvedSpec) -> PlanReport {
     let mut next = state.clone();
     let same = state.spec.as_deref() == Some(&**spec);
     if !same {
-        next.take_up(state.version.next(), Timestamp::EPOCH, spec.clone());
+        next.adopt(state.version.next(), Timestamp::EPOCH, spec.clone());
     }
     for record in next.services.values_mut() {
         record.rollout.end(RolloutState::Done, Timestamp::EPOCH);
@@ -38,10 +38,10 @@ pub fn plan_report(state: &State, spec: &ResolvedSpec) -> PlanReport {
     // A pending attempt of a job is a condition of its own, and no reason to refuse a spec.
     solution
         .unplaced
-        .retain(|unplaced| !state.is_on_trial(&unplaced.replica) && !next.is_job(&unplaced.replica.service));
+        .retain(|unplaced| !state.is_in_canary_phase(&unplaced.replica) && !next.is_job(&unplaced.replica.service));
     let mut report = report(declared, moved, &placement, &solution.unplaced);
-    let in_force = state.history.back().map(|entry| entry.revision);
-    report.basis = Some(PlanBasis { spec: in_force, plan: Some(report.hash()), event: state.last_event });
+    let applied_spec = state.history.back().map(|entry| entry.revision);
+    report.basis = Some(PlanBasis { spec: applied_spec, plan: Some(report.hash()), event: state.last_event });
     report
 }
 

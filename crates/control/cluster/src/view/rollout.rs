@@ -17,7 +17,7 @@ pub fn rollout_history(state: &State, service: &ServiceName) -> Option<RolloutHi
     let record = state.services.get(service)?;
     let now = std::iter::once(record.rollout.entry(None));
     let rollouts = now.chain(record.past.iter().rev().cloned()).collect();
-    Some(RolloutHistory { schema: SCHEMA, service: service.clone(), rollouts, kept: record.ways_back(), stale: None })
+    Some(RolloutHistory { schema: SCHEMA, service: service.clone(), rollouts, kept: record.rollback_targets(), stale: None })
 }
 
 pub(super) fn status_of(
@@ -30,7 +30,7 @@ pub(super) fn status_of(
     let rollout = &record.rollout;
     let service = state.spec.as_ref().and_then(|spec| spec.services.get(name));
     let message = match rollout.state {
-        _ if rollout.is_under_way() && (rollout.restart.is_some() || rollout.state == RolloutState::Progressing) => {
+        _ if rollout.is_in_progress() && (rollout.restart.is_some() || rollout.state == RolloutState::Progressing) => {
             service.and_then(|service| waits_for(state, seen, wanted, name, service)).unwrap_or_default()
         }
         _ => rollout.message.clone(),
@@ -40,7 +40,7 @@ pub(super) fn status_of(
         to: rollout.to,
         state: rollout.state,
         message,
-        phase: rollout.is_under_way().then_some(rollout.phase),
+        phase: rollout.is_in_progress().then_some(rollout.phase),
         paused: rollout.paused.is_some(),
         restarted: rollout.restart.map(|_| restarted(state, seen, name, record)),
         since: rollout.paused.or(rollout.ended).unwrap_or(rollout.stepped),
@@ -52,7 +52,7 @@ pub(super) fn status_of(
 /// run only as long as the restart.
 fn restarted(state: &State, seen: &Observations, name: &ServiceName, record: &ServiceRecord) -> u32 {
     let is_done = |index: &&ReplicaIndex| {
-        if record.rollout.is_beside(**index) {
+        if record.rollout.is_extra(**index) {
             return false;
         }
         let replica = ReplicaId::new(name.clone(), **index);

@@ -17,15 +17,15 @@ pub(super) fn service_status(
     seen: &Observations,
     wanted: &DesiredReplicas,
     name: &ServiceName,
-    leftovers: &[(&Name, &ReplicaReport)],
+    orphan_replicas: &[(&Name, &ReplicaReport)],
 ) -> Option<ServiceStatus> {
     let record = state.services.get(name);
     let revision =
-        record.map(|record| record.target).or_else(|| leftovers.first().map(|(_, report)| report.revision))?;
+        record.map(|record| record.target).or_else(|| orphan_replicas.first().map(|(_, report)| report.revision))?;
     let declared = state.spec.as_ref().and_then(|spec| spec.services.get(name));
-    let wanted_now = declared.zip(record);
-    let own = wanted_now.map_or_else(Vec::new, |(service, record)| wanted.own(name, service, record));
-    let indexes = wanted_now.map_or_else(Vec::new, |(service, record)| wanted.all(name, service, record));
+    let desired_now = declared.zip(record);
+    let own = desired_now.map_or_else(Vec::new, |(service, record)| wanted.own(name, service, record));
+    let indexes = desired_now.map_or_else(Vec::new, |(service, record)| wanted.all(name, service, record));
     let placed: BTreeMap<ReplicaIndex, &Assignment> = state.placed.placement().service(name.as_str()).collect();
     let beyond = placed.keys().copied().filter(|index| indexes.binary_search(index).is_err());
     let row = |index: ReplicaIndex| {
@@ -60,7 +60,7 @@ pub(super) fn service_status(
         rollout: record.map(|record| status_of(state, seen, wanted, name, record)),
         replicas: Vec::new(),
     };
-    replicas.extend(leftovers.iter().map(|(node, report)| leftover_row(state, seen, node, report)));
+    replicas.extend(orphan_replicas.iter().map(|(node, report)| orphan_row(state, seen, node, report)));
     // The sort is stable, so that leftover replicas come after the ones that belong there.
     replicas.sort_by_key(|row| row.index);
     status.replicas = replicas;
@@ -145,7 +145,7 @@ fn reported_row(node: &Name, report: &ReplicaReport, ports: BTreeMap<Name, u16>)
 
 /// Returns the row of a replica that a node runs although it is not placed there. It is shown as stopping, unless the
 /// node keeps it after a restore.
-fn leftover_row(state: &State, seen: &Observations, node: &Name, report: &ReplicaReport) -> ReplicaStatus {
+fn orphan_row(state: &State, seen: &Observations, node: &Name, report: &ReplicaReport) -> ReplicaStatus {
     let mut row = reported_row(node, report, BTreeMap::new());
     let is_stateful = seen.inventory(node).is_some_and(|inventory| inventory.replicas.contains_key(&report.replica));
     if is_stateful && state.recovery.is_some() {

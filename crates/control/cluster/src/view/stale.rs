@@ -11,7 +11,7 @@ pub fn stale_status(state: &State, group: Group, stale: Stale) -> Status {
     let mut status = status(state, &Observations::new(Timestamp::EPOCH), group);
     status.stale = Some(stale);
     let mut conditions =
-        recorded_conditions(state, state.troubles.all(), stale.leader_heard.unwrap_or_default(), &status);
+        recorded_conditions(state, state.node_conditions.all(), stale.leader_heard.unwrap_or_default(), &status);
     if status.leader.is_none() {
         conditions.push(quorum_lost(&format!("the server at {}", status.api)));
     }

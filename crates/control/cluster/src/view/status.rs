@@ -6,7 +6,7 @@ use icefield_spec::{ServiceName};
 use super::base::{bases};
 use super::conditions::{conditions};
 use super::job_status::{job_statuses};
-use super::orphan_replicas::{leftovers};
+use super::orphan_replicas::{orphan_replicas};
 use super::node_status::{nodes};
 use super::service_status::{service_status};
 use crate::{State};
@@ -36,13 +36,13 @@ pub fn status_index(state: &State, seen: &Observations) -> u64 {
 /// Returns the cluster's status; see [`status_index`].
 pub fn status(state: &State, seen: &Observations, group: Group) -> Status {
     let spec = state.spec.as_deref();
-    let leftovers = leftovers(state, seen);
-    let left = leftovers.keys().copied().filter(|name| !state.jobs.contains_key(*name));
+    let orphan_replicas = orphan_replicas(state, seen);
+    let left = orphan_replicas.keys().copied().filter(|name| !state.jobs.contains_key(*name));
     let names: BTreeSet<&ServiceName> = state.services.keys().chain(left).collect();
     let wanted = DesiredReplicas::new(state);
     let service = |name: &ServiceName| {
-        let leftovers = leftovers.get(name).map_or(&[][..], Vec::as_slice);
-        service_status(state, seen, &wanted, name, leftovers)
+        let orphan_replicas = orphan_replicas.get(name).map_or(&[][..], Vec::as_slice);
+        service_status(state, seen, &wanted, name, orphan_replicas)
     };
     let status = Status {
         schema: SCHEMA,

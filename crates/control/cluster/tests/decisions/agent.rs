@@ -135,12 +135,12 @@ impl Agent {
         }
         self.newest = newest;
         if now >= self.paused {
-            self.take_up(now);
+            self.adopt(now);
         }
     }
 
     /// Stops processes whose replica is gone or has another revision or restart.
-    fn take_up(&mut self, now: u64) {
+    fn adopt(&mut self, now: u64) {
         let Some(generation) = &self.newest else { return };
         assert!(generation.number >= self.number, "an agent refuses an older generation");
         self.number = generation.number;

@@ -70,7 +70,7 @@ fn follow(world: &mut World, most: usize) -> usize {
     let seen = std::cell::Cell::new(0);
     world.until(300_000, |world| {
         seen.set(seen.get().max(open(world, most).len()));
-        !world.state.bases["std"].rollout.is_under_way()
+        !world.state.bases["std"].rollout.is_in_progress()
     });
     seen.get()
 }
@@ -156,7 +156,7 @@ fn a_node_is_drained_for_its_restart_and_takes_replicas_after() {
             drained.set(drained.get() || world.state.nodes[node].draining);
         }
         open(world, 1);
-        !world.state.bases["std"].rollout.is_under_way()
+        !world.state.bases["std"].rollout.is_in_progress()
     });
     assert_eq!((rollout(&world), drained.get()), (RolloutState::Done, true));
     assert!(world.state.nodes.values().all(|record| !record.draining));
@@ -232,7 +232,7 @@ fn a_node_that_is_to_take_replicas_again_is_not_restarted_under_them() {
         let agent = &world.agents[&node];
         let restarts = agent.system.as_ref().unwrap().report.state == SystemState::Rebooting;
         assert!(!restarts || agent.processes.is_empty(), "{:#?}", world.summary());
-        !world.state.bases["std"].rollout.is_under_way()
+        !world.state.bases["std"].rollout.is_in_progress()
     });
     assert_eq!(rollout(&world), RolloutState::RolledBack);
 }

@@ -11,7 +11,7 @@ fn blue_and_green_switch_in_one_step() {
     let mut world = World::settled(&blue_green("v1", AT_ONCE, 2_000));
     let mut expected = (0..4).collect::<Vec<u32>>();
     for version in ["v2", "v3"] {
-        world.count_anew();
+        world.reset_counts();
         let before = world.known_revisions();
         world.apply(&blue_green(version, AT_ONCE, 2_000));
         while world.phase() != RolloutPhase::Switched {
@@ -33,7 +33,7 @@ fn blue_and_green_switch_in_one_step() {
 fn green_that_fails_is_dropped_and_nobody_has_seen_it() {
     for bad in ["v2-crash", "v2-never"] {
         let mut world = World::settled(&blue_green("v1", AT_ONCE, 2_000));
-        world.count_anew();
+        world.reset_counts();
         world.apply(&blue_green(bad, AT_ONCE, 2_000));
         world.until(20_000, World::is_rolled_back);
         world.until(2_000, World::is_settled);
@@ -47,7 +47,7 @@ fn what_fails_after_the_switch_is_switched_back() {
     world.apply(&blue_green("v2", AT_ONCE, 60_000));
     world.until(20_000, |world| world.phase() == RolloutPhase::Switched);
     world.run(5_000);
-    world.count_anew();
+    world.reset_counts();
     world.steer(RolloutAction::Undo);
     world.until(1_000, World::is_rolled_back);
     assert_eq!(world.known_revisions(), only("v1"));
@@ -70,7 +70,7 @@ fn what_an_undone_rollout_left_serving_goes_before_green_comes() {
     world.run(3_000);
     world.steer(RolloutAction::Undo);
     world.apply(&blue_green("v3", AT_ONCE, 2_000));
-    world.count_anew();
+    world.reset_counts();
     world.until(60_000, World::is_settled);
     assert_eq!((world.rollout(), world.revisions()), (RolloutState::Done, only("v3")));
     assert!(world.most_placed <= 8 && world.fewest_known >= 4, "{} {}", world.most_placed, world.fewest_known);
@@ -91,7 +91,7 @@ fn green_waits_for_a_person() {
 #[test]
 fn another_version_takes_the_place_of_green() {
     let mut world = World::settled(&blue_green("v1", Wait::Confirm, 0));
-    world.count_anew();
+    world.reset_counts();
     world.apply(&blue_green("v2", Wait::Confirm, 0));
     world.until(20_000, |world| world.phase() == RolloutPhase::Held);
     world.apply(&blue_green("v3", AT_ONCE, 0));

@@ -13,14 +13,14 @@ use crate::world::World;
 const NODES: u32 = 4;
 
 #[derive(Debug, Clone)]
-enum Happening {
+enum ChaosEvent {
     Apply {
         version: u8,
         replicas: u32,
         other: bool,
         nodes: u32,
     },
-    Wish {
+    NodeRequest {
         node: u32,
         action: NodeAction,
     },
@@ -52,7 +52,7 @@ enum Happening {
     Time(u64),
 }
 
-fn wish() -> impl Strategy<Value = NodeAction> {
+fn any_node_request() -> impl Strategy<Value = NodeAction> {
     prop::sample::select(vec![
         NodeAction::Cordon,
         NodeAction::Drain,
@@ -63,29 +63,29 @@ fn wish() -> impl Strategy<Value = NodeAction> {
     ])
 }
 
-fn happening() -> impl Strategy<Value = Happening> {
+fn any_event() -> impl Strategy<Value = ChaosEvent> {
     prop_oneof![
         3 => (0..5_u8, 0..7_u32, any::<bool>(), 1..=NODES)
-            .prop_map(|(version, replicas, other, nodes)| Happening::Apply { version, replicas, other, nodes }),
-        2 => (1..=NODES, wish()).prop_map(|(node, action)| Happening::Wish { node, action }),
-        2 => (1..=NODES).prop_map(Happening::LosePower),
-        2 => (1..=NODES).prop_map(Happening::GainPower),
-        1 => (1..=NODES).prop_map(Happening::CutOff),
-        1 => (2..=NODES).prop_map(Happening::CutOffTogether),
-        1 => (1..=NODES, 0..3_000_u64).prop_map(|(node, millis)| Happening::Pause { node, millis }),
-        1 => (1..=NODES, 0..900_u64).prop_map(|(node, millis)| Happening::Slow { node, millis }),
-        2 => (1..=NODES).prop_map(Happening::Reconnect),
-        2 => (0..8_usize).prop_map(|at| Happening::Crash { at }),
-        2 => prop::collection::vec((0..6_u32).prop_map(ReplicaIndex::new), 1..4).prop_map(|of| Happening::Rebalance { of }),
-        1 => Just(Happening::ChangeLeader),
-        1 => (0..4_000_u64).prop_map(Happening::Stall),
-        6 => (0..6_000_u64).prop_map(Happening::Time),
+            .prop_map(|(version, replicas, other, nodes)| ChaosEvent::Apply { version, replicas, other, nodes }),
+        2 => (1..=NODES, any_node_request()).prop_map(|(node, action)| ChaosEvent::NodeRequest { node, action }),
+        2 => (1..=NODES).prop_map(ChaosEvent::LosePower),
+        2 => (1..=NODES).prop_map(ChaosEvent::GainPower),
+        1 => (1..=NODES).prop_map(ChaosEvent::CutOff),
+        1 => (2..=NODES).prop_map(ChaosEvent::CutOffTogether),
+        1 => (1..=NODES, 0..3_000_u64).prop_map(|(node, millis)| ChaosEvent::Pause { node, millis }),
+        1 => (1..=NODES, 0..900_u64).prop_map(|(node, millis)| ChaosEvent::Slow { node, millis }),
+        2 => (1..=NODES).prop_map(ChaosEvent::Reconnect),
+        2 => (0..8_usize).prop_map(|at| ChaosEvent::Crash { at }),
+        2 => prop::collection::vec((0..6_u32).prop_map(ReplicaIndex::new), 1..4).prop_map(|of| ChaosEvent::Rebalance { of }),
+        1 => Just(ChaosEvent::ChangeLeader),
+        1 => (0..4_000_u64).prop_map(ChaosEvent::Stall),
+        6 => (0..6_000_u64).prop_map(ChaosEvent::Time),
     ]
 }
 
-fn happen(world: &mut World, happening: &Happening) {
-    match *happening {
-        Happening::Apply { version, replicas, other, nodes } => {
+fn apply_event(world: &mut World, any_event: &ChaosEvent) {
+    match *any_event {
+        ChaosEvent::Apply { version, replicas, other, nodes } => {
             let version = ["v1", "v2", "v3", "v4-crash", "v5-never"][usize::from(version)];
             let mut services = vec![("web", service(version, replicas))];
             if other {
@@ -98,36 +98,36 @@ fn happen(world: &mut World, happening: &Happening) {
             }
             world.apply(&spec(nodes, &services));
         }
-        Happening::Wish { node, action } => {
+        ChaosEvent::NodeRequest { node, action } => {
             let node = name(&format!("n{node}"));
             world.propose(Command::Node { at: world.time(), node, action });
         }
-        Happening::CutOffTogether(nodes) => {
+        ChaosEvent::CutOffTogether(nodes) => {
             for node in 1..=nodes {
-                happen(world, &Happening::CutOff(node));
+                apply_event(world, &ChaosEvent::CutOff(node));
             }
         }
-        Happening::Pause { node, millis } => {
+        ChaosEvent::Pause { node, millis } => {
             world.agents.get_mut(format!("n{node}").as_str()).unwrap().paused = world.now + millis;
         }
-        Happening::Slow { node, millis } => {
+        ChaosEvent::Slow { node, millis } => {
             world.agents.get_mut(format!("n{node}").as_str()).unwrap().delay = millis;
         }
-        Happening::LosePower(node) => world.agents.get_mut(format!("n{node}").as_str()).unwrap().lose_power(),
-        Happening::GainPower(node) => world.agents.get_mut(format!("n{node}").as_str()).unwrap().powered = true,
-        Happening::CutOff(node) => world.agents.get_mut(format!("n{node}").as_str()).unwrap().connected = false,
-        Happening::Reconnect(node) => world.agents.get_mut(format!("n{node}").as_str()).unwrap().connected = true,
-        Happening::Crash { at } => {
+        ChaosEvent::LosePower(node) => world.agents.get_mut(format!("n{node}").as_str()).unwrap().lose_power(),
+        ChaosEvent::GainPower(node) => world.agents.get_mut(format!("n{node}").as_str()).unwrap().powered = true,
+        ChaosEvent::CutOff(node) => world.agents.get_mut(format!("n{node}").as_str()).unwrap().connected = false,
+        ChaosEvent::Reconnect(node) => world.agents.get_mut(format!("n{node}").as_str()).unwrap().connected = true,
+        ChaosEvent::Crash { at } => {
             let now = world.now;
             let mut processes = world.agents.values_mut().flat_map(|agent| agent.processes.values_mut());
             if let Some(process) = processes.nth(at) {
                 process.crash(now);
             }
         }
-        Happening::Rebalance { ref of } => rebalance(world, of),
-        Happening::ChangeLeader => world.change_leader(),
-        Happening::Stall(millis) => world.stall(millis),
-        Happening::Time(millis) => world.run(millis),
+        ChaosEvent::Rebalance { ref of } => rebalance(world, of),
+        ChaosEvent::ChangeLeader => world.change_leader(),
+        ChaosEvent::Stall(millis) => world.stall(millis),
+        ChaosEvent::Time(millis) => world.run(millis),
     }
 }
 
@@ -151,10 +151,10 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, max_shrink_iters: 200, ..ProptestConfig::default() })]
 
     #[test]
-    fn comes_to_rest(happenings in prop::collection::vec(happening(), 1..25)) {
+    fn comes_to_rest(happenings in prop::collection::vec(any_event(), 1..25)) {
         let mut world = World::new(NODES);
-        for happening in &happenings {
-            happen(&mut world, happening);
+        for any_event in &happenings {
+            apply_event(&mut world, any_event);
         }
         for agent in world.agents.values_mut() {
             agent.powered = true;
@@ -165,7 +165,7 @@ proptest! {
         }
         world.run(2_000);
         for node in 1..=NODES {
-            happen(&mut world, &Happening::Wish { node, action: NodeAction::Uncordon });
+            apply_event(&mut world, &ChaosEvent::NodeRequest { node, action: NodeAction::Uncordon });
         }
         world.apply(&spec(NODES, &[("web", service("v9", 5)), ("log", daemon("v9")), ("db", store("v9", 3)), ("one", singleton("v9", 2))]));
         world.until(120_000, World::is_settled);
@@ -173,11 +173,11 @@ proptest! {
     }
 
     #[test]
-    fn is_the_same_each_time(happenings in prop::collection::vec(happening(), 1..12)) {
+    fn is_the_same_each_time(happenings in prop::collection::vec(any_event(), 1..12)) {
         let run = || {
             let mut world = World::new(NODES);
-            for happening in &happenings {
-                happen(&mut world, happening);
+            for any_event in &happenings {
+                apply_event(&mut world, any_event);
             }
             world.state
         };

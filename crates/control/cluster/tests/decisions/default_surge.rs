@@ -26,7 +26,7 @@ fn room_for_one(api: &str, web: &str) -> Spec {
 #[test]
 fn services_that_are_updated_together_take_turns_with_the_room_for_an_extra_replica() {
     let mut world = World::settled(&room_for_one("v1", "v1"));
-    world.count_anew();
+    world.reset_counts();
     world.apply(&room_for_one("v2", "v2"));
     world.until(30_000, |world| rollout_message(world, "web").ends_with("until the rollout of api has ended"));
     world.until(30_000, |world| world.is_settled() || world.healthy("api") == 0);
@@ -54,7 +54,7 @@ fn an_extra_replica_that_fails_beside_the_old_one_gets_a_hint_about_undeclared_p
 #[test]
 fn a_single_replica_is_replaced_without_a_gap_and_untouched_by_a_bad_release() {
     let mut world = World::settled(&preferring_surge("v1", 1));
-    world.count_anew();
+    world.reset_counts();
     world.apply(&preferring_surge("v2", 1));
     world.until(30_000, World::is_settled);
     assert_eq!((world.revisions(), world.fewest_known, world.most_placed), (only("v2"), 1, 2));
@@ -71,7 +71,7 @@ fn a_preferred_surge_evicts_nobody_and_is_left_out_without_room() {
         spec
     };
     let mut world = World::settled(&full("v1"));
-    world.count_anew();
+    world.reset_counts();
     world.apply(&full("v2"));
     world.until(30_000, |world| rollout_message(world, "web").starts_with("replaces replicas in place"));
     world.until(30_000, |world| world.is_settled() || world.healthy("batch") < 6);

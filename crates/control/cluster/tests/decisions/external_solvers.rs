@@ -18,8 +18,8 @@ fn uneven() -> World {
 }
 
 /// Fetches the problem as JSON and solves it, as a client does.
-fn solve(world: &World, outlook: &Forecasts) -> RebalanceLayout {
-    let json = serde_json::to_vec(&export_problem(&world.state, outlook, Millis::default()).unwrap()).unwrap();
+fn solve(world: &World, forecasts: &Forecasts) -> RebalanceLayout {
+    let json = serde_json::to_vec(&export_problem(&world.state, forecasts, Millis::default()).unwrap()).unwrap();
     let RebalanceProblem { basis, problem, layout, .. } = serde_json::from_slice(&json).unwrap();
     let effort = Effort { seed: 1, threads: 1, steps: Some(20_000), stop: &|| false, spent: None };
     let layout = improve(&problem, &layout, &effort, &mut |_| ()).unwrap().assignment;

@@ -193,7 +193,7 @@ fn someone_may_ask_for_a_run_but_not_for_two_at_once() {
     let step = JobStep::Start { cause: RunCause::Asked, revision, next: None };
     let ask = Command::Job { at: world.time(), job: name("move"), step };
     assert!(matches!(world.propose(ask.clone()), Applied::Done(_)));
-    let refused = Applied::Rejected(JobRejection::UnderWay { job: name("move"), run: 2 }.into());
+    let refused = Applied::Rejected(JobRejection::InProgress { job: name("move"), run: 2 }.into());
     assert_eq!(world.propose(ask), refused);
     let runs = until_over(&mut world, 2);
     assert_eq!((runs[1].outcome, runs[1].cause), (Some(RunOutcome::Succeeded), RunCause::Asked));

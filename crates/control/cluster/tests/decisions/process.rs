@@ -9,7 +9,7 @@ const WARM_UP: u64 = 300;
 /// The time from the start until a version that crashes ends, in milliseconds.
 const CRASH_AFTER: u64 = 200;
 /// The time from the end to the next start, in milliseconds.
-const PAUSE: u64 = 300;
+const RESTART_BACKOFF: u64 = 300;
 /// The running time of a process that runs once, in milliseconds.
 const RUN: u64 = 1_000;
 
@@ -82,7 +82,7 @@ impl Process {
             return self.pass_once(age, now);
         }
         match self.state {
-            ReplicaState::Failed if age >= PAUSE && !self.policy.is_exhausted(self.restarts) => {
+            ReplicaState::Failed if age >= RESTART_BACKOFF && !self.policy.is_exhausted(self.restarts) => {
                 self.restarts += 1;
                 self.turn(ReplicaState::Starting, now);
             }

@@ -26,13 +26,13 @@ fn fragmented(web: u32, others: u32) -> Spec {
     spec(3, &[("web", tenths(web, 8)), ("small", tenths(2, 3)), ("other", tenths(others, 8))])
 }
 
-fn plan(world: &World, outlook: &Forecasts) -> RebalanceProposal {
+fn plan(world: &World, forecasts: &Forecasts) -> RebalanceProposal {
     let calls = AtomicU32::new(0);
     let stop = || calls.fetch_add(1, Ordering::Relaxed) > 50;
     let spent = || f64::from(calls.load(Ordering::Relaxed)) / 50.0;
     propose(
         &world.state,
-        &Search { solvers: &[&Annealing], outlook, moves: None, threads: 1, stop: &stop, spent: &spent },
+        &Search { solvers: &[&Annealing], forecasts, moves: None, threads: 1, stop: &stop, spent: &spent },
     )
     .unwrap()
 }

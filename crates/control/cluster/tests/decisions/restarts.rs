@@ -13,7 +13,7 @@ use crate::world::World;
 fn restarted(declared: &Spec, meanwhile: impl Fn(&mut World)) -> World {
     let mut world = World::settled(declared);
     let before = world.state.placed.placement().clone();
-    world.count_anew();
+    world.reset_counts();
     assert!(matches!(world.steer(RolloutAction::Restart), Applied::Done(_)));
     meanwhile(&mut world);
     world.until(120_000, World::is_settled);

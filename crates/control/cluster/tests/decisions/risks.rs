@@ -34,7 +34,7 @@ fn traffic_leaves_first_and_then_replicas_but_only_if_that_is_asked_for() {
     world.run(10_000);
     assert_eq!(weights(&world), [Some(6_000), Some(12_000), Some(12_000)]);
 
-    world.count_anew();
+    world.reset_counts();
     mark(&mut world, "n1", Some(RiskLevel::High));
     world.until(10_000, |world| world.state.placed.on_node("n1").count() == 0 && world.is_settled());
     world.run(1_000);

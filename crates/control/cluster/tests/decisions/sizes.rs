@@ -29,7 +29,7 @@ fn auto(mut service: Service) -> Service {
 }
 
 fn want(world: &mut World, service: &str, to: Size) -> Applied {
-    let from = world.state.services[service].wanted_size(&world.state.spec.as_ref().unwrap().services[service].unit);
+    let from = world.state.services[service].desired_size(&world.state.spec.as_ref().unwrap().services[service].unit);
     let changes = vec![SizeChange { service: name(service), from, to, reason: SizeReason::Use(to) }];
     world.propose(Command::Resize { at: world.time(), changes })
 }
@@ -65,7 +65,7 @@ fn expect(world: &mut World, cores: &[(&str, f32)]) {
 #[test]
 fn replicas_grow_in_place_as_far_as_there_is_room() {
     let mut world = World::settled(&spec(1, &[("web", auto(service("v1", 3)))]));
-    world.count_anew();
+    world.reset_counts();
     want(&mut world, "web", size(1_300, 128));
     assert!(world.state.waits_for_memory(&name("web")));
     world.run(3_000);
@@ -184,7 +184,7 @@ fn one_replica_in_five_moves_in_a_day_and_one_at_a_time() {
     web.rules.move_cost = Some(0);
     web.unit.cpu = Cpu::from_millis(100);
     let mut world = crowded(&spec(2, &[("web", web)]));
-    world.count_anew();
+    world.reset_counts();
     let mut moved_after = |pause| {
         world.run(pause);
         expect(&mut world, &[("web", 0.6)]);
@@ -233,7 +233,7 @@ fn containers_restart_for_other_memory_one_after_the_other() {
     let mut web = auto(service("v1", 4));
     web.unit.run = serde_json::from_str(r#"{"kind": "container", "image": "a", "command": ["serve", "v1"]}"#).unwrap();
     let mut world = World::settled(&spec(2, &[("web", web)]));
-    world.count_anew();
+    world.reset_counts();
     want(&mut world, "web", size(900, 64));
     world.run(1_000);
     assert_eq!((sizes(&world), world.fewest), (vec![size(900, 64); 4], 4));

@@ -23,7 +23,7 @@ fn on_n3(world: &World) -> usize {
 #[test]
 fn replicas_return_one_at_a_time_once_the_node_has_stayed() {
     let mut world = after_an_outage(service("v1", 6));
-    world.count_anew();
+    world.reset_counts();
     world.run(12_000);
     assert_eq!(on_n3(&world), 0);
     world.until(30_000, |world| on_n3(world) == 2 && world.is_settled());

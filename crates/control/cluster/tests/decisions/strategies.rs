@@ -11,7 +11,7 @@ use crate::world::World;
 fn with_a_surge_none_is_ever_missing_and_none_is_left_over() {
     for surge in [1, 2, 9] {
         let mut world = World::settled(&surging("v1", surge));
-        world.count_anew();
+        world.reset_counts();
         world.apply(&surging("v2", surge));
         world.until(60_000, World::is_settled);
         assert_eq!((world.rollout(), world.fewest_known), (RolloutState::Done, 4));
@@ -25,7 +25,7 @@ fn with_a_surge_none_is_ever_missing_and_none_is_left_over() {
 fn a_surge_of_a_bad_version_goes_back_without_a_loss() {
     for bad in ["v2-crash", "v2-never"] {
         let mut world = World::settled(&surging("v1", 1));
-        world.count_anew();
+        world.reset_counts();
         world.apply(&surging(bad, 1));
         world.until(20_000, World::is_rolled_back);
         world.until(5_000, World::is_settled);
@@ -37,7 +37,7 @@ fn a_surge_of_a_bad_version_goes_back_without_a_loss() {
 #[test]
 fn another_version_in_the_middle_of_a_surge_finds_its_way() {
     let mut world = World::settled(&surging("v1", 1));
-    world.count_anew();
+    world.reset_counts();
     world.apply(&surging("v2", 1));
     world.until(10_000, |world| world.revisions().len() == 2 && world.known() == 5);
     world.apply(&surging("v3", 1));
@@ -71,7 +71,7 @@ fn a_surge_for_which_there_is_no_room_fails_where_nothing_else_would_do() {
 fn canaries_are_held_and_then_the_rest_follows() {
     let wait = Wait::Hold(Millis::new(5_000));
     let mut world = World::settled(&canary("v1", Share::Percent(50), wait));
-    world.count_anew();
+    world.reset_counts();
     world.apply(&canary("v2", Share::Percent(50), wait));
     world.until(20_000, |world| world.phase() == RolloutPhase::Held);
     let new = |world: &World| {
@@ -110,7 +110,7 @@ fn canaries_that_wait_for_a_person_wait_as_long_as_it_takes() {
 fn a_canary_that_fails_takes_nothing_along() {
     for bad in ["v2-crash", "v2-never"] {
         let mut world = World::settled(&canary("v1", Share::Count(1), Wait::Confirm));
-        world.count_anew();
+        world.reset_counts();
         world.apply(&canary(bad, Share::Count(1), Wait::Confirm));
         world.until(20_000, World::is_rolled_back);
         assert_eq!((world.fewest_known, world.revisions()), (3, only("v1")));
@@ -192,7 +192,7 @@ fn what_is_undone_goes_back_in_its_own_way() {
         world.apply(&one);
         world.apply(&two);
         world.until(60_000, World::is_settled);
-        world.count_anew();
+        world.reset_counts();
         world.steer(RolloutAction::Undo);
         world.until(60_000, World::is_settled);
         assert_eq!((world.rollout(), world.revisions()), (RolloutState::RolledBack, only("v1")), "when it is done");
@@ -304,7 +304,7 @@ fn the_new_version_is_spread_by_itself() {
 fn as_many_again_fit_where_a_node_may_have_but_one() {
     let blue_green = Strategy::BlueGreen { wait: AT_ONCE, keep: Millis::new(0) };
     let mut world = World::settled(&zoned("v1", blue_green, 1));
-    world.count_anew();
+    world.reset_counts();
     world.apply(&zoned("v2", blue_green, 1));
     world.until(30_000, World::is_settled);
     assert_eq!((world.rollout(), world.fewest_known), (RolloutState::Done, 6));
@@ -325,7 +325,7 @@ fn a_node_that_is_lost_in_the_middle_stops_nothing() {
             let lost = world.node_of("web/0").or_else(|| world.node_of("web/4")).unwrap();
             world.agents.get_mut(&lost).unwrap().lose_power();
             world.until(90_000, |world| {
-                !world.state.services["web"].rollout.is_under_way() && world.known() == 4 && world.placed() == 4
+                !world.state.services["web"].rollout.is_in_progress() && world.known() == 4 && world.placed() == 4
             });
             assert_eq!((world.rollout(), world.revisions()), (RolloutState::Done, only("v2")));
         }
@@ -343,7 +343,7 @@ fn a_leader_that_changes_in_the_middle_goes_on() {
         (blue_green("v1", AT_ONCE, 1_000), blue_green("v2", AT_ONCE, 1_000)),
     ] {
         let mut world = World::settled(&one);
-        world.count_anew();
+        world.reset_counts();
         world.apply(&two);
         for _ in 0..12 {
             world.run(700);

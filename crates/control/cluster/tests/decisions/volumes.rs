@@ -147,7 +147,7 @@ fn a_missing_directory_is_reported_and_never_created_again() {
 
 fn restore(world: &mut World, backup: icefield_cluster::State) {
     world.state = backup;
-    world.state.begin_anew("s1", world.time());
+    world.state.reset_after_restore("s1", world.time());
     world.change_leader();
 }
 

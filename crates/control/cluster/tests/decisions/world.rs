@@ -266,7 +266,7 @@ impl World {
     }
 
     /// Resets the counts of the fewest and the most replicas of "web".
-    pub(crate) fn count_anew(&mut self) {
+    pub(crate) fn reset_counts(&mut self) {
         self.fewest = usize::MAX;
         self.fewest_known = usize::MAX;
         self.most_placed = 0;
@@ -344,7 +344,7 @@ impl World {
     /// nothing else runs, and no rollout is under way.
     pub(crate) fn is_settled(&self) -> bool {
         let Some(spec) = &self.state.spec else { return false };
-        let done = self.state.services.values().all(|record| !record.rollout.is_under_way());
+        let done = self.state.services.values().all(|record| !record.rollout.is_in_progress());
         let mut wanted: BTreeMap<ReplicaId, Revision> = BTreeMap::new();
         for service in spec.services.keys() {
             let target = self.state.services[service].target;

@@ -54,7 +54,7 @@ impl LogWriter {
     /// The maximum number of changes in one write.
     const MAX_CHANGES: usize = 256;
     /// The pause before a write is repeated that failed because the disk is full.
-    const RETRY_PAUSE: Duration = Duration::from_millis(200);
+    const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
     /// Starts the writer. `last` is the index of the newest entry on the disk. `latency` is added to each write in a
     /// simulation.
@@ -67,7 +67,7 @@ impl LogWriter {
                 while let Some(first) = queue.recv().await {
                     let mut write = Write::gather(first, &mut queue, &shared);
                     while !write.try_write(&disk) {
-                        tokio::time::sleep(Self::RETRY_PAUSE).await;
+                        tokio::time::sleep(Self::RETRY_INTERVAL).await;
                     }
                     tokio::time::sleep(latency).await;
                     write.finish(&disk, &shared);
@@ -78,7 +78,7 @@ impl LogWriter {
                 while let Some(first) = queue.blocking_recv() {
                     let mut write = Write::gather(first, &mut queue, &shared);
                     while !write.try_write(&disk) {
-                        thread::sleep(Self::RETRY_PAUSE);
+                        thread::sleep(Self::RETRY_INTERVAL);
                     }
                     write.finish(&disk, &shared);
                 }

@@ -139,7 +139,7 @@ impl App {
 
     /// Returns true if the group has a server of this name.
     pub(crate) fn is_member(&self, name: &Name) -> bool {
-        self.group.seats().iter().any(|seat| seat.member.name == name.as_str())
+        self.group.member_infos().iter().any(|seat| seat.member.name == name.as_str())
     }
 
     /// Writes an entry into the audit log for a request that changes nothing else in the state.
@@ -243,7 +243,7 @@ impl App {
             name: seat.member.name,
             api: seat.member.api,
         };
-        let servers = self.group.seats().into_iter().map(status).collect();
+        let servers = self.group.member_infos().into_iter().map(status).collect();
         view::Group { api: self.api.clone(), leader, servers }
     }
 

@@ -30,7 +30,7 @@ pub(super) async fn run(app: &App) {
             continue;
         }
         let mut is_complete = true;
-        for seat in app.group.seats().into_iter().filter(|seat| seat.member.name != app.group.name()) {
+        for seat in app.group.member_infos().into_iter().filter(|seat| seat.member.name != app.group.name()) {
             let other = Client::over(app.http.clone(), [seat.member.api]).retry_for(Duration::ZERO);
             is_complete &= copy_from(app, &other, until_whole > 0).await.is_some();
         }

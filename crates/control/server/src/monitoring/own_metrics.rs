@@ -40,7 +40,7 @@ impl ServerMetrics {
             _ => None,
         };
         let progress = app.group.progress();
-        let servers = app.group.seats().len();
+        let servers = app.group.member_infos().len();
         Self {
             state,
             status,

@@ -184,7 +184,7 @@ impl PackageReplicator {
     }
 
     fn others(&self) -> impl Iterator<Item = MemberInfo> {
-        self.group.seats().into_iter().filter(|seat| seat.member.name != self.group.name())
+        self.group.member_infos().into_iter().filter(|seat| seat.member.name != self.group.name())
     }
 
     /// Waits for a moment until this server has a package, which it gets from the others if necessary. The package then stays for an
@@ -208,7 +208,7 @@ impl PackageReplicator {
         if !self.obtain(hash).await {
             return false;
         }
-        let voters = self.group.seats().into_iter().filter(|seat| seat.votes).count();
+        let voters = self.group.member_infos().into_iter().filter(|seat| seat.votes).count();
         let asked = self.others().filter(|seat| seat.votes).map(|seat| self.ask(seat, hash));
         let mut answers: FuturesUnordered<_> = asked.collect();
         let mut having = 1;

@@ -127,7 +127,7 @@ impl BatchContext {
         let is_calm = is_known && is_quiet && reply.endpoints.is_empty() && record.is_some_and(|record| !record.lost);
         Ok(Remainder::Nothing(match self.session {
             Some(session) if is_large && is_calm && seen.is_settled(node) => {
-                seen.vouch(node, session);
+                seen.record_liveness(node, session);
                 NodeResponse::Vouched(reply)
             }
             _ => NodeResponse::Heard(reply),

@@ -34,13 +34,13 @@ impl Members {
     pub async fn of(group: &Group) -> Self {
         let as_of = *group.members().borrow();
         let state = group.state().await;
-        let seats = group.seats().into_iter();
+        let member_infos = group.member_infos().into_iter();
         let server = |seat: icefield_raft::MemberInfo| KnownServer {
             key: key(&state, &seat.member.name),
             name: seat.member.name,
             url: seat.member.api,
         };
-        let servers: Vec<KnownServer> = seats.map(server).collect();
+        let servers: Vec<KnownServer> = member_infos.map(server).collect();
         Self { revision: Revision::of(&servers), servers, as_of }
     }
 }
@@ -129,9 +129,9 @@ impl PeerReports {
         let identity = Identity::Server(server.clone());
         let is_admitted = key.is_some_and(|key| state.trust.admits(&identity, starts, key));
         let is_another = !is_admitted && state.trust.enrolled.contains_key(&identity);
-        let seats = group.seats();
-        let has_seat = seats.iter().any(|seat| seat.member.name == server.as_str());
-        (!is_another && (seats.is_empty() || has_seat)) || self.has(group, server, key)
+        let member_infos = group.member_infos();
+        let is_member = member_infos.iter().any(|seat| seat.member.name == server.as_str());
+        (!is_another && (member_infos.is_empty() || is_member)) || self.has(group, server, key)
     }
 
     /// Returns true if the others have said that the server with this name and key is a member. Once `group` has

@@ -36,7 +36,7 @@ impl<A: ServerDiscovery> Search<A> {
         let mut pause = Self::LEADERLESS_TIMEOUT;
         let mut had_seat = false;
         loop {
-            had_seat |= self.group.has_seat();
+            had_seat |= self.group.is_member();
             match timeout(pause, leader.changed()).await {
                 Ok(Ok(())) => {
                     self.peer_reports.miss(Vec::new());
@@ -67,9 +67,9 @@ impl<A: ServerDiscovery> Search<A> {
     /// Asks the others for the list of servers. `had_seat` distinguishes a removed server from one that has just
     /// joined: neither is in its own list.
     async fn ask_known(&self, had_seat: bool) {
-        let seats = self.group.seats();
-        let has_seat = self.group.has_seat();
-        let others = seats.iter().filter(|seat| seat.member.name != self.group.name());
+        let member_infos = self.group.member_infos();
+        let is_member = self.group.is_member();
+        let others = member_infos.iter().filter(|seat| seat.member.name != self.group.name());
         let known: Vec<String> = others.clone().map(|seat| seat.member.api.clone()).collect();
         let own_change = *self.group.members().borrow();
         let SurveyResult { by_majority, servers, as_of, answered, .. } = match self.ask_twice(known).await {
@@ -87,7 +87,7 @@ impl<A: ServerDiscovery> Search<A> {
         let own = key(&*self.group.state().await, self.group.name());
         let is_member = servers.iter().any(|server| server.name == self.group.name() && server.key == own);
         let is_news = as_of > own_change;
-        let was_member = if has_seat { is_news } else { had_seat };
+        let was_member = if is_member { is_news } else { had_seat };
         if by_majority && was_member && !is_member {
             self.group.leave();
         } else if is_news {

@@ -25,7 +25,7 @@ pub use self::audit_sink::AuditSink;
 pub(crate) use self::founding::{Bootstrap, PendingIdentity, write_down};
 pub(crate) use self::prepare::{PreparedIdentity, prepare};
 pub(crate) use self::show_key::show_key;
-use crate::secrets::seats;
+use crate::secrets::member_infos;
 
 /// A server's kind of transport security.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -127,7 +127,7 @@ pub(crate) async fn follow_trust(group: Arc<Group>, keyring: Keyring, mark: watc
         changes.borrow_and_update();
         let (now, policy) = {
             let state = group.state().await;
-            (state.trust.mark, state.trust.policy_of_servers(&seats(&group)))
+            (state.trust.mark, state.trust.policy_of_servers(&member_infos(&group)))
         };
         mark.send_if_modified(|before| std::mem::replace(before, now) != now);
         keyring.set_policy(policy);

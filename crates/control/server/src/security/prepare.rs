@@ -61,7 +61,7 @@ pub(crate) async fn prepare(
     let (content, unwritten) = match begin {
         _ if is_used(data) && !is_new_token => {
             let known = known(data)?;
-            if known.state().trust.left_authority() {
+            if known.state().trust.orphaned_ca() {
                 found()?
             } else if known.is_alone() {
                 let authority = LocalCa::open(&known, data, &name)?;

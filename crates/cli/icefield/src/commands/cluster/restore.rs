@@ -64,7 +64,7 @@ pub(crate) fn run(arguments: &RestoreArgs) -> Result<u8, CommandError> {
     output::line(&format!(
         "start its server with --name {name} --listen {listen}; an installed one must own the files"
     ))?;
-    if restored.left_authority {
+    if restored.orphaned_ca {
         output::line(&format!(
             "it will have another certificate authority: log in with {} once it runs, let each machine join again \
              (`icefield install --rejoin`), and give people new tokens (`icefield auth token rotate NAME`)",

@@ -14,7 +14,7 @@ impl Observations {
     }
 
     /// Returns for how long `report` of `node` had been true when the node was last heard of.
-    pub(crate) fn age_when_heard(&self, node: &str, report: &ReplicaReport) -> Millis {
+    pub(crate) fn age_when_received(&self, node: &str, report: &ReplicaReport) -> Millis {
         let more = self
             .nodes
             .get(node)
@@ -23,37 +23,37 @@ impl Observations {
     }
 
     /// The shortest gap between heartbeats that may be expected.
-    const BRISK: Millis = Millis::new(500);
+    const MAX_TICK_GAP: Millis = Millis::new(500);
 
     /// Notes that this server listens. It must be called regularly: a call that comes late adds to the server's deafness.
     pub fn listen(&mut self, now: Timestamp) {
         /// The longest normal time between two calls.
-        const USUAL: Millis = Millis::new(250);
-        let late = now - self.listened - USUAL;
+        const TYPICAL_PERCENTILE: Millis = Millis::new(250);
+        let late = now - self.listened - TYPICAL_PERCENTILE;
         self.listened = self.listened.max(now);
-        self.deaf += late;
+        self.stalled_for += late;
         self.lateness.note(late, now);
     }
 
     /// Returns for how long a node has been silent. Time in which this server did not listen is not counted.
     pub(crate) fn silence(&self, node: &str, now: Timestamp) -> Millis {
-        self.silence_of(self.nodes.get(node), now)
+        self.time_since_heartbeat_of(self.nodes.get(node), now)
     }
 
     /// Returns the same as [`Self::silence`] for a node whose last heartbeat is `observed`.
-    pub(crate) fn silence_of(&self, observed: Option<&NodeObservation>, now: Timestamp) -> Millis {
+    pub(crate) fn time_since_heartbeat_of(&self, observed: Option<&NodeObservation>, now: Timestamp) -> Millis {
         match observed {
             Some(observed) => {
-                let vouched = self.sessions_of(observed).map(|session| session.silence(now, self.deaf));
-                vouched.fold(observed.silence(now, self.deaf), Millis::min)
+                let relayed = self.sessions_of(observed).map(|session| session.silence(now, self.stalled_for));
+                relayed.fold(observed.silence(now, self.stalled_for), Millis::min)
             }
-            None => now - self.since - self.deaf,
+            None => now - self.since - self.stalled_for,
         }
     }
 
     /// Returns true if a node's last heartbeat is so old that a newer one should have arrived, had this server been there to listen.
     pub(crate) fn is_outdated(&self, node: &str, now: Timestamp) -> bool {
-        let within = self.usual.max(self.pace).max(Self::BRISK) * 2;
+        let within = self.usual.max(self.pace).max(Self::MAX_TICK_GAP) * 2;
         self.nodes.get(node).is_none_or(|observed| now - self.confirmed_at(observed) > within)
     }
 

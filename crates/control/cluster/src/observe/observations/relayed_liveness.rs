@@ -11,7 +11,7 @@ use crate::observe::NodeObservation;
 pub(super) struct Session {
     at: Timestamp,
     /// This server's total deafness until then.
-    deaf: Millis,
+    stalled_for: Millis,
     /// The time since which the server has heard of each of them.
     confirmed_at: Timestamp,
 }
@@ -21,35 +21,35 @@ impl Session {
     const EXPIRY: Millis = Millis::new(120_000);
 
     /// Returns the silence of its nodes. If their server fails, they have a whole lease to find another one.
-    pub(super) fn silence(&self, now: Timestamp, deaf: Millis) -> Millis {
-        (now - self.at) - (deaf - self.deaf)
+    pub(super) fn silence(&self, now: Timestamp, stalled_for: Millis) -> Millis {
+        (now - self.at) - (stalled_for - self.stalled_for)
     }
 }
 
 impl Observations {
     /// Takes a server's statement about the nodes that it vouches for. Returns true if the session was known.
-    pub fn renew_session(&mut self, vouching: &LivenessReport, now: Timestamp) -> bool {
-        let id = vouching.session;
-        for (node, silence) in &vouching.overdue {
-            let Some(observed) = self.nodes.get_mut(node).filter(|observed| observed.vouched_by.contains(&id)) else {
+    pub fn renew_session(&mut self, liveness: &LivenessReport, now: Timestamp) -> bool {
+        let id = liveness.session;
+        for (node, silence) in &liveness.overdue {
+            let Some(observed) = self.nodes.get_mut(node).filter(|observed| observed.relayed_by.contains(&id)) else {
                 continue;
             };
-            observed.vouched_by.retain(|session| *session != id);
-            if now - *silence > observed.heard_at {
-                observed.heard_at = now - *silence;
-                observed.deaf = self.deaf;
+            observed.relayed_by.retain(|session| *session != id);
+            if now - *silence > observed.last_seen_at {
+                observed.last_seen_at = now - *silence;
+                observed.stalled_for = self.stalled_for;
             }
         }
-        let session = Session { at: now, deaf: self.deaf, confirmed_at: now - vouching.heard_within };
+        let session = Session { at: now, stalled_for: self.stalled_for, confirmed_at: now - liveness.heard_within };
         let is_known = self.sessions.insert(id, session).is_some();
         self.forget_sessions(now);
         is_known
     }
 
     /// Lets `session` vouch for a node that was just heard of.
-    pub fn vouch(&mut self, node: &Name, session: u64) {
-        if let Some(observed) = self.nodes.get_mut(node).filter(|observed| !observed.vouched_by.contains(&session)) {
-            observed.vouched_by.push(session);
+    pub fn record_liveness(&mut self, node: &Name, session: u64) {
+        if let Some(observed) = self.nodes.get_mut(node).filter(|observed| !observed.relayed_by.contains(&session)) {
+            observed.relayed_by.push(session);
         }
     }
 
@@ -60,39 +60,39 @@ impl Observations {
     }
 
     fn forget_sessions(&mut self, now: Timestamp) {
-        let deaf = self.deaf;
-        let is_over = |session: &Session| session.silence(now, deaf) > Session::EXPIRY;
+        let stalled_for = self.stalled_for;
+        let is_over = |session: &Session| session.silence(now, stalled_for) > Session::EXPIRY;
         if !self.sessions.values().any(is_over) {
             return;
         }
-        let vouched = self.nodes.iter().filter(|(_, observed)| !observed.vouched_by.is_empty());
-        for node in vouched.map(|(node, _)| node.clone()).collect::<Vec<_>>() {
+        let relayed = self.nodes.iter().filter(|(_, observed)| !observed.relayed_by.is_empty());
+        for node in relayed.map(|(node, _)| node.clone()).collect::<Vec<_>>() {
             self.catch_up(&node);
         }
         self.sessions.retain(|_, session| !is_over(session));
         for observed in self.nodes.values_mut() {
-            observed.vouched_by.retain(|session| self.sessions.contains_key(session));
+            observed.relayed_by.retain(|session| self.sessions.contains_key(session));
         }
     }
 
     pub(super) fn sessions_of<'a>(&'a self, observed: &'a NodeObservation) -> impl Iterator<Item = &'a Session> {
-        observed.vouched_by.iter().filter_map(|session| self.sessions.get(session))
+        observed.relayed_by.iter().filter_map(|session| self.sessions.get(session))
     }
 
     /// Returns the last time at which a node's report was certainly true.
     pub(crate) fn confirmed_at(&self, observed: &NodeObservation) -> Timestamp {
-        self.sessions_of(observed).map(|session| session.confirmed_at).fold(observed.heard_at, Timestamp::max)
+        self.sessions_of(observed).map(|session| session.confirmed_at).fold(observed.last_seen_at, Timestamp::max)
     }
 
     /// Stores what servers have vouched for in a node's own observation, so that this time does not count as a gap.
     pub(super) fn catch_up(&mut self, node: &Name) {
         let Some(observed) = self.nodes.get(node) else { return };
         let newest = self.sessions_of(observed).max_by_key(|session| session.confirmed_at).copied();
-        if let Some(session) = newest.filter(|session| session.confirmed_at > observed.heard_at)
+        if let Some(session) = newest.filter(|session| session.confirmed_at > observed.last_seen_at)
             && let Some(observed) = self.nodes.get_mut(node)
         {
-            observed.heard_at = session.confirmed_at;
-            observed.deaf = session.deaf;
+            observed.last_seen_at = session.confirmed_at;
+            observed.stalled_for = session.stalled_for;
         }
     }
 }
@@ -110,20 +110,20 @@ mod tests {
         LivenessReport { session, heard_within: Millis::new(10_000), overdue }
     }
 
-    fn vouched(sessions: &[u64]) -> Observations {
+    fn relayed(sessions: &[u64]) -> Observations {
         let mut seen = Observations::new(time(0));
         let capacity = Capacity { cpu: Cpu::from_millis(1), memory: Bytes::new(1), ports: None };
         seen.heartbeat(&name("n1"), Heartbeat::new(time(1), "10.0.0.1".parse().unwrap(), capacity), time(0));
         for session in sessions {
             assert!(!seen.renew_session(&statement(*session, &[]), time(0)));
-            seen.vouch(&name("n1"), *session);
+            seen.record_liveness(&name("n1"), *session);
         }
         seen
     }
 
     #[test]
     fn a_vouched_node_is_silent_from_when_its_server_last_heard_of_it() {
-        let mut seen = vouched(&[7]);
+        let mut seen = relayed(&[7]);
         assert!(seen.renew_session(&statement(7, &[]), time(60_000)));
         assert_eq!(seen.silence("n1", time(61_000)), Millis::new(1_000));
         seen.renew_session(&statement(7, &[("n1", 10_300)]), time(62_000));
@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn the_server_that_a_node_has_left_cannot_make_it_silent() {
-        let mut seen = vouched(&[7, 8]);
+        let mut seen = relayed(&[7, 8]);
         seen.renew_session(&statement(7, &[("n1", 30_000)]), time(60_000));
         seen.renew_session(&statement(8, &[]), time(60_000));
         assert_eq!(seen.silence("n1", time(60_000)), Millis::new(0));

@@ -25,7 +25,7 @@ fn nodes_are_paired_with_what_was_heard_of_them() {
     let nodes = ["b", "c", "d", "e", "x", "y"].map(name);
     let pairs = seen.with_observation(nodes.iter().map(|node| (node, ())));
     let heard: Vec<_> = pairs
-        .map(|(node, (), observed)| (node.as_str(), observed.map(|observed| observed.heard_at.millis())))
+        .map(|(node, (), observed)| (node.as_str(), observed.map(|observed| observed.last_seen_at.millis())))
         .collect();
     assert_eq!(heard, [("b", None), ("c", Some(11)), ("d", Some(12)), ("e", None), ("x", Some(13)), ("y", None)]);
 }

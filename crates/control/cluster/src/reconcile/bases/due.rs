@@ -56,14 +56,14 @@ impl BaseView<'_> {
         if let Some(step) = self.members.iter().find_map(|member| self.of_member(member)) {
             return Some(step);
         }
-        if !rollout.is_under_way() {
+        if !rollout.is_in_progress() {
             return if rollout.is_over() { self.late() } else { None };
         }
-        let under_way = || self.members.iter().filter(|member| member.progress == NodeProgress::UnderWay);
-        if let Some(reason) = under_way().find_map(|member| self.failure(member)) {
+        let in_progress = || self.members.iter().filter(|member| member.progress == NodeProgress::InProgress);
+        if let Some(reason) = in_progress().find_map(|member| self.failure(member)) {
             return Some(BaseStep::Fail { reason });
         }
-        if self.is_through() {
+        if self.is_complete() {
             return Some(BaseStep::Finish);
         }
         if self.is_trial() { self.trial() } else { self.advance(usize::MAX) }
@@ -72,19 +72,19 @@ impl BaseView<'_> {
     /// Returns the next step of a node that was asked to run a system. It does not depend on the state of the rollout.
     fn of_member(&self, member: &Member<'_>) -> Option<BaseStep> {
         let progress = member.asked?.progress;
-        if progress.is_proven() {
+        if progress.is_ready_long_enough() {
             return None;
         }
         let node = || member.node.clone();
-        if self.has_proved_itself(member) {
-            return Some(BaseStep::Prove { node: node() });
+        if self.has_become_ready(member) {
+            return Some(BaseStep::MarkReady { node: node() });
         }
         let waits = member.report.is_some_and(|report| report.state == SystemState::NeedsReboot);
         match progress {
             _ if !waits => return None,
             SwitchProgress::Requested { .. } => return Some(BaseStep::Drain { node: node() }),
             SwitchProgress::Draining { .. } => {}
-            SwitchProgress::MayReboot { .. } | SwitchProgress::Proven { .. } => return None,
+            SwitchProgress::MayReboot { .. } | SwitchProgress::Ready { .. } => return None,
         }
         // An operator may have uncordoned the node since.
         let is_draining = self.state.nodes.get(member.node).is_some_and(|record| record.draining);
@@ -110,33 +110,33 @@ impl BaseView<'_> {
                 _ => {}
             }
         }
-        self.is_too_late(member).then(|| {
+        self.is_past_deadline(member).then(|| {
             let stands = match member.report {
                 None => "its agent has not taken it up".to_owned(),
                 Some(report) => format!("{}{}", report.state, because(&report.message)),
             };
-            let within = self.time_to_prove_itself();
-            let unwell = self.unwell(member).map_or(String::new(), |replica| format!("; {replica} does not do well"));
-            format!("{node} did not prove itself within {within} ({stands}{unwell})")
+            let within = self.readiness_deadline();
+            let unhealthy_replica = self.unhealthy_replica(member).map_or(String::new(), |replica| format!("; {replica} does not do well"));
+            format!("{node} did not prove itself within {within} ({stands}{unhealthy_replica})")
         })
     }
 
     /// Returns true if every node runs the target system, or cannot or must not switch to it now.
-    fn is_through(&self) -> bool {
+    fn is_complete(&self) -> bool {
         let passed = |member: &Member<'_>| {
             matches!(
                 member.progress,
-                NodeProgress::Through | NodeProgress::Away | NodeProgress::Unable | NodeProgress::Held
+                NodeProgress::Updated | NodeProgress::Away | NodeProgress::Unable | NodeProgress::Held
             )
         };
         let is_any = self.members.iter().any(|member| member.progress != NodeProgress::Away);
         let has_passed = match self.record.rollout.phase {
             // A held rollout is only complete if no node took part in the trial.
-            RolloutPhase::Held => self.count(NodeProgress::Through) == 0,
+            RolloutPhase::Held => self.count(NodeProgress::Updated) == 0,
             // Its nodes may be the canaries of other bases.
             RolloutPhase::Trial => {
                 let trial = self.canaries();
-                self.count(NodeProgress::Through) == 0 || trial.left + trial.under_way == 0
+                self.count(NodeProgress::Updated) == 0 || trial.left + trial.in_progress == 0
             }
             _ => true,
         };
@@ -146,16 +146,16 @@ impl BaseView<'_> {
     fn trial(&self) -> Option<BaseStep> {
         let trial = self.canaries();
         let (share, wait) = match self.update.kind {
-            Strategy::Canary { share, wait } if !self.is_going_back() && !trial.has_passed => {
+            Strategy::Canary { share, wait } if !self.is_rolling_back() && !trial.has_passed => {
                 (share.of(u32::try_from(trial.nodes).unwrap_or(u32::MAX)) as usize, wait)
             }
             _ => return Some(BaseStep::Proceed),
         };
-        let tried = trial.through + trial.under_way;
+        let tried = trial.through + trial.in_progress;
         if tried < share {
             return self.advance(share - tried);
         }
-        if trial.under_way > 0 || share == 0 || trial.leader != Some(self.name) {
+        if trial.in_progress > 0 || share == 0 || trial.leader != Some(self.name) {
             return None;
         }
         match (self.record.rollout.phase, wait) {
@@ -177,8 +177,8 @@ impl BaseView<'_> {
     /// Returns the next step after the rollout has ended: nodes that join or come back later follow, and one that fails
     /// is left as it is.
     fn late(&self) -> Option<BaseStep> {
-        let mut under_way = self.members.iter().filter(|member| member.progress == NodeProgress::UnderWay);
-        let failed = under_way.find_map(|member| Some((member.node.clone(), self.failure(member)?)));
+        let mut in_progress = self.members.iter().filter(|member| member.progress == NodeProgress::InProgress);
+        let failed = in_progress.find_map(|member| Some((member.node.clone(), self.failure(member)?)));
         match failed {
             Some((node, reason)) => Some(BaseStep::Skip { node, reason }),
             None => self.advance(usize::MAX),

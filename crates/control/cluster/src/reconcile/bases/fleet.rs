@@ -36,7 +36,7 @@ pub(super) struct Trial<'a> {
     /// The number of nodes that can take part.
     pub(super) nodes: usize,
     pub(super) through: usize,
-    pub(super) under_way: usize,
+    pub(super) in_progress: usize,
     /// The number of nodes that still have to switch.
     pub(super) left: usize,
     /// The first base with a node that is through. It holds for all.
@@ -46,10 +46,10 @@ pub(super) struct Trial<'a> {
 
 impl<'a> Trial<'a> {
     fn add(&mut self, view: &BaseView<'a>) {
-        let through = view.count(NodeProgress::Through);
+        let through = view.count(NodeProgress::Updated);
         self.nodes += view.able();
         self.through += through;
-        self.under_way += view.count(NodeProgress::UnderWay);
+        self.in_progress += view.count(NodeProgress::InProgress);
         self.left += view.count(NodeProgress::Old) + view.count(NodeProgress::Unknown);
         if through > 0 {
             self.leader = self.leader.or(Some(view.name));
@@ -80,8 +80,8 @@ pub(crate) fn base_views<'a>(state: &'a State, seen: &'a Observations, now: Time
         }
         let batch = fleet.batches.entry(view.record.batch).or_default();
         let rollout = &view.record.rollout;
-        let rests = rollout.is_under_way() && (rollout.paused.is_some() || rollout.phase == RolloutPhase::Held);
-        if view.has_failed() || rests && batch.stopped_by.is_none() {
+        let is_inactive = rollout.is_in_progress() && (rollout.paused.is_some() || rollout.phase == RolloutPhase::Held);
+        if view.has_failed() || is_inactive && batch.stopped_by.is_none() {
             batch.stopped_by = Some(view.name);
         }
         if view.shares_trial() {

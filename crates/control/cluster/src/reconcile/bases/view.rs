@@ -21,9 +21,9 @@ pub(crate) enum NodeProgress {
     /// The node keeps its present system until the base gets another one.
     Held,
     /// The node runs the target system and was healthy for long enough.
-    Through,
+    Updated,
     /// The node was asked to run the target system, and has not completed that yet.
-    UnderWay,
+    InProgress,
     /// The node is lost. It is asked when it is back.
     Away,
     /// The node has not sent a heartbeat recently.
@@ -81,9 +81,9 @@ impl<'a> BaseView<'a> {
             let progress = match asked {
                 _ if observed.is_some() && system.is_none() => NodeProgress::Unable,
                 Some(asked) if asked.held => NodeProgress::Held,
-                Some(asked) if asked.system == record.target && asked.progress.is_proven() => NodeProgress::Through,
+                Some(asked) if asked.system == record.target && asked.progress.is_ready_long_enough() => NodeProgress::Updated,
                 Some(asked) if asked.system == record.target && asked.asked >= record.rollout.started => {
-                    NodeProgress::UnderWay
+                    NodeProgress::InProgress
                 }
                 _ if of.lost => NodeProgress::Away,
                 _ if observed.is_none() || seen.health().is_suspect(view.as_str()) => NodeProgress::Unknown,
@@ -114,7 +114,7 @@ impl<'a> BaseView<'a> {
         if self.members.is_empty() {
             return self.declared;
         }
-        self.count(NodeProgress::Old) + self.count(NodeProgress::UnderWay) + self.count(NodeProgress::Unknown)
+        self.count(NodeProgress::Old) + self.count(NodeProgress::InProgress) + self.count(NodeProgress::Unknown)
     }
 
     /// Returns the nodes that run another system, and that the rollout does not wait for, each with the reason.
@@ -132,7 +132,7 @@ impl<'a> BaseView<'a> {
 
     fn has_drifted(&self, member: &Member<'_>) -> bool {
         let running = member.report.and_then(|report| report.running.as_ref());
-        member.progress == NodeProgress::Through && running.is_some_and(|system| *system != self.record.target)
+        member.progress == NodeProgress::Updated && running.is_some_and(|system| *system != self.record.target)
     }
 
     /// Returns the nodes that were switched to another system by hand.
@@ -149,50 +149,50 @@ impl<'a> BaseView<'a> {
         self.record.revision()
     }
 
-    pub(super) fn is_going_back(&self) -> bool {
+    pub(super) fn is_rolling_back(&self) -> bool {
         self.record.rollout.state == RolloutState::RollingBack
     }
 
     /// Returns true if the rollout is in its trial, so that only the first nodes may switch.
     pub(super) fn is_trial(&self) -> bool {
-        self.record.rollout.is_under_way()
+        self.record.rollout.is_in_progress()
             && matches!(self.record.rollout.phase, RolloutPhase::Trial | RolloutPhase::Held)
     }
 
     /// Returns true if a node runs the system that it was asked to run, and if the node and its replicas are healthy.
-    pub(super) fn has_proved_itself(&self, member: &Member<'_>) -> bool {
+    pub(super) fn has_become_ready(&self, member: &Member<'_>) -> bool {
         let is_active = member.report.is_some_and(|report| report.state == SystemState::Active);
         let node = member.node.as_str();
         let is_there =
             self.state.nodes.get(node).is_some_and(|record| !record.lost) && !self.seen.health().is_suspect(node);
-        is_active && is_there && self.unwell(member).is_none()
+        is_active && is_there && self.unhealthy_replica(member).is_none()
     }
 
     /// Returns a replica on the node that is not healthy, or not for long enough. Services with a rollout that is under
     /// way or has failed do not count, because the node is not to blame for them.
-    pub(super) fn unwell(&self, member: &Member<'_>) -> Option<ReplicaId> {
+    pub(super) fn unhealthy_replica(&self, member: &Member<'_>) -> Option<ReplicaId> {
         let services = self.state.spec.as_deref().map(|spec| &spec.services)?;
         let mut on_it = self.state.placed.on_node(member.node.as_str());
-        let unwell = on_it.find(|(replica, _)| {
+        let unhealthy_replica = on_it.find(|(replica, _)| {
             let is_settled = self.state.services.get(&replica.service).is_some_and(|record| record.rollout.is_over());
             if !is_settled || !services.contains_key(&replica.service) {
                 return false;
             }
             let view = ReplicaView::new(self.state, self.seen, (*replica).clone(), self.update.healthy_for, self.now);
-            view.health != ReplicaHealth::Proven
+            view.health != ReplicaHealth::Ready
         });
-        unwell.map(|(replica, _)| replica.clone())
+        unhealthy_replica.map(|(replica, _)| replica.clone())
     }
 
     /// Returns the time that a node has for a switch: the deadline to fetch the system and to be
     /// drained, and once more the deadline for the switch itself.
-    pub(super) fn time_to_prove_itself(&self) -> Millis {
+    pub(super) fn readiness_deadline(&self) -> Millis {
         self.update.deadline * 2
     }
 
     /// Returns true if a node has taken too long for its switch.
-    pub(super) fn is_too_late(&self, member: &Member<'_>) -> bool {
-        let time = self.time_to_prove_itself();
+    pub(super) fn is_past_deadline(&self, member: &Member<'_>) -> bool {
+        let time = self.readiness_deadline();
         // The clock of the leader that asked may have been wrong, so a new leader gives the node the whole time again.
         let led = self.now - self.seen.since();
         led >= time && member.asked.is_some_and(|asked| self.has_passed(asked.since, time))

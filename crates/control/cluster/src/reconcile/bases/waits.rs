@@ -21,14 +21,14 @@ pub(crate) fn base_waits_for(view: &BaseView<'_>) -> Option<String> {
     if view.members.is_empty() {
         return Some("waits for a node to join".into());
     }
-    if let Some(member) = view.members.iter().find(|member| member.progress == NodeProgress::UnderWay) {
+    if let Some(member) = view.members.iter().find(|member| member.progress == NodeProgress::InProgress) {
         let node = member.node;
         let left = view.state.placed.on_node(node.as_str()).count();
         return Some(match member.report {
             Some(report) if report.state == SystemState::NeedsReboot && left > 0 => {
                 format!("waits for {node} to be drained for its reboot: {left} left")
             }
-            Some(report) if report.state == SystemState::Active => match view.unwell(member) {
+            Some(report) if report.state == SystemState::Active => match view.unhealthy_replica(member) {
                 Some(replica) => {
                     format!("waits for {replica} on {node} to have been healthy for {}", view.update.healthy_for)
                 }

@@ -25,7 +25,7 @@ impl BaseView<'_> {
         // that, or run out of time, before they are asked to switch again.
         let is_few = zones.len() <= 1 && moving.len() <= self.update.max_unavailable as usize;
         let free = old.iter().filter(|member| {
-            self.is_there(member) || (self.may_be_moving(member) && (is_few || self.is_too_late(member)))
+            self.is_there(member) || (self.may_be_moving(member) && (is_few || self.is_past_deadline(member)))
         });
         let next: Vec<Name> = free.take(most).map(|member| member.node.clone()).collect();
         if !next.is_empty() || zones.len() > 1 {
@@ -63,10 +63,10 @@ impl BaseView<'_> {
         let has_failed =
             member.report.is_some_and(|report| matches!(report.state, SystemState::RolledBack | SystemState::Failed));
         let rollout = &self.record.rollout;
-        let is_watched = member.progress == NodeProgress::UnderWay
+        let is_watched = member.progress == NodeProgress::InProgress
             && rollout.state != RolloutState::Failed
             && rollout.paused.is_none();
-        is_watched || self.may_be_moving(member) && !has_failed && !self.is_too_late(member)
+        is_watched || self.may_be_moving(member) && !has_failed && !self.is_past_deadline(member)
     }
 
     /// Returns true if a node runs the target system without having been asked.
@@ -78,9 +78,9 @@ impl BaseView<'_> {
 
     /// Returns true if a node may be switching systems: its agent reports that, or has not answered the question yet.
     fn may_be_moving(&self, member: &Member<'_>) -> bool {
-        let is_unproven = || member.asked.is_some_and(|asked| !asked.progress.is_proven());
+        let is_unproven = || member.asked.is_some_and(|asked| !asked.progress.is_ready_long_enough());
         match member.progress {
-            NodeProgress::UnderWay => true,
+            NodeProgress::InProgress => true,
             NodeProgress::Unknown => is_unproven(),
             NodeProgress::Old => is_unproven() && member.report.is_none_or(|report| !report.state.is_final()),
             _ => false,

@@ -33,26 +33,26 @@ pub enum LayoutError {
     NeedsExpectedReplicas,
 }
 
-/// Returns the problem that [`super::propose`] would give its solvers. `ahead` is the time that `outlook` covers.
+/// Returns the problem that [`super::propose`] would give its solvers. `ahead` is the time that `forecasts` covers.
 ///
 /// # Errors
 /// The state does not allow a rebalancing now.
-pub fn export_problem(state: &State, outlook: &Forecasts, ahead: Millis) -> Result<RebalanceProblem, SearchRejection> {
+pub fn export_problem(state: &State, forecasts: &Forecasts, ahead: Millis) -> Result<RebalanceProblem, SearchRejection> {
     ensure_settled(state)?;
-    let (mut engine, _) = engine_with(&without_reservations(state), outlook);
+    let (mut engine, _) = engine_with(&without_reservations(state), forecasts);
     let (problem, layout) = engine.search_problem().ok_or(SearchRejection::Overflow)?;
-    let basis = ProblemBasis { version: state.version, ahead, expected: outlook.expected.clone() };
+    let basis = ProblemBasis { version: state.version, ahead, expected: forecasts.expected.clone() };
     Ok(RebalanceProblem { schema: SCHEMA, basis, problem, layout })
 }
 
-/// Checks an untrusted layout, and prices it with the measurements in `outlook`. A valid layout that gains nothing gives a proposal
+/// Checks an untrusted layout, and prices it with the measurements in `forecasts`. A valid layout that gains nothing gives a proposal
 /// without its moves.
 ///
 /// # Errors
 /// The layout is stale, malformed or against the rules, or the state does not allow a rebalancing now.
 pub fn propose_layout(
     state: &State,
-    outlook: Forecasts,
+    forecasts: Forecasts,
     request: RebalanceLayout,
 ) -> Result<RebalanceProposal, LayoutError> {
     let RebalanceLayout { basis, solver, layout, moves } = request;
@@ -63,8 +63,8 @@ pub fn propose_layout(
     let state = &without_reservations(state);
     // A newer forecast would renumber the replicas. Taking the client's grants it nothing: placeholders are capped, and it may
     // reserve any room when it starts a rebalancing.
-    let outlook = Forecasts { expected: basis.expected, ..outlook };
-    let (mut engine, placeholders) = engine_with(state, &outlook);
+    let forecasts = Forecasts { expected: basis.expected, ..forecasts };
+    let (mut engine, placeholders) = engine_with(state, &forecasts);
     let (problem, _) = engine.search_problem().ok_or(SearchRejection::Overflow)?;
     let (cost, _) = search::evaluate(&problem, &layout).map_err(LayoutError::Malformed)?;
 
@@ -81,7 +81,7 @@ pub fn propose_layout(
         moves: u32::try_from(moves).unwrap_or(u32::MAX),
         won: improvement.winner.is_some(),
     };
-    let proposal = to_proposal(state, &outlook, &placeholders, improvement, vec![outcome]);
+    let proposal = to_proposal(state, &forecasts, &placeholders, improvement, vec![outcome]);
     if !proposal.reservations.is_empty() && check(state, &proposal.changes).is_err() {
         return Err(LayoutError::NeedsExpectedReplicas);
     }

@@ -21,7 +21,7 @@ impl RolloutView<'_> {
         // On the way back, replicas that have the good revision already need no replacement.
         let is_old = |replica: &&_| !self.is_new(replica);
         let old =
-            self.own.iter().filter(is_old).filter(|replica| !self.is_going_back() || replica.assignment.is_some());
+            self.own.iter().filter(is_old).filter(|replica| !self.is_rolling_back() || replica.assignment.is_some());
         if old.count() == 0 {
             return None;
         }
@@ -41,7 +41,7 @@ impl RolloutView<'_> {
             let indexes = rollout.green.iter().rev().take(green - count).copied().collect();
             return Some(RolloutStep::Drop { indexes });
         }
-        if !self.green.iter().all(|replica| self.is_proven(replica)) {
+        if !self.green.iter().all(|replica| self.is_ready_long_enough(replica)) {
             return None;
         }
         match (rollout.phase, self.wait()) {

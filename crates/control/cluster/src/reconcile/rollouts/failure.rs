@@ -5,7 +5,7 @@ use super::view::RolloutView;
 use crate::reconcile::replica_view::{ReplicaHealth, ReplicaView};
 
 /// The number of crashes that a new replica may have for whatever it needs and does not find yet.
-const CRASHES: u32 = 3;
+const MAX_CRASHES: u32 = 3;
 
 /// The part of a step's deadline for which a replica that crashes is tried: a quarter.
 const TRIED_FOR: u64 = 4;
@@ -37,14 +37,14 @@ impl RolloutView<'_> {
     }
 
     /// Returns the reason for which `replica` makes the rollout fail, if it does. `advanced` is true if this rollout
-    /// started the replica, and `needs_room` if the rollout cannot go on without a node for it.
-    fn failure_of(&self, replica: &ReplicaView<'_>, advanced: bool, needs_room: bool) -> Option<String> {
+    /// started the replica, and `needs_capacity` if the rollout cannot go on without a node for it.
+    fn failure_of(&self, replica: &ReplicaView<'_>, advanced: bool, needs_capacity: bool) -> Option<String> {
         // The rollout is not to blame if the node does not answer.
-        if matches!(replica.health, ReplicaHealth::Proven | ReplicaHealth::Unknown) {
+        if matches!(replica.health, ReplicaHealth::Ready | ReplicaHealth::Unknown) {
             return None;
         }
-        let waits_for_room = needs_room && replica.health == ReplicaHealth::Nowhere;
-        if !self.is_new(replica) && !waits_for_room {
+        let waits_for_capacity = needs_capacity && replica.health == ReplicaHealth::Nowhere;
+        if !self.is_new(replica) && !waits_for_capacity {
             return None;
         }
         if advanced && self.record.rollout.state == RolloutState::Progressing {
@@ -136,9 +136,9 @@ impl RolloutView<'_> {
 
     /// Returns a replica that has failed since before this rollout, which is a retry. It gets a new process at once, because
     /// its agent may not restart the old one any more, or only after a long pause.
-    pub(super) fn to_try_again(&self) -> Option<ReplicaIndex> {
+    pub(super) fn replicas_to_retry(&self) -> Option<ReplicaIndex> {
         let rollout = &self.record.rollout;
-        if rollout.state != RolloutState::Progressing || rollout.rests() {
+        if rollout.state != RolloutState::Progressing || rollout.is_inactive() {
             return None;
         }
         let failed_before = |replica: &&ReplicaView<'_>| {
@@ -165,7 +165,7 @@ impl RolloutView<'_> {
         }
         let policy =
             self.record.units.get(&assignment.revision).map(|planned| planned.unit.restart).unwrap_or_default();
-        let had_its_chance = report.restarts >= CRASHES
+        let had_its_chance = report.restarts >= MAX_CRASHES
             && self.time_since(self.started(replica)) >= self.service.update.deadline / TRIED_FOR;
         if !had_its_chance && !policy.is_exhausted(report.restarts) {
             return None;

@@ -24,7 +24,7 @@ use view::RolloutView;
 pub(crate) use waits::waits_for;
 
 /// The number of replicas after which a decision looks at no further rollout. No heartbeat is taken during a decision.
-const AT_ONCE: usize = 20_000;
+const BATCH_SIZE: usize = 20_000;
 
 /// Returns the next step of each rollout that can go on. If the rollouts have too many replicas for one decision, they take turns:
 /// `next` is the service to begin with, and is set for the next call.
@@ -42,7 +42,7 @@ pub(super) fn due(
     let is_later = |(name, _): &(&ServiceName, _)| first.as_ref() <= Some(name);
     let services = spec.services.iter().filter(is_later).chain(spec.services.iter().take_while(|one| !is_later(one)));
     for (name, service) in services {
-        if examined >= AT_ONCE {
+        if examined >= BATCH_SIZE {
             *next = Some(name.clone());
             break;
         }
@@ -51,7 +51,7 @@ pub(super) fn due(
         examined += view.own.len();
         let service = name.clone();
         let seen = state.version;
-        commands.extend(match view.to_try_again() {
+        commands.extend(match view.replicas_to_retry() {
             Some(index) => Some(Command::Steer { at: now, service, action: RolloutAction::RestartReplica(index) }),
             None => view.step().map(|step| Command::Rollout { at: now, service, to: record.target, seen, step }),
         });
@@ -65,17 +65,17 @@ impl RolloutView<'_> {
         if rollout.paused.is_some() {
             return None;
         }
-        if self.record.is_held_back() || rollout.is_under_way() && rollout.phase == RolloutPhase::Waiting {
+        if self.record.is_held_back() || rollout.is_in_progress() && rollout.phase == RolloutPhase::Waiting {
             return match self.unmet() {
                 None => Some(RolloutStep::Begin),
-                Some(UnmetDependency::Failed(reason)) => rollout.is_under_way().then_some(RolloutStep::Fail { reason }),
+                Some(UnmetDependency::Failed(reason)) => rollout.is_in_progress().then_some(RolloutStep::Fail { reason }),
                 Some(UnmetDependency::Waits(_)) => None,
             };
         }
-        if self.is_through() {
+        if self.is_complete() {
             return Some(RolloutStep::Finish);
         }
-        if !rollout.is_under_way() {
+        if !rollout.is_in_progress() {
             return None;
         }
         if let Some(reason) = self.failure() {

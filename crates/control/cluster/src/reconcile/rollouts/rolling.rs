@@ -17,7 +17,7 @@ impl RolloutView<'_> {
             return Some(RolloutStep::Drop { indexes: hidden });
         }
         let share = match self.service.update.kind {
-            Strategy::Canary { share, .. } if !self.is_going_back() => Some(share.of(self.count())),
+            Strategy::Canary { share, .. } if !self.is_rolling_back() => Some(share.of(self.count())),
             _ => None,
         };
         let tries = matches!(rollout.phase, RolloutPhase::Trial | RolloutPhase::Held);
@@ -37,7 +37,7 @@ impl RolloutView<'_> {
         if left > 0 {
             return self.forward(left);
         }
-        let has_lasted = tried.iter().all(|replica| self.is_proven(replica));
+        let has_lasted = tried.iter().all(|replica| self.is_ready_long_enough(replica));
         match (self.record.rollout.phase, self.wait()) {
             (RolloutPhase::Held, Wait::Hold(time)) => {
                 (has_lasted && self.has_passed(time)).then_some(RolloutStep::Proceed)
@@ -67,7 +67,7 @@ impl RolloutView<'_> {
         }
         let most = usize::try_from(most).unwrap_or(usize::MAX);
         let surge = self.surge.len();
-        let wanted = costly.len().min(self.most_beside()).min(surge.saturating_add(most));
+        let wanted = costly.len().min(self.max_extra_replicas()).min(surge.saturating_add(most));
         if wanted > surge {
             let indexes = self.record.unused(self.service.replicas).take(wanted - surge).collect();
             return Some(RolloutStep::Add { indexes, hidden: false });

@@ -43,7 +43,7 @@ pub(super) enum OptionalSurge<'a> {
     /// It fits nowhere, but may once the rollout of this service has ended.
     WaitsFor(&'a ServiceName),
     /// It fits nowhere, so replicas are replaced in place.
-    NoRoom,
+    NoCapacity,
 }
 
 impl<'a> RolloutView<'a> {
@@ -72,7 +72,7 @@ impl<'a> RolloutView<'a> {
         let is_untried = record.rollout.state != RolloutState::RollingBack && record.good != Some(record.target);
         if is_untried && first_healthy_for > healthy_for {
             let strict = view(first_healthy_for);
-            if !strict.own.iter().chain(&strict.surge).chain(&strict.green).any(|replica| strict.is_proven(replica)) {
+            if !strict.own.iter().chain(&strict.surge).chain(&strict.green).any(|replica| strict.is_ready_long_enough(replica)) {
                 return Some(strict);
             }
         }
@@ -90,12 +90,12 @@ impl<'a> RolloutView<'a> {
         let index = replica.id.index;
         let restarts = rollout.restart.is_some();
         let is_of_target = replica.assignment.is_some_and(|assignment| assignment.revision == self.record.target);
-        is_of_target && (!restarts || rollout.is_beside(index) || rollout.advanced.contains(&index))
+        is_of_target && (!restarts || rollout.is_extra(index) || rollout.advanced.contains(&index))
     }
 
     /// Returns true if a replica is new and was healthy for long enough.
-    pub(super) fn is_proven(&self, replica: &ReplicaView<'_>) -> bool {
-        self.is_new(replica) && replica.health == ReplicaHealth::Proven
+    pub(super) fn is_ready_long_enough(&self, replica: &ReplicaView<'_>) -> bool {
+        self.is_new(replica) && replica.health == ReplicaHealth::Ready
     }
 
     /// Returns true if the rollout lets `replica`, one of the service's own replicas, have the target revision.
@@ -106,7 +106,7 @@ impl<'a> RolloutView<'a> {
 
     /// Returns true if a replica counts as serving. A new one must have been healthy for long enough.
     pub(super) fn serves(&self, replica: &ReplicaView<'_>) -> bool {
-        if self.is_new(replica) { replica.health == ReplicaHealth::Proven } else { replica.serves() }
+        if self.is_new(replica) { replica.health == ReplicaHealth::Ready } else { replica.serves() }
     }
 
     /// Returns the number of serving replicas above the minimum; negative if there are too few.
@@ -122,7 +122,7 @@ impl<'a> RolloutView<'a> {
     fn max_unavailable(&self) -> usize {
         match self.optional_surge() {
             Some(OptionalSurge::Possible | OptionalSurge::WaitsFor(_)) => 0,
-            Some(OptionalSurge::NoRoom) | None => self.service.update.unavailable() as usize,
+            Some(OptionalSurge::NoCapacity) | None => self.service.update.unavailable() as usize,
         }
     }
 
@@ -136,22 +136,22 @@ impl<'a> RolloutView<'a> {
         }
         // The other rollout's room may be of no use to this service, and a large cluster may never be without a rollout.
         if self.has_passed(self.service.update.deadline) {
-            return Some(OptionalSurge::NoRoom);
+            return Some(OptionalSurge::NoCapacity);
         }
-        Some(self.rollout_that_holds_room().map_or(OptionalSurge::NoRoom, OptionalSurge::WaitsFor))
+        Some(self.rollout_holding_capacity().map_or(OptionalSurge::NoCapacity, OptionalSurge::WaitsFor))
     }
 
     /// Returns another service whose rollout has placed extra replicas, and will remove them without anybody's help.
-    fn rollout_that_holds_room(&self) -> Option<&'a ServiceName> {
+    fn rollout_holding_capacity(&self) -> Option<&'a ServiceName> {
         let placement = self.state.placed.placement();
-        let holds_room = |(name, record): &(&ServiceName, &ServiceRecord)| {
+        let holds_capacity = |(name, record): &(&ServiceName, &ServiceRecord)| {
             let is_placed = |index| placement.get(&ReplicaId::new((*name).clone(), index)).is_some();
             *name != self.name
-                && record.rollout.is_under_way()
-                && !record.rollout.rests()
+                && record.rollout.is_in_progress()
+                && !record.rollout.is_inactive()
                 && record.rollout.beside().any(is_placed)
         };
-        self.state.services.iter().find(holds_room).map(|(name, _)| name)
+        self.state.services.iter().find(holds_capacity).map(|(name, _)| name)
     }
 
     /// Returns true if an extra replica starts before any is taken down, provided that there is room. The old revisions count too:
@@ -165,7 +165,7 @@ impl<'a> RolloutView<'a> {
             && assigned.all(|planned| may_overlap(&planned.unit))
     }
 
-    pub(super) fn is_going_back(&self) -> bool {
+    pub(super) fn is_rolling_back(&self) -> bool {
         self.record.rollout.state == RolloutState::RollingBack
     }
 
@@ -177,7 +177,7 @@ impl<'a> RolloutView<'a> {
     }
 
     /// The most replicas that may serve beside the service's own.
-    pub(super) fn most_beside(&self) -> usize {
+    pub(super) fn max_extra_replicas(&self) -> usize {
         match self.service.update.kind {
             // A restart only needs one replica that stands in for those that are being restarted.
             Strategy::BlueGreen { .. } if self.record.rollout.restart.is_some() => 1,
@@ -186,8 +186,8 @@ impl<'a> RolloutView<'a> {
     }
 
     /// Returns true if every replica is new and healthy, and no wait is left.
-    pub(super) fn is_through(&self) -> bool {
-        if !self.own.iter().all(|replica| self.is_proven(replica)) {
+    pub(super) fn is_complete(&self) -> bool {
+        if !self.own.iter().all(|replica| self.is_ready_long_enough(replica)) {
             return false;
         }
         match self.record.rollout.phase {
@@ -211,7 +211,7 @@ impl<'a> RolloutView<'a> {
     /// Returns the wait after the trial. There is none on the way back.
     pub(super) fn wait(&self) -> Wait {
         match self.service.update.kind {
-            Strategy::Canary { wait, .. } | Strategy::BlueGreen { wait, .. } if !self.is_going_back() => wait,
+            Strategy::Canary { wait, .. } | Strategy::BlueGreen { wait, .. } if !self.is_rolling_back() => wait,
             _ => Wait::Hold(Millis::default()),
         }
     }

@@ -48,11 +48,11 @@ impl RolloutView<'_> {
                 Some(format!("waits for room for an extra replica, until the rollout of {other} has ended"))
             }
             // Before its first step, room may have become free since the last placement.
-            Some(OptionalSurge::NoRoom) if !rollout.advanced.is_empty() => {
+            Some(OptionalSurge::NoCapacity) if !rollout.advanced.is_empty() => {
                 let waits = self.awaited_replica(&[]).map(|waits| format!("; {waits}")).unwrap_or_default();
                 Some(format!("replaces replicas in place, because an extra one fits on no node{waits}"))
             }
-            Some(OptionalSurge::Possible | OptionalSurge::NoRoom) | None => self.awaited_replica(&self.surge),
+            Some(OptionalSurge::Possible | OptionalSurge::NoCapacity) | None => self.awaited_replica(&self.surge),
         }
     }
 

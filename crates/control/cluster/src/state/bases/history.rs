@@ -5,7 +5,7 @@ use crate::state::event::{EventDetails, SystemEvent};
 use crate::state::{Effect, State};
 
 /// The number of systems that are kept for each node.
-const KEPT: usize = 20;
+const MAX_ENTRIES: usize = 20;
 
 impl State {
     /// Records the outcome of a node's switch to a system. It replaces an earlier outcome of the same switch.
@@ -23,7 +23,7 @@ impl State {
             _ => None,
         };
         known.push_back(entry);
-        while known.len() > KEPT {
+        while known.len() > MAX_ENTRIES {
             known.pop_front();
         }
         if let Some(event) = event {

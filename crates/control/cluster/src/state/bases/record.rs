@@ -54,7 +54,7 @@ pub struct BaseNode {
 #[serde(rename_all = "kebab-case")]
 pub enum SwitchProgress {
     /// The node was asked to run the system.
-    Asked {
+    Requested {
         /// True if the node was drained for an earlier system.
         uncordon: bool,
     },
@@ -69,7 +69,7 @@ pub enum SwitchProgress {
         uncordon: bool,
     },
     /// The node runs the system and was healthy for long enough.
-    Proven {
+    Ready {
         /// True if the node was permitted to reboot for it.
         rebooted: bool,
     },
@@ -77,37 +77,37 @@ pub enum SwitchProgress {
 
 impl SwitchProgress {
     /// Returns true if the node runs the system and was healthy for long enough.
-    pub const fn is_proven(self) -> bool {
-        matches!(self, Self::Proven { .. })
+    pub const fn is_ready_long_enough(self) -> bool {
+        matches!(self, Self::Ready { .. })
     }
 
     /// Returns true if the node may be rebooted for the system.
     pub(in crate::state) const fn may_reboot(self) -> bool {
-        matches!(self, Self::MayReboot { .. } | Self::Proven { rebooted: true })
+        matches!(self, Self::MayReboot { .. } | Self::Ready { rebooted: true })
     }
 
     /// Returns true if the node takes replicas again after the switch, because it was drained for the reboot only.
     pub(in crate::state) const fn uncordons(self) -> bool {
         match self {
-            Self::Asked { uncordon } | Self::Draining { uncordon } | Self::MayReboot { uncordon } => uncordon,
-            Self::Proven { .. } => false,
+            Self::Requested { uncordon } | Self::Draining { uncordon } | Self::MayReboot { uncordon } => uncordon,
+            Self::Ready { .. } => false,
         }
     }
 
     /// Returns the same progress for a node that stays drained or was uncordoned already.
     pub(in crate::state) const fn uncordoned(self) -> Self {
         match self {
-            Self::Asked { .. } => Self::Asked { uncordon: false },
+            Self::Requested { .. } => Self::Requested { uncordon: false },
             Self::Draining { .. } => Self::Draining { uncordon: false },
             Self::MayReboot { .. } => Self::MayReboot { uncordon: false },
-            Self::Proven { .. } => self,
+            Self::Ready { .. } => self,
         }
     }
 }
 
 impl BaseRecord {
     /// The number of earlier rollouts that are kept.
-    const PAST: usize = 20;
+    const MAX_PAST_ROLLOUTS: usize = 20;
 
     /// Creates the record of a base that declares a system for the first time.
     pub(in crate::state) fn first(version: StateVersion, base: &Base, system: &StorePath, at: Timestamp) -> Self {
@@ -165,7 +165,7 @@ impl BaseRecord {
             _ => self.rollout.from,
         };
         self.past.push_back(self.rollout.entry(Some(at)));
-        while self.past.len() > Self::PAST {
+        while self.past.len() > Self::MAX_PAST_ROLLOUTS {
             self.past.pop_front();
         }
         self.rollout = Rollout::start(from, to, first_phase(base), at);
@@ -179,7 +179,7 @@ impl BaseRecord {
     }
 
     /// Dates the start of the rollout after all earlier questions to nodes.
-    pub(in crate::state) fn start_after_asks(&mut self) {
+    pub(in crate::state) fn start_after_requests(&mut self) {
         self.rollout.start_after(self.nodes.values().map(|node| node.asked).max());
     }
 

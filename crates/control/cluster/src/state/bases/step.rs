@@ -25,17 +25,17 @@ pub enum BaseStep {
         node: Name,
     },
     /// Permits the reboot of a node without replicas.
-    Permit {
+    AllowReboot {
         /// The node.
         node: Name,
     },
     /// Records that a node runs its system and was healthy for long enough.
-    Prove {
+    MarkReady {
         /// The node.
         node: Name,
     },
     /// Leaves a node as it is that failed after the rollout had ended.
-    Leave {
+    Skip {
         /// The node.
         node: Name,
         /// The reason.
@@ -85,7 +85,7 @@ impl State {
                     let starts = record.declare(declared_before, base, system, at);
                     if starts {
                         record.batch = version;
-                        record.start_after_asks();
+                        record.start_after_requests();
                     }
                     starts
                 }
@@ -177,7 +177,7 @@ impl State {
         if let Some(step) = to.filter(|to| *to != record.revision()) {
             return Err(RolloutRejection::OtherTarget { subject: rolled(), target: record.revision(), step }.into());
         }
-        let is_under_way = record.rollout.is_under_way();
+        let is_in_progress = record.rollout.is_in_progress();
         let event = match step {
             BaseStep::Advance { nodes } => return self.advance_nodes(at, name, nodes),
             BaseStep::Drain { node } => return self.drain_node(at, name, node),
@@ -188,10 +188,10 @@ impl State {
                 self.refresh([&node]);
                 return Ok(Effect::Basis);
             }
-            BaseStep::Prove { node } => return self.prove_node(at, name, node),
-            BaseStep::Skip { node, reason } => return self.leave_node(at, name, node, &reason),
+            BaseStep::MarkReady { node } => return self.mark_node_ready(at, name, node),
+            BaseStep::Skip { node, reason } => return self.skip_node(at, name, node, &reason),
             BaseStep::Reclaim { nodes } => {
-                record.nodes.retain(|node, asked| !(nodes.contains(node) && asked.progress.is_proven()));
+                record.nodes.retain(|node, asked| !(nodes.contains(node) && asked.progress.is_ready_long_enough()));
                 let event = RolloutEvent::Retried { to: RolloutTarget::System(record.target.clone()) };
                 self.refresh(&nodes);
                 event
@@ -199,11 +199,11 @@ impl State {
             BaseStep::Steer { action } => {
                 let Some(event) = steer(record, base, name, action, at)? else { return Ok(Effect::Nothing) };
                 if action == RolloutAction::Retry {
-                    record.start_after_asks();
+                    record.start_after_requests();
                 }
                 event
             }
-            _ if !is_under_way => return Err(RolloutRejection::Over { subject: rolled() }.into()),
+            _ if !is_in_progress => return Err(RolloutRejection::Over { subject: rolled() }.into()),
             BaseStep::Hold if record.rollout.phase == RolloutPhase::Held => {
                 return Err(RolloutRejection::Held { subject: rolled() }.into());
             }
@@ -272,23 +272,23 @@ impl State {
         Ok(Effect::Basis)
     }
 
-    fn prove_node(&mut self, at: Timestamp, name: &Name, node: Name) -> Result<Effect, Rejection> {
+    fn mark_node_ready(&mut self, at: Timestamp, name: &Name, node: Name) -> Result<Effect, Rejection> {
         let record = self.bases.get_mut(name).ok_or_else(|| Unknown::Base(name.clone()))?;
         let asked = of(record, &node)?;
         let proven = asked.system.clone();
         let uncordoned = asked.progress.uncordons();
-        asked.progress = SwitchProgress::Proven { rebooted: asked.progress.may_reboot() };
+        asked.progress = SwitchProgress::Ready { rebooted: asked.progress.may_reboot() };
         asked.since = at;
         if let Some(known) = self.nodes.get_mut(&node)
             && uncordoned
         {
             known.draining = false;
         }
-        self.log(at, system(&node, SystemEvent::Proven { system: proven, uncordoned }));
+        self.log(at, system(&node, SystemEvent::Ready { system: proven, uncordoned }));
         Ok(Effect::Basis)
     }
 
-    fn leave_node(&mut self, at: Timestamp, name: &Name, node: Name, reason: &str) -> Result<Effect, Rejection> {
+    fn skip_node(&mut self, at: Timestamp, name: &Name, node: Name, reason: &str) -> Result<Effect, Rejection> {
         let record = self.bases.get_mut(name).ok_or_else(|| Unknown::Base(name.clone()))?;
         let asked = of(record, &node)?;
         let uncordon = asked.progress.uncordons();
@@ -305,7 +305,7 @@ impl State {
     }
 
     /// Sends a node back to the last other system that worked on it, where it stays until its base gets another system.
-    pub(in crate::state) fn return_system(&mut self, at: Timestamp, node: &Name) -> Result<Effect, Rejection> {
+    pub(in crate::state) fn roll_back_node(&mut self, at: Timestamp, node: &Name) -> Result<Effect, Rejection> {
         let bases = self.bases.iter_mut();
         let Some((base, record)) = bases.into_iter().find(|(_, record)| record.nodes.contains_key(node)) else {
             return Err(NodeRejection::NoSystem { node: node.clone() }.into());
@@ -347,7 +347,7 @@ fn of<'a>(record: &'a mut BaseRecord, node: &Name) -> Result<&'a mut BaseNode, N
 
 fn finish(record: &mut BaseRecord, at: Timestamp) -> RolloutEvent {
     let proven =
-        record.nodes.values().filter(|node| node.progress.is_proven() && node.system == record.target).count() as u64;
+        record.nodes.values().filter(|node| node.progress.is_ready_long_enough() && node.system == record.target).count() as u64;
     let version = RolloutTarget::System(record.target.clone());
     if record.rollout.to == record.revision() {
         if proven > 0 {
@@ -386,7 +386,7 @@ fn fail(record: &mut BaseRecord, base: &Base, reason: &str, at: Timestamp) -> Ro
 
 fn go_to(record: &mut BaseRecord, system: StorePath, message: String, at: Timestamp) {
     record.target = system;
-    record.rollout.turn_back(message, at);
+    record.rollout.start_rollback(message, at);
 }
 
 /// Carries out a user's action on a rollout. Returns `None` if it changes nothing.
@@ -398,8 +398,8 @@ fn steer(
     at: Timestamp,
 ) -> Result<Option<RolloutEvent>, RolloutRejection> {
     let subject = || RolloutSubject::Base(name.clone());
-    if !record.rollout.is_under_way() && !action.may_begin() {
-        return Err(RolloutRejection::NotUnderWay { subject: subject() });
+    if !record.rollout.is_in_progress() && !action.may_begin() {
+        return Err(RolloutRejection::NotInProgress { subject: subject() });
     }
     let event = match action {
         RolloutAction::Pause if record.rollout.paused.is_some() => return Ok(None),
@@ -412,7 +412,7 @@ fn steer(
             // The time of the pause counts neither towards the hold nor towards a deadline.
             record.rollout.since += at - paused;
             record.rollout.stepped = at;
-            for node in record.nodes.values_mut().filter(|node| !node.progress.is_proven()) {
+            for node in record.nodes.values_mut().filter(|node| !node.progress.is_ready_long_enough()) {
                 node.since = at;
             }
             RolloutEvent::Resumed
@@ -437,7 +437,7 @@ fn steer(
 /// Starts another rollout to the declared system, which has failed or was undone.
 fn retry(record: &mut BaseRecord, base: &Base, name: &Name, at: Timestamp) -> Result<RolloutEvent, RolloutRejection> {
     if record.rollout.state == RolloutState::Progressing {
-        return Err(RolloutRejection::UnderWay { subject: RolloutSubject::Base(name.clone()) });
+        return Err(RolloutRejection::InProgress { subject: RolloutSubject::Base(name.clone()) });
     }
     // A declaration that is new is tried even if its system has failed before.
     match &base.system {
@@ -452,14 +452,14 @@ fn undo(record: &mut BaseRecord, name: &Name, at: Timestamp) -> Result<RolloutEv
     let subject = || RolloutSubject::Base(name.clone());
     let current = RolloutTarget::System(record.target.clone());
     let to = match record.rollout.state {
-        RolloutState::RollingBack => return Err(RolloutRejection::GoingBack { subject: subject() }),
+        RolloutState::RollingBack => return Err(RolloutRejection::RollingBack { subject: subject() }),
         RolloutState::RolledBack => return Err(RolloutRejection::AtLastGood { subject: subject(), current }),
         RolloutState::Done => record.previous.take(),
         RolloutState::Progressing | RolloutState::Failed | RolloutState::Superseded => {
             record.good.clone().filter(|good| *good != record.target)
         }
     };
-    let Some(to) = to else { return Err(RolloutRejection::NoWayBack { subject: subject(), current }) };
+    let Some(to) = to else { return Err(RolloutRejection::NoRollbackTarget { subject: subject(), current }) };
     let back_to = RolloutTarget::System(to.clone());
     record.good = Some(to.clone());
     go_to(record, to, "it was undone".into(), at);

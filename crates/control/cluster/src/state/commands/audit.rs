@@ -11,7 +11,7 @@ use crate::{Command};
 use crate::state::{SecretStep, TrustStep, VolumeStep};
 
 /// The number of entries that the state keeps. Each server's audit file has all of them.
-const KEPT: usize = 10_000;
+const MAX_ENTRIES: usize = 10_000;
 
 /// The last entries of the audit log: changes and refusals with their authors. Each entry has the hash of the one
 /// before.
@@ -42,7 +42,7 @@ impl Audit {
     pub(in crate::state) fn add(&mut self, facts: AuditFacts) {
         let entry = AuditEntry::following(self.entries.back().map(|last| &**last), facts);
         self.entries.push_back(Arc::new(entry));
-        while self.entries.len() > KEPT {
+        while self.entries.len() > MAX_ENTRIES {
             self.entries.pop_front();
         }
     }

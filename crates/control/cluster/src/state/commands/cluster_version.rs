@@ -26,7 +26,7 @@ impl Command {
             | Self::Follow { .. }
             | Self::Round { .. }
             | Self::Evacuate { .. }
-            | Self::TakeBack { .. }
+            | Self::RevertEvacuation { .. }
             | Self::Place { .. }
             | Self::Register { .. }
             | Self::Lease { .. }
@@ -51,7 +51,7 @@ impl Command {
             | Self::Trust { .. }
             | Self::Secret { .. }
             | Self::Upgrade { .. }
-            | Self::Trouble { .. }
+            | Self::Condition { .. }
             | Self::Volume { .. }
             | Self::Audit { .. } => ClusterVersion::FIRST,
         }

@@ -73,7 +73,7 @@ pub enum Command {
         changes: Vec<Change>,
     },
     /// Gives an evacuated node its replicas back, because it was heard of within its lease.
-    TakeBack {
+    RevertEvacuation {
         /// The time.
         at: Timestamp,
         /// The version of the state that the changes were decided from; see [`Self::Place`].
@@ -291,11 +291,11 @@ pub enum Command {
         to: ClusterVersion,
     },
     /// Records the begin or the end of a machine's trouble.
-    Trouble {
+    Condition {
         /// The time.
         at: Timestamp,
         /// The trouble.
-        trouble: NodeCondition,
+        node_condition: NodeCondition,
         /// The change.
         step: NodeConditionStep,
     },
@@ -402,7 +402,7 @@ pub enum Applied {
     /// state. A spec can still end a scale, if it now declares the same number itself.
     Unchanged(StateVersion),
     /// The command was refused.
-    Refused(Rejection),
+    Rejected(Rejection),
     /// The command was refused, because the state that it was planned against has changed.
     Outdated(Outdated),
     /// The command was refused, because its request has the idempotency key of another request.

@@ -51,7 +51,7 @@ impl State {
         let last_event = self.last_event;
         let volumes = self.volumes.clone();
         let moves = self.moves.clone();
-        let applied = self.carry_out_for(version, command, author.as_ref());
+        let applied = self.execute_as(version, command, author.as_ref());
         self.refresh(&self.nodes_with_changed_volumes(&volumes, &moves));
         self.bound_events(last_event, clock_error);
         if let (Applied::Done(_) | Applied::Unchanged(_), Some(lasting)) = (&applied, lasting) {
@@ -64,9 +64,9 @@ impl State {
             {
                 self.skip_jobs_of(&rollback.stack.name);
             }
-            self.keep_release(version, release, author.as_ref(), &applied);
+            self.retain_release(version, release, author.as_ref(), &applied);
         }
-        self.keep_spec(version, before);
+        self.retain_spec(version, before);
         // A client makes a new plan after this outcome, and may then repeat its request.
         if let Some(request) = request
             && !matches!(applied, Applied::Outdated(_))
@@ -98,8 +98,8 @@ impl State {
         }
     }
 
-    fn carry_out_for(&mut self, version: StateVersion, command: Command, author: Option<&Author>) -> Applied {
-        let Some(author) = author else { return self.carry_out(version, command) };
+    fn execute_as(&mut self, version: StateVersion, command: Command, author: Option<&Author>) -> Applied {
+        let Some(author) = author else { return self.execute(version, command) };
         let allowed = match &command {
             // By now it has the whole spec.
             Command::Apply { spec, .. } => self.check_namespaces(spec, author),
@@ -111,9 +111,9 @@ impl State {
         let is_spec = matches!(command, Command::Apply { .. });
         let scaled = if let Command::Scale { service, .. } = &command { Some(service.clone()) } else { None };
         let last = self.last_event;
-        let applied = self.carry_out(version, command);
+        let applied = self.execute(version, command);
         if let Applied::Done(_) = applied {
-            self.sign_events(last, author);
+            self.attribute_events(last, author);
             if let Some(service) = scaled {
                 self.scales.sign(&service, &author.who);
             }
@@ -126,7 +126,7 @@ impl State {
         applied
     }
 
-    fn carry_out(&mut self, version: StateVersion, command: Command) -> Applied {
+    fn execute(&mut self, version: StateVersion, command: Command) -> Applied {
         let is_spec = matches!(command, Command::Apply { .. });
         let (steered, base) = match &command {
             Command::Rollout { service, .. } | Command::Steer { service, .. } => (Some(service.clone()), None),
@@ -147,7 +147,7 @@ impl State {
             Command::Round { at, step } => self.step_round(at, step).map_err(Into::into),
             Command::Place { at, seen, changes } => self.place(version, at, seen, changes),
             Command::Evacuate { at, seen, node, changes } => self.evacuate(version, (at, seen), node, changes),
-            Command::TakeBack { at, seen, node, changes } => self.take_back(version, (at, seen), node, changes),
+            Command::RevertEvacuation { at, seen, node, changes } => self.revert_evacuation(version, (at, seen), node, changes),
             Command::Register { at, node, address, api, capacity, drivers, started } => {
                 let facts = register::NodeFacts { address, api, capacity, drivers, started };
                 Ok(self.register(at, node, facts))
@@ -177,7 +177,7 @@ impl State {
             Command::Trust { at, step } => self.trust_step(at, step),
             Command::Secret { at, step } => self.secret_step(version, at, step),
             Command::Upgrade { to } => Ok(self.upgrade(to)),
-            Command::Trouble { at, trouble, step } => Ok(self.trouble(at, trouble, step)),
+            Command::Condition { at, node_condition, step } => Ok(self.node_condition(at, node_condition, step)),
             Command::Notified { receiver, firing } => Ok(self.set_notified(receiver, firing)),
             Command::Volume { at, step } => self.volume_step(version, at, step),
             Command::Audit { facts } => {

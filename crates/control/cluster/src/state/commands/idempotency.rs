@@ -9,7 +9,7 @@ use crate::state::{Applied, Fingerprint, Request};
 /// The outcomes of the last requests. A request that is repeated gets the outcome of the first one, and changes
 /// nothing.
 ///
-/// The newest [`Self::MOST`] outcomes are kept, for [`Self::KEPT`]. They are grouped into slices of time,
+/// The newest [`Self::MAX_REQUESTS`] outcomes are kept, for [`Self::RETENTION`]. They are grouped into slices of time,
 /// which are forgotten as a whole: so a copy of the state shares all slices, and only the newest is ever copied.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(transparent)]
@@ -35,9 +35,9 @@ struct RequestOutcome {
 
 impl Requests {
     /// The limit for the number of requests.
-    pub const MOST: usize = 65_536;
+    pub const MAX_REQUESTS: usize = 65_536;
     /// The time for which an outcome is kept.
-    pub const KEPT: Millis = Millis::new(10 * 60 * 1_000);
+    pub const RETENTION: Millis = Millis::new(10 * 60 * 1_000);
     /// The limit for the requests of one slice.
     const SLICE: usize = 4_096;
     /// The limit for the time that one slice spans.
@@ -82,7 +82,7 @@ impl Requests {
     fn forget(&mut self, now: Timestamp) {
         let mut count = self.len();
         while let Some(oldest) = self.0.front() {
-            if count <= Self::MOST && now - oldest.last < Self::KEPT {
+            if count <= Self::MAX_REQUESTS && now - oldest.last < Self::RETENTION {
                 return;
             }
             count -= oldest.outcomes.len();
@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn forgets_by_time() {
-        let kept = Requests::KEPT.get();
+        let kept = Requests::RETENTION.get();
         let mut requests = Requests::default();
         requests.remember(request(1, time(1_000)), done(1));
         requests.remember(request(2, time(1_000 + kept - 1)), done(2));
@@ -143,9 +143,9 @@ mod tests {
         let mut requests = Requests::default();
         for number in 0..100_000 {
             requests.remember(request(number, time(5)), done(number));
-            assert!(requests.len() <= Requests::MOST);
+            assert!(requests.len() <= Requests::MAX_REQUESTS);
         }
-        assert!(requests.len() > Requests::MOST - Requests::SLICE);
+        assert!(requests.len() > Requests::MAX_REQUESTS - Requests::SLICE);
         assert_eq!(requests.outcome(&request(0, time(5))), None);
         assert_eq!(requests.outcome(&request(99_999, time(5))), Some(done(99_999)));
         let oldest = 100_000 - requests.len() as u64;

@@ -13,7 +13,7 @@ pub enum NodeConditionEvent {
     /// The machine does not answer.
     Unreachable,
     /// The machine answers again.
-    Answers {
+    Reachable {
         /// The time for which it was silent.
         #[serde(with = "icefield_spec::plain_millis")]
         after: Millis,
@@ -23,7 +23,7 @@ pub enum NodeConditionEvent {
     /// The disk has space again.
     FreeDisk,
     /// The machine's certificate expires soon.
-    OldCertificate {
+    CertificateExpiring {
         /// The time that is left.
         #[serde(with = "icefield_spec::plain_millis")]
         left: Millis,
@@ -41,21 +41,21 @@ pub enum NodeConditionEvent {
 
 impl NodeConditionEvent {
     /// Describes a trouble that is recorded at `at`.
-    pub(in crate::state) fn begun(trouble: &NodeCondition, at: Timestamp) -> Self {
-        match &trouble.kind {
+    pub(in crate::state) fn begun(node_condition: &NodeCondition, at: Timestamp) -> Self {
+        match &node_condition.kind {
             NodeConditionKind::Silent => Self::Unreachable,
             NodeConditionKind::FullDisk(disk) => Self::FullDisk(disk.clone()),
-            NodeConditionKind::OldCertificate { ends } => Self::OldCertificate { left: *ends - at },
+            NodeConditionKind::CertificateExpiring { ends } => Self::CertificateExpiring { left: *ends - at },
             NodeConditionKind::RunawayClock { ppm } => Self::RunawayClock { ppm: *ppm },
         }
     }
 
     /// Describes the end of a trouble at `at`.
-    pub(in crate::state) fn ended(trouble: &NodeCondition, at: Timestamp) -> Self {
-        match trouble.kind {
-            NodeConditionKind::Silent => Self::Answers { after: at - trouble.since },
+    pub(in crate::state) fn ended(node_condition: &NodeCondition, at: Timestamp) -> Self {
+        match node_condition.kind {
+            NodeConditionKind::Silent => Self::Reachable { after: at - node_condition.since },
             NodeConditionKind::FullDisk(_) => Self::FreeDisk,
-            NodeConditionKind::OldCertificate { .. } => Self::Renewed,
+            NodeConditionKind::CertificateExpiring { .. } => Self::Renewed,
             NodeConditionKind::RunawayClock { .. } => Self::SteadyClock,
         }
     }
@@ -63,7 +63,7 @@ impl NodeConditionEvent {
     pub(super) fn message(&self, machine: &Identity) -> String {
         match self {
             Self::Unreachable => "does not answer".into(),
-            Self::Answers { after } => format!("answers again, after {}", span(*after)),
+            Self::Reachable { after } => format!("answers again, after {}", span(*after)),
             Self::FullDisk(disk) => {
                 let until = match machine {
                     Identity::Server(_) => "takes no changes",
@@ -72,7 +72,7 @@ impl NodeConditionEvent {
                 format!("its disk is nearly full ({disk}): it {until} until there is space")
             }
             Self::FreeDisk => "its disk has space again".into(),
-            Self::OldCertificate { left } => match left.get() / (24 * 3_600_000) {
+            Self::CertificateExpiring { left } => match left.get() / (24 * 3_600_000) {
                 0 => "its certificate was not renewed, and ends within a day".into(),
                 days => format!("its certificate was not renewed, and ends in {}", count(days, "day")),
             },

@@ -9,13 +9,13 @@ use super::{EventDetails, EventRecord};
 use crate::state::{Author, State};
 
 /// The number of events that are kept.
-const KEPT: usize = 1_000;
+const MAX_EVENTS: usize = 1_000;
 
 /// The number of events of successful scheduled runs that are kept besides.
-const ROUTINE: usize = 300;
+const MAX_ROUTINE_EVENTS: usize = 300;
 
 /// The number of events that one command may add. The others are only counted.
-const MOST: usize = 20;
+const MAX_EVENTS_PER_COMMAND: usize = 20;
 
 /// The events of one command. Their number is limited, so that a command with a thousand changes does not push all
 /// others out.
@@ -42,7 +42,7 @@ impl EventBatch {
     /// Adds an event, or counts it if there are too many.
     pub(in crate::state) fn add(&mut self, event: EventDetails) {
         self.last_kind = event.kind();
-        if self.events.len() < MOST {
+        if self.events.len() < MAX_EVENTS_PER_COMMAND {
             self.events.push(event);
         } else {
             self.more += 1;
@@ -70,11 +70,11 @@ impl State {
             _ => details.namespace().map(|own| self.team_of(&own).and_then(|team| team.parse().ok()).unwrap_or(own)),
         };
         self.events.push_back(EventRecord { number: self.last_event, at, error: None, details, by: None, team });
-        trim(&mut self.events, KEPT);
+        trim(&mut self.events, MAX_EVENTS);
     }
 
     /// Records the author of all events after number `last`.
-    pub(in crate::state) fn sign_events(&mut self, last: u64, author: &Author) {
+    pub(in crate::state) fn attribute_events(&mut self, last: u64, author: &Author) {
         for event in self.events.iter_mut().rev().take_while(|event| event.number > last) {
             event.by = Some(author.who.clone());
             if event.team.is_none() {
@@ -85,7 +85,7 @@ impl State {
 
     /// Keeps the events of a run of `job` apart if the schedule started it and it succeeded. Otherwise a job that runs
     /// every minute would soon push out all others.
-    pub(in crate::state) fn sort_out_routine(&mut self, job: &ServiceName, run: &JobRun) {
+    pub(in crate::state) fn split_off_routine(&mut self, job: &ServiceName, run: &JobRun) {
         let succeeded = run.outcome == Some(RunOutcome::Succeeded) && run.failures == 0;
         if run.cause != RunCause::Schedule || !succeeded {
             return;
@@ -97,7 +97,7 @@ impl State {
         let (routine, others) = std::mem::take(&mut self.events).into_iter().partition(is_of_run);
         self.events = others;
         self.routine.extend::<VecDeque<EventRecord>>(routine);
-        trim(&mut self.routine, ROUTINE);
+        trim(&mut self.routine, MAX_ROUTINE_EVENTS);
     }
 
     /// Returns all events with a greater number than `after`, oldest first.
@@ -219,7 +219,7 @@ mod tests {
         assert!(events.iter().any(|event| event.number == cordoned), "{}", events.len());
         assert!(events.is_sorted_by_key(|event| event.number));
         let of = |job: &str| events.iter().filter(|event| event.subject().contains(job)).count();
-        assert_eq!((of("tick"), of("fail")), (ROUTINE, 3));
+        assert_eq!((of("tick"), of("fail")), (MAX_ROUTINE_EVENTS, 3));
         assert_eq!(sample.state.events_after(sample.state.last_event - 1).len(), 1);
         assert!(
             sample.state.events.iter().any(|event| event.subject() == "fail/2000"),

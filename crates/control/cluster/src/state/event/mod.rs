@@ -110,7 +110,7 @@ pub enum EventDetails {
     /// A secret or the cluster key changed.
     Secret(SecretEvent),
     /// A trouble of a machine began or ended.
-    Trouble {
+    Condition {
         /// The machine.
         machine: Identity,
         /// The event.
@@ -188,8 +188,8 @@ impl EventDetails {
             Self::Job { .. } => EventKind::Job,
             Self::Trust(_) => EventKind::Trust,
             Self::Secret(_) => EventKind::Secret,
-            Self::Trouble { machine: Identity::Server(_), .. } => EventKind::Leader,
-            Self::Trouble { machine: Identity::Node(_), .. } => EventKind::Node,
+            Self::Condition { machine: Identity::Server(_), .. } => EventKind::Leader,
+            Self::Condition { machine: Identity::Node(_), .. } => EventKind::Node,
             Self::More { kind, .. } | Self::Note { kind, .. } => *kind,
         }
     }
@@ -207,7 +207,7 @@ impl EventDetails {
             Self::Job { job, .. } => format!("job {job}"),
             Self::Trust(event) => event.subject(),
             Self::Secret(event) => event.subject(),
-            Self::Trouble { machine, .. } => named(machine),
+            Self::Condition { machine, .. } => named(machine),
             Self::More { .. } => "cluster".into(),
             Self::Note { subject, .. } => subject.clone(),
         }
@@ -225,7 +225,7 @@ impl EventDetails {
             Self::Job { event, .. } => event.message(),
             Self::Trust(event) => event.message(),
             Self::Secret(event) => event.message(),
-            Self::Trouble { machine, event } => event.message(machine),
+            Self::Condition { machine, event } => event.message(machine),
             Self::More { count, .. } => format!("… and {count} more"),
             Self::Note { message, .. } => message.clone(),
         }

@@ -9,21 +9,21 @@ use super::because;
 #[serde(rename_all = "kebab-case")]
 pub enum SystemEvent {
     /// The rollout of its base has reached the node.
-    Asked {
+    Requested {
         /// The system that it is to run.
         system: StorePath,
     },
     /// The node must be rebooted for the system, so its replicas leave it first.
     Draining,
     /// The node runs the system and is healthy.
-    Proven {
+    Ready {
         /// The system.
         system: StorePath,
         /// True if it was drained for the reboot, and takes replicas again.
         uncordoned: bool,
     },
     /// The node failed after the rollout had ended, and keeps the system that it has.
-    Left {
+    Skipped {
         /// The reason for which it failed.
         reason: String,
     },
@@ -53,20 +53,20 @@ pub enum SystemEvent {
 impl SystemEvent {
     pub(super) const fn kind(&self) -> EventKind {
         match self {
-            Self::Asked { .. } | Self::Proven { .. } | Self::Left { .. } => EventKind::Rollout,
+            Self::Requested { .. } | Self::Ready { .. } | Self::Skipped { .. } => EventKind::Rollout,
             Self::Draining | Self::Returned { .. } | Self::RolledBack { .. } | Self::Failed { .. } => EventKind::Node,
         }
     }
 
     pub(super) fn message(&self) -> String {
         match self {
-            Self::Asked { system } => format!("to run {}", system.short()),
+            Self::Requested { system } => format!("to run {}", system.short()),
             Self::Draining => "draining: it must be restarted for its system".into(),
-            Self::Proven { system, uncordoned: false } => format!("runs {} and is healthy", system.short()),
-            Self::Proven { system, uncordoned: true } => {
+            Self::Ready { system, uncordoned: false } => format!("runs {} and is healthy", system.short()),
+            Self::Ready { system, uncordoned: true } => {
                 format!("runs {} and is healthy; it takes replicas again", system.short())
             }
-            Self::Left { reason } => format!("left as it is: {reason}"),
+            Self::Skipped { reason } => format!("left as it is: {reason}"),
             Self::Returned { system, base } => {
                 format!("goes back to {}; it stays there until base {base} gets another system", system.short())
             }

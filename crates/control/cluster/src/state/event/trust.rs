@@ -11,7 +11,7 @@ use crate::state::TruncatedList;
 #[serde(rename_all = "kebab-case")]
 pub enum TrustEvent {
     /// The cluster got its CA and its first admin.
-    Founded,
+    Bootstrapped,
     /// A join token was created.
     JoinTokenCreated {
         /// The token.
@@ -27,7 +27,7 @@ pub enum TrustEvent {
         id: TokenId,
     },
     /// A machine joined.
-    Enrolled {
+    Joined {
         /// The machine.
         machine: Identity,
         /// The join token that it used.
@@ -83,9 +83,9 @@ pub enum TrustEvent {
 impl TrustEvent {
     pub(super) fn subject(&self) -> String {
         match self {
-            Self::Founded | Self::SsoConfigured => "cluster".into(),
+            Self::Bootstrapped | Self::SsoConfigured => "cluster".into(),
             Self::JoinTokenCreated { id, .. } | Self::JoinTokenRevoked { id } => format!("join token {id}"),
-            Self::Enrolled { machine, .. } | Self::Adopted { machine } | Self::Revoked { machine } => named(machine),
+            Self::Joined { machine, .. } | Self::Adopted { machine } | Self::Revoked { machine } => named(machine),
             Self::UserCreated { user, .. }
             | Self::SshKeysChanged { user }
             | Self::UserRotated { user }
@@ -98,10 +98,10 @@ impl TrustEvent {
 
     pub(super) fn message(&self) -> String {
         match self {
-            Self::Founded => "has its authority, and a first admin".into(),
+            Self::Bootstrapped => "has its authority, and a first admin".into(),
             Self::JoinTokenCreated { by, role, .. } => format!("made by {by}, for a {role}"),
             Self::JoinTokenRevoked { .. } | Self::UserRevoked { .. } => "revoked".into(),
-            Self::Enrolled { token, .. } => format!("has a certificate, by join token {token}"),
+            Self::Joined { token, .. } => format!("has a certificate, by join token {token}"),
             Self::Adopted { .. } => "issued itself a certificate: it has the cluster's state".into(),
             Self::Revoked { .. } => "its certificates are no longer valid".into(),
             Self::UserCreated { by, role, .. } => format!("made by {by}, role {role}"),

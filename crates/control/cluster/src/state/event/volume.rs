@@ -86,7 +86,7 @@ impl VolumeEvent {
                 let reason = match reason {
                     MoveAbort::Cancelled => "cancelled".to_owned(),
                     MoveAbort::TargetGone => format!("{to} is gone"),
-                    MoveAbort::NoRoom => format!("{to} can no longer take it"),
+                    MoveAbort::NoCapacity => format!("{to} can no longer take it"),
                     MoveAbort::OwnerChanged => "its service has changed".to_owned(),
                     MoveAbort::NotCopied(failure) => format!("they were not copied to {to}: {failure}"),
                 };

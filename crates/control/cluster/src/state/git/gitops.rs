@@ -50,7 +50,7 @@ impl State {
                 status.stack == *stack
             }
         });
-        let status = status.ok_or(GitRejection::LostTurn)?;
+        let status = status.ok_or(GitRejection::LockLost)?;
         let holder = status.turn.filter(|turn| turn.until > at).map(|turn| turn.id);
         match step {
             RoundStep::Wake { .. } if status.due <= at => return Ok(Effect::Nothing),
@@ -62,7 +62,7 @@ impl State {
                     None if status.due <= at || status.turn.is_some() => {
                         status.due = at + status.follow.every.max(Follow::OFTEN)
                     }
-                    _ => return Err(GitRejection::LostTurn),
+                    _ => return Err(GitRejection::LockLost),
                 }
                 status.turn = Some(Turn { id: turn, until: at + Turn::LEASE });
             }
@@ -70,7 +70,7 @@ impl State {
                 status.turn = None;
                 status.report = Some(report)
             }
-            RoundStep::Report { .. } => return Err(GitRejection::LostTurn),
+            RoundStep::Report { .. } => return Err(GitRejection::LockLost),
         }
         Ok(Effect::Noted)
     }

@@ -10,9 +10,9 @@ use icefield_spec::{Bytes, StackName, PushPolicy, RepositoryName, Spec, Timestam
 use crate::state::{Command, Effect, GitRejection, State};
 
 /// The most pushes that wait for one repository.
-const QUEUE: usize = 64;
+const MAX_QUEUED_PUSHES: usize = 64;
 /// The most branches of a repository.
-const BRANCHES: usize = 1_000;
+const MAX_BRANCHES: usize = 1_000;
 
 impl State {
     /// Carries out a step of a push by the user `by`.
@@ -31,7 +31,7 @@ impl State {
         let policy = self.spec.as_ref().map(|spec| spec.push_policy()).unwrap_or_default();
         match (step, place) {
             (RepositoryStep::Enter | RepositoryStep::Renew, Some(place)) => repository.queue[place] = lease,
-            (RepositoryStep::Enter, None) if repository.queue.len() >= QUEUE => return Err(GitRejection::Crowded),
+            (RepositoryStep::Enter, None) if repository.queue.len() >= MAX_QUEUED_PUSHES => return Err(GitRejection::QueueFull),
             (RepositoryStep::Enter, None) => {
                 if is_abandoned(&repository, at) {
                     self.check_repositories(at, by, &policy)?;
@@ -41,14 +41,14 @@ impl State {
             }
             (RepositoryStep::Leave, _) => {
                 repository.queue.retain(|waiting| waiting.id != turn);
-                repository.trial.take_if(|trial| trial.turn == turn && !self.is_in_force(&name, trial));
+                repository.trial.take_if(|trial| trial.turn == turn && !self.is_applied(&name, trial));
             }
             (RepositoryStep::Try { branch, environment, to }, Some(0)) => {
                 repository.trial = Some(BranchTrial { turn, branch, environment, to, since: self.version });
             }
             (RepositoryStep::Settle, None) => {
                 let trial = repository.trial.take_if(|trial| trial.turn == turn);
-                if let Some(trial) = trial.filter(|trial| self.is_in_force(&name, trial)) {
+                if let Some(trial) = trial.filter(|trial| self.is_applied(&name, trial)) {
                     move_branch(&mut repository, trial.branch, trial.to);
                 }
             }
@@ -65,11 +65,11 @@ impl State {
             (RepositoryStep::Move { branch, to }, Some(0)) => {
                 repository.trial = None;
                 move_branch(&mut repository, branch, to);
-                if repository.branches.len() > BRANCHES {
-                    return Err(GitRejection::Branches { limit: BRANCHES as u32 });
+                if repository.branches.len() > MAX_BRANCHES {
+                    return Err(GitRejection::Branches { limit: MAX_BRANCHES as u32 });
                 }
             }
-            _ => return Err(GitRejection::LostTurn),
+            _ => return Err(GitRejection::LockLost),
         }
         let after = Some(repository).filter(|repository| !is_abandoned(repository, at));
         if after == before {
@@ -81,7 +81,7 @@ impl State {
     }
 
     /// Returns true if a trial has put its commit in force, or has removed its stack.
-    fn is_in_force(&self, name: &RepositoryName, trial: &BranchTrial) -> bool {
+    fn is_applied(&self, name: &RepositoryName, trial: &BranchTrial) -> bool {
         match self.releases.of(&stack_of(name, trial)).first() {
             Some(release) => trial.to.is_some() && release.commit == trial.to && release.entry.version > trial.since,
             None => trial.to.is_none(),
@@ -93,7 +93,7 @@ impl State {
     pub(crate) fn undo_trial(&self, name: &RepositoryName, trial: &BranchTrial, at: Timestamp) -> Option<Command> {
         let stack = stack_of(name, trial);
         let before = self.releases.of(&stack).get(1);
-        if trial.to.is_none() || !self.is_in_force(name, trial) || before.is_some_and(|before| before.withdrawn) {
+        if trial.to.is_none() || !self.is_applied(name, trial) || before.is_some_and(|before| before.withdrawn) {
             return None;
         }
         let nothing = Arc::new(Spec::empty(self.spec.as_ref()?.cluster.clone()));

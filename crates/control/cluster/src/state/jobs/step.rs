@@ -90,7 +90,7 @@ impl State {
             }
             JobStep::Start { cause, revision, next } => {
                 if let Some(run) = &record.run {
-                    return Err(JobRejection::UnderWay { job: name.clone(), run: run.number }.into());
+                    return Err(JobRejection::InProgress { job: name.clone(), run: run.number }.into());
                 }
                 if record.revision != revision {
                     let job = name.clone();
@@ -194,7 +194,7 @@ impl State {
         record.end(outcome, reason.clone(), at);
         self.log_job(at, name, JobEvent::Ended { run: number, outcome, reason });
         if let Some(run) = self.jobs.get(name).and_then(|record| record.history.back()).cloned() {
-            self.sort_out_routine(name, &run);
+            self.split_off_routine(name, &run);
         }
         self.tidy_job(name);
     }

@@ -25,9 +25,9 @@ pub enum NodeConditionStep {
 
 impl NodeConditions {
     /// Sorts troubles by machine.
-    pub fn new(mut troubles: Vec<NodeCondition>) -> Self {
-        troubles.sort_by(|a, b| a.machine.cmp(&b.machine));
-        Self(troubles)
+    pub fn new(mut node_conditions: Vec<NodeCondition>) -> Self {
+        node_conditions.sort_by(|a, b| a.machine.cmp(&b.machine));
+        Self(node_conditions)
     }
 
     /// Returns true if there are no troubles.
@@ -42,32 +42,32 @@ impl NodeConditions {
 
     /// Returns the machine's trouble of this kind.
     pub fn find(&self, machine: &Identity, kind: &NodeConditionKind) -> Option<&NodeCondition> {
-        self.of(machine).find(|trouble| trouble.kind.is_like(kind))
+        self.of(machine).find(|node_condition| node_condition.kind.is_like(kind))
     }
 
     /// Returns true if the disk of the node is nearly full, so that it takes no new replicas.
     pub fn has_full_disk(&self, node: &Name) -> bool {
         let machine = Identity::Node(node.clone());
-        self.of(&machine).any(|trouble| matches!(trouble.kind, NodeConditionKind::FullDisk(_)))
+        self.of(&machine).any(|node_condition| matches!(node_condition.kind, NodeConditionKind::FullDisk(_)))
     }
 
     fn of(&self, machine: &Identity) -> impl Iterator<Item = &NodeCondition> {
-        let first = self.0.partition_point(|trouble| trouble.machine < *machine);
-        let last = self.0.partition_point(|trouble| trouble.machine <= *machine);
+        let first = self.0.partition_point(|node_condition| node_condition.machine < *machine);
+        let last = self.0.partition_point(|node_condition| node_condition.machine <= *machine);
         self.0[first..last].iter()
     }
 }
 
 impl State {
     /// Records the begin or the end of a trouble.
-    pub(in crate::state) fn trouble(&mut self, at: Timestamp, trouble: NodeCondition, step: NodeConditionStep) -> Effect {
-        let NodeConditions(all) = &mut self.troubles;
-        let same = |one: &NodeCondition| one.machine == trouble.machine && one.kind.is_like(&trouble.kind);
+    pub(in crate::state) fn node_condition(&mut self, at: Timestamp, node_condition: NodeCondition, step: NodeConditionStep) -> Effect {
+        let NodeConditions(all) = &mut self.node_conditions;
+        let same = |one: &NodeCondition| one.machine == node_condition.machine && one.kind.is_like(&node_condition.kind);
         let event = match (all.iter().position(same), step) {
             (None, NodeConditionStep::Begin) => {
-                let place = all.partition_point(|one| one.machine <= trouble.machine);
-                all.insert(place, trouble.clone());
-                Some(NodeConditionEvent::begun(&trouble, at))
+                let place = all.partition_point(|one| one.machine <= node_condition.machine);
+                all.insert(place, node_condition.clone());
+                Some(NodeConditionEvent::begun(&node_condition, at))
             }
             (Some(place), NodeConditionStep::End) => Some(NodeConditionEvent::ended(&all.remove(place), at)),
             (Some(place), NodeConditionStep::Forget) => {
@@ -77,9 +77,9 @@ impl State {
             _ => return Effect::Nothing,
         };
         if let Some(event) = event {
-            self.log(at, EventDetails::Trouble { machine: trouble.machine.clone(), event });
+            self.log(at, EventDetails::Condition { machine: node_condition.machine.clone(), event });
         }
-        match (&trouble.machine, &trouble.kind) {
+        match (&node_condition.machine, &node_condition.kind) {
             (Identity::Node(_), NodeConditionKind::FullDisk(_)) => Effect::Basis,
             _ => Effect::Noted,
         }
@@ -94,7 +94,7 @@ mod tests {
     use crate::state::sample::{Sample, name, spec, time};
     use crate::state::{Applied, Command};
 
-    fn trouble(machine: &str, kind: NodeConditionKind, since: Timestamp) -> NodeCondition {
+    fn node_condition(machine: &str, kind: NodeConditionKind, since: Timestamp) -> NodeCondition {
         NodeCondition { machine: machine.parse().unwrap(), since, kind }
     }
 
@@ -102,9 +102,9 @@ mod tests {
     fn each_is_told_of_once_when_it_comes_and_when_it_goes() {
         let mut sample = Sample::with(&["n1"], &spec(&["n1"], &[]));
         let full = NodeConditionKind::FullDisk(FullDisk::new(5 << 20, "/data".as_ref()));
-        let step = |at, trouble: &NodeCondition, step| Command::Trouble { at, trouble: trouble.clone(), step };
-        let silent = trouble("server/s2", NodeConditionKind::Silent, time(1_000));
-        let disk = trouble("node/n1", full, time(2_000));
+        let step = |at, node_condition: &NodeCondition, step| Command::Condition { at, node_condition: node_condition.clone(), step };
+        let silent = node_condition("server/s2", NodeConditionKind::Silent, time(1_000));
+        let disk = node_condition("node/n1", full, time(2_000));
         sample.done(step(time(6_000), &disk, NodeConditionStep::Begin));
         assert_eq!(
             sample.last_message(),
@@ -113,12 +113,12 @@ mod tests {
         assert_eq!(sample.state.basis, sample.state.version, "placement depends on it");
         sample.done(step(time(6_000), &silent, NodeConditionStep::Begin));
         assert!(matches!(sample.command(step(time(7_000), &silent, NodeConditionStep::Begin)), Applied::Unchanged(_)));
-        assert!(sample.state.troubles.has_full_disk(&name("n1")) && !sample.state.troubles.has_full_disk(&name("s2")));
-        assert_eq!(sample.state.troubles.find(&silent.machine, &NodeConditionKind::Silent), Some(&silent));
+        assert!(sample.state.node_conditions.has_full_disk(&name("n1")) && !sample.state.node_conditions.has_full_disk(&name("s2")));
+        assert_eq!(sample.state.node_conditions.find(&silent.machine, &NodeConditionKind::Silent), Some(&silent));
         sample.done(step(time(91_000), &silent, NodeConditionStep::End));
         assert_eq!(sample.last_message(), "answers again, after 90 s");
         sample.done(step(time(92_000), &disk, NodeConditionStep::Forget));
         assert_eq!(sample.last_message(), "answers again, after 90 s", "a machine that is gone has no good news");
-        assert!(sample.state.troubles.is_empty());
+        assert!(sample.state.node_conditions.is_empty());
     }
 }

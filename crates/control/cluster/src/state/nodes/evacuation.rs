@@ -46,7 +46,7 @@ impl State {
     }
 
     /// Ends the evacuation of `node` and carries out `changes`, which move replicas back to it.
-    pub(in crate::state) fn take_back(
+    pub(in crate::state) fn revert_evacuation(
         &mut self,
         version: StateVersion,
         (at, seen): (Timestamp, StateVersion),

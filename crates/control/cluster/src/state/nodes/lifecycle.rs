@@ -62,7 +62,7 @@ impl State {
     pub(in crate::state) fn node(&mut self, at: Timestamp, node: &Name, action: NodeAction) -> Result<Effect, Rejection> {
         let declared = self.declares(node.as_str());
         if matches!(action, NodeAction::Remove | NodeAction::ForceRemove) && self.has_unseen(node) {
-            Arc::make_mut(&mut self.trust).expel(&Identity::Node(node.clone()), at);
+            Arc::make_mut(&mut self.trust).remove_member(&Identity::Node(node.clone()), at);
             self.log(at, EventDetails::Node { node: node.clone(), event: NodeEvent::RemovedUnseen });
             return Ok(Effect::Noted);
         }
@@ -122,7 +122,7 @@ impl State {
         self.forget_node_of_bases(node);
         if !self.trust.is_empty() {
             // The machine must not come back without a new join token.
-            Arc::make_mut(&mut self.trust).expel(&Identity::Node(node.clone()), at);
+            Arc::make_mut(&mut self.trust).remove_member(&Identity::Node(node.clone()), at);
         }
         self.log(at, EventDetails::Node { node: node.clone(), event: NodeEvent::Removed });
         Ok(Effect::Basis)

@@ -17,7 +17,7 @@ pub(in crate::state) struct Journal {
 }
 
 /// The number of changes that are kept. With more, reading the whole placement is cheaper.
-const KEPT: usize = 10_000;
+const MAX_ENTRIES: usize = 10_000;
 
 impl Journal {
     /// Adds a change of `replica` that leads to version `version` of the state.
@@ -25,7 +25,7 @@ impl Journal {
         self.since.get_or_insert(StateVersion::new(version.get().saturating_sub(1)));
         let changes = Arc::make_mut(&mut self.changes);
         changes.push_back((version, replica));
-        while changes.len() > KEPT {
+        while changes.len() > MAX_ENTRIES {
             self.since = changes.pop_front().map(|(version, _)| version);
         }
     }

@@ -134,7 +134,7 @@ impl State {
             return Err(PlaceRejection::Undeclared { replica: id() });
         }
         if let Some(node) = self.pinned_to(replica).filter(|node| **node != to.node) {
-            return Err(PlaceRejection::Tied { replica: id(), node: target(), tied: node.clone() });
+            return Err(PlaceRejection::Pinned { replica: id(), node: target(), pinned_to: node.clone() });
         }
         if let Some(node) = self.holder_before(replica, to) {
             return Err(PlaceRejection::Held { replica: id(), node: target(), holder: node.clone() });

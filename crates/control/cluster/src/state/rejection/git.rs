@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 pub enum GitRejection {
     /// The lease of a push or a round has ended, or another one comes first.
     #[error("it has lost its turn, because its server did not reach the others for a while; try again")]
-    LostTurn,
+    LockLost,
     /// Too many pushes wait for the repository.
     #[error("too many pushes wait for this repository; try again later")]
-    Crowded,
+    QueueFull,
     /// The user has as many repositories as allowed.
     #[error("you have {limit} repositories, which is your quota; one goes when its last branch is deleted")]
     Repositories {

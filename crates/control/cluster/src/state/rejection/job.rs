@@ -14,7 +14,7 @@ pub enum JobRejection {
     },
     /// Only one run can be under way.
     #[error("run {run} of the job {job} is still under way")]
-    UnderWay {
+    InProgress {
         /// The job.
         job: ServiceName,
         /// The number of the run.

@@ -45,14 +45,14 @@ pub enum PlaceRejection {
         replica: ReplicaId,
     },
     /// The replica's volumes are on another node.
-    #[error("{replica} cannot be on {node}: its volumes tie it to {tied}")]
-    Tied {
+    #[error("{replica} cannot be on {node}: its volumes tie it to {pinned_to}")]
+    Pinned {
         /// The replica.
         replica: ReplicaId,
         /// The target.
         node: Name,
         /// The node that has the volumes.
-        tied: Name,
+        pinned_to: Name,
     },
     /// Another node may still run this singleton.
     #[error("{replica} cannot be on {node}: {holder} may still run it, and it is a singleton")]

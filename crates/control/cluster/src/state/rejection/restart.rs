@@ -32,7 +32,7 @@ pub enum RestartRejection {
     },
     /// The service is being restarted.
     #[error("{service} is being restarted already; `icefield rollout status {service}` shows the progress")]
-    UnderWay {
+    InProgress {
         /// The service.
         service: ServiceName,
     },

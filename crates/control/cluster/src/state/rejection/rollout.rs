@@ -56,12 +56,12 @@ pub enum RolloutRejection {
         service: ServiceName,
     },
     /// There would be more additional replicas than `max_surge` allows.
-    #[error("{service} may have {most} additional replicas, and has {present}")]
+    #[error("{service} may have {max} additional replicas, and has {present}")]
     TooMany {
         /// The service.
         service: ServiceName,
         /// The limit.
-        most: u64,
+        max: u64,
         /// The number of additional replicas that it has.
         present: u64,
     },
@@ -89,7 +89,7 @@ pub enum RolloutRejection {
     },
     /// There is no rollout that could be paused, resumed or confirmed.
     #[error("no rollout of {subject} is under way")]
-    NotUnderWay {
+    NotInProgress {
         /// The service or base.
         subject: RolloutSubject,
     },
@@ -101,7 +101,7 @@ pub enum RolloutRejection {
     },
     /// A rollout that is under way cannot be retried.
     #[error("the rollout of {subject} is under way")]
-    UnderWay {
+    InProgress {
         /// The service or base.
         subject: RolloutSubject,
     },
@@ -113,7 +113,7 @@ pub enum RolloutRejection {
     },
     /// The rollout is being undone.
     #[error("{subject} is going back already")]
-    GoingBack {
+    RollingBack {
         /// The service or base.
         subject: RolloutSubject,
     },
@@ -126,7 +126,7 @@ pub enum RolloutRejection {
         revision: Revision,
     },
     /// The service cannot go back to this revision, because its unit is not kept.
-    #[error("the revision {} of {service} is not kept; {}", .revision.short(), ways_back(.kept))]
+    #[error("the revision {} of {service} is not kept; {}", .revision.short(), rollback_targets(.kept))]
     NotKept {
         /// The service.
         service: ServiceName,
@@ -145,7 +145,7 @@ pub enum RolloutRejection {
     },
     /// There is no earlier version that was proven to work.
     #[error("there is no good {} of {subject} before {} to go back to", .current.noun(), .current.short())]
-    NoWayBack {
+    NoRollbackTarget {
         /// The service or base.
         subject: RolloutSubject,
         /// Its version.
@@ -176,7 +176,7 @@ impl RolloutRejection {
 }
 
 /// Lists the revisions that a service can go back to.
-fn ways_back(revisions: &[Revision]) -> String {
+fn rollback_targets(revisions: &[Revision]) -> String {
     match revisions {
         [] => "no revision is kept to go back to".into(),
         some => format!("kept are {}", some.iter().map(Revision::short).collect::<Vec<_>>().join(", ")),

@@ -14,13 +14,13 @@ pub enum TrustRejection {
     NoCertificates,
     /// The first CA was created already.
     #[error("this cluster has an authority already")]
-    HasAuthority,
+    CaExists,
     /// The CA was replaced while it was issuing a certificate.
     #[error("the authority was replaced at this very moment; join again with the same token")]
-    AuthorityReplaced,
+    CaReplaced,
     /// Another CA issues certificates now.
     #[error("another authority issues certificates by now")]
-    OtherAuthority,
+    CaMismatch,
     /// Only one rotation can be under way.
     #[error("a rotation is under way: {}", phase(*.0))]
     Rotating(RotationPhase),
@@ -169,9 +169,9 @@ impl TrustRejection {
             Self::NoCertificates | Self::JoinTokenValidity | Self::RestrictedAdmin | Self::TokenExpired => {
                 ErrorCode::Unsupported
             }
-            Self::HasAuthority
-            | Self::AuthorityReplaced
-            | Self::OtherAuthority
+            Self::CaExists
+            | Self::CaReplaced
+            | Self::CaMismatch
             | Self::Rotating(_)
             | Self::NotRotating
             | Self::UnknownKeys(_)

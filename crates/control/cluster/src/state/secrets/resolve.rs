@@ -20,10 +20,10 @@ pub struct MissingSecret {
 impl fmt::Display for MissingSecret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         /// The number of users that are named.
-        const NAMED: usize = 5;
+        const MAX_LISTED: usize = 5;
         let SecretId { name, namespace } = &self.id;
-        let named: Vec<&str> = self.users.iter().take(NAMED).map(String::as_str).collect();
-        let more = match self.users.len().saturating_sub(NAMED) {
+        let named: Vec<&str> = self.users.iter().take(MAX_LISTED).map(String::as_str).collect();
+        let more = match self.users.len().saturating_sub(MAX_LISTED) {
             0 => String::new(),
             more => format!(" and {more} more"),
         };
@@ -251,7 +251,7 @@ impl State {
     }
 
     /// Returns the users of a secret that get a new version at once, and those that keep theirs until the next apply.
-    pub fn takers_of(&self, id: &SecretId) -> (Vec<ServiceName>, Vec<ServiceName>) {
+    pub fn consumers_of(&self, id: &SecretId) -> (Vec<ServiceName>, Vec<ServiceName>) {
         let jobs = self.spec.as_deref().map(|spec| &spec.jobs);
         let keeps = |name: &ServiceName| jobs.and_then(|jobs| jobs.get(name)).is_some_and(|job| job.schedule.is_none());
         self.users_of(id).into_iter().partition(|name| !keeps(name))

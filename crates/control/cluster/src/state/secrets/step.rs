@@ -113,7 +113,7 @@ impl State {
                 Ok(Effect::Noted)
             }
             SecretStep::Key { before, last, record, sealed, authorities } => {
-                let authorities = self.sealed_anew(&record, authorities)?;
+                let authorities = self.resealed(&record, authorities)?;
                 let effect = self.change_key(at, before.as_ref(), last, record, sealed)?;
                 if let Some(authorities) = authorities {
                     Arc::make_mut(&mut self.trust).authorities = authorities;
@@ -132,12 +132,12 @@ impl State {
         by: String,
     ) -> Result<Effect, Rejection> {
         /// The limit for the number of secrets.
-        const MOST: usize = 10_000;
+        const MAX_SECRETS: usize = 10_000;
         if self.secrets.key.as_ref().is_none_or(|key| key.id != sealed.key) {
             return Err(SecretRejection::KeyReplaced.into());
         }
-        if self.secrets.records.len() >= MOST && !self.secrets.records.contains_key(&id) {
-            return Err(SecretRejection::TooMany { limit: MOST as u64 }.into());
+        if self.secrets.records.len() >= MAX_SECRETS && !self.secrets.records.contains_key(&id) {
+            return Err(SecretRejection::TooMany { limit: MAX_SECRETS as u64 }.into());
         }
         let secrets = Arc::make_mut(&mut self.secrets);
         secrets.last = secrets.last.next();
@@ -145,7 +145,7 @@ impl State {
         let record = secrets.records.entry(id.clone()).or_insert_with(|| SecretRecord { versions: BTreeMap::new() });
         record.versions.insert(number, Version { sealed, set: at, by });
         let effect = self.effect_on_gateways(&id);
-        let (now, later) = self.takers_of(&id);
+        let (now, later) = self.consumers_of(&id);
         let event = SecretEvent::Set { id, version: number, now: now.into(), later: later.into() };
         self.log(at, EventDetails::Secret(event));
         self.refresh(&self.gateway_nodes(None));
@@ -154,7 +154,7 @@ impl State {
             return Ok(effect);
         };
         let before = self.spec.clone();
-        let events = self.take_up(version, at, spec);
+        let events = self.adopt(version, at, spec);
         self.refresh(&self.with_other_sinks(before.as_deref()));
         self.log_all(events);
         Ok(Effect::Basis)
@@ -180,7 +180,7 @@ impl State {
 
     /// Returns the CAs with these sealed private keys. Returns `None` if they stay as they are, because there
     /// are none, or because no server is left that could open their keys.
-    fn sealed_anew(
+    fn resealed(
         &self,
         next: &KeyRecord,
         mut sealed: BTreeMap<Fingerprint, Sealed>,

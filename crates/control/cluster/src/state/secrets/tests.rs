@@ -168,7 +168,7 @@ fn a_job_that_is_run_once_keeps_the_version_that_it_has() {
     sample.done(set(&key, "db", "hunter3"));
     let jobs = &sample.state.spec.as_ref().unwrap().jobs;
     assert_eq!(["migrate", "report"].map(|job| jobs[job].unit.secrets["db"].get()), [1, 2]);
-    let (takers, keepers) = sample.state.takers_of(&id("db"));
+    let (takers, keepers) = sample.state.consumers_of(&id("db"));
     assert_eq!((takers, keepers), (vec![name("web"), name("report")], vec![name("migrate")]));
     let reported = sample.state.events.iter().rev().find(|event| event.subject() == "secret db").unwrap();
     assert_eq!(reported.message(), "set: version 2; taken up by web, report; not before the next apply by migrate");

@@ -51,7 +51,7 @@ impl State {
     }
 
     /// True if the autoscaler has added the replica and it has no node. It is taken back unless it finds one, and must stop no apply.
-    pub(crate) fn is_on_trial(&self, replica: &ReplicaId) -> bool {
+    pub(crate) fn is_in_canary_phase(&self, replica: &ReplicaId) -> bool {
         let service = self.spec.as_ref().and_then(|spec| spec.services.get(&replica.service));
         let min =
             service.and_then(|service| service.autoscale.as_ref()).filter(|auto| !auto.recommend).map(|auto| auto.min);

@@ -44,13 +44,13 @@ pub struct ServiceRecord {
 
 impl ServiceRecord {
     /// The number of earlier rollouts that are kept.
-    const PAST: usize = 20;
+    const MAX_PAST_ROLLOUTS: usize = 20;
 
     /// The number of good revisions that are kept before [`Self::previous`].
     const EARLIER: usize = 4;
 
     /// Returns the revisions that the service can go back to, newest first.
-    pub fn ways_back(&self) -> Vec<Revision> {
+    pub fn rollback_targets(&self) -> Vec<Revision> {
         let all = self.good.into_iter().chain(self.previous).chain(self.earlier.iter().rev().copied());
         all.filter(|revision| *revision != self.target).collect()
     }
@@ -80,8 +80,8 @@ impl ServiceRecord {
         }
     }
 
-    /// Makes one of [`Self::ways_back`] the target and the good revision, and forgets the good revisions after it.
-    pub(in crate::state) fn go_back(&mut self, to: Revision) {
+    /// Makes one of [`Self::rollback_targets`] the target and the good revision, and forgets the good revisions after it.
+    pub(in crate::state) fn roll_back(&mut self, to: Revision) {
         if self.good != Some(to) {
             while self.previous.take_if(|previous| *previous != to).is_some() {
                 self.previous = self.earlier.pop_back();
@@ -120,7 +120,7 @@ impl ServiceRecord {
         let advanced = || self.rollout.from.is_none() || self.rollout.advanced.contains(&index);
         let current = current.filter(|revision| self.units.contains_key(revision));
         match self.rollout.state {
-            _ if self.rollout.is_beside(index) => current.unwrap_or(self.target),
+            _ if self.rollout.is_extra(index) => current.unwrap_or(self.target),
             RolloutState::Done | RolloutState::RolledBack => self.target,
             RolloutState::Progressing | RolloutState::RollingBack if advanced() => self.target,
             RolloutState::Progressing | RolloutState::RollingBack => match self.rollout.phase {
@@ -157,7 +157,7 @@ impl ServiceRecord {
     /// Returns true if the service has a replica `index`, its own or an additional one; `replicas` is the declared
     /// number.
     pub fn has(&self, index: ReplicaIndex, replicas: u32) -> bool {
-        self.is_own(index, replicas) || self.rollout.is_beside(index)
+        self.is_own(index, replicas) || self.rollout.is_extra(index)
     }
 
     /// Returns the indexes that no replica has, lowest first; `replicas` is the declared number.
@@ -235,7 +235,7 @@ impl ServiceRecord {
     /// Puts the present rollout into the history, and `next` in its place.
     fn replace_rollout(&mut self, next: Rollout, at: Timestamp) {
         self.past.push_back(self.rollout.entry(Some(at)));
-        while self.past.len() > Self::PAST {
+        while self.past.len() > Self::MAX_PAST_ROLLOUTS {
             self.past.pop_front();
         }
         self.rollout = next;
@@ -280,7 +280,7 @@ impl ServiceRecord {
             own.pop_last();
         }
         self.rollout.advanced.retain(|index| own.contains(index));
-        if !new.is_empty() && self.rollout.is_under_way() {
+        if !new.is_empty() && self.rollout.is_in_progress() {
             self.rollout.stepped = at;
             if self.rollout.from.is_some() && self.rollout.phase == RolloutPhase::Rolling {
                 self.rollout.advanced.extend(new);

@@ -117,7 +117,7 @@ fn check_rollout(service: &ServiceName, record: &ServiceRecord) -> Result<(), Re
     let service = service.clone();
     Err(match rollout.state {
         RolloutState::Done | RolloutState::RolledBack => return Ok(()),
-        _ if rollout.restart.is_some() => RestartRejection::UnderWay { service },
+        _ if rollout.restart.is_some() => RestartRejection::InProgress { service },
         RolloutState::Failed | RolloutState::Superseded => RestartRejection::RolloutFailed { service },
         _ if rollout.paused.is_some() => RestartRejection::RolloutPaused { service },
         _ if rollout.phase == RolloutPhase::Held => RestartRejection::RolloutHeld { service },

@@ -34,7 +34,7 @@ impl State {
         }
         // A rollout that failed because of its dependencies begins after all when they are ready.
         let may_begin = step == RolloutStep::Begin && record.is_held_back();
-        if step != RolloutStep::Finish && !record.rollout.is_under_way() && !may_begin {
+        if step != RolloutStep::Finish && !record.rollout.is_in_progress() && !may_begin {
             return Err(RolloutRejection::Over { subject: subject() }.into());
         }
         let restarts = record.rollout.restart.is_some();
@@ -150,12 +150,12 @@ impl RolledService<'_> {
             return Err(RolloutRejection::Daemon { service: self.service.clone() });
         };
         let new: BTreeSet<ReplicaIndex> = indexes.iter().copied().collect();
-        let most = declared.update.surge(declared.replicas) as usize;
+        let max = declared.update.surge(declared.replicas) as usize;
         let before = if hidden { self.record.rollout.green.len() } else { self.record.rollout.surge.len() };
-        if before + new.len() > most {
-            let most = most as u64;
+        if before + new.len() > max {
+            let max = max as u64;
             let present = before as u64;
-            return Err(RolloutRejection::TooMany { service: self.service.clone(), most, present });
+            return Err(RolloutRejection::TooMany { service: self.service.clone(), max, present });
         }
         if let Some(index) = new.iter().find(|index| self.record.has(**index, declared.replicas)) {
             return Err(RolloutRejection::Exists { replica: ReplicaId::new(self.service.clone(), *index) });
@@ -271,7 +271,7 @@ impl RolledService<'_> {
             Some(good) => {
                 switch_back(record, replicas, placed, good);
                 record.target = good;
-                record.rollout.turn_back(message, at);
+                record.rollout.start_rollback(message, at);
             }
             None => record.rollout.fail(message, at),
         }
@@ -293,7 +293,7 @@ mod tests {
         spec(&["n1"], &[("web", version, 2)])
     }
 
-    fn under_way() -> Sample {
+    fn in_progress() -> Sample {
         let mut sample = Sample::with(&["n1"], &web("a"));
         sample.step("a", RolloutStep::Finish);
         sample.apply(&web("b"));
@@ -316,7 +316,7 @@ mod tests {
 
     #[test]
     fn finishing_makes_the_revision_the_good_one() {
-        let mut sample = under_way();
+        let mut sample = in_progress();
         sample.step("b", RolloutStep::Advance { indexes: [0, 1].map(ReplicaIndex::new).into() });
         sample.step("b", RolloutStep::Finish);
         let record = &sample.state.services["web"];
@@ -329,7 +329,7 @@ mod tests {
 
     #[test]
     fn failing_goes_back_to_the_good_revision() {
-        let mut sample = under_way();
+        let mut sample = in_progress();
         sample.step("b", RolloutStep::Advance { indexes: vec![ReplicaIndex::new(0)] });
         sample.step("b", fail());
         let record = &sample.state.services["web"];
@@ -350,7 +350,7 @@ mod tests {
         sample.step("a", RolloutStep::Finish);
         assert_eq!(sample.state.services["web"].rollout.state, RolloutState::Done, "it came round after all");
 
-        let mut sample = under_way();
+        let mut sample = in_progress();
         let mut stay = web("c");
         stay.services.get_mut("web").unwrap().update.rollback = false;
         sample.apply(&stay);
@@ -365,7 +365,7 @@ mod tests {
 
     #[test]
     fn going_back_can_fail_too_and_then_stays() {
-        let mut sample = under_way();
+        let mut sample = in_progress();
         sample.step("b", fail());
         sample.step("a", RolloutStep::Fail { reason: "web/1 is not healthy".into() });
         let rollout = &sample.state.services["web"].rollout;
@@ -375,7 +375,7 @@ mod tests {
 
     #[test]
     fn refuses_steps_that_no_longer_fit() {
-        let mut sample = under_way();
+        let mut sample = in_progress();
         assert!(matches!(try_step(&mut sample, "a", fail()), Applied::Rejected(_)));
         let beyond = RolloutStep::Advance { indexes: vec![ReplicaIndex::new(2)] };
         assert_eq!(refusal(try_step(&mut sample, "b", beyond)), "web/2 is not declared");
@@ -395,7 +395,7 @@ mod tests {
 
     #[test]
     fn refuses_a_step_that_was_decided_before_the_service_was_declared_anew() {
-        let mut sample = under_way();
+        let mut sample = in_progress();
         let seen = sample.state.version;
         sample.apply(&spec(&["n1"], &[("web", "b", 3)]));
         let advance = |seen| {

@@ -27,8 +27,8 @@ impl State {
             }
         };
         let subject = || RolloutSubject::Service(service.clone());
-        if !record.rollout.is_under_way() && !action.may_begin() {
-            return Err(RolloutRejection::NotUnderWay { subject: subject() }.into());
+        if !record.rollout.is_in_progress() && !action.may_begin() {
+            return Err(RolloutRejection::NotInProgress { subject: subject() }.into());
         }
         let event = match action {
             RolloutAction::Pause if record.rollout.paused.is_some() => return Ok(Effect::Nothing),
@@ -86,7 +86,7 @@ fn retry(
 ) -> Result<RolloutEvent, RolloutRejection> {
     let subject = || RolloutSubject::Service(service.clone());
     if record.rollout.outcome() == RolloutState::Progressing {
-        return Err(RolloutRejection::UnderWay { subject: subject() });
+        return Err(RolloutRejection::InProgress { subject: subject() });
     }
     // A declaration that is new is tried even if its revision has failed before.
     match record.declare(service, None, declared, placed, at) {
@@ -105,10 +105,10 @@ fn undo(
     at: Timestamp,
 ) -> Result<RolloutEvent, RolloutRejection> {
     let undone = record.target;
-    let kept = record.ways_back();
+    let kept = record.rollback_targets();
     let subject = || RolloutSubject::Service(service.clone());
     let to = match (record.rollout.outcome(), to) {
-        (RolloutState::RollingBack, _) => return Err(RolloutRejection::GoingBack { subject: subject() }),
+        (RolloutState::RollingBack, _) => return Err(RolloutRejection::RollingBack { subject: subject() }),
         (_, Some(revision)) if revision == undone => {
             return Err(RolloutRejection::AlreadyAt { service: service.clone(), revision });
         }
@@ -123,11 +123,11 @@ fn undo(
         (_, None) => record.undo_target(),
     };
     let Some(to) = to else {
-        return Err(RolloutRejection::NoWayBack { subject: subject(), current: RolloutTarget::Revision(undone) });
+        return Err(RolloutRejection::NoRollbackTarget { subject: subject(), current: RolloutTarget::Revision(undone) });
     };
     switch_back(record, replicas, placed, to);
-    record.go_back(to);
-    record.rollout.turn_back("it was undone".into(), at);
+    record.roll_back(to);
+    record.rollout.start_rollback("it was undone".into(), at);
     Ok(RolloutEvent::Undone { version: RolloutTarget::Revision(undone), back_to: RolloutTarget::Revision(to) })
 }
 
@@ -182,7 +182,7 @@ mod tests {
     }
 
     fn ways(sample: &Sample) -> Vec<Revision> {
-        sample.state.services["web"].ways_back()
+        sample.state.services["web"].rollback_targets()
     }
 
     #[test]

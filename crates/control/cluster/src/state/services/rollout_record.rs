@@ -57,7 +57,7 @@ pub struct Rollout {
 
 impl Rollout {
     /// Returns true if the rollout, or its way back, is under way.
-    pub const fn is_under_way(&self) -> bool {
+    pub const fn is_in_progress(&self) -> bool {
         matches!(self.state, RolloutState::Progressing | RolloutState::RollingBack)
     }
 
@@ -67,7 +67,7 @@ impl Rollout {
     }
 
     /// Returns true if the rollout takes no steps by itself for now: it is paused, held, or waits for dependencies.
-    pub const fn rests(&self) -> bool {
+    pub const fn is_inactive(&self) -> bool {
         self.paused.is_some() || matches!(self.phase, RolloutPhase::Held | RolloutPhase::Waiting)
     }
 
@@ -77,7 +77,7 @@ impl Rollout {
     }
 
     /// Returns true if replica `index` is an additional one.
-    pub fn is_beside(&self, index: ReplicaIndex) -> bool {
+    pub fn is_extra(&self, index: ReplicaIndex) -> bool {
         self.surge.contains(&index) || self.is_hidden(index)
     }
 
@@ -141,7 +141,7 @@ impl Rollout {
     }
 
     /// Starts the way back to the good revision. Additional replicas that serve stay for now.
-    pub(in crate::state) fn turn_back(&mut self, message: String, at: Timestamp) {
+    pub(in crate::state) fn start_rollback(&mut self, message: String, at: Timestamp) {
         self.state = RolloutState::RollingBack;
         self.message = message;
         self.paused = None;
@@ -176,7 +176,7 @@ impl Rollout {
     pub fn entry(&self, at: Option<Timestamp>) -> RolloutEntry {
         let (state, ended) = match at {
             _ if let Some(restart) = self.restart => (self.outcome(), restart.ended),
-            Some(at) if self.is_under_way() => (RolloutState::Superseded, Some(at)),
+            Some(at) if self.is_in_progress() => (RolloutState::Superseded, Some(at)),
             _ => (self.state, self.ended),
         };
         RolloutEntry {

@@ -119,7 +119,7 @@ impl State {
             return Ok(Effect::Nothing);
         }
         let former = self.spec.clone();
-        let events = self.take_up(version, at, spec.resolve());
+        let events = self.adopt(version, at, spec.resolve());
         self.refresh(&self.with_other_mesh(former.as_deref()));
         self.log_all(events);
         if let Some(entry) = self.history.back_mut() {

@@ -70,7 +70,7 @@ impl ServiceRecord {
     }
 
     /// Returns the size that replicas with `unit` are to get.
-    pub fn wanted_size(&self, unit: &Unit) -> Size {
+    pub fn desired_size(&self, unit: &Unit) -> Size {
         unit.nearest_size(self.sizes.as_ref().map_or(unit.size(), |sizes| sizes.wanted))
     }
 
@@ -110,7 +110,7 @@ impl State {
         record.into_iter().flat_map(|record| {
             self.placed.placement().service(service.as_str()).filter_map(|(index, assignment)| {
                 let unit = &*record.units.get(&assignment.revision)?.unit;
-                (record.size_of(index, unit) != record.wanted_size(unit)).then_some((index, &assignment.node, unit))
+                (record.size_of(index, unit) != record.desired_size(unit)).then_some((index, &assignment.node, unit))
             })
         })
     }
@@ -119,7 +119,7 @@ impl State {
     pub fn waits_for_memory(&self, service: &ServiceName) -> bool {
         let Some(record) = self.services.get(service) else { return false };
         self.waiting_for_size(service)
-            .any(|(index, _, unit)| record.size_of(index, unit).memory != record.wanted_size(unit).memory)
+            .any(|(index, _, unit)| record.size_of(index, unit).memory != record.desired_size(unit).memory)
     }
 
     /// Carries out the changes that the declarations allow, and that no other change has overtaken.
@@ -129,7 +129,7 @@ impl State {
         for change in changes {
             if let Some(record) = self.services.get_mut(&change.service)
                 && let Some(unit) = record.target_unit().cloned()
-                && record.wanted_size(&unit) == change.from
+                && record.desired_size(&unit) == change.from
                 && unit.nearest_size(change.to) == change.to
                 && change.to != change.from
             {

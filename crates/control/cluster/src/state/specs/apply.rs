@@ -20,8 +20,8 @@ impl State {
         }
         self.check_cluster(&spec)?;
         let before = self.spec.clone();
-        let events = self.take_up(version, at, spec.resolve());
-        let mut changed = self.declared_anew(before.as_deref());
+        let events = self.adopt(version, at, spec.resolve());
+        let mut changed = self.redeclared(before.as_deref());
         changed.extend(before.iter().flat_map(|before| self.nodes_with_changed_names(before)));
         changed.extend(before.iter().flat_map(|before| self.nodes_with_changed_teams(before)));
         changed.extend(self.with_other_sinks(before.as_deref()));
@@ -45,7 +45,7 @@ impl State {
 
     /// Returns the nodes whose plans may differ between `before` and the applied spec. A change of a service does not
     /// matter here: a plan only lists the replicas that are placed on its node.
-    fn declared_anew(&self, before: Option<&Spec>) -> Vec<Name> {
+    fn redeclared(&self, before: Option<&Spec>) -> Vec<Name> {
         let Some(spec) = self.spec.as_deref() else { return Vec::new() };
         let before = before.filter(|before| before.cluster == spec.cluster);
         let changed = |node: &&Name| {
@@ -95,7 +95,7 @@ impl State {
     }
 
     /// Applies a spec without updating the nodes' plans. Returns the events that the caller must log.
-    pub(crate) fn take_up(&mut self, version: StateVersion, at: Timestamp, spec: ResolvedSpec) -> EventBatch {
+    pub(crate) fn adopt(&mut self, version: StateVersion, at: Timestamp, spec: ResolvedSpec) -> EventBatch {
         let spec = spec.into_spec();
         let mut events = EventBatch::new(at);
         let revision = spec.revision();

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::state::{Scales, State};
 
 /// The number of specs that the history lists of the fleet's stack, and of all others together.
-const HISTORY: usize = 100;
+const MAX_HISTORY: usize = 100;
 
 impl State {
     /// Adds the entry for the change from `before` to `spec`.
@@ -30,7 +30,7 @@ impl State {
         changed.truncate(HistoryEntry::NAMED);
         for is_fleet in [true, false] {
             let is_alike = |entry: &HistoryEntry| entry.stack.is_none() == is_fleet;
-            let limit = HISTORY - usize::from(stack.is_none() == is_fleet);
+            let limit = MAX_HISTORY - usize::from(stack.is_none() == is_fleet);
             if self.history.iter().filter(|entry| is_alike(entry)).count() > limit
                 && let Some(oldest) = self.history.iter().position(is_alike)
             {
@@ -68,9 +68,9 @@ fn changed_services(before: Option<&Spec>, after: &Spec) -> Vec<ServiceName> {
 }
 
 /// The most past specs that are kept.
-const SPECS: usize = 20;
+const MAX_SPECS: usize = 20;
 /// The limit for their total size as JSON, in bytes, because every snapshot contains them.
-const BYTES: u64 = 4 << 20;
+const MAX_BYTES: u64 = 4 << 20;
 
 /// The newest past specs, oldest first, with the numbers of replicas of their files. Successive versions with the same
 /// file, between which services were only scaled, are kept once, under the first version.
@@ -106,7 +106,7 @@ impl RetainedSpecs {
         let bytes = serde_json::to_string(&*spec).map_or(u64::MAX, |text| text.len() as u64);
         self.0.push_back(RetainedSpec { version, bytes, spec });
         let size = |kept: &VecDeque<RetainedSpec>| kept.iter().fold(0_u64, |sum, kept| sum.saturating_add(kept.bytes));
-        while self.0.len() > SPECS || size(&self.0) > BYTES {
+        while self.0.len() > MAX_SPECS || size(&self.0) > MAX_BYTES {
             self.0.pop_front();
         }
     }
@@ -120,7 +120,7 @@ pub(in crate::state) struct PreviousSpec {
 }
 
 impl State {
-    /// Returns the applied spec, for [`Self::keep_spec`] after the next command.
+    /// Returns the applied spec, for [`Self::retain_spec`] after the next command.
     pub(in crate::state) fn before(&self) -> Option<PreviousSpec> {
         let version = self.history.back()?.version;
         let spec = Arc::clone(self.spec.as_ref()?);
@@ -128,12 +128,12 @@ impl State {
     }
 
     /// Keeps the spec that was in force before `version`, if that version has put another one in force.
-    pub(in crate::state) fn keep_spec(&mut self, version: StateVersion, before: Option<PreviousSpec>) {
+    pub(in crate::state) fn retain_spec(&mut self, version: StateVersion, before: Option<PreviousSpec>) {
         let is_new = self.history.back().is_some_and(|entry| entry.version == version);
         if let Some(PreviousSpec { version, spec, scales }) = before
             && is_new
         {
-            self.kept_specs.add(version, of_fleet(scales.taken_out(&spec)));
+            self.retained_specs.add(version, of_fleet(scales.taken_out(&spec)));
         }
     }
 
@@ -144,13 +144,13 @@ impl State {
             return self.spec.as_ref().map(|spec| of_fleet(self.scales.taken_out(spec)));
         }
         let is_known = self.history.iter().any(|entry| entry.version == version);
-        let kept = self.kept_specs.0.iter().rfind(|kept| is_known && kept.version <= version);
+        let kept = self.retained_specs.0.iter().rfind(|kept| is_known && kept.version <= version);
         kept.map(|kept| Arc::clone(&kept.spec))
     }
 
     /// Returns the versions whose specs are kept, newest first.
-    pub fn kept_versions(&self) -> Vec<StateVersion> {
-        let oldest = self.kept_specs.0.front().map(|kept| kept.version);
+    pub fn retained_versions(&self) -> Vec<StateVersion> {
+        let oldest = self.retained_specs.0.front().map(|kept| kept.version);
         let mut versions =
             self.history.iter().rev().filter(|entry| entry.stack.is_none()).map(|entry| entry.version);
         versions
@@ -184,12 +184,12 @@ mod tests {
         let scaled = sample.state.history.back().unwrap().version;
         sample.apply(&web("b"));
         let last = sample.state.history.back().unwrap().version;
-        assert_eq!(sample.state.kept_versions(), [last, scaled, first]);
+        assert_eq!(sample.state.retained_versions(), [last, scaled, first]);
         for (version, declared) in [(first, "a"), (scaled, "a"), (last, "b")] {
             assert_eq!(*sample.state.spec_of(version).unwrap(), web(declared), "{version}");
         }
         assert_eq!(sample.state.spec_of(last.next()), None);
-        assert_eq!(sample.state.kept_specs.0.len(), 1, "a scale takes no place of a file");
+        assert_eq!(sample.state.retained_specs.0.len(), 1, "a scale takes no place of a file");
     }
 
     #[test]
@@ -198,13 +198,13 @@ mod tests {
         for version in 0..30 {
             sample.apply(&web(&version.to_string()));
         }
-        assert_eq!(sample.state.kept_versions().len(), SPECS + 1);
+        assert_eq!(sample.state.retained_versions().len(), MAX_SPECS + 1);
         for version in 0..4 {
             let mut large = web(&version.to_string());
             let unit = &mut large.services.get_mut("web").unwrap().unit;
-            unit.env.insert("LONG".into(), "x".repeat(BYTES as usize / 2 - 4_000));
+            unit.env.insert("LONG".into(), "x".repeat(MAX_BYTES as usize / 2 - 4_000));
             sample.apply(&large);
         }
-        assert_eq!(sample.state.kept_versions().len(), 3);
+        assert_eq!(sample.state.retained_versions().len(), 3);
     }
 }

@@ -25,7 +25,7 @@ impl State {
 
     /// Returns the units of current and kept revisions, each with its service or job.
     pub fn kept_units(&self) -> impl Iterator<Item = (&ServiceName, &Unit)> {
-        let specs = self.spec.as_deref().into_iter().chain(self.kept_specs.specs()).chain(self.releases.specs());
+        let specs = self.spec.as_deref().into_iter().chain(self.retained_specs.specs()).chain(self.releases.specs());
         let services = self.services.iter().map(|(name, record)| (name, &record.units));
         let jobs = self.jobs.iter().map(|(name, record)| (name, &record.units));
         let past =

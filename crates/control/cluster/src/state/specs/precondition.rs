@@ -42,10 +42,10 @@ impl State {
     /// Describes the specs that were put in force after the one with this revision, newest last.
     fn applied_since(&self, now: Timestamp, revision: Option<Revision>) -> Vec<String> {
         /// The number of specs that are described.
-        const MOST: usize = 10;
+        const MAX_LISTED: usize = 10;
         let last = self.history.iter().rposition(|entry| Some(entry.revision) == revision);
         let since = self.history.iter().skip(last.map_or(0, |last| last + 1));
-        let more = since.clone().count().saturating_sub(MOST);
+        let more = since.clone().count().saturating_sub(MAX_LISTED);
         let mut lines: Vec<String> = since.skip(more).map(|entry| line(now, entry)).collect();
         if more > 0 {
             lines.insert(0, format!("{} before these", count(more as u64, "spec")));

@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 use crate::state::{Applied, Author, Command, SpecRejection, State};
 
 /// The most releases that are kept of one stack.
-const RELEASES: usize = 10;
+const MAX_RELEASES: usize = 10;
 /// The limit for the size of a stack's past specs as JSON, in bytes. The two newest are kept in any case.
-const BYTES: usize = 256 << 10;
+const MAX_BYTES: usize = 256 << 10;
 
 /// The last releases of each stack, the one in force first.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -57,10 +57,10 @@ impl RetainedReleases {
         releases.insert(0, Release { entry, commit, variables, withdrawn: false, spec });
         let mut bytes = 0;
         let fitting = releases.iter().take_while(|release| {
-            bytes += serde_json::to_string(&release.spec).map_or(BYTES, |text| text.len());
-            bytes <= BYTES
+            bytes += serde_json::to_string(&release.spec).map_or(MAX_BYTES, |text| text.len());
+            bytes <= MAX_BYTES
         });
-        let kept = fitting.count().clamp(2, RELEASES);
+        let kept = fitting.count().clamp(2, MAX_RELEASES);
         // A release that fails is replaced by the one before it. So failures must not push the good ones out.
         while releases.len() > kept {
             let oldest = releases.len() - 1;
@@ -107,7 +107,7 @@ impl State {
     }
 
     /// Records the release of an apply that was accepted, and forgets the stacks that have nothing left.
-    pub(in crate::state) fn keep_release(
+    pub(in crate::state) fn retain_release(
         &mut self,
         version: StateVersion,
         new: Option<NewRelease>,

@@ -92,7 +92,7 @@ impl Trust {
     }
 
     /// Enrols the machine that `chain` was issued to. If another machine had the name, its certificates are revoked.
-    pub(super) fn take_in(&mut self, chain: &Chain, facts: Option<MachineFacts>, at: Timestamp) {
+    pub(super) fn add_member(&mut self, chain: &Chain, facts: Option<MachineFacts>, at: Timestamp) {
         let identity = chain.identity().clone();
         let starts = chain.starts();
         let keys = vec![chain.key()];
@@ -105,7 +105,7 @@ impl Trust {
 
     /// Removes a machine and revokes all certificates that it was issued until `at`; returns false if it is not
     /// enrolled.
-    pub(crate) fn expel(&mut self, identity: &Identity, at: Timestamp) -> bool {
+    pub(crate) fn remove_member(&mut self, identity: &Identity, at: Timestamp) -> bool {
         let Some(enrolment) = self.enrolled.remove(identity) else { return false };
         // A server that was off for long may have issued itself a certificate that is not recorded.
         self.revoke(identity.clone(), enrolment.latest().max(at - BACKDATE), at);

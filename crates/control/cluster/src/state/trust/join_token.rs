@@ -37,11 +37,11 @@ pub struct JoinTokenUse {
 }
 
 /// The limit for the number of join tokens.
-const MOST: usize = 1_000;
+const MAX_JOIN_TOKENS: usize = 1_000;
 
 impl Trust {
     /// The longest validity of a join token: a week.
-    pub const LONGEST_JOIN: Millis = Millis::new(7 * 24 * 3_600_000);
+    pub const MAX_JOIN_TOKEN_TTL: Millis = Millis::new(7 * 24 * 3_600_000);
 
     /// Returns the record of a join token that is valid, or that was used for the same request. `request` is the hash
     /// of the request.
@@ -71,14 +71,14 @@ impl Trust {
         record: JoinRecord,
     ) -> Result<(), TrustRejection> {
         // An expired token is kept for another week, so that its refusal can name the reason.
-        self.join_tokens.retain(|_, known| known.expires + Self::LONGEST_JOIN > at);
+        self.join_tokens.retain(|_, known| known.expires + Self::MAX_JOIN_TOKEN_TTL > at);
         if self.join_tokens.contains_key(&id) {
             return Err(TrustRejection::TokenIdTaken);
         }
-        if self.join_tokens.len() >= MOST {
-            return Err(TrustRejection::TooManyJoinTokens { limit: MOST as u64 });
+        if self.join_tokens.len() >= MAX_JOIN_TOKENS {
+            return Err(TrustRejection::TooManyJoinTokens { limit: MAX_JOIN_TOKENS as u64 });
         }
-        if record.expires <= at || record.expires > at + Self::LONGEST_JOIN {
+        if record.expires <= at || record.expires > at + Self::MAX_JOIN_TOKEN_TTL {
             return Err(TrustRejection::JoinTokenValidity);
         }
         self.join_tokens.insert(id, record);
@@ -86,7 +86,7 @@ impl Trust {
     }
 
     /// Enrols a machine and marks its token as used. Returns false if that had been done before for the same request.
-    pub(super) fn enrol(
+    pub(super) fn join(
         &mut self,
         at: Timestamp,
         token: TokenId,
@@ -95,7 +95,7 @@ impl Trust {
         facts: Option<MachineFacts>,
     ) -> Result<bool, TrustRejection> {
         if Some(chain.authority()) != self.mark.map(|mark| mark.signer) {
-            return Err(TrustRejection::AuthorityReplaced);
+            return Err(TrustRejection::CaReplaced);
         }
         let identity = chain.identity().clone();
         let record = self.join_tokens.get(&token).ok_or(TrustRejection::JoinTokenRevoked)?;
@@ -111,7 +111,7 @@ impl Trust {
         if chain.starts() < self.first_start(&identity) {
             return Err(TrustRejection::CertificateRenewed);
         }
-        self.take_in(&chain, facts, at);
+        self.add_member(&chain, facts, at);
         match self.join_tokens.get_mut(&token) {
             Some(JoinRecord { pool: Some(grant), .. }) => drop(grant.joined.insert(request, identity.name().clone())),
             Some(record) => record.used = Some(JoinTokenUse { request, chain }),

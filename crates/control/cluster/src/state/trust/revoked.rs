@@ -39,10 +39,10 @@ impl Trust {
     ///
     /// The other servers are removed, so that agents do not follow them if they come back. Machines may have renewed
     /// their certificates since this state was stored, so their keys are learned again.
-    pub(crate) fn begin_anew(&mut self, me: &str, at: Timestamp) {
+    pub(crate) fn reset_after_restore(&mut self, me: &str, at: Timestamp) {
         let others: Vec<Identity> = self.enrolled.keys().filter(|one| is_other_server(one, me)).cloned().collect();
         for other in &others {
-            self.expel(other, at);
+            self.remove_member(other, at);
         }
         for (machine, mut enrolment) in std::mem::take(&mut self.enrolled) {
             enrolment.keys.clear();
@@ -53,13 +53,13 @@ impl Trust {
     /// Drops the CA, because nobody has the key that its private key is sealed with. The first server creates
     /// another one when it starts, and machines must join again. Users keep their roles, but their tokens name the old
     /// CA.
-    pub(crate) fn drop_authority(&mut self) {
+    pub(crate) fn drop_ca(&mut self) {
         let users = std::mem::take(&mut self.users);
         *self = Self { users, sso: Arc::clone(&self.sso), ..Self::default() };
     }
 
     /// Returns true from when the CA was dropped until there is another CA.
-    pub fn left_authority(&self) -> bool {
+    pub fn orphaned_ca(&self) -> bool {
         self.is_empty() && !self.users.is_empty()
     }
 }

@@ -44,7 +44,7 @@ impl Trust {
         }
         self.check_free(&session.record.secrets)?;
         self.end_sessions(|other| !other.record.is_valid(at));
-        self.make_room_for(&session.user);
+        self.evict_sessions_for(&session.user);
         self.sessions.insert(id, session);
         Ok(())
     }
@@ -58,7 +58,7 @@ impl Trust {
         }
     }
 
-    fn make_room_for(&mut self, user: &Name) {
+    fn evict_sessions_for(&mut self, user: &Name) {
         let own = self.sessions.iter().filter(|(_, session)| session.user == *user);
         let ages: Vec<_> = own.map(|(id, session)| (session.record.created, *id)).collect();
         if ages.len() >= MAX_SESSIONS_PER_USER

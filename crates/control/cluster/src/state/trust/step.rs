@@ -17,7 +17,7 @@ use crate::state::{Effect, Rejection, SecretRejection, State, TrustRejection, Un
 #[serde(tag = "step", rename_all = "kebab-case")]
 pub enum TrustStep {
     /// Gives the cluster its first CA, and a token for its first admin.
-    Found {
+    Bootstrap {
         /// The CA.
         authority: Box<CaRecord>,
         /// The first server's certificate.
@@ -40,7 +40,7 @@ pub enum TrustStep {
         id: TokenId,
     },
     /// Enrols a machine and marks its join token as used.
-    Enrol {
+    Join {
         /// The token.
         token: TokenId,
         /// The hash of the machine's request.
@@ -57,7 +57,7 @@ pub enum TrustStep {
         chain: Chain,
     },
     /// Records the certificate that a machine uses and the bundle that it has.
-    Told {
+    Report {
         /// The machine.
         identity: Identity,
         /// The CA of the certificate that it uses.
@@ -156,7 +156,7 @@ impl State {
         // The labels of a machine that replaces another one may differ from those that replicas were placed by.
         let relabels = matches!(&step, TrustStep::Join { chain, facts, .. }
             if self.nodes.contains_key(chain.identity().name()) && self.facts(chain.identity().name()) != facts.as_ref());
-        match Arc::make_mut(&mut self.trust).carry_out(at, step)? {
+        match Arc::make_mut(&mut self.trust).execute(at, step)? {
             StepOutcome::Unchanged => return Ok(Effect::Nothing),
             StepOutcome::Changed => {}
             StepOutcome::Event(event) => self.log(at, EventDetails::Trust(event)),
@@ -176,15 +176,15 @@ enum StepOutcome {
 }
 
 impl Trust {
-    fn carry_out(&mut self, at: Timestamp, step: TrustStep) -> Result<StepOutcome, Rejection> {
+    fn execute(&mut self, at: Timestamp, step: TrustStep) -> Result<StepOutcome, Rejection> {
         if self.is_empty() && !matches!(step, TrustStep::Bootstrap { .. }) {
             return Err(TrustRejection::NoCertificates.into());
         }
         let changed = |changed| if changed { StepOutcome::Changed } else { StepOutcome::Unchanged };
         let event = match step {
             TrustStep::Bootstrap { authority, server, admin, token } => {
-                self.found(at, *authority, &server, admin, token)?;
-                TrustEvent::Founded
+                self.bootstrap(at, *authority, &server, admin, token)?;
+                TrustEvent::Bootstrapped
             }
             TrustStep::CreateJoinToken { id, record } => {
                 let by = record.by.clone();
@@ -198,16 +198,16 @@ impl Trust {
             }
             TrustStep::Join { token, request, chain, facts } => {
                 let machine = chain.identity().clone();
-                if !self.enrol(at, token, request, chain, facts)? {
+                if !self.join(at, token, request, chain, facts)? {
                     return Ok(StepOutcome::Unchanged);
                 }
-                TrustEvent::Enrolled { machine, token }
+                TrustEvent::Joined { machine, token }
             }
             TrustStep::Adopt { chain } => {
                 if self.mark.is_none_or(|mark| mark.signer != chain.authority()) {
-                    return Err(TrustRejection::OtherAuthority.into());
+                    return Err(TrustRejection::CaMismatch.into());
                 }
-                self.take_in(&chain, None, at);
+                self.add_member(&chain, None, at);
                 TrustEvent::Adopted { machine: chain.identity().clone() }
             }
             TrustStep::Report { identity, authority, bundle, key, renewal } => {
@@ -215,7 +215,7 @@ impl Trust {
             }
             TrustStep::Pin { identity, key } => return Ok(changed(self.pin(&identity, key))),
             TrustStep::Forget { identity } => {
-                if !self.expel(&identity, at) {
+                if !self.remove_member(&identity, at) {
                     return Ok(StepOutcome::Unchanged);
                 }
                 TrustEvent::Revoked { machine: identity }
@@ -258,7 +258,7 @@ impl Trust {
         Ok(StepOutcome::Event(event))
     }
 
-    fn found(
+    fn bootstrap(
         &mut self,
         at: Timestamp,
         authority: CaRecord,
@@ -267,12 +267,12 @@ impl Trust {
         token: Secret,
     ) -> Result<(), TrustRejection> {
         if !self.is_empty() {
-            return Err(TrustRejection::HasAuthority);
+            return Err(TrustRejection::CaExists);
         }
         let signer = authority.fingerprint();
         self.authorities.push(authority);
         self.trust_now(signer);
-        self.take_in(server, None, at);
+        self.add_member(server, None, at);
         let record = UserRecord {
             role: icefield_api::Role::Admin,
             namespaces: Default::default(),

@@ -254,7 +254,7 @@ fn servers_reach_the_servers_of_the_cluster_alone() {
     assert!(!refuses(&cluster, &["s1", "s2"], &s2), "its successor has yet to catch up");
     assert!(refuses(&cluster, &["s1"], &s2));
 
-    cluster.sample.state.begin_anew("s1", cluster.now);
+    cluster.sample.state.reset_after_restore("s1", cluster.now);
     let other = cluster.chain(Identity::Server(name("s1")));
     assert!(!refuses(&cluster, &["s1"], &other), "its key is not known after a restore");
 }
@@ -272,7 +272,7 @@ fn a_restored_cluster_learns_keys_before_a_rotation() {
     let (mut cluster, _) = Cluster::new();
     let own = cluster.join("n1");
     let other = cluster.chain(node("n1"));
-    cluster.sample.state.begin_anew("s1", cluster.now);
+    cluster.sample.state.reset_after_restore("s1", cluster.now);
     assert!(cluster.admits(&own) && cluster.admits(&other), "no key is known");
 
     let rotate = TrustStep::Rotate { authority: cluster.sealed(&authority()), until: time(NOW) };
@@ -312,7 +312,7 @@ fn a_cluster_that_begins_anew_has_one_server_and_learns_keys_again() {
     cluster.now += Millis::new(1_000);
     let renewed = cluster.chain(node("n1"));
     assert!(!cluster.admits(&renewed));
-    cluster.sample.state.begin_anew("s1", cluster.now);
+    cluster.sample.state.reset_after_restore("s1", cluster.now);
     assert!(cluster.admits(&renewed) && cluster.admits(&first), "the backup may be older than the renewal");
     assert!(!cluster.admits(&s2) && cluster.trust().revoked.contains(s2.identity(), s2.starts()));
 }

@@ -40,7 +40,7 @@ pub struct Secret {
 }
 
 /// The limit for the number of users.
-const MOST: usize = 1_000;
+const MAX_USERS: usize = 1_000;
 
 impl Secret {
     /// Creates the record of a token that expires at `expires`.
@@ -132,8 +132,8 @@ impl Trust {
         if self.users.contains_key(&name) {
             return Err(TrustRejection::UserExists(name));
         }
-        if self.users.len() >= MOST {
-            return Err(TrustRejection::TooManyUsers { limit: MOST as u64 });
+        if self.users.len() >= MAX_USERS {
+            return Err(TrustRejection::TooManyUsers { limit: MAX_USERS as u64 });
         }
         if record.role == Role::Admin && !record.namespaces.is_empty() {
             return Err(TrustRejection::RestrictedAdmin);

@@ -43,7 +43,7 @@ pub enum MoveAbort {
     /// The other node was lost, removed, or is no longer declared.
     TargetGone,
     /// The replica no longer fits on the other node.
-    NoRoom,
+    NoCapacity,
     /// The replica is gone, or has other volumes now.
     OwnerChanged,
     /// The volumes could not be copied.

@@ -14,7 +14,7 @@ use icefield_api::{
     Alive, ErrorCode, Heartbeat, HeartbeatLines, HeartbeatReply, NodeMessage, NodeResponse, RelayBatch, RelayResponse,
 };
 use icefield_cluster::access::Caller;
-use icefield_cluster::observe::check_reach;
+use icefield_cluster::observe::check_advertised_address;
 use icefield_raft::Leader;
 use icefield_spec::Name;
 use tokio::time::{Instant, sleep_until};
@@ -40,7 +40,7 @@ pub(crate) async fn report(
     let node = name(&node)?;
     let bytes = body.bytes();
     let mut heartbeat = body.parse_in_turn(&app.report_limit).await?;
-    check_reach(&*app.group.state().await, &node, &mut heartbeat, &sender.author.from)
+    check_advertised_address(&*app.group.state().await, &node, &mut heartbeat, &sender.author.from)
         .map_err(|refusal| ApiError::invalid(refusal.to_string()))?;
     let reply = pass_on(&app, node, NodeMessage::Report(Box::new(heartbeat)), bytes).await?;
     Ok(Json(complete(&app, reply).await))

@@ -3,7 +3,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Path, State};
 use icefield_api::{SCHEMA, ScaleRequest, ScaleResponse};
-use icefield_cluster::access::check_overreach;
+use icefield_cluster::access::check_admission;
 use icefield_cluster::{Command, view};
 
 use super::rollouts::absent;
@@ -35,7 +35,7 @@ pub(crate) async fn scale(
         {
             invalid(&problems)?;
         }
-        check_overreach(&state, &next, &namespaces)?;
+        check_admission(&state, &next, &namespaces)?;
         let mut plan = view::plan_report(&state, &next.resolve());
         plan.unplaced.retain(|replica| replica.service == service);
         if !plan.unplaced.is_empty() && !allow_unplaced {

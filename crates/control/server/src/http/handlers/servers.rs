@@ -156,8 +156,8 @@ pub(crate) async fn backup(State(app): State<Arc<App>>, sender: Sender) -> Resul
 }
 
 async fn servers(app: &App) -> Servers {
-    let seats = app.group.seats();
-    let alive = app.group.alive(&seats.iter().collect::<Vec<_>>()).await;
+    let member_infos = app.group.member_infos();
+    let alive = app.group.alive(&member_infos.iter().collect::<Vec<_>>()).await;
     let entry = |seat: MemberInfo| ServerEntry {
         leader: seat.member.name == app.group.name(),
         voter: seat.votes,
@@ -168,7 +168,7 @@ async fn servers(app: &App) -> Servers {
     let troubles = app.troubled_servers().await;
     let conditions =
         troubles.iter().map(|trouble| icefield_cluster::view::machine_condition(trouble, app.clock.now())).collect();
-    Servers { schema: SCHEMA, servers: seats.into_iter().map(entry).collect(), conditions }
+    Servers { schema: SCHEMA, servers: member_infos.into_iter().map(entry).collect(), conditions }
 }
 
 /// Returns a number that no server has had. It is large and random, but small enough that every JSON parser reads it

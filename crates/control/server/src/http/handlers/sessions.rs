@@ -39,7 +39,7 @@ pub(crate) async fn open(
     let state = app.state().await?;
     let author = sender.author;
     let replica = ReplicaId::new(named(&state, &service, &author.namespaces)?, index);
-    if let Err(refusal) = state.check_reach(&replica.service, &author) {
+    if let Err(refusal) = state.check_advertised_address(&replica.service, &author) {
         return Err(Rejection::from(refusal).into());
     }
     check_session(&state, &replica.service, &author.namespaces)?;

@@ -8,7 +8,7 @@ use icefield_api::{
     ApplyRequest, ApplyResponse, ErrorBody, ErrorCode, EventKind, History, PlanBasis, PlanReport, SCHEMA, StateVersion,
     UnplacedReplica,
 };
-use icefield_cluster::access::{Scope, check_overreach, check_request_size};
+use icefield_cluster::access::{Scope, check_admission, check_request_size};
 use icefield_cluster::state::{ExpectedState, Outdated, Rejection, ago};
 use icefield_cluster::{Applied, Command, view};
 use icefield_spec::{StackName, Name, Problems, ResolvedSpec, Revision, Spec, Timestamp};
@@ -40,7 +40,7 @@ pub(crate) async fn history(
 ) -> Result<ReadResponse<History>, ApiError> {
     let read = Read::of(&app, &uri).await?;
     let entries = read.state.history.iter().rev().map(|entry| sender.scope(&read.state).history_entry(entry)).collect();
-    let kept = read.state.kept_versions();
+    let kept = read.state.retained_versions();
     Ok(read.answer(History { schema: SCHEMA, entries, kept, stale: read.stale }))
 }
 
@@ -55,7 +55,7 @@ pub(crate) async fn past_spec(
         version.parse().map_err(|_| ApiError::invalid(format!("{version:?} is not a version")))?;
     let read = Read::of(&app, &uri).await?;
     let spec = read.state.spec_of(number).ok_or_else(|| {
-        let kept: Vec<String> = read.state.kept_versions().iter().map(ToString::to_string).collect();
+        let kept: Vec<String> = read.state.retained_versions().iter().map(ToString::to_string).collect();
         ApiError::not_found(format!("the spec of version {number} is not kept; kept are {}", kept.join(", ")))
     })?;
     Ok(may_block(async { read.answer(sender.scope(&read.state).spec(&spec)).encode() }).await)
@@ -282,7 +282,7 @@ fn report(
     scaled.retain(|planned| spec.declared_by.get(&planned.service) == part);
     let spec = resolved(state, spec, namespaces, part)?;
     // Before the placement, which is expensive for a spec far beyond its limits.
-    check_overreach(state, &spec, namespaces)?;
+    check_admission(state, &spec, namespaces)?;
     let mut report = PlanReport { scaled, ..view::plan_report(state, &spec) };
     if part.is_some() || !spec.declared_by.is_empty() {
         view::restrict_report(&mut report, state, &spec, part);

@@ -42,7 +42,7 @@ fn a_stack_and_the_fleet_leave_each_other_alone() {
     assert_eq!(services(&sample), ["dns", "shop-staging/web", "shop/web"]);
     assert_eq!(sample.state.spec.as_ref().unwrap().services["shop/web"].replicas, 3);
     assert_eq!(*sample.state.spec_of(first).unwrap(), fleet("a"), "a busy team does not push out the fleet's history");
-    assert_eq!(sample.state.releases.of(&"shop@staging".parse().unwrap()).len(), RELEASES);
+    assert_eq!(sample.state.releases.of(&"shop@staging".parse().unwrap()).len(), MAX_RELEASES);
 
     let stack = Stack::new("shop@staging".parse().unwrap());
     let nothing = Arc::new(spec(&[], &[]));
