@@ -45,6 +45,7 @@ impl CatalogUpdater {
     }
 
     /// Keeps the catalog whenever this server leads. Returns only when the group has ended.
+    #[tracing::instrument(name = "endpoint_catalog", skip_all)]
     pub(crate) async fn run(&self) {
         let mut leader = self.group.leader();
         loop {

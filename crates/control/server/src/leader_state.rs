@@ -147,6 +147,7 @@ impl LeaderState {
     }
 
     /// Decides and proposes during one term. It does not return: the caller drops it when the term ends.
+    #[tracing::instrument(name = "leader", skip_all)]
     async fn lead(&self) {
         // The leader must know everything that was agreed on under earlier leaders before it decides anything.
         while let Err(error) = self.group.current_state().await {
@@ -195,6 +196,7 @@ impl LeaderState {
     }
 
     /// Asks all servers for their condition at intervals; never returns.
+    #[tracing::instrument(name = "server_polling", skip_all)]
     async fn survey(&self) {
         loop {
             let answers = self.group.ask_all().await.into_iter();

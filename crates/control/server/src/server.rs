@@ -18,6 +18,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
+use tracing::{Instrument, info_span};
 
 use crate::begin::Begin;
 use crate::cataloguer::CatalogUpdater;
@@ -289,7 +290,7 @@ impl Server {
             if let Some(credential) = keyring.content().credential {
                 tasks.spawn(show_key(Arc::clone(&group), credential.identity().clone(), client.clone()));
             }
-            tasks.spawn(CertRenewer { keyring, directory, client, mark }.run());
+            tasks.spawn(CertRenewer { keyring, directory, client, mark }.run().instrument(info_span!("certificate_renewal")));
             if let Some(unwritten) = unwritten {
                 admin_token = matches!(unwritten, PendingIdentity::Founding(_)).then(|| Bootstrap::admin_token(&data));
                 tasks.spawn(write_down(Arc::clone(&group), vault, clock, data, unwritten));

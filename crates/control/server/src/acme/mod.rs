@@ -70,6 +70,7 @@ struct Round<'a> {
 }
 
 /// Does the work whenever this server leads, for as long as the future is awaited.
+#[tracing::instrument(name = "acme", skip_all)]
 pub(crate) async fn run(app: Arc<App>) {
     let mut leader = app.group.leader();
     while let Ok(term) = leader.wait_for(|leader| matches!(leader, Leader::Me(_))).await.map(|term| term.clone()) {

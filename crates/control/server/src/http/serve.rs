@@ -25,6 +25,7 @@ use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tracing::Instrument;
 
 use super::error::ApiError;
 use super::limits::{ANSWER_PAUSE, CONNECTIONS, HEAD, HEAD_BYTES, HEADERS, PROOF};
@@ -165,9 +166,11 @@ impl Service<Request<Incoming>> for Requests {
             extensions.insert(Arc::clone(&self.slot));
         }
         let uri = request.uri().clone();
+        // The query and the headers stay out of the span: they can hold tokens and users' search terms.
+        let span = tracing::info_span!("request", method = %request.method(), path = %uri.path());
         let answer = AssertUnwindSafe(self.router.call(request)).catch_unwind();
         let control = if Rpc::ALL.iter().all(|rpc| rpc.path() != uri.path()) { self.control.as_ref() } else { None };
-        let answer = answer.map(move |answer| answer.unwrap_or_else(|_| Ok(panicked(uri.path()))));
+        let answer = answer.map(move |answer| answer.unwrap_or_else(|_| Ok(panicked(uri.path())))).instrument(span);
         let Some(control) = control else { return Box::pin(answer) };
         // Dropping the set ends the handler, as when a client hangs up on any other request.
         let mut handler = JoinSet::new();

@@ -14,6 +14,7 @@ use crate::http::App;
 const WHOLE: u32 = 30;
 
 /// Compacts and copies, for as long as the future is awaited.
+#[tracing::instrument(name = "history_replication", skip_all)]
 pub(super) async fn run(app: &App) {
     let mut until_whole = 0;
     loop {

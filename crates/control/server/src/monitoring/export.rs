@@ -25,6 +25,7 @@ use crate::http::App;
 const AT_ONCE: usize = 8;
 
 /// Exports during one term, whenever a collector is declared. A round that fails is not repeated: the next one has newer values.
+#[tracing::instrument(name = "otlp_export", skip_all)]
 pub(super) async fn run(app: &App) {
     let mut has_failed = false;
     loop {

@@ -30,6 +30,7 @@ const FAILURES: u32 = 3;
 const SECRETS_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Tries TCP handshakes with the nodes in turn, during one term. Heartbeats go the other way, and pass through NAT and firewalls.
+#[tracing::instrument(name = "node_probes", skip_all)]
 pub(super) async fn watch_nodes(app: &App) {
     let mut failures: BTreeMap<Name, u32> = BTreeMap::new();
     let mut last: Option<Name> = None;
@@ -68,6 +69,7 @@ fn unreachable_node(node: &Name, address: &str) -> Condition {
 }
 
 /// Checks the cluster key and the gateways' certificates during one term.
+#[tracing::instrument(name = "secret_checks", skip_all)]
 pub(super) async fn watch_secrets(app: &App) {
     let mut changes = app.group.changes();
     // The observations of a term begin a moment after it.

@@ -43,6 +43,7 @@ pub(crate) async fn outlook(app: &App, state: &State, ahead: Millis) -> Result<F
 }
 
 /// Makes and accepts plans by the spec's rule, during one term.
+#[tracing::instrument(name = "rebalance", skip_all)]
 pub(super) async fn run(app: &Arc<App>) {
     let mut last = Instant::now();
     loop {

@@ -22,6 +22,7 @@ const SETTLING: u32 = 3;
 const RECENT: u32 = 120;
 
 /// Records during one term.
+#[tracing::instrument(name = "metrics_recording", skip_all)]
 pub(super) async fn run(app: &Arc<App>) {
     let mut objectives = Objectives::default();
     let mut error_rates = ErrorRates::default();

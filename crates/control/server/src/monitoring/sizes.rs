@@ -118,6 +118,7 @@ pub(super) fn near_limits(state: &State, frame: &Frame) -> Vec<SizeChange> {
 }
 
 /// Learns during one term, with at most a fifth of a CPU.
+#[tracing::instrument(name = "right_sizing", skip_all)]
 pub(super) async fn learn(app: &Arc<App>) {
     let mut last = Instant::now();
     let mut learned = Vec::new();

@@ -64,6 +64,7 @@ impl PackageReplicator {
     }
 
     /// Fetches missing packages and removes old ones, for as long as the future is awaited.
+    #[tracing::instrument(name = "package_replication", skip_all)]
     pub(crate) async fn run(&self) {
         let mut changes = self.group.changes();
         let mut requests = self.requested.subscribe();

@@ -93,6 +93,7 @@ impl EndpointFeed {
 }
 
 /// Keeps the table up to date from the first request on; never returns.
+#[tracing::instrument(name = "endpoint_cache", skip_all)]
 pub(super) async fn keep(app: Arc<App>) {
     app.relay.endpoints.lacking.notified().await;
     let mut leaders = app.group.leader();

@@ -113,6 +113,7 @@ async fn longest_wait(app: &App) -> Option<Duration> {
     (every > config.heartbeat * 2).then(|| (every.duration() / 2).min(Duration::from_millis(2_500)))
 }
 
+#[tracing::instrument(name = "lease_relay", skip_all)]
 async fn pass_on_leases(app: Arc<App>, http: Http) {
     let Relay { leases, vouched, .. } = &app.relay;
     loop {
@@ -136,6 +137,7 @@ async fn pass_on_leases(app: Arc<App>, http: Http) {
     }
 }
 
+#[tracing::instrument(name = "report_relay", skip_all)]
 async fn pass_on_reports(app: Arc<App>, http: Http) {
     let reports = &app.relay.reports;
     loop {

@@ -8,6 +8,7 @@ use icefield_raft::{Group, Leader};
 ///
 /// `announce` sends the new URL to any of the servers with the given URLs. It is needed because a server that led before it
 /// moved gets no messages at its new address, and so does not learn who leads now.
+#[tracing::instrument(name = "address_announcement", skip_all)]
 pub async fn stay_known<F>(group: Arc<Group>, api: String, announce: impl Fn(Vec<String>) -> F)
 where
     F: Future<Output = Result<(), String>>,

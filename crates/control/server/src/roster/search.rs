@@ -31,6 +31,7 @@ impl<A: ServerDiscovery> Search<A> {
     const LONGEST: Duration = Duration::from_secs(30);
 
     /// Searches whenever it is needed, for as long as the future is awaited.
+    #[tracing::instrument(name = "peer_discovery", skip_all)]
     pub async fn run(self) {
         let mut leader = self.group.leader();
         let mut pause = Self::LEADERLESS_TIMEOUT;

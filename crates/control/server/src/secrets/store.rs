@@ -125,6 +125,7 @@ fn due(state: &State, member_infos: &BTreeSet<String>) -> Option<KeyTask> {
 
 /// Ensures, for as long as the future is awaited, that this server has the cluster key. While this server leads, it
 /// also ensures that every other server of the group has the key and nobody else does.
+#[tracing::instrument(name = "cluster_key", skip_all)]
 pub(crate) async fn keep(group: Arc<Group>, vault: Arc<SecretStore>, http: Http, clock: Clock) {
     /// The pause after each round: changes within it are handled together.
     const APART: Duration = Duration::from_millis(200);

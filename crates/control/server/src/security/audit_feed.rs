@@ -55,6 +55,7 @@ impl AuditFeed {
     }
 
     /// Sends entries until the sender of `written` is dropped; `written` changes whenever the file gets entries.
+    #[tracing::instrument(name = "audit_export", skip_all)]
     pub(crate) async fn run(self, mut written: watch::Receiver<u64>) {
         let known = std::fs::read(&self.mark_file).ok().and_then(|text| serde_json::from_slice(&text).ok());
         let mut mark: FeedPosition = known.unwrap_or_default();

@@ -14,6 +14,7 @@ const APART: Duration = Duration::from_millis(200);
 
 /// Appends the new entries of the state's audit log to the file `path`, one a line, for as long as the future is
 /// awaited. `progress` receives the number of the last entry in the file.
+#[tracing::instrument(name = "audit_file", skip_all)]
 pub(crate) async fn write_audit(group: Arc<Group>, path: PathBuf, progress: watch::Sender<u64>) {
     let mut written = last_number(&path);
     let mut changes = group.changes();

@@ -119,6 +119,7 @@ impl PendingIdentity {
 }
 
 /// Stores in the state the CA that the first server has made, or the certificate that a restored server has issued to itself.
+#[tracing::instrument(name = "bootstrap", skip_all)]
 pub(crate) async fn write_down(
     group: Arc<Group>,
     vault: Arc<SecretStore>,

@@ -121,6 +121,7 @@ pub enum SecurityError {
 /// Follows the state's trust settings for this server: sends changes of the trusted CAs to `mark`, for the
 /// keeper of its identity, and updates the policy of `keyring`, so that it connects only to servers whose keys the
 /// state has. Returns when the group has ended.
+#[tracing::instrument(name = "trust_sync", skip_all)]
 pub(crate) async fn follow_trust(group: Arc<Group>, keyring: Keyring, mark: watch::Sender<Option<TrustRevisions>>) {
     let mut changes = group.changes();
     loop {

@@ -8,6 +8,7 @@ use icefield_raft::Group;
 /// Shows this server's certificate to the leader until the state has its key. `client` authenticates as `identity`.
 ///
 /// The state lacks the key after a restore. Nodes need nothing like this, because every heartbeat shows their certificate.
+#[tracing::instrument(name = "key_pinning", skip_all)]
 pub(crate) async fn show_key(group: Arc<Group>, identity: Identity, client: Client) {
     /// The pause between two attempts.
     const PAUSE: Duration = Duration::from_secs(1);

@@ -39,6 +39,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(120);
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Sends the alerts of one term.
+#[tracing::instrument(name = "alerting", skip_all)]
 pub(super) async fn notify(app: &Arc<App>) {
     // The state has what earlier leaders have sent only once this one is confirmed.
     let state = loop {
@@ -70,6 +71,7 @@ pub(super) async fn notify(app: &Arc<App>) {
 }
 
 /// Reports a lost quorum and its return, for as long as the future is awaited. Every server does this.
+#[tracing::instrument(name = "quorum_watch", skip_all)]
 pub(super) async fn watch_quorum(app: &Arc<App>) {
     let firing = watch::Sender::new(Vec::new());
     let mut deliveries = Deliveries::default();
@@ -98,6 +100,7 @@ pub(super) async fn watch_quorum(app: &Arc<App>) {
 }
 
 /// Tells the dead man's switch during one term that the cluster has a leader with a quorum.
+#[tracing::instrument(name = "dead_mans_switch", skip_all)]
 pub(super) async fn ping(app: &Arc<App>) {
     let mut is_failing = false;
     loop {
@@ -149,6 +152,7 @@ impl Deliveries {
 }
 
 /// Keeps one receiver up to date. A failed delivery is repeated with the conditions of that later time.
+#[tracing::instrument(name = "alert_delivery", skip_all)]
 async fn deliver(
     app: Arc<App>,
     receiver: AlertReceiver,

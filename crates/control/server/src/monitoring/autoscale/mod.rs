@@ -86,6 +86,7 @@ impl Decided {
 }
 
 /// Renews the lessons of all services with `auto()` when they are due. It takes at most a fifth of a CPU.
+#[tracing::instrument(name = "autoscaler_training", skip_all)]
 pub(super) async fn learn(app: &Arc<App>) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
