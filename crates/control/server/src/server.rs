@@ -270,7 +270,7 @@ impl Server {
                 let client = Client::over(http.clone(), others);
                 let server = server.clone();
                 let to = to.clone();
-                async move { client.move_server(&server, &to).await.map(drop).map_err(|error| error.to_string()) }
+                async move { client.move_server(&server, &to).await.map(drop) }
             }
         }));
         tasks.spawn(secrets::keep(Arc::clone(&group), Arc::clone(&vault), http.clone(), clock));

@@ -22,12 +22,12 @@ pub use auth::local::{admit_local, is_local_url};
 pub use auth::login::{DeviceAuthorization, LoginGrant, LoginOptions, LoginRequest, LoginResponse, SessionToken};
 pub use auth::mesh::{DeniedCalls, ServiceCertificate, ServiceCertificateRequest};
 pub use auth::registry_login::{RegistryLogin, RegistryLoginRequest};
-pub use auth::role::Role;
+pub use auth::role::{InvalidRole, Role};
 pub use auth::secret::{
     BackupKeyRequest, BackupKeyResponse, Done, NodeSecrets, SecretList, SecretRequest, SecretResponse, SecretStatus,
     SecretValue, ServerKeyRequest,
 };
-pub use auth::sso::{
+pub use auth::sso::{InvalidSsoConfig,
     CiProvider, Rights, RoleBinding, SSO_USER_PREFIX, SsoConfig, TrustedIssuer, UserProvider, is_secure_url,
 };
 pub use auth::trust::{CaCertificateStatus, CaStatus, RotateRequest, RotationPhase, TrustResponse, TrustRevisions};
@@ -86,7 +86,7 @@ pub use operations::OPERATIONS;
 pub use protocol::checked_text::{BranchName, CommitId, GitUrl, InvalidText, SshKey};
 pub use protocol::cluster_version::ClusterVersion;
 pub use protocol::error::{ErrorBody, ErrorCode};
-pub use protocol::idempotency::IdempotencyKey;
+pub use protocol::idempotency::{IdempotencyKey, InvalidIdempotencyKey};
 pub use protocol::line::Line;
 pub use protocol::log_index::LogIndex;
 pub use protocol::operation::{BodySchema, Operation, Text, TypedOperation};

@@ -1,3 +1,4 @@
+use std::fmt::Display;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,9 +10,10 @@ use icefield_raft::{Group, Leader};
 /// `announce` sends the new URL to any of the servers with the given URLs. It is needed because a server that led before it
 /// moved gets no messages at its new address, and so does not learn who leads now.
 #[tracing::instrument(name = "address_announcement", skip_all)]
-pub async fn stay_known<F>(group: Arc<Group>, api: String, announce: impl Fn(Vec<String>) -> F)
+pub async fn stay_known<F, E>(group: Arc<Group>, api: String, announce: impl Fn(Vec<String>) -> F)
 where
-    F: Future<Output = Result<(), String>>,
+    F: Future<Output = Result<(), E>>,
+    E: Display,
 {
     /// The pause between two attempts.
     const PAUSE: Duration = Duration::from_secs(1);
@@ -26,7 +28,7 @@ where
             // next leader looks for it at the old one.
             Some(_) => {
                 let others = group.member_infos().into_iter().filter(|seat| seat.member.name != group.name());
-                announce(others.map(|other| other.member.api).collect()).await
+                announce(others.map(|other| other.member.api).collect()).await.map_err(|error| error.to_string())
             }
         };
         if let Err(error) = announced {

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use icefield_api::ServerKeyRequest;
-use icefield_client::{Client, Http};
+use icefield_client::{Client, ClientError, Http};
 use icefield_cluster::state::{Grant, KeyRecord, SecretStep};
 use icefield_cluster::{Command, State};
-use icefield_raft::{Group, Leader};
+use icefield_raft::{Group, Leader, ProposeError};
 use icefield_secrets::{ClusterKey, PublicKey, Sealed, ServerKey, VaultError};
 use icefield_spec::SecretVersion;
 
@@ -134,19 +134,30 @@ pub(crate) async fn keep(group: Arc<Group>, vault: Arc<SecretStore>, http: Http,
         changes.borrow_and_update();
         let acted = act(&group, &vault, &http, clock).await;
         if let Err(error) = &acted {
-            tracing::debug!(error, "the cluster key is not up to date yet");
+            tracing::debug!(%error, "the cluster key is not up to date yet");
         }
         tokio::time::sleep(APART).await;
         // The group's members can change without a change of the state, so it also looks at them at intervals.
-        let pause = if acted == Ok(true) { Duration::ZERO } else { APART * 5 };
+        let pause = if matches!(acted, Ok(true)) { Duration::ZERO } else { APART * 5 };
         if let Ok(Err(_)) = tokio::time::timeout(pause, changes.changed()).await {
             return;
         }
     }
 }
 
+/// An error from distributing or rotating the cluster key.
+#[derive(Debug, thiserror::Error)]
+enum KeySyncError {
+    #[error(transparent)]
+    Vault(#[from] VaultError),
+    #[error(transparent)]
+    Register(Box<ClientError>),
+    #[error(transparent)]
+    Propose(ProposeError),
+}
+
 /// Does what is due now. Returns true if it did anything.
-async fn act(group: &Group, vault: &SecretStore, http: &Http, clock: Clock) -> Result<bool, String> {
+async fn act(group: &Group, vault: &SecretStore, http: &Http, clock: Clock) -> Result<bool, KeySyncError> {
     let leader = group.leader().borrow().clone();
     let (step, public) = {
         let state = group.state().await;
@@ -157,7 +168,7 @@ async fn act(group: &Group, vault: &SecretStore, http: &Http, clock: Clock) -> R
         let public = (!known).then(|| vault.key.public());
         let member_infos = member_infos(group);
         let due = if matches!(leader, Leader::Me(_)) && public.is_none() { due(&state, &member_infos) } else { None };
-        let step = due.map(|due| vault.step(&state, &member_infos, due)).transpose().map_err(|error| error.to_string())?;
+        let step = due.map(|due| vault.step(&state, &member_infos, due)).transpose()?;
         (step.flatten(), public)
     };
     match (public, step, leader) {
@@ -168,16 +179,16 @@ async fn act(group: &Group, vault: &SecretStore, http: &Http, clock: Clock) -> R
         (Some(public), _, Leader::Other(leader)) => {
             let client = Client::over(http.clone(), [leader.api]);
             let registered = client.server_key(&vault.server, &ServerKeyRequest { public: public.to_string() }).await;
-            registered.map(|_| true).map_err(|error| error.to_string())
+            registered.map(|_| true).map_err(|error| KeySyncError::Register(Box::new(error)))
         }
         (None, Some(step), _) => propose(group, clock, step).await,
         (Some(_), _, Leader::Unknown) | (None, None, _) => Ok(false),
     }
 }
 
-async fn propose(group: &Group, clock: Clock, step: SecretStep) -> Result<bool, String> {
+async fn propose(group: &Group, clock: Clock, step: SecretStep) -> Result<bool, KeySyncError> {
     let applied = group.propose(Command::Secret { at: clock.now(), step }).await;
-    applied.map(|_| true).map_err(|error| error.to_string())
+    applied.map(|_| true).map_err(KeySyncError::Propose)
 }
 
 /// Returns the names of the group's servers.

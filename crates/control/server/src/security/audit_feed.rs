@@ -8,6 +8,7 @@ use icefield_spec::Revision;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use super::audit_sink::AuditExportError;
 use super::AuditSink;
 
 /// Sends the entries of a server's audit file to a sink, in order and at least once.
@@ -77,7 +78,7 @@ impl AuditFeed {
                 }
                 Err(reason) => {
                     if pause == Self::PAUSE.0 {
-                        tracing::warn!(sink = %self.sink, reason, "the audit log cannot be sent; trying again");
+                        tracing::warn!(sink = %self.sink, %reason, "the audit log cannot be sent; trying again");
                     }
                     tokio::time::sleep(pause).await;
                     pause = (pause * 2).min(Self::PAUSE.1);
@@ -87,12 +88,12 @@ impl AuditFeed {
     }
 
     /// Sends the next batch and returns the position after it; `None` if there is nothing to send.
-    async fn step(&self, mark: FeedPosition) -> Result<Option<FeedPosition>, String> {
+    async fn step(&self, mark: FeedPosition) -> Result<Option<FeedPosition>, AuditExportError> {
         let file = self.file.clone();
-        let batch = tokio::task::spawn_blocking(move || next(&file, mark)).await.map_err(|error| error.to_string())?;
-        let Some(Batch { lines, end }) = batch.map_err(|error| error.to_string())? else { return Ok(None) };
+        let batch = tokio::task::spawn_blocking(move || next(&file, mark)).await?;
+        let Some(Batch { lines, end }) = batch? else { return Ok(None) };
         self.sink.send(lines).await?;
-        let text = serde_json::to_vec(&end).map_err(|error| error.to_string())?;
+        let text = serde_json::to_vec(&end).map_err(io::Error::from)?;
         let mark_file = self.mark_file.clone();
         let written = tokio::task::spawn_blocking(move || write_private(&mark_file, &text)).await;
         // If the mark is lost, the entries are sent once more.

@@ -21,6 +21,29 @@ pub enum AuditSink {
     },
 }
 
+/// An error from exporting a batch of audit entries to a sink.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum AuditExportError {
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+    #[error(transparent)]
+    Syslog(#[from] syslog::Error),
+    #[error("unexpected HTTP status {0}")]
+    Status(reqwest::StatusCode),
+    #[error("{}", with_cause(.0))]
+    Request(reqwest::Error),
+}
+
+/// Formats a request error with its cause, which reqwest's own message omits.
+fn with_cause(error: &reqwest::Error) -> String {
+    match std::error::Error::source(error) {
+        Some(cause) => format!("{error}: {cause}"),
+        None => error.to_string(),
+    }
+}
+
 impl AuditSink {
     /// The timeout for sending a batch.
     const SEND_TIMEOUT: Duration = Duration::from_secs(30);
@@ -29,12 +52,12 @@ impl AuditSink {
     ///
     /// # Errors
     /// Sending failed. Some of the entries may have arrived, and all must be sent again.
-    pub(super) async fn send(&self, lines: String) -> Result<(), String> {
+    pub(super) async fn send(&self, lines: String) -> Result<(), AuditExportError> {
         match self {
             Self::Syslog(socket) => {
                 let socket = socket.clone();
                 let sent = tokio::task::spawn_blocking(move || to_syslog(socket.as_deref(), &lines));
-                sent.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+                Ok(sent.await??)
             }
             Self::Http { url, http } => {
                 let request = http.client().post(url).header("content-type", "application/x-ndjson").body(lines);
@@ -42,11 +65,8 @@ impl AuditSink {
                     request.timeout(Self::SEND_TIMEOUT).send().await.and_then(reqwest::Response::error_for_status);
                 match answer.map_err(|error| error.without_url()) {
                     Ok(answer) if answer.status().is_success() => Ok(()),
-                    Ok(answer) => Err(format!("it answers with status {}", answer.status())),
-                    Err(error) => Err(match std::error::Error::source(&error) {
-                        Some(cause) => format!("{error}: {cause}"),
-                        None => error.to_string(),
-                    }),
+                    Ok(answer) => Err(AuditExportError::Status(answer.status())),
+                    Err(error) => Err(AuditExportError::Request(error)),
                 }
             }
         }

@@ -35,11 +35,16 @@ impl fmt::Display for Role {
     }
 }
 
-impl FromStr for Role {
-    type Err = String;
+/// An error from parsing a [`Role`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("invalid role: must be viewer, deployer or admin")]
+pub struct InvalidRole;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for Role {
+    type Err = InvalidRole;
+
+    fn from_str(text: &str) -> Result<Self, InvalidRole> {
         let role = Self::ALL.into_iter().find(|role| role.word() == text);
-        role.ok_or_else(|| "a role is viewer, deployer or admin".into())
+        role.ok_or(InvalidRole)
     }
 }

@@ -148,17 +148,52 @@ impl SsoConfig {
     /// Checks the configuration without contacting a provider.
     ///
     /// # Errors
-    /// A description of the first error, which names the issuer.
-    pub fn validate(&self) -> Result<(), String> {
+    /// Returns the first error found.
+    pub fn validate(&self) -> Result<(), InvalidSsoConfig> {
         let mut seen = BTreeSet::new();
         for issuer in self.issuers() {
-            issuer.validate().map_err(|error| format!("issuer {:?}: {error}", issuer.url))?;
+            let invalid = |reason| InvalidSsoConfig { issuer: issuer.url.to_owned(), reason };
+            issuer.validate().map_err(invalid)?;
             if !seen.insert((issuer.url, issuer.audience)) {
-                return Err(format!("issuer {:?} is listed twice with the audience {:?}", issuer.url, issuer.audience));
+                return Err(invalid(InvalidIssuer::Duplicate(issuer.audience.to_owned())));
             }
         }
         Ok(())
     }
+}
+
+/// An error from validating an [`SsoConfig`].
+#[derive(Debug, thiserror::Error)]
+#[error("issuer {issuer:?}: {reason}")]
+pub struct InvalidSsoConfig {
+    issuer: String,
+    reason: InvalidIssuer,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum InvalidIssuer {
+    #[error("expected a URL like \"https://login.example.org\"")]
+    Url,
+    #[error("the client ID or audience is empty")]
+    EmptyAudience,
+    #[error("listed twice with the audience {0:?}")]
+    Duplicate(String),
+    #[error("invalid ttl {0}: must be between 1s and 7d")]
+    Ttl(Millis),
+    #[error("binding {0}: {1}")]
+    Binding(usize, InvalidBinding),
+}
+
+#[derive(Debug, thiserror::Error)]
+enum InvalidBinding {
+    #[error("every identity of the provider can match it; require a claim such as groups, email, sub or repository")]
+    MatchesEveryone,
+    #[error("a claim value must be non-empty and contain at most one *")]
+    Pattern,
+    #[error("namespaces is empty; omit it for the whole cluster")]
+    EmptyNamespaces,
+    #[error("an admin cannot be limited to namespaces")]
+    ScopedAdmin,
 }
 
 impl TrustedIssuer<'_> {
@@ -190,18 +225,18 @@ impl TrustedIssuer<'_> {
         Revision::of(&(self.url, self.audience, binding))
     }
 
-    fn validate(&self) -> Result<(), String> {
+    fn validate(&self) -> Result<(), InvalidIssuer> {
         if !is_secure_url(self.url) || self.url.contains(['?', '#', '@']) {
-            return Err("expected a URL like \"https://login.example.org\"".into());
+            return Err(InvalidIssuer::Url);
         }
         if self.audience.is_empty() {
-            return Err("the client ID or audience is empty".into());
+            return Err(InvalidIssuer::EmptyAudience);
         }
         if !(Millis::new(1_000)..=Millis::new(7 * 24 * HOUR)).contains(&self.ttl) {
-            return Err(format!("ttl {} is not between 1s and 7d", self.ttl));
+            return Err(InvalidIssuer::Ttl(self.ttl));
         }
         for (number, binding) in (1..).zip(self.bindings) {
-            binding.validate().map_err(|error| format!("binding {number}: {error}"))?;
+            binding.validate().map_err(|error| InvalidIssuer::Binding(number, error))?;
         }
         Ok(())
     }
@@ -218,20 +253,20 @@ impl RoleBinding {
         })
     }
 
-    fn validate(&self) -> Result<(), &'static str> {
+    fn validate(&self) -> Result<(), InvalidBinding> {
         let is_open =
             |(name, pattern): (&String, &String)| pattern == "*" || OPEN_CLAIMS.contains(&name.trim_start_matches('/'));
         if self.claims.iter().all(is_open) {
             return Err(
-                "every identity of the provider can match it; require a claim such as groups, email, sub or repository",
+                InvalidBinding::MatchesEveryone
             );
         }
         if self.claims.values().any(|pattern| pattern.is_empty() || pattern.matches('*').count() > 1) {
-            return Err("a claim's value cannot be empty, and has at most one *");
+            return Err(InvalidBinding::Pattern);
         }
         match &self.namespaces {
-            Some(namespaces) if namespaces.is_empty() => Err("namespaces is empty; omit it for the whole cluster"),
-            Some(_) if self.role == Role::Admin => Err("an admin cannot be limited to namespaces"),
+            Some(namespaces) if namespaces.is_empty() => Err(InvalidBinding::EmptyNamespaces),
+            Some(_) if self.role == Role::Admin => Err(InvalidBinding::ScopedAdmin),
             _ => Ok(()),
         }
     }
@@ -285,7 +320,7 @@ mod tests {
     fn config(bindings: &Value) -> Result<SsoConfig, String> {
         let config = json!({"users": {"issuer": "https://login", "client_id": "ice", "bindings": bindings}});
         let config: SsoConfig = serde_json::from_value(config).map_err(|error| error.to_string())?;
-        config.validate().map(|()| config)
+        config.validate().map(|()| config).map_err(|error| error.to_string())
     }
 
     #[test]

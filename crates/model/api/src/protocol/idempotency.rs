@@ -31,18 +31,23 @@ impl fmt::Display for IdempotencyKey {
     }
 }
 
-impl FromStr for IdempotencyKey {
-    type Err = String;
+/// An error from parsing an [`IdempotencyKey`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "invalid idempotency key: must be 1 to {} visible ASCII characters without spaces, such as a random UUID",
+    IdempotencyKey::LONGEST
+)]
+pub struct InvalidIdempotencyKey;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for IdempotencyKey {
+    type Err = InvalidIdempotencyKey;
+
+    fn from_str(text: &str) -> Result<Self, InvalidIdempotencyKey> {
         let fits = (1..=Self::LONGEST).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic());
         if fits {
             return Ok(Self(text.to_owned()));
         }
-        Err(format!(
-            "an idempotency key is 1 to {} visible ASCII characters without spaces; a random UUID is a good one",
-            Self::LONGEST
-        ))
+        Err(InvalidIdempotencyKey)
     }
 }
 

@@ -89,7 +89,7 @@ fn read(path: &Path) -> Result<SsoConfig, CommandError> {
     if config == SsoConfig::default() {
         return Err(invalid("it has no provider".into()).hint("`icefield auth sso disable` turns single sign-on off"));
     }
-    config.validate().map_err(invalid)?;
+    config.validate().map_err(|error| invalid(error.to_string()))?;
     Ok(config)
 }
 

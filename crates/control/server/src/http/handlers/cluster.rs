@@ -72,20 +72,29 @@ pub(crate) async fn note(
     JsonWrite(write, body): JsonWrite<NoteRequest>,
 ) -> Result<Json<NoteResponse>, ApiError> {
     let NoteRequest { text } = body.parse().await?;
-    check_note(&text).map_err(ApiError::invalid)?;
+    check_note(&text).map_err(|error| ApiError::invalid(error.to_string()))?;
     let notes = vec![(EventKind::Note, "operator".to_owned(), text)];
     let version = app.change(&write, Command::Note { at: app.clock.now(), notes }).await?;
     Ok(Json(NoteResponse { schema: SCHEMA, version }))
 }
 
-/// Checks that a note is a single line of plain text wherever it is shown. The error says what is wrong.
-fn check_note(text: &str) -> Result<(), String> {
+/// An error from validating a note.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum InvalidNote {
+    #[error("invalid note: must not be empty")]
+    Empty,
+    #[error("invalid note: must be at most {limit} bytes, got {0}", limit = NoteRequest::LONGEST)]
+    TooLong(usize),
+    #[error("invalid note: must be one line of plain text, but contains {0:?}")]
+    Character(char),
+}
+
+/// Checks that a note renders as a single line of plain text wherever it is shown.
+fn check_note(text: &str) -> Result<(), InvalidNote> {
     match text.chars().find(|character| !Line::is_plain(*character)) {
-        _ if text.trim().is_empty() => Err("a note has a text".into()),
-        _ if text.len() > NoteRequest::LONGEST => {
-            Err(format!("a note has at most {} bytes, and this one {}", NoteRequest::LONGEST, text.len()))
-        }
-        Some(character) => Err(format!("a note is one line of plain text, without {:?}", character)),
+        _ if text.trim().is_empty() => Err(InvalidNote::Empty),
+        _ if text.len() > NoteRequest::LONGEST => Err(InvalidNote::TooLong(text.len())),
+        Some(character) => Err(InvalidNote::Character(character)),
         None => Ok(()),
     }
 }

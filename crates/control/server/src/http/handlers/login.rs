@@ -65,7 +65,7 @@ pub(crate) async fn configure(
     JsonWrite(write, body): JsonWrite<SsoConfig>,
 ) -> Result<Json<Done>, ApiError> {
     let config: SsoConfig = body.parse().await?;
-    config.validate().map_err(ApiError::invalid)?;
+    config.validate().map_err(|error| ApiError::invalid(error.to_string()))?;
     let state = app.state().await?;
     config.namespaces().try_for_each(|team| check_new_team(&state, team))?;
     // Known issuers are not contacted, so that a binding can be removed while its provider is down.

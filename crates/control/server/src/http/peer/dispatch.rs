@@ -104,7 +104,7 @@ fn with_key(operation: &Operation, parts: &mut Parts) -> Result<(), ApiError> {
     match parts.headers.get(KEY) {
         Some(key) => {
             let key = key.to_str().unwrap_or_default().parse::<IdempotencyKey>();
-            key.map(drop).map_err(ApiError::invalid)
+            key.map(drop).map_err(|error| ApiError::invalid(error.to_string()))
         }
         None => {
             let key = HeaderValue::from_str(IdempotencyKey::fresh().as_str());
