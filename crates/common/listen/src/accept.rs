@@ -58,7 +58,9 @@ pub async fn serve<H: Host>(
             accepted = listener.accept() => match accepted {
                 Ok((stream, from)) => {
                     let slot = pool.admit(from.ip());
-                    let (own, shared, ends) = (Arc::clone(&slot), Arc::clone(&listening), ends.clone());
+                    let own = Arc::clone(&slot);
+                    let shared = Arc::clone(&listening);
+                    let ends = ends.clone();
                     slot.serve_by(match listening.host.crowd_runtime(from.ip()) {
                         Some(runtime) => connections.spawn_on(of_crowd(stream, from.ip(), own, shared, ends), runtime),
                         None => connections.spawn(connection(stream, from.ip(), own, shared, ends)),

@@ -223,7 +223,8 @@ mod tests {
 
         #[test]
         fn any_label_that_is_written_is_read(label in "(.|[\"\\\\\n]){0,20}") {
-            let (mut text, written) = (String::new(), label.clone());
+            let mut text = String::new();
+            let written = label.clone();
             write(&mut text, Some("c"), move |out| out.gauge("a", "A.")?.add(&[("l", &written)], 2)).unwrap();
             prop_assert_eq!(read(text.as_bytes(), 9).unwrap(), [format!("Gauge a| {:?} 2", [("cluster", "c"), ("l", &label)])]);
         }

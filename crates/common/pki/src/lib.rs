@@ -47,7 +47,8 @@
 //!
 //! // An operator creates a token. The state stores its id and its hash.
 //! let token = JoinToken::generate(authority.fingerprint())?;
-//! let (id, hash) = (token.id(), token.hash());
+//! let id = token.id();
+//! let hash = token.hash();
 //!
 //! // With the token, a machine reaches the right cluster, and sends the token and a request.
 //! let token: JoinToken = token.reveal().parse()?;

@@ -146,11 +146,14 @@ pub(crate) async fn run(app: Arc<App>) {
                 () = probes::watch_secrets(&app) => {}
                 () = rebalance::run(&app) => {}
             }
-            (*app.monitoring.recorder(), *app.monitoring.latest.lock()) = Default::default();
+            *app.monitoring.recorder() = Default::default();
+            *app.monitoring.latest.lock() = Default::default();
             app.monitoring.autoscalers.lock().clear();
             app.monitoring.clock_skews.lock().clear();
-            (*app.monitoring.risks.lock(), *app.monitoring.hardware()) = Default::default();
-            (*app.monitoring.uses.lock(), *app.monitoring.traffic.lock()) = Default::default();
+            *app.monitoring.risks.lock() = Default::default();
+            *app.monitoring.hardware() = Default::default();
+            *app.monitoring.uses.lock() = Default::default();
+            *app.monitoring.traffic.lock() = Default::default();
         }
     };
     tokio::join!(lead, copy::run(&app), alerts::watch_quorum(&app));

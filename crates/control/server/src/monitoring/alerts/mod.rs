@@ -111,7 +111,7 @@ pub(super) async fn ping(app: &Arc<App>) {
         };
         if app.state().await.is_ok() {
             let sent = app.monitoring.outside.post(app, &switch, &switch.url, b"{}".to_vec()).await;
-            if let (Err(error), false) = (&sent, is_failing) {
+            if !is_failing && let Err(error) = &sent {
                 add_event(app, EventKind::Alert, "alerts".into(), format!("the dead man's switch fails: {error}"))
                     .await;
             }
