@@ -115,7 +115,7 @@ fn machines_join_and_people_may_do_what_their_role_says() {
     let requests = [
         (http.delete(format!("{url}/v1/secrets/db?namespace=back")), (403, "forbidden")),
         (http.delete(format!("{url}/v1/secrets/db?namespace=front")), (404, "not-found")),
-        (http.post(format!("{url}/v1/services/web/rollout")).json("confirm"), (409, "conflict")),
+        (http.post(format!("{url}/v1/services/web/rollout")).json("promote"), (409, "conflict")),
     ];
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     for (request, expected) in requests {

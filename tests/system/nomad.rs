@@ -140,7 +140,7 @@ cluster("shop")
 image = container("app:1")
 migrate = job("migrate", run = image, env = {"STATE": var("schema", default = "1")})
 service("web", run = image, replicas = 3, after = [migrate], env = {"STATE": var("web", default = "1")},
-    memory = var("memory", default = "64MiB"), update = canary(confirm = True))
+    memory = var("memory", default = "64MiB"), update = canary(manual_promotion = True))
 if var("agent", default = True):
     service("agent", run = image, daemon = True)
 "#;

@@ -56,7 +56,7 @@ service("web",
 "#;
 
 const SURGING: &str = r#"rolling(max_unavailable = 0, max_surge = 1, healthy_for = "500ms", deadline = "15s")"#;
-const CANARY: &str = r#"canary(count = 1, confirm = True, healthy_for = "500ms", deadline = "15s")"#;
+const CANARY: &str = r#"canary(count = 1, manual_promotion = True, healthy_for = "500ms", deadline = "15s")"#;
 const BLUE_GREEN: &str = r#"blue_green(keep = "1s", healthy_for = "500ms", deadline = "15s")"#;
 
 /// Writes the same declaration with fifty replicas on ten nodes, and with longer timeouts for small machines.

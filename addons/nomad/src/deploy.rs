@@ -285,7 +285,7 @@ pub(crate) async fn steer(
                 )
                 .await?;
         }
-        RolloutRequest::Confirm => {
+        RolloutRequest::Promote => {
             let found = deployment(&nomad, &job).await?.filter(|own| own["Status"] == "running");
             let found = found.ok_or_else(|| CommandError::new(format!("{service} waits for no confirmation")))?;
             let deployment: String =

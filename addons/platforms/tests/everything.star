@@ -24,7 +24,7 @@ service("web",
     health = http("/up", port = "http", headers = {"Host": "example.com"}),
     liveness = tcp("http"),
     metrics = http("/metrics", port = "http"),
-    update = canary(percent = 25, confirm = True, max_unavailable = 0, max_surge = 2),
+    update = canary(percent = 25, manual_promotion = True, max_unavailable = 0, max_surge = 2),
 )
 service("db",
     run = container(image, mounts = {"/var/lib/db": "data"}, isolation = "vm"),

@@ -246,7 +246,7 @@ impl Client {
         let all = [
             RolloutAction::Pause,
             RolloutAction::Resume,
-            RolloutAction::Confirm,
+            RolloutAction::Promote,
             RolloutAction::Undo,
             RolloutAction::Retry,
             RolloutAction::Restart,

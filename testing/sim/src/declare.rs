@@ -97,7 +97,7 @@ impl SpecVariant {
         services[0].1.update.max_surge = 1;
         let hold = Wait::Hold(Millis::new(400));
         services[1].1.update.kind = Strategy::BlueGreen { wait: hold, keep: Millis::new(600) };
-        let wait = if self.confirms { Wait::Confirm } else { hold };
+        let wait = if self.confirms { Wait::Promotion } else { hold };
         services[4].1.update.kind = Strategy::Canary { share: Share::Count(1), wait };
         services[4].1.after = vec![Dependency::Service(name("store"))];
         services[0].1.rules.spread = vec![Spread { max: Some(1), ..Spread::over("node") }];

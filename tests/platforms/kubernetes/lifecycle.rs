@@ -25,7 +25,7 @@ system("ruled", require = {"tier": "any"} if step >= 1 else {})
 if step == 0:
     system("removed")
 system("faulty", "broken" if step == 2 else "fine", replicas = 2, update = rolling(deadline = "8s" if step == 2 else "1m"))
-system("canary", "new" if step >= 3 else "old", replicas = 3, update = canary(confirm = True))
+system("canary", "new" if step >= 3 else "old", replicas = 3, update = canary(manual_promotion = True))
 "#;
 
 const RUN: &str = "#!/bin/sh\ntest \"$STATE\" != broken && exec sleep 100000\n";

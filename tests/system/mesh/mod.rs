@@ -26,7 +26,7 @@ for name in ["web", "other"]:
 def backend(name, says, **more):
     service(name, run = exec(["python3", {backend:?}, says]), health = tcp("http"), require = {{"side": "serves"}}, tolerate = ["data"], **more)
 backend("api", var("says", default = "api"), replicas = 3, ports = {{"http": dynamic()}},
-    update = canary(traffic = 5, confirm = True, healthy_for = "0s"))
+    update = canary(traffic = 5, manual_promotion = True, healthy_for = "0s"))
 backend("db", "db", ports = {{"http": 7432}}, volumes = {{"data": volume()}})
 {more}
 "#

@@ -111,7 +111,7 @@ fn a_canary_that_waits_for_a_person_goes_on_with_confirm() {
     let mut anna = Pusher::new(&environment, "anna");
     let cluster = anna.start_dev(&environment, &["--servers", "1"]);
     let canary =
-        |version| declaring(version).replace("update = rolling(", "replicas = 2, update = canary(confirm = True, ");
+        |version| declaring(version).replace("update = rolling(", "replicas = 2, update = canary(manual_promotion = True, ");
     for (version, options, expected) in
         [("a", "", "is as declared"), ("b", "-o confirm", "confirmed the canary"), ("c", "", "rollout promote")]
     {

@@ -2,7 +2,7 @@
 
 mod builds;
 mod deploys;
-mod follow;
+mod gitops;
 mod hostile;
 mod lost_packs;
 mod teams;

@@ -265,7 +265,7 @@ pub(crate) async fn steer(
         RolloutRequest::Retry => {
             (rollout.change(&api, |record, now| record.retry(now)).await?, "has neither failed nor been rolled back")
         }
-        RolloutRequest::Confirm => {
+        RolloutRequest::Promote => {
             let confirm = |record: &mut crate::manifests::rollout::Record, _| {
                 record.is_confirmed = record.phase == Phase::Holding;
                 record.is_confirmed

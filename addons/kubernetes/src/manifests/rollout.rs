@@ -378,7 +378,7 @@ impl Record {
     pub fn needs_confirmation(&self) -> bool {
         let asks = matches!(
             self.policy.update.kind,
-            Strategy::Canary { wait: Wait::Confirm, .. } | Strategy::BlueGreen { wait: Wait::Confirm, .. }
+            Strategy::Canary { wait: Wait::Promotion, .. } | Strategy::BlueGreen { wait: Wait::Promotion, .. }
         );
         asks && self.phase == Phase::Holding && !self.is_confirmed
     }

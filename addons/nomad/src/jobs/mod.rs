@@ -211,7 +211,7 @@ impl JobWriter<'_> {
             progress_deadline: healthy_deadline + 1_000_000_000,
             canary,
             auto_revert: update.rollback,
-            auto_promote: canary > 0 && wait != Some(Wait::Confirm),
+            auto_promote: canary > 0 && wait != Some(Wait::Promotion),
         });
         "service"
     }

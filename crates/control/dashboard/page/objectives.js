@@ -22,11 +22,11 @@ export function objectiveTable(services) {
   return table("Objectives", ["Objective", "~Goal", "~Good", "Budget left", "~Burn rate", "Alert"], rows);
 }
 
-function kpiTable(services) {
+function sloTable(services) {
   const worst = services.toSorted((one, other) => (one.availability ?? 1) - (other.availability ?? 1) || (other.errors ?? 0) - (one.errors ?? 0));
-  const rows = worst.slice(0, ROWS).map((kpis) => [
-    serviceLink(kpis.service), known(kpis.availability, format.percent), known(kpis.requests, format.whole), known(kpis.errors, format.percent),
-    known(kpis.in_time, format.percent), known(kpis.start_seconds, format.seconds), known(kpis.jitter_seconds, format.seconds),
+  const rows = worst.slice(0, ROWS).map((slos) => [
+    serviceLink(slos.service), known(slos.availability, format.percent), known(slos.requests, format.whole), known(slos.errors, format.percent),
+    known(slos.in_time, format.percent), known(slos.start_seconds, format.seconds), known(slos.jitter_seconds, format.seconds),
   ]);
   return table("Indicators", ["Service", "Available", "~Requests", "Errors", "~In time", "~Start", "~Jitter"], rows);
 }
@@ -35,11 +35,11 @@ export function objectivesPage(signal) {
   const body = h("div.stack", h("p.soft", "Computing …"));
   const none = () => h("p", "None is declared. ", h("code", 'slo("checkout", service = "web", objective = 99.9)'), " in the file declares one.");
   repeat(signal, 30_000, async () => {
-    const { services } = await call("kpis", { signal });
+    const { services } = await call("slos", { signal });
     fill(body,
       card("Error budgets", null, services.some((service) => service.objectives.length) ? objectiveTable(services) : none()),
       services.filter(({ problem }) => problem).slice(0, 10).map(({ problem }) => h("p.warn", problem)),
-      card("The last 24 hours", null, kpiTable(services)));
+      card("The last 24 hours", null, sloTable(services)));
   }, (error) => fill(body, h("p.bad", error.message)));
   return [h("h1", "Objectives"), body];
 }

@@ -39,7 +39,7 @@ function steps({ phase }, update) {
 function actions({ rollout }, back) {
   const isRolling = rollout?.state === "progressing";
   return [
-    isRolling && rollout.phase === "held" && ["confirm", "Confirm"],
+    isRolling && rollout.phase === "held" && ["promote", "Promote"],
     isRolling && (rollout.paused ? ["resume", "Resume"] : ["pause", "Pause"]),
     back && ["undo", "Undo this upgrade"],
     ["failed", "rolled-back"].includes(rollout?.state) && ["retry", "Try the upgrade again"],

@@ -13,14 +13,14 @@ import { rollout } from "./rollout.js";
 /** The most replicas that are listed. Those that are not healthy come first. */
 const REPLICAS = 50;
 
-function kpiTiles(kpis) {
+function sloTiles(slos) {
   const known = (value, write) => (value == null ? "–" : write(value));
   return tiles([
-    ["Availability", known(kpis.availability, format.percent), "in 24 hours"],
-    kpis.requests != null && ["Failed requests", known(kpis.errors, format.percent), `of ${format.whole(kpis.requests)} in 24 hours`],
-    kpis.deadline && ["Answers in time", known(kpis.in_time, format.percent), `within ${kpis.deadline}`],
-    ["Time to start", known(kpis.start_seconds, format.seconds), kpis.starts ? `at most ${format.seconds(kpis.slowest_start_seconds)}` : "no start"],
-    ["Network jitter", known(kpis.jitter_seconds, format.seconds), "of its nodes"],
+    ["Availability", known(slos.availability, format.percent), "in 24 hours"],
+    slos.requests != null && ["Failed requests", known(slos.errors, format.percent), `of ${format.whole(slos.requests)} in 24 hours`],
+    slos.deadline && ["Answers in time", known(slos.in_time, format.percent), `within ${slos.deadline}`],
+    ["Time to start", known(slos.start_seconds, format.seconds), slos.starts ? `at most ${format.seconds(slos.slowest_start_seconds)}` : "no start"],
+    ["Network jitter", known(slos.jitter_seconds, format.seconds), "of its nodes"],
   ]);
 }
 
@@ -67,10 +67,10 @@ export function servicePage(signal, name) {
   });
   repeat(signal, 5000, async () => {
     if (live.isKnown && !live.services.has(name)) return;
-    const [kpis] = (await call(`kpis?service=${name}`, { signal })).services;
-    ({ problem } = kpis);
-    fill(figures, kpiTiles(kpis));
-    fill(objectives, kpis.objectives.length > 0 && card("Objectives", null, objectiveTable([kpis])));
+    const [slos] = (await call(`slos?service=${name}`, { signal })).services;
+    ({ problem } = slos);
+    fill(figures, sloTiles(slos));
+    fill(objectives, slos.objectives.length > 0 && card("Objectives", null, objectiveTable([slos])));
     showHead();
   });
   watch(signal, () => {

@@ -21,7 +21,7 @@ writeFileSync("icefield.star", `cluster("c")
 node("n1", cpu = 2, memory = "1GiB")
 pool("far", count = 300, cpu = 1, memory = "1GiB", labels = {"zone": "b"})
 service("web", run = exec(["sh", "-c", "echo '${SCRIPT}'; exec sleep 999"]), env = {"A": "${SCRIPT}" + var("v", default = "")},
-    require = {"node": "n1"}, update = canary(count = 1, confirm = True), replicas = 2, cpu = "100m")
+    require = {"node": "n1"}, update = canary(count = 1, manual_promotion = True), replicas = 2, cpu = "100m")
 `);
 await icefield("apply", "--yes");
 await icefield("events", "add", SCRIPT);
@@ -60,15 +60,15 @@ await page.goto(`${server}/#/service/web`);
 await sees(card(page, "Log"), SCRIPT);
 await sees(card(page, "Version and rollout"), SCRIPT);
 await page.locator("[aria-current=step]", { hasText: "Hold" }).waitFor();
-assert.equal(await page.getByRole("button", { name: /Confirm|Undo|Pause/ }).count() + await page.getByRole("link", { name: "Plan" }).count(), 0);
+assert.equal(await page.getByRole("button", { name: /Promote|Undo|Pause/ }).count() + await page.getByRole("link", { name: "Plan" }).count(), 0);
 assert.ok(await page.evaluate((markup) => { try { document.body.innerHTML = markup; } catch { return true; } }, SCRIPT), "the policy forbids markup");
 page.problems.length = 0;
 await icefield("auth", "token", "revoke", "vera");
 await page.getByRole("heading", { name: "Log in" }).waitFor();
 
 await logInAs("anna");
-await page.getByRole("button", { name: "Confirm" }).waitFor();
-await page.getByRole("button", { name: "Confirm" }).click();
+await page.getByRole("button", { name: "Promote" }).waitFor();
+await page.getByRole("button", { name: "Promote" }).click();
 await card(page, "Version and rollout").locator(".pill:visible", { hasText: "done" }).waitFor();
 await page.getByRole("link", { name: "Activity" }).click();
 await sees(card(page, "Who did what"), "user sso-anna-");

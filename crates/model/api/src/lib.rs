@@ -37,7 +37,7 @@ pub use auth::user_token::{
 pub use auth::validity::Validity;
 pub use delivery::closure_manifest::{ClosureManifest, ClosureProgress, ManifestPath};
 pub use delivery::closure_peers::{ClosurePeer, ClosurePeers};
-pub use delivery::follow::{
+pub use delivery::gitops::{
     Follow, FollowOutcome, FollowReport, FollowRequest, FollowStatus, Follows, RoundResponse, RoundStep,
 };
 pub use delivery::package::{FilePart, PackageProgress};

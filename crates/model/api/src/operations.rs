@@ -148,7 +148,7 @@ operations! {
     GetEndpoints() -> ServiceEndpoints =
         get("endpoints", "/v1/services/{service}/endpoints", Known, Read).query(WATCH);
     /// Returns the endpoints of all services, or the changes since a given index.
-    GetAllEndpoints() -> EndpointChanges = get("endpoints-of-all", "/v1/endpoints", Known, NodeConfig).query(&[
+    GetAllEndpoints() -> EndpointChanges = get("all-endpoints", "/v1/endpoints", Known, NodeConfig).query(&[
         (
             "after",
             "The last known index: waits for newer changes, and returns only those. Returns everything without it.",
@@ -168,7 +168,7 @@ operations! {
         STALE,
     ]);
     /// Lists the nodes that still have logs of a service's replicas which no longer run there.
-    ListEndedLogs() -> ArchivedLogs = get("ended-logs", "/v1/services/{service}/logs", Viewer, Read);
+    ListEndedLogs() -> ArchivedLogs = get("archived-logs", "/v1/services/{service}/logs", Viewer, Read);
 
     /// Opens a session with a running replica, which shows its secrets. The body's first line is JSON; see docs/debugging.md.
     OpenSession(SessionRequest) -> Text =
@@ -238,7 +238,7 @@ operations! {
     /// Returns the trusted CAs, and the servers.
     GetTrust() -> TrustResponse = get("trust", "/v1/trust", Anyone, Read).query(READ);
     /// Issues a machine's first certificate, for a join token.
-    Enrol(EnrollRequest) -> EnrollResponse = post("enrol", "/v1/join", Anyone, Write);
+    Enrol(EnrollRequest) -> EnrollResponse = post("enroll", "/v1/join", Anyone, Write);
     /// Issues a machine's next certificate.
     RenewCertificate(RenewRequest) -> RenewResponse = post("renew", "/v1/renew", Machine, Write);
     /// Returns the certificate authorities, and the progress of a rotation.
@@ -332,11 +332,11 @@ operations! {
     /// Returns the secret of the git endpoints' host key, and creates it if there is none.
     GetHostKeySeed() -> HostKeySeed = post("git-host-key", "/v1/git/host-key", Server, Write).changes_nothing();
     /// Lists the branches that the cluster follows.
-    ListFollows() -> Follows = get("follows", "/v1/follows", Known, Read);
+    ListFollows() -> Follows = get("gitops", "/v1/gitops", Known, Read);
     /// Begins, changes or ends the following of a branch.
-    SetFollow(FollowRequest) -> Follows = post("follow", "/v1/follows", Deployer, Write);
+    SetFollow(FollowRequest) -> Follows = post("gitops-set", "/v1/gitops", Deployer, Write);
     /// Begins or ends a round of a followed branch, or makes one due.
-    StepRound(RoundStep) -> RoundResponse = post("follow-round", "/v1/follows/rounds", Server, Write).changes_nothing();
+    StepRound(RoundStep) -> RoundResponse = post("gitops-sync", "/v1/gitops/sync", Server, Write).changes_nothing();
 
     /// Returns the metrics of this server as OpenMetrics. The leader adds those of the whole cluster.
     GetMetrics() -> Text = get("metrics", "/metrics", ViewerOfAll, Read).local().works_for(30);
@@ -360,7 +360,7 @@ operations! {
         ("points", "The most points; 240 by default, at most 3000."),
     ]);
     /// Returns the key performance indicators and the objectives of services.
-    GetKpis() -> Kpis = get("kpis", "/v1/kpis", Viewer, Compute).works_for(60).query(&[
+    GetKpis() -> Kpis = get("slos", "/v1/slos", Viewer, Compute).works_for(60).query(&[
         ("service", "Only this service."),
         ("since", "The length of the time until now, such as `7d`; 24 hours by default."),
     ]);

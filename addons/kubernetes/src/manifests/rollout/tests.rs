@@ -171,7 +171,7 @@ fn pods_on_trial_that_never_end_hold_up_nothing_for_ever() {
 
 #[test]
 fn a_confirmation_is_waited_for() {
-    let mut cluster = ModelCluster::running(Strategy::Canary { share: Share::Count(1), wait: Wait::Confirm });
+    let mut cluster = ModelCluster::running(Strategy::Canary { share: Share::Count(1), wait: Wait::Promotion });
     cluster.apply("second");
     cluster.settle(|_| {});
     assert!(cluster.record.needs_confirmation());
@@ -182,7 +182,7 @@ fn a_confirmation_is_waited_for() {
 
 #[test]
 fn switching_off_ends_a_trial_and_proves_no_revision() {
-    let kind = Strategy::Canary { share: Share::Count(1), wait: Wait::Confirm };
+    let kind = Strategy::Canary { share: Share::Count(1), wait: Wait::Promotion };
     let mut cluster = ModelCluster::running(kind);
     cluster.apply("second");
     cluster.settle(|_| {});

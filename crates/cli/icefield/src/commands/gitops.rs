@@ -81,7 +81,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &FollowBranchArgs) -> Result
             return match (arguments.json.json, found.follows.is_empty()) {
                 (true, _) => output::json(&found),
                 (false, true) => output::line("No branch is followed; `icefield gitops URL` begins with one."),
-                (false, false) => output::print(&render::follows(&found.follows)),
+                (false, false) => output::print(&render::gitops_sources(&found.follows)),
             }
             .map(|()| 0);
         };
@@ -133,7 +133,7 @@ async fn first_round(client: &Client, stack: Option<&StackName>) -> Result<u8, C
         let status = follows.into_iter().find(|status| status.stack.as_ref() == stack);
         let status = status.ok_or_else(|| CommandError::new("somebody has ended it meanwhile"))?;
         if let Some(outcome) = status.report.as_ref().map(|report| report.outcome) {
-            output::print(&render::follows(&[status]))?;
+            output::print(&render::gitops_sources(&[status]))?;
             return Ok(if matches!(outcome, FollowOutcome::Failed | FollowOutcome::Unreachable) { FAILED } else { 0 });
         }
         if status.turn.is_none() && start.elapsed() > CLAIMED {

@@ -98,7 +98,7 @@ impl RolloutArgs {
             RolloutCommand::History { .. } => return Ok(None),
             RolloutCommand::Undo { of, to: None, follow } => (of, Some(RolloutRequest::Undo), follow.limit()),
             RolloutCommand::Retry { of, follow } => (of, Some(RolloutRequest::Retry), follow.limit()),
-            RolloutCommand::Promote(of) => (of, Some(RolloutRequest::Confirm), Some(CONFIRM_TIMEOUT)),
+            RolloutCommand::Promote(of) => (of, Some(RolloutRequest::Promote), Some(CONFIRM_TIMEOUT)),
             RolloutCommand::Undo { of, .. } | RolloutCommand::Pause(of) | RolloutCommand::Resume(of) => {
                 (of, None, None)
             }
@@ -127,7 +127,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &RolloutArgs) -> Result<u8, 
         RolloutCommand::Retry { of, follow } => (of, RolloutAction::Retry, None, Some(*follow)),
         RolloutCommand::Pause(of) => (of, RolloutAction::Pause, None, None),
         RolloutCommand::Resume(of) => (of, RolloutAction::Resume, None, None),
-        RolloutCommand::Promote(of) => (of, RolloutAction::Confirm, None, None),
+        RolloutCommand::Promote(of) => (of, RolloutAction::Promote, None, None),
     };
     let client = connect::require(cluster)?;
     connect::runtime()?.block_on(async {
@@ -302,7 +302,7 @@ fn sentence(action: RolloutAction, service: &RolloutTarget, rollout: &RolloutSta
             format!("the rollout of {service} is paused; `icefield rollout resume {service}` has it go on")
         }
         RolloutAction::Resume => format!("the rollout of {service} goes on"),
-        RolloutAction::Confirm => format!("the rollout of {service} is confirmed and goes on"),
+        RolloutAction::Promote => format!("the rollout of {service} is confirmed and goes on"),
         RolloutAction::Retry => {
             format!("{service} is tried again; `icefield rollout status {service}` shows how far it is")
         }

@@ -181,7 +181,7 @@ pub enum RolloutRequest {
     /// Try a failed rollout again.
     Retry,
     /// Continue a rollout that waits for confirmation.
-    Confirm,
+    Promote,
 }
 
 /// Returns the error for something that works only on Icefield's own cluster.

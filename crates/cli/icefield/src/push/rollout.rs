@@ -167,7 +167,7 @@ impl Pipeline<'_> {
         let mut has_confirmed = false;
         for service in &status.services {
             // The others refuse it.
-            if self.client.rollout(&service.name, RolloutAction::Confirm).await.is_ok() {
+            if self.client.rollout(&service.name, RolloutAction::Promote).await.is_ok() {
                 (self.say)(&format!("confirmed the canary of {}", service.name));
                 has_confirmed = true;
             }

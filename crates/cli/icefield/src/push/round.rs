@@ -151,13 +151,13 @@ impl Round<'_> {
         recommended: Vec<Edit>,
     ) -> Result<(), CommandError> {
         let pipeline = self.pipeline;
-        let follow = self.follow;
+        let config = self.follow;
         let directory = pipeline.session.new_path("source");
         remote.git.check_out(&commit, &directory)?;
-        let source = (directory.as_path(), follow.directory.as_str());
-        let variables = &follow.variables;
+        let source = (directory.as_path(), config.directory.as_str());
+        let variables = &config.variables;
         let mut spec = pipeline
-            .build(&Commit { stack: self.stack, branch: &follow.branch, source, variables }, false)?;
+            .build(&Commit { stack: self.stack, branch: &config.branch, source, variables }, false)?;
         let stack = self.stack.cloned().map(Stack::new);
         let stack =
             stack.map(|new| Stack { commit: Some(commit.clone()), variables: variables.clone(), ..new });
@@ -174,13 +174,13 @@ impl Round<'_> {
         // An apply ends a scale if the file has another number than before.
         plan.scaled.retain(|scaled| scaled.file == scaled.scale.declared);
         let mut details = drift(&plan, is_new);
-        let outcome = match (details.is_empty(), follow.heal) {
+        let outcome = match (details.is_empty(), config.heal) {
             (true, _) => FollowOutcome::InSync,
             (false, true) => FollowOutcome::Healed,
             (false, false) => FollowOutcome::Drifted,
         };
         for scaled in &plan.scaled {
-            if follow.heal {
+            if config.heal {
                 pipeline.session.wait(
                     pipeline.client.scale(&scaled.service, &ScaleRequest { replicas: None, allow_unplaced: true }),
                 )?;

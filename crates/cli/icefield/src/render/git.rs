@@ -37,7 +37,7 @@ pub(crate) fn repositories(repositories: &BTreeMap<RepositoryName, Repository>) 
 }
 
 /// Returns a line for each followed branch, and below them what is wrong with each.
-pub(crate) fn follows(follows: &[FollowStatus]) -> String {
+pub(crate) fn gitops_sources(follows: &[FollowStatus]) -> String {
     let mut table = Table::new(["STACK", "FOLLOWS", "BRANCH", "IN FORCE", "STATE", "CHECKED"]);
     let mut details = String::new();
     for FollowStatus { stack, follow, report, .. } in follows {

@@ -47,7 +47,7 @@ pub(crate) use drain::{drain, drain_left};
 pub(crate) use event::{event, history, is_of_day, time};
 pub use explanation::explanation;
 pub(crate) use generation_diff::{generation_diff, version_changes};
-pub(crate) use git::{stacks, follows, repositories};
+pub(crate) use git::{stacks, gitops_sources, repositories};
 pub(crate) use hardening::hardening;
 pub(crate) use jobs::{job_runs, jobs};
 pub(crate) use kpi::kpis;

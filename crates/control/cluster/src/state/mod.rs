@@ -172,7 +172,7 @@ pub struct State {
     pub repositories: BTreeMap<RepositoryName, Arc<Repository>>,
     /// The branches that declarations follow.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub follows: Vec<FollowStatus>,
+    pub gitops_sources: Vec<FollowStatus>,
     /// The last events, newest last.
     pub events: VecDeque<EventRecord>,
     /// The events of successful scheduled runs of jobs.

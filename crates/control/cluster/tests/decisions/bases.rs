@@ -252,19 +252,19 @@ fn agents_that_activate_no_systems_are_passed_over() {
 #[test]
 fn a_person_steers_it() {
     let mut world = settled(4, "v1");
-    let kind = Strategy::Canary { share: Share::Count(1), wait: Wait::Confirm };
+    let kind = Strategy::Canary { share: Share::Count(1), wait: Wait::Promotion };
     world.apply(&fleet(4, "v2", Update { kind, ..update() }));
     let steer = |world: &mut World, action| {
         let step = BaseStep::Steer { action };
         world.propose(Command::Base { at: world.time(), base: name("std"), to: None, seen: None, step })
     };
-    assert!(matches!(steer(&mut world, RolloutAction::Confirm), Applied::Rejected(_)));
+    assert!(matches!(steer(&mut world, RolloutAction::Promote), Applied::Rejected(_)));
     world.until(30_000, |world| world.state.bases["std"].rollout.phase == RolloutPhase::Held);
     world.run(30_000);
     assert_eq!(running(&world).len(), 2, "it waits for someone");
     assert!(world.status().bases[0].rollout.message.contains("icefield rollout promote base/std"));
     steer(&mut world, RolloutAction::Pause);
-    steer(&mut world, RolloutAction::Confirm);
+    steer(&mut world, RolloutAction::Promote);
     world.run(10_000);
     assert_eq!(running(&world).len(), 2);
     steer(&mut world, RolloutAction::Resume);

@@ -78,46 +78,46 @@ fn what_an_undone_rollout_left_serving_goes_before_green_comes() {
 
 #[test]
 fn green_waits_for_a_person() {
-    let mut world = World::settled(&blue_green("v1", Wait::Confirm, 0));
-    world.apply(&blue_green("v2", Wait::Confirm, 0));
+    let mut world = World::settled(&blue_green("v1", Wait::Promotion, 0));
+    world.apply(&blue_green("v2", Wait::Promotion, 0));
     world.until(20_000, |world| world.phase() == RolloutPhase::Held);
     world.run(60_000);
     assert_eq!((world.known_revisions(), world.placed()), (only("v1"), 8));
-    world.steer(RolloutAction::Confirm);
+    world.steer(RolloutAction::Promote);
     world.until(10_000, World::is_settled);
     assert_eq!(world.revisions(), only("v2"));
 }
 
 #[test]
 fn another_version_takes_the_place_of_green() {
-    let mut world = World::settled(&blue_green("v1", Wait::Confirm, 0));
+    let mut world = World::settled(&blue_green("v1", Wait::Promotion, 0));
     world.reset_counts();
-    world.apply(&blue_green("v2", Wait::Confirm, 0));
+    world.apply(&blue_green("v2", Wait::Promotion, 0));
     world.until(20_000, |world| world.phase() == RolloutPhase::Held);
     world.apply(&blue_green("v3", AT_ONCE, 0));
     world.until(60_000, World::is_settled);
     assert_eq!((world.revisions(), world.fewest_known), (only("v3"), 4));
     assert!(world.most_placed <= 8);
-    world.apply(&blue_green("v4", Wait::Confirm, 0));
+    world.apply(&blue_green("v4", Wait::Promotion, 0));
     world.run(2_000);
-    world.apply(&blue_green("v3", Wait::Confirm, 0));
+    world.apply(&blue_green("v3", Wait::Promotion, 0));
     world.until(5_000, World::is_settled);
     assert_eq!((world.rollout(), world.revisions()), (RolloutState::Done, only("v3")));
 }
 
 #[test]
 fn the_number_may_change_beside_green() {
-    let mut world = World::settled(&blue_green("v1", Wait::Confirm, 0));
-    world.apply(&blue_green("v2", Wait::Confirm, 0));
+    let mut world = World::settled(&blue_green("v1", Wait::Promotion, 0));
+    world.apply(&blue_green("v2", Wait::Promotion, 0));
     world.until(20_000, |world| world.phase() == RolloutPhase::Held);
     for (replicas, placed) in [(6, 12), (2, 4)] {
-        let mut scaled = blue_green("v2", Wait::Confirm, 0);
+        let mut scaled = blue_green("v2", Wait::Promotion, 0);
         scaled.services.get_mut("web").unwrap().replicas = replicas;
         world.apply(&scaled);
         world.until(20_000, |world| world.placed() == placed && world.known() == replicas as usize);
         world.run(5_000);
     }
-    world.steer(RolloutAction::Confirm);
+    world.steer(RolloutAction::Promote);
     world.until(20_000, World::is_settled);
     assert_eq!((world.placed(), world.revisions()), (2, only("v2")));
 }

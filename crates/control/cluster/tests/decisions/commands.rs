@@ -60,8 +60,8 @@ fn command() -> impl Strategy<Value = Command> {
     let services = (0..4_usize, 0..5_u32, 0..4_usize, 0..5_u32);
     let kind = prop::sample::select(vec![
         icefield_spec::Strategy::Rolling,
-        icefield_spec::Strategy::Canary { share: Share::Count(1), wait: Wait::Confirm },
-        icefield_spec::Strategy::BlueGreen { wait: Wait::Confirm, keep: Millis::new(5) },
+        icefield_spec::Strategy::Canary { share: Share::Count(1), wait: Wait::Promotion },
+        icefield_spec::Strategy::BlueGreen { wait: Wait::Promotion, keep: Millis::new(5) },
     ]);
     let expect = prop::option::weighted(0.3, (prop::option::of(revision()), prop::option::of(0..3_u64)));
     let apply = (1..=4_u32, services, expect, kind).prop_map(
@@ -112,7 +112,7 @@ fn command() -> impl Strategy<Value = Command> {
     let actions = [
         RolloutAction::Pause,
         RolloutAction::Resume,
-        RolloutAction::Confirm,
+        RolloutAction::Promote,
         RolloutAction::Undo,
         RolloutAction::Restart,
         RolloutAction::RestartReplica(ReplicaIndex::new(1)),

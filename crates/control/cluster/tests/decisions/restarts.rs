@@ -31,7 +31,7 @@ fn no_more_are_down_than_an_update_may_take() {
         (web(3, "v1", 4), 3, 4),
         (canary("v1", Share::Percent(50), wait), 3, 4),
         (surging("v1", 1), 4, 5),
-        (blue_green("v1", Wait::Confirm, 1_000), 4, 5),
+        (blue_green("v1", Wait::Promotion, 1_000), 4, 5),
     ];
     for (declared, fewest, most) in cases {
         let world = restarted(&declared, |_| {});

@@ -88,9 +88,9 @@ fn canaries_are_held_and_then_the_rest_follows() {
 
 #[test]
 fn canaries_that_wait_for_a_person_wait_as_long_as_it_takes() {
-    let mut world = World::settled(&canary("v1", Share::Count(1), Wait::Confirm));
-    assert!(matches!(world.steer(RolloutAction::Confirm), Applied::Rejected(_)));
-    world.apply(&canary("v2", Share::Count(1), Wait::Confirm));
+    let mut world = World::settled(&canary("v1", Share::Count(1), Wait::Promotion));
+    assert!(matches!(world.steer(RolloutAction::Promote), Applied::Rejected(_)));
+    world.apply(&canary("v2", Share::Count(1), Wait::Promotion));
     world.until(20_000, |world| world.phase() == RolloutPhase::Held);
     world.run(100_000);
     assert_eq!(world.known_revisions().len(), 2);
@@ -101,7 +101,7 @@ fn canaries_that_wait_for_a_person_wait_as_long_as_it_takes() {
     world.run(30_000);
     let placed = world.state.placed.placement().service("web");
     assert_eq!(placed.filter(|(_, assignment)| only("v2").contains(&assignment.revision)).count(), 1);
-    assert!(matches!(world.steer(RolloutAction::Confirm), Applied::Done(_)));
+    assert!(matches!(world.steer(RolloutAction::Promote), Applied::Done(_)));
     world.until(60_000, |world| world.rollout() == RolloutState::Done);
     assert_eq!(world.revisions(), only("v2"));
 }
@@ -109,9 +109,9 @@ fn canaries_that_wait_for_a_person_wait_as_long_as_it_takes() {
 #[test]
 fn a_canary_that_fails_takes_nothing_along() {
     for bad in ["v2-crash", "v2-never"] {
-        let mut world = World::settled(&canary("v1", Share::Count(1), Wait::Confirm));
+        let mut world = World::settled(&canary("v1", Share::Count(1), Wait::Promotion));
         world.reset_counts();
-        world.apply(&canary(bad, Share::Count(1), Wait::Confirm));
+        world.apply(&canary(bad, Share::Count(1), Wait::Promotion));
         world.until(20_000, World::is_rolled_back);
         assert_eq!((world.fewest_known, world.revisions()), (3, only("v1")));
     }
@@ -119,8 +119,8 @@ fn a_canary_that_fails_takes_nothing_along() {
 
 #[test]
 fn a_canary_that_fails_while_it_is_held_goes_back() {
-    let mut world = World::settled(&canary("v1", Share::Count(1), Wait::Confirm));
-    world.apply(&canary("v2", Share::Count(1), Wait::Confirm));
+    let mut world = World::settled(&canary("v1", Share::Count(1), Wait::Promotion));
+    world.apply(&canary("v2", Share::Count(1), Wait::Promotion));
     world.until(20_000, |world| world.phase() == RolloutPhase::Held);
     world.run(50_000);
     for _ in 0..4 {
@@ -139,8 +139,8 @@ fn the_way_may_change_in_the_middle() {
         surging("v2", 1),
         canary("v2", Share::Count(2), AT_ONCE),
         blue_green("v2", AT_ONCE, 500),
-        canary("v2", Share::Count(1), Wait::Confirm),
-        blue_green("v2", Wait::Confirm, 0),
+        canary("v2", Share::Count(1), Wait::Promotion),
+        blue_green("v2", Wait::Promotion, 0),
     ];
     for first in &ways {
         for second in &ways[..3] {
@@ -232,7 +232,7 @@ fn the_history_tells_what_became_of_each() {
 fn a_change_that_needs_no_restart_causes_none() {
     let mut world = World::settled(&surging("v1", 1));
     let started: Vec<_> = world.agents.values().map(|agent| agent.number).collect();
-    let mut changed = blue_green("v1", Wait::Confirm, 9_000);
+    let mut changed = blue_green("v1", Wait::Promotion, 9_000);
     changed.services.get_mut("web").unwrap().rules.prefer.push(icefield_spec::Prefer {
         label: "zone".into(),
         value: "a".into(),
@@ -270,7 +270,7 @@ fn zones(world: &World, version: &str) -> [usize; 3] {
 #[test]
 fn the_new_version_is_spread_by_itself() {
     // Three canaries are spread over the three zones, although the first three replicas by number may not be.
-    let canary = Strategy::Canary { share: Share::Count(3), wait: Wait::Confirm };
+    let canary = Strategy::Canary { share: Share::Count(3), wait: Wait::Promotion };
     let mut world = World::settled(&zoned("v1", canary, 1));
     assert_eq!(zones(&world, "v1"), [2, 2, 2]);
     world.apply(&zoned("v2", canary, 1));

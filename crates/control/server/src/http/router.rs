@@ -115,7 +115,7 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(ChangeRepository, git::change),
         route(IdentifyGitUser, git::identify),
         route(GetHostKeySeed, git::host_key),
-        route(ListFollows, git::follows),
+        route(ListFollows, git::sources),
         route(SetFollow, git::set_follow),
         route(StepRound, git::step_round),
         route(GetMetrics, metrics::of_server),

@@ -2,6 +2,6 @@
 
 pub(crate) mod closure_manifest;
 pub(crate) mod closure_peers;
-pub(crate) mod follow;
+pub(crate) mod gitops;
 pub(crate) mod package;
 pub(crate) mod repository;

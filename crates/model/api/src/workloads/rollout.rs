@@ -29,8 +29,8 @@ pub enum RolloutAction {
     Pause,
     /// Resume a paused rollout.
     Resume,
-    /// Confirm the first replicas, so that the rollout goes on with the rest.
-    Confirm,
+    /// Promote the first replicas, so that the rollout goes on with the rest.
+    Promote,
     /// Go back to the last good revision. If the rollout is done, this is the good revision before the current one.
     Undo,
     /// Try the declared revision again after it failed or was undone.

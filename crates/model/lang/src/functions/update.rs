@@ -33,8 +33,8 @@ const DEADLINE: ParameterDoc = optional(
 );
 const ROLLBACK: ParameterDoc =
     optional("rollback", "True", "True", "True if a failed update returns to the last good revision.");
-const CONFIRM: ParameterDoc =
-    optional("confirm", "True", "False", "Wait for `icefield rollout promote` instead of for a time.");
+const MANUAL_PROMOTION: ParameterDoc =
+    optional("manual_promotion", "True", "False", "Wait for `icefield rollout promote` instead of for a time.");
 
 pub(crate) static ROLLING: Function = Function {
     doc: FunctionDoc {
@@ -71,7 +71,7 @@ pub(crate) static CANARY: Function = Function {
                 "None",
                 "The percentage of requests that gateways and the mesh send to them; by default as many as to any replica.",
             ),
-            CONFIRM,
+            MANUAL_PROMOTION,
             MAX_UNAVAILABLE,
             MAX_SURGE,
             HEALTHY_FOR,
@@ -106,7 +106,7 @@ pub(crate) static BLUE_GREEN: Function = Function {
                 "\"0s\"",
                 "The time that the new ones must stay healthy before the switch.",
             ),
-            CONFIRM,
+            MANUAL_PROMOTION,
             optional(
                 "keep",
                 "\"5m\"",
@@ -117,7 +117,7 @@ pub(crate) static BLUE_GREEN: Function = Function {
             DEADLINE,
             ROLLBACK,
         ],
-        example: "update = blue_green(confirm = True, keep = \"5m\")",
+        example: "update = blue_green(manual_promotion = True, keep = \"5m\")",
     },
     call: |call| {
         const DEFAULT_KEEP: Millis = Millis::new(10_000);
@@ -162,11 +162,11 @@ fn steps(call: &mut Call<'_, '_>, update: Update) -> Update {
 
 fn wait(call: &mut Call<'_, '_>, default: Millis) -> Wait {
     let hold = call.field("bake_time", |arg| arg.millis());
-    let confirm = call.field_or("confirm", false, |arg| arg.flag());
-    if confirm && hold.is_some() {
+    let manual_promotion = call.field_or("manual_promotion", false, |arg| arg.flag());
+    if manual_promotion && hold.is_some() {
         report_both(call, "bake_time", "it waits either for a time or for someone who confirms");
     }
-    if confirm { Wait::Confirm } else { Wait::Hold(hold.unwrap_or(default)) }
+    if manual_promotion { Wait::Promotion } else { Wait::Hold(hold.unwrap_or(default)) }
 }
 
 /// Reports two arguments that exclude each other.

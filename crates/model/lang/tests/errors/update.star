@@ -3,7 +3,7 @@ service("web", run = exec(["true"]), update = rolling(healthy_for = "2m", deadli
 service("api", run = exec(["true"]), update = rolling(max_unavailable = 0))
 service("db", run = exec(["true"]), update = "rolling")
 service("two", run = exec(["true"]), update = canary(count = 2, percent = 10))
-service("both", run = exec(["true"]), update = blue_green(bake_time = "5s", confirm = True))
+service("both", run = exec(["true"]), update = blue_green(bake_time = "5s", manual_promotion = True))
 service("store", run = exec(["true"]), volumes = {"data": "1GiB"}, update = blue_green())
 service("one", run = exec(["true"]), singleton = True, update = rolling(max_surge = 1))
 service("fixed", run = exec(["true"]), ports = {"http": 80}, replicas = 2, update = rolling(max_unavailable = 0, max_surge = 2))

@@ -60,7 +60,7 @@ fn every_parameter_takes_what_it_says_it_takes() {
     // singleton or a gang. A flake brings its own nixpkgs. A gateway in a namespace cannot use acme(). The others are two ways to
     // say the same.
     let excluded: [&[&str]; 2] = [
-        &["daemon", "percent", "confirm", "flake"],
+        &["daemon", "percent", "manual_promotion", "flake"],
         &["replicas", "spread", "singleton", "gang", "count", "bake_time", "nixpkgs"],
     ];
     for function in docs() {

@@ -73,7 +73,7 @@ pub enum Wait {
     /// This amount of time.
     Hold(Millis),
     /// The confirmation of a person.
-    Confirm,
+    Promotion,
 }
 
 impl Update {

@@ -162,7 +162,7 @@ impl BaseView<'_> {
             (RolloutPhase::Held, Wait::Hold(time)) => {
                 self.has_passed(self.record.rollout.since, time).then_some(BaseStep::Proceed)
             }
-            (RolloutPhase::Held, Wait::Confirm) => None,
+            (RolloutPhase::Held, Wait::Promotion) => None,
             (_, Wait::Hold(time)) if time.get() == 0 => Some(BaseStep::Proceed),
             _ => Some(BaseStep::Hold),
         }

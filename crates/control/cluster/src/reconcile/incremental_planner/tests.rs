@@ -61,7 +61,7 @@ fn declared(nodes: usize, web: (usize, u32), log: bool, db: u32, quota: Option<u
     web.update.max_surge = 2;
     web.rules.spread = vec![icefield_spec::Spread { max: Some(2), ..icefield_spec::Spread::over("node") }];
     if quota.is_some() {
-        let wait = icefield_spec::Wait::Confirm;
+        let wait = icefield_spec::Wait::Promotion;
         let keep = "1s".parse().unwrap();
         web.update.kind = icefield_spec::Strategy::BlueGreen { wait, keep };
     }

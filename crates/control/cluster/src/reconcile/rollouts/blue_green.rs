@@ -47,7 +47,7 @@ impl RolloutView<'_> {
         match (rollout.phase, self.wait()) {
             (RolloutPhase::Rolling, _) => Some(RolloutStep::Switch),
             (RolloutPhase::Held, Wait::Hold(time)) => self.has_passed(time).then_some(RolloutStep::Switch),
-            (RolloutPhase::Held, Wait::Confirm) => None,
+            (RolloutPhase::Held, Wait::Promotion) => None,
             (_, Wait::Hold(time)) if time.get() == 0 => Some(RolloutStep::Switch),
             _ => Some(RolloutStep::Hold),
         }

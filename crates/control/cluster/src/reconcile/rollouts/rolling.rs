@@ -42,7 +42,7 @@ impl RolloutView<'_> {
             (RolloutPhase::Held, Wait::Hold(time)) => {
                 (has_lasted && self.has_passed(time)).then_some(RolloutStep::Proceed)
             }
-            (RolloutPhase::Held, Wait::Confirm) => None,
+            (RolloutPhase::Held, Wait::Promotion) => None,
             (_, Wait::Hold(time)) if has_lasted && time.get() == 0 => Some(RolloutStep::Proceed),
             _ if has_lasted => Some(RolloutStep::Hold),
             // Additional replicas of an earlier revision may take the room that the trial needs.

@@ -33,7 +33,7 @@ impl RolloutView<'_> {
             RolloutPhase::Held => {
                 return Some(match self.wait() {
                     Wait::Hold(time) => format!("the trial succeeded; goes on after {time}"),
-                    Wait::Confirm => {
+                    Wait::Promotion => {
                         format!("the trial succeeded; `icefield rollout promote {}` continues it", self.name)
                     }
                 });

@@ -417,12 +417,12 @@ fn steer(
             }
             RolloutEvent::Resumed
         }
-        RolloutAction::Confirm if record.rollout.phase != RolloutPhase::Held => {
+        RolloutAction::Promote if record.rollout.phase != RolloutPhase::Held => {
             return Err(RolloutRejection::NotHeld { subject: subject() });
         }
-        RolloutAction::Confirm => {
+        RolloutAction::Promote => {
             record.rollout.turn(RolloutPhase::Rolling, at);
-            RolloutEvent::Confirmed
+            RolloutEvent::Promoted
         }
         RolloutAction::Retry => retry(record, base, name, at)?,
         RolloutAction::Undo => undo(record, name, at)?,

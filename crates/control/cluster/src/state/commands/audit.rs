@@ -63,8 +63,8 @@ impl Command {
             } => {
                 Some(format!("repository {name}, branch {branch} {}", to.as_ref().map_or("deleted", |to| to.as_str())))
             }
-            Self::Follow { change, .. } => {
-                let url = change.follow.as_ref().map_or("nothing", |follow| follow.url.as_str());
+            Self::SetGitopsSource { change, .. } => {
+                let url = change.source.as_ref().map_or("nothing", |source| source.url.as_str());
                 Some(format!("{}, follows {url}", StackName::describe(change.stack.as_ref())))
             }
             Self::Node { node, action, .. } => Some(format!("node {node}, {}", word(*action))),

@@ -23,7 +23,7 @@ impl Command {
             Self::Apply { .. }
             | Self::Declare { .. }
             | Self::Repository { .. }
-            | Self::Follow { .. }
+            | Self::SetGitopsSource { .. }
             | Self::Round { .. }
             | Self::Evacuate { .. }
             | Self::RevertEvacuation { .. }

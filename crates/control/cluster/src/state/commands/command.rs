@@ -46,7 +46,7 @@ pub enum Command {
         change: RepositoryChange,
     },
     /// Begins, changes or ends the following of a branch.
-    Follow {
+    SetGitopsSource {
         /// The time.
         at: Timestamp,
         /// The user with whose rights the branch is applied.

@@ -88,7 +88,7 @@ impl State {
             }
             Command::Declare { stack, .. } => self.check_team(Some(stack.name.team()), author),
             Command::Repository { name, .. } => self.check_team(Some(&name.team), author),
-            Command::Follow { change, .. } => {
+            Command::SetGitopsSource { change, .. } => {
                 self.check_team(change.stack.as_ref().map(StackName::team), author)
             }
             Command::Steer { service, .. } | Command::Scale { service, .. } => self.check_namespace_of(service, author),
@@ -143,7 +143,7 @@ impl State {
             Command::Repository { at, name, by, change } => {
                 self.change_repository(at, name, &by, change).map_err(Into::into)
             }
-            Command::Follow { at, user, change } => self.set_follow(at, user, change).map_err(Into::into),
+            Command::SetGitopsSource { at, user, change } => self.set_follow(at, user, change).map_err(Into::into),
             Command::Round { at, step } => self.step_round(at, step).map_err(Into::into),
             Command::Place { at, seen, changes } => self.place(version, at, seen, changes),
             Command::Evacuate { at, seen, node, changes } => self.evacuate(version, (at, seen), node, changes),

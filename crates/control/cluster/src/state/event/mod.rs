@@ -170,7 +170,7 @@ impl EventDetails {
     fn namespace(&self) -> Option<Name> {
         let subject = self.subject();
         match subject.split_once(' ') {
-            Some(("follow", name)) => Some(name.parse::<StackName>().ok()?.team().clone()),
+            Some(("gitops", name)) => Some(name.parse::<StackName>().ok()?.team().clone()),
             Some(("service" | "job" | "secret", name)) => name.split_once('/')?.0.parse().ok(),
             Some(_) => None,
             None => namespace_in(&subject)?.parse().ok(),

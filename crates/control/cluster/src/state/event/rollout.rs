@@ -69,7 +69,7 @@ pub enum RolloutEvent {
     /// A user resumed the rollout.
     Resumed,
     /// A user confirmed the rollout, so that it goes on.
-    Confirmed,
+    Promoted,
     /// A user undid the rollout.
     Undone {
         /// The version that was undone.
@@ -120,7 +120,7 @@ impl RolloutEvent {
             }
             Self::Paused => "rollout paused".into(),
             Self::Resumed => "rollout resumed".into(),
-            Self::Confirmed => "rollout promoteed: it goes on".into(),
+            Self::Promoted => "rollout promoteed: it goes on".into(),
             Self::Undone { version, back_to } => {
                 format!("rollout of {} undone; going back to {}", named(version), back_to.short())
             }

@@ -8,7 +8,7 @@ use crate::state::{Effect, GitRejection, State};
 impl State {
     /// Returns the branch that a stack follows; `None` names the fleet's.
     pub fn follow_of(&self, stack: Option<&StackName>) -> Option<&FollowStatus> {
-        self.follows.iter().find(|status| status.stack.as_ref() == stack)
+        self.gitops_sources.iter().find(|status| status.stack.as_ref() == stack)
     }
 
     /// Begins, changes or ends the following of a branch, with the rights of `user`.
@@ -23,14 +23,14 @@ impl State {
             return Err(GitRejection::NotFollowed(stack));
         }
         let team = stack.as_ref().map(StackName::team);
-        let of_team = self.follows.iter().filter(|other| other.stack.as_ref().map(StackName::team) == team);
+        let of_team = self.gitops_sources.iter().filter(|other| other.stack.as_ref().map(StackName::team) == team);
         let limit = self.spec.as_ref().map(|spec| spec.push_policy()).unwrap_or_default().stacks;
         if before.is_none() && team.is_some() && of_team.count() >= limit as usize {
             return Err(GitRejection::Stacks { limit });
         }
-        self.follows.retain(|status| status.stack != stack);
+        self.gitops_sources.retain(|status| status.stack != stack);
         // A round that is under way loses its turn, and so applies nothing more.
-        self.follows.extend(follow.map(|follow| FollowStatus {
+        self.gitops_sources.extend(follow.map(|follow| FollowStatus {
             stack,
             follow,
             user,
@@ -38,13 +38,13 @@ impl State {
             turn: None,
             report: None,
         }));
-        self.follows.sort_by(|a, b| a.stack.cmp(&b.stack));
+        self.gitops_sources.sort_by(|a, b| a.stack.cmp(&b.stack));
         Ok(Effect::Noted)
     }
 
     /// Takes a step of a round.
     pub(in crate::state) fn step_round(&mut self, at: Timestamp, step: RoundStep) -> Result<Effect, GitRejection> {
-        let status = self.follows.iter_mut().find(|status| match &step {
+        let status = self.gitops_sources.iter_mut().find(|status| match &step {
             RoundStep::Wake { hook } => status.follow.hook == *hook,
             RoundStep::Claim { stack, .. } | RoundStep::Report { stack, .. } => {
                 status.stack == *stack
@@ -93,7 +93,7 @@ mod tests {
         let follow =
             json!({"url": "https://a.example/r", "branch": "main", "every": "60s", "heal": true, "hook": hook});
         let request = FollowRequest { stack: None, follow: serde_json::from_value(follow).unwrap() };
-        sample.done(Command::Follow { at: time(0), user: None, change: request });
+        sample.done(Command::SetGitopsSource { at: time(0), user: None, change: request });
         let mut works =
             |at, step| !matches!(sample.command(Command::Round { at: time(at), step }), Applied::Rejected(_));
         let claim = |turn| RoundStep::Claim { stack: None, turn };

@@ -43,12 +43,12 @@ impl State {
                 record.rollout.stepped = at;
                 RolloutEvent::Resumed
             }
-            RolloutAction::Confirm if record.rollout.phase != RolloutPhase::Held => {
+            RolloutAction::Promote if record.rollout.phase != RolloutPhase::Held => {
                 return Err(RolloutRejection::NotHeld { subject: subject() }.into());
             }
-            RolloutAction::Confirm => {
+            RolloutAction::Promote => {
                 record.rollout.turn(RolloutPhase::Rolling, at);
-                RolloutEvent::Confirmed
+                RolloutEvent::Promoted
             }
             RolloutAction::Restart => return self.restart(at, service),
             RolloutAction::RestartReplica(replica) => return self.restart_replica(version, at, service, replica),

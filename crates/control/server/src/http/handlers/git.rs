@@ -125,7 +125,7 @@ fn visible_follows(app: &App, state: &Agreed, sender: &Sender) -> Follows {
     Follows {
         schema: SCHEMA,
         now: app.clock.now(),
-        follows: state.follows.iter().filter(is_visible).cloned().collect(),
+        follows: state.gitops_sources.iter().filter(is_visible).cloned().collect(),
     }
 }
 
@@ -146,7 +146,7 @@ pub(crate) async fn set_follow(
         Caller::User { name, .. } => Some(name.clone()),
         _ => None,
     };
-    app.change(&write, Command::Follow { at: app.clock.now(), user, change: request }).await?;
+    app.change(&write, Command::SetGitopsSource { at: app.clock.now(), user, change: request }).await?;
     Ok(Json(visible_follows(&app, &*app.group.state().await, &sender)))
 }
 
@@ -180,7 +180,7 @@ pub(crate) async fn step_round(
     let mut notes = Vec::new();
     match &mut step {
         // Strangers call webhooks, so only a call that changes something may reach the log.
-        RoundStep::Wake { hook } => match before.follows.iter().find(|status| status.follow.hook == *hook) {
+        RoundStep::Wake { hook } => match before.gitops_sources.iter().find(|status| status.follow.hook == *hook) {
             None => return Err(ApiError::not_found("there is no such webhook")),
             Some(status) if status.due <= at => return Ok(Json(answer)),
             Some(_) => {}
@@ -230,5 +230,5 @@ fn news(status: &FollowStatus, report: &FollowReport) -> Option<(EventKind, Stri
     let commit = report.fetched.as_ref().map_or_else(String::new, |commit| format!(" at {}", commit.short()));
     let reason = report.details.first().map_or_else(String::new, |line| format!(": {}", line.as_str()));
     let message = format!("branch {}{commit}: {}{reason}", status.follow.branch, report.outcome.words());
-    Some((EventKind::Note, format!("follow {subject}"), message))
+    Some((EventKind::Note, format!("gitops {subject}"), message))
 }

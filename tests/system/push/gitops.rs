@@ -56,7 +56,7 @@ impl<'a> Following<'a> {
     }
 
     fn report(&self) -> Value {
-        self.cluster.environment.json(["gitops", "--json"])["follows"][0]["report"].clone()
+        self.cluster.environment.json(["gitops", "--json"])["sources"][0]["report"].clone()
     }
 
     /// Calls the webhook, expects that the round ends with `outcome`, and returns its details.
@@ -135,7 +135,7 @@ fn a_followed_branch_is_applied_and_its_drift_healed_or_proposed() {
 
     drop(forge);
     assert_has(&following.round("unreachable"), &["unable to connect"]);
-    assert_has(&environment.ok(["events", "-n", "200"]), &["follow shop", "drifted: shop/web was scaled to 3"]);
+    assert_has(&environment.ok(["events", "-n", "200"]), &["gitops shop", "drifted: shop/web was scaled to 3"]);
     environment.ok(["gitops", "--stop", "-s", "shop"]);
     assert_eq!((web("healthy"), request(&following.hook, "POST", "").0), (3.into(), 404));
     cluster.stop();
