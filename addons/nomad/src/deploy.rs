@@ -157,7 +157,7 @@ async fn advance(
 enum JobState {
     Done,
     Waiting(String),
-    NeedsConfirmation,
+    NeedsPromotion,
     Failed(String),
 }
 
@@ -167,7 +167,7 @@ fn view<'a>(states: impl Iterator<Item = (&'a str, &'a JobState)>, mut tally: Ta
         let (word, note) = match state {
             JobState::Done => (style("done").green(), String::new()),
             JobState::Waiting(note) => (style("progressing").yellow(), one_line(note.clone())),
-            JobState::NeedsConfirmation => {
+            JobState::NeedsPromotion => {
                 (style("progressing").yellow(), format!("`icefield rollout promote {name} --on nomad` goes on"))
             }
             JobState::Failed(note) => (style("failed").red(), one_line(note.clone())),
@@ -177,7 +177,7 @@ fn view<'a>(states: impl Iterator<Item = (&'a str, &'a JobState)>, mut tally: Ta
             JobState::Failed(_) => tally.failed.push(format!("{name}: {note}")),
             _ => tally.waiting.push(format!("{name}: {note}")),
         }
-        tally.asking += usize::from(*state == JobState::NeedsConfirmation);
+        tally.asking += usize::from(*state == JobState::NeedsPromotion);
         table.row([name.to_owned(), word.to_string(), note]);
     }
     ProgressView { progress: tally.progress(0), table: table.render() }
@@ -202,7 +202,7 @@ async fn state(nomad: &Nomad, job: &Value) -> Result<JobState, CommandError> {
         return Ok(match text(&deployment["Status"]) {
             "successful" => JobState::Done,
             "failed" | "cancelled" => JobState::Failed(text(&deployment["StatusDescription"]).into()),
-            _ if is_asking => JobState::NeedsConfirmation,
+            _ if is_asking => JobState::NeedsPromotion,
             _ => JobState::Waiting(format!("{healthy}/{desired} of version {} healthy", job["Version"])),
         });
     }

@@ -25,7 +25,7 @@ pub(crate) struct SpecVariant {
     /// The versions of the bases' systems.
     systems: [String; 2],
     /// True if canaries wait for a confirmation.
-    confirms: bool,
+    promotes: bool,
     /// The versions of the secrets that two of the services use, once the secrets are set.
     secrets: Option<[SecretVersion; 2]>,
 }
@@ -35,7 +35,7 @@ impl SpecVariant {
     pub(crate) fn first() -> Self {
         let versions = std::array::from_fn(|_| "v0".to_owned());
         let systems = std::array::from_fn(|_| "v0".to_owned());
-        Self { number: 0, replicas: [2, 1, 2], versions, systems, confirms: false, secrets: None }
+        Self { number: 0, replicas: [2, 1, 2], versions, systems, promotes: false, secrets: None }
     }
 
     /// Makes a random change, and takes a new number.
@@ -49,7 +49,7 @@ impl SpecVariant {
                 let service = rng.below(self.versions.len());
                 self.versions[service] = format!("v{number}{bad}");
             }
-            4 => self.confirms = rng.chance(500),
+            4 => self.promotes = rng.chance(500),
             5..7 => {
                 let bad = ["", "", "", "bad", "stuck", "gone"][rng.below(6)];
                 self.systems[rng.below(BASES.len())] = format!("v{number}{bad}");
@@ -71,7 +71,7 @@ impl SpecVariant {
         self.replicas[0] = self.replicas[0].min(nodes as u32 - 1);
         self.versions = std::array::from_fn(|_| format!("v{number}"));
         self.systems = std::array::from_fn(|_| format!("v{number}"));
-        self.confirms = false;
+        self.promotes = false;
     }
 
     /// Returns the spec for a cluster with this many nodes.
@@ -97,7 +97,7 @@ impl SpecVariant {
         services[0].1.update.max_surge = 1;
         let hold = Wait::Hold(Millis::new(400));
         services[1].1.update.kind = Strategy::BlueGreen { wait: hold, keep: Millis::new(600) };
-        let wait = if self.confirms { Wait::Promotion } else { hold };
+        let wait = if self.promotes { Wait::Promotion } else { hold };
         services[4].1.update.kind = Strategy::Canary { share: Share::Count(1), wait };
         services[4].1.after = vec![Dependency::Service(name("store"))];
         services[0].1.rules.spread = vec![Spread { max: Some(1), ..Spread::over("node") }];

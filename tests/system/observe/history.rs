@@ -5,7 +5,7 @@ use std::fs;
 use icefield_lab::require;
 use serde_json::Value;
 
-use super::{busy_service, kpis};
+use super::{busy_service, slos};
 use crate::common::secure::wait_for;
 use crate::common::{DevCluster, TestEnvironment, kill, request_with};
 
@@ -17,10 +17,10 @@ fn the_history_outlives_its_leader_and_a_damaged_file() {
     let file = environment.write("icefield.star", &format!("{fleet}{}", busy_service(&environment, "")));
     let cluster = DevCluster::start(&environment, &file, None);
     wait_for("the indicators", || {
-        let web = kpis(&environment, "web");
+        let web = slos(&environment, "web");
         web["requests"].as_f64() > Some(1_000.0) && web["starts"] == 2 && web["jitter_seconds"].is_number()
     });
-    let web = kpis(&environment, "web");
+    let web = slos(&environment, "web");
     assert_eq!(
         (&web["availability"], &web["errors"], &web["objectives"][0]["alert"]),
         (&1.0.into(), &0.0.into(), &Value::Null)
@@ -61,9 +61,9 @@ fn the_history_outlives_its_leader_and_a_damaged_file() {
     fs::write(&history, [0x5a; 20_000]).unwrap();
     kill(&first["pid"]);
     wait_for("more requests", || {
-        kpis(&environment, "web")["requests"].as_f64() > web["requests"].as_f64().map(|then| then + 3_000.0)
+        slos(&environment, "web")["requests"].as_f64() > web["requests"].as_f64().map(|then| then + 3_000.0)
     });
     wait_for("the history of the server that was killed", || has_all(first));
-    assert_eq!(kpis(&environment, "web")["availability"], 1.0, "an election is no outage");
+    assert_eq!(slos(&environment, "web")["availability"], 1.0, "an election is no outage");
     cluster.stop();
 }

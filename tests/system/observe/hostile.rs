@@ -2,7 +2,7 @@
 
 use icefield_lab::require;
 
-use super::{busy_service, kpis};
+use super::{busy_service, slos};
 use crate::common::secure::wait_for;
 use crate::common::{DevCluster, TestEnvironment, all_healthy, request_with};
 
@@ -58,7 +58,7 @@ for kind in ["large", "endless", "many", "page", "fickle"]:
     ];
     for (service, problem) in problems {
         wait_for(problem, || {
-            kpis(&environment, service)["problem"].as_str().is_some_and(|said| said.contains(problem))
+            slos(&environment, service)["problem"].as_str().is_some_and(|said| said.contains(problem))
         });
     }
     let refused = environment.run(["cluster", "metrics", "show", "page"]);
@@ -66,9 +66,9 @@ for kind in ["large", "endless", "many", "page", "fickle"]:
     wait_for("the metric that stays the same", || {
         cluster.get("/v1/series?service=fickle").is_some_and(|series| series.contains("own.steady"))
     });
-    let requests = kpis(&environment, "web")["requests"].as_f64().unwrap_or(0.0);
+    let requests = slos(&environment, "web")["requests"].as_f64().unwrap_or(0.0);
     wait_for("more requests of the honest service", || {
-        kpis(&environment, "web")["requests"].as_f64() > Some(requests + 400.0)
+        slos(&environment, "web")["requests"].as_f64() > Some(requests + 400.0)
     });
     assert!(all_healthy(&cluster.status()));
 

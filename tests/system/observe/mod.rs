@@ -58,7 +58,7 @@ slo("checkout", service = "web", objective = 99, latency = "300ms", window = "1h
 }
 
 /// Returns the indicators of a service; null while the cluster gives none.
-pub(crate) fn kpis(environment: &TestEnvironment, service: &str) -> Value {
+pub(crate) fn slos(environment: &TestEnvironment, service: &str) -> Value {
     let answer: Value = serde_json::from_str(&environment.run(["service", "slo", service, "--json"]).stdout).unwrap_or_default();
     answer["services"][0].clone()
 }

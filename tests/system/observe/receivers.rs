@@ -10,7 +10,7 @@ use icefield_lab::require;
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use super::{busy_service, kpis};
+use super::{busy_service, slos};
 use crate::common::log_server::{LogServer, Mood};
 use crate::common::secure::{SecureCluster, wait_for};
 use crate::common::{DevCluster, TestEnvironment};
@@ -83,7 +83,7 @@ telemetry(every = "1s", alerts = [
     cluster.join(&["n1"]);
     let environment = &cluster.environment;
     environment.ok(["apply", "--yes", &file]);
-    wait_for("requests", || kpis(environment, "web")["requests"].as_f64() > Some(100.0));
+    wait_for("requests", || slos(environment, "web")["requests"].as_f64() > Some(100.0));
     assert!(hook.accepted().is_empty());
 
     hook.set(Mood::Busy);

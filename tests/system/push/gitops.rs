@@ -76,7 +76,7 @@ impl<'a> Following<'a> {
 }
 
 #[test]
-fn a_followed_branch_is_applied_and_its_drift_healed_or_proposed() {
+fn a_gitops_source_is_applied_and_its_drift_healed_or_proposed() {
     let environment = TestEnvironment::new();
     let mut anna = Pusher::new(&environment, "anna");
     let cluster = anna.start_dev(&environment, &["--servers", "1"]);

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::common::secure::{SecureCluster, wait_for};
 use crate::common::{TestEnvironment, replicas};
-use crate::system::observe::{busy_service, kpis};
+use crate::system::observe::{busy_service, slos};
 
 /// Waits until the line of a node in `node list --clocks` has all these parts.
 #[track_caller]
@@ -122,8 +122,8 @@ fn logs_and_deadlines_say_what_the_clocks_leave_open() {
     cluster.environment.write("icefield.star", &format!("{TWO_NODES}{web}{tick}"));
     cluster.environment.ok(["apply", "--yes"]);
     wait_for("the three answers", || {
-        let kpis = kpis(&cluster.environment, "web");
-        let [met, unknowable] = ["in_time", "unknowable"].map(|share| kpis[share].as_f64().unwrap_or(0.0));
+        let slos = slos(&cluster.environment, "web");
+        let [met, unknowable] = ["in_time", "unknowable"].map(|share| slos[share].as_f64().unwrap_or(0.0));
         met > 0.5 && unknowable > 0.09 && met + unknowable > 0.999
     });
     assert!(cluster.environment.ok(["service", "slo", "web"]).contains("% unknowable"));

@@ -202,7 +202,7 @@ async fn follow_rollouts(
         None => look().await.and_then(|_| output::line("applied")).map(|()| 0),
     };
     let is_unattended =
-        |own: &Rollout| own.record.is_active() && own.record.phase != Phase::Failed && !own.record.needs_confirmation();
+        |own: &Rollout| own.record.is_active() && own.record.phase != Phase::Failed && !own.record.needs_promotion();
     let check = async {
         rollouts::read(api, scope).await.is_ok_and(|all| all.iter().any(is_unattended)) && !has_leader(api).await
     };
@@ -266,11 +266,11 @@ pub(crate) async fn steer(
             (rollout.change(&api, |record, now| record.retry(now)).await?, "has neither failed nor been rolled back")
         }
         RolloutRequest::Promote => {
-            let confirm = |record: &mut crate::manifests::rollout::Record, _| {
-                record.is_confirmed = record.phase == Phase::Holding;
-                record.is_confirmed
+            let promote = |record: &mut crate::manifests::rollout::Record, _| {
+                record.is_promoted = record.phase == Phase::Holding;
+                record.is_promoted
             };
-            (rollout.change(&api, confirm).await?, "waits for no confirmation")
+            (rollout.change(&api, promote).await?, "waits for no confirmation")
         }
     };
     if !is_done {

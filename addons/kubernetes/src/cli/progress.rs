@@ -76,7 +76,7 @@ fn note(rollout: &Rollout, counts: &ReplicaCounts, all: &[Rollout]) -> (String, 
             let healthy = rollout.trial_counts().map_or(0, |trial| trial.healthy_new());
             return (format!("{healthy}/{} of {target} on trial healthy", record.trial.unwrap_or(0)), true);
         }
-        Phase::Holding if record.needs_confirmation() => {
+        Phase::Holding if record.needs_promotion() => {
             format!("{target} is healthy; `icefield rollout promote {} --on kubernetes` goes on", record.policy.service)
         }
         Phase::Holding => format!("{target} is healthy, and must stay so for a while"),
@@ -131,7 +131,7 @@ pub(super) async fn view(
     if followed.len() < revisions.len() {
         return ProgressView { progress: Progress::Superseded, table: String::new() };
     }
-    tally.asking = followed.iter().filter(|own| own.record.needs_confirmation()).count();
+    tally.asking = followed.iter().filter(|own| own.record.needs_promotion()).count();
     tally.following =
         followed.iter().filter(|own| own.record.phase == Phase::Waiting && own.awaited(&all).is_some()).count();
     let rows = rows(api, &followed, &all).await;

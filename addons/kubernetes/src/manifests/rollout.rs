@@ -102,7 +102,7 @@ pub struct Record {
     /// True if the rollout was done without any replica, which proves nothing about the target.
     pub is_untried: bool,
     /// True if a person has confirmed the pods on trial.
-    pub is_confirmed: bool,
+    pub is_promoted: bool,
     /// The reason for a failure or a rollback.
     pub reason: String,
     /// A blue/green rollout that had switched when this one was applied. It is finished first, because its pods have the requests.
@@ -188,7 +188,7 @@ impl Record {
             pin,
             is_first,
             is_untried: false,
-            is_confirmed: false,
+            is_promoted: false,
             reason,
             earlier: earlier.map(Box::new),
         }
@@ -247,7 +247,7 @@ impl Record {
             }
             Phase::Holding => match self.policy.update.kind {
                 Strategy::Canary { wait, .. } | Strategy::BlueGreen { wait, .. }
-                    if !self.is_confirmed && !matches!(wait, Wait::Hold(time) if has_passed(time)) => {}
+                    if !self.is_promoted && !matches!(wait, Wait::Hold(time) if has_passed(time)) => {}
                 Strategy::BlueGreen { .. } => {
                     self.pin = Some(target);
                     self.enter(Phase::Switched, *now);
@@ -358,7 +358,7 @@ impl Record {
                 self.trial = None;
                 self.pin = self.pin.as_ref().and(self.good.as_ref()).map(|good| revision_of(good).to_owned());
             }
-            self.is_confirmed = false;
+            self.is_promoted = false;
             self.reason = String::new();
             self.enter(phase, now);
         }
@@ -375,12 +375,12 @@ impl Record {
     }
 
     /// True if the rollout waits for `icefield rollout promote`.
-    pub fn needs_confirmation(&self) -> bool {
+    pub fn needs_promotion(&self) -> bool {
         let asks = matches!(
             self.policy.update.kind,
             Strategy::Canary { wait: Wait::Promotion, .. } | Strategy::BlueGreen { wait: Wait::Promotion, .. }
         );
-        asks && self.phase == Phase::Holding && !self.is_confirmed
+        asks && self.phase == Phase::Holding && !self.is_promoted
     }
 
     /// True if a controller has to look at the workload again.

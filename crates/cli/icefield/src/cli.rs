@@ -107,7 +107,7 @@ pub(crate) enum Command {
     Plan(commands::plan::PlanArgs),
     Apply(commands::apply::ApplyArgs),
     Stack(commands::stack::StacksArgs),
-    Gitops(commands::gitops::FollowBranchArgs),
+    Gitops(commands::gitops::GitopsArgs),
     Git(commands::git::GitArgs),
     Rollout(commands::rollout::RolloutArgs),
     Job(commands::job::JobArgs),

@@ -3,7 +3,7 @@
 //! The alerts are those of "Alerting on SLOs" in Google's Site Reliability Workbook: an alert is raised while the budget burns too
 //! fast both in a long window and in a short one, which ends the alert soon after its cause.
 
-use icefield_api::{ObjectiveStatus, ServiceKpis, Severity};
+use icefield_api::{ObjectiveStatus, ServiceSlos, Severity};
 use icefield_spec::{Millis, Name, Objective, Service, ServiceName};
 
 use crate::history::{DAY, History, HistoryError, Points};
@@ -119,7 +119,7 @@ impl ServiceHistory {
     }
 
     /// Returns the indicators of the last `seconds`.
-    pub fn kpis(&self, (name, service): (&ServiceName, &Service), seconds: u32) -> ServiceKpis {
+    pub fn slos(&self, (name, service): (&ServiceName, &Service), seconds: u32) -> ServiceSlos {
         let points = self.points(seconds);
         let from = points.times.last().map_or(0, |(time, covered)| (time + covered).saturating_sub(seconds));
         let rows = points.times.iter().zip(points.columns.get("down_total").into_iter().flatten());
@@ -148,7 +148,7 @@ impl ServiceHistory {
             }
             None => [None; 2],
         };
-        ServiceKpis {
+        ServiceSlos {
             service: name.clone(),
             availability: self.over("down_total", seconds).map(|down| 1.0 - down / observed),
             starts: starts.unwrap_or(0.0) as u64,

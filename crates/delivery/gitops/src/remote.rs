@@ -6,7 +6,7 @@ use std::fs;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use icefield_api::{BranchName, CommitId, Follow, SecretValue};
+use icefield_api::{BranchName, CommitId, GitopsSource, SecretValue};
 use icefield_spec::{StackName, PushPolicy};
 use parking_lot::Mutex;
 
@@ -53,7 +53,7 @@ pub struct Remote<'a> {
     session: &'a Session,
     settings: &'a SandboxSettings,
     policy: &'a PushPolicy,
-    follow: &'a Follow,
+    source: &'a GitopsSource,
     credentials: Option<&'a SecretValue>,
     /// The sandbox's directory, with all that was fetched.
     fetched: PathBuf,
@@ -70,11 +70,11 @@ impl<'a> Remote<'a> {
         session: &'a Session,
         (settings, policy): (&'a SandboxSettings, &'a PushPolicy),
         stack: Option<&StackName>,
-        (follow, credentials): (&'a Follow, Option<&'a SecretValue>),
+        (source, credentials): (&'a GitopsSource, Option<&'a SecretValue>),
     ) -> Result<Self, PushError> {
         let git = session.new_repository()?;
         let fetched = session.directories.fetched(stack)?;
-        Ok(Self { session, settings, policy, follow, credentials, fetched, git })
+        Ok(Self { session, settings, policy, source, credentials, fetched, git })
     }
 
     /// Fetches the branch, and returns its newest commit.
@@ -87,7 +87,7 @@ impl<'a> Remote<'a> {
             "remote{ignored} fetch --quiet --no-tags --no-recurse-submodules -- \"$1\" \"+refs/heads/$2:refs/heads/followed\"\n\
              git rev-parse --verify 'refs/heads/followed^{{commit}}'"
         );
-        let output = self.run(&script, self.follow.branch.as_str(), "fetch the branch")?;
+        let output = self.run(&script, self.source.branch.as_str(), "fetch the branch")?;
         let objects = self.fetched.join("repository/objects");
         fs::write(self.git.directory().join("objects/info/alternates"), objects.as_os_str().as_encoded_bytes())?;
         output
@@ -123,7 +123,7 @@ impl<'a> Remote<'a> {
             scratch: &scratch,
             stop,
         };
-        let command = ["sh", "-c", script, "sh", self.follow.url.as_str(), argument].map(OsString::from);
+        let command = ["sh", "-c", script, "sh", self.source.url.as_str(), argument].map(OsString::from);
         let errors = Mutex::new(Vec::new());
         let on_line = |line: &str| {
             let mut errors = errors.lock();
@@ -144,7 +144,7 @@ impl<'a> Remote<'a> {
     /// # Errors
     /// A commit is not signed, or `commit` does not come after `applied`: then an old signed commit could be played again.
     pub fn check_signatures(&self, applied: Option<&CommitId>, commit: &CommitId) -> Result<(), PushError> {
-        if self.follow.signers.is_empty() || applied == Some(commit) {
+        if self.source.signers.is_empty() || applied == Some(commit) {
             return Ok(());
         }
         let mut commits = commit.to_string();
@@ -176,7 +176,7 @@ impl<'a> Remote<'a> {
                 format!("signer namespaces=\"git\" {}\n", key.trim())
             }
         };
-        let keys: String = self.follow.signers.iter().map(entry).collect();
+        let keys: String = self.source.signers.iter().map(entry).collect();
         match self.run_sandboxed(VERIFY, &commits, keys.as_bytes(), "verify the signatures")?.trim() {
             "signed" => Ok(()),
             commit => Err(PushError::refused(format!("commit {commit:.8} is not signed by one of the signers"))),

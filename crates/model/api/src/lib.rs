@@ -38,7 +38,7 @@ pub use auth::validity::Validity;
 pub use delivery::closure_manifest::{ClosureManifest, ClosureProgress, ManifestPath};
 pub use delivery::closure_peers::{ClosurePeer, ClosurePeers};
 pub use delivery::gitops::{
-    Follow, FollowOutcome, FollowReport, FollowRequest, FollowStatus, Follows, RoundResponse, RoundStep,
+    GitopsSource, SyncOutcome, SyncReport, GitopsSourceRequest, GitopsStatus, GitopsSources, SyncResponse, SyncStep,
 };
 pub use delivery::package::{FilePart, PackageProgress};
 pub use delivery::repository::{
@@ -71,7 +71,7 @@ pub use observability::dashboard::{
     CallerStatus, EvaluateRequest, EvaluateResponse, LiveNode, LiveService, LiveUpdate, NodeReplicas, ServiceDetail,
 };
 pub use observability::event::{Event, EventKind, Events, NoteRequest, NoteResponse};
-pub use observability::kpi::{Kpis, ObjectiveStatus, ServiceKpis, Severity};
+pub use observability::slo::{SloReport, ObjectiveStatus, ServiceSlos, Severity};
 pub use observability::log_entry::{LogEntry, TIMED_LOG};
 pub use observability::log_sink::LogSinkFailure;
 pub use observability::sample::{NodeSample, RoundTrips, SampleResponse, ServiceSample};

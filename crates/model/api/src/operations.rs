@@ -21,15 +21,15 @@ use crate::{
     AdminTokenRequest, Alive, ApplyRequest, ApplyResponse, ArchivedLogs, AuditLog, BackupKeyRequest, BackupKeyResponse,
     BaseHistory, BaseRolloutResponse, BlockPage, CaStatus, CallerStatus, ClosureManifest, ClosurePeers,
     ClosureProgress, DeniedCalls, DeviceAuthorization, Done, DrainReport, EndpointChanges, EndpointUpdate,
-    EndpointWatch, EnrollRequest, EnrollResponse, EvaluateRequest, EvaluateResponse, Events, FilePart, FollowRequest,
-    Follows, Forecast, GitCredential, GitUser, Heartbeat, HeartbeatReply, History, HistoryBlocks, HostKeySeed,
-    JobHistory, JobRunRequest, JobRunResponse, Jobs, JoinRequest, JoinResponse, JoinTokenRequest, JoinTokens, Kpis,
+    EndpointWatch, EnrollRequest, EnrollResponse, EvaluateRequest, EvaluateResponse, Events, FilePart, GitopsSourceRequest,
+    GitopsSources, Forecast, GitCredential, GitUser, Heartbeat, HeartbeatReply, History, HistoryBlocks, HostKeySeed,
+    JobHistory, JobRunRequest, JobRunResponse, Jobs, JoinRequest, JoinResponse, JoinTokenRequest, JoinTokens, SloReport,
     LoginOptions, LoginRequest, LoginResponse, NodeAction, NodeAddresses, NodeHistory, NodeReplicas, NodeSample,
     NodeSecrets, NodeStatus, NoteRequest, NoteResponse, Operation, PackageProgress, PastGeneration, PlanReport, Reach,
     RebalanceLayout, RebalanceProblem, RebalanceProblemRequest, RebalanceProposal, RebalanceRequest, RebalanceResponse,
     RebalanceStart, RebalanceStop, RegistryLogin, RegistryLoginRequest, RelayBatch, RelayResponse, Releases,
     RenewRequest, RenewResponse, Replay, Repositories, Repository, RepositoryChange, RolloutAction, RolloutHistory,
-    RolloutResponse, RotateRequest, RoundResponse, RoundStep, SampleResponse, ScaleRequest, ScaleResponse,
+    RolloutResponse, RotateRequest, SyncResponse, SyncStep, SampleResponse, ScaleRequest, ScaleResponse,
     ScrapeTargets, SecretList, SecretRequest, SecretResponse, ServerKeyRequest, ServerMove, Servers,
     ServiceCertificate, ServiceCertificateRequest, ServiceDetail, ServiceEndpoints, ServiceExplanation, SessionRequest,
     SshKeys, SsoConfig, Status, Text, TimeSeries, TrustResponse, TypedOperation, Unreachable, Usage, UserTokenRequest,
@@ -332,11 +332,11 @@ operations! {
     /// Returns the secret of the git endpoints' host key, and creates it if there is none.
     GetHostKeySeed() -> HostKeySeed = post("git-host-key", "/v1/git/host-key", Server, Write).changes_nothing();
     /// Lists the branches that the cluster follows.
-    ListFollows() -> Follows = get("gitops", "/v1/gitops", Known, Read);
+    ListGitopsSources() -> GitopsSources = get("gitops", "/v1/gitops", Known, Read);
     /// Begins, changes or ends the following of a branch.
-    SetFollow(FollowRequest) -> Follows = post("gitops-set", "/v1/gitops", Deployer, Write);
+    SetGitopsSource(GitopsSourceRequest) -> GitopsSources = post("gitops-set", "/v1/gitops", Deployer, Write);
     /// Begins or ends a round of a followed branch, or makes one due.
-    StepRound(RoundStep) -> RoundResponse = post("gitops-sync", "/v1/gitops/sync", Server, Write).changes_nothing();
+    StepSync(SyncStep) -> SyncResponse = post("gitops-sync", "/v1/gitops/sync", Server, Write).changes_nothing();
 
     /// Returns the metrics of this server as OpenMetrics. The leader adds those of the whole cluster.
     GetMetrics() -> Text = get("metrics", "/metrics", ViewerOfAll, Read).local().works_for(30);
@@ -360,7 +360,7 @@ operations! {
         ("points", "The most points; 240 by default, at most 3000."),
     ]);
     /// Returns the key performance indicators and the objectives of services.
-    GetKpis() -> Kpis = get("slos", "/v1/slos", Viewer, Compute).works_for(60).query(&[
+    GetSlos() -> SloReport = get("slos", "/v1/slos", Viewer, Compute).works_for(60).query(&[
         ("service", "Only this service."),
         ("since", "The length of the time until now, such as `7d`; 24 hours by default."),
     ]);

@@ -170,12 +170,12 @@ fn pods_on_trial_that_never_end_hold_up_nothing_for_ever() {
 }
 
 #[test]
-fn a_confirmation_is_waited_for() {
+fn a_rollout_waits_for_manual_promotion() {
     let mut cluster = ModelCluster::running(Strategy::Canary { share: Share::Count(1), wait: Wait::Promotion });
     cluster.apply("second");
     cluster.settle(|_| {});
-    assert!(cluster.record.needs_confirmation());
-    cluster.record.is_confirmed = true;
+    assert!(cluster.record.needs_promotion());
+    cluster.record.is_promoted = true;
     cluster.settle(|_| {});
     assert_eq!(cluster.serving(), ["second"; 3]);
 }

@@ -2,8 +2,8 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
-use icefield_api::operations::{ListFollows, SetFollow};
-use icefield_api::{BranchName, ErrorCode, Follow, FollowOutcome, FollowRequest, GitUrl};
+use icefield_api::operations::{ListGitopsSources, SetGitopsSource};
+use icefield_api::{BranchName, ErrorCode, GitopsSource, SyncOutcome, GitopsSourceRequest, GitUrl};
 use icefield_client::{Client, ClientError};
 use icefield_spec::{StackName, Millis, Name, Revision};
 
@@ -19,7 +19,7 @@ use crate::{connect, output, render};
 /// The cluster fetches the branch, applies each new commit with your rights, and undoes or reports changes by other means. The
 /// command waits for the first round. Without a URL, it lists what is followed. At least one server must run `icefield git serve`.
 #[derive(Debug, Args)]
-pub(crate) struct FollowBranchArgs {
+pub(crate) struct GitopsArgs {
     /// The repository: https://HOST/PATH, ssh://USER@HOST/PATH or USER@HOST:PATH; also http:// and git://
     url: Option<GitUrl>,
     #[command(flatten)]
@@ -66,28 +66,28 @@ enum Drift {
     Report,
 }
 
-pub(crate) fn run(cluster: &ClusterArgs, arguments: &FollowBranchArgs) -> Result<u8, CommandError> {
+pub(crate) fn run(cluster: &ClusterArgs, arguments: &GitopsArgs) -> Result<u8, CommandError> {
     let client = connect::require(cluster)?;
     let stack = arguments.part.stack.clone();
     let name = StackName::describe(stack.as_ref());
     connect::runtime()?.block_on(async {
         if arguments.stop {
-            client.call(SetFollow, [], &FollowRequest { stack, follow: None }).await?;
+            client.call(SetGitopsSource, [], &GitopsSourceRequest { stack, source: None }).await?;
             return output::line(&format!("{name} follows no branch any more, and stays as it is")).map(|()| 0);
         }
         let Some(url) = &arguments.url else {
-            let mut found = client.call(ListFollows, [], &()).await?;
-            found.follows.retain(|status| stack.is_none() || status.stack == stack);
-            return match (arguments.json.json, found.follows.is_empty()) {
+            let mut found = client.call(ListGitopsSources, [], &()).await?;
+            found.sources.retain(|status| stack.is_none() || status.stack == stack);
+            return match (arguments.json.json, found.sources.is_empty()) {
                 (true, _) => output::json(&found),
                 (false, true) => output::line("No branch is followed; `icefield gitops URL` begins with one."),
-                (false, false) => output::print(&render::gitops_sources(&found.follows)),
+                (false, false) => output::print(&render::gitops_sources(&found.sources)),
             }
             .map(|()| 0);
         };
         let secret = icefield_gitops::random_hex()?;
-        let request = FollowRequest { stack, follow: Some(arguments.follow(url, &secret)?) };
-        client.call(SetFollow, [], &request).await.map_err(|error| match &error {
+        let request = GitopsSourceRequest { stack, source: Some(arguments.source(url, &secret)?) };
+        client.call(SetGitopsSource, [], &request).await.map_err(|error| match &error {
             ClientError::Refused(body) if body.code == ErrorCode::Forbidden && request.stack.is_none() => {
                 CommandError::new(body.message.clone()).hint("a team follows a branch with -s NAMESPACE")
             }
@@ -99,8 +99,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &FollowBranchArgs) -> Result
     })
 }
 
-impl FollowBranchArgs {
-    fn follow(&self, url: &GitUrl, secret: &str) -> Result<Follow, CommandError> {
+impl GitopsArgs {
+    fn source(&self, url: &GitUrl, secret: &str) -> Result<GitopsSource, CommandError> {
         let mut signers = Vec::new();
         for file in &self.signer {
             match read_text(file)? {
@@ -108,7 +108,7 @@ impl FollowBranchArgs {
                 _ => signers.extend(read_ssh_keys(std::slice::from_ref(file))?.iter().map(ToString::to_string)),
             }
         }
-        Ok(Follow {
+        Ok(GitopsSource {
             url: url.clone(),
             branch: self.branch.clone(),
             directory: self.directory.as_deref().unwrap_or_default().trim_end_matches('/').to_owned(),
@@ -129,12 +129,12 @@ async fn first_round(client: &Client, stack: Option<&StackName>) -> Result<u8, C
     const CLAIMED: Duration = Duration::from_secs(10);
     let start = Instant::now();
     loop {
-        let follows = client.call(ListFollows, [], &()).await?.follows;
-        let status = follows.into_iter().find(|status| status.stack.as_ref() == stack);
+        let sources = client.call(ListGitopsSources, [], &()).await?.sources;
+        let status = sources.into_iter().find(|status| status.stack.as_ref() == stack);
         let status = status.ok_or_else(|| CommandError::new("somebody has ended it meanwhile"))?;
         if let Some(outcome) = status.report.as_ref().map(|report| report.outcome) {
             output::print(&render::gitops_sources(&[status]))?;
-            return Ok(if matches!(outcome, FollowOutcome::Failed | FollowOutcome::Unreachable) { FAILED } else { 0 });
+            return Ok(if matches!(outcome, SyncOutcome::Failed | SyncOutcome::Unreachable) { FAILED } else { 0 });
         }
         if status.turn.is_none() && start.elapsed() > CLAIMED {
             let error = CommandError::new("no server has begun to fetch it").code(UNFINISHED);

@@ -92,13 +92,13 @@ struct RolloutTargetArgs {
 impl RolloutArgs {
     pub(crate) fn delegation(&self) -> Result<Delegation<'_>, CommandError> {
         // Nothing else may take the next steps of a rollout on another platform, so a confirmation is followed too.
-        const CONFIRM_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(600);
+        const PROMOTE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(600);
         let (of, steering, timeout) = match &self.command {
             RolloutCommand::Status { of, json, on, .. } => return on_platform(on, of.as_deref(), *json),
             RolloutCommand::History { .. } => return Ok(None),
             RolloutCommand::Undo { of, to: None, follow } => (of, Some(RolloutRequest::Undo), follow.limit()),
             RolloutCommand::Retry { of, follow } => (of, Some(RolloutRequest::Retry), follow.limit()),
-            RolloutCommand::Promote(of) => (of, Some(RolloutRequest::Promote), Some(CONFIRM_TIMEOUT)),
+            RolloutCommand::Promote(of) => (of, Some(RolloutRequest::Promote), Some(PROMOTE_TIMEOUT)),
             RolloutCommand::Undo { of, .. } | RolloutCommand::Pause(of) | RolloutCommand::Resume(of) => {
                 (of, None, None)
             }

@@ -111,7 +111,7 @@ fn rollback(session: &Session, workshop: &BuildSettings, name: &StackName) -> Re
     }
     let pipeline = Pipeline { session, workshop, client: &session.client, lease: kept.lease(), say: &say };
     pipeline.plan(&request)?;
-    pipeline.roll_out(request, releases.releases.first(), Waiting { skips: false, confirms: true })?;
+    pipeline.roll_out(request, releases.releases.first(), Waiting { skips: false, promotes: true })?;
     if let Some((branch, commit)) = moving {
         kept.move_branch(&branch, Some(commit))?;
         say(&format!("the branch {branch} is at {} again", commit.short()));

@@ -88,7 +88,7 @@ impl Pipeline<'_> {
                 Ok(())
             }
             (None, false) => self
-                .roll_out(request, releases.first(), Waiting { skips: options.no_wait, confirms: options.confirm })
+                .roll_out(request, releases.first(), Waiting { skips: options.no_wait, promotes: options.confirm })
                 .map(drop),
         }
     }

@@ -33,7 +33,7 @@ pub(super) struct Waiting {
     /// True to return at once.
     pub(super) skips: bool,
     /// True to confirm canaries that wait for a person.
-    pub(super) confirms: bool,
+    pub(super) promotes: bool,
 }
 
 /// Returns the request that puts an earlier release in force again; without one, that removes the declaration.
@@ -90,8 +90,8 @@ impl Pipeline<'_> {
                     .cause(error.lines().collect::<Vec<_>>().join("\n"))
             };
             let undone = self.session.wait(self.client.apply(&back)).map_err(|error| not_back(error.into()))?;
-            let confirming = Waiting { confirms: true, ..waiting };
-            if let Some(error) = self.session.wait(self.follow(&back, &undone.report, undone.revision, confirming))? {
+            let promoting = Waiting { promotes: true, ..waiting };
+            if let Some(error) = self.session.wait(self.follow(&back, &undone.report, undone.revision, promoting))? {
                 return Err(not_back(error));
             }
         }
@@ -129,7 +129,7 @@ impl Pipeline<'_> {
             match progress {
                 Progress::Done { .. } => break,
                 Progress::Waiting(_) if start.elapsed() < LONGEST => {}
-                Progress::NeedsApproval(_) if waiting.confirms && self.confirm(&status).await => {}
+                Progress::NeedsApproval(_) if waiting.promotes && self.promote(&status).await => {}
                 Progress::Waiting(lines) | Progress::NeedsApproval(lines) => {
                     (self.say)(&format!("! it is in force, and goes on later:\n{}", shortened(lines).join("\n")));
                     return Ok(None);
@@ -163,16 +163,16 @@ impl Pipeline<'_> {
     }
 
     /// Confirms the canaries that wait for it. Returns true if there was one.
-    async fn confirm(&self, status: &Status) -> bool {
-        let mut has_confirmed = false;
+    async fn promote(&self, status: &Status) -> bool {
+        let mut has_promoted = false;
         for service in &status.services {
             // The others refuse it.
             if self.client.rollout(&service.name, RolloutAction::Promote).await.is_ok() {
                 (self.say)(&format!("confirmed the canary of {}", service.name));
-                has_confirmed = true;
+                has_promoted = true;
             }
         }
-        has_confirmed
+        has_promoted
     }
 
     /// Shows the last output of new replicas that have crashed, and of what else has failed if the rollout `has_failed`. Each service

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use icefield_api::operations::{GetReleases, StepRound};
+use icefield_api::operations::{GetReleases, StepSync};
 use icefield_api::{
-    ApplyRequest, CommitId, Stack, Follow, FollowOutcome, FollowReport, PlanReport, Release, RoundStep,
+    ApplyRequest, CommitId, Stack, GitopsSource, SyncOutcome, SyncReport, PlanReport, Release, SyncStep,
     ScaleRequest, StateVersion,
 };
 use icefield_gitops::{Remote, Session};
@@ -22,7 +22,7 @@ use super::{BuildSettings, Pipeline};
 use crate::command_error::CommandError;
 use crate::connect;
 
-/// The value of [`FollowReport::failures`] for a commit whose rollout has failed. Trying it again would harm the service again.
+/// The value of [`SyncReport::failures`] for a commit whose rollout has failed. Trying it again would harm the service again.
 const FOR_GOOD: u32 = u32::MAX;
 
 /// Carries out the round that the endpoint has claimed, and reports it.
@@ -33,27 +33,27 @@ pub(super) fn run(
     turn: u64,
 ) -> Result<(), CommandError> {
     let server = session.client.clone();
-    let claim = RoundStep::Claim { stack: stack.cloned(), turn };
-    let claimed = session.wait(server.call(StepRound, [], &claim))?;
+    let claim = SyncStep::Claim { stack: stack.cloned(), turn };
+    let claimed = session.wait(server.call(StepSync, [], &claim))?;
     let Some(status) = claimed.status else { return Ok(()) };
     let lease = session.keep_lease(move || {
         let server = server.clone();
         let claim = claim.clone();
-        async move { server.call(StepRound, [], &claim).await.map(drop) }
+        async move { server.call(StepSync, [], &claim).await.map(drop) }
     });
     let output = Mutex::new(Vec::new());
     let say = |text: &str| {
         let mut output = output.lock();
         output.extend(text.lines().map(str::to_owned));
-        let surplus = output.len().saturating_sub(FollowReport::DETAILS - 10);
+        let surplus = output.len().saturating_sub(SyncReport::DETAILS - 10);
         output.drain(..surplus);
     };
     let client = session.connections.client(status.user.as_ref());
     let pipeline = Pipeline { session, workshop, client: &client, lease: &lease, say: &say };
     let at = connect::now();
-    let outcome = FollowOutcome::Unreachable;
+    let outcome = SyncOutcome::Unreachable;
     let details = Vec::new();
-    let report = status.report.unwrap_or(FollowReport {
+    let report = status.report.unwrap_or(SyncReport {
         recommended: None,
         at,
         outcome,
@@ -63,37 +63,37 @@ pub(super) fn run(
         details,
         failures: 0,
     });
-    let mut round = Round { pipeline, stack, follow: &status.follow, report };
+    let mut round = Round { pipeline, stack, source: &status.source, report };
     if let Err(error) = round.run(claimed.credentials.as_ref()) {
         let output = output.lock();
         let lines = error.lines().take(10).chain(output.iter().map(String::as_str));
         round.report.details = lines.map(|line| line.to_owned().into()).collect();
     }
-    let step = RoundStep::Report { stack: stack.cloned(), turn, report: round.report };
-    session.wait(session.client.call(StepRound, [], &step))?;
+    let step = SyncStep::Report { stack: stack.cloned(), turn, report: round.report };
+    session.wait(session.client.call(StepSync, [], &step))?;
     Ok(())
 }
 
 struct Round<'a> {
     pipeline: Pipeline<'a>,
     stack: Option<&'a StackName>,
-    follow: &'a Follow,
+    source: &'a GitopsSource,
     /// The report of the last round, which becomes that of this one.
-    report: FollowReport,
+    report: SyncReport,
 }
 
 impl Round<'_> {
     /// Updates the report. After an error, its outcome says how far the round has come.
     fn run(&mut self, credentials: Option<&icefield_api::SecretValue>) -> Result<(), CommandError> {
         let Pipeline { session, workshop, client, .. } = self.pipeline;
-        let before = std::mem::replace(&mut self.report.outcome, FollowOutcome::Unreachable);
-        if let (Some(secret), None) = (&self.follow.credentials, credentials) {
+        let before = std::mem::replace(&mut self.report.outcome, SyncOutcome::Unreachable);
+        if let (Some(secret), None) = (&self.source.credentials, credentials) {
             return Err(CommandError::new(format!(
                 "there is no secret {secret} with the login; `icefield secret set` makes it"
             )));
         }
         let policy = session.wait(client.spec())?.map(|spec| spec.push_policy()).unwrap_or_default();
-        let remote = Remote::new(session, (&workshop.sandbox, &policy), self.stack, (self.follow, credentials))?;
+        let remote = Remote::new(session, (&workshop.sandbox, &policy), self.stack, (self.source, credentials))?;
         let commit = remote.fetch()?;
         let (releases, changed) = self.history()?;
         let (recommended, is_proposed) = self.recommended();
@@ -102,15 +102,15 @@ impl Round<'_> {
             report.failures = 0;
         }
         let is_settled = report.applied.as_ref() == Some(&commit) && report.compared >= changed && report.failures == 0;
-        if is_settled && is_proposed && before != FollowOutcome::Unreachable {
-            report.outcome = if before == FollowOutcome::Healed { FollowOutcome::InSync } else { before };
-            report.details.retain(|_| before != FollowOutcome::Healed);
+        if is_settled && is_proposed && before != SyncOutcome::Unreachable {
+            report.outcome = if before == SyncOutcome::Healed { SyncOutcome::InSync } else { before };
+            report.details.retain(|_| before != SyncOutcome::Healed);
             return Ok(());
         }
-        report.outcome = FollowOutcome::Failed;
+        report.outcome = SyncOutcome::Failed;
         report.failures = report.failures.saturating_add(1);
         // A build may have failed by chance, so it is tried again after ever longer pauses.
-        if !report.failures.is_power_of_two() && (before == FollowOutcome::Failed || report.failures == FOR_GOOD) {
+        if !report.failures.is_power_of_two() && (before == SyncOutcome::Failed || report.failures == FOR_GOOD) {
             return Ok(());
         }
         remote.check_signatures(report.applied.as_ref(), &commit)?;
@@ -121,7 +121,7 @@ impl Round<'_> {
     /// Returns the proposals of `auto()`, and true if the last round has had the same ones. No deploy fails for want of them.
     fn recommended(&mut self) -> (Vec<Edit>, bool) {
         let Pipeline { session, client, .. } = self.pipeline;
-        let edits = self.follow.review.as_ref().and_then(|_| session.wait(recommended(client, self.stack)).ok());
+        let edits = self.source.review.as_ref().and_then(|_| session.wait(recommended(client, self.stack)).ok());
         let Some(edits) = edits else { return (Vec::new(), true) };
         let hash = (!edits.is_empty()).then(|| Revision::of(&edits.iter().map(describe).collect::<Vec<_>>()));
         let is_same = std::mem::replace(&mut self.report.recommended, hash) == hash;
@@ -151,7 +151,7 @@ impl Round<'_> {
         recommended: Vec<Edit>,
     ) -> Result<(), CommandError> {
         let pipeline = self.pipeline;
-        let config = self.follow;
+        let config = self.source;
         let directory = pipeline.session.new_path("source");
         remote.git.check_out(&commit, &directory)?;
         let source = (directory.as_path(), config.directory.as_str());
@@ -175,9 +175,9 @@ impl Round<'_> {
         plan.scaled.retain(|scaled| scaled.file == scaled.scale.declared);
         let mut details = drift(&plan, is_new);
         let outcome = match (details.is_empty(), config.heal) {
-            (true, _) => FollowOutcome::InSync,
-            (false, true) => FollowOutcome::Healed,
-            (false, false) => FollowOutcome::Drifted,
+            (true, _) => SyncOutcome::InSync,
+            (false, true) => SyncOutcome::Healed,
+            (false, false) => SyncOutcome::Drifted,
         };
         for scaled in &plan.scaled {
             if config.heal {
@@ -191,7 +191,7 @@ impl Round<'_> {
                 });
             }
         }
-        if is_new || outcome == FollowOutcome::Healed {
+        if is_new || outcome == SyncOutcome::Healed {
             let version = pipeline.roll_out(request, before, Waiting::default()).inspect_err(|error| {
                 if error.exit_code() == crate::commands::apply::FAILED {
                     self.report.failures = FOR_GOOD;
@@ -218,11 +218,11 @@ impl Round<'_> {
         source: &Path,
         edits: &[Edit],
     ) -> Result<Option<String>, CommandError> {
-        let Some(branch) = self.follow.review.as_ref() else { return Ok(None) };
+        let Some(branch) = self.source.review.as_ref() else { return Ok(None) };
         if edits.is_empty() {
             return Ok(None);
         }
-        let files = declaration_files(source, Path::new(&self.follow.directory));
+        let files = declaration_files(source, Path::new(&self.source.directory));
         let (mut changed, mut lines): (BTreeMap<PathBuf, String>, Vec<String>) = Default::default();
         for change in edits {
             let edited = files
@@ -271,7 +271,7 @@ fn drift(plan: &PlanReport, is_new: bool) -> Vec<String> {
             scaled.scale.by.as_ref().filter(|by| *by != "local").map_or_else(String::new, |by| format!(" by {by}"));
         format!("{} was scaled to {}{by}; the branch has {}", scaled.service, scaled.scale.replicas, scaled.file)
     });
-    changes.chain(scales).take(FollowReport::DETAILS - 1).collect()
+    changes.chain(scales).take(SyncReport::DETAILS - 1).collect()
 }
 
 /// Returns the digests that the build has chosen for images that the file names by a tag.

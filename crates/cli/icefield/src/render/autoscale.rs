@@ -1,7 +1,7 @@
 use icefield_api::{Forecast, ForecastUse, Replay, ScalingRule};
 use icefield_spec::Autoscale;
 
-use super::kpi::seconds;
+use super::slo::seconds;
 use super::table::Table;
 use super::{count, time};
 use crate::paint::style;

@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use icefield_api::{FollowOutcome, FollowStatus, Repository};
+use icefield_api::{SyncOutcome, GitopsStatus, Repository};
 use icefield_spec::{StackName, RepositoryName, ServiceName};
 
 use crate::paint::style;
@@ -37,10 +37,10 @@ pub(crate) fn repositories(repositories: &BTreeMap<RepositoryName, Repository>) 
 }
 
 /// Returns a line for each followed branch, and below them what is wrong with each.
-pub(crate) fn gitops_sources(follows: &[FollowStatus]) -> String {
+pub(crate) fn gitops_sources(sources: &[GitopsStatus]) -> String {
     let mut table = Table::new(["STACK", "FOLLOWS", "BRANCH", "IN FORCE", "STATE", "CHECKED"]);
     let mut details = String::new();
-    for FollowStatus { stack, follow, report, .. } in follows {
+    for GitopsStatus { stack, source, report, .. } in sources {
         let name = stack.as_ref().map_or_else(|| "(fleet)".into(), ToString::to_string);
         let mut applied = String::new();
         let mut state = "waiting".to_owned();
@@ -49,9 +49,9 @@ pub(crate) fn gitops_sources(follows: &[FollowStatus]) -> String {
             applied.extend(report.applied.as_ref().map(|commit| commit.short()));
             let words = style(report.outcome.words());
             state = match report.outcome {
-                FollowOutcome::InSync | FollowOutcome::Healed => words.green(),
-                FollowOutcome::Drifted => words.yellow(),
-                FollowOutcome::Unreachable | FollowOutcome::Failed => words.red(),
+                SyncOutcome::InSync | SyncOutcome::Healed => words.green(),
+                SyncOutcome::Drifted => words.yellow(),
+                SyncOutcome::Unreachable | SyncOutcome::Failed => words.red(),
             }
             .to_string();
             checked = time(report.at, "%Y-%m-%d %H:%M:%S");
@@ -60,7 +60,7 @@ pub(crate) fn gitops_sources(follows: &[FollowStatus]) -> String {
                 details.extend(report.details.iter().map(|line| format!("  {}\n", line.as_str())));
             }
         }
-        table.row([name, follow.url.to_string(), follow.branch.to_string(), applied, state, checked]);
+        table.row([name, source.url.to_string(), source.branch.to_string(), applied, state, checked]);
     }
     table.render() + &details
 }

@@ -1,42 +1,42 @@
-use icefield_api::{Kpis, ObjectiveStatus, ServiceKpis, Severity};
+use icefield_api::{SloReport, ObjectiveStatus, ServiceSlos, Severity};
 use icefield_spec::Millis;
 
 use super::table::Table;
 use crate::paint::style;
 
 /// Returns the indicators of services, their objectives, and the reasons why some metrics could not be read.
-pub(crate) fn kpis(kpis: &Kpis) -> String {
-    if kpis.services.is_empty() {
+pub(crate) fn slos(slos: &SloReport) -> String {
+    if slos.services.is_empty() {
         return "There are no services.\n".into();
     }
     let mut services = Table::new(["SERVICE", "AVAILABLE", "REQUESTS", "ERRORS", "IN TIME", "START", "JITTER"]);
     let mut objectives = Table::new(["OBJECTIVE", "SERVICE", "GOAL", "GOOD", "BUDGET LEFT", "BURN RATE", "ALERT"]);
-    for service in &kpis.services {
+    for service in &slos.services {
         services.row(service_row(service));
         service.objectives.iter().for_each(|objective| objectives.row(objective_row(service, objective)));
     }
-    let mut text = format!("{}\n{}", style(format!("the last {}", long(kpis.window))).dim(), services.render());
-    if kpis.services.iter().any(|service| !service.objectives.is_empty()) {
+    let mut text = format!("{}\n{}", style(format!("the last {}", long(slos.window))).dim(), services.render());
+    if slos.services.iter().any(|service| !service.objectives.is_empty()) {
         text = format!("{text}\n{}", objectives.render());
     }
-    let problems = kpis.services.iter().filter_map(|service| service.problem.as_ref());
+    let problems = slos.services.iter().filter_map(|service| service.problem.as_ref());
     text.extend(problems.map(|problem| format!("{} {problem}\n", style("!").yellow())));
     text
 }
 
-fn service_row(kpis: &ServiceKpis) -> [String; 7] {
-    let start = kpis.start_seconds.zip(kpis.slowest_start_seconds);
+fn service_row(slos: &ServiceSlos) -> [String; 7] {
+    let start = slos.start_seconds.zip(slos.slowest_start_seconds);
     [
-        kpis.service.to_string(),
-        kpis.availability.map_or_else(|| "not measured yet".into(), percent),
-        kpis.requests.map(|requests| format!("{requests:.0}")).unwrap_or_default(),
-        kpis.errors.map(percent).unwrap_or_default(),
-        kpis.in_time
-            .zip(kpis.deadline)
-            .map(|(met, deadline)| in_time(met, kpis.unknowable, deadline))
+        slos.service.to_string(),
+        slos.availability.map_or_else(|| "not measured yet".into(), percent),
+        slos.requests.map(|requests| format!("{requests:.0}")).unwrap_or_default(),
+        slos.errors.map(percent).unwrap_or_default(),
+        slos.in_time
+            .zip(slos.deadline)
+            .map(|(met, deadline)| in_time(met, slos.unknowable, deadline))
             .unwrap_or_default(),
         start.map(|(mean, most)| format!("{}, at most {}", seconds(mean), seconds(most.max(mean)))).unwrap_or_default(),
-        kpis.jitter_seconds.map(seconds).unwrap_or_default(),
+        slos.jitter_seconds.map(seconds).unwrap_or_default(),
     ]
 }
 
@@ -47,7 +47,7 @@ fn in_time(met: f64, unknowable: Option<f64>, deadline: Millis) -> String {
     format!("{} within {deadline}{}", percent(met), others.unwrap_or_default())
 }
 
-fn objective_row(service: &ServiceKpis, status: &ObjectiveStatus) -> [String; 7] {
+fn objective_row(service: &ServiceSlos, status: &ObjectiveStatus) -> [String; 7] {
     let ObjectiveStatus { name, declared, good, budget_left, burn_rate, lasts, alert } = status;
     let within = declared.latency.map(|latency| format!(" within {latency}")).unwrap_or_default();
     let lasts = lasts.map(|lasts| format!(", lasts {}", seconds(lasts.duration().as_secs_f64()))).unwrap_or_default();

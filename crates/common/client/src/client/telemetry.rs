@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use icefield_api::operations::{
-    Apply, GetBlock, GetForecast, GetKpis, GetMetrics, GetNodeMetrics, GetNodeConfig, GetReplay, GetReplicaMetrics,
+    Apply, GetBlock, GetForecast, GetSlos, GetMetrics, GetNodeMetrics, GetNodeConfig, GetReplay, GetReplicaMetrics,
     GetSeries, ListBlocks,
 };
 use icefield_api::{
-    ApplyRequest, ApplyResponse, BlockPage, Forecast, HistoryBlocks, Kpis, Replay, TimeSeries, TraceParent,
+    ApplyRequest, ApplyResponse, BlockPage, Forecast, HistoryBlocks, SloReport, Replay, TimeSeries, TraceParent,
 };
 use icefield_plan::{Generation, GenerationNumber, ReplicaId};
 use icefield_spec::{Millis, Name, ServiceName};
@@ -46,8 +46,8 @@ impl Client {
     }
 
     /// Returns the key performance indicators of one service or of all, over the time `since`.
-    pub async fn kpis(&self, service: Option<&ServiceName>, since: Millis) -> Result<Kpis, ClientError> {
-        self.answer(self.prepare(GetKpis, [], &())?.query("since", since).query_if("service", service)).await
+    pub async fn slos(&self, service: Option<&ServiceName>, since: Millis) -> Result<SloReport, ClientError> {
+        self.answer(self.prepare(GetSlos, [], &())?.query("since", since).query_if("service", service)).await
     }
 
     /// Returns the measurements of a service over the time `since`.

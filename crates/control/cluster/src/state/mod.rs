@@ -78,7 +78,7 @@ pub use volumes::{
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use icefield_api::{ClusterVersion, FollowStatus, HistoryEntry, Repository, StateVersion, SystemEntry};
+use icefield_api::{ClusterVersion, GitopsStatus, HistoryEntry, Repository, StateVersion, SystemEntry};
 use icefield_placement::{ReplicaId};
 use icefield_spec::{Name, RepositoryName, ServiceName, Spec};
 use imbl::{OrdMap};
@@ -172,7 +172,7 @@ pub struct State {
     pub repositories: BTreeMap<RepositoryName, Arc<Repository>>,
     /// The branches that declarations follow.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub gitops_sources: Vec<FollowStatus>,
+    pub gitops_sources: Vec<GitopsStatus>,
     /// The last events, newest last.
     pub events: VecDeque<EventRecord>,
     /// The events of successful scheduled runs of jobs.

@@ -14,8 +14,8 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full, Limited, StreamBody};
 use hyper::body::{Frame, Incoming};
-use icefield_api::operations::StepRound;
-use icefield_api::{GitCredential, RoundStep};
+use icefield_api::operations::StepSync;
+use icefield_api::{GitCredential, SyncStep};
 use icefield_cache::LARGEST_PACKAGE;
 use icefield_client::ClientError;
 use icefield_listen::{ConnectionSlot, Host, HttpService, Limits, NewClient, Security};
@@ -73,7 +73,7 @@ async fn answer(endpoint: &Endpoint, slot: &ConnectionSlot, request: Request<Inc
     if let (Some(secret), &Method::POST) = (hook, &head.method) {
         // The body says what has changed, which the next fetch finds out anyway.
         pass_body(body, None, 32 << 20).await;
-        return match endpoint.client.call(StepRound, [], &RoundStep::Wake { hook: Revision::of(secret) }).await {
+        return match endpoint.client.call(StepSync, [], &SyncStep::Wake { hook: Revision::of(secret) }).await {
             Ok(_) => text(StatusCode::ACCEPTED, "the branch will be fetched"),
             Err(ClientError::Refused(body)) if body.code.status() == 404 => text(StatusCode::NOT_FOUND, &body.message),
             Err(_) => text(StatusCode::SERVICE_UNAVAILABLE, "the cluster does not answer; try again"),

@@ -5,8 +5,8 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use icefield_api::operations::{ListFollows, StepRound};
-use icefield_api::{Follows, RoundStep};
+use icefield_api::operations::{ListGitopsSources, StepSync};
+use icefield_api::{GitopsSources, SyncStep};
 use icefield_spec::{StackName, Name};
 
 use super::{Endpoint, Principal, Shares};
@@ -23,8 +23,8 @@ pub async fn serve_rounds(endpoint: Arc<Endpoint>) {
     let rounds: Shares<Option<Name>> = Shares::new(ROUNDS.0, ROUNDS.1);
     let mut cleaned: Option<Instant> = None;
     loop {
-        match endpoint.client.call(ListFollows, [], &()).await {
-            Ok(follows) => start_due(&endpoint, &rounds, follows).await,
+        match endpoint.client.call(ListGitopsSources, [], &()).await {
+            Ok(sources) => start_due(&endpoint, &rounds, sources).await,
             Err(error) => tracing::debug!(%error, "the followed branches are not known"),
         }
         if cleaned.is_none_or(|at| at.elapsed() > CLEANING) {
@@ -36,16 +36,16 @@ pub async fn serve_rounds(endpoint: Arc<Endpoint>) {
     }
 }
 
-async fn start_due(endpoint: &Endpoint, rounds: &Shares<Option<Name>>, Follows { now, mut follows, .. }: Follows) {
-    follows.retain(|status| status.turn.map_or(status.due, |turn| turn.until) <= now);
-    follows.sort_by_key(|status| status.due);
-    for stack in follows.into_iter().map(|status| status.stack) {
+async fn start_due(endpoint: &Endpoint, rounds: &Shares<Option<Name>>, GitopsSources { now, mut sources, .. }: GitopsSources) {
+    sources.retain(|status| status.turn.map_or(status.due, |turn| turn.until) <= now);
+    sources.sort_by_key(|status| status.due);
+    for stack in sources.into_iter().map(|status| status.stack) {
         let Some(share) = rounds.take(stack.as_ref().map(StackName::team).cloned()) else { continue };
         let Ok(turn) = random().map(|bytes| u64::from_le_bytes(bytes) >> 11) else { return };
         // Another endpoint may have been faster.
         if endpoint
             .client
-            .call(StepRound, [], &RoundStep::Claim { stack: stack.clone(), turn })
+            .call(StepSync, [], &SyncStep::Claim { stack: stack.clone(), turn })
             .await
             .is_err()
         {

@@ -9,7 +9,7 @@ use crate::{BranchName, CommitId, GitUrl, Line, SecretValue, StateVersion, Turn}
 /// A branch elsewhere that the cluster keeps a stack equal to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Follow {
+pub struct GitopsSource {
     /// The repository.
     pub url: GitUrl,
     /// The branch.
@@ -37,28 +37,28 @@ pub struct Follow {
     pub hook: Revision,
 }
 
-impl Follow {
+impl GitopsSource {
     /// The shortest time between two fetches.
-    pub const OFTEN: Millis = Millis::new(5_000);
+    pub const MIN_INTERVAL: Millis = Millis::new(5_000);
 }
 
 /// Begins, changes or ends the following of a branch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct FollowRequest {
+pub struct GitopsSourceRequest {
     /// The stack; none for the fleet's.
     pub stack: Option<StackName>,
     /// The branch to follow; none to stop. The stack then stays as it is.
-    pub follow: Option<Follow>,
+    pub source: Option<GitopsSource>,
 }
 
 /// A followed branch and the outcome of its last round.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct FollowStatus {
+pub struct GitopsStatus {
     /// The stack; none for the fleet's.
     pub stack: Option<StackName>,
     /// The branch.
-    pub follow: Follow,
+    pub source: GitopsSource,
     /// The user with whose rights it is applied; none in a cluster without users.
     pub user: Option<Name>,
     /// The time of the next round, in milliseconds since 1970 (UTC).
@@ -66,17 +66,17 @@ pub struct FollowStatus {
     /// The lease of the server that is carrying out a round.
     pub turn: Option<Turn>,
     /// The outcome of the last round.
-    pub report: Option<FollowReport>,
+    pub report: Option<SyncReport>,
 }
 
 /// The outcome of a round.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct FollowReport {
+pub struct SyncReport {
     /// The end of the round, in milliseconds since 1970 (UTC).
     pub at: Timestamp,
     /// The outcome.
-    pub outcome: FollowOutcome,
+    pub outcome: SyncOutcome,
     /// The newest commit of the branch that was fetched.
     pub fetched: Option<CommitId>,
     /// The newest commit that was applied and has become healthy.
@@ -92,7 +92,7 @@ pub struct FollowReport {
     pub recommended: Option<icefield_spec::Revision>,
 }
 
-impl FollowReport {
+impl SyncReport {
     /// The most lines of [`Self::details`].
     pub const DETAILS: usize = 30;
 }
@@ -100,7 +100,7 @@ impl FollowReport {
 /// The relation between a stack and the branch that it follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum FollowOutcome {
+pub enum SyncOutcome {
     /// The cluster is as the newest commit declares.
     InSync,
     /// The cluster was changed by other means, and this round has undone that.
@@ -113,7 +113,7 @@ pub enum FollowOutcome {
     Failed,
 }
 
-impl FollowOutcome {
+impl SyncOutcome {
     /// Returns the words for it.
     pub const fn words(self) -> &'static str {
         match self {
@@ -128,19 +128,19 @@ impl FollowOutcome {
 
 /// All followed branches.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Follows {
+pub struct GitopsSources {
     /// The version of the response's format.
     pub schema: u32,
     /// The time by the leader's clock, in milliseconds since 1970 (UTC).
     pub now: Timestamp,
     /// The branches.
-    pub follows: Vec<FollowStatus>,
+    pub sources: Vec<GitopsStatus>,
 }
 
 /// A step that a server's git endpoint takes for a followed branch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "step", rename_all = "kebab-case", deny_unknown_fields)]
-pub enum RoundStep {
+pub enum SyncStep {
     /// Makes the next round due, because a webhook was called.
     Wake {
         /// The hash of the secret in the webhook's URL.
@@ -160,15 +160,15 @@ pub enum RoundStep {
         /// The id of the turn.
         turn: u64,
         /// The outcome.
-        report: FollowReport,
+        report: SyncReport,
     },
 }
 
-/// The response to a [`RoundStep`].
+/// The response to a [`SyncStep`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct RoundResponse {
+pub struct SyncResponse {
     /// The branch, after a claim.
-    pub status: Option<FollowStatus>,
-    /// The value of the secret in [`Follow::credentials`], after a claim.
+    pub status: Option<GitopsStatus>,
+    /// The value of the secret in [`GitopsSource::credentials`], after a claim.
     pub credentials: Option<SecretValue>,
 }

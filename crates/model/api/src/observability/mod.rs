@@ -5,7 +5,7 @@ pub(crate) mod condition;
 pub(crate) mod counters;
 pub(crate) mod dashboard;
 pub(crate) mod event;
-pub(crate) mod kpi;
+pub(crate) mod slo;
 pub(crate) mod log_entry;
 pub(crate) mod log_sink;
 pub(crate) mod sample;

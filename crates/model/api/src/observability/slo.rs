@@ -10,18 +10,18 @@ use crate::Line;
 
 /// The key performance indicators of services.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct Kpis {
+pub struct SloReport {
     /// The version of the response's format.
     pub schema: u32,
     /// The time over which they are taken. Objectives have their own.
     pub window: Millis,
     /// The services, by name.
-    pub services: Vec<ServiceKpis>,
+    pub services: Vec<ServiceSlos>,
 }
 
 /// The key performance indicators of one service. Each is absent if nothing was measured.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct ServiceKpis {
+pub struct ServiceSlos {
     /// The service.
     pub service: ServiceName,
     /// The share of the time with a healthy replica, from 0 to 1.

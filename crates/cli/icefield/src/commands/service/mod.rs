@@ -22,7 +22,7 @@ pub(crate) struct ServiceArgs {
 enum ServiceCommand {
     Scale(scale::ScaleArgs),
     Restart(restart::RestartArgs),
-    Slo(slo::KpiArgs),
+    Slo(slo::SloArgs),
     Forecast(forecast::ForecastArgs),
     Replay(replay::ReplayArgs),
 }

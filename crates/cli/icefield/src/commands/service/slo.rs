@@ -11,7 +11,7 @@ use crate::{connect, output, render};
 /// A service is available while it has a healthy replica. Requests are counted for services that declare their metrics. START is the
 /// time from a node's order to a healthy replica, and JITTER that of the network between its nodes and others.
 #[derive(Debug, Args)]
-pub(crate) struct KpiArgs {
+pub(crate) struct SloArgs {
     /// Only this service
     #[arg(value_name = "SERVICE")]
     service: Option<String>,
@@ -22,14 +22,14 @@ pub(crate) struct KpiArgs {
     json: JsonArgs,
 }
 
-pub(crate) fn run(cluster: &ClusterArgs, arguments: &KpiArgs) -> Result<u8, CommandError> {
+pub(crate) fn run(cluster: &ClusterArgs, arguments: &SloArgs) -> Result<u8, CommandError> {
     let client = connect::require(cluster)?;
-    let kpis = connect::runtime()?.block_on(async {
+    let slos = connect::runtime()?.block_on(async {
         let service = match &arguments.service {
             Some(written) => Some(full_name(&client, &service_or_replica(written)?.0).await?),
             None => None,
         };
-        Ok::<_, CommandError>(client.kpis(service.as_ref(), arguments.since).await?)
+        Ok::<_, CommandError>(client.slos(service.as_ref(), arguments.since).await?)
     })?;
-    if arguments.json.json { output::json(&kpis) } else { output::print(&render::kpis(&kpis)) }.map(|()| 0)
+    if arguments.json.json { output::json(&slos) } else { output::print(&render::slos(&slos)) }.map(|()| 0)
 }

@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use icefield_api::{AuditFacts, Capacity, ClusterVersion, Condition, Stack, EventKind, FollowRequest, NodeAction, NodeCondition, RepositoryChange, RolloutAction, RoundStep, StateVersion, SystemEntry};
+use icefield_api::{AuditFacts, Capacity, ClusterVersion, Condition, Stack, EventKind, GitopsSourceRequest, NodeAction, NodeCondition, RepositoryChange, RolloutAction, SyncStep, StateVersion, SystemEntry};
 use icefield_placement::{Change, ReplicaId};
 use icefield_spec::{Name, ReplicaIndex, RepositoryName, Revision, ServiceName, Spec, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -52,14 +52,14 @@ pub enum Command {
         /// The user with whose rights the branch is applied.
         user: Option<Name>,
         /// The declaration and the branch.
-        change: FollowRequest,
+        change: GitopsSourceRequest,
     },
     /// Takes a step of a followed branch's round.
     Round {
         /// The time.
         at: Timestamp,
         /// The step.
-        step: RoundStep,
+        step: SyncStep,
     },
     /// Starts the ordinary replicas of an unreachable node elsewhere.
     Evacuate {

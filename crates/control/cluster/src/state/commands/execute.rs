@@ -143,8 +143,8 @@ impl State {
             Command::Repository { at, name, by, change } => {
                 self.change_repository(at, name, &by, change).map_err(Into::into)
             }
-            Command::SetGitopsSource { at, user, change } => self.set_follow(at, user, change).map_err(Into::into),
-            Command::Round { at, step } => self.step_round(at, step).map_err(Into::into),
+            Command::SetGitopsSource { at, user, change } => self.set_gitops_source(at, user, change).map_err(Into::into),
+            Command::Round { at, step } => self.step_sync(at, step).map_err(Into::into),
             Command::Place { at, seen, changes } => self.place(version, at, seen, changes),
             Command::Evacuate { at, seen, node, changes } => self.evacuate(version, (at, seen), node, changes),
             Command::RevertEvacuation { at, seen, node, changes } => self.revert_evacuation(version, (at, seen), node, changes),

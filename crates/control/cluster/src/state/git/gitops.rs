@@ -1,26 +1,26 @@
 //! The branches that the cluster follows. The git endpoints of the servers take turns in fetching and applying them.
 
-use icefield_api::{Follow, FollowRequest, FollowStatus, RoundStep, Turn};
+use icefield_api::{GitopsSource, GitopsSourceRequest, GitopsStatus, SyncStep, Turn};
 use icefield_spec::{StackName, Name, Timestamp};
 
 use crate::state::{Effect, GitRejection, State};
 
 impl State {
     /// Returns the branch that a stack follows; `None` names the fleet's.
-    pub fn follow_of(&self, stack: Option<&StackName>) -> Option<&FollowStatus> {
+    pub fn gitops_source(&self, stack: Option<&StackName>) -> Option<&GitopsStatus> {
         self.gitops_sources.iter().find(|status| status.stack.as_ref() == stack)
     }
 
     /// Begins, changes or ends the following of a branch, with the rights of `user`.
-    pub(in crate::state) fn set_follow(
+    pub(in crate::state) fn set_gitops_source(
         &mut self,
         at: Timestamp,
         user: Option<Name>,
-        FollowRequest { stack, follow }: FollowRequest,
+        GitopsSourceRequest { stack, source }: GitopsSourceRequest,
     ) -> Result<Effect, GitRejection> {
-        let before = self.follow_of(stack.as_ref());
-        if before.is_none() && follow.is_none() {
-            return Err(GitRejection::NotFollowed(stack));
+        let before = self.gitops_source(stack.as_ref());
+        if before.is_none() && source.is_none() {
+            return Err(GitRejection::NoGitopsSource(stack));
         }
         let team = stack.as_ref().map(StackName::team);
         let of_team = self.gitops_sources.iter().filter(|other| other.stack.as_ref().map(StackName::team) == team);
@@ -30,9 +30,9 @@ impl State {
         }
         self.gitops_sources.retain(|status| status.stack != stack);
         // A round that is under way loses its turn, and so applies nothing more.
-        self.gitops_sources.extend(follow.map(|follow| FollowStatus {
+        self.gitops_sources.extend(source.map(|source| GitopsStatus {
             stack,
-            follow,
+            source,
             user,
             due: at,
             turn: None,
@@ -43,34 +43,34 @@ impl State {
     }
 
     /// Takes a step of a round.
-    pub(in crate::state) fn step_round(&mut self, at: Timestamp, step: RoundStep) -> Result<Effect, GitRejection> {
+    pub(in crate::state) fn step_sync(&mut self, at: Timestamp, step: SyncStep) -> Result<Effect, GitRejection> {
         let status = self.gitops_sources.iter_mut().find(|status| match &step {
-            RoundStep::Wake { hook } => status.follow.hook == *hook,
-            RoundStep::Claim { stack, .. } | RoundStep::Report { stack, .. } => {
+            SyncStep::Wake { hook } => status.source.hook == *hook,
+            SyncStep::Claim { stack, .. } | SyncStep::Report { stack, .. } => {
                 status.stack == *stack
             }
         });
         let status = status.ok_or(GitRejection::LockLost)?;
         let holder = status.turn.filter(|turn| turn.until > at).map(|turn| turn.id);
         match step {
-            RoundStep::Wake { .. } if status.due <= at => return Ok(Effect::Nothing),
-            RoundStep::Wake { .. } => status.due = at,
-            RoundStep::Claim { turn, .. } => {
+            SyncStep::Wake { .. } if status.due <= at => return Ok(Effect::Nothing),
+            SyncStep::Wake { .. } => status.due = at,
+            SyncStep::Claim { turn, .. } => {
                 match holder {
                     Some(holder) if holder == turn => {}
                     // The next round is planned now, so that a webhook during this one is not forgotten.
                     None if status.due <= at || status.turn.is_some() => {
-                        status.due = at + status.follow.every.max(Follow::OFTEN)
+                        status.due = at + status.source.every.max(GitopsSource::MIN_INTERVAL)
                     }
                     _ => return Err(GitRejection::LockLost),
                 }
                 status.turn = Some(Turn { id: turn, until: at + Turn::LEASE });
             }
-            RoundStep::Report { turn, report, .. } if holder == Some(turn) => {
+            SyncStep::Report { turn, report, .. } if holder == Some(turn) => {
                 status.turn = None;
                 status.report = Some(report)
             }
-            RoundStep::Report { .. } => return Err(GitRejection::LockLost),
+            SyncStep::Report { .. } => return Err(GitRejection::LockLost),
         }
         Ok(Effect::Noted)
     }
@@ -78,7 +78,7 @@ impl State {
 
 #[cfg(test)]
 mod tests {
-    use icefield_api::{FollowOutcome, FollowReport};
+    use icefield_api::{SyncOutcome, SyncReport};
     use icefield_spec::Revision;
     use serde_json::json;
 
@@ -90,17 +90,17 @@ mod tests {
     fn one_server_at_a_time_carries_out_a_round_and_no_webhook_is_lost() {
         let mut sample = Sample::default();
         let hook = Revision::of("secret");
-        let follow =
+        let source =
             json!({"url": "https://a.example/r", "branch": "main", "every": "60s", "heal": true, "hook": hook});
-        let request = FollowRequest { stack: None, follow: serde_json::from_value(follow).unwrap() };
+        let request = GitopsSourceRequest { stack: None, source: serde_json::from_value(source).unwrap() };
         sample.done(Command::SetGitopsSource { at: time(0), user: None, change: request });
         let mut works =
             |at, step| !matches!(sample.command(Command::Round { at: time(at), step }), Applied::Rejected(_));
-        let claim = |turn| RoundStep::Claim { stack: None, turn };
+        let claim = |turn| SyncStep::Claim { stack: None, turn };
         let report = |turn| {
-            let outcome = FollowOutcome::InSync;
+            let outcome = SyncOutcome::InSync;
             let details = Vec::new();
-            let report = FollowReport {
+            let report = SyncReport {
                 at: time(0),
                 outcome,
                 fetched: None,
@@ -110,13 +110,13 @@ mod tests {
                 failures: 0,
                 recommended: None,
             };
-            RoundStep::Report { stack: None, turn, report }
+            SyncStep::Report { stack: None, turn, report }
         };
         assert!(works(1, claim(1)) && !works(2, claim(2)) && works(3, report(1)));
         assert!(!works(4, claim(2)), "it is not due");
-        assert!(!works(5, RoundStep::Wake { hook: Revision::of("guess") }));
-        assert!(works(5, RoundStep::Wake { hook }) && works(6, claim(2)));
-        assert!(works(7, RoundStep::Wake { hook }) && works(8, report(2)) && works(9, claim(3)));
+        assert!(!works(5, SyncStep::Wake { hook: Revision::of("guess") }));
+        assert!(works(5, SyncStep::Wake { hook }) && works(6, claim(2)));
+        assert!(works(7, SyncStep::Wake { hook }) && works(8, report(2)) && works(9, claim(3)));
         assert!(works(30_000, claim(4)) && !works(30_001, report(3)), "a dead server's round is taken over");
     }
 }

@@ -40,7 +40,7 @@ pub enum GitRejection {
     },
     /// The stack follows no branch.
     #[error("{} follows no branch; `icefield gitops` lists those that do", StackName::describe(.0.as_ref()))]
-    NotFollowed(Option<StackName>),
+    NoGitopsSource(Option<StackName>),
 }
 
 impl GitRejection {
@@ -48,7 +48,7 @@ impl GitRejection {
     pub(super) const fn code(&self) -> ErrorCode {
         match self {
             Self::Storage { .. } => ErrorCode::TooLarge,
-            Self::NotFollowed(_) => ErrorCode::NotFound,
+            Self::NoGitopsSource(_) => ErrorCode::NotFound,
             _ => ErrorCode::Conflict,
         }
     }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Path, State};
 use icefield_api::{
-    ErrorCode, EventKind, Follow, FollowOutcome, FollowReport, FollowRequest, FollowStatus, Follows, GitCredential,
-    GitUser, HostKeySeed, Repositories, Repository, RepositoryChange, RepositoryStep, RoundResponse, RoundStep, SCHEMA,
+    ErrorCode, EventKind, GitopsSource, SyncOutcome, SyncReport, GitopsSourceRequest, GitopsStatus, GitopsSources, GitCredential,
+    GitUser, HostKeySeed, Repositories, Repository, RepositoryChange, RepositoryStep, SyncResponse, SyncStep, SCHEMA,
     SSO_USER_PREFIX, SecretValue,
 };
 use icefield_cluster::access::{Caller, Credentials};
@@ -113,32 +113,32 @@ fn found(state: &Agreed, name: &RepositoryName) -> Repository {
 }
 
 /// Returns the followed branches: all for a server, and those of their namespaces for users.
-pub(crate) async fn follows(State(app): State<Arc<App>>, sender: Sender) -> Result<Json<Follows>, ApiError> {
-    Ok(Json(visible_follows(&app, &*app.state().await?, &sender)))
+pub(crate) async fn sources(State(app): State<Arc<App>>, sender: Sender) -> Result<Json<GitopsSources>, ApiError> {
+    Ok(Json(visible_sources(&app, &*app.state().await?, &sender)))
 }
 
-fn visible_follows(app: &App, state: &Agreed, sender: &Sender) -> Follows {
-    let is_visible = |status: &&FollowStatus| {
+fn visible_sources(app: &App, state: &Agreed, sender: &Sender) -> GitopsSources {
+    let is_visible = |status: &&GitopsStatus| {
         let team = status.stack.as_ref().map(StackName::team);
         !matches!(sender.caller, Caller::Node(_)) && sender.author.check_team(team).is_ok()
     };
-    Follows {
+    GitopsSources {
         schema: SCHEMA,
         now: app.clock.now(),
-        follows: state.gitops_sources.iter().filter(is_visible).cloned().collect(),
+        sources: state.gitops_sources.iter().filter(is_visible).cloned().collect(),
     }
 }
 
 /// Begins, changes or ends the following of a branch.
-pub(crate) async fn set_follow(
+pub(crate) async fn set_gitops_source(
     State(app): State<Arc<App>>,
     sender: Sender,
-    JsonWrite(write, body): JsonWrite<FollowRequest>,
-) -> Result<Json<Follows>, ApiError> {
-    let request: FollowRequest = body.parse().await?;
-    request.follow.as_ref().map_or(Ok(()), check_follow)?;
+    JsonWrite(write, body): JsonWrite<GitopsSourceRequest>,
+) -> Result<Json<GitopsSources>, ApiError> {
+    let request: GitopsSourceRequest = body.parse().await?;
+    request.source.as_ref().map_or(Ok(()), check_source)?;
     let user = match &sender.caller {
-        Caller::User { name, .. } if request.follow.is_some() && name.as_str().starts_with(SSO_USER_PREFIX) => {
+        Caller::User { name, .. } if request.source.is_some() && name.as_str().starts_with(SSO_USER_PREFIX) => {
             let message = "a followed branch is deployed with your rights, which expire with this session; use a token from \
                            `icefield auth token create`";
             return Err(ApiError::new(ErrorCode::Forbidden, message));
@@ -147,66 +147,66 @@ pub(crate) async fn set_follow(
         _ => None,
     };
     app.change(&write, Command::SetGitopsSource { at: app.clock.now(), user, change: request }).await?;
-    Ok(Json(visible_follows(&app, &*app.group.state().await, &sender)))
+    Ok(Json(visible_sources(&app, &*app.group.state().await, &sender)))
 }
 
-fn check_follow(follow: &Follow) -> Result<(), ApiError> {
-    check_variables(&follow.variables)?;
-    if follow.every < Follow::OFTEN {
+fn check_source(source: &GitopsSource) -> Result<(), ApiError> {
+    check_variables(&source.variables)?;
+    if source.every < GitopsSource::MIN_INTERVAL {
         return Err(ApiError::invalid(format!(
             "a branch is fetched at most every {}; a webhook is faster",
-            Follow::OFTEN
+            GitopsSource::MIN_INTERVAL
         )));
     }
-    if follow.review.as_ref() == Some(&follow.branch) {
+    if source.review.as_ref() == Some(&source.branch) {
         return Err(ApiError::invalid("the branch for review must be another one than the followed one"));
     }
     let is_part = |part: &str| !matches!(part, "" | "." | "..") && !part.contains(char::is_control);
-    if !follow.directory.is_empty() && !follow.directory.split('/').all(is_part) {
+    if !source.directory.is_empty() && !source.directory.split('/').all(is_part) {
         return Err(ApiError::invalid("the directory is a path within the repository, like deploy/shop"));
     }
     Ok(())
 }
 
 /// Takes a step of a followed branch's round.
-pub(crate) async fn step_round(
+pub(crate) async fn step_sync(
     State(app): State<Arc<App>>,
-    body: JsonBody<RoundStep>,
-) -> Result<Json<RoundResponse>, ApiError> {
-    let mut step: RoundStep = body.parse().await?;
+    body: JsonBody<SyncStep>,
+) -> Result<Json<SyncResponse>, ApiError> {
+    let mut step: SyncStep = body.parse().await?;
     let before = app.state().await?;
     let at = app.clock.now();
-    let mut answer = RoundResponse { status: None, credentials: None };
+    let mut answer = SyncResponse { status: None, credentials: None };
     let mut notes = Vec::new();
     match &mut step {
         // Strangers call webhooks, so only a call that changes something may reach the log.
-        RoundStep::Wake { hook } => match before.gitops_sources.iter().find(|status| status.follow.hook == *hook) {
+        SyncStep::Wake { hook } => match before.gitops_sources.iter().find(|status| status.source.hook == *hook) {
             None => return Err(ApiError::not_found("there is no such webhook")),
             Some(status) if status.due <= at => return Ok(Json(answer)),
             Some(_) => {}
         },
-        RoundStep::Claim { .. } => {}
-        RoundStep::Report { stack, report, .. } => {
-            report.details.truncate(FollowReport::DETAILS);
+        SyncStep::Claim { .. } => {}
+        SyncStep::Report { stack, report, .. } => {
+            report.details.truncate(SyncReport::DETAILS);
             report.at = at;
-            notes.extend(before.follow_of(stack.as_ref()).and_then(|status| news(status, report)));
+            notes.extend(before.gitops_source(stack.as_ref()).and_then(|status| news(status, report)));
         }
     }
-    let claimed = if let RoundStep::Claim { stack, .. } = &step { Some(stack.clone()) } else { None };
+    let claimed = if let SyncStep::Claim { stack, .. } = &step { Some(stack.clone()) } else { None };
     settle(app.group.propose(Command::Round { at, step }).await?)?;
     if !notes.is_empty() {
         app.group.propose(Command::Note { at, notes }).await?;
     }
     let state = app.group.state().await;
-    if let Some(status) = claimed.and_then(|stack| state.follow_of(stack.as_ref())) {
-        answer = RoundResponse { credentials: credentials(&app, &state, status)?, status: Some(status.clone()) };
+    if let Some(status) = claimed.and_then(|stack| state.gitops_source(stack.as_ref())) {
+        answer = SyncResponse { credentials: credentials(&app, &state, status)?, status: Some(status.clone()) };
     }
     Ok(Json(answer))
 }
 
 /// Opens the secret with the login for a followed repository; `None` if it needs none, or the secret is missing.
-fn credentials(app: &App, state: &Agreed, status: &FollowStatus) -> Result<Option<SecretValue>, ApiError> {
-    let Some(name) = status.follow.credentials.clone().filter(|name| !is_reserved_secret(name)) else {
+fn credentials(app: &App, state: &Agreed, status: &GitopsStatus) -> Result<Option<SecretValue>, ApiError> {
+    let Some(name) = status.source.credentials.clone().filter(|name| !is_reserved_secret(name)) else {
         return Ok(None);
     };
     let id = SecretId { namespace: status.stack.as_ref().map(|stack| stack.team().clone()), name };
@@ -218,9 +218,9 @@ fn credentials(app: &App, state: &Agreed, status: &FollowStatus) -> Result<Optio
 }
 
 /// Returns the event for a round whose outcome is new.
-fn news(status: &FollowStatus, report: &FollowReport) -> Option<(EventKind, String, String)> {
-    let is_same = |last: &FollowReport| {
-        let was = if last.outcome == FollowOutcome::Healed { FollowOutcome::InSync } else { last.outcome };
+fn news(status: &GitopsStatus, report: &SyncReport) -> Option<(EventKind, String, String)> {
+    let is_same = |last: &SyncReport| {
+        let was = if last.outcome == SyncOutcome::Healed { SyncOutcome::InSync } else { last.outcome };
         (was, &last.fetched) == (report.outcome, &report.fetched)
     };
     if status.report.as_ref().is_some_and(is_same) {
@@ -229,6 +229,6 @@ fn news(status: &FollowStatus, report: &FollowReport) -> Option<(EventKind, Stri
     let subject = status.stack.as_ref().map_or_else(|| "fleet".into(), ToString::to_string);
     let commit = report.fetched.as_ref().map_or_else(String::new, |commit| format!(" at {}", commit.short()));
     let reason = report.details.first().map_or_else(String::new, |line| format!(": {}", line.as_str()));
-    let message = format!("branch {}{commit}: {}{reason}", status.follow.branch, report.outcome.words());
+    let message = format!("branch {}{commit}: {}{reason}", status.source.branch, report.outcome.words());
     Some((EventKind::Note, format!("gitops {subject}"), message))
 }

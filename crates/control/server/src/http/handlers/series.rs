@@ -11,8 +11,8 @@ use axum::extract::{Path, State};
 use axum::http::Uri;
 use data_encoding::BASE64;
 use icefield_api::{
-    BlockPage, ErrorCode, HistoryBlocks, Kpis, NodeMessage, NodeResponse, NodeSample, SCHEMA, SampleResponse,
-    SeriesSource, ServiceKpis, TimeSeries,
+    BlockPage, ErrorCode, HistoryBlocks, SloReport, NodeMessage, NodeResponse, NodeSample, SCHEMA, SampleResponse,
+    SeriesSource, ServiceSlos, TimeSeries,
 };
 use icefield_cluster::State as Agreed;
 use icefield_metrics::history::{DAY, Points, is_count};
@@ -185,14 +185,14 @@ fn as_series(Points { times, columns }: Points, prefix: &str, source: SeriesSour
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct KpiQuery {
+struct SloQuery {
     service: Option<String>,
     since: Option<String>,
 }
 
 /// Returns the key performance indicators.
-pub(crate) async fn kpis(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Json<Kpis>, ApiError> {
-    let KpiQuery { service, since } = query(&uri)?;
+pub(crate) async fn slos(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Json<SloReport>, ApiError> {
+    let SloQuery { service, since } = query(&uri)?;
     let state = app.state().await?;
     let only = service.map(|service| readable(&state, &service, &sender)).transpose()?;
     if let Some(name) =
@@ -209,13 +209,13 @@ pub(crate) async fn kpis(State(app): State<Arc<App>>, sender: Sender, uri: Uri) 
             .iter()
             .flat_map(|spec| &spec.services)
             .filter(|(name, _)| only.as_ref().is_none_or(|only| only == *name) && sender.scope(&state).has(name));
-        let kpis = services.map(|service| {
-            let kpis = ServiceHistory::read(history, service, seconds, time)?.kpis(service, seconds);
-            Ok(ServiceKpis { problem: latest.problems.get(service.0).cloned().or(kpis.problem), ..kpis })
+        let slos = services.map(|service| {
+            let slos = ServiceHistory::read(history, service, seconds, time)?.slos(service, seconds);
+            Ok(ServiceSlos { problem: latest.problems.get(service.0).cloned().or(slos.problem), ..slos })
         });
-        kpis.collect()
+        slos.collect()
     });
-    Ok(Json(Kpis { schema: SCHEMA, window: Millis::new(u64::from(seconds) * 1_000), services: services.await? }))
+    Ok(Json(SloReport { schema: SCHEMA, window: Millis::new(u64::from(seconds) * 1_000), services: services.await? }))
 }
 
 #[derive(Debug, Deserialize)]
