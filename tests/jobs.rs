@@ -16,7 +16,7 @@ fn declared(work: &str, more: &str) -> String {
 cluster("test", lease = "6s")
 for name in ["a", "b"]:
     node(name, cpu = 2, memory = "1GiB")
-move = job("move", run = exec(["sh", "-c", {work:?}]), cpu = "10m", memory = "16MiB", pause = "100ms"{more})
+move = job("move", run = exec(["sh", "-c", {work:?}]), cpu = "10m", memory = "16MiB", backoff = "100ms"{more})
 service("web", run = exec(["sh", "-c", "exec sleep 1000"]), cpu = "10m", memory = "16MiB", after = [move])
 "#
     )

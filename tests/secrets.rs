@@ -35,7 +35,7 @@ service("web", replicas = 2, cpu = "10m", memory = "32MiB",
         echo file $$(sha256sum < "$FILE_KEY" | cut -c1-8)
         echo template $$(sed 's/.*key //' < "$FILE_CONF_APP" | tr -d '\\n' | sha256sum | cut -c1-8)
         exec sleep 1000"""]),
-    health = command(["sh", "-c", "test $$(printf %s \"$$PASSWORD\" | wc -c) -gt 10"], every = "100ms"),
+    health = command(["sh", "-c", "test $$(printf %s \"$$PASSWORD\" | wc -c) -gt 10"], interval = "100ms"),
     update = rolling(healthy_for = "100ms", deadline = "20s"))
 service("other", replicas = 1, cpu = "10m", memory = "16MiB",
     require = {"disk": "hdd"},

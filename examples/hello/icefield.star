@@ -14,6 +14,6 @@ service(
     cpu = "250m",
     memory = "64MiB",
     ports = {"http": dynamic()},
-    health = http("/", port = "http", every = "1s"),
+    health = http("/", port = "http", interval = "1s"),
     spread = [spread("zone")],
 )

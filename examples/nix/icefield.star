@@ -10,5 +10,5 @@ for name in ["api", "web"]:
         replicas = 1,
         cpu = "50m", memory = "64MiB",
         ports = {"http": dynamic()},
-        health = http("/", port = "http", every = "200ms", grace = "10s"),
+        health = http("/", port = "http", interval = "200ms", grace = "10s"),
         update = rolling(healthy_for = "1s", deadline = "15s", rollback = True))

@@ -4,7 +4,7 @@
 
 cluster("rush")
 pool("node", count = 2, cpu = 2, memory = "2GiB")
-telemetry(every = "1s")
+telemetry(interval = "1s")
 
 day = var("day", default = 120)
 
@@ -17,7 +17,7 @@ def shop(name, learn):
         cpu = "100m",
         memory = "64MiB",
         ports = {"http": dynamic()},
-        health = tcp("http", every = "200ms"),
+        health = tcp("http", interval = "200ms"),
         metrics = http("/metrics", port = "http"),
     )
 

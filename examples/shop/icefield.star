@@ -31,7 +31,7 @@ python_service(
     uses = ["api"],
     env = {"SHOP_TITLE": var("title", default = "The Icefield Shop")},
     # Nobody sees two titles at once: all new ones start beside the old ones, then discovery switches.
-    update = blue_green(keep = "10s", deadline = "30s"),
+    update = blue_green(scale_down_delay = "10s", deadline = "30s"),
 )
 
 # Of a thousand requests, one may fail or be slow.

@@ -24,7 +24,7 @@ def python_service(name, tier, replicas, uses = [], after = [], env = {}, volume
         spread = [spread("zone")],
         # It moves only where that gains something.
         move_cost = 5,
-        health = http("/health", port = "http", every = "1s"),
+        health = http("/health", port = "http", interval = "1s"),
         update = update,
         metrics = http("/metrics", port = "http"),
         deadline = "100ms",

@@ -37,12 +37,12 @@ if var("run", default = "yes") in ["yes", "idle"]:
         ports = {"http": dynamic()}, volumes = {"data": volume(size = "64MiB")}, drain = "0s",
         health = http("/", port = "http", grace = "1m", timeout = "10s"))
     program("stubborn", "trap '' TERM; while :; do sleep 1; done", stop_grace = "1s",
-        health = command(["sh", "-c", "test $$ICEFIELD_SERVICE = stubborn"], every = "30s", timeout = "30s", grace = "1m"))
+        health = command(["sh", "-c", "test $$ICEFIELD_SERVICE = stubborn"], interval = "30s", timeout = "30s", grace = "1m"))
 if var("run", default = "yes") == "failing":
-    program("crash", "sleep 1; exit 3", restart = restart(pause = "1h", max_pause = "1h"))
-    program("hog", HOG, restart = restart(pause = "1h", max_pause = "1h"))
+    program("crash", "sleep 1; exit 3", restart = restart(backoff = "1h", max_backoff = "1h"))
+    program("hog", HOG, restart = restart(backoff = "1h", max_backoff = "1h"))
     program("deaf", "exec sleep 1000", ports = {"port": dynamic()}, liveness = tcp(port = "port", grace = "1s", timeout = "40s"),
-        restart = restart(pause = "1h", max_pause = "1h"))
+        restart = restart(backoff = "1h", max_backoff = "1h"))
 "#;
 
 /// A fleet with one node.

@@ -30,9 +30,9 @@ fn start<'e>(environment: &'e TestEnvironment, auto: &str, load: &str, seconds: 
     let text = format!(
         r#"cluster("c")
 node("n1", cpu = 5, memory = "4GiB")
-telemetry(every = "1s")
+telemetry(interval = "1s")
 service("web", run = exec(["/usr/bin/python3", {program:?}, "{seconds}"]), cpu = 1, env = {{"LOAD": {load:?}, "V": var("v", default = "1")}},
-    ports = {{"http": dynamic()}}, health = tcp("http", every = "200ms"), drain = "0s", metrics = http("/metrics", port = "http"),
+    ports = {{"http": dynamic()}}, health = tcp("http", interval = "200ms"), drain = "0s", metrics = http("/metrics", port = "http"),
     update = rolling(healthy_for = "0s"), replicas = auto(target = {{"queue_length": 10}}, scale_down_delay = "2s", {auto}))"#
     );
     DevCluster::start(environment, &environment.write("icefield.star", &text), None)

@@ -273,7 +273,7 @@ fn a_killed_podman_and_a_full_disk_are_named_and_overcome() {
     node.join(&[]);
     node.declare(
         "service(\"web\", run = container(archive(\"image.tar\"), [\"sleep\", \"1000\"]), memory = \"32MiB\", stop_grace = \"1s\",\n\
-         restart = restart(pause = \"2s\"))\n",
+         restart = restart(backoff = \"2s\"))\n",
     );
     node.apply(&[]);
     node.says("web", "is full");

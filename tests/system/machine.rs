@@ -107,7 +107,7 @@ service("web", run = nix(nix_text("web", """
       name = "web"; system = builtins.currentSystem; builder = "/bin/sh"; PATH = "/bin:/usr/bin";
       args = [ "-c" "mkdir -p $out/bin; printf '#!/bin/sh\nexec sleep 1000\n' > $out/bin/web; chmod +x $out/bin/web" ];
     }"""), ["web"]), cpu = auto(start = "500m", day = "10s"), memory = "64MiB", update = rolling(healthy_for = "100ms", deadline = "60s"))
-telemetry(every = "1s")
+telemetry(interval = "1s")
 "#;
 
 /// The unit of the agent, which is like the one of the NixOS module.

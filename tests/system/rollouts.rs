@@ -50,14 +50,14 @@ service("web",
     replicas = 4,
     cpu = "50m", memory = "64MiB",
     ports = {"http": dynamic()},
-    health = http("/", port = "http", every = "200ms", timeout = "3s", threshold = 3, grace = "30s"),
+    health = http("/", port = "http", interval = "200ms", timeout = "3s", threshold = 3, grace = "30s"),
     spread = [spread("zone")],
     update = UPDATE)
 "#;
 
 const SURGING: &str = r#"rolling(max_unavailable = 0, max_surge = 1, healthy_for = "500ms", deadline = "15s")"#;
 const CANARY: &str = r#"canary(count = 1, manual_promotion = True, healthy_for = "500ms", deadline = "15s")"#;
-const BLUE_GREEN: &str = r#"blue_green(keep = "1s", healthy_for = "500ms", deadline = "15s")"#;
+const BLUE_GREEN: &str = r#"blue_green(scale_down_delay = "1s", healthy_for = "500ms", deadline = "15s")"#;
 
 /// Writes the same declaration with fifty replicas on ten nodes, and with longer timeouts for small machines.
 fn large(environment: &TestEnvironment, version: &str, update: &str) -> PathBuf {

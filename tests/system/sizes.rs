@@ -36,7 +36,7 @@ fn start<'e>(environment: &'e TestEnvironment, size: &str) -> DevCluster<'e> {
     let text = format!(
         r#"cluster("c")
 node("n1", cpu = 4, memory = "4GiB")
-telemetry(every = "1s")
+telemetry(interval = "1s")
 service("web", run = exec(["/usr/bin/python3", {program:?}, {load:?}]), update = rolling(healthy_for = "0s"), {size})"#
     );
     DevCluster::start(environment, &environment.write("icefield.star", &text), None)
@@ -108,7 +108,7 @@ fn a_replica_leaves_a_node_that_runs_short_of_cpu() {
     let text = format!(
         r#"cluster("c")
 node("n1", cpu = "40m", memory = "1GiB")
-telemetry(every = "1s")
+telemetry(interval = "1s")
 service("web", run = exec(["/usr/bin/python3", {program:?}]), replicas = 2, cpu = auto(max = "20m", day = "1m"),
         update = rolling(healthy_for = "0s"))
 "#
@@ -167,7 +167,7 @@ service("app", run = exec(["sleep", "1000"]), replicas = 4, cpu = var("cpu"), up
 #[test]
 fn errors_of_a_disk_become_a_risk_of_the_node() {
     let environment = TestEnvironment::new();
-    let text = "cluster(\"c\")\nnode(\"n1\", cpu = 1, memory = \"1GiB\")\ntelemetry(every = \"1s\")\n";
+    let text = "cluster(\"c\")\nnode(\"n1\", cpu = 1, memory = \"1GiB\")\ntelemetry(interval = \"1s\")\n";
     let file = environment.write("icefield.star", &format!("{text}placement(risks = \"report\")"));
     let cluster = DevCluster::start(&environment, &file, None);
     let url = format!("{}/v1/nodes/n1/sample", cluster.status()["api"].as_str().unwrap());

@@ -21,7 +21,7 @@ service("web",
     replicas = 1, cpu = "50m", memory = "64MiB",
     env = {"GREETING": "50% of $ICEFIELD_SERVICE", "COST": "5$$"},
     ports = {"http": dynamic()},
-    health = http("/", port = "http", every = "200ms"))
+    health = http("/", port = "http", interval = "200ms"))
 "#;
 
 /// Returns the settings of a unit by name. An empty value clears the earlier ones.

@@ -24,7 +24,7 @@ service("db", cpu = "100m", memory = "256MiB",
     files = [file("start.sh", content = START)],
     volumes = {"data": "1GiB"},
     ports = {"sql": dynamic()},
-    health = command(["psql", "-h", "$VOLUME_DATA", "-p", "$PORT_SQL", "-c", "select 1", "postgres"], every = "500ms", grace = "60s"))
+    health = command(["psql", "-h", "$VOLUME_DATA", "-p", "$PORT_SQL", "-c", "select 1", "postgres"], interval = "500ms", grace = "60s"))
 "#;
 
 #[test]

@@ -164,17 +164,22 @@ proptest! {
 cluster("c"); namespace("x"); namespace("y"); mesh(mtls = "strict")
 for name, space in [("outer", None), ("near", "x"), ("far", "y"), ("api", "x")]:
     service(name, namespace = space, run = container("a", publish = {"http": 81, "http-admin": 91}), ports = {"http": 80, "http-admin": 90})"#));
-        let (callers, ports) = (["outer", "x/near", "y/far", "x/api"].map(|name| name.parse::<ServiceName>().unwrap()), ["http", "http-admin"]);
+        let callers = ["outer", "x/near", "y/far", "x/api"].map(|name| name.parse::<ServiceName>().unwrap());
+        let ports = ["http", "http-admin"];
         let rules = rules.into_iter().map(|(caller, port, methods, paths)| json!({ "caller": callers[caller], "port": port.map(|port| ports[port]), "methods": methods, "paths": paths }));
-        let (mut spec, rules): (Spec, Vec<Allow>) = (BASE.clone(), serde_json::from_value(rules.collect()).unwrap());
+        let mut spec = BASE.clone();
+        let rules: Vec<Allow> = serde_json::from_value(rules.collect()).unwrap();
         spec.services.get_mut("x/api").unwrap().allow.clone_from(&rules);
-        let (spec, caller, name) = (spec.resolve(), &callers[caller], ports[port].parse().unwrap());
+        let spec = spec.resolve();
+        let caller = &callers[caller];
+        let name = ports[port].parse().unwrap();
         let expected = match Allow::permission(&rules, caller, &callers[3], &name) {
             Permission::SomeRequests => rules.iter().any(|rule| rule.is_for(caller, &name) && rule.admits(&method, &path)),
             permission => permission == Permission::Everything,
         };
         let principal = format!("cluster.local/ns/c{}/sa/{}", caller.namespace().map(|own| format!("-{own}")).unwrap_or_default(), caller.name());
-        let (at_service, at_pod) = (Call { port: [80, 90][port], method: &method, path: &path }, Call { port: [81, 91][port], method: &method, path: &path });
+        let at_service = Call { port: [80, 90][port], method: &method, path: &path };
+        let at_pod = Call { port: [81, 91][port], method: &method, path: &path };
         for mode in [IstioMode::Sidecar, IstioMode::Ambient] {
             let objects = compile(&spec, Some(mode)).unwrap().objects.remove("c-x/api").unwrap();
             let policy = |name: &str| objects.iter().find(|own| own.id().kind == "AuthorizationPolicy" && own.id().name == name);

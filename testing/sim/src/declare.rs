@@ -109,7 +109,7 @@ impl SpecVariant {
         services[2].1.unit.singleton = true;
         services[3].1.unit.volumes.insert(name("data"), Volume::default());
         // An attempt that is lost with its node counts as a retry, and nodes are lost often here.
-        let mut job = Job { retries: 50, pause: Millis::new(200), ..Job::new(unit(&self.versions[5], 500)) };
+        let mut job = Job { retries: 50, backoff: Millis::new(200), ..Job::new(unit(&self.versions[5], 500)) };
         if let Some(versions) = self.secrets {
             for ((secret, service), version) in SECRETS.iter().zip([1, 3]).zip(versions) {
                 let unit = &mut services[service].1.unit;

@@ -19,7 +19,7 @@ def system(name, state = "fine", **more):
 system("spread", replicas = 4, spread = [spread("zone")])
 system("daemon", daemon = True)
 system("rolling", "new" if step >= 1 else "old", replicas = 2)
-system("switch", "new" if step >= 1 else "old", replicas = 2, update = blue_green(keep = "1s"))
+system("switch", "new" if step >= 1 else "old", replicas = 2, update = blue_green(scale_down_delay = "1s"))
 system("scaled", replicas = 3 if step >= 1 else 2)
 system("ruled", require = {"tier": "any"} if step >= 1 else {})
 if step == 0:

@@ -16,7 +16,7 @@ def program(name, script, **more):
 program("web", "cd $$VOLUME_DATA; echo started >> index.html; sync; exec busybox httpd -f -p $$PORT_HTTP",
     ports = {"http": 8080}, volumes = {"data": volume()}, health = http("/", port = "http", grace = "3m", timeout = "20s"))
 program("hog", "exec busybox awk 'BEGIN { for (text = 1; ; ) text = text text }'",
-    restart = restart(pause = "1h", max_pause = "1h"))
+    restart = restart(backoff = "1h", max_backoff = "1h"))
 "#;
 
 /// Runs two containers with an agent of this user of the guest.

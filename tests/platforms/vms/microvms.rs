@@ -89,7 +89,7 @@ fn a_kernel_with_a_root_in_firecracker_conforms() {
 
 const FAILURES: &str = r#"
 def one(name, run):
-    service(name, run = run, memory = "160MiB", restart = restart(pause = "1h", max_pause = "1h"), update = rolling(deadline = "1h"))
+    service(name, run = run, memory = "160MiB", restart = restart(backoff = "1h", max_backoff = "1h"), update = rolling(deadline = "1h"))
 one("garbage", microvm(kernel = "image.tar", initrd = "initrd"))
 one("panic", microvm(kernel = "kernel", root = "image.tar"))
 one("silent", microvm(kernel = "kernel", initrd = "initrd", root = directory("root"), ready = "never", boot_timeout = "1s"))

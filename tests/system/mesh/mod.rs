@@ -166,7 +166,7 @@ fn measured_traffic_counts_for_placement() {
     let caller = environment.path("caller.py");
     let more = format!(
         r#"mesh(locality = True)
-telemetry(every = "1s")
+telemetry(interval = "1s")
 for name in ["loud", "quiet"]:
     service(name, run = exec(["python3", {caller:?}]), ports = {{"orders": dynamic()}}, health = tcp("orders"), uses = ["api"],
         require = {{"side": "serves"}}, tolerate = ["data"])

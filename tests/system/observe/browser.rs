@@ -62,7 +62,7 @@ mod platforms {
         for file in std::fs::read_dir(example("shop")).unwrap().flatten().filter(|entry| entry.path().is_file()) {
             let text = std::fs::read_to_string(file.path()).unwrap();
             // The charts are to have some points within the time of a test.
-            let faster = text.replace("cluster(\"shop\")", "cluster(\"shop\")\ntelemetry(every = \"2s\")");
+            let faster = text.replace("cluster(\"shop\")", "cluster(\"shop\")\ntelemetry(interval = \"2s\")");
             // A busy machine must not use up the error budget.
             let lenient = faster.replace(", latency = \"300ms\"", "");
             environment.write(&format!("shop/{}", file.file_name().display()), &lenient);

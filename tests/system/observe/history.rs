@@ -13,7 +13,7 @@ use crate::common::{DevCluster, TestEnvironment, kill, request_with};
 fn the_history_outlives_its_leader_and_a_damaged_file() {
     require::program("python3");
     let environment = TestEnvironment::new();
-    let fleet = "cluster(\"c\")\npool(\"n\", count = 2, cpu = 1, memory = \"1GiB\")\ntelemetry(every = \"1s\")\n";
+    let fleet = "cluster(\"c\")\npool(\"n\", count = 2, cpu = 1, memory = \"1GiB\")\ntelemetry(interval = \"1s\")\n";
     let file = environment.write("icefield.star", &format!("{fleet}{}", busy_service(&environment, "")));
     let cluster = DevCluster::start(&environment, &file, None);
     wait_for("the indicators", || {

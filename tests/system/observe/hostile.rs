@@ -42,7 +42,7 @@ fn hostile_metrics_are_named_and_harm_nobody() {
     let starlark = format!(
         r#"cluster("c")
 node("n1", cpu = 4, memory = "4GiB")
-telemetry(every = "1s", alerts = [webhook("http://127.0.0.1:1", headers = {{"Key": secret("made-up")}})])
+telemetry(interval = "1s", alerts = [webhook("http://127.0.0.1:1", headers = {{"Key": secret("made-up")}})])
 for kind in ["large", "endless", "many", "page", "fickle"]:
     service(kind, run = exec(["/usr/bin/python3", {program:?}, kind]), cpu = "100m", memory = "64MiB", ports = {{"http": dynamic()}},
         health = tcp("http"), drain = "0s", metrics = http("/metrics", port = "http"), deadline = "1s")

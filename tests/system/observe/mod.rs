@@ -51,7 +51,7 @@ pub(crate) fn busy_service(environment: &TestEnvironment, more: &str) -> String 
         r#"
 service("web", run = exec(["/usr/bin/python3", {program:?}]), replicas = 2, cpu = "100m", memory = "64MiB",
     ports = {{"http": dynamic()}}, env = {{"ERRORS": {errors:?}, "RELEASE": var("release", default = "1")}},
-    health = tcp("http", every = "200ms"), drain = "0s", metrics = http("/metrics", port = "http"), deadline = "100ms", {more})
+    health = tcp("http", interval = "200ms"), drain = "0s", metrics = http("/metrics", port = "http"), deadline = "100ms", {more})
 slo("checkout", service = "web", objective = 99, latency = "300ms", window = "1h")
 "#
     )

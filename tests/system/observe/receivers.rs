@@ -59,7 +59,7 @@ fn an_objective_in_danger_alerts_by_webhook_mail_and_command() {
     let starlark = format!(
         r#"cluster("c")
 node("n1", cpu = 2, memory = "1GiB")
-telemetry(every = "1s", alerts = [
+telemetry(interval = "1s", alerts = [
     webhook("http://{}/hook", headers = {{"Authorization": secret("key")}}),
     email("ops@example.org", sender = "ice@example.org", server = "smtp://{mail_address}", login = secret("key")),
     command(["keep", {piped:?}]),
@@ -151,7 +151,7 @@ fn a_collector_gets_metrics_and_the_trace_of_an_apply_down_to_the_process() {
     let environment = TestEnvironment::new();
     let collector = LogServer::start();
     let fleet = format!(
-        "cluster(\"c\")\nnode(\"n1\", cpu = 2, memory = \"1GiB\")\ntelemetry(every = \"2s\", export = otlp(\"http://{}\"))",
+        "cluster(\"c\")\nnode(\"n1\", cpu = 2, memory = \"1GiB\")\ntelemetry(interval = \"2s\", export = otlp(\"http://{}\"))",
         collector.address
     );
     let file = environment.write("icefield.star", &format!("{fleet}{}", busy_service(&environment, "")));

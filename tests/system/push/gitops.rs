@@ -149,7 +149,7 @@ fn what_auto_recommends_is_proposed_for_review() {
     let forge = Forge::start(&anna);
     let text = r#"cluster("dev")
 pool("node", count = 2, cpu = 1, memory = "1GiB")
-telemetry(every = "1s")
+telemetry(interval = "1s")
 service("web", run = exec(["sleep", "1000"]), update = rolling(healthy_for = "0s"), drain = "0s",
     memory = auto(start = "512MiB", mode = "recommend", day = "10s"), replicas = auto(min = 2, max = 3, mode = "recommend", day = "10s"))
 "#;

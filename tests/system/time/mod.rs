@@ -39,7 +39,7 @@ cluster("c")
 base("timed", unmanaged = True, time = ntp(["10.0.0.1"]))
 node("n1", base = "timed", cpu = 2, memory = "1GiB")
 node("n2", base = "timed", cpu = 2, memory = "1GiB")
-telemetry(every = "1s")
+telemetry(interval = "1s")
 "#;
 
 /// Lets a node join whose agent asks the chrony at `address`.

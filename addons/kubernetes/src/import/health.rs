@@ -62,7 +62,7 @@ impl WorkloadReader<'_, '_> {
         let field = |probe: &Yaml, name: &str, usual: u32| {
             number(probe.at(name)).filter(|value| *value > 0).unwrap_or(usual).min(3600)
         };
-        arguments.set("every", time(field(probe, "periodSeconds", 10)));
+        arguments.set("interval", time(field(probe, "periodSeconds", 10)));
         Some(field(probe, "timeoutSeconds", 1))
             .filter(|seconds| *seconds > 1)
             .into_iter()

@@ -175,9 +175,9 @@ impl Compiler<'_> {
     }
 
     fn job(&mut self, name: &ServiceName, job: &Job, template: PodTemplateSpec) -> Object {
-        let Job { schedule, retries, pause, deadline, after, namespace: _, priority: _, unit: _, rules: _ } = job;
+        let Job { schedule, retries, backoff, deadline, after, namespace: _, priority: _, unit: _, rules: _ } = job;
         self.findings.differ([
-            (*pause != Job::default_pause(), "pause", "the first retry comes after ten seconds"),
+            (*backoff != Job::default_backoff(), "backoff", "the first retry comes after ten seconds"),
             (schedule.is_some() && !after.is_empty(), "after", "scheduled runs wait for nothing"),
         ]);
         let revision = template.metadata.as_ref().and_then(|meta| meta.labels.as_ref()?.get(keys::REVISION).cloned());

@@ -132,9 +132,9 @@ impl JobWriter<'_> {
                     (job.schedule.is_some() && !job.after.is_empty(), "after", "scheduled runs wait for nothing"),
                 ]);
                 let interval =
-                    nanos(job.deadline).max(nanos(job.pause) * u64::from(job.retries + 1)).max(5_000_000_000);
+                    nanos(job.deadline).max(nanos(job.backoff) * u64::from(job.retries + 1)).max(5_000_000_000);
                 group.restart_policy =
-                    api::RestartPolicy { attempts: job.retries, interval, delay: nanos(job.pause), mode: "fail" };
+                    api::RestartPolicy { attempts: job.retries, interval, delay: nanos(job.backoff), mode: "fail" };
                 group.reschedule_policy = Some(api::ReschedulePolicy::default());
                 let periodic = job.schedule.as_ref().map(|schedule| PeriodicConfig {
                     enabled: true,
@@ -167,10 +167,10 @@ impl JobWriter<'_> {
     fn service(&mut self, service: &Service, group: &mut api::TaskGroup) -> &'static str {
         let update = &service.update;
         let restart = &service.unit.restart;
-        let delay = nanos(restart.pause).max(1_000_000_000);
+        let delay = nanos(restart.backoff).max(1_000_000_000);
         let attempts = restart.attempts.unwrap_or(10);
         let mode = if restart.attempts.is_some() { "fail" } else { "delay" };
-        let interval = (delay * u64::from(attempts + 1)).max(nanos(restart.max_pause)).max(5_000_000_000);
+        let interval = (delay * u64::from(attempts + 1)).max(nanos(restart.max_backoff)).max(5_000_000_000);
         group.restart_policy = api::RestartPolicy { attempts, interval, delay, mode };
         self.findings.differ([
             (!restart.is_default(), "restart", "the pause does not grow, and a replica that gives up is placed anew"),

@@ -26,7 +26,7 @@ pub(crate) fn restart_interval(policy: &RestartPolicy, attempts: u32) -> Millis 
     /// The time that a program may run until it fails.
     const RUN: Millis = Millis::new(10_000);
     let pauses =
-        (1..=attempts).fold(Millis::default(), |sum, failures| sum + policy.pause_after(failures, false) + RUN);
+        (1..=attempts).fold(Millis::default(), |sum, failures| sum + policy.backoff_after(failures, false) + RUN);
     pauses.min(Millis::MAX)
 }
 

@@ -35,7 +35,7 @@ pub(crate) const WAIT_FOR_SYNC: &str = "waitsync 60 0.001 0 1";
 pub(crate) fn chrony_config(time: &TimeSync) -> String {
     let mut out = String::new();
     match time {
-        TimeSync::Ntp { servers, every } => write_servers(&mut out, servers, *every),
+        TimeSync::Ntp { servers, interval: every } => write_servers(&mut out, servers, *every),
         TimeSync::Ptp(Ptp { accuracy, .. }) => {
             let delay = (accuracy.duration() * 2).as_secs_f64();
             let _ = writeln!(out, "refclock SHM {PTP_SEGMENT} refid PTP poll 1 precision 1e-9 delay {delay}");

@@ -19,7 +19,7 @@ service("web",
     require = {"disk": "ssd"},                      # hard
     prefer = [prefer("zone", "a", weight = 10)],    # soft
     spread = [spread("zone"), spread("node", max = 1)],
-    health = http("/", port = "http", every = "2s"),
+    health = http("/", port = "http", interval = "2s"),
     update = rolling(max_unavailable = 1, healthy_for = "5s", rollback = True),
     env = {"GREETING": "hello"},
 )

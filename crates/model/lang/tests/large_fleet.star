@@ -14,7 +14,7 @@ def web(i):
         require = {"disk": ["ssd", "hdd"]},
         prefer = [prefer("zone", "z%d" % (i % 8), weight = 10)],
         spread = [spread("zone"), spread("node", max = 2)],
-        health = http("/", port = "http", every = "2s"),
+        health = http("/", port = "http", interval = "2s"),
         update = rolling(max_unavailable = 5, healthy_for = "5s"),
         env = {"INDEX": str(i)},
     )

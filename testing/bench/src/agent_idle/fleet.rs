@@ -25,7 +25,7 @@ for n in range(IDLE):
 service("web",
     run = exec(["python3", "-m", "http.server", "--bind", "$ICEFIELD_ADDRESS", "$PORT_HTTP"]),
     replicas = 2 * PROBING, cpu = "500m", memory = "64MiB",
-    ports = {"http": dynamic()}, health = http("/", port = "http", every = "1s"))
+    ports = {"http": dynamic()}, health = http("/", port = "http", interval = "1s"))
 "#;
 
 /// The time that a fleet gets to come to rest.

@@ -53,7 +53,7 @@ node("idle", cpu = "1m", memory = "1MiB")
 service("web",
     run = exec(["python3", "-m", "http.server", "--bind", "$ICEFIELD_ADDRESS", "$PORT_HTTP"]),
     replicas = 2, cpu = "250m", memory = "64MiB",
-    ports = {"http": dynamic()}, health = http("/", port = "http", every = "1s"))
+    ports = {"http": dynamic()}, health = http("/", port = "http", interval = "1s"))
 "#;
 
 /// Measures two agents for `seconds`, and with `serf` also three serf agents.

@@ -69,7 +69,7 @@ impl Node {
             count = replicas.min(count + batch.max(1));
             let starlark = format!(
                 "service({name:?}, replicas = {count}, cpu = \"100m\", memory = \"{memory_mib}MiB\", run = {run}, \
-                 update = rolling(deadline = \"1h\"), restart = restart(max_pause = \"100ms\"))\n"
+                 update = rolling(deadline = \"1h\"), restart = restart(max_backoff = \"100ms\"))\n"
             );
             self.services.insert(name, starlark);
             let file = self.workspace.path().join("services.star");

@@ -24,7 +24,7 @@ service("web",
     replicas = 6,
     cpu = "50m", memory = "32MiB",
     ports = {{"http": dynamic()}},
-    health = command(["{check}"], every = "100ms", grace = "1m"),
+    health = command(["{check}"], interval = "100ms", grace = "1m"),
     spread = [spread("zone")],
     update = rolling(max_unavailable = 2, healthy_for = "500ms", deadline = "{DEADLINE}"))
 "#

@@ -45,7 +45,7 @@ for name in ["a", "b", "c"]:
 service("web", replicas = {replicas}, cpu = "10m", memory = "32MiB",
     run = exec(["sh", "-c", {command:?}]),
     ports = {{"http": dynamic()}},
-    health = http("/", port = "http", every = "1s"),
+    health = http("/", port = "http", interval = "1s"),
     update = rolling(max_unavailable = 5, healthy_for = "1s", deadline = "2m"))
 "#
     ))

@@ -36,13 +36,13 @@ pub(crate) fn run_waits_for(state: &State, name: &ServiceName) -> Option<String>
     if let Some((replica, node)) = state.holders.of_service(name).next() {
         return Some(format!("waits until {node} has surely stopped {replica}"));
     }
-    (run.failures > 0).then(|| format!("tries again after a pause of {}", job.pause_after(run.failures)))
+    (run.failures > 0).then(|| format!("tries again after a pause of {}", job.backoff_after(run.failures)))
 }
 
 /// Returns the time of a run's next attempt.
 fn resumes(job: &Job, run: &JobRun) -> Timestamp {
     let ended = run.attempts.last().and_then(|last| last.ended);
-    ended.map_or(Timestamp::EPOCH, |ended| ended + job.pause_after(run.failures))
+    ended.map_or(Timestamp::EPOCH, |ended| ended + job.backoff_after(run.failures))
 }
 
 /// A job with everything that its next step depends on.

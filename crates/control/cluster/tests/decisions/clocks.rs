@@ -10,7 +10,7 @@ use crate::world::World;
 /// Returns a spec in which `web` needs a clock within a millisecond, and `n1` and `n2` of three nodes have a source of time.
 fn timed() -> Spec {
     let mut spec = web(3, "v1", 1);
-    let time = Some(TimeSync::Ntp { servers: vec!["10.0.0.1".into()], every: None });
+    let time = Some(TimeSync::Ntp { servers: vec!["10.0.0.1".into()], interval: None });
     spec.bases.insert(name("timed"), Base { time, ..Base::default() });
     spec.nodes.values_mut().take(2).for_each(|node| node.machine.base = Some(name("timed")));
     let within = Condition { at_most: Some(1_000_000), ..Condition::default() };

@@ -18,7 +18,7 @@ const WHOLE: u32 = 30;
 pub(super) async fn run(app: &App) {
     let mut until_whole = 0;
     loop {
-        let every = app.group.state().await.spec.as_ref().map(|spec| spec.telemetry().every.duration());
+        let every = app.group.state().await.spec.as_ref().map(|spec| spec.telemetry().interval.duration());
         let step = Duration::from_secs(app.monitoring.step.load(Ordering::Relaxed).into());
         tokio::time::sleep(every.unwrap_or(step).min(Duration::from_secs(5))).await;
         // Raft needs what is left of the disk.

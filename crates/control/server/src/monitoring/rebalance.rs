@@ -49,7 +49,7 @@ pub(super) async fn run(app: &Arc<App>) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
         let rule = app.group.state().await.spec.as_ref().and_then(|spec| spec.policy.rebalance);
-        let Some(rule) = rule.filter(|rule| last.elapsed() >= rule.every.duration()) else { continue };
+        let Some(rule) = rule.filter(|rule| last.elapsed() >= rule.interval.duration()) else { continue };
         last = Instant::now();
         // A rollout or another change is in the way. The next round has the same chance.
         if let Err(failure) = round(app, rule).await {
@@ -61,10 +61,10 @@ pub(super) async fn run(app: &Arc<App>) {
 async fn round(app: &App, rule: RebalanceRule) -> Result<(), ApiError> {
     let request = RebalanceRequest {
         // A tenth of the period, from one to five seconds.
-        seconds: Some((rule.every.get() / 10_000).clamp(1, 5)),
+        seconds: Some((rule.interval.get() / 10_000).clamp(1, 5)),
         moves: None,
         solver: Some(rule.solver),
-        ahead: Some(Millis::new(2 * rule.every.get())),
+        ahead: Some(Millis::new(2 * rule.interval.get())),
     };
     let mut proposal = rebalance::search(app, request.clone(), 1).await?;
     if !is_worth_its_moves(&proposal, rule) {

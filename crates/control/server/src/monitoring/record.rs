@@ -31,7 +31,7 @@ pub(super) async fn run(app: &Arc<App>) {
     let mut start = began;
     loop {
         let state = app.group.state().await;
-        let every = state.spec.as_ref().map_or_else(|| Telemetry::default().every, |spec| spec.telemetry().every);
+        let every = state.spec.as_ref().map_or_else(|| Telemetry::default().interval, |spec| spec.telemetry().interval);
         // Each node has five values, also in the first step.
         let step = step_seconds(every, values.max(5 * state.nodes.len()));
         app.monitoring.step.store(step, Ordering::Relaxed);

@@ -102,7 +102,7 @@ impl ServiceReader<'_> {
         let mut check = SourceList(vec![enclose("[", &self.words(&words), "]")]);
         let positive = |text: &str| milliseconds(text).filter(|time| *time >= 10);
         let interval = self.setting("healthcheck.interval", positive);
-        interval.into_iter().for_each(|interval| check.set("every", duration(interval)));
+        interval.into_iter().for_each(|interval| check.set("interval", duration(interval)));
         check.set("timeout", duration(self.setting("healthcheck.timeout", positive).unwrap_or(30_000)));
         let retries = self.setting("healthcheck.retries", |text| text.parse::<u8>().ok().filter(|count| *count > 0));
         retries.into_iter().for_each(|retries| check.set("threshold", retries));

@@ -170,7 +170,7 @@ fn restart(out: &mut String, policy: &RestartPolicy) {
         return;
     }
     out.push_str("    restart = {\n");
-    let _ = writeln!(out, "      pause = \"{}\";\n      maxPause = \"{}\";", policy.pause, policy.max_pause);
+    let _ = writeln!(out, "      pause = \"{}\";\n      maxPause = \"{}\";", policy.backoff, policy.max_backoff);
     if let Some(attempts) = policy.attempts {
         let interval = restart_interval(policy, attempts);
         let _ = writeln!(out, "      attempts = {attempts};\n      interval = \"{interval}\";");
@@ -243,7 +243,7 @@ fn mounts(out: &mut String, unit: &Unit) {
 fn job_options(out: &mut String, job: &Job) {
     out.push_str("    job = {\n");
     let _ = writeln!(out, "      retries = {};", job.retries);
-    let _ = writeln!(out, "      pause = \"{}\";", job.pause);
+    let _ = writeln!(out, "      pause = \"{}\";", job.backoff);
     let _ = writeln!(out, "      deadline = \"{}\";", job.deadline);
     if let Some(times) = job.schedule.as_ref().and_then(calendar) {
         out.push_str("      calendar = [\n");

@@ -37,7 +37,7 @@ pub(super) fn restart(out: &mut String, name: &ServiceName, revision: Revision, 
         );
     }
     let _ = writeln!(out, "TimeoutStartSec={}", job.deadline);
-    let _ = writeln!(out, "Restart=on-failure\nRestartSec={}", job.pause);
+    let _ = writeln!(out, "Restart=on-failure\nRestartSec={}", job.backoff);
 }
 
 /// Returns the timer of a job, or `None` if it has no schedule.

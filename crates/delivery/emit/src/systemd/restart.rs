@@ -25,6 +25,6 @@ pub(super) fn pause(out: &mut String, policy: &RestartPolicy) {
         out.push_str("Restart=no\n");
         return;
     }
-    let pause = if policy.pause == RestartPolicy::default_pause() { SHORTEST } else { policy.pause };
+    let pause = if policy.backoff == RestartPolicy::default_backoff() { SHORTEST } else { policy.backoff };
     let _ = writeln!(out, "Restart=always\nRestartSec={pause}");
 }

@@ -7,7 +7,7 @@ use crate::call::Call;
 use crate::component::Component;
 use crate::docs::{FunctionDoc, ParameterDoc, optional, positional};
 
-const EVERY: ParameterDoc = optional("every", "\"2s\"", "\"2s\"", "The time between two checks.");
+const EVERY: ParameterDoc = optional("interval", "\"2s\"", "\"2s\"", "The time between two checks.");
 const TIMEOUT: ParameterDoc = optional("timeout", "\"1s\"", "\"1s\"", "The time limit of a check.");
 const THRESHOLD: ParameterDoc =
     optional("threshold", "3", "3", "The number of consecutive failures after which the check has failed.");
@@ -48,7 +48,7 @@ pub(crate) static HTTP: Function = Function {
             ),
             optional("contains", "\"ready\"", "None", "A text that the answer must contain."),
             optional(
-                "follow",
+                "follow_redirects",
                 "True",
                 "False",
                 "True to follow redirects within the replica. Others are judged by their own status.",
@@ -66,7 +66,7 @@ pub(crate) static HTTP: Function = Function {
                 .into_iter()
                 .collect(),
             tls: call.field("tls", tls),
-            follow: call.field_or("follow", false, |arg| arg.flag()),
+            follow: call.field_or("follow_redirects", false, |arg| arg.flag()),
             status: call.field_or("status", Vec::new(), |arg| match arg.is_list() {
                 true => arg.items(status),
                 false => Some(vec![status(arg)?]),
@@ -132,7 +132,7 @@ pub(crate) static COMMAND: Function = Function {
             THRESHOLD,
             GRACE,
         ],
-        example: "health = command([\"pg_isready\", \"-p\", \"$PORT_PG\"], every = \"5s\")",
+        example: "health = command([\"pg_isready\", \"-p\", \"$PORT_PG\"], interval = \"5s\")",
     },
     call: |call| {
         let probe = call.field("command", command).map(|command| Probe::Exec { command });
@@ -150,7 +150,7 @@ fn status(arg: &Arg<'_, '_>) -> Option<StatusRange> {
 }
 
 fn health<'v>(call: &mut Call<'_, 'v>, probe: Option<Probe>) -> Outcome<'v> {
-    let interval = call.field_or("every", Health::default_interval(), |arg| arg.millis());
+    let interval = call.field_or("interval", Health::default_interval(), |arg| arg.millis());
     let timeout = call.field_or("timeout", Health::default_timeout(), |arg| arg.millis());
     let threshold = call.field_or("threshold", Health::default_threshold(), |arg| arg.whole(1, 1_000));
     let grace = call.field_or("grace", Health::default_grace(), |arg| arg.millis());

@@ -34,7 +34,7 @@ pub(crate) static JOB: Function = Function {
             ),
             optional("retries", "3", "3", "How often a failed run is retried, from 0 to 100."),
             optional(
-                "pause",
+                "backoff",
                 "\"1s\"",
                 "\"1s\"",
                 "The delay before the first retry. It doubles with each further retry, up to five minutes.",
@@ -125,7 +125,7 @@ fn job(call: &mut Call<'_, '_>) -> Job {
         rules: rules(call),
         schedule: call.field("schedule", schedule),
         retries: call.field_or("retries", Job::default_retries(), |arg| arg.whole(0, Job::MAX_RETRIES.into())),
-        pause: call.field_or("pause", Job::default_pause(), |arg| arg.millis()),
+        backoff: call.field_or("backoff", Job::default_backoff(), |arg| arg.millis()),
         deadline: call.field_or("deadline", Job::default_deadline(), |arg| arg.millis()),
         after: steering::after(call),
         ..Job::new(unit)

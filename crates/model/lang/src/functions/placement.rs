@@ -142,5 +142,5 @@ fn rebalance(call: &mut Call<'_, '_>) -> Option<RebalanceRule> {
         let report = Report::new(call.location(call.step(name)), format!("{name} has no effect without rebalance"));
         call.session.report(report.help("add rebalance = \"1h\"".to_owned()));
     }
-    Some(RebalanceRule { every: every?, min_gain: min_gain.unwrap_or(10), solver: solver.unwrap_or_default() })
+    Some(RebalanceRule { interval: every?, min_gain: min_gain.unwrap_or(10), solver: solver.unwrap_or_default() })
 }

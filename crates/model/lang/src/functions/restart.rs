@@ -13,13 +13,13 @@ pub(crate) static RESTART: Function = Function {
                   at once.",
         parameters: &[
             optional(
-                "pause",
+                "backoff",
                 "\"1s\"",
                 "\"100ms\"",
-                "The pause before a restart. It doubles with each failure in a row. By default, a replica that has worked is \
+                "The backoff before a restart. It doubles with each failure in a row. By default, a replica that has worked is \
                  restarted at once after its first failure.",
             ),
-            optional("max_pause", "\"1m\"", "\"30s\"", "The longest pause."),
+            optional("max_backoff", "\"1m\"", "\"30s\"", "The longest backoff."),
             optional(
                 "attempts",
                 "5",
@@ -28,15 +28,15 @@ pub(crate) static RESTART: Function = Function {
                  service restart`. By default there is no limit.",
             ),
         ],
-        example: "restart = restart(pause = \"1s\", max_pause = \"1m\", attempts = 5)",
+        example: "restart = restart(backoff = \"1s\", max_backoff = \"1m\", attempts = 5)",
     },
     call: |call| {
-        let pause = call.field("pause", |arg| arg.millis());
-        let longest = call.field("max_pause", |arg| arg.millis());
+        let backoff = call.field("backoff", |arg| arg.millis());
+        let longest = call.field("max_backoff", |arg| arg.millis());
         let policy = RestartPolicy {
-            pause: pause.unwrap_or(RestartPolicy::default_pause()),
-            // A pause that is longer than the default of the longest one needs no second argument.
-            max_pause: longest.unwrap_or(RestartPolicy::default_max_pause().max(pause.unwrap_or_default())),
+            backoff: backoff.unwrap_or(RestartPolicy::default_backoff()),
+            // A backoff that is longer than the default of the longest one needs no second argument.
+            max_backoff: longest.unwrap_or(RestartPolicy::default_max_backoff().max(backoff.unwrap_or_default())),
             attempts: call.field("attempts", |arg| arg.whole(0, i64::from(RestartPolicy::MAX_ATTEMPTS))),
         };
         Outcome::component(call.broken.is_empty().then_some(Component::Restart(policy)))

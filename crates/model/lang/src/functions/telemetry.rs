@@ -17,7 +17,7 @@ pub(crate) static TELEMETRY: Function = Function {
         summary: "Sets where metrics, traces and alerts go. The cluster measures and keeps a history without it.",
         parameters: &[
             optional(
-                "every",
+                "interval",
                 "\"30s\"",
                 "\"10s\"",
                 "The time between two measurements. A large fleet is measured less often.",
@@ -51,7 +51,7 @@ pub(crate) static TELEMETRY: Function = Function {
     },
     call: |call| {
         let telemetry = Telemetry {
-            every: call.field_or("every", Telemetry::default().every, |arg| arg.millis()),
+            every: call.field_or("interval", Telemetry::default().interval, |arg| arg.millis()),
             export: call.field("export", collector),
             prometheus: call.field("prometheus", |arg| {
                 arg.component("made by prometheus()", |component| match component {

@@ -15,7 +15,7 @@ pub(crate) static NTP: Function = Function {
         parameters: &[
             positional("servers", "[\"0.pool.ntp.org\"]", "The servers, by host name or address."),
             optional(
-                "every",
+                "interval",
                 "\"8s\"",
                 "None",
                 "The longest time between two requests, for servers of your own. The error bound grows by 5us in each second.",
@@ -25,7 +25,7 @@ pub(crate) static NTP: Function = Function {
     },
     call: |call| {
         let servers = call.field("servers", |arg| arg.items(|item| item.text()));
-        let every = call.field("every", |arg| arg.millis());
+        let every = call.field("interval", |arg| arg.millis());
         Outcome::component(servers.map(|servers| Component::Time(TimeSync::Ntp { servers, every })))
     },
 };

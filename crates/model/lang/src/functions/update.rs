@@ -108,7 +108,7 @@ pub(crate) static BLUE_GREEN: Function = Function {
             ),
             MANUAL_PROMOTION,
             optional(
-                "keep",
+                "scale_down_delay",
                 "\"5m\"",
                 "\"10s\"",
                 "The time that the old ones keep running after the switch, so that a rollback is just another switch.",
@@ -117,12 +117,12 @@ pub(crate) static BLUE_GREEN: Function = Function {
             DEADLINE,
             ROLLBACK,
         ],
-        example: "update = blue_green(manual_promotion = True, keep = \"5m\")",
+        example: "update = blue_green(manual_promotion = True, scale_down_delay = \"5m\")",
     },
     call: |call| {
         const DEFAULT_KEEP: Millis = Millis::new(10_000);
         let wait = wait(call, Millis::default());
-        let keep = call.field_or("keep", DEFAULT_KEEP, |arg| arg.millis());
+        let keep = call.field_or("scale_down_delay", DEFAULT_KEEP, |arg| arg.millis());
         let update = steps(call, Update { kind: Strategy::BlueGreen { wait, keep }, ..Update::default() });
         outcome(call, update)
     },

@@ -91,14 +91,14 @@ fn restarts_are_part_of_what_runs_unless_they_are_the_default() {
 service('a', run = exec(['true']))
 service('b', run = exec(['true']), restart = 'always')
 service('c', run = exec(['true']), restart = 'never')
-service('d', run = exec(['true']), restart = restart(pause = '2m', attempts = 5))
+service('d', run = exec(['true']), restart = restart(backoff = '2m', attempts = 5))
 ",
     );
     let policy = |name: &str| spec.services[name].unit.restart;
     assert_eq!(spec.services["a"].revision(), spec.services["b"].revision());
     assert_eq!(policy("c"), RestartPolicy::NEVER);
-    let pause = Millis::new(120_000);
-    assert_eq!(policy("d"), RestartPolicy { pause, max_pause: pause, attempts: Some(5) });
+    let backoff = Millis::new(120_000);
+    assert_eq!(policy("d"), RestartPolicy { backoff, max_backoff: backoff, attempts: Some(5) });
 }
 
 #[test]

@@ -43,7 +43,7 @@ impl<'a> Check<'a> {
         }
         if !unit.restart.is_default() {
             let message = "a job has no restart policy: it is repeated only if it fails";
-            self.report(format!("{path}.restart"), message).help = Some("use retries and pause".into());
+            self.report(format!("{path}.restart"), message).help = Some("use retries and backoff".into());
         }
     }
 
@@ -58,9 +58,9 @@ impl<'a> Check<'a> {
             let message = format!("deadline ({}) is longer than {}", job.deadline, Job::MAX_DEADLINE);
             self.report(format!("{path}.deadline"), message);
         }
-        if job.pause > Job::MAX_PAUSE {
-            let message = format!("pause ({}) is longer than {}", job.pause, Job::MAX_PAUSE);
-            self.report(format!("{path}.pause"), message);
+        if job.backoff > Job::MAX_BACKOFF {
+            let message = format!("backoff ({}) is longer than {}", job.backoff, Job::MAX_BACKOFF);
+            self.report(format!("{path}.backoff"), message);
         }
     }
 }

@@ -111,7 +111,7 @@ impl Check<'_> {
             return;
         };
         if !(Millis::new(1_000)..=Millis::new(300_000)).contains(every) {
-            self.report("telemetry.every", format!("{every} is not within 1s to 5m"));
+            self.report("telemetry.interval", format!("{every} is not within 1s to 5m"));
         }
         export.iter().for_each(|endpoint| self.endpoint("telemetry.export", endpoint));
         prometheus.iter().for_each(|endpoint| self.endpoint("telemetry.prometheus", endpoint));

@@ -24,7 +24,7 @@ impl Check<'_> {
                 }
                 self.time_servers(at, servers);
                 if every.is_some_and(|every| !(Millis::new(1_000)..=Millis::new(1_024_000)).contains(&every)) {
-                    self.report(at, "every must be from 1s to 1024s");
+                    self.report(at, "interval must be from 1s to 1024s");
                 }
             }
             TimeSync::Ptp(ptp) => self.ptp(at, ptp),

@@ -76,14 +76,14 @@ impl<'a> Check<'a> {
         if let Some(liveness) = &unit.liveness {
             self.health(&format!("{path}.liveness"), unit, liveness);
         }
-        if unit.restart.pause > unit.restart.max_pause {
-            let RestartPolicy { pause, max_pause, .. } = unit.restart;
-            let message = format!("pause ({pause}) is longer than max_pause ({max_pause})");
+        if unit.restart.backoff > unit.restart.max_backoff {
+            let RestartPolicy { backoff, max_backoff, .. } = unit.restart;
+            let message = format!("backoff ({backoff}) is longer than max_backoff ({max_backoff})");
             self.report(format!("{path}.restart"), message);
         }
-        if unit.restart.max_pause > RestartPolicy::LONGEST_PAUSE {
-            let RestartPolicy { max_pause, .. } = unit.restart;
-            let message = format!("max_pause ({max_pause}) is longer than {}", RestartPolicy::LONGEST_PAUSE);
+        if unit.restart.max_backoff > RestartPolicy::MAX_BACKOFF {
+            let RestartPolicy { max_backoff, .. } = unit.restart;
+            let message = format!("max_backoff ({max_backoff}) is longer than {}", RestartPolicy::MAX_BACKOFF);
             self.report(format!("{path}.restart"), message);
         }
         if unit.stop_grace > Millis::new(3_600_000) {

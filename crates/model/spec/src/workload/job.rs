@@ -25,8 +25,8 @@ pub struct Job {
     #[serde(default = "Job::default_retries")]
     pub retries: u32,
     /// The delay before the first retry. It doubles with each further retry, up to five minutes.
-    #[serde(default = "Job::default_pause")]
-    pub pause: Millis,
+    #[serde(default = "Job::default_backoff")]
+    pub backoff: Millis,
     /// The longest time that a run may take, including all retries. It starts once the job's dependencies are done.
     #[serde(default = "Job::default_deadline")]
     pub deadline: Millis,
@@ -41,7 +41,7 @@ impl Job {
     /// The highest value of [`Self::deadline`]: thirty days.
     pub const MAX_DEADLINE: Millis = Millis::new(30 * 24 * 3_600_000);
     /// The longest delay between two attempts: five minutes.
-    pub const MAX_PAUSE: Millis = Millis::new(300_000);
+    pub const MAX_BACKOFF: Millis = Millis::new(300_000);
 
     /// Returns the default number of retries: three.
     pub const fn default_retries() -> u32 {
@@ -49,7 +49,7 @@ impl Job {
     }
 
     /// Returns the default delay before the first retry: one second.
-    pub const fn default_pause() -> Millis {
+    pub const fn default_backoff() -> Millis {
         Millis::new(1_000)
     }
 
@@ -67,7 +67,7 @@ impl Job {
             rules: Rules::default(),
             schedule: None,
             retries: Self::default_retries(),
-            pause: Self::default_pause(),
+            backoff: Self::default_backoff(),
             deadline: Self::default_deadline(),
             after: Vec::new(),
         }
@@ -94,9 +94,9 @@ impl Job {
     }
 
     /// Returns the delay before the next attempt after `failures` failed attempts of a run.
-    pub fn pause_after(&self, failures: u32) -> Millis {
+    pub fn backoff_after(&self, failures: u32) -> Millis {
         let factor = 1_u64.checked_shl(failures.saturating_sub(1)).unwrap_or(u64::MAX);
-        Millis::new(self.pause.get().saturating_mul(factor)).min(Self::MAX_PAUSE)
+        Millis::new(self.backoff.get().saturating_mul(factor)).min(Self::MAX_BACKOFF)
     }
 }
 
@@ -110,11 +110,11 @@ mod tests {
     use crate::{Bytes, Cpu, Run};
 
     #[test]
-    fn pauses_double_up_to_the_longest() {
+    fn backoffs_double_up_to_the_longest() {
         let run = Run::Exec { command: vec!["true".into()] };
         let job = Job::new(Unit::new(run, Cpu::from_millis(100), Bytes::new(1 << 20)));
-        let pauses = [0, 1, 2, 3, 9, 10, 100].map(|failures| job.pause_after(failures).get());
-        assert_eq!(pauses, [1_000, 1_000, 2_000, 4_000, 256_000, 300_000, 300_000]);
+        let backoffs = [0, 1, 2, 3, 9, 10, 100].map(|failures| job.backoff_after(failures).get());
+        assert_eq!(backoffs, [1_000, 1_000, 2_000, 4_000, 256_000, 300_000, 300_000]);
         assert!(job.attempt_unit().once && job.revision() != job.unit.revision());
     }
 }

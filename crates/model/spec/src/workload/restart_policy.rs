@@ -7,12 +7,12 @@ use crate::Millis;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct RestartPolicy {
-    /// The pause before a restart. It doubles with each further failure in a row.
-    #[serde(skip_serializing_if = "is_default_pause")]
-    pub pause: Millis,
-    /// The longest pause.
-    #[serde(skip_serializing_if = "is_default_max_pause")]
-    pub max_pause: Millis,
+    /// The backoff before a restart. It doubles with each further failure in a row.
+    #[serde(skip_serializing_if = "is_default_backoff")]
+    pub backoff: Millis,
+    /// The longest backoff.
+    #[serde(skip_serializing_if = "is_default_max_backoff")]
+    pub max_backoff: Millis,
     /// The number of restarts in a row after which the replica stays down. Absent if there is no limit. A replica that
     /// was healthy for a while has all its attempts again.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -22,33 +22,33 @@ pub struct RestartPolicy {
 impl RestartPolicy {
     /// The policy of a replica that is never restarted.
     pub const NEVER: Self =
-        Self { pause: Self::default_pause(), max_pause: Self::default_max_pause(), attempts: Some(0) };
+        Self { backoff: Self::default_backoff(), max_backoff: Self::default_max_backoff(), attempts: Some(0) };
     /// The highest value of [`Self::attempts`].
     pub const MAX_ATTEMPTS: u32 = 1_000;
-    /// The highest value of [`Self::max_pause`]: one day.
-    pub const LONGEST_PAUSE: Millis = Millis::new(24 * 3_600_000);
+    /// The highest value of [`Self::max_backoff`]: one day.
+    pub const MAX_BACKOFF: Millis = Millis::new(24 * 3_600_000);
 
-    /// Returns the default of [`Self::pause`]: a tenth of a second. With it, a replica that has worked before is
+    /// Returns the default of [`Self::backoff`]: a tenth of a second. With it, a replica that has worked before is
     /// restarted at once after its first failure.
-    pub const fn default_pause() -> Millis {
+    pub const fn default_backoff() -> Millis {
         Millis::new(100)
     }
 
-    /// Returns the default of [`Self::max_pause`]: thirty seconds.
-    pub const fn default_max_pause() -> Millis {
+    /// Returns the default of [`Self::max_backoff`]: thirty seconds.
+    pub const fn default_max_backoff() -> Millis {
         Millis::new(30_000)
     }
 
-    /// Returns the pause before the next start after `failures` failures in a row. `worked` is true if the replica
+    /// Returns the backoff before the next start after `failures` failures in a row. `worked` is true if the replica
     /// worked before the first of them.
-    pub fn pause_after(&self, failures: u32, worked: bool) -> Millis {
-        let is_free = worked && self.pause == Self::default_pause();
+    pub fn backoff_after(&self, failures: u32, worked: bool) -> Millis {
+        let is_free = worked && self.backoff == Self::default_backoff();
         if is_free && failures <= 1 {
             return Millis::default();
         }
         let doublings = failures.saturating_sub(1 + u32::from(is_free));
         let factor = 1_u64.checked_shl(doublings).unwrap_or(u64::MAX);
-        (self.pause * factor).min(self.max_pause.max(self.pause))
+        (self.backoff * factor).min(self.max_backoff.max(self.backoff))
     }
 
     /// True if a replica stays down after this number of failures in a row.
@@ -64,34 +64,34 @@ impl RestartPolicy {
 
 impl Default for RestartPolicy {
     fn default() -> Self {
-        Self { pause: Self::default_pause(), max_pause: Self::default_max_pause(), attempts: None }
+        Self { backoff: Self::default_backoff(), max_backoff: Self::default_max_backoff(), attempts: None }
     }
 }
 
-fn is_default_pause(pause: &Millis) -> bool {
-    *pause == RestartPolicy::default_pause()
+fn is_default_backoff(backoff: &Millis) -> bool {
+    *backoff == RestartPolicy::default_backoff()
 }
 
-fn is_default_max_pause(pause: &Millis) -> bool {
-    *pause == RestartPolicy::default_max_pause()
+fn is_default_max_backoff(backoff: &Millis) -> bool {
+    *backoff == RestartPolicy::default_max_backoff()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn pauses(policy: RestartPolicy, worked: bool) -> Vec<u64> {
-        [1, 2, 3, 4, 100].map(|failures| policy.pause_after(failures, worked).get()).into()
+    fn backoffs(policy: RestartPolicy, worked: bool) -> Vec<u64> {
+        [1, 2, 3, 4, 100].map(|failures| policy.backoff_after(failures, worked).get()).into()
     }
 
     #[test]
-    fn pauses_double_up_to_the_longest() {
-        assert_eq!(pauses(RestartPolicy::default(), false), [100, 200, 400, 800, 30_000]);
-        assert_eq!(pauses(RestartPolicy::default(), true), [0, 100, 200, 400, 30_000]);
-        let declared = RestartPolicy { pause: Millis::new(5_000), ..RestartPolicy::default() };
-        assert_eq!(pauses(declared, true), [5_000, 10_000, 20_000, 30_000, 30_000], "as declared from the first on");
-        let constant = RestartPolicy { max_pause: Millis::new(1), ..declared };
-        assert_eq!(pauses(constant, false), [5_000; 5]);
+    fn backoffs_double_up_to_the_longest() {
+        assert_eq!(backoffs(RestartPolicy::default(), false), [100, 200, 400, 800, 30_000]);
+        assert_eq!(backoffs(RestartPolicy::default(), true), [0, 100, 200, 400, 30_000]);
+        let declared = RestartPolicy { backoff: Millis::new(5_000), ..RestartPolicy::default() };
+        assert_eq!(backoffs(declared, true), [5_000, 10_000, 20_000, 30_000, 30_000], "as declared from the first on");
+        let constant = RestartPolicy { max_backoff: Millis::new(1), ..declared };
+        assert_eq!(backoffs(constant, false), [5_000; 5]);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use icefield_spec::RestartPolicy;
 pub struct Timings {
     /// The time that a replica without a health check must have run to count as healthy.
     pub healthy_after: Duration,
-    /// A replica that ran for this long, or was ever healthy, has worked; see [`RestartPolicy::pause_after`].
+    /// A replica that ran for this long, or was ever healthy, has worked; see [`RestartPolicy::backoff_after`].
     pub proven_after: Duration,
     /// A replica that was healthy for this long has its failure count reset.
     pub reset_backoff_after: Duration,
@@ -70,7 +70,7 @@ impl Backoff {
             self.worked = worked;
         }
         self.failures = self.failures.saturating_add(1);
-        policy.pause_after(self.failures, self.worked).duration()
+        policy.backoff_after(self.failures, self.worked).duration()
     }
 
     /// Returns the number of failures in a row.

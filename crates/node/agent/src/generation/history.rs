@@ -23,7 +23,7 @@ pub(super) struct PastGenerations {
 impl PastGenerations {
     /// Reads the generations in `directory`. One that cannot be read has no closures.
     pub(super) fn open(directory: PathBuf) -> Self {
-        let closures = |number| find(&directory, number).ok()?.map(|past| (number, planned_closures(&past.plan)));
+        let closures = |number| find(&directory, number).ok()?.map(|past| (number, planned_closures(&past.config)));
         let closures = numbers(&directory).into_iter().filter_map(closures).collect();
         Self { directory, closures }
     }

@@ -47,7 +47,7 @@ impl GenerationStore {
     /// Reads the generation at `path`. If it is unusable, the reason is returned as well.
     pub(super) fn open(path: PathBuf, node: Name) -> (Self, Option<String>) {
         let (newest, problem) = match record::read::<Generation>(&path) {
-            Ok(Some(read)) if read.hash != read.plan.hash() => {
+            Ok(Some(read)) if read.hash != read.config.hash() => {
                 (None, Some(format!("{} was changed by someone else", path.display())))
             }
             Ok(newest) => (newest, None),
@@ -229,7 +229,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let (mut store, _) = GenerationStore::open(directory.path().join("generation.json"), name("n1"));
         let changed = |change: &dyn Fn(&mut NodeConfig)| {
-            let mut plan = generation(9, "a").plan;
+            let mut plan = generation(9, "a").config;
             change(&mut plan);
             Generation::new(GenerationNumber::new(9), plan)
         };

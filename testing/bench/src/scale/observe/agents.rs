@@ -37,7 +37,7 @@ pub(super) async fn measure(common: &Common, length: Duration) -> Result<AgentCo
         let pid = cluster.processes()?["nodes"][0]["pid"].as_u64().ok_or("the agent has no process")?;
         Ok((cluster, u32::try_from(pid)?))
     };
-    let quiet = start("quiet.star", "telemetry(every = \"5m\")")?;
+    let quiet = start("quiet.star", "telemetry(interval = \"5m\")")?;
     let scraped = start("scraped.star", "")?;
     let node = "n1".parse()?;
     let scrape_bytes = scraped.0.client.metrics(MetricsOf::Node(&node)).await?.len();

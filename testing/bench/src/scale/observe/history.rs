@@ -19,7 +19,7 @@ struct Tables(Vec<(String, Vec<String>)>);
 /// Each value is random within a factor of four, so it compresses worse than real ones.
 pub(super) fn fill(path: &Path, nodes: u32, replicas: u32) -> Result<Duration, Failure> {
     let tables = Tables::of(nodes, replicas)?;
-    let step = step_seconds(Telemetry::default().every, tables.0.iter().map(|(_, columns)| columns.len()).sum());
+    let step = step_seconds(Telemetry::default().interval, tables.0.iter().map(|(_, columns)| columns.len()).sum());
     let now = u32::try_from(SystemTime::UNIX_EPOCH.elapsed()?.as_secs())? / HALF_HOUR * HALF_HOUR;
     let history = History::open(path)?;
     let mut random = Random::new(1);

@@ -35,7 +35,7 @@ fn a_crash_loop_pauses_longer_and_longer() {
 
 #[test]
 fn what_has_used_its_attempts_stays_down_until_something_else_is_wanted() {
-    let policy = RestartPolicy { pause: Millis::new(1_000), attempts: Some(2), ..RestartPolicy::default() };
+    let policy = RestartPolicy { backoff: Millis::new(1_000), attempts: Some(2), ..RestartPolicy::default() };
     let patient = Unit { restart: policy, ..unit(1, None) };
     let mut world = up(&patient);
     for due in [1_000, 3_000] {
