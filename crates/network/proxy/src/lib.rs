@@ -4,7 +4,7 @@
 //! worker ([`work`]) is replaced after a crash or an upgrade. The worker serves the traffic.
 //!
 //! The proxy knows neither the agent nor the servers. It follows files: an [`icefield_spec::ProxyConfig`], and the endpoints of each
-//! service. `follow` turns them into an immutable `Table`, and each request uses the table that was current when it arrived.
+//! service. `config_watcher` turns them into an immutable `Table`, and each request uses the table that was current when it arrived.
 //!
 //! # Invariants
 //!

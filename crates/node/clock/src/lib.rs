@@ -7,7 +7,7 @@
 //! | `chrony` | the requests to chrony |
 //! | `estimator` | its responses over time → an error bound and a grade; no I/O |
 //! | `segment` | the bound in the shared memory of ClockBound |
-//! | `sentences` | the output of a satellite receiver → samples; no I/O |
+//! | `nmea` | the output of a satellite receiver → samples; no I/O |
 //! | `receiver` | the serial line, and the socket by which chrony gets the samples |
 //! | `monitor` | the task that does all this for an agent |
 //! | `rate` | the comparison of a clock's rate with a server's; no I/O |

@@ -64,6 +64,15 @@ struct LineStart {
     changed: Timestamp,
 }
 
+/// A `grep` pattern that cannot be compiled.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PatternError {
+    #[error("regular expression too long: the limit is {max} bytes")]
+    TooLong { max: usize },
+    #[error("invalid regular expression {pattern:?}: {reason}")]
+    Invalid { pattern: String, reason: String },
+}
+
 impl LineFilter {
     /// The maximum sizes of a regular expression, as text and compiled, in bytes. The time of a search depends on the latter.
     const PATTERN: usize = 1000;
@@ -73,15 +82,15 @@ impl LineFilter {
     ///
     /// # Errors
     /// It is not valid or too large.
-    pub(super) fn compile(pattern: &str) -> Result<Regex, String> {
+    pub(super) fn compile(pattern: &str) -> Result<Regex, PatternError> {
         if pattern.len() > Self::PATTERN {
-            return Err(format!("a regular expression has at most {} bytes", Self::PATTERN));
+            return Err(PatternError::TooLong { max: Self::PATTERN });
         }
         let regex = RegexBuilder::new(pattern).size_limit(Self::COMPILED).dfa_size_limit(Self::COMPILED).build();
         regex.map_err(|error| {
             let text = error.to_string();
             let reason = text.lines().last().unwrap_or_default().trim_start_matches("error: ");
-            format!("{pattern:?} is not a regular expression that can be used here: {reason}")
+            PatternError::Invalid { pattern: pattern.to_owned(), reason: reason.to_owned() }
         })
     }
 
@@ -358,8 +367,8 @@ mod tests {
 
     #[test]
     fn a_bad_pattern_is_refused() {
-        assert!(LineFilter::compile("(").unwrap_err().ends_with("unclosed group"));
-        assert!(LineFilter::compile("(a{1000}){1000}").unwrap_err().contains("can be used here"));
+        assert!(LineFilter::compile("(").unwrap_err().to_string().ends_with("unclosed group"));
+        assert!(LineFilter::compile("(a{1000}){1000}").unwrap_err().to_string().contains("invalid regular expression"));
         assert!(LineFilter::compile(&"x".repeat(2000)).is_err());
     }
 }

@@ -61,10 +61,10 @@ async fn generation(source: Arc<(PathBuf, Option<SystemConfig>)>, number: String
     let Ok(number) = number.parse() else {
         return error_response(ErrorCode::Invalid, "a generation is named like /v1/generations/41");
     };
-    let generation = match past::find(directory, number) {
+    let generation = match history::find(directory, number) {
         Ok(Some(generation)) => generation,
         Ok(None) => {
-            let found: Vec<String> = past::numbers(directory).iter().map(ToString::to_string).collect();
+            let found: Vec<String> = history::numbers(directory).iter().map(ToString::to_string).collect();
             let message = format!("this node has kept no generation {number}; those that it has: {}", found.join(", "));
             return error_response(ErrorCode::NotFound, message);
         }

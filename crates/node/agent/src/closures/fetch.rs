@@ -12,6 +12,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use crate::agent_loop::AgentEvent;
+use crate::exchange::packages::PackageError;
 use crate::exchange::Exchange;
 use crate::servers::retry_pause;
 
@@ -87,7 +88,8 @@ impl ClosureFetcher {
     /// Fetches a closure, if possible from other nodes. Also returns reports of invalid data that those have sent.
     async fn fetch(&self, nix: &mut Option<Nix>, path: &StorePath) -> (Result<(), FetchError>, Vec<String>) {
         if path.is_package() {
-            return (self.fetch_package(path).await.map_err(FetchError::Package), Vec::new());
+            let result = self.fetch_package(path).await;
+return (result.map_err(|error| FetchError::Package(error.to_string())), Vec::new());
         }
         let mut came_from_peers = false;
         let mut peer_problems = Vec::new();
@@ -112,7 +114,7 @@ impl ClosureFetcher {
     }
 
     /// Fetches and unpacks a package, unless that has been done before.
-    async fn fetch_package(&self, path: &StorePath) -> Result<(), String> {
+    async fn fetch_package(&self, path: &StorePath) -> Result<(), PackageError> {
         let packages = self.packages.clone();
         let name = path.base_name().to_owned();
         if packages.path(&name).exists() {
@@ -126,8 +128,7 @@ impl ClosureFetcher {
                 packages.add(&name, nar)
             })
             .await
-            .map_err(|error| error.to_string())?
-            .map_err(|error| error.to_string()),
+            .map_err(PackageError::other)?.map_err(PackageError::other),
             Err(error) => Err(error),
         };
         // After a failure too: the next attempt asks again who has it.

@@ -4,7 +4,7 @@
 //! Packages need no signature, because their hash proves their contents.
 
 mod local_cache;
-mod packages;
+pub(crate) mod packages;
 mod peer_security;
 mod read_only_cache;
 

@@ -8,13 +8,32 @@ use tokio::task::spawn_blocking;
 
 use super::{Exchange, PACKAGE_ANSWER};
 
+/// An error while fetching or unpacking a package.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PackageError {
+    #[error("cannot store downloads on this node; see the agent's log")]
+    NoStorage,
+    #[error("not found on any server; run `icefield apply FILE` to upload them")]
+    NotFound,
+    #[error("the download was deleted before it was unpacked")]
+    Deleted,
+    #[error(transparent)]
+    Other(Box<dyn std::error::Error + Send + Sync>),
+}
+
+impl PackageError {
+    pub(crate) fn other(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
+        Self::Other(error.into())
+    }
+}
+
 impl Exchange {
     /// Fetches a package, from other nodes if possible, and returns its NAR. [`Self::close`] deletes that again.
     ///
     /// # Errors
-    /// Nobody has the package, or it cannot be stored. The error is in words for people.
-    pub(crate) async fn fetch_package(&self, path: &StorePath) -> Result<File, String> {
-        let parsed = StoreDir::packages().path(path.as_str()).map_err(|error| error.to_string())?;
+    /// No peer or server has the package, or it cannot be stored.
+    pub(crate) async fn fetch_package(&self, path: &StorePath) -> Result<File, PackageError> {
+        let parsed = StoreDir::packages().path(path.as_str()).map_err(PackageError::other)?;
         let hash = parsed.hash();
         let fetcher = {
             let _alone = self.beginning.lock().await;
@@ -29,12 +48,12 @@ impl Exchange {
                 }
             }
         };
-        let fetcher = fetcher.ok_or("this node cannot store what it fetches; its log says more")?;
-        let fetched = fetcher.fetch(hash).await.map_err(|error| error.to_string())?;
-        fetched.ok_or("no server has them; `icefield apply FILE` sends them")?;
+        let fetcher = fetcher.ok_or(PackageError::NoStorage)?;
+        let fetched = fetcher.fetch(hash).await.map_err(PackageError::other)?;
+        fetched.ok_or(PackageError::NotFound)?;
         let packages = Packages::over(Arc::clone(fetcher.directory()));
-        let opened = spawn_blocking(move || packages.open_nar(&parsed)).await.map_err(|error| error.to_string())?;
-        let (nar, _) = opened.map_err(|error| error.to_string())?.ok_or("they were deleted meanwhile")?;
+        let opened = spawn_blocking(move || packages.open_nar(&parsed)).await.map_err(PackageError::other)?;
+        let (nar, _) = opened.map_err(PackageError::other)?.ok_or(PackageError::Deleted)?;
         Ok(nar)
     }
 

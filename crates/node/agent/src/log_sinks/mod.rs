@@ -76,7 +76,7 @@ impl LogSinks {
             self.resume_others(plan);
         }
         for (name, sink) in &plan.log_sinks {
-            let secrets = secrets.values_for_sink(sink).map_err(|error| error.to_string());
+            let secrets = secrets.values_for_sink(sink);
             let order = WorkerConfig { sink: sink.clone(), secrets, is_last: false };
             match self.sinks.get(name) {
                 Some(running) => set(&running.order, order),

@@ -13,13 +13,14 @@ use super::destination::{Destination, Failure, NodeContext, deliver};
 use super::failures::RecentFailures;
 use super::reader::{Batch, Reader};
 use crate::agent_loop::AgentEvent;
+use crate::secrets::MissingSecret;
 
 /// The instructions for a [`Worker`].
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct WorkerConfig {
     pub(super) sink: LogSink,
     /// The secrets that the sink uses, or the reason why they are not there.
-    pub(super) secrets: Result<BTreeMap<Name, SecretValue>, String>,
+    pub(super) secrets: Result<BTreeMap<Name, SecretValue>, MissingSecret>,
     /// True if no more output will follow, and the worker ends when the sink has everything.
     pub(super) is_last: bool,
 }
@@ -57,7 +58,7 @@ impl Worker {
             let order = self.orders.borrow_and_update().clone();
             let target = match destination.take() {
                 Some((before, target)) if before == (order.sink.to.clone(), order.secrets.clone()) => Ok(target),
-                _ => order.secrets.clone().map_err(Failure::new).and_then(|secrets| {
+                _ => order.secrets.clone().map_err(|error| Failure::new(error.to_string())).and_then(|secrets| {
                     // A new address or a new secret deserves a new try at once.
                     failures = 0;
                     Destination::new(&order.sink, &secrets, &self.context)

@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout};
 
 use super::Firewall;
 use crate::agent_loop::AgentEvent;
-use crate::files::proxy_file;
+use crate::files::{FileError, proxy_file};
 use crate::servers::Servers;
 
 /// The memory that the proxy must have for each connection, in bytes. Refusing one is better than being killed with all.
@@ -85,6 +85,19 @@ struct MeshProgress {
     state: MeshState,
 }
 
+/// An error while configuring the mesh proxy or its firewall.
+#[derive(Debug, thiserror::Error)]
+enum ConfigureError {
+    #[error("the mesh proxy has no replica on this node")]
+    NoProxy,
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error(transparent)]
+    SecretsDirectory(#[from] private::PrivateDirectoryError),
+    #[error("cannot apply the nftables rules of the mesh: {0}")]
+    Firewall(std::io::Error),
+}
+
 impl MeshCertManager {
     pub(crate) async fn run(mut self, events: mpsc::UnboundedSender<AgentEvent>) {
         let mut progress = MeshProgress::resumed(&self.drivers.host.home, self.trust());
@@ -108,7 +121,7 @@ impl MeshCertManager {
             }
             let refused = progress.refused.as_ref().map(|(reason, _)| reason.clone());
             progress.state.problem =
-                configured.err().or(refused).or(report.problem.map(|text| Line::from(text).into()));
+                configured.err().map(|error| error.to_string()).or(refused).or(report.problem.map(|text| Line::from(text).into()));
             if progress.state != before && events.send(AgentEvent::MeshChanged(progress.state.clone())).is_err() {
                 return;
             }
@@ -133,8 +146,8 @@ impl MeshCertManager {
     }
 
     /// Updates the proxy's file and the firewall. Returns the hash that the proxy will report.
-    async fn configure(&self, input: &MeshInput, progress: &mut MeshProgress) -> Result<Revision, String> {
-        let (_, user) = input.proxy.as_ref().ok_or("the proxy of the mesh has no replica on this node")?;
+    async fn configure(&self, input: &MeshInput, progress: &mut MeshProgress) -> Result<Revision, ConfigureError> {
+        let (_, user) = input.proxy.as_ref().ok_or(ConfigureError::NoProxy)?;
         progress.credentials.retain(|service, _| input.config.local.contains_key(service));
         let mut mesh = MeshConfig { authorities: progress.authorities.clone(), ..input.config.clone() };
         for (service, local) in &mut mesh.local {
@@ -144,12 +157,10 @@ impl MeshCertManager {
         let connections = u32::try_from(input.memory.get() / CONNECTION).unwrap_or(u32::MAX);
         let gateway = Arc::new(Gateway { connections, access_log: false, ..Gateway::default() });
         let config = ProxyConfig { gateway, mesh: Some(mesh), zone: input.zone.clone(), ..ProxyConfig::default() };
-        let file = proxy_file(config, &self.drivers.host, &self.drivers.host.home.mesh())
-            .map_err(|error| error.to_string())?;
+        let file = proxy_file(config, &self.drivers.host, &self.drivers.host.home.mesh())?;
         if file.differs() {
-            private::open(&self.drivers.host.home, self.secrets_on_disk).map_err(|error| error.to_string())?;
-            file.write(user.map_or(Access::Agent, |uid| Access::Of { uid, gid: uid }))
-                .map_err(|error| error.to_string())?;
+            private::open(&self.drivers.host.home, self.secrets_on_disk)?;
+            file.write(user.map_or(Access::Agent, |uid| Access::Of { uid, gid: uid }))?;
         }
         progress.state.is_configured = true;
         let is_applied =
@@ -162,7 +173,7 @@ impl MeshCertManager {
             let applied = spawn_blocking(move || firewall.apply(&own, user)).await;
             applied
                 .unwrap_or_else(|error| Err(error.into()))
-                .map_err(|error| format!("nft refuses the rules of the mesh: {error}"))?;
+                .map_err(ConfigureError::Firewall)?;
             progress.applied = Some((input.clone(), Instant::now()));
         }
         Ok(revision)

@@ -56,7 +56,7 @@ struct Scraped {
     id: ReplicaId,
     run: u64,
     scraper: Scraper,
-    result: Result<ServiceSample, String>,
+    result: Result<ServiceSample, ScrapeError>,
 }
 
 /// Sends samples for as long as the future is awaited.
@@ -142,7 +142,7 @@ async fn scrape_all(
     let mut take = |baselines: &mut BTreeMap<ReplicaId, Baseline>, Scraped { id, run, scraper, result }| {
         let Some(baseline) = baselines.get_mut(&id).filter(|baseline| baseline.run == run) else { return };
         baseline.scraper = Some(scraper);
-        baseline.problem = result.as_ref().err().cloned();
+        baseline.problem = result.as_ref().err().map(|error| format!("{id}: {error}"));
         let sum = samples.entry(id).or_default();
         // The gauges of a late scrape would count twice.
         sum.values.clear();
@@ -158,7 +158,7 @@ async fn scrape_all(
         let run = baseline.run;
         let replica = now.order.clone();
         scrapes.spawn(async move {
-            let result = scraper.scrape(&replica, &endpoint).await.map_err(|error| format!("{id}: {error}"));
+            let result = scraper.scrape(&replica, &endpoint).await;
             Scraped { id, run, scraper, result }
         });
     }

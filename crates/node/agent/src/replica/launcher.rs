@@ -104,7 +104,7 @@ impl Launcher {
         let DriverSpec { mut program, sandbox } = driver.order(&self.drivers.host, &launch)?;
         let surroundings = self.surroundings(&launch, &mut program)?;
         if let Some((port, kind)) = first_port_in_use(claimed_address(plan, id), &incarnation.ports, &unit.ports) {
-            let error = StartError::retryable(port_theft::reclaim(&self.home, id, port, kind));
+            let error = StartError::retryable(port_hijack::reclaim(&self.home, id, port, kind));
             return Err(StartError { used_port: Some(port), ..error });
         }
         let secret = secret_variables(&self.home, id, unit, &values).map_err(StartError::retryable)?;

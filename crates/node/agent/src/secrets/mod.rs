@@ -5,5 +5,5 @@ mod store;
 mod variables;
 
 pub(crate) use fetch::SecretFetcher;
-pub(crate) use store::SecretStore;
+pub(crate) use store::{MissingSecret, SecretStore};
 pub(crate) use variables::{SecretTexts, secret_variables, write_environment};

@@ -71,7 +71,7 @@ impl SecretStore {
 }
 
 /// The error for a secret that no server has sent yet.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("waits for the secret {0}: no server has given it yet")]
 pub(crate) struct MissingSecret(Name);
 

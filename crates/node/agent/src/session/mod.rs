@@ -77,20 +77,27 @@ struct Sessions {
     teams: Teams,
 }
 
+/// The limit that a new session would exceed.
+#[derive(Debug, thiserror::Error)]
+enum SessionLimit {
+    #[error("{} sessions are open on this node, which is the limit; close one of them", SESSIONS)]
+    Node,
+    #[error("your team has {0} sessions on this node, which is the limit; close one of them")]
+    Team(usize),
+}
+
 impl Sessions {
     /// Admits a session, which counts until the result is dropped. No team gets more than half of the node's.
-    fn admit(&self, service: &ServiceName) -> Result<Arc<ServiceName>, String> {
+    fn admit(&self, service: &ServiceName) -> Result<Arc<ServiceName>, SessionLimit> {
         let mut open = self.places.lock();
         open.retain(|other| Arc::strong_count(other) > 1);
         if open.len() >= SESSIONS {
-            return Err(format!(
-                "{SESSIONS} sessions are open on this node, and there may be no more; end one of them"
-            ));
+            return Err(SessionLimit::Node);
         }
         let team = self.teams.of(service);
         let own = open.iter().filter(|other| self.teams.of(other) == team).count();
         if team.is_some() && own >= SESSIONS / 2 {
-            return Err(format!("your team has {own} sessions on this node, which is the limit; end one of them"));
+            return Err(SessionLimit::Team(own));
         }
         let place = Arc::new(service.clone());
         open.push(Arc::clone(&place));
@@ -114,7 +121,7 @@ async fn open(
     };
     let place = match sessions.admit(&service) {
         Ok(place) => place,
-        Err(message) => return error_response(ErrorCode::Conflict, message),
+        Err(limit) => return error_response(ErrorCode::Conflict, limit.to_string()),
     };
     let mut body = StreamReader::new(body.into_data_stream().map_err(io::Error::other));
     let request = match tokio::time::timeout(FIRST_LINE, first_line(&mut body)).await {

@@ -60,12 +60,14 @@ struct ClientSide {
     /// The other end of the archive, until a request takes it.
     archive: Mutex<Option<DuplexStream>>,
     /// The message at the end, for people. An error is one that ended the transfer.
-    outcome: watch::Sender<Option<Result<String, String>>>,
+    outcome: watch::Sender<Option<Result<String, Arc<TransferError>>>>,
 }
 
 /// The reason why volumes were not exported or imported.
 #[derive(Debug, thiserror::Error)]
 enum TransferError {
+    #[error("the agent has stopped")]
+    AgentStopped,
     #[error(transparent)]
     Hold(#[from] HoldError),
     #[error("{0} has data already; --replace deletes it")]
@@ -106,9 +108,9 @@ impl VolumeTransfer {
         };
         let outcome = done
             .map(|down| format!("{id} was stopped for {down}, and is starting again"))
-            .map_err(|error| error.to_string());
+            .map_err(Arc::new);
         if let Err(error) = &outcome {
-            tracing::warn!(replica = %id, error, "its volumes were not exported or imported");
+            tracing::warn!(replica = %id, %error, "its volumes were not exported or imported");
         }
         client.outcome.send_replace(Some(outcome));
     }
@@ -256,7 +258,7 @@ fn take(client: &ClientSide) -> Option<DuplexStream> {
 }
 
 async fn message(State(client): State<Arc<ClientSide>>) -> String {
-    outcome(&client).await.unwrap_or_else(|error| error)
+    outcome(&client).await.unwrap_or_else(|error| error.to_string())
 }
 
 async fn end(State(client): State<Arc<ClientSide>>) -> Json<SessionEnd> {
@@ -264,8 +266,8 @@ async fn end(State(client): State<Arc<ClientSide>>) -> Json<SessionEnd> {
     Json(SessionEnd { code, replica_ended: false })
 }
 
-async fn outcome(client: &ClientSide) -> Result<String, String> {
+async fn outcome(client: &ClientSide) -> Result<String, Arc<TransferError>> {
     let mut outcome = client.outcome.subscribe();
     let known = outcome.wait_for(Option::is_some).await.ok().and_then(|outcome| outcome.clone());
-    known.unwrap_or_else(|| Err("the agent has ended".into()))
+    known.unwrap_or_else(|| Err(Arc::new(TransferError::AgentStopped)))
 }
