@@ -62,6 +62,8 @@ impl DnsServer {
         let runtime = Builder::new_current_thread().enable_all().build().map_err(listen)?;
         let (stop, stopped) = oneshot::channel();
         let serve = move || {
+            // The runtime is single-threaded, so this span covers all of its tasks.
+            let _span = tracing::info_span!("dns", %address).entered();
             runtime.block_on(async {
                 let resolver = Arc::new(resolver);
                 let (Ok(udp), Ok(tcp)) = (UdpSocket::from_std(udp), TcpListener::from_std(tcp)) else {

@@ -70,6 +70,7 @@ impl Follower {
         Ok(table)
     }
 
+    #[tracing::instrument(name = "config_watcher", skip_all)]
     fn run(mut self, events: Option<&OwnedFd>, current: &CurrentTable) {
         let mut refreshed = Instant::now();
         loop {

@@ -36,6 +36,7 @@ impl ClientTasks {
 
 /// Evicts clients whenever the memory of this process is above two thirds of `limit`, and still grows. It needs a thread of its own,
 /// because a flood keeps those of the runtime busy.
+#[tracing::instrument(name = "load_shedding", skip_all)]
 pub(crate) fn shed(proxy: &Proxy, tasks: &ClientTasks, limit: Bytes) {
     let mut before = 0;
     loop {

@@ -81,6 +81,7 @@ pub fn supervise(
 }
 
 impl Supervisor {
+    #[tracing::instrument(name = "proxy_supervisor", skip_all)]
     async fn run(mut self, files: &ProxyFiles) -> io::Result<()> {
         let mut terminate = signal(SignalKind::terminate())?;
         let mut interrupt = signal(SignalKind::interrupt())?;

@@ -117,6 +117,7 @@ pub fn work(files: &ProxyFiles, memory: Option<Bytes>, log: impl Write + Send + 
     result
 }
 
+#[tracing::instrument(name = "proxy_worker", skip_all, fields(pid = std::process::id()))]
 async fn serve(proxy: &Arc<Proxy>, listeners: Vec<Listener>) -> io::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;

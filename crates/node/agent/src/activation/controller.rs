@@ -212,6 +212,7 @@ impl Activation {
     }
 
     /// Carries out a change. Returns false if the sender of `input` is gone.
+    #[tracing::instrument(name = "activation", skip_all, fields(step = ?step))]
     async fn carry_out(
         &mut self,
         change: MachineChange,

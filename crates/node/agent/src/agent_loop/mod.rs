@@ -155,6 +155,7 @@ impl AgentLoop {
     }
 
     /// Adopts the replicas that an earlier agent left.
+    #[tracing::instrument(name = "adopt_replicas", skip_all, fields(node = %self.config.node))]
     pub(crate) async fn adopt(&mut self) -> io::Result<()> {
         for (id, home) in self.launcher.home.known_replicas()? {
             let Adopted { found, order, running } = adopt(&id, &home).await;
@@ -181,6 +182,7 @@ impl AgentLoop {
     }
 
     /// Runs until the agent is told to end.
+    #[tracing::instrument(name = "agent", skip_all, fields(node = %self.config.node))]
     pub(crate) async fn run(mut self, listeners: Listeners, alarms: Alarms, shutdown: oneshot::Receiver<Shutdown>) {
         if self.generation.accept_saved(self.now()) {
             self.apply_generation();

@@ -28,6 +28,7 @@ impl AgentLoop {
 
     /// Starts a replica whose files are ready. `rendered_from` is the revision of the templates and data that they were rendered
     /// from.
+    #[tracing::instrument(name = "run_replica", skip_all, fields(replica = %id))]
     pub(super) fn launch(
         &mut self,
         id: &ReplicaId,

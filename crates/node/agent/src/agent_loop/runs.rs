@@ -227,6 +227,7 @@ impl Runs {
         });
     }
 
+    #[tracing::instrument(name = "stop_replica", skip_all, fields(replica = %id))]
     pub(super) fn terminate(&self, id: &ReplicaId) {
         if let Some(run) = self.runs.get(id) {
             tracing::info!(replica = %id, "stopping");
@@ -234,6 +235,7 @@ impl Runs {
         }
     }
 
+    #[tracing::instrument(name = "kill_replica", skip_all, fields(replica = %id))]
     pub(super) fn kill(&mut self, id: &ReplicaId) {
         if let Some(run) = self.runs.get_mut(id) {
             tracing::warn!(replica = %id, "killed, because it did not end in the time it was given");

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 
+use tracing::Instrument;
 use futures_util::FutureExt as _;
 use icefield_api::{AgentUrl, Heartbeat, HeartbeatReply, Line, TrustRevisions};
 use icefield_client::{CertRenewer, IdentityDirectory, Keyring};
@@ -57,6 +58,11 @@ pub(super) struct ServerLink {
 }
 
 impl ServerLink {
+    /// Spawns a background task in the agent's tracing span.
+    fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn(task.in_current_span());
+    }
+
     /// Publishes the state of the node to the servers.
     pub(super) fn publish(&self, report: Report) {
         set(&self.used, report.endpoints.keys().cloned().collect());
@@ -103,9 +109,9 @@ impl ServerLink {
         let keeper =
             CertRenewer { keyring: keyring.clone(), directory, client: servers.client(), mark: self.trust.subscribe() };
         let list = self.server_list.subscribe();
-        self.tasks.spawn(keep_servers_current(keyring, configured, servers.clone(), list));
+        self.spawn(keep_servers_current(keyring, configured, servers.clone(), list));
         let servers = servers.clone();
-        self.tasks.spawn(keeper.run_after(async move {
+        self.spawn(keeper.run_after(async move {
             // A certificate must be renewed in time even if heartbeats do not get through.
             let _ = tokio::time::timeout(std::time::Duration::from_secs(60), servers.connected()).await;
             tokio::time::sleep(icefield_client::HeartbeatBackoff::certificate_delay(servers.every())).await;
@@ -153,30 +159,30 @@ impl AgentLoop {
         let events = self.tasks.events();
         let node = self.config.node.clone();
         let address = self.config.address.clone();
-        link.tasks.spawn(
+        link.spawn(
             NodeWatcher { servers: servers.clone(), node, address, watched: heartbeats.watched.subscribe() }.run(),
         );
-        link.tasks.spawn(heartbeats.run(alarm, link.report.subscribe(), events.clone()));
-        link.tasks.spawn(servers.clone().move_to_leaders());
-        link.tasks.spawn(self.generation_follower(&servers, &link).run(events.clone()));
-        link.tasks.spawn(self.secret_fetcher(&servers).run(events.clone()));
+        link.spawn(heartbeats.run(alarm, link.report.subscribe(), events.clone()));
+        link.spawn(servers.clone().move_to_leaders());
+        link.spawn(self.generation_follower(&servers, &link).run(events.clone()));
+        link.spawn(self.secret_fetcher(&servers).run(events.clone()));
         if let Some(cache) = cache {
             let has_nix = self.launcher.drivers.names().iter().any(|kind| kind == "nix");
             let nix = has_nix.then(|| self.config.nix.clone());
-            link.tasks.spawn(Arc::clone(&exchange).serve(cache, nix));
+            link.spawn(Arc::clone(&exchange).serve(cache, nix));
         }
-        link.tasks.spawn(self.mesh_keeper(&servers).run(events.clone()));
-        self.manage_host(&servers, &mut link.tasks);
-        link.tasks.spawn(self.closure_fetcher(exchange).run(events));
-        link.tasks.spawn(send_samples(Arc::clone(&self.meter), servers.clone()));
+        link.spawn(self.mesh_keeper(&servers).run(events.clone()));
+        self.manage_host(&servers, &mut link);
+        link.spawn(self.closure_fetcher(exchange).run(events));
+        link.spawn(send_samples(Arc::clone(&self.meter), servers.clone()));
         if let Some(listener) = metrics {
-            link.tasks.spawn(serve_metrics(listener, Arc::clone(&self.meter)));
+            link.spawn(serve_metrics(listener, Arc::clone(&self.meter)));
         }
         if let Some(discovery) = self.discovery.take() {
-            link.tasks.spawn(discovery.run(servers, self.mesh.published.subscribe(), link.used.subscribe()));
+            link.spawn(discovery.run(servers, self.mesh.published.subscribe(), link.used.subscribe()));
         }
         let limits = volumes::watch_limits(home.clone(), self.volume_scans.limits.subscribe(), self.tasks.events());
-        link.tasks.spawn(limits.map(drop));
+        link.spawn(limits.map(drop));
         let sessions =
             session::router(home.clone(), self.config.shim_command.clone(), self.holds.clone(), self.teams.clone());
         let usage = usage::router(home.clone(), self.config.node.clone());
@@ -184,7 +190,7 @@ impl AgentLoop {
         let router = api::router(home, self.config.system.clone()).merge(sessions).merge(usage);
         let router = router.merge(volumes::routes::for_servers(self.holds.clone()));
         let router = router.merge(crate::metrics::router(Arc::clone(&self.meter)));
-        link.tasks.spawn(serve(
+        link.spawn(serve(
             listener,
             security,
             self.config.servers.clone(),
@@ -195,12 +201,12 @@ impl AgentLoop {
     }
 
     /// Starts the tasks that change the machine's own configuration.
-    fn manage_host(&self, servers: &Servers, tasks: &mut JoinSet<()>) {
+    fn manage_host(&self, servers: &Servers, link: &mut ServerLink) {
         if let (Some(path), Some(dns)) = (&self.config.host.resolv_conf, self.launcher.drivers.host.dns) {
-            tasks.spawn(keep_registered(path.clone(), dns, self.tasks.events()));
+            link.spawn(keep_registered(path.clone(), dns, self.tasks.events()));
         }
         if let Some(is_blocked) = self.config.host.blocks_metadata {
-            tasks.spawn(guard_metadata(Arc::clone(&self.launcher.drivers), is_blocked));
+            link.spawn(guard_metadata(Arc::clone(&self.launcher.drivers), is_blocked));
         }
         if let Some(firewall) = &self.firewall {
             let keeper = FirewallReconciler {
@@ -210,7 +216,7 @@ impl AgentLoop {
                 peers_file: self.launcher.home.peers(),
                 ports: firewall.ports.subscribe(),
             };
-            tasks.spawn(keeper.run(self.tasks.events()));
+            link.spawn(keeper.run(self.tasks.events()));
         }
     }
 

@@ -1,6 +1,7 @@
 use std::future::pending;
 use std::sync::Arc;
 
+use tracing::Instrument;
 use icefield_api::SystemReport;
 use icefield_runtime::time::Uptime;
 use tokio::sync::watch;
@@ -35,7 +36,7 @@ impl NodeSystem {
         set(&self.input, input);
         let (sender, reports) = watch::channel(SystemReport::default());
         self.reports = Some(reports);
-        tasks.spawn(activation.with_exchange(exchange).run(self.input.subscribe(), contact, sender));
+        tasks.spawn(activation.with_exchange(exchange).run(self.input.subscribe(), contact, sender).in_current_span());
     }
 
     /// True if this agent activates systems.

@@ -1,5 +1,6 @@
 use std::future::pending;
 
+use tracing::Instrument;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -25,6 +26,7 @@ impl Tasks {
     /// Starts a task whose result is reported to the loop.
     pub(super) fn spawn(&mut self, task: impl Future<Output = AgentEvent> + Send + 'static) {
         let events = self.events.clone();
+        let task = task.in_current_span();
         self.running.spawn(async move {
             // Sending fails only if the agent has ended.
             let _ = events.send(task.await);

@@ -86,6 +86,7 @@ impl ClosureFetcher {
     }
 
     /// Fetches a closure, if possible from other nodes. Also returns reports of invalid data that those have sent.
+    #[tracing::instrument(name = "fetch_closure", skip_all, fields(path = %path))]
     async fn fetch(&self, nix: &mut Option<Nix>, path: &StorePath) -> (Result<(), FetchError>, Vec<String>) {
         if path.is_package() {
             let result = self.fetch_package(path).await;

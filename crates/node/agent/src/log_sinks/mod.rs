@@ -20,6 +20,7 @@ mod worker;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use tracing::Instrument;
 use icefield_api::LogSinkFailure;
 use icefield_plan::NodeConfig;
 use icefield_runtime::data::DataDir;
@@ -130,7 +131,7 @@ impl LogSinks {
             context: Arc::clone(&self.context),
             events: self.events.clone(),
         };
-        RunningSink { order, trouble: LogSinkFailure::none(name.clone()), task: tokio::spawn(worker.run()) }
+        RunningSink { order, trouble: LogSinkFailure::none(name.clone()), task: tokio::spawn(worker.run().in_current_span()) }
     }
 
     /// Takes a report of a task, and ends the task if it has sent everything.

@@ -50,6 +50,7 @@ impl Worker {
     const REPORTED: u32 = 2;
 
     /// Sends output until the agent drops the task.
+    #[tracing::instrument(name = "log_sink", skip_all, fields(sink = %self.name))]
     pub(super) async fn run(mut self) {
         let mut trouble = RecentFailures::new(self.name.clone());
         let mut failures = 0;

@@ -117,6 +117,7 @@ impl VolumeTransfer {
 }
 
 /// Writes the volumes of a replica to `archive`. Returns the time for which the replica was stopped.
+#[tracing::instrument(name = "export_volumes", skip_all, fields(replica = %id))]
 async fn export(
     home: &DataDir,
     holds: &VolumeHolds,
@@ -150,6 +151,7 @@ async fn export(
 }
 
 /// Replaces the volumes of a replica by those in `archive`, once that is complete. Returns the time for which the replica was stopped.
+#[tracing::instrument(name = "import_volumes", skip_all, fields(replica = %id))]
 async fn import(
     home: &DataDir,
     holds: &VolumeHolds,

@@ -2,6 +2,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
+use tracing::Instrument;
 use icefield_api::{CopyState, VolumeCopy};
 use icefield_plan::{Epoch, VolumeFetch, VolumeId};
 use tokio::sync::mpsc;
@@ -55,7 +56,7 @@ impl Copies {
         let store = self.store.clone();
         let security = self.security.clone();
         let events = self.events.clone();
-        let task = tokio::spawn(async move {
+        let copy = async move {
             let epoch = wanted.epoch;
             let publish = |state| {
                 // Sending fails only if the agent has ended.
@@ -63,8 +64,8 @@ impl Copies {
             };
             let last = fetch(id, wanted, store, security, |progress| publish(CopyState::Copying(progress))).await;
             publish(last);
-        });
-        Copy { state: None, task }
+        };
+        Copy { state: None, task: tokio::spawn(copy.in_current_span()) }
     }
 
     /// Records the state of a copy.

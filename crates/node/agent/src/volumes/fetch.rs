@@ -58,6 +58,7 @@ pub(super) fn staging_directory(home: &DataDir, id: VolumeId, epoch: Epoch) -> P
 }
 
 /// Copies a volume, and returns the state of the copy at the end. `report` is called with its progress.
+#[tracing::instrument(name = "copy_volume", skip_all, fields(volume = %id))]
 pub(super) async fn fetch(
     id: VolumeId,
     fetch: VolumeFetch,
