@@ -25,7 +25,7 @@ pub struct Advice {
 }
 
 /// Marks the nodes of the same names, and reserves room for the expected replicas. Returns a line for each change.
-pub async fn carry(api: &Kubernetes, scope: &Scope, advice: &Advice) -> Result<Vec<String>, ApiError> {
+pub async fn sync(api: &Kubernetes, scope: &Scope, advice: &Advice) -> Result<Vec<String>, ApiError> {
     let mut changes = Vec::new();
     for node in api.list("Node", "", "").await? {
         let id = node.id();

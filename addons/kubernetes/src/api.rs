@@ -12,10 +12,10 @@ use crate::manifests::{Object, ObjectId};
 /// The name under which Icefield owns fields.
 pub(crate) const MANAGER: &str = "icefield";
 /// The most requests of one operation that are under way at a time.
-pub(crate) const PARALLEL: usize = 16;
+pub(crate) const MAX_CONCURRENCY: usize = 16;
 /// The longest time for one request, with the repetitions that a busy server asks for.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.');
+const PATH_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.');
 
 /// The error of a request to Kubernetes.
 #[derive(Debug, thiserror::Error)]
@@ -25,7 +25,7 @@ pub enum ApiError {
     Config(String),
     /// The server has refused the request.
     #[error("{message}")]
-    Refused {
+    Rejected {
         /// The status of HTTP.
         status: u16,
         /// The server's reason.
@@ -39,7 +39,7 @@ pub enum ApiError {
 impl ApiError {
     /// True if the server has refused the request with this status.
     pub fn is(&self, wanted: u16) -> bool {
-        matches!(self, Self::Refused { status, .. } if *status == wanted)
+        matches!(self, Self::Rejected { status, .. } if *status == wanted)
     }
 }
 
@@ -54,7 +54,7 @@ fn root_cause(mut error: &dyn std::error::Error) -> String {
 impl From<kube::Error> for ApiError {
     fn from(error: kube::Error) -> Self {
         match error {
-            kube::Error::Api(status) => Self::Refused { status: status.code, message: status.message },
+            kube::Error::Api(status) => Self::Rejected { status: status.code, message: status.message },
             other => Self::Unreachable(root_cause(&other)),
         }
     }
@@ -74,12 +74,12 @@ impl std::fmt::Debug for Kubernetes {
 }
 
 fn encoded(text: &str) -> impl std::fmt::Display {
-    utf8_percent_encode(text, ENCODED)
+    utf8_percent_encode(text, PATH_ENCODE_SET)
 }
 
 /// Returns the path of the objects of a kind: of one namespace, or of all if `namespace` is empty.
 fn collection(kind: &str, namespace: &str) -> Result<String, ApiError> {
-    let unknown = || ApiError::Refused { status: 400, message: format!("Icefield does not know the kind {kind:?}") };
+    let unknown = || ApiError::Rejected { status: 400, message: format!("Icefield does not know the kind {kind:?}") };
     let kind = Kind::named(kind).ok_or_else(unknown)?;
     Ok(match namespace {
         _ if namespace.is_empty() || !kind.is_namespaced => format!("{}/{}", kind.root(), kind.plural),
@@ -121,7 +121,7 @@ impl Kubernetes {
             None => request.body(Vec::new()),
         };
         let request = request.map_err(|error| ApiError::Unreachable(error.to_string()))?;
-        let text = in_time(self.client.request_text(request)).await?;
+        let text = with_timeout(self.client.request_text(request)).await?;
         serde_json::from_str(&text).map_err(|error| ApiError::Unreachable(format!("its answer is not JSON: {error}")))
     }
 
@@ -134,21 +134,21 @@ impl Kubernetes {
     pub async fn now(&self) -> Result<i64, ApiError> {
         let mut request = Request::new(kube::client::Body::empty());
         *request.uri_mut() = http::Uri::from_static("/version");
-        let answer = in_time(self.client.send(request)).await?;
+        let response = with_timeout(self.client.send(request)).await?;
         let date =
-            answer.headers().get(header::DATE).and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
+            response.headers().get(header::DATE).and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
         Ok(date.and_then(|date| jiff::Timestamp::try_from(date).ok()).unwrap_or_else(jiff::Timestamp::now).as_second())
     }
 
     /// Returns the kinds that the server has, among those that Icefield knows.
     pub async fn kinds(&self) -> Result<BTreeSet<&'static str>, ApiError> {
         let roots: BTreeSet<String> = KINDS.iter().map(|kind| kind.root()).collect();
-        let answers = roots.iter().map(|root| async move {
+        let responses = roots.iter().map(|root| async move {
             let resources = found(self.send(Method::GET, root, None).await)?.unwrap_or(Object(Value::Null));
             let has = |kind: &Kind| resources.items("/resources").iter().any(|own| own["name"] == kind.plural);
             Ok::<_, ApiError>(KINDS.into_iter().filter(|kind| kind.root() == *root && has(kind)).collect::<Vec<_>>())
         });
-        Ok(futures_util::future::try_join_all(answers).await?.into_iter().flatten().map(|kind| kind.name).collect())
+        Ok(futures_util::future::try_join_all(responses).await?.into_iter().flatten().map(|kind| kind.name).collect())
     }
 
     /// Returns an object, if it exists.
@@ -241,14 +241,14 @@ impl Kubernetes {
     }
 }
 
-async fn in_time<T>(request: impl Future<Output = kube::Result<T>>) -> Result<T, ApiError> {
+async fn with_timeout<T>(request: impl Future<Output = kube::Result<T>>) -> Result<T, ApiError> {
     let late = |_| ApiError::Unreachable(format!("{} s have passed", REQUEST_TIMEOUT.as_secs()));
     Ok(tokio::time::timeout(REQUEST_TIMEOUT, request).await.map_err(late)??)
 }
 
-fn found(answer: Result<Object, ApiError>) -> Result<Option<Object>, ApiError> {
-    match answer {
+fn found(response: Result<Object, ApiError>) -> Result<Option<Object>, ApiError> {
+    match response {
         Err(error) if error.is(404) => Ok(None),
-        answer => answer.map(Some),
+        response => response.map(Some),
     }
 }

@@ -17,7 +17,7 @@ const REFRESH: Duration = Duration::from_secs(60);
 ///
 /// # Errors
 /// The first or the last change has failed. Those between are logged, and tried again.
-pub async fn keep_label(
+pub async fn maintain_label(
     api: &Kubernetes,
     node: &str,
     mut next_grade: impl AsyncFnMut() -> Option<Nanos>,

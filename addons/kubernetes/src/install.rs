@@ -4,7 +4,7 @@ use data_encoding::BASE64;
 use icefield_spec::Revision;
 use serde_json::{Value, json};
 
-use crate::controller::free_gated_pods;
+use crate::controller::ungate_pods;
 use crate::kinds::Kind;
 use crate::manifests::{Object, ObjectId, keys};
 use crate::{ApiError, Kubernetes};
@@ -17,7 +17,7 @@ pub const NAME: &str = "icefield-bridge";
 pub const PORT: u16 = 8443;
 
 /// All that the bridge may do in the whole cluster, as (kinds, verbs). It can read no Secret and no ConfigMap, and change no node.
-const CLUSTER_RIGHTS: [(&[&str], &[&str]); 4] = [
+const CLUSTER_ROLE_RULES: [(&[&str], &[&str]); 4] = [
     (&["Pod"], &["list", "watch", "patch", "delete"]),
     (&["Node"], &["list", "watch"]),
     (&["Service", "Job", "StatefulSet", "DaemonSet"], &["list", "patch"]),
@@ -25,7 +25,7 @@ const CLUSTER_RIGHTS: [(&[&str], &[&str]); 4] = [
 ];
 
 /// All that it may do with its own objects.
-const OWN_RIGHTS: [(&[&str], &[&str]); 2] = [(&["Lease"], &["get", "patch"]), (&["Secret"], &["get"])];
+const ROLE_RULES: [(&[&str], &[&str]); 2] = [(&["Lease"], &["get", "patch"]), (&["Secret"], &["get"])];
 
 /// The place where the bridge runs.
 #[derive(Debug, Clone)]
@@ -48,8 +48,8 @@ fn object(kind: &str, mut fields: Value) -> Object {
     Object(fields)
 }
 
-fn role(kind: &str, rights: &[(&[&str], &[&str])]) -> [Object; 2] {
-    let rules = rights.iter().flat_map(|(kinds, verbs)| {
+fn role(kind: &str, permissions: &[(&[&str], &[&str])]) -> [Object; 2] {
+    let rules = permissions.iter().flat_map(|(kinds, verbs)| {
         kinds.iter().filter_map(|name| Kind::named(name)).map(move |of| {
             let group = of.api_version.split_once('/').map_or("", |(group, _)| group);
             let mut rule = json!({ "apiGroups": [group], "resources": [of.plural], "verbs": verbs });
@@ -150,7 +150,7 @@ pub fn objects(location: &Location) -> Result<Vec<Object>, rcgen::Error> {
         "Secret",
         json!({ "type": "kubernetes.io/tls", "data": { "tls.crt": certificate, "tls.key": key } }),
     ));
-    objects.extend(role("ClusterRole", &CLUSTER_RIGHTS).into_iter().chain(role("Role", &OWN_RIGHTS)));
+    objects.extend(role("ClusterRole", &CLUSTER_ROLE_RULES).into_iter().chain(role("Role", &ROLE_RULES)));
     if let Location::Image(image) = location {
         objects.extend(pods(image, &certificate));
     }
@@ -178,5 +178,5 @@ pub async fn uninstall(api: &Kubernetes) -> Result<usize, ApiError> {
             api.delete(&id, live.text("/metadata/uid")).await?;
         }
     }
-    free_gated_pods(api, 0).await
+    ungate_pods(api, 0).await
 }

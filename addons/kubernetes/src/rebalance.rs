@@ -10,10 +10,10 @@ use crate::manifests::Object;
 use crate::model::{MOVE_TO, Move};
 use crate::{ApiError, Kubernetes};
 
-const PAUSE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Evicts a pod, and waits until its controller has as many ready pods as before. Waits for ever if a budget never allows it.
-pub async fn carry_out(api: &Kubernetes, Move { pod, to, .. }: &Move) -> Result<(), ApiError> {
+pub async fn execute(api: &Kubernetes, Move { pod, to, .. }: &Move) -> Result<(), ApiError> {
     let owner = pod.owner.as_ref().map_or("", |(_, uid)| uid);
     let ready = async || {
         let pods = api.list("Pod", &pod.id.namespace, "").await?;
@@ -43,7 +43,7 @@ pub async fn carry_out(api: &Kubernetes, Move { pod, to, .. }: &Move) -> Result<
         result => result?,
     }
     while ready().await? < before {
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
@@ -52,7 +52,7 @@ async fn evict(api: &Kubernetes, pod: &str, eviction: &Value) -> Result<(), ApiE
     loop {
         match api.send(Method::POST, &format!("{pod}/eviction"), Some(("application/json", eviction))).await {
             // The client repeats a request that a budget refuses, so that may also end as a timeout.
-            Err(ApiError::Refused { status: 429, .. } | ApiError::Unreachable(_)) => tokio::time::sleep(PAUSE).await,
+            Err(ApiError::Rejected { status: 429, .. } | ApiError::Unreachable(_)) => tokio::time::sleep(POLL_INTERVAL).await,
             result => return result.map(drop),
         }
     }

@@ -88,8 +88,8 @@ pub async fn advance(api: &Kubernetes, scope: &Scope) -> Result<Vec<(Rollout, Op
     let may_start =
         |rollout: &Rollout, all: &[Rollout]| rollout.record.phase == Phase::Waiting && rollout.awaited(all).is_none();
     // An apply writes dependencies first. Only a list that is newer than the dependent workload is sure to show that.
-    let has_to_confirm = rollouts.iter().any(|own| !own.record.policy.after.is_empty() && may_start(own, &rollouts));
-    let newer = if has_to_confirm { read(api, scope).await? } else { Vec::new() };
+    let awaits_promotion = rollouts.iter().any(|own| !own.record.policy.after.is_empty() && may_start(own, &rollouts));
+    let newer = if awaits_promotion { read(api, scope).await? } else { Vec::new() };
     let steps: Vec<_> = rollouts.iter().map(|rollout| rollout.step(api, now, may_start(rollout, &newer))).collect();
     let results: Vec<_> = stream::iter(steps).buffered(PARALLEL).collect().await;
     // After a conflict, the next step starts from a newer view.
@@ -141,8 +141,8 @@ impl Rollout {
         });
         if record.reason != self.record.reason && !record.reason.is_empty() {
             // The pods that know why are about to be deleted.
-            let trouble = self.trouble(api).await.unwrap_or_default();
-            record.reason += &trouble.map(|trouble| format!(": {trouble}")).unwrap_or_default();
+            let diagnose = self.diagnose(api).await.unwrap_or_default();
+            record.reason += &diagnose.map(|diagnose| format!(": {diagnose}")).unwrap_or_default();
         }
         if record != self.record {
             api.apply(&record.main(Some(&self.live))).await?;
@@ -168,7 +168,7 @@ impl Rollout {
     }
 
     /// Returns what keeps a pod of the target from being healthy.
-    pub async fn trouble(&self, api: &Kubernetes) -> Result<Option<String>, ApiError> {
+    pub async fn diagnose(&self, api: &Kubernetes) -> Result<Option<String>, ApiError> {
         let selector = format!(
             "{}={},{}={}",
             keys::SERVICE,
@@ -180,8 +180,8 @@ impl Rollout {
         // A quota or an admission rule keeps pods from existing at all.
         let conditions = self.next.iter().chain([&self.live]).flat_map(|workload| workload.items("/status/conditions"));
         let refusal = conditions.filter(|own| own["type"] == "ReplicaFailure").find_map(|own| own["message"].as_str());
-        let trouble = pods.iter().find_map(pod_trouble).or(refusal.map(str::to_owned));
-        Ok(trouble.map(|text| text.split_whitespace().collect::<Vec<_>>().join(" ").chars().take(300).collect()))
+        let diagnose = pods.iter().find_map(diagnose_pod).or(refusal.map(str::to_owned));
+        Ok(diagnose.map(|text| text.split_whitespace().collect::<Vec<_>>().join(" ").chars().take(300).collect()))
     }
 
     /// Changes the record as a person asks. Returns false if `change` does, and then writes nothing.
@@ -213,7 +213,7 @@ impl Rollout {
 }
 
 /// Describes why a pod is not ready, unless it is, or is just starting.
-fn pod_trouble(pod: &Object) -> Option<String> {
+fn diagnose_pod(pod: &Object) -> Option<String> {
     let name = pod.text("/metadata/name");
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let is_false =

@@ -10,7 +10,7 @@ use reqwest::Method;
 use serde_json::Value;
 
 /// The largest answer, in bytes.
-const LARGEST: usize = 64 << 20;
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
 /// A connection to Nomad's HTTP API, by the variables that its own command line reads.
 pub(super) struct Nomad {
@@ -33,8 +33,8 @@ impl Nomad {
         let failed = |error: &dyn std::error::Error| {
             CommandError::caused_by(format!("{} has no authorities to trust", path.display()), error)
         };
-        let authorities = std::fs::read_to_string(&path).map_err(|error| failed(&error))?;
-        let tls = icefield_cache::public_config(&authorities).map_err(|error| failed(&error))?;
+        let ca_certificates = std::fs::read_to_string(&path).map_err(|error| failed(&error))?;
+        let tls = icefield_cache::public_config(&ca_certificates).map_err(|error| failed(&error))?;
         // A redirect would take the token along.
         let http = reqwest::Client::builder()
             .use_preconfigured_tls(rustls::ClientConfig::clone(&tls))
@@ -75,7 +75,7 @@ impl Nomad {
         let mut bytes = Vec::new();
         while let Some(chunk) = answer.chunk().await.map_err(unreachable)? {
             bytes.extend(chunk);
-            if bytes.len() > LARGEST {
+            if bytes.len() > MAX_RESPONSE_BYTES {
                 return Err(CommandError::new(format!("Nomad's answer for {path} is too large")));
             }
         }

@@ -197,12 +197,12 @@ async fn state(nomad: &Nomad, job: &Value) -> Result<JobState, CommandError> {
         let counts = &deployment["TaskGroups"][text(&group["Name"])];
         let [healthy, canaries, desired] =
             ["HealthyAllocs", "DesiredCanaries", "DesiredTotal"].map(|field| counts[field].as_u64().unwrap_or(0));
-        let is_asking =
+        let needs_promotion =
             canaries > 0 && healthy >= canaries && counts["Promoted"] != true && group["Update"]["AutoPromote"] != true;
         return Ok(match text(&deployment["Status"]) {
             "successful" => JobState::Done,
             "failed" | "cancelled" => JobState::Failed(text(&deployment["StatusDescription"]).into()),
-            _ if is_asking => JobState::NeedsPromotion,
+            _ if needs_promotion => JobState::NeedsPromotion,
             _ => JobState::Waiting(format!("{healthy}/{desired} of version {} healthy", job["Version"])),
         });
     }

@@ -6,7 +6,7 @@ use icefield::{CommandError, output};
 use icefield_lang::PLATFORM_VARIABLE;
 use icefield_spec::ResolvedSpec;
 
-use crate::{Difference, PackageFiles, Refused, program_files, summary};
+use crate::{Difference, PackageFiles, Rejected, program_files, summary};
 
 /// A spec with its closures built and the files of its programs read.
 pub struct LoadedSpec {
@@ -24,8 +24,8 @@ impl LoadedSpec {
     }
 }
 
-impl From<Refused> for CommandError {
-    fn from(Refused(reasons): Refused) -> Self {
+impl From<Rejected> for CommandError {
+    fn from(Rejected(reasons): Rejected) -> Self {
         let error = summary(&reasons).into_iter().fold(Self::new("the file cannot run there as it is"), Self::cause);
         error.hint(format!("var({PLATFORM_VARIABLE:?}, default = \"icefield\") tells a file where it runs"))
     }

@@ -14,7 +14,7 @@ pub struct Difference {
 /// The error for a spec with settings that a platform cannot do without.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", summary(.0).join("\n"))]
-pub struct Refused(pub Vec<Difference>);
+pub struct Rejected(pub Vec<Difference>);
 
 /// Returns a line for each kind of difference, with all subjects that have it.
 pub fn summary(differences: &[Difference]) -> Vec<String> {
@@ -39,7 +39,7 @@ pub fn summary(differences: &[Difference]) -> Vec<String> {
 pub struct Findings {
     subject: String,
     differences: Vec<Difference>,
-    refusals: Vec<Difference>,
+    rejections: Vec<Difference>,
 }
 
 impl Findings {
@@ -61,12 +61,12 @@ impl Findings {
     }
 
     /// Reports a setting that makes the compilation fail.
-    pub fn refuse(&mut self, setting: &'static str, reason: impl Into<String>) {
-        self.refusals.push(Difference { subject: self.subject.clone(), setting, effect: reason.into() });
+    pub fn reject(&mut self, setting: &'static str, reason: impl Into<String>) {
+        self.rejections.push(Difference { subject: self.subject.clone(), setting, effect: reason.into() });
     }
 
     /// Returns the differences, unless something was refused.
-    pub fn finish(self) -> Result<Vec<Difference>, Refused> {
-        if self.refusals.is_empty() { Ok(self.differences) } else { Err(Refused(self.refusals)) }
+    pub fn finish(self) -> Result<Vec<Difference>, Rejected> {
+        if self.rejections.is_empty() { Ok(self.differences) } else { Err(Rejected(self.rejections)) }
     }
 }

@@ -14,5 +14,5 @@ mod program_files;
 #[cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types, clippy::iter_over_hash_type))]
 pub mod workload;
 
-pub use difference::{Difference, Findings, Refused, summary};
+pub use difference::{Difference, Findings, Rejected, summary};
 pub use workload::{PackageFile, PackageFiles};

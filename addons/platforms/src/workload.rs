@@ -204,7 +204,7 @@ impl Workload<'_> {
 
     /// Returns the variables that Icefield gives to a replica, and the data for its templates. In both, the host of each used
     /// service is the address of its first peer.
-    pub fn surroundings(
+    pub fn replica_context(
         &self,
         spec: &Spec,
         directories: &Directories,
@@ -245,7 +245,7 @@ impl Workload<'_> {
         let files = package.stored().and_then(|path| all.get(path));
         if files.is_none() {
             let size = PackageFile::MAX_TOTAL >> 10;
-            findings.refuse(
+            findings.reject(
                 "directory()",
                 format!("only plain files of {size} KiB together can be sent; put them in an image"),
             );
@@ -274,7 +274,7 @@ pub fn render_for_all(path: &str, text: &str, data: [&TemplateData; 2], findings
         [Ok(_), Ok(_)] => "differs from replica to replica, but all get one text; use variables instead".into(),
         [Err(error), _] | [_, Err(error)] => format!("cannot be rendered: {}", error.message),
     };
-    findings.refuse("template()", format!("{path} {reason}"));
+    findings.reject("template()", format!("{path} {reason}"));
     String::new()
 }
 
@@ -282,7 +282,7 @@ pub fn render_for_all(path: &str, text: &str, data: [&TemplateData; 2], findings
 pub fn closure<'r>(run: &'r Run, findings: &mut Findings) -> Option<(&'static str, &'r StorePath)> {
     let closures = run.closures()?;
     let Some((system, path)) = closures.get_key_value(Machine::DEFAULT_SYSTEM).or(closures.iter().next()) else {
-        findings.refuse("nix()", "it is not built");
+        findings.reject("nix()", "it is not built");
         return None;
     };
     findings.differ([(closures.len() > 1, "nix()", &format!("it runs only on nodes of {system}"))]);
@@ -290,7 +290,7 @@ pub fn closure<'r>(run: &'r Run, findings: &mut Findings) -> Option<(&'static st
 }
 
 /// Reports the settings of the whole spec that only Icefield's own servers and agents carry out.
-pub fn report_own_features(spec: &Spec, findings: &mut Findings) {
+pub fn report_unsupported_features(spec: &Spec, findings: &mut Findings) {
     // Without `..`, so that a new setting does not compile until it has a place here.
     let Spec {
         schema: _,

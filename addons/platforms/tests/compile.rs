@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use icefield_kubernetes::manifests::{self, IstioMode, Manifests, Object, Options};
 use icefield_lang::{DirectoryLoader, Limits, evaluate};
-use icefield_platforms::{PackageFile, PackageFiles, Refused, summary};
+use icefield_platforms::{PackageFile, PackageFiles, Rejected, summary};
 use icefield_spec::{Allow, Package, Permission, ResolvedSpec, ServiceName, Spec, StorePath};
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -34,7 +34,7 @@ fn spec(text: &str) -> Spec {
     spec
 }
 
-fn compile(spec: &ResolvedSpec, istio: Option<IstioMode>) -> Result<Manifests, Refused> {
+fn compile(spec: &ResolvedSpec, istio: Option<IstioMode>) -> Result<Manifests, Rejected> {
     let usual = Options::new("1.34".parse().unwrap(), spec.cluster.clone());
     manifests::compile(spec, &Options { istio, gateway_class: "istio".into(), packages: packages(), ..usual })
 }
@@ -84,7 +84,7 @@ fn what_would_not_run_or_be_open_to_all_is_refused() {
 }
 
 #[test]
-fn no_setting_is_lost_in_silence() {
+fn no_setting_is_dropped_silently() {
     const SETTINGS: &str = r#"replicas = 3 | daemon = True | cpu = 2 | cpu = auto() | memory = "1GiB" | resources = {"fpga": 1}
         | replicas = auto(max = 3) | volumes = {"v": volume()} | volumes = {"v": rbd("p", "i")} | env = {"A": "b"} | uses = ["other"]
         | require = {"a": "b"} | prefer = [prefer("a", "b")] | spread = [spread("a")] | affinity = ["other"] | anti_affinity = ["other"]

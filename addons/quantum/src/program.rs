@@ -110,7 +110,7 @@ impl Program {
     }
 
     /// Returns the place of the loop that the library calls `region`.
-    pub(crate) fn place_of_loop(&self, region: &str) -> Option<&str> {
+    pub(crate) fn loop_location(&self, region: &str) -> Option<&str> {
         let line = region.split(|c: char| !c.is_ascii_digit()).find_map(|digits| digits.parse().ok())?;
         self.loops.get(&line).map(String::as_str)
     }

@@ -54,7 +54,7 @@ impl Replica {
             }
         }
         let timeout = run.task.settings.timeout;
-        let end = tokio::time::timeout(timeout, run.until_end()).await.unwrap_or_else(|_| {
+        let end = tokio::time::timeout(timeout, run.until_finished()).await.unwrap_or_else(|_| {
             RunState::Failed(format!("the simulation has not ended within {} s", timeout.as_secs_f64()))
         });
         run.state.write(&end)
@@ -81,7 +81,7 @@ struct Attempts {
 }
 
 impl Attempts {
-    async fn until_end(&self) -> RunState {
+    async fn until_finished(&self) -> RunState {
         let mut interruptions = 0;
         let mut furthest = None;
         loop {

@@ -99,7 +99,7 @@ pub struct Task {
 
 /// The reason why settings do not suit a program.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Unsuitable {
+pub enum InvalidTask {
     /// The program has no single final state.
     #[error(
         "amplitudes and expectation values need a circuit whose measurements come last; this one gives only counts"
@@ -152,7 +152,7 @@ impl Task {
     ///
     /// # Errors
     /// It cannot.
-    pub fn new(program: Program, settings: Settings) -> Result<Self, Unsuitable> {
+    pub fn new(program: Program, settings: Settings) -> Result<Self, InvalidTask> {
         let has_observables = !settings.observables.is_empty();
         let is_clifford = program.is_clifford && settings.noise.is_none_or(|noise| noise.is_pauli());
         let method = match settings.method {
@@ -163,27 +163,27 @@ impl Task {
             None => Method::Statevector,
         };
         if program.flow != ControlFlow::Unitary && (has_observables || settings.amplitudes > 0) {
-            return Err(Unsuitable::NoFinalState);
+            return Err(InvalidTask::NoFinalState);
         }
         if settings.amplitudes > 0 && (method != Method::Statevector || settings.noise.is_some()) {
-            return Err(Unsuitable::NoAmplitudes);
+            return Err(InvalidTask::NoAmplitudes);
         }
         if has_observables && settings.noise.is_some() && method != Method::DensityMatrix {
-            return Err(Unsuitable::NoisyExpectation);
+            return Err(InvalidTask::NoisyExpectation);
         }
         if method == Method::Clifford && !is_clifford {
-            return Err(Unsuitable::NotClifford);
+            return Err(InvalidTask::NotClifford);
         }
         for observable in &settings.observables {
             if let Some(qubit) = observable.highest_qubit().filter(|qubit| *qubit >= program.qubits) {
                 let observable = observable.as_str().to_owned();
-                return Err(Unsuitable::NoSuchQubit { observable, qubit, last: program.qubits - 1 });
+                return Err(InvalidTask::NoSuchQubit { observable, qubit, last: program.qubits - 1 });
             }
         }
         let task = Self { program, settings, method };
         let (results, bytes) = task.size_of_counts();
         match results * bytes > MAX_COUNTS {
-            true => Err(Unsuitable::TooManyShots(MAX_COUNTS / bytes)),
+            true => Err(InvalidTask::TooManyShots(MAX_COUNTS / bytes)),
             false => Ok(task),
         }
     }

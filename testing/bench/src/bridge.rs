@@ -54,7 +54,7 @@ pub(crate) struct BridgeArguments {
     services: u32,
     /// The most replicas of a service; the least is 2
     #[arg(long, default_value_t = 18, value_parser = clap::value_parser!(u32).range(2..))]
-    most_replicas: u32,
+    max_replicas: u32,
     /// The cores of every fourth node; the others have 2. With fewer, the fleet is fuller
     #[arg(long, default_value_t = 8)]
     large_cores: u32,
@@ -105,8 +105,8 @@ pub(crate) fn measure(common: &Common, arguments: &BridgeArguments) -> Result<Br
         icefield(format!("compile --target kubernetes --out out-{round} -Dservices=1000"))?;
         times.push(start.elapsed());
     }
-    let BridgeArguments { nodes, services, most_replicas, large_cores, .. } = arguments;
-    let variables = format!("-Dnodes={nodes} -Dservices={services} -Dmost={most_replicas} -Dlarge={large_cores}");
+    let BridgeArguments { nodes, services, max_replicas, large_cores, .. } = arguments;
+    let variables = format!("-Dnodes={nodes} -Dservices={services} -Dmost={max_replicas} -Dlarge={large_cores}");
     let spec = icefield(format!("check --json {variables}"))?;
     let spec = serde_json::from_slice::<Spec>(&spec)?.resolve();
     let mut stock = Vec::new();

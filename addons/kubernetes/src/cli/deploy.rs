@@ -37,7 +37,7 @@ impl From<DeployError> for CommandError {
     fn from(error: DeployError) -> Self {
         let message = Self::new(error.to_string());
         match error {
-            DeployError::Refused(refused) => refused.into(),
+            DeployError::Rejected(refused) => refused.into(),
             DeployError::Api(error) => error.into(),
             DeployError::Foreign(_) => {
                 message.hint("--take-over makes it a part; --namespace NAME uses another namespace")
@@ -194,7 +194,7 @@ async fn follow_rollouts(
 ) -> Result<u8, CommandError> {
     let look = async || match rollouts::advance(api, scope).await {
         Ok(all) => Ok(progress::view(api, all, revisions, is_undo).await),
-        Err(ApiError::Refused { status: status @ ..500, message }) if status != 429 => Err(CommandError::new(message)),
+        Err(ApiError::Rejected { status: status @ ..500, message }) if status != 429 => Err(CommandError::new(message)),
         Err(error) => Ok(ProgressView { progress: Progress::Waiting(vec![error.to_string()]), table: String::new() }),
     };
     let result = match limit {
@@ -258,7 +258,7 @@ pub(crate) async fn steer(
     let rollout = named(rollouts::read(&api, &scope(on)).await?, service)?;
     let (is_done, refusal) = match steering {
         RolloutRequest::Undo => (
-            rollout.change(&api, |record, now| record.go_back("it was undone", now)).await?,
+            rollout.change(&api, |record, now| record.roll_back("it was undone", now)).await?,
             "has no earlier revision to go back to",
         ),
         RolloutRequest::Retry if rollout.counts().failure.is_some() => (rollout.rerun(&api).await.map(|()| true)?, ""),

@@ -112,7 +112,7 @@ pub(crate) async fn rebalance(
             let message = format!("{} was not replaced in time; its disruption budget may not allow it", own.pod.id);
             CommandError::new(message).code(UNFINISHED)
         };
-        tokio::time::timeout_at(deadline, crate::rebalance::carry_out(&api, own)).await.map_err(late)??;
+        tokio::time::timeout_at(deadline, crate::rebalance::execute(&api, own)).await.map_err(late)??;
         output::line(&format!("{} is replaced", own.pod.id.name))?;
     }
     Ok(0)

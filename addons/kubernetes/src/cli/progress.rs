@@ -15,7 +15,7 @@ use crate::rollouts::Rollout;
 use crate::{ApiError, Kubernetes};
 
 /// The most workloads whose pods are asked for their trouble at one time. No more lines are shown.
-const EXAMINED: usize = 12;
+const MAX_DIAGNOSED: usize = 12;
 
 /// The status of one workload.
 #[derive(Serialize)]
@@ -39,9 +39,9 @@ pub(super) async fn rows(api: &Kubernetes, shown: &[Rollout], all: &[Rollout]) -
         let record = &rollout.record;
         let counts = rollout.counts();
         let (mut note, has_slow_pods) = note(rollout, &counts, all);
-        if has_slow_pods && examined < EXAMINED {
+        if has_slow_pods && examined < MAX_DIAGNOSED {
             examined += 1;
-            note.extend(rollout.trouble(api).await.ok().flatten().map(|trouble| format!(", {trouble}")));
+            note.extend(rollout.diagnose(api).await.ok().flatten().map(|diagnose| format!(", {diagnose}")));
         }
         rows.push(WorkloadRow {
             name: record.policy.service.clone(),

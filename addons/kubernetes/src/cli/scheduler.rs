@@ -116,7 +116,7 @@ pub(crate) fn run(arguments: &SchedulerArgs) -> Result<u8, CommandError> {
                     meter.measure().await.grade()
                 };
                 let end = futures_util::FutureExt::map(daemon::shutdown_signal(), |_| ());
-                Ok(crate::clock::keep_label(&api().await?, node, next_grade, end).await?)
+                Ok(crate::clock::maintain_label(&api().await?, node, next_grade, end).await?)
             }
         }
     })?;

@@ -6,7 +6,7 @@ use icefield_client::Client;
 use icefield_spec::{Millis, Name};
 
 use crate::Kubernetes;
-use crate::advice::{Advice, carry};
+use crate::advice::{Advice, sync};
 use crate::rollouts::Scope;
 
 /// Syncs the node risks and forecasts of an Icefield cluster to Kubernetes
@@ -35,7 +35,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &SyncArgs) -> Result<u8, Com
             .or(name)
             .ok_or_else(|| CommandError::new("nothing is applied to the Icefield cluster"))?;
         let scope = Scope { stack: Some(stack.to_string()), namespaces: Vec::new() };
-        let changes = carry(&Kubernetes::connect(context.as_deref()).await?, &scope, &advice).await?;
+        let changes = sync(&Kubernetes::connect(context.as_deref()).await?, &scope, &advice).await?;
         output::line(&if changes.is_empty() { "No changes.".into() } else { changes.join("\n") })
     })?;
     Ok(0)

@@ -74,7 +74,7 @@ impl Cache {
     }
 
     /// Watches nodes and pods for ever.
-    pub(super) async fn follow(&self, api: &Kubernetes, metrics: &Metrics) {
+    pub(super) async fn watch(&self, api: &Kubernetes, metrics: &Metrics) {
         let failed = |error: watcher::Error| {
             tracing::warn!("a watch has failed: {error}");
             metrics.errors.inc();

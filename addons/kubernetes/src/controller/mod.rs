@@ -25,13 +25,13 @@ use self::cache::Cache;
 use self::election::Election;
 pub use self::election::has_leader;
 use self::metrics::Metrics;
-pub(crate) use self::placer::free_gated_pods;
+pub(crate) use self::placer::ungate_pods;
 use crate::{ApiError, Kubernetes, rollouts};
 
 /// The label of pods with the gate, by which they can be found without a watch.
 const GATED: &str = "icefield.dev/gated";
 /// The time after which any instance lifts a gate, in seconds.
-const LONGEST_WAIT: i64 = 30;
+const MAX_GATE_WAIT: i64 = 30;
 
 /// The state that the tasks of an instance share.
 struct Bridge {
@@ -64,7 +64,7 @@ pub async fn run(
     let work = async {
         tokio::join!(
             webhook::serve(listener, tls, Arc::clone(&bridge)),
-            bridge.cache.follow(&bridge.api, &bridge.metrics),
+            bridge.cache.watch(&bridge.api, &bridge.metrics),
             bridge.campaign(),
             bridge.place(),
             bridge.repeat(Duration::from_secs(1), async || bridge.advance_rollouts().await),
@@ -77,7 +77,7 @@ pub async fn run(
     }
     // This may be the last instance, after which nobody would lift a gate.
     if bridge.resign().await {
-        free_gated_pods(&bridge.api, 0).await?;
+        ungate_pods(&bridge.api, 0).await?;
     }
     Ok(())
 }
@@ -117,7 +117,7 @@ impl Bridge {
     }
 
     async fn sweep(&self) -> Result<(), ApiError> {
-        let freed = free_gated_pods(&self.api, LONGEST_WAIT).await?;
+        let freed = ungate_pods(&self.api, MAX_GATE_WAIT).await?;
         self.metrics.overdue.inc_by(freed as u64);
         Ok(())
     }

@@ -21,7 +21,7 @@ const AFFINITY_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time for which the scheduler may refuse the chosen node. Room may be about to become free.
 const SCHEDULING_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time for which the pods of a controller get no node after such a refusal.
-const HANDS_OFF: Duration = Duration::from_secs(300);
+const DELEGATION_PERIOD: Duration = Duration::from_secs(300);
 
 /// The times that the leader remembers between its rounds.
 #[derive(Default)]
@@ -31,7 +31,7 @@ struct Timers {
     /// The first time at which the scheduler refused a pod's node, by UID.
     refused: HashMap<String, Instant>,
     /// The last time at which a pod was replaced for that, by the UID of its controller.
-    hands_off: HashMap<String, Instant>,
+    delegated: HashMap<String, Instant>,
 }
 
 impl Bridge {
@@ -45,7 +45,7 @@ impl Bridge {
             if let Some(snapshot) = self.cache.snapshot()
                 && self.election.leads()
             {
-                let replaced = self.replace_refused(&snapshot, &mut timers).await;
+                let replaced = self.replace_rejected(&snapshot, &mut timers).await;
                 let result = self.round(snapshot, &mut timers).await.and(replaced);
                 failures = result.map_or_else(|error| self.report(&error, failures), |()| 0);
             }
@@ -70,14 +70,14 @@ impl Bridge {
             timers.waiting.get(&decision.pod.uid).is_none_or(|since| since.elapsed() > AFFINITY_TIMEOUT)
         });
         for decision in &mut decisions {
-            if decision.pod.owner.as_ref().is_some_and(|(_, uid)| timers.hands_off.contains_key(uid)) {
+            if decision.pod.owner.as_ref().is_some_and(|(_, uid)| timers.delegated.contains_key(uid)) {
                 decision.node = None;
                 decision.reason = "left to Kubernetes, which has refused an earlier choice".into();
             }
         }
         // A pod that an admission rule keeps from being updated must not hold up the others.
         let results: Vec<_> =
-            stream::iter(decisions).map(|decision| self.carry_out(decision)).buffer_unordered(PARALLEL).collect().await;
+            stream::iter(decisions).map(|decision| self.execute(decision)).buffer_unordered(PARALLEL).collect().await;
         let has_progress = results.iter().any(Result::is_ok);
         results.into_iter().find_map(Result::err).map_or(Ok(()), |error| {
             if !has_progress {
@@ -88,19 +88,19 @@ impl Bridge {
         })
     }
 
-    async fn carry_out(&self, Decision { pod, node, reason, .. }: Decision) -> Result<(), ApiError> {
+    async fn execute(&self, Decision { pod, node, reason, .. }: Decision) -> Result<(), ApiError> {
         if !self.election.leads() {
             return Ok(());
         }
         let target = (&pod.id, pod.uid.as_str());
         let reason = reason.chars().take(500).collect::<String>();
         let node = match node {
-            None => hand_over(&self.api, target, &reason).await.map(|()| None)?,
+            None => delegate_to_kube_scheduler(&self.api, target, &reason).await.map(|()| None)?,
             Some(node) => {
                 let annotations = json!({ CHOSEN_NODE: node, REASON: reason });
-                match lift_gate(&self.api, target, annotations, Some(narrowed(&pod, &node))).await {
-                    Err(error) if is_refusal(&error) => {
-                        hand_over(&self.api, target, "left to Kubernetes, which does not take the affinity").await?;
+                match remove_gate(&self.api, target, annotations, Some(narrowed(&pod, &node))).await {
+                    Err(error) if is_rejection(&error) => {
+                        delegate_to_kube_scheduler(&self.api, target, "left to Kubernetes, which does not take the affinity").await?;
                         None
                     }
                     result => result.map(|()| Some(node))?,
@@ -113,7 +113,7 @@ impl Bridge {
     }
 
     /// Deletes pods that the scheduler does not bind to their node. Their affinity can never be widened again.
-    async fn replace_refused(&self, snapshot: &Snapshot, timers: &mut Timers) -> Result<(), ApiError> {
+    async fn replace_rejected(&self, snapshot: &Snapshot, timers: &mut Timers) -> Result<(), ApiError> {
         let now = Instant::now();
         let is_emptying =
             |node: &str| snapshot.pods.iter().any(|pod| pod.is_terminating && pod.node.as_deref() == Some(node));
@@ -123,13 +123,13 @@ impl Bridge {
         let refused: Vec<_> = snapshot.pods.iter().filter(is_refused).collect();
         timers.refused =
             refused.iter().map(|pod| (pod.uid.clone(), timers.refused.get(&pod.uid).copied().unwrap_or(now))).collect();
-        timers.hands_off.retain(|_, since| since.elapsed() < HANDS_OFF);
+        timers.delegated.retain(|_, since| since.elapsed() < DELEGATION_PERIOD);
         for pod in refused {
-            let patience =
+            let timeout =
                 if pod.place().is_some_and(is_emptying) { 6 * SCHEDULING_TIMEOUT } else { SCHEDULING_TIMEOUT };
-            if timers.refused[&pod.uid].elapsed() > patience {
+            if timers.refused[&pod.uid].elapsed() > timeout {
                 tracing::info!("replacing {}, whose node the scheduler refuses", pod.id);
-                timers.hands_off.extend(pod.owner.as_ref().map(|(_, uid)| (uid.clone(), now)));
+                timers.delegated.extend(pod.owner.as_ref().map(|(_, uid)| (uid.clone(), now)));
                 self.api.delete(&pod.id, &pod.uid).await?;
                 self.metrics.replaced.inc();
             }
@@ -143,9 +143,9 @@ fn narrowed(pod: &PodFacts, node: &str) -> Value {
     let own = json!(pod.node_affinity.clone().unwrap_or_default());
     let fields = json!([{ "key": "metadata.name", "operator": "In", "values": [node] }]);
     if !pod.is_replaceable() {
-        let mut wishes = own["preferredDuringSchedulingIgnoredDuringExecution"].as_array().cloned().unwrap_or_default();
-        wishes.push(json!({ "weight": 100, "preference": { "matchFields": fields } }));
-        return json!({ "preferredDuringSchedulingIgnoredDuringExecution": wishes });
+        let mut preferences = own["preferredDuringSchedulingIgnoredDuringExecution"].as_array().cloned().unwrap_or_default();
+        preferences.push(json!({ "weight": 100, "preference": { "matchFields": fields } }));
+        return json!({ "preferredDuringSchedulingIgnoredDuringExecution": preferences });
     }
     let mut term = own["requiredDuringSchedulingIgnoredDuringExecution"]["nodeSelectorTerms"][0].clone();
     term["matchFields"] = fields;
@@ -153,19 +153,19 @@ fn narrowed(pod: &PodFacts, node: &str) -> Value {
 }
 
 /// True if a policy of the cluster or a limit of the pod forbids a change.
-fn is_refusal(error: &ApiError) -> bool {
+fn is_rejection(error: &ApiError) -> bool {
     error.is(400) || error.is(403) || error.is(422)
 }
 
 /// Lifts the gate of a pod without choosing a node. The reason is left out if the pod has no room for another annotation.
-async fn hand_over(api: &Kubernetes, pod: (&ObjectId, &str), reason: &str) -> Result<(), ApiError> {
-    match lift_gate(api, pod, json!({ CHOSEN_NODE: null, REASON: reason }), None).await {
-        Err(error) if is_refusal(&error) => lift_gate(api, pod, json!({ CHOSEN_NODE: null, REASON: null }), None).await,
+async fn delegate_to_kube_scheduler(api: &Kubernetes, pod: (&ObjectId, &str), reason: &str) -> Result<(), ApiError> {
+    match remove_gate(api, pod, json!({ CHOSEN_NODE: null, REASON: reason }), None).await {
+        Err(error) if is_rejection(&error) => remove_gate(api, pod, json!({ CHOSEN_NODE: null, REASON: null }), None).await,
         result => result,
     }
 }
 
-async fn lift_gate(
+async fn remove_gate(
     api: &Kubernetes,
     (id, uid): (&ObjectId, &str),
     annotations: Value,
@@ -185,7 +185,7 @@ async fn lift_gate(
 }
 
 /// Lifts the gates of all pods that are at least `age` seconds old, without choosing nodes. Returns their number.
-pub(crate) async fn free_gated_pods(api: &Kubernetes, age: i64) -> Result<usize, ApiError> {
+pub(crate) async fn ungate_pods(api: &Kubernetes, age: i64) -> Result<usize, ApiError> {
     let mut pods = api.list("Pod", "", GATED).await?;
     if !pods.is_empty() && age > 0 {
         let now = api.now().await?;
@@ -194,7 +194,7 @@ pub(crate) async fn free_gated_pods(api: &Kubernetes, age: i64) -> Result<usize,
         });
     }
     let lifts = pods.iter().map(async |pod| {
-        hand_over(api, (&pod.id(), pod.text("/metadata/uid")), "left to Kubernetes, because the bridge was away").await
+        delegate_to_kube_scheduler(api, (&pod.id(), pod.text("/metadata/uid")), "left to Kubernetes, because the bridge was away").await
     });
     let results: Vec<_> = stream::iter(lifts.collect::<Vec<_>>()).buffer_unordered(PARALLEL).collect().await;
     results.into_iter().try_fold(0, |count, result| result.map(|()| count + 1))

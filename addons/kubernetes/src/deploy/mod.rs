@@ -10,7 +10,7 @@ mod secrets;
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use icefield_platforms::{Difference, Refused};
+use icefield_platforms::{Difference, Rejected};
 use icefield_spec::{Name, ResolvedSpec, Strategy};
 
 use crate::api::PARALLEL;
@@ -23,7 +23,7 @@ use crate::{ApiError, Kubernetes};
 pub enum DeployError {
     /// It cannot be compiled.
     #[error(transparent)]
-    Refused(#[from] Refused),
+    Rejected(#[from] Rejected),
     /// A request has failed.
     #[error(transparent)]
     Api(#[from] ApiError),

@@ -10,7 +10,7 @@ use super::workload::WorkloadReader;
 use super::{Imported, Project};
 
 /// The longest value after its references are replaced. Linux passes no longer one to a program.
-const LONGEST_VALUE: usize = 128 << 10;
+const MAX_VALUE_LEN: usize = 128 << 10;
 
 /// The text that `$(NAME)` stands for; `None` for a secret.
 pub(super) type KnownVariables = BTreeMap<String, Option<String>>;
@@ -128,7 +128,7 @@ impl WorkloadReader<'_, '_> {
         let mut result = String::new();
         let mut rest = text;
         while let Some((before, after)) = rest.split_once('$')
-            && result.len() < LONGEST_VALUE
+            && result.len() < MAX_VALUE_LEN
         {
             result += &self.with_hosts(before, variable);
             let reference = after.strip_prefix('(').and_then(|inner| inner.split_once(')'));

@@ -71,12 +71,12 @@ impl WorkloadReader<'_, '_> {
             .filter(|count| *count != 3)
             .into_iter()
             .for_each(|count| arguments.set("threshold", count.min(100)));
-        let patience = |probe: &Yaml| {
+        let timeout = |probe: &Yaml| {
             field(probe, "initialDelaySeconds", 0)
                 + field(probe, "periodSeconds", 10) * field(probe, "failureThreshold", 3)
         };
         let grace =
-            probes.iter().copied().filter(|probe| !is_empty(probe)).map(patience).max().filter(|seconds| *seconds > 30);
+            probes.iter().copied().filter(|probe| !is_empty(probe)).map(timeout).max().filter(|seconds| *seconds > 30);
         grace.into_iter().for_each(|seconds| arguments.set("grace", time(seconds.min(3600))));
         Some(enclose(function, &arguments.0, ")"))
     }

@@ -25,7 +25,7 @@ use self::workload::WorkloadReader;
 use crate::manifests::quantity::{parse_cpu, parse_whole};
 
 /// The most objects. Finding those that belong together takes time for each pair.
-const MOST_OBJECTS: usize = 5_000;
+const MAX_OBJECTS: usize = 5_000;
 
 /// The kinds that are read from a running cluster.
 pub const LIVE_KINDS: [&str; 16] = [
@@ -60,7 +60,7 @@ const WORKLOADS: [(&str, &str); 8] = [
 ];
 
 /// The other kinds that are carried over, or that Icefield needs nothing for.
-const UNDERSTOOD: [&str; 13] = [
+const SUPPORTED_KINDS: [&str; 13] = [
     "Service",
     "ConfigMap",
     "Secret",
@@ -166,7 +166,7 @@ fn manifests(texts: &[String]) -> Result<Vec<Manifest>, ManifestError> {
             let is_list = document.at("kind").as_text().ends_with("List");
             all.extend(if is_list { document.take("items").items() } else { vec![document] });
         }
-        if all.len() > MOST_OBJECTS {
+        if all.len() > MAX_OBJECTS {
             return Err(ManifestError::TooLarge);
         }
     }
@@ -357,19 +357,19 @@ impl<'a> Project<'a> {
         {
             notes.push("limits for CPU are left out; a replica may use what others leave".into());
         }
-        let is_understood = |own: &Manifest| match own.kind.as_str() {
+        let is_supported = |own: &Manifest| match own.kind.as_str() {
             "ResourceQuota" => self.has_namespaces,
             "Service" => self.services.contains_key(&(own.namespace.as_str(), own.name.as_str())),
             kind => {
-                UNDERSTOOD.contains(&kind) || self.workloads.iter().any(|workload| std::ptr::eq(workload.manifest, own))
+                SUPPORTED_KINDS.contains(&kind) || self.workloads.iter().any(|workload| std::ptr::eq(workload.manifest, own))
             }
         };
-        let mut left_out: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        let mut skipped: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         self.manifests
             .iter()
-            .filter(|own| !is_understood(own))
-            .for_each(|own| left_out.entry(&own.kind).or_default().push(&own.name));
-        notes.extend(left_out.into_iter().map(|(kind, names)| {
+            .filter(|own| !is_supported(own))
+            .for_each(|own| skipped.entry(&own.kind).or_default().push(&own.name));
+        notes.extend(skipped.into_iter().map(|(kind, names)| {
             let more = match kind {
                 "NetworkPolicy" | "AuthorizationPolicy" => {
                     "; all can call each other until you declare mesh() and allow()"

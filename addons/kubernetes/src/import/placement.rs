@@ -96,7 +96,7 @@ impl WorkloadReader<'_, '_> {
             }
         }
         rest.group("prefer", "[", &prefer, "]");
-        self.neighbours(rest);
+        self.pod_affinity(rest);
         let keys = self.pod.at("tolerations").as_list().iter().map(|toleration| toleration.at("key").as_text());
         // Kubernetes' own taints are on no other node.
         let taints: Vec<String> =
@@ -108,7 +108,7 @@ impl WorkloadReader<'_, '_> {
         }
     }
 
-    fn neighbours(&mut self, rest: &mut SourceList) {
+    fn pod_affinity(&mut self, rest: &mut SourceList) {
         let own = self.workload.template.at("metadata.labels");
         let mut spread = Vec::<(&str, String)>::new();
         for rule in self.pod.at("topologySpreadConstraints").as_list() {

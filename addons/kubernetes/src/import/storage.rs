@@ -25,7 +25,7 @@ impl<'a> WorkloadReader<'_, 'a> {
                 .find(|own| own.at("name").as_text() == name)
                 .unwrap_or(&Yaml::Null);
             let template = claims.iter().find(|claim| claim.at("metadata.name").as_text() == name);
-            if let Some(source) = self.lasting(volume, template) {
+            if let Some(source) = self.persistent_volume(volume, template) {
                 // Parts of one volume become volumes of their own, so that none shows the files of another.
                 let name = valid_name(&format!("{name}-{}", mount.at("subPath").as_text()));
                 if !volumes.0.iter().any(|entry| entry.starts_with(&quote(&name))) {
@@ -57,7 +57,7 @@ impl<'a> WorkloadReader<'_, 'a> {
     }
 
     /// Returns the source of a volume that outlives its pod.
-    fn lasting(&mut self, volume: &Yaml, template: Option<&Yaml>) -> Option<String> {
+    fn persistent_volume(&mut self, volume: &Yaml, template: Option<&Yaml>) -> Option<String> {
         if let Some(nfs) = volume.get("nfs") {
             let [server, path] = ["server", "path"].map(|field| quote(nfs.at(field).as_text()));
             // Virtual machines get a volume as a disk, which they cannot share.

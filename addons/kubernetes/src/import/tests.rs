@@ -31,7 +31,7 @@ fn evaluated(starlark: &str) -> Spec {
 }
 
 #[test]
-fn the_ten_sets_become_valid_declarations_that_can_go_back() {
+fn the_fixtures_import_as_valid_specs_that_compile_back() {
     assert_eq!(sets().len(), 10);
     for (name, text) in sets() {
         let starlark = convert(&[text], &name, None).unwrap().starlark;

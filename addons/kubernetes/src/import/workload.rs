@@ -102,7 +102,7 @@ impl<'r, 'a> WorkloadReader<'r, 'a> {
             _ => 0,
         };
         grace.into_iter().for_each(|seconds| rest.set("stop_grace", time(seconds.saturating_sub(drain).max(1))));
-        self.report_the_rest();
+        self.report_unsupported();
         call.set("run", enclose("container(", &run.0, ")"));
         let function = if self.is_job() { "job" } else { "service" };
         format!("{function}({},\n{})", quote(&self.workload.name), indented(&[call.0, rest.0].concat()))
@@ -277,7 +277,7 @@ impl<'r, 'a> WorkloadReader<'r, 'a> {
         }
     }
 
-    fn report_the_rest(&mut self) {
+    fn report_unsupported(&mut self) {
         let parts = [
             (self.pod, POD_FIELDS),
             (self.container, CONTAINER_FIELDS),

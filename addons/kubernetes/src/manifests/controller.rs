@@ -16,7 +16,7 @@ use super::{Compiler, Object, ObjectId, int, keys, seconds, unless_empty};
 
 /// True if a service's replicas need names and at most one pod each, which only a StatefulSet gives them.
 pub(super) fn is_stateful(service: &Service) -> bool {
-    !service.daemon && (service.unit.is_tied() || service.unit.is_singleton())
+    !service.daemon && (service.unit.is_pinned() || service.unit.is_singleton())
 }
 
 fn main_selector(name: &ServiceName) -> LabelSelector {

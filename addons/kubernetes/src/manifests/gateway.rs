@@ -39,7 +39,7 @@ impl Compiler<'_> {
             listener["protocol"] = match (streams.get(port), port.as_str(), tls) {
                 (Some(stream), ..) => {
                     let protocol = if matches!(declared, Port::Udp(_)) { "UDP" } else { "TCP" };
-                    self.refuse_unless_open(stream.clients.is_open());
+                    self.reject_access_control(stream.clients.is_open());
                     let rules =
                         json!([{ "backendRefs": self.backends(name, &stream.to, &format!("{protocol}Route")) }]);
                     let route = json!({ "parentRefs": [parent(name, port.as_str())], "rules": rules });
@@ -98,10 +98,10 @@ impl Compiler<'_> {
         }
     }
 
-    fn refuse_unless_open(&mut self, is_open: bool) {
+    fn reject_access_control(&mut self, is_open: bool) {
         if !is_open {
             self.findings
-                .refuse("route(allow, deny, auth)", "the Gateway API lacks them, so the route would be open to all");
+                .reject("route(allow, deny, auth)", "the Gateway API lacks them, so the route would be open to all");
         }
     }
 
@@ -122,7 +122,7 @@ impl Compiler<'_> {
             compress,
             fallback,
         } = route;
-        self.refuse_unless_open(clients.is_open() && auth.is_none());
+        self.reject_access_control(clients.is_open() && auth.is_none());
         self.findings.differ([
             (*http2, "route(http2)", "it holds only for ports that are named grpc"),
             (max_body.is_some(), "route(max_body)", "bodies are NOT LIMITED"),
@@ -187,7 +187,7 @@ impl Compiler<'_> {
             }
         }
         if path.contains(['?', '#']) {
-            self.findings.refuse("redirect()", "the Gateway API has no place for a query or a fragment");
+            self.findings.reject("redirect()", "the Gateway API has no place for a query or a fragment");
         }
         if !path.is_empty() {
             redirect["path"] = json!({ "type": "ReplaceFullPath", "replaceFullPath": path });
@@ -228,7 +228,7 @@ impl Compiler<'_> {
                     AcmeChallenge::Http => {}
                     AcmeChallenge::TlsAlpn => self.findings.differs("acme(challenge)", "cert-manager uses HTTP-01"),
                     AcmeChallenge::Dns(_) => {
-                        self.findings.refuse("acme(dns)", "no command can run; give the certificate as a secret")
+                        self.findings.reject("acme(dns)", "no command can run; give the certificate as a secret")
                     }
                 }
                 let solver =

@@ -31,7 +31,7 @@ impl Compiler<'_> {
         if matches!(&workload.unit.run, Run::Container(container) if container.host_network) {
             match self.spec.mesh_member(workload.name) {
                 Some(_) => {
-                    self.findings.refuse("network = \"host\"", "Istio cannot protect it; exclude it from the mesh")
+                    self.findings.reject("network = \"host\"", "Istio cannot protect it; exclude it from the mesh")
                 }
                 None => self.findings.differs("network = \"host\"", "it has no identity, so strict services refuse it"),
             }
@@ -46,7 +46,7 @@ impl Compiler<'_> {
         if self.options.version.0 >= 29 {
             pod.annotations.insert("sidecar.istio.io/nativeSidecar".into(), "true".into());
         } else {
-            self.findings.refuse("--istio sidecar", "it needs Kubernetes 1.29, or programs start before their proxy");
+            self.findings.reject("--istio sidecar", "it needs Kubernetes 1.29, or programs start before their proxy");
         }
     }
 
@@ -134,7 +134,7 @@ impl Compiler<'_> {
     fn paths(&mut self, pattern: &str) -> Vec<String> {
         let prefix = pattern.strip_suffix("/*");
         if prefix.unwrap_or(pattern).contains(['*', '{', '}']) {
-            self.findings.refuse("allow(paths)", format!("Istio would take a part of {pattern} for a wildcard"));
+            self.findings.reject("allow(paths)", format!("Istio would take a part of {pattern} for a wildcard"));
         }
         prefix.filter(|prefix| !prefix.is_empty()).into_iter().chain([pattern]).map(str::to_owned).collect()
     }

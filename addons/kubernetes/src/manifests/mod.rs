@@ -24,8 +24,8 @@ mod storage;
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
-use icefield_platforms::workload::{report_own_features, workloads};
-use icefield_platforms::{Difference, Findings, PackageFiles, Refused};
+use icefield_platforms::workload::{report_unsupported_features, workloads};
+use icefield_platforms::{Difference, Findings, PackageFiles, Rejected};
 use icefield_spec::{Name, Quota, ResolvedSpec, ServiceName, Spec};
 use k8s_openapi::api::core::v1::{Namespace, ResourceQuota, ResourceQuotaSpec};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -150,7 +150,7 @@ impl Manifests {
 ///
 /// # Errors
 /// A program cannot run on Kubernetes, or would be less protected than declared.
-pub fn compile(spec: &ResolvedSpec, options: &Options) -> Result<Manifests, Refused> {
+pub fn compile(spec: &ResolvedSpec, options: &Options) -> Result<Manifests, Rejected> {
     let mut compiler = Compiler {
         spec,
         options,
@@ -159,7 +159,7 @@ pub fn compile(spec: &ResolvedSpec, options: &Options) -> Result<Manifests, Refu
         file: String::new(),
         emitted: BTreeSet::new(),
     };
-    report_own_features(spec, &mut compiler.findings);
+    report_unsupported_features(spec, &mut compiler.findings);
     compiler.namespace(None, &Quota::default());
     for (name, quota) in &spec.namespaces {
         compiler.namespace(Some(name.as_str()), quota);
@@ -193,7 +193,7 @@ impl Compiler<'_> {
         self.file = format!("{}/{}", self.namespace_of(name), name.name());
         // Kubernetes appends up to eleven characters, and a Service must begin with a letter.
         if name.name().len() > 52 || name.name().starts_with(|first: char| first.is_ascii_digit()) {
-            self.findings.refuse("name", "on Kubernetes it must begin with a letter, and have at most 52 characters");
+            self.findings.reject("name", "on Kubernetes it must begin with a letter, and have at most 52 characters");
         }
     }
 
@@ -218,7 +218,7 @@ impl Compiler<'_> {
     /// Takes a name, so that no other object can have it.
     fn claim(&mut self, id: ObjectId) {
         if !self.emitted.insert(id.clone()) {
-            self.findings.refuse("name", format!("two objects would be {id}; choose another name"));
+            self.findings.reject("name", format!("two objects would be {id}; choose another name"));
         }
     }
 
@@ -237,7 +237,7 @@ impl Compiler<'_> {
     fn need_secret(&mut self, user: &ServiceName, secret: &Name, kind: SecretKind) {
         let key = (self.namespace_of(user), secret.clone());
         if *self.manifests.secrets.entry(key).or_insert(kind) != kind {
-            self.findings.refuse("secret()", format!("{secret} has two kinds of use, which need two Secrets"));
+            self.findings.reject("secret()", format!("{secret} has two kinds of use, which need two Secrets"));
         }
     }
 
@@ -258,7 +258,7 @@ impl Compiler<'_> {
         let name = self.options.namespace_for(own);
         self.findings.about(own.unwrap_or_default());
         if name.len() > Name::MAX_LEN {
-            self.findings.refuse("namespace()", format!("{name} has more than 63 characters"));
+            self.findings.reject("namespace()", format!("{name} has more than 63 characters"));
         }
         self.emit_shared(Object::new(&Namespace { metadata: self.meta(None, &name), ..Default::default() }));
         let mut hard = BTreeMap::new();

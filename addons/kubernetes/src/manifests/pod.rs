@@ -37,9 +37,9 @@ impl Compiler<'_> {
         pod.labels.insert(keys::STACK.into(), self.options.namespace.to_string());
         pod.labels.insert("app.kubernetes.io/name".into(), name.name().into());
         pod.container.name = name.name().into();
-        let surroundings =
-            [0, 1].map(|index| workload.surroundings(self.spec, &DIRECTORIES, &self.facts(workload, index)));
-        let [(given, data), (_, other_data)] = surroundings;
+        let replica_context =
+            [0, 1].map(|index| workload.replica_context(self.spec, &DIRECTORIES, &self.facts(workload, index)));
+        let [(given, data), (_, other_data)] = replica_context;
         let variables = self.environment(workload, given, &mut pod);
         self.program(workload, &variables, &mut pod);
         self.storage(workload, [&data, &other_data], &mut pod);
@@ -157,7 +157,7 @@ impl Compiler<'_> {
             .windows(2)
             .any(|two| (two[0].container_port, &two[0].protocol) == (two[1].container_port, &two[1].protocol))
         {
-            self.findings.refuse("publish", "two ports have the same number in the container");
+            self.findings.reject("publish", "two ports have the same number in the container");
         }
         pod.container.ports = unless_empty(ports);
     }
@@ -225,7 +225,7 @@ impl Compiler<'_> {
         let account =
             core::ServiceAccount { metadata, automount_service_account_token: Some(false), ..Default::default() };
         if ["default", super::istio::WAYPOINT].contains(&name.name()) {
-            self.findings.refuse("name", "the ServiceAccount of this name is the identity of other pods");
+            self.findings.reject("name", "the ServiceAccount of this name is the identity of other pods");
         }
         self.emit(Object::new(&account));
         pod.spec.service_account_name = Some(name.name().into());

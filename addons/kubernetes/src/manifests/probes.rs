@@ -69,7 +69,7 @@ impl Compiler<'_> {
                 if command.iter().any(|word| word.replace("$$", "").contains("$(")) {
                     let reason =
                         "the kubelet leaves secrets and ICEFIELD_… empty in arguments; let a shell read $$NAME";
-                    self.findings.refuse("command()", reason);
+                    self.findings.reject("command()", reason);
                 }
                 core::Probe { exec: Some(core::ExecAction { command: Some(command) }), ..Default::default() }
             }

@@ -30,13 +30,13 @@ impl Compiler<'_> {
                 pod.container.args = Some(expand(command));
                 self.closure(unit, pod);
             }
-            Run::Exec { .. } => self.findings.refuse(
+            Run::Exec { .. } => self.findings.reject(
                 "exec()",
                 "a pod does not see the programs of its node; give it package = directory(…), or use nix() or container()",
             ),
-            Run::Nixos(_) => self.findings.refuse("nixos()", "a pod cannot run its own systemd"),
+            Run::Nixos(_) => self.findings.reject("nixos()", "a pod cannot run its own systemd"),
             Run::Microvm(_) => {
-                self.findings.refuse("microvm()", "a pod cannot boot a system; use container(isolation = \"vm\")");
+                self.findings.reject("microvm()", "a pod cannot boot a system; use container(isolation = \"vm\")");
             }
             Run::Gateway {} | Run::Mesh {} => {}
         }
@@ -64,7 +64,7 @@ impl Compiler<'_> {
         match image {
             Image::Registry(reference) => pod.container.image = Some(reference.clone()),
             Image::Nix { .. } => self.closure(workload.unit, pod),
-            Image::Archive { .. } | Image::Dockerfile(_) => self.findings.refuse(
+            Image::Archive { .. } | Image::Dockerfile(_) => self.findings.reject(
                 "archive(), dockerfile()",
                 "nodes get images only from registries; push it to one, and name it there",
             ),
@@ -81,7 +81,7 @@ impl Compiler<'_> {
             pod.spec.dns_policy = Some("ClusterFirstWithHostNet".into());
         }
         if !devices.is_empty() {
-            self.findings.refuse("devices", "only a device plugin can give one to a pod; ask for it under resources");
+            self.findings.reject("devices", "only a device plugin can give one to a pod; ask for it under resources");
         }
         // The pause container then is the first process, and reaps orphans.
         pod.spec.share_process_namespace = init.then_some(true);
@@ -174,7 +174,7 @@ impl Compiler<'_> {
             }
             _ => {
                 // Nothing but the kubelet could give the directory on the node to another user, and it does not.
-                let is_on_node = unit.is_tied() && matches!(workload.kind, WorkloadKind::Service(own) if own.daemon);
+                let is_on_node = unit.is_pinned() && matches!(workload.kind, WorkloadKind::Service(own) if own.daemon);
                 let effect = "a daemon with a volume runs as root, without capabilities";
                 self.findings.differ([(is_on_node && unit.user.is_none(), "user", effect)]);
                 let usual = if is_on_node { 0 } else { NONROOT };
@@ -183,7 +183,7 @@ impl Compiler<'_> {
             }
         };
         let groups = groups.iter().map(|group| self.account_id(group.as_str())).collect();
-        let has_volumes = unit.is_tied();
+        let has_volumes = unit.is_pinned();
         pod.spec.security_context = Some(core::PodSecurityContext {
             run_as_user: user,
             run_as_group: group,
@@ -224,7 +224,7 @@ impl Compiler<'_> {
         let number = if account == "root" { Some(0) } else { account.parse::<i32>().ok().filter(|id| *id >= 0) };
         if number.is_none() {
             self.findings
-                .refuse("user", format!("Kubernetes takes only numbers for users and groups, not {account:?}"));
+                .reject("user", format!("Kubernetes takes only numbers for users and groups, not {account:?}"));
         }
         number.unwrap_or_default().into()
     }

@@ -213,7 +213,7 @@ impl Record {
         let Self { earlier, target, policy, .. } = record;
         let mut record = Self::after(earlier.map(|earlier| *earlier), target, policy, true, observed.now);
         if self.phase == Phase::RollingBack {
-            record.go_back(&self.reason, observed.now);
+            record.roll_back(&self.reason, observed.now);
         }
         record
     }
@@ -324,7 +324,7 @@ impl Record {
     }
 
     fn fail(&mut self, reason: &str, now: i64) {
-        if !(self.policy.update.rollback && self.go_back(reason, now)) {
+        if !(self.policy.update.rollback && self.roll_back(reason, now)) {
             self.reason = reason.to_owned();
             // Without a rollback, the workload keeps its template. Pods on trial stay only if it is the good one.
             if self.runs_target() {
@@ -336,7 +336,7 @@ impl Record {
     }
 
     /// Returns to the good revision. Returns false if there is none.
-    pub fn go_back(&mut self, reason: &str, now: i64) -> bool {
+    pub fn roll_back(&mut self, reason: &str, now: i64) -> bool {
         let Some(good) = &self.good else { return false };
         if !matches!(self.phase, Phase::RollingBack | Phase::RolledBack) {
             if self.earlier.is_none() {

@@ -106,7 +106,7 @@ impl Compiler<'_> {
         pod.spec.tolerations = unless_empty(tolerate.iter().map(toleration).collect());
         pod.spec.priority_class_name = self.priority_class(workload.priority);
 
-        let only_bridge = "only the bridge goes by it";
+        let needs_scheduler = "only the bridge goes by it";
         self.findings.differ([
             (
                 !require.is_empty() || !affinity.is_empty(),
@@ -118,7 +118,7 @@ impl Compiler<'_> {
                 "spread(max)",
                 "above 1, it is only a wish, which the bridge follows",
             ),
-            (spread.iter().any(|rule| rule.weight.is_some()), "spread(weight)", only_bridge),
+            (spread.iter().any(|rule| rule.weight.is_some()), "spread(weight)", needs_scheduler),
             (
                 spread.iter().any(|rule| rule.min_domains.is_some() && rule.max_skew.is_none()),
                 "spread(min_domains)",
@@ -129,9 +129,9 @@ impl Compiler<'_> {
                 "require clock",
                 "only nodes that run `icefield kubernetes scheduler clock` have one",
             ),
-            (*layout != Layout::Balanced, "layout", only_bridge),
+            (*layout != Layout::Balanced, "layout", needs_scheduler),
             (!talks_to.is_empty(), "talks_to", "it has no effect"),
-            (move_cost.is_some(), "move_cost", only_bridge),
+            (move_cost.is_some(), "move_cost", needs_scheduler),
             (*gang, "gang", "pods are placed one by one"),
         ]);
         if !matches!(workload.kind, WorkloadKind::Service(service) if service.daemon) {
@@ -149,7 +149,7 @@ impl Compiler<'_> {
     fn affinity_term(&mut self, own: &ServiceName, Affinity { service, label }: &Affinity) -> core::PodAffinityTerm {
         if self.spec.services.get(service).is_some_and(|other| other.unit.run.is_proxy()) {
             self.findings
-                .refuse("affinity, anti_affinity", format!("{service} has no pods of Icefield's on Kubernetes"));
+                .reject("affinity, anti_affinity", format!("{service} has no pods of Icefield's on Kubernetes"));
         }
         core::PodAffinityTerm {
             label_selector: selector(keys::selector(service)),

@@ -37,7 +37,7 @@ const AVOIDED: &str = "at-risk";
 
 /// The steps of the search for a better layout of new pods: for each of them, and at most.
 const STEPS_PER_POD: u64 = 1_000;
-const MOST_STEPS: u64 = 1_000_000;
+const MAX_STEPS: u64 = 1_000_000;
 
 /// The nodes and pods of a cluster at one moment.
 #[derive(Debug, Clone, Default)]
@@ -71,7 +71,7 @@ pub struct Move {
 }
 
 /// An engine that was fed with a snapshot.
-struct FedEngine {
+struct LoadedEngine {
     engine: Engine,
     pods: BTreeMap<ReplicaId, Arc<PodFacts>>,
     /// The names of nodes in Kubernetes, by those in the engine.
@@ -113,7 +113,7 @@ fn host(node: &NodeFacts, may_empty: bool) -> Host {
     let own = [("node".to_owned(), name.to_string()), (AVOIDED.to_owned(), node.is_avoided.to_string())];
     let acceptance = match node {
         NodeFacts { is_failing: true, .. } if may_empty => Acceptance::Evicting,
-        NodeFacts { is_failing: false, is_open: true, .. } => Acceptance::Ready,
+        NodeFacts { is_failing: false, is_schedulable: true, .. } => Acceptance::Ready,
         _ => Acceptance::Cordoned,
     };
     let labels = labels.chain(own).collect();
@@ -228,11 +228,11 @@ impl Snapshot {
     }
 
     /// Feeds an engine with the pods that are free to be placed, and those that take room.
-    fn feed(&self, is_free: &dyn Fn(&PodFacts) -> bool, may_empty: bool) -> FedEngine {
+    fn feed(&self, is_free: &dyn Fn(&PodFacts) -> bool, may_empty: bool) -> LoadedEngine {
         let nodes = self.nodes.iter().map(|node| (engine_name(&node.name), node.name.clone())).collect();
-        let mut fed = FedEngine { engine: Engine::new(), pods: BTreeMap::new(), nodes };
+        let mut fed = LoadedEngine { engine: Engine::new(), pods: BTreeMap::new(), nodes };
         self.nodes.iter().for_each(|node| fed.engine.set_host(host(node, may_empty)));
-        let mut surroundings = SnapshotContext {
+        let mut replica_context = SnapshotContext {
             taints: self.nodes.iter().flat_map(|node| &node.taints).map(|taint| (taint_name(taint), taint)).collect(),
             has_avoided_nodes: self.nodes.iter().any(|node| node.is_avoided),
             by_namespace: BTreeMap::new(),
@@ -240,7 +240,7 @@ impl Snapshot {
         let mut services: BTreeMap<ServiceName, Vec<&Arc<PodFacts>>> = BTreeMap::new();
         for pod in self.pods.iter().filter(|pod| is_free(pod) || pod.place().is_some()) {
             services.entry(service_of(pod)).or_default().push(pod);
-            surroundings
+            replica_context
                 .by_namespace
                 .entry(&pod.id.namespace)
                 .or_default()
@@ -249,7 +249,7 @@ impl Snapshot {
         let mut placement = Placement::default();
         for (service, mut pods) in services {
             pods.sort_by_key(|pod| (pod.created, pod.is_gated, &pod.id));
-            fed.engine.set_service(service.clone(), surroundings.demands(&pods, is_free));
+            fed.engine.set_service(service.clone(), replica_context.demands(&pods, is_free));
             for (index, pod) in ReplicaIndex::all().zip(pods) {
                 let replica = ReplicaId::new(service.clone(), index);
                 // The replacement of an evicted pod is tried where the rebalancing wants it, and moved if it does not fit.
@@ -286,12 +286,12 @@ impl Snapshot {
         let obstacles: BTreeMap<&str, &str> =
             waiting.filter_map(|pod| Some((pod.uid.as_str(), self.obstacle(pod)?))).collect();
         let is_free = |pod: &PodFacts| is_waiting(pod) && !obstacles.contains_key(pod.uid.as_str());
-        let FedEngine { mut engine, pods, nodes } = self.feed(&is_free, false);
+        let LoadedEngine { mut engine, pods, nodes } = self.feed(&is_free, false);
         // The search must not undo a rebalancing, which has looked at more than these pods.
         let free = self.pods.iter().filter(|pod| is_free(pod));
         let count = if free.clone().any(|pod| pod.move_to.is_some()) { 0 } else { free.count() as u64 };
         let solution = if count > 1 {
-            let steps = Some((count * STEPS_PER_POD).min(MOST_STEPS));
+            let steps = Some((count * STEPS_PER_POD).min(MAX_STEPS));
             let effort = Effort { seed: 1, threads: 1, steps, moves: None, stop: &|| false, spent: None };
             let Improvement { changes, unplaced, .. } = engine.improve(&effort, &mut |_| {});
             Solution { changes, unplaced }
@@ -334,7 +334,7 @@ impl Snapshot {
     /// Explains the pods of a service or controller, from the oldest to the newest.
     pub fn explain(&self, namespace: &str, group: &str) -> Vec<(Arc<PodFacts>, Explanation)> {
         let is_free = |pod: &PodFacts| pod.id.namespace == namespace && pod.group == group && !pod.is_terminating;
-        let FedEngine { mut engine, pods, .. } = self.feed(&is_free, false);
+        let LoadedEngine { mut engine, pods, .. } = self.feed(&is_free, false);
         let explanations =
             engine.explain_service(&ServiceName::new(Some(&engine_name(namespace)), &engine_name(group)));
         let explained = explanations.into_iter().map(|mut explanation| {
@@ -360,7 +360,7 @@ impl Snapshot {
             let is_movable = pod.is_replaceable() && !pod.is_terminating && !unsupported.contains(pod.uid.as_str());
             is_managed && is_movable && pod.node.is_some() && is_in_scope(pod)
         };
-        let FedEngine { mut engine, pods, nodes } = self.feed(&is_free, true);
+        let LoadedEngine { mut engine, pods, nodes } = self.feed(&is_free, true);
         let mut improvement = engine.improve(effort, &mut |_| {});
         let moves = improvement.changes.drain(..).filter_map(|change| {
             let (ChangeKind::Move { to, .. }, pod) = (change.kind, &pods[&change.replica]) else { return None };

@@ -16,7 +16,7 @@ pub struct NodeFacts {
     pub(super) allocatable: Amounts,
     /// The taints that keep pods away.
     pub(super) taints: Vec<Taint>,
-    pub(super) is_open: bool,
+    pub(super) is_schedulable: bool,
     /// True if other nodes are to be preferred.
     pub(super) is_avoided: bool,
     /// True if its pods are to leave.
@@ -31,16 +31,16 @@ impl NodeFacts {
         let risk = node.metadata.annotations.as_ref().and_then(|all| all.get(RISK)).map(String::as_str);
         let holding = status.conditions.iter().flatten().filter(|condition| condition.status == "True");
         let has = |is_this: &dyn Fn(&str) -> bool| holding.clone().any(|condition| is_this(&condition.type_));
-        let (wishes, taints): (Vec<_>, _) =
+        let (preferences, taints): (Vec<_>, _) =
             spec.taints.into_iter().flatten().partition(|taint| taint.effect == "PreferNoSchedule");
         Some(Self {
             name: node.metadata.name.clone()?,
             labels: node.metadata.labels.clone().unwrap_or_default(),
             allocatable: amounts(status.allocatable.as_ref()),
             taints,
-            is_open: has(&|kind| kind == "Ready") && spec.unschedulable != Some(true),
+            is_schedulable: has(&|kind| kind == "Ready") && spec.unschedulable != Some(true),
             // The conditions are those of Kubernetes' node problem detector.
-            is_avoided: risk.is_some() || !wishes.is_empty() || has(&|kind| kind.starts_with("Frequent")),
+            is_avoided: risk.is_some() || !preferences.is_empty() || has(&|kind| kind.starts_with("Frequent")),
             is_failing: risk == Some("high") || has(&|kind| ["KernelDeadlock", "ReadonlyFilesystem"].contains(&kind)),
         })
     }

@@ -40,7 +40,7 @@ fn affinity(kind: &str, service: &str) -> Value {
 }
 
 #[test]
-fn running_pods_take_room_and_are_never_moved() {
+fn running_pods_use_capacity_and_are_never_moved() {
     let pods = vec![
         pod("old-1", "1", json!({ "nodeName": "n2" })),
         pod("web-1", "1500m", json!({})),
@@ -101,7 +101,7 @@ fn what_the_engine_cannot_judge_is_left_to_kubernetes() {
 }
 
 #[test]
-fn a_limit_of_the_skew_that_counts_strangers_is_left_to_kubernetes() {
+fn a_max_skew_that_counts_unrelated_pods_is_delegated() {
     let spread = |services: &[&str]| {
         let selector = json!({ "matchExpressions": [{ "key": keys::SERVICE, "operator": "In", "values": services }] });
         let rule = json!({ "topologyKey": "zone", "maxSkew": 1, "whenUnsatisfiable": "DoNotSchedule", "labelSelector": selector });

@@ -4,9 +4,9 @@ mod api;
 mod task;
 
 use icefield_platforms::workload::{
-    Workload, WorkloadKind, listening_ports, plain_cron, report_common, report_own_features, workloads,
+    Workload, WorkloadKind, listening_ports, plain_cron, report_common, report_unsupported_features, workloads,
 };
-use icefield_platforms::{Difference, Findings, PackageFiles, Refused};
+use icefield_platforms::{Difference, Findings, PackageFiles, Rejected};
 use icefield_spec::{
     Condition, Health, Millis, Name, Probe, ResolvedSpec, Rules, Run, Service, ServiceName, Spec, Strategy, Wait,
 };
@@ -55,9 +55,9 @@ pub fn job_id(cluster: &Name, name: &ServiceName) -> String {
 ///
 /// # Errors
 /// A program cannot run on Nomad.
-pub fn compile(spec: &ResolvedSpec, packages: &PackageFiles) -> Result<Jobs, Refused> {
+pub fn compile(spec: &ResolvedSpec, packages: &PackageFiles) -> Result<Jobs, Rejected> {
     let mut writer = JobWriter { spec, packages, findings: Findings::default() };
-    report_own_features(spec, &mut writer.findings);
+    report_unsupported_features(spec, &mut writer.findings);
     let has_quota = spec
         .namespaces
         .values()
@@ -72,7 +72,7 @@ pub fn compile(spec: &ResolvedSpec, packages: &PackageFiles) -> Result<Jobs, Ref
     jobs.sort_by(|a, b| a.job.id.cmp(&b.job.id));
     for same in jobs.windows(2).filter(|two| two[0].job.id == two[1].job.id) {
         writer.findings.about(&same[1].name);
-        writer.findings.refuse("name", format!("{} would be the job {}, too", same[0].name, same[0].job.id));
+        writer.findings.reject("name", format!("{} would be the job {}, too", same[0].name, same[0].job.id));
     }
     Ok(Jobs { jobs, differences: writer.findings.finish()? })
 }
@@ -288,7 +288,7 @@ impl JobWriter<'_> {
     fn registered(&mut self, service: &ServiceName, port: &Name) -> String {
         let name = format!("{}-{port}", job_id(&self.spec.cluster, service));
         if name.len() > Name::MAX_LEN {
-            self.findings.refuse("name", format!("{name} has more than 63 characters"));
+            self.findings.reject("name", format!("{name} has more than 63 characters"));
         }
         name
     }

@@ -63,7 +63,7 @@ impl JobWriter<'_> {
             task.resources.devices.push(api::RequestedDevice { name: name.clone(), count: amount.get() });
         }
         let [(given, data), (_, other_data)] =
-            [0, 1].map(|index| workload.surroundings(self.spec, &DIRECTORIES, &self.facts(workload, index)));
+            [0, 1].map(|index| workload.replica_context(self.spec, &DIRECTORIES, &self.facts(workload, index)));
         let variables = self.environment(workload, given, &mut task);
         self.files(workload, [&data, &other_data], &mut task);
         group.tasks.extend(self.program(unit, &variables, &mut task));
@@ -204,7 +204,7 @@ impl JobWriter<'_> {
             let Ok(text) = std::str::from_utf8(&file.bytes) else {
                 return self
                     .findings
-                    .refuse("directory()", format!("a job can carry only text, which {} is not", file.path));
+                    .reject("directory()", format!("a job can carry only text, which {} is not", file.path));
             };
             task.templates.push(literal(
                 format!("{directory}/{}", file.path),
@@ -279,7 +279,7 @@ impl JobWriter<'_> {
                     ..Default::default()
                 });
             }
-            _ => self.findings.refuse("nixos(), microvm()", "Nomad has no driver for them"),
+            _ => self.findings.reject("nixos(), microvm()", "Nomad has no driver for them"),
         }
         let (command, args) = words.split_first()?;
         task.config.extend([("command", json!(command)), ("args", json!(args))]);
@@ -291,7 +291,7 @@ impl JobWriter<'_> {
         let Image::Registry(image) = &container.image else {
             return self
                 .findings
-                .refuse("image", "clients get images only from registries; push it to one, and name it there");
+                .reject("image", "clients get images only from registries; push it to one, and name it there");
         };
         self.findings.differ([
             (container.credentials.is_some(), "credentials", "the logins of the clients' Docker count"),

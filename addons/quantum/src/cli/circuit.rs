@@ -15,7 +15,7 @@ use super::package::own_binary;
 use crate::{Method, Noise, Observable, Program, QasmError, QasmFile, Settings, Task};
 
 /// The limits of the process that reads a circuit. A few lines with loops can unroll to any length.
-const READING: Limits = Limits { memory: 3 << 30, time: Duration::from_secs(120), answer: 256 << 20 };
+const PARSE_LIMITS: Limits = Limits { memory: 3 << 30, time: Duration::from_secs(120), answer: 256 << 20 };
 
 /// A circuit, and the results that are asked for.
 #[derive(Debug, Args)]
@@ -109,7 +109,7 @@ impl CircuitArgs {
 fn read(file: &QasmFile) -> Result<Program, CommandError> {
     let mut worker = Command::new(own_binary());
     worker.arg("read");
-    let answer = run_worker(worker, std::iter::once(file), &READING);
+    let answer = run_worker(worker, std::iter::once(file), &PARSE_LIMITS);
     let unreadable = |cause: &dyn std::error::Error| {
         CommandError::caused_by(format!("{} cannot be read", file.path.display()), cause)
     };

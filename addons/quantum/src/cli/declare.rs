@@ -7,7 +7,7 @@ use icefield::CommandError;
 use icefield::packages;
 use icefield::wanted::in_force;
 use icefield_api::operations::GetCaller;
-use icefield_api::{ApplyRequest, Declaration, SecretRequest, SecretValue};
+use icefield_api::{ApplyRequest, Stack, SecretRequest, SecretValue};
 use icefield_client::Client;
 use icefield_spec::{
     Affinity, Allow, Bytes, ConfigFile, Cpu, StackName, FileContent, FileMode, Millis, Name, Port, Prefer,
@@ -36,7 +36,7 @@ pub(super) struct Shape {
     pub(super) replicas: u32,
     /// The memory of each.
     pub(super) memory: Bytes,
-    pub(super) nearness: Locality,
+    pub(super) locality: Locality,
 }
 
 /// The rule that keeps the replicas of a run near each other.
@@ -52,7 +52,7 @@ pub(super) enum Locality {
 /// A run whose shape is yet to be chosen.
 pub(super) struct Draft {
     pub(super) name: ServiceName,
-    declaration: StackName,
+    stack: StackName,
     /// The name without the namespace.
     short: Name,
     /// The spec with one replica.
@@ -102,7 +102,7 @@ impl Draft {
             .insert(name.clone(), Service { namespace: Some(namespace.clone()), rules, ..Service::new(1, unit) });
 
         let repository = RepositoryName { team: namespace, name: Some(short.clone()) };
-        Ok(Self { name, declaration: StackName { repository, branch: None }, short, spec, small_task })
+        Ok(Self { name, stack: StackName { repository, branch: None }, short, spec, small_task })
     }
 
     /// Returns the request that declares the run, without its secrets, so that it can be planned before they exist.
@@ -123,7 +123,7 @@ impl Draft {
             service.allow = vec![Allow::everything(self.name.clone())];
             // Only replicas on different nodes keep each other's checkpoints. Nearness weighs more.
             service.rules.spread = vec![Spread { weight: Some(5), ..Spread::over(Affinity::same_node()) }];
-            match shape.nearness.clone() {
+            match shape.locality.clone() {
                 Locality::Anywhere => {}
                 Locality::Within(label) => {
                     service.rules.affinity = vec![Affinity { service: self.name.clone(), label }]
@@ -131,8 +131,8 @@ impl Draft {
                 Locality::Preferably(label, value) => service.rules.prefer = vec![Prefer { label, value, weight: 100 }],
             }
         }
-        let declaration = Some(Declaration::new(self.declaration.clone()));
-        Ok(ApplyRequest { declaration, ..ApplyRequest::whatever_is_there(spec) })
+        let stack = Some(Stack::new(self.stack.clone()));
+        Ok(ApplyRequest { stack, ..ApplyRequest::whatever_is_there(spec) })
     }
 
     /// Uploads the package, unless the cluster has it.
@@ -161,7 +161,7 @@ impl Draft {
     /// Stores the content of a replica's file as a secret, and returns the file's declaration.
     async fn secret_file(&self, client: &Client, file: &str, content: Vec<u8>) -> Result<ConfigFile, CommandError> {
         let secret = secret_name(&self.name, file)?;
-        let namespace = Some(self.declaration.team().clone());
+        let namespace = Some(self.stack.team().clone());
         client.set_secret(&SecretRequest { name: secret.clone(), namespace, value: content.into() }).await?;
         Ok(ConfigFile { content: FileContent::Secret { secret }, mode: FileMode::SECRET, reload: None })
     }
@@ -183,10 +183,10 @@ fn stem(file: &Path) -> String {
 /// True if `name` is a run that `icefield quantum run` has declared.
 pub(super) fn is_run(spec: &Spec, name: &ServiceName) -> bool {
     spec.services.get(name).is_some_and(|service| service.unit.run.command() == COMMAND)
-        && declaration_of(name).is_some_and(|own| spec.declared_by.get(name) == Some(&own))
+        && stack_of(name).is_some_and(|own| spec.declared_by.get(name) == Some(&own))
 }
 
-fn declaration_of(run: &ServiceName) -> Option<StackName> {
+fn stack_of(run: &ServiceName) -> Option<StackName> {
     run.namespace().and_then(|_| run.as_str().parse().ok())
 }
 
@@ -199,14 +199,14 @@ pub(super) fn find(spec: &Spec, given: &ServiceName) -> Result<ServiceName, Comm
 
 /// Removes a run with its checkpoints and its secrets.
 pub(super) async fn remove(client: &Client, run: &ServiceName) -> Result<(), CommandError> {
-    let Some(declaration) = declaration_of(run) else { return Ok(()) };
+    let Some(stack) = stack_of(run) else { return Ok(()) };
     let removal = async {
         let spec = in_force(client).await?;
         if is_run(&spec, run) {
             let empty = ApplyRequest::whatever_is_there(Spec::empty(spec.cluster));
-            client.apply(&ApplyRequest { declaration: Some(Declaration::new(declaration.clone())), ..empty }).await?;
+            client.apply(&ApplyRequest { stack: Some(Stack::new(stack.clone())), ..empty }).await?;
         }
-        let namespace = Some(declaration.team());
+        let namespace = Some(stack.team());
         let secrets = client.secrets().await?.secrets;
         for file in [Task::FILE, KEY] {
             let name = secret_name(run, file)?;

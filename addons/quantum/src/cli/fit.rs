@@ -13,9 +13,9 @@ use super::render::memory;
 use crate::{ControlFlow, Method, Task};
 
 /// The labels that make nodes near each other, the nearest first.
-const NEARNESS: [&str; 2] = ["rack", "zone"];
+const LOCALITY_LABELS: [&str; 2] = ["rack", "zone"];
 
-struct Fitting<'a> {
+struct ShapeSearch<'a> {
     client: &'a Client,
     draft: &'a Draft,
     task: &'a Task,
@@ -57,14 +57,14 @@ pub(super) async fn choose(
     let labels = match within {
         Some(label) => vec![Some(label.to_owned())],
         None => {
-            let known = NEARNESS.into_iter().filter(|label| nodes.iter().any(|node| node.labels.contains_key(*label)));
+            let known = LOCALITY_LABELS.into_iter().filter(|label| nodes.iter().any(|node| node.labels.contains_key(*label)));
             known.map(|label| Some(label.to_owned())).chain([None]).collect()
         }
     };
     let spec = in_force(client).await?;
     let quota = draft.name.namespace().and_then(|namespace| spec.namespaces.get(namespace)?.memory);
     let mut fitting =
-        Fitting { client, draft, task, nodes, labels, is_demanded: within.is_some(), quota, obstacles: Vec::new() };
+        ShapeSearch { client, draft, task, nodes, labels, is_demanded: within.is_some(), quota, obstacles: Vec::new() };
     let counts = task.replica_counts(qubits).filter(|count| replicas.is_none_or(|replicas| replicas == *count));
     match fitting.first(qubits, counts).await? {
         Some(found) => Ok(found),
@@ -82,7 +82,7 @@ pub(super) async fn choose(
     }
 }
 
-impl Fitting<'_> {
+impl ShapeSearch<'_> {
     /// Returns the first shape with one of `counts` replicas that has room, if the circuit had `qubits` qubits.
     async fn first(
         &mut self,
@@ -106,7 +106,7 @@ impl Fitting<'_> {
                 let shape = Shape {
                     replicas,
                     memory: Bytes::new(bytes),
-                    nearness: within.clone().map_or(Locality::Anywhere, Locality::Within),
+                    locality: within.clone().map_or(Locality::Anywhere, Locality::Within),
                 };
                 let nodes = match self.plan(&shape).await? {
                     Ok(nodes) => nodes,
@@ -127,7 +127,7 @@ impl Fitting<'_> {
                     .iter()
                     .find(|own| nodes.first() == Some(&own.name) && nodes.iter().any(|node| *node != own.name));
                 let Some(value) = first.and_then(|node| node.labels.get(&label)).cloned() else { continue };
-                let shape = Shape { nearness: Locality::Preferably(label, value), ..shape };
+                let shape = Shape { locality: Locality::Preferably(label, value), ..shape };
                 if let Ok(nodes) = self.plan(&shape).await? {
                     return Ok(Some((shape, nodes)));
                 }

@@ -27,10 +27,10 @@ const MAX_LINE: usize = 128 << 20;
 const MAX_RESTARTS: u32 = 3;
 
 /// The time between two lines of progress where they cannot be overwritten.
-const PLAIN_PAUSE: Duration = Duration::from_secs(5);
+const PLAIN_OUTPUT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The time without news from which the progress says so.
-const SILENCE: Duration = Duration::from_secs(30);
+const STALL_THRESHOLD: Duration = Duration::from_secs(30);
 
 /// The time beyond a run's limit after which its follower gives it up. The first replica ends a run in time, unless it is frozen or
 /// has no node.
@@ -49,14 +49,14 @@ struct Display {
 
 impl Display {
     fn refresh(&mut self) -> Result<(), CommandError> {
-        let silent = self.changed.elapsed().as_secs() / SILENCE.as_secs() * SILENCE.as_secs();
+        let silent = self.changed.elapsed().as_secs() / STALL_THRESHOLD.as_secs() * STALL_THRESHOLD.as_secs();
         let waiting =
             self.waiting.clone().or_else(|| (silent > 0).then(|| format!("no step has ended for {silent} s")));
         let line = render::progress(&self.state, waiting.as_deref());
         if self.live.is_live() {
             return self.live.show(&line);
         }
-        if self.printed.0.elapsed() >= PLAIN_PAUSE && self.printed.1 != line {
+        if self.printed.0.elapsed() >= PLAIN_OUTPUT_INTERVAL && self.printed.1 != line {
             output::print_to_stderr(&line);
             self.printed = (Instant::now(), line);
         }
@@ -65,7 +65,7 @@ impl Display {
 }
 
 /// Shows the progress of a run, and returns its final state.
-pub(super) async fn until_end(client: &Client, run: &ServiceName) -> Result<RunState, CommandError> {
+pub(super) async fn until_finished(client: &Client, run: &ServiceName) -> Result<RunState, CommandError> {
     let display = RefCell::new(Display {
         live: LiveText::new(Term::stderr()),
         state: RunState::Connecting,
@@ -93,7 +93,7 @@ pub(super) async fn until_end(client: &Client, run: &ServiceName) -> Result<RunS
 }
 
 /// Returns the request to run a hidden subcommand of `icefield quantum` beside a replica, whose package is first in its `PATH`.
-fn beside_replica(subcommand: &str) -> SessionRequest {
+fn exec_in_replica(subcommand: &str) -> SessionRequest {
     let command = [PROGRAM, subcommand].map(String::from).into();
     SessionRequest::Exec { command, input: false, terminal: None }
 }
@@ -101,7 +101,7 @@ fn beside_replica(subcommand: &str) -> SessionRequest {
 /// Asks a run for its stage. Returns `None` if its first replica does not answer, or if the user may not ask.
 pub(super) async fn stage(client: &Client, run: &ServiceName) -> Option<Stage> {
     let ask = async {
-        let session = client.session(run, ReplicaIndex::new(0), &beside_replica("stage")).await.ok()?;
+        let session = client.session(run, ReplicaIndex::new(0), &exec_in_replica("stage")).await.ok()?;
         let mut chunks = session.read("output").await.ok()?;
         let mut json = Vec::new();
         while let Some(chunk) = chunks.next().await
@@ -116,7 +116,7 @@ pub(super) async fn stage(client: &Client, run: &ServiceName) -> Option<Stage> {
 
 /// Reads the states of the run from its first replica, wherever that is, until one is final.
 async fn states(client: &Client, run: &ServiceName, display: &RefCell<Display>) -> Result<RunState, CommandError> {
-    let request = beside_replica("watch");
+    let request = exec_in_replica("watch");
     let mut pause = Duration::from_millis(20);
     loop {
         tokio::time::sleep(pause).await;
@@ -127,7 +127,7 @@ async fn states(client: &Client, run: &ServiceName, display: &RefCell<Display>) 
         pause = Duration::from_millis(500);
         let session = match client.session(run, ReplicaIndex::new(0), &request).await {
             Ok(session) => session,
-            Err(ClientError::Refused(body)) if is_about_rights(body.code) => {
+            Err(ClientError::Refused(body)) if is_permission_error(body.code) => {
                 return Err(ClientError::Refused(body).into());
             }
             Err(_) => continue,
@@ -157,7 +157,7 @@ async fn states(client: &Client, run: &ServiceName, display: &RefCell<Display>) 
     }
 }
 
-const fn is_about_rights(code: icefield_api::ErrorCode) -> bool {
+const fn is_permission_error(code: icefield_api::ErrorCode) -> bool {
     matches!(code, icefield_api::ErrorCode::Forbidden | icefield_api::ErrorCode::Unauthenticated)
 }
 

@@ -133,7 +133,7 @@ fn run(cluster: &ClusterArgs, arguments: QuantumArgs) -> Result<u8, CommandError
         QuantumCommand::Result { run, json } => on_cluster(&|runtime, client| {
             runtime.block_on(async {
                 let run = declare::find(&in_force(client).await?, &run)?;
-                let end = follow::until_end(client, &run).await?;
+                let end = follow::until_finished(client, &run).await?;
                 conclude(client, &run, end, json.json).await
             })
         }),
@@ -209,7 +209,7 @@ async fn start(client: &Client, task: &Task, arguments: &RunArgs) -> Result<u8, 
     }
     let signalled = futures_util::future::select_all(signals.iter_mut().map(|signal| Box::pin(signal.recv())));
     tokio::select! {
-        end = follow::until_end(client, run) => conclude(client, run, end?, arguments.json.json).await,
+        end = follow::until_finished(client, run) => conclude(client, run, end?, arguments.json.json).await,
         _ = signalled => {
             declare::remove(client, run).await?;
             output::print_to_stderr(&format!("\n{run} is stopped\n"));

@@ -15,20 +15,20 @@ use tokio_rustls::{TlsAcceptor, TlsStream};
 pub(super) type Stream = TlsStream<TcpStream>;
 
 /// The time in which a caller must have proved that it has the key.
-pub(super) const HANDSHAKE: Duration = Duration::from_secs(10);
+pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The most handshakes at once. A further caller ends the oldest, so idle strangers cannot keep a replica out.
 const MAX_HANDSHAKES: usize = 512;
 
 /// The connections that other replicas have opened, and that wait to be used. There is at most one for each rank.
 #[derive(Debug, Default)]
-pub(super) struct Arrivals {
+pub(super) struct IncomingConnections {
     /// The attempt that each was opened for, and the connection, by the rank of the caller.
     waiting: Mutex<BTreeMap<usize, (u64, Stream)>>,
     changed: Notify,
 }
 
-impl Arrivals {
+impl IncomingConnections {
     /// Accepts connections for ever. A caller first sends its rank and the number of its attempt.
     pub(super) async fn accept(self: Arc<Self>, listener: TcpListener, acceptor: TlsAcceptor, size: usize) {
         let mut handshakes: VecDeque<tokio::task::JoinHandle<_>> = VecDeque::new();
@@ -43,7 +43,7 @@ impl Arrivals {
                 handshakes.pop_front().inspect(|oldest| oldest.abort());
             }
             let greeting = Arc::clone(&self).greet(socket, acceptor.clone(), size);
-            handshakes.push_back(tokio::spawn(tokio::time::timeout(HANDSHAKE, greeting)));
+            handshakes.push_back(tokio::spawn(tokio::time::timeout(HANDSHAKE_TIMEOUT, greeting)));
         }
     }
 

@@ -15,7 +15,7 @@ use futures_util::future::try_join_all;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::arrivals::{Arrivals, HANDSHAKE, Stream, configure};
+use super::arrivals::{IncomingConnections, HANDSHAKE_TIMEOUT, Stream, configure};
 use super::peers::{self, Peer};
 use super::{Gang, Links};
 
@@ -23,23 +23,23 @@ use super::{Gang, Links};
 const NO_ATTEMPT: u64 = 0;
 
 /// The longest time for step 3.
-const MESHING: Duration = Duration::from_secs(60);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The pause after a failed attempt.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A replica's listener, and its means to reach the others.
 #[derive(Debug)]
 pub(crate) struct Network {
     gang: Gang,
-    arrivals: Arc<Arrivals>,
+    arrivals: Arc<IncomingConnections>,
 }
 
 impl Network {
     /// Starts to accept connections, on the current runtime.
     pub(crate) async fn listen(gang: Gang) -> io::Result<Self> {
         let listener = TcpListener::bind((gang.listen.0.as_str(), gang.listen.1)).await?;
-        let arrivals = Arc::new(Arrivals::default());
+        let arrivals = Arc::new(IncomingConnections::default());
         tokio::spawn(Arc::clone(&arrivals).accept(listener, gang.key.acceptor.clone(), gang.size));
         Ok(Self { gang, arrivals })
     }
@@ -47,7 +47,7 @@ impl Network {
     /// Waits until this replica is connected to all others.
     pub(crate) async fn connect(&self) -> Links {
         let Gang { rank, size, node, endpoints, .. } = &self.gang;
-        let mut last_fault = String::new();
+        let mut last_error = String::new();
         loop {
             let peers = peers::all(endpoints, *size).await;
             let attempt = tokio::select! {
@@ -59,13 +59,13 @@ impl Network {
                     let endpoints = endpoints.clone();
                     return Links::new(*rank, node, streams, async move { peers::moved(&endpoints, &peers).await });
                 }
-                Err(fault) if fault.to_string() == last_fault => {}
+                Err(fault) if fault.to_string() == last_error => {}
                 Err(fault) => {
-                    last_fault = fault.to_string();
+                    last_error = fault.to_string();
                     tracing::info!(%fault, "the replicas are not connected yet");
                 }
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
@@ -80,7 +80,7 @@ impl Network {
                 stream.flush().await?;
                 stream.read_u8().await
             };
-            tokio::time::timeout(MESHING, try_join_all(streams.iter_mut().map(start))).await??;
+            tokio::time::timeout(CONNECT_TIMEOUT, try_join_all(streams.iter_mut().map(start))).await??;
             return Ok(streams);
         }
         let mut first = self.call(&peers[0], NO_ATTEMPT).await?;
@@ -110,7 +110,7 @@ impl Network {
             stream.flush().await?;
             Ok(stream)
         };
-        tokio::time::timeout(HANDSHAKE, call).await?
+        tokio::time::timeout(HANDSHAKE_TIMEOUT, call).await?
     }
 }
 

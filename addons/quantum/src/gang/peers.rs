@@ -8,7 +8,7 @@ use serde::Deserialize;
 use super::Gang;
 
 /// The time between two looks at the file of endpoints.
-const POLL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A replica as service discovery lists it.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -38,7 +38,7 @@ pub(super) async fn all(file: &Path, size: usize) -> Vec<Peer> {
         if let Some(peers) = by_rank.collect() {
             return peers;
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -49,6 +49,6 @@ pub(super) async fn moved(file: &Path, peers: &[Peer]) -> io::Error {
         if let Some(peer) = listed(file).iter().find(|now| peers.get(now.index).is_some_and(|before| before != *now)) {
             return io::Error::other(format!("replica {} is now on {}", peer.index, peer.node));
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

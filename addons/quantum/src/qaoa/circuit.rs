@@ -12,7 +12,7 @@ const FIRST_STRIDE: f64 = 0.2;
 ///
 /// A run tunes the angles of the circuit for the lowest mean energy, and then measures its final state. The next run
 /// starts from these angles, since similar models have similar best angles (Brandão et al. 2018, arXiv:1812.04170).
-/// A model of more than [`Self::MOST_QUBITS`] spins gets no samples.
+/// A model of more than [`Self::MAX_QUBITS`] spins gets no samples.
 #[derive(Debug, Clone)]
 pub struct QaoaCircuit {
     /// The angles of the energy's phase (γ) and of the mixer (β), for each layer.
@@ -30,7 +30,7 @@ struct FinalState {
 
 impl QaoaCircuit {
     /// The most spins of a model. Each one more doubles the time and the memory.
-    pub const MOST_QUBITS: usize = 12;
+    pub const MAX_QUBITS: usize = 12;
 
     /// Creates a circuit of `layers` layers. A run tries `trials` changes of the angles and returns `shots` settings.
     ///
@@ -78,7 +78,7 @@ impl QaoaCircuit {
 
 impl Sampler for QaoaCircuit {
     fn sample(&mut self, model: &Ising, random: &mut Random, stop: &dyn Fn() -> bool) -> Vec<Spins> {
-        if model.spins() > Self::MOST_QUBITS || stop() {
+        if model.spins() > Self::MAX_QUBITS || stop() {
             return Vec::new();
         }
         let Some(FinalState { probabilities: mut cumulative, .. }) = self.optimise(model, random, stop) else {

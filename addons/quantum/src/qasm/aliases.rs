@@ -17,7 +17,7 @@ use super::lower::{Lowering, Scope};
 pub(super) const BEYOND: usize = 1 << 30;
 
 /// The most tokens in a statement once its aliases are replaced.
-const LONGEST: usize = 1 << 20;
+const MAX_LEN: usize = 1 << 20;
 
 /// A part of a register.
 #[derive(Debug, Clone)]
@@ -172,7 +172,7 @@ impl Lowering<'_> {
                     (name.quote("§[§]", &[from_ref(&alias.register), &alias.select(name, index)?]), end)
                 }
             };
-            if tokens.len() + replacement.len() > LONGEST {
+            if tokens.len() + replacement.len() > MAX_LEN {
                 return Err(name.error("this statement is too long once its aliases are replaced"));
             }
             let place = name.at.clone();

@@ -126,7 +126,7 @@ impl Lowering<'_> {
     }
 
     /// Fails if there is a call in `tokens`, which are at a place that `place` describes.
-    pub(super) fn refuse_calls(&self, tokens: &[Token], place: &str) -> Result<(), QasmError> {
+    pub(super) fn reject_calls(&self, tokens: &[Token], place: &str) -> Result<(), QasmError> {
         let Some(name) = self.first_call(tokens).map(|at| &tokens[at]) else { return Ok(()) };
         Err(name
             .error(format!("`{}` cannot be called in {place}", name.text))
@@ -139,7 +139,7 @@ impl Lowering<'_> {
         // The call would take place even if the first operand decides the result.
         if let Some(at) = tokens.windows(2).position(|pair| pair[0].is_any(&["&", "|"]) && pair[1].text == pair[0].text)
         {
-            self.refuse_calls(&tokens[at..], "the second operand of `&&` or `||`")?;
+            self.reject_calls(&tokens[at..], "the second operand of `&&` or `||`")?;
         }
         let mut result = Vec::new();
         let mut rest = &tokens[..];

@@ -188,14 +188,14 @@ impl Lowering<'_> {
     /// Records a global constant for the widths of registers, and for gates.
     fn record_constant(&mut self, declaration: &Declaration) -> Result<(), QasmError> {
         /// The longest value. Constants that each use the one before twice would double it every time.
-        const LONGEST: usize = 1_000;
+        const MAX_LEN: usize = 1_000;
         let name = &declaration.name;
         self.constants.extend(name.quote("§;", &[&declaration.tokens()]));
-        if let Some(value) = declaration.value.as_ref().filter(|value| value.len() <= LONGEST)
+        if let Some(value) = declaration.value.as_ref().filter(|value| value.len() <= MAX_LEN)
             && declaration.kind.is_any(&["int", "uint", "float", "angle", "bool"])
         {
             let value = self.with_values(&name.quote("§(§)", &[&declaration.type_name(), value]), &BTreeSet::new())?;
-            self.values.extend((value.len() <= LONGEST).then(|| (Rc::clone(&name.text), value)));
+            self.values.extend((value.len() <= MAX_LEN).then(|| (Rc::clone(&name.text), value)));
         }
         Ok(())
     }

@@ -22,7 +22,7 @@ pub(crate) fn lower(file: &QasmFile) -> Result<Lowered, QasmError> {
     let mut warnings = Vec::new();
     match traps::is_version_2(&tokens) {
         true => tokens = traps::with_real_arithmetic(tokens),
-        false => warnings.extend(traps::likely_mistakes(&tokens).take(MAX_WARNINGS)),
+        false => warnings.extend(traps::likely_errors(&tokens).take(MAX_WARNINGS)),
     }
     let statements = parse(&tokens)?;
     drop(tokens);
@@ -169,7 +169,7 @@ impl Lowering<'_> {
             inner.caller = inner.caller.map(Caller::in_loop);
         }
         if keyword.is("while") {
-            self.refuse_calls(&head, "the condition of a `while`")?;
+            self.reject_calls(&head, "the condition of a `while`")?;
         }
         let head = self.without_calls(self.with_wide_comparison(head)?, scope)?;
         self.write(keyword.quote("§ {", &[&head]));

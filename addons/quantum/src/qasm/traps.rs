@@ -24,7 +24,7 @@ pub(super) fn with_real_arithmetic(tokens: Vec<Token>) -> Vec<Token> {
 }
 
 /// Returns warnings about valid OpenQASM 3 that rarely means what its author thinks.
-pub(super) fn likely_mistakes(tokens: &[Token]) -> impl Iterator<Item = QasmError> {
+pub(super) fn likely_errors(tokens: &[Token]) -> impl Iterator<Item = QasmError> {
     let number = |token: &Token| token.text.parse::<u64>().ok();
     tokens.windows(5).filter_map(move |window| {
         let [before, first, operator, second, after] = window else { return None };

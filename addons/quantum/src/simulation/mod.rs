@@ -28,7 +28,7 @@ pub enum SimulationError {
     Interrupted(#[from] io::Error),
     /// A shot did not end.
     #[error("{place} has not ended after {} steps of one shot, so it is taken to be endless", shots::MAX_STEPS)]
-    Endless {
+    InfiniteLoop {
         /// The loop.
         place: String,
     },

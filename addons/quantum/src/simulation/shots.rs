@@ -118,8 +118,8 @@ impl Work for Shots<'_> {
         let seed = blake3::hash(bytemuck::bytes_of(&[self.task.settings.seed, step]));
         let seed = bytemuck::pod_read_unaligned(&seed.as_bytes()[..8]);
         let batch = self.sample(self.batches[step as usize] as usize, seed).map_err(|error| match error {
-            PrismError::StepLimit { region, .. } => SimulationError::Endless {
-                place: program.place_of_loop(&region).map_or_else(|| "a loop".into(), |at| format!("the loop at {at}")),
+            PrismError::StepLimit { region, .. } => SimulationError::InfiniteLoop {
+                place: program.loop_location(&region).map_or_else(|| "a loop".into(), |at| format!("the loop at {at}")),
             },
             other => other.into(),
         })?;

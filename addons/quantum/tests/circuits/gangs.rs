@@ -139,7 +139,7 @@ fn a_split_state_gives_the_same_results() {
 }
 
 #[test]
-fn a_run_goes_on_from_its_checkpoint_whichever_node_is_lost() {
+fn a_run_resumes_from_its_checkpoint_whichever_node_is_lost() {
     let task = task(&circuit(1000, ""));
     let mut run = Run::start(&task, &["a", "b", "b", "c"]);
     let first = run.saved_beyond(0.0);
@@ -161,7 +161,7 @@ fn shots_with_measurements_in_between_run_on_a_split_state() {
 }
 
 #[test]
-fn strangers_and_other_runs_are_no_members() {
+fn unauthenticated_clients_and_other_runs_cannot_join() {
     let task = task(&circuit(2, ""));
     let mut run = Run::start(&task, &["a", "b"]);
     let own = std::mem::replace(&mut run.key, RunKey::from_pem(RunKey::generate().unwrap().as_bytes()).unwrap());

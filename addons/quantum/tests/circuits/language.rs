@@ -156,7 +156,7 @@ fn includes_stay_in_the_directory() {
 }
 
 #[test]
-fn faults_are_reported_with_their_lines() {
+fn errors_report_their_line() {
     let cases = [
         ("gate g a {\n reset a; }", "3: a gate must be unitary, and `reset` is not"),
         ("cx q[1],\n q[1];", "3: a gate on q[1] and itself is not unitary"),

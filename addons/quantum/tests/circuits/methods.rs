@@ -1,4 +1,4 @@
-use icefield_quantum::{Method, Observable, Settings, Task, Unsuitable};
+use icefield_quantum::{Method, Observable, Settings, Task, InvalidTask};
 
 use super::{outcome, program};
 
@@ -73,13 +73,13 @@ fn noise_has_its_known_effect() {
 fn what_a_method_cannot_give_is_refused() {
     let refusal = |source: &str, settings| Task::new(program(source), settings).unwrap_err();
     let amplitudes = Settings { amplitudes: 1, ..Settings::default() };
-    assert_eq!(refusal(&format!("{BELL} x q;"), amplitudes.clone()), Unsuitable::NoFinalState);
-    assert_eq!(refusal(BELL, Settings { method: Some(Method::Mps), ..amplitudes }), Unsuitable::NoAmplitudes);
+    assert_eq!(refusal(&format!("{BELL} x q;"), amplitudes.clone()), InvalidTask::NoFinalState);
+    assert_eq!(refusal(BELL, Settings { method: Some(Method::Mps), ..amplitudes }), InvalidTask::NoAmplitudes);
     let clifford = Settings { method: Some(Method::Clifford), ..Settings::default() };
-    assert_eq!(refusal("qubit q; t q;", clifford), Unsuitable::NotClifford);
-    assert!(matches!(refusal(BELL, observing(&["Z2"])), Unsuitable::NoSuchQubit { qubit: 2, last: 1, .. }));
+    assert_eq!(refusal("qubit q; t q;", clifford), InvalidTask::NotClifford);
+    assert!(matches!(refusal(BELL, observing(&["Z2"])), InvalidTask::NoSuchQubit { qubit: 2, last: 1, .. }));
     let many = Settings { shots: Task::MAX_SHOTS, ..Settings::default() };
-    assert!(matches!(refusal("qubit[100] q; h q;", many), Unsuitable::TooManyShots(_)));
+    assert!(matches!(refusal("qubit[100] q; h q;", many), InvalidTask::TooManyShots(_)));
     for text in ["", "Z", "Z0 Z0", "Q1", "Z0 +", "nan Z0", "Z0 2"] {
         assert!(text.parse::<Observable>().is_err(), "{text:?}");
     }

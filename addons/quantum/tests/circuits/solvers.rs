@@ -30,7 +30,7 @@ fn qaoa_beats_uniform_sampling_and_tuning_helps() {
 
 #[test]
 fn qaoa_leaves_large_models_alone() {
-    let model = glass(QaoaCircuit::MOST_QUBITS as u32 + 1, 1, 1.0);
+    let model = glass(QaoaCircuit::MAX_QUBITS as u32 + 1, 1, 1.0);
     assert!(QaoaCircuit::new(1, 1, 1).sample(&model, &mut Random::new(1), &|| false).is_empty());
 }
 

@@ -79,7 +79,7 @@ impl<'c, 'v> Arg<'c, 'v> {
     }
 
     /// Reports `message` about the value.
-    pub(crate) fn refuse<T>(&self, message: impl Into<String>, help: impl Into<Option<String>>) -> Option<T> {
+    pub(crate) fn reject<T>(&self, message: impl Into<String>, help: impl Into<Option<String>>) -> Option<T> {
         self.session.report(Report::new(self.location(), message).help(help));
         None
     }
@@ -118,7 +118,7 @@ impl<'c, 'v> Arg<'c, 'v> {
 
     /// Reads `text` as a name. It is the value or a part of it.
     pub(crate) fn as_name(&self, text: &str) -> Option<Name> {
-        Name::new(text).map_err(|error| self.refuse::<()>(error.to_string(), name_help(text))).ok()
+        Name::new(text).map_err(|error| self.reject::<()>(error.to_string(), name_help(text))).ok()
     }
 
     /// Reads the name of another service: `db`, or `bank/db` for one of another namespace.
@@ -129,11 +129,11 @@ impl<'c, 'v> Arg<'c, 'v> {
     /// Reads `text` as the name of a service or job. It is the value or a part of it.
     pub(crate) fn as_service_name(&self, text: &str) -> Option<ServiceName> {
         let help = || if text.contains('/') { None } else { name_help(text) };
-        text.parse().map_err(|error: icefield_spec::InvalidName| self.refuse::<()>(error.to_string(), help())).ok()
+        text.parse().map_err(|error: icefield_spec::InvalidName| self.reject::<()>(error.to_string(), help())).ok()
     }
 
     /// Reads a whole number from `least` to `most`. `T` must be able to hold both.
-    pub(crate) fn whole<T: TryFrom<i64>>(&self, least: i64, most: i64) -> Option<T> {
+    pub(crate) fn integer<T: TryFrom<i64>>(&self, least: i64, most: i64) -> Option<T> {
         if self.value.get_type() != "int" {
             return self.mismatch("a whole number", self.without_quotes());
         }
@@ -144,7 +144,7 @@ impl<'c, 'v> Arg<'c, 'v> {
             Some(number) if number <= most => return T::try_from(number).ok(),
             _ => format!("at most {most}"),
         };
-        self.refuse(format!("{} must be {bound}", self.what()), None)
+        self.reject(format!("{} must be {bound}", self.what()), None)
     }
 
     /// Returns the advice to remove the quotes around a number.
@@ -185,7 +185,7 @@ impl<'c, 'v> Arg<'c, 'v> {
         let upper = text.to_ascii_uppercase();
         let longer = || words().find(|word| upper.ends_with(&word.to_ascii_uppercase()));
         let help = nearest(text, words()).or_else(longer).map(|near| format!("did you mean {near:?}?"));
-        self.refuse(format!("{} must be {known}", self.what()), help)
+        self.reject(format!("{} must be {known}", self.what()), help)
     }
 
     pub(crate) fn cpu(&self) -> Option<Cpu> {
@@ -210,7 +210,7 @@ impl<'c, 'v> Arg<'c, 'v> {
     pub(crate) fn amount(&self) -> Option<Amount> {
         let wanted = "a whole number, or bytes like \"10GiB\"";
         if self.value.get_type() == "int" {
-            return self.whole(0, Amount::MAX as i64).map(Amount::Count);
+            return self.integer(0, Amount::MAX as i64).map(Amount::Count);
         }
         if self.value.unpack_str().is_none() || self.without_quotes().is_some() {
             return self.mismatch(wanted, self.without_quotes());
@@ -227,7 +227,7 @@ impl<'c, 'v> Arg<'c, 'v> {
     pub(crate) fn nanos(&self) -> Option<Nanos> {
         match self.value.unpack_str() {
             Some(text) => {
-                text.parse().map_err(|error: InvalidQuantity| self.refuse::<()>(error.to_string(), None)).ok()
+                text.parse().map_err(|error: InvalidQuantity| self.reject::<()>(error.to_string(), None)).ok()
             }
             None => self.mismatch("a length of time like \"2ms\" or \"50us\"", None),
         }
@@ -246,7 +246,7 @@ impl<'c, 'v> Arg<'c, 'v> {
         } else {
             return self.mismatch(wanted, None);
         };
-        read.map_err(|error| self.refuse::<()>(error.to_string(), format!("{} is {wanted}", self.what()))).ok()
+        read.map_err(|error| self.reject::<()>(error.to_string(), format!("{} is {wanted}", self.what()))).ok()
     }
 
     /// True if the value is a list or a tuple.
@@ -328,7 +328,7 @@ impl<'c, 'v> Arg<'c, 'v> {
             return text.map(Json::String);
         }
         if depth > Self::MAX_DEPTH {
-            return self.refuse(format!("{} nests too deeply", self.what()), None);
+            return self.reject(format!("{} nests too deeply", self.what()), None);
         }
         if value.is_none() {
             return Some(Json::Null);
@@ -343,7 +343,7 @@ impl<'c, 'v> Arg<'c, 'v> {
             && value.get_type() == "float"
         {
             let number = serde_json::Number::from_f64(number).map(Json::Number);
-            return number.or_else(|| self.refuse(format!("{} is not a finite number", self.what()), None));
+            return number.or_else(|| self.reject(format!("{} is not a finite number", self.what()), None));
         }
         if let Some(text) = value.unpack_str() {
             return Some(Json::String(text.to_owned()));

@@ -13,10 +13,10 @@ use crate::report::Report;
 /// Returns the report for `problem`, or `None` if the problem is only a consequence of an error that is already
 /// reported. If no declaration matches the problem's path, returns the problem itself as an error.
 pub(crate) fn blame(declarations: &Declarations, problem: &Problem) -> Option<Result<Report, Problem>> {
-    let Some(Culprit { kind, origin, field, key }) = culprit(declarations, &problem.path) else {
+    let Some(ProblemSource { kind, origin, field, key }) = problem_source(declarations, &problem.path) else {
         return Some(Err(problem.clone()));
     };
-    if follows(declarations, kind, origin, field) {
+    if is_cascading_error(declarations, kind, origin, field) {
         return None;
     }
     let mut steps = Vec::new();
@@ -33,7 +33,7 @@ pub(crate) fn blame(declarations: &Declarations, problem: &Problem) -> Option<Re
     let mut report = Report::new(Location { site: Rc::clone(&origin.site), steps }, message);
     report.help = help(problem).or_else(|| problem.help.clone());
     report.related = problem.other.as_ref().and_then(|path| {
-        let Culprit { kind, origin, field, key } = culprit(declarations, path)?;
+        let ProblemSource { kind, origin, field, key } = problem_source(declarations, path)?;
         let key = key.map(|key| Step::Value(key.to_owned()));
         let steps = parameter(kind, field).into_iter().chain(key).collect();
         Some(("the other is here".into(), Location { site: Rc::clone(&origin.site), steps }))
@@ -43,7 +43,7 @@ pub(crate) fn blame(declarations: &Declarations, problem: &Problem) -> Option<Re
 }
 
 /// The call that declared a path of the spec, and the argument at fault.
-struct Culprit<'a> {
+struct ProblemSource<'a> {
     /// The kind of the declaration, or `None` for the placement policy and the telemetry, which exist only once.
     kind: Option<Kind>,
     origin: &'a Origin,
@@ -51,7 +51,7 @@ struct Culprit<'a> {
     key: Option<&'a str>,
 }
 
-fn culprit<'a>(declarations: &'a Declarations, path: &'a str) -> Option<Culprit<'a>> {
+fn problem_source<'a>(declarations: &'a Declarations, path: &'a str) -> Option<ProblemSource<'a>> {
     let (head, rest) = path.split_once('.')?;
     let (kind, origin, rest) = if head == "policy" {
         (None, declarations.policy.as_ref()?, rest)
@@ -62,20 +62,20 @@ fn culprit<'a>(declarations: &'a Declarations, path: &'a str) -> Option<Culprit<
         let (name, rest) = rest.split_once('.').unwrap_or((rest, "name"));
         if let Some(at) = rest.strip_prefix("allow.") {
             let origin = declarations.rule_origins.get(name)?.get(at.parse::<usize>().ok()?)?;
-            return Some(Culprit { kind: Some(kind), origin, field: "allow", key: None });
+            return Some(ProblemSource { kind: Some(kind), origin, field: "allow", key: None });
         }
         (Some(kind), declarations.origin(kind, name)?, rest)
     };
     // The argument `env` sets both `env` and `secret_env` of the spec.
     let rest = rest.strip_prefix("secret_").unwrap_or(rest);
     match rest.split_once('.') {
-        Some((field, key)) => Some(Culprit { kind, origin, field, key: Some(key) }),
-        None => Some(Culprit { kind, origin, field: rest, key: None }),
+        Some((field, key)) => Some(ProblemSource { kind, origin, field, key: Some(key) }),
+        None => Some(ProblemSource { kind, origin, field: rest, key: None }),
     }
 }
 
 /// True if the problem may be a mere consequence of something invalid that is already reported.
-fn follows(declarations: &Declarations, kind: Option<Kind>, origin: &Origin, field: &str) -> bool {
+fn is_cascading_error(declarations: &Declarations, kind: Option<Kind>, origin: &Origin, field: &str) -> bool {
     let broken = |fields: &[&str]| fields.iter().any(|field| origin.broken.contains(field));
     let of_machines =
         |field| declarations.any_broken(Kind::Nodes, field) || declarations.any_broken(Kind::Pools, field);

@@ -53,8 +53,8 @@ pub(crate) fn invoke<'v>(
         Outcome::Nothing => Value::new_none(),
         Outcome::Invalid => Placeholder::alloc(heap),
         Outcome::Text(text) => heap.alloc(text),
-        Outcome::Whole(number) => heap.alloc(number),
-        Outcome::Fraction(number) => heap.alloc(number),
+        Outcome::Integer(number) => heap.alloc(number),
+        Outcome::Float(number) => heap.alloc(number),
         Outcome::Flag(flag) => Value::new_bool(flag),
         Outcome::Given(value) => value,
         Outcome::Reference(reference) => {

@@ -47,7 +47,7 @@ pub(crate) enum Component {
     Alerts(AlertReceiver),
     Route(AnyRoute),
     /// A redirect or a page.
-    Answer(RouteAction),
+    Response(RouteAction),
     Auth(RouteAuth),
     Acme(Acme),
     Cloud(Box<CloudMachine>),

@@ -11,8 +11,8 @@ use crate::functions::objective::attach_objectives;
 use crate::infrastructure::check_infrastructure;
 use crate::module::Modules;
 use crate::session::Session;
-use crate::team::left_out;
-use crate::watch::busy_place;
+use crate::team::ignored_note;
+use crate::watch::current_location;
 use crate::{Diagnostic, Level, Limits, Loader, TeamContext};
 
 /// The result of an evaluation.
@@ -75,7 +75,7 @@ pub(crate) fn evaluate_for(
     }
     if session.exhausted.get()
         && let Some(limit) = diagnostics.iter_mut().find(|diagnostic| diagnostic.place.is_none())
-        && let Some(place) = busy_place(root, loader, vars, limits)
+        && let Some(place) = current_location(root, loader, vars, limits)
     {
         limit.place = Some(place);
         limit.label = Some("it was still busy here".to_owned());
@@ -92,7 +92,7 @@ pub(crate) fn evaluate_for(
     }
     let Declarations { mut spec, infrastructure, .. } = session.declarations.take();
     if let Some(team) = team {
-        session.notes.borrow_mut().extend(left_out(&spec, &infrastructure.all));
+        session.notes.borrow_mut().extend(ignored_note(&spec, &infrastructure.all));
         spec = team.own(spec);
     }
     let good = whole && !diagnostics.iter().any(Diagnostic::is_error);

@@ -59,8 +59,8 @@ pub(crate) enum Outcome<'v> {
     Nothing,
     Component(Component),
     Text(String),
-    Whole(i64),
-    Fraction(f64),
+    Integer(i64),
+    Float(f64),
     Flag(bool),
     /// One of the call's own arguments.
     Given(Value<'v>),

@@ -42,13 +42,13 @@ impl DeclaredInfrastructure {
     }
 
     /// Returns the report of an error, unless it may follow from one that was reported.
-    fn report(&self, mistake: InfraError) -> Option<Report> {
-        let (origin, doc) = self.origins.get(&mistake.subject).filter(|(origin, _)| origin.broken.is_empty())?;
+    fn report(&self, error: InfraError) -> Option<Report> {
+        let (origin, doc) = self.origins.get(&error.subject).filter(|(origin, _)| origin.broken.is_empty())?;
         let parameter = |name: &str| {
             let position = doc.parameters.iter().position(|parameter| parameter.name == name)?;
             Some(Step::Parameter { name: doc.parameters[position].name, position })
         };
-        let steps: Vec<Step> = match (&mistake.subject, mistake.key) {
+        let steps: Vec<Step> = match (&error.subject, error.key) {
             (Subject::Pool(_), key) => {
                 key.and_then(|key| parameter(&key)).or(parameter("machine")).into_iter().collect()
             }
@@ -56,7 +56,7 @@ impl DeclaredInfrastructure {
             (_, Some(key)) => parameter("settings").into_iter().chain([Step::Value(key)]).collect(),
             (_, None) => parameter(doc.parameters[0].name).into_iter().collect(),
         };
-        Some(Report::new(Location { site: Rc::clone(&origin.site), steps }, mistake.message).help(mistake.help))
+        Some(Report::new(Location { site: Rc::clone(&origin.site), steps }, error.message).help(error.help))
     }
 }
 
@@ -67,8 +67,8 @@ pub(crate) fn check_infrastructure(session: &Session<'_>) {
         return;
     }
     let declared = &declarations.infrastructure;
-    for mistake in declared.all.check(&declarations.spec) {
-        declared.report(mistake).into_iter().for_each(|report| session.report(report));
+    for error in declared.all.check(&declarations.spec) {
+        declared.report(error).into_iter().for_each(|report| session.report(report));
     }
     if !declared.is_network_broken
         && !declarations.any_broken(Kind::Nodes, "name")

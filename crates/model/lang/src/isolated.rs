@@ -29,14 +29,14 @@ pub struct Request {
 }
 
 /// The largest answer of a worker, in bytes.
-const MAX_ANSWER: usize = 256 << 20;
+const MAX_RESPONSE_BYTES: usize = 256 << 20;
 
 /// Evaluates `request` in a separate process. `worker` is a command that calls [`crate::worker_main`] with its standard
 /// input and output. This function returns soon after `limits.time` at the latest, whatever the file does. If a limit
 /// ended the worker, a diagnostic says which one.
 pub fn evaluate_isolated(worker: Command, request: &Request) -> Evaluation {
     let Limits { memory, time, .. } = request.limits;
-    let limits = icefield_worker::Limits { memory: memory.saturating_add(STACK as u64), time, answer: MAX_ANSWER };
+    let limits = icefield_worker::Limits { memory: memory.saturating_add(STACK as u64), time, answer: MAX_RESPONSE_BYTES };
     let WorkerOutput { output, result } = run_worker(worker, iter::once(request), &limits);
     let unreadable = || Failure::Crashed { status: "exit status: 0".into(), stderr: String::new() };
     let evaluation = result.and_then(|()| serde_json::from_slice(&output).map_err(|_| unreadable()));
@@ -59,7 +59,7 @@ fn explain(failure: &Failure, limits: &Limits) -> Diagnostic {
             "does an expression go on for thousands of operators or brackets? give parts of it a name",
         ),
         Failure::TooLong => {
-            (format!("the spec is larger than {} MiB", MAX_ANSWER >> 20), "declare machines that are alike as one pool")
+            (format!("the spec is larger than {} MiB", MAX_RESPONSE_BYTES >> 20), "declare machines that are alike as one pool")
         }
         Failure::Killed => ("the evaluation was killed".into(), "did somebody do so, or is the machine out of memory?"),
         Failure::Crashed { .. } => {

@@ -74,8 +74,8 @@ impl<'a> Modules<'a> {
         let from = self.loading.iter().position(|file| file == path);
         let message = match from {
             Some(from) => {
-                let circle: Vec<&str> = self.loading[from..].iter().map(String::as_str).chain([path]).collect();
-                format!("files load each other in a circle: {}", circle.join(" → "))
+                let cycle: Vec<&str> = self.loading[from..].iter().map(String::as_str).chain([path]).collect();
+                format!("files load each other in a circle: {}", cycle.join(" → "))
             }
             None => format!("more than {} files load each other", Self::MAX_LOADS),
         };

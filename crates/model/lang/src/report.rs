@@ -94,16 +94,16 @@ pub(crate) struct Reports {
     /// The reports, in the order in which they were made.
     list: Vec<Report>,
     /// The reports by their place.
-    by_place: HashMap<PlaceKey, PlaceReports>,
+    by_location: HashMap<LocationKey, LocationReports>,
     dropped: usize,
 }
 
 /// A location without the callers of its call.
-type PlaceKey = (FileSpan, Vec<Step>);
+type LocationKey = (FileSpan, Vec<Step>);
 
 /// The reports for one place.
 #[derive(Default)]
-struct PlaceReports {
+struct LocationReports {
     /// The positions of the reports in [`Reports::list`].
     listed: Vec<usize>,
     /// The number of further reports that were dropped.
@@ -111,16 +111,16 @@ struct PlaceReports {
 }
 
 impl Reports {
-    const MAX_PER_PLACE: usize = 3;
+    const MAX_PER_LOCATION: usize = 3;
     const MAX: usize = 100;
 
     pub(crate) fn push(&mut self, report: Report) {
         let key = (report.location.site.call.clone(), report.location.steps.clone());
-        let here = self.by_place.entry(key).or_default();
+        let here = self.by_location.entry(key).or_default();
         if here.listed.iter().any(|&at| self.list[at].message == report.message) {
             return;
         }
-        if here.listed.len() >= Self::MAX_PER_PLACE {
+        if here.listed.len() >= Self::MAX_PER_LOCATION {
             here.dropped += 1;
         } else if self.list.len() >= Self::MAX {
             self.dropped += 1;
@@ -134,7 +134,7 @@ impl Reports {
     pub(crate) fn finish(self, session: &Session<'_>) -> (Vec<Diagnostic>, usize) {
         // The last report for a place mentions those that were dropped there.
         let mut more: HashMap<usize, usize> = HashMap::new();
-        for here in self.by_place.values() {
+        for here in self.by_location.values() {
             if let Some(last) = here.listed.last()
                 && here.dropped > 0
             {

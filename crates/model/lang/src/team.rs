@@ -28,7 +28,7 @@ impl TeamContext {
 
 /// Returns a note about the stacks in a team's file that only the fleet's may have. They are no error: with them, the
 /// same file runs under `icefield dev`.
-pub(crate) fn left_out(file: &Spec, infrastructure: &Infrastructure) -> Option<String> {
+pub(crate) fn ignored_note(file: &Spec, infrastructure: &Infrastructure) -> Option<String> {
     let kinds = [
         ("node()", !file.nodes.is_empty()),
         ("pool()", !file.pools.is_empty() || !infrastructure.kubernetes.is_empty()),

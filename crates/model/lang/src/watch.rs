@@ -40,7 +40,7 @@ impl<'e> BeforeStmtFuncDyn<'e> for Watcher {
 }
 
 /// Returns the place that the evaluation of `root` reaches when it has used up a fraction of `limits`.
-pub(crate) fn busy_place(
+pub(crate) fn current_location(
     root: &str,
     loader: &dyn Loader,
     vars: &BTreeMap<String, String>,

@@ -63,7 +63,7 @@ pub struct Spec {
 impl Spec {
     /// Returns true if the replicas of a service cannot leave a node that reboots: they have volumes there, or it is the only one.
     pub fn is_interrupted_by_reboots(&self, name: &ServiceName) -> bool {
-        self.services.get(name).is_some_and(|service| service.unit.is_tied() || self.node_count() == 1)
+        self.services.get(name).is_some_and(|service| service.unit.is_pinned() || self.node_count() == 1)
     }
 
     /// Returns the units of all services and jobs, with their names.

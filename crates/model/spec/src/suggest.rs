@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn finds_slips_of_the_hand() {
+    fn finds_typos() {
         let words = ["replicas", "require", "prefer", "ports"];
         assert_eq!(nearest("replica", words), Some("replicas"));
         assert_eq!(nearest("repilcas", words), Some("replicas"));

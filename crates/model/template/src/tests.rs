@@ -79,14 +79,14 @@ fn services_of_other_namespaces_are_below_the_name_of_the_namespace() {
 }
 
 #[test]
-fn what_it_needs_is_known_before_also_where_it_is_not_reached() {
+fn references_are_found_statically_even_in_dead_branches() {
     let template = "{% if index > 100 %}{{ secrets.key }}{% else %}{{ ports.http }}{% endif %}{% set a = 1 %}{{ a }}";
     let found = references(template).unwrap();
     assert_eq!(found, [Reference::Port(name("http")), Reference::Secret(name("key"))]);
 }
 
 #[test]
-fn mistakes_are_told_with_their_line() {
+fn errors_report_their_line() {
     let mistake = |template: &str| references(template).unwrap_err();
     assert_eq!(mistake("a\n{{ seckrets.key }}").to_string(), "line 2: there is no \"seckrets\" in templates");
     assert_eq!(mistake("{{ seckrets.key }}").help.unwrap(), "did you mean \"secrets\"?");
@@ -97,7 +97,7 @@ fn mistakes_are_told_with_their_line() {
 }
 
 #[test]
-fn neither_endless_work_nor_endless_text_comes_of_it() {
+fn steps_and_output_are_bounded() {
     let loops = "{% for a in range(100000) %}{% for b in range(100000) %}{% endfor %}{% endfor %}";
     assert!(render(loops, &data()).unwrap_err().message.contains("steps"));
     let long = "{% for a in range(2000) %}".to_owned() + &"x".repeat(1000) + "{% endfor %}";
@@ -123,7 +123,7 @@ fn what_would_overflow_the_stack_is_refused_unread() {
 }
 
 #[test]
-fn a_mistake_never_tells_a_secret() {
+fn errors_never_leak_secrets() {
     for template in ["{{ secrets.db_password | int }}", "{{ secrets.db_password.x }}", "{{ secrets.db_password() }}"] {
         let error = format!("{:?}", render(template, &data()).unwrap_err());
         assert!(!error.contains("hunter2"), "{error}");

@@ -38,10 +38,10 @@ const TESTS: [(&str, fn()); 9] = [
     ("all_templates_of_a_replica_are_rendered", all_templates_of_a_replica_are_rendered),
     ("a_text_that_doubles", a_text_that_doubles),
     ("steps_that_take_long", steps_that_take_long),
-    ("what_fails_tells_no_secret", what_fails_tells_no_secret),
+    ("what_fails_tells_no_secret", failures_never_leak_secrets),
     ("a_spec_is_checked_with_its_templates", a_spec_is_checked_with_its_templates),
     ("a_spec_without_templates_needs_no_process", a_spec_without_templates_needs_no_process),
-    ("long_questions_and_answers_cross", long_questions_and_answers_cross),
+    ("long_questions_and_answers_cross", large_requests_and_responses_are_transferred),
     ("the_kernel_sets_the_limits", the_kernel_sets_the_limits),
 ];
 
@@ -81,7 +81,7 @@ fn steps_that_take_long() {
     assert_eq!(failure(&[slow]), (0, "the template takes longer than 5 s".into()));
 }
 
-fn what_fails_tells_no_secret() {
+fn failures_never_leak_secrets() {
     for template in ["{{ secrets.key | int }}", "{{ secrets.key.x }}", "{{ secrets.key() }}"] {
         let (_, error) = failure(&[template]);
         assert!(!error.contains("hunter2"), "{error}");
@@ -133,7 +133,7 @@ fn a_spec_without_templates_needs_no_process() {
 
 const SOME: Limits = Limits { memory: 64 << 20, time: Duration::from_secs(20), answer: 64 << 20 };
 
-fn long_questions_and_answers_cross() {
+fn large_requests_and_responses_are_transferred() {
     let long = "x".repeat(1 << 20);
     let answer = run_worker(Command::new("cat"), iter::repeat_n(&long, 20), &SOME);
     assert_eq!((answer.output.len(), answer.result), (20 * ((1 << 20) + 3), Ok(())));

@@ -109,7 +109,7 @@ impl Meter {
             }
         }
         // More would change no decision, and one lie would outweigh weeks in a replay.
-        let limit = (10.0 * service.most_replicas() as f32).max(1_000.0);
+        let limit = (10.0 * service.max_replicas() as f32).max(1_000.0);
         most.map(|(signal, replicas)| Need { replicas: replicas.min(limit), signal, is_complete })
     }
 }

@@ -67,7 +67,7 @@ impl Demand {
             priority: service.priority,
             namespace: service.namespace.clone(),
             ties: BTreeMap::new(),
-            survives_loss: service.daemon || unit.is_tied(),
+            survives_loss: service.daemon || unit.is_pinned(),
             beside: false,
             optional: false,
             had_reservation: false,

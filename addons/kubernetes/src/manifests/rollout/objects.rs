@@ -12,10 +12,10 @@ impl Record {
     }
 
     /// Returns the one whose template the workload must have now.
-    fn in_force(&self) -> &Object {
+    fn applied(&self) -> &Object {
         match &self.earlier {
             _ if self.runs_target() => &self.target,
-            Some(earlier) => earlier.in_force(),
+            Some(earlier) => earlier.applied(),
             None => self.good.as_ref().unwrap_or(&self.target),
         }
     }
@@ -24,7 +24,7 @@ impl Record {
     ///
     /// Its kind and name are those of `live`: whoever can write a record must not make the controller write anything else.
     pub fn main(&self, live: Option<&Object>) -> Object {
-        let mut object = self.in_force().clone();
+        let mut object = self.applied().clone();
         if let Some(live) = live {
             object.set(&["apiVersion"], live.text("/apiVersion"));
             object.set(&["kind"], live.text("/kind"));

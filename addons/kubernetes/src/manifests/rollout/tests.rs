@@ -129,7 +129,7 @@ fn requests_never_return_to_old_pods_when_an_apply_follows_a_switch() {
         cluster.kind = BLUE_GREEN;
         cluster.apply("bad");
         cluster.apply("third");
-        assert!(!is_undone || cluster.record.go_back("undone", cluster.now));
+        assert!(!is_undone || cluster.record.roll_back("undone", cluster.now));
         cluster.settle(|cluster| {
             let serving = cluster.serving();
             assert!(serving.len() >= 3 && !serving.contains(&"first"), "{serving:?}");
@@ -218,7 +218,7 @@ proptest! {
         let mut cluster = ModelCluster::running(kind);
         for (action, ticks) in actions {
             match action {
-                0 => drop(cluster.record.go_back("undone", cluster.now)),
+                0 => drop(cluster.record.roll_back("undone", cluster.now)),
                 1 => drop(cluster.record.retry(cluster.now)),
                 _ => cluster.apply(["first", "second", "third", "bad"][action as usize - 2]),
             }

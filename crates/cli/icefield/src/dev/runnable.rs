@@ -19,7 +19,7 @@ pub(super) fn leave_out_unrunnable(spec: &mut Spec, nix: &NixArguments) -> Resul
         std::iter::once(unit.run.driver())
             .chain(nix)
             .find(|needed| !drivers.iter().any(|driver| driver == needed))
-            .and_then(Run::needs_of_driver)
+            .and_then(Run::driver_requirements)
     };
     let services = spec.services.iter().map(|(name, service)| (name, &service.unit));
     let units = services.chain(spec.jobs.iter().map(|(name, job)| (name, &job.unit)));

@@ -59,7 +59,7 @@ fn named_by_content(image: StoredImage) -> StoredImage {
 
 fn read_docker(store: &ImageStore<'_>, directory: &Path) -> io::Result<StoredImage> {
     let images: Vec<DockerImage> = serde_json::from_slice(&read_document(&directory.join("manifest.json"))?)?;
-    let image = images.first().filter(|image| image.layers.len() <= ImageFiles::MOST_LAYERS);
+    let image = images.first().filter(|image| image.layers.len() <= ImageFiles::MAX_LAYERS);
     let image = image.ok_or_else(|| io::Error::other("it has no image, or one with too many layers"))?;
     let file = |name: &str| match Path::new(name)
         .components()

@@ -99,8 +99,8 @@ fn store_for(
             verify(&chosen.digest, Hash::of(&inner))?;
             store_for(store, blobs, &inner, system, depth + 1)
         }
-        Document::Manifest { layers, .. } if layers.len() > ImageFiles::MOST_LAYERS => {
-            Err(io::Error::other(format!("it has more than {} layers", ImageFiles::MOST_LAYERS)))
+        Document::Manifest { layers, .. } if layers.len() > ImageFiles::MAX_LAYERS => {
+            Err(io::Error::other(format!("it has more than {} layers", ImageFiles::MAX_LAYERS)))
         }
         Document::Manifest { config, layers } => {
             check(&config, LARGEST_DOCUMENT)?;

@@ -119,7 +119,7 @@ fn too_many_replicas(before: Option<&Spec>, after: &Spec, namespace: &Name) -> O
     const MAX_BEYOND_QUOTA: u64 = 100;
     let count = |spec: &Spec| -> u64 {
         let own = spec.services.values().filter(|service| service.namespace.as_ref() == Some(namespace));
-        own.map(|service| u64::from(service.most_replicas())).sum()
+        own.map(|service| u64::from(service.max_replicas())).sum()
     };
     let quota = after.namespaces.get(namespace).and_then(|quota| quota.replicas);
     let desired = count(after);

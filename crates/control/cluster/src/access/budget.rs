@@ -74,7 +74,7 @@ impl TenantUsage {
         let jobs = owned(&spec.jobs, namespaces);
         let sinks = owned(&spec.log_sinks, namespaces);
         let nodes = spec.node_count();
-        let replicas = |service: &Service| if service.daemon { nodes } else { service.most_replicas().into() };
+        let replicas = |service: &Service| if service.daemon { nodes } else { service.max_replicas().into() };
         let mut usage = Self {
             workloads: (services.len() + jobs.len() + sinks.len()) as u64,
             replicas: services.iter().map(|service| replicas(service)).sum(),

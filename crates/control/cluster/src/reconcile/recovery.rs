@@ -70,7 +70,7 @@ fn needs_decision_to_start(state: &State, replica: &ReplicaId) -> bool {
         return false;
     };
     let mut volumes = state.volumes.attached(&state.volume_owner(replica));
-    !unit.is_tied() || volumes.any(|record| record.preparation.is_none())
+    !unit.is_pinned() || volumes.any(|record| record.preparation.is_none())
 }
 
 impl fmt::Display for Difference {

@@ -87,7 +87,7 @@ pub(super) fn due(
 
 /// True if the cluster may take a replica of `service` with `unit` to another node for its size.
 pub(super) fn can_move(service: &Service, unit: &Unit) -> bool {
-    !service.daemon && !unit.is_tied() && !unit.is_singleton()
+    !service.daemon && !unit.is_pinned() && !unit.is_singleton()
 }
 
 /// One decision about all replicas that wait.

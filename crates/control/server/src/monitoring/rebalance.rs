@@ -11,7 +11,7 @@ use icefield_cluster::State;
 use icefield_cluster::reconcile::Forecasts;
 use icefield_spec::{Millis, RebalanceRule, ServiceName};
 
-use super::autoscale::most_replicas;
+use super::autoscale::max_replicas;
 use super::now;
 use crate::http::handlers::rebalance;
 use crate::http::{ApiError, App, blocking};
@@ -35,7 +35,7 @@ pub(crate) async fn outlook(app: &App, state: &State, ahead: Millis) -> Result<F
     let time = (now(app), app.monitoring.step.load(Ordering::Relaxed));
     let expected = blocking(move || {
         let more = growing.into_iter().map(|(name, autoscaler, replicas)| {
-            (name, most_replicas(&autoscaler, replicas, time, seconds(ahead)).saturating_sub(replicas))
+            (name, max_replicas(&autoscaler, replicas, time, seconds(ahead)).saturating_sub(replicas))
         });
         more.filter(|(_, more)| *more > 0).collect::<BTreeMap<_, _>>()
     });

@@ -69,7 +69,7 @@ pub(super) fn text(cluster: &Name, service: &ServiceRevision<'_>, inputs: &Input
     }
     file_options(&mut out, service.service, unit);
     let on_node = unit.volumes.iter().filter(|(_, volume)| volume.source.is_host());
-    if unit.is_tied() {
+    if unit.is_pinned() {
         out.push_str("    volumes = [\n");
         for (volume, _) in on_node {
             let _ = writeln!(out, "      \"{volume}\"");

@@ -77,7 +77,7 @@ pub(super) fn text(
     for (path, source) in files::secret_files(name, unit) {
         let _ = writeln!(out, "LoadCredential={}:{source}", credential_name(path));
     }
-    if unit.is_tied() {
+    if unit.is_pinned() {
         let directories: Vec<String> = volumes::state_directories(name, index, unit).collect();
         let _ = writeln!(out, "StateDirectory={}\nStateDirectoryMode=0700", directories.join(" "));
     }

@@ -105,13 +105,13 @@ pub(super) fn replicas(arg: &Arg<'_, '_>) -> Option<Autoscale> {
     let number = |name: &str, text: &str| {
         let number = text.parse().ok().filter(|number| (1..=Service::MAX_REPLICAS).contains(number));
         let refusal = format!("{name} of auto() must be a number of replicas from 1 to {}", Service::MAX_REPLICAS);
-        number.or_else(|| arg.refuse(refusal, None))
+        number.or_else(|| arg.reject(refusal, None))
     };
     if auto.start.is_some() {
-        return arg.refuse("start of auto() is for cpu and memory", "replicas begin at min".to_owned());
+        return arg.reject("start of auto() is for cpu and memory", "replicas begin at min".to_owned());
     }
     let Some(max) = &auto.max else {
-        return arg.refuse("auto() needs the most replicas", "write auto(max = 10)".to_owned());
+        return arg.reject("auto() needs the most replicas", "write auto(max = 10)".to_owned());
     };
     let usual = Autoscale::new(number("min", auto.min.as_deref().unwrap_or("1"))?, number("max", max)?);
     Some(Autoscale {
@@ -133,11 +133,11 @@ where
     let auto = auto(arg, "an amount")?;
     if auto.target.is_some() || auto.scale_down_delay.is_some() || auto.learn.is_some() {
         return arg
-            .refuse("target, scale_down_delay and learn of auto() are for replicas", "leave them out here".to_owned());
+            .reject("target, scale_down_delay and learn of auto() are for replicas", "leave them out here".to_owned());
     }
     let read = |name: &str, text: &Option<String>| match text.as_deref().map(T::from_str).transpose() {
         Ok(amount) => Some(amount),
-        Err(error) => arg.refuse(format!("{name} of auto(): {error}"), None),
+        Err(error) => arg.reject(format!("{name} of auto(): {error}"), None),
     };
     let written = [read("min", &auto.min)?, read("start", &auto.start)?, read("max", &auto.max)?];
     let min = written[0].unwrap_or_else(|| written.into_iter().flatten().fold(least, T::min));
@@ -156,7 +156,7 @@ fn target(arg: &Arg<'_, '_>) -> Option<LoadTarget> {
             "latency" => target.latency = Some(value.millis()?),
             "slo" => target.slo = Some(value.name()?),
             "memory" => {
-                return value.refuse(
+                return value.reject(
                     "more replicas do not make each one need less memory",
                     "use \"cpu\" or \"requests\"".to_owned(),
                 );
@@ -170,5 +170,5 @@ fn target(arg: &Arg<'_, '_>) -> Option<LoadTarget> {
 
 fn level(arg: &Arg<'_, '_>) -> Option<Level> {
     let Some(number) = arg.json()?.as_f64() else { return arg.mismatch("a number such as 0.7", None) };
-    Level::try_from(number).map_or_else(|error| arg.refuse(error.to_string(), None), Some)
+    Level::try_from(number).map_or_else(|error| arg.reject(error.to_string(), None), Some)
 }

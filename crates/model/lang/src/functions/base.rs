@@ -100,7 +100,7 @@ pub(crate) static BASE: Function = Function {
             image: call.field("image", |arg| arg.text()),
             unmanaged: call.field_or("unmanaged", false, |arg| arg.flag()),
             system: call.field("system", |arg| {
-                StorePath::new(&arg.text()?).map_err(|error| arg.refuse::<()>(error.to_string(), None)).ok()
+                StorePath::new(&arg.text()?).map_err(|error| arg.reject::<()>(error.to_string(), None)).ok()
             }),
             update: call.field("update", update).map(|(update, has_deadline)| match has_deadline {
                 true => update,

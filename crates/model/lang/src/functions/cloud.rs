@@ -123,7 +123,7 @@ pub(crate) static PROXMOX: Function = Function {
     call: |call| {
         let cloud = Cloud::Proxmox {
             host: word(call, "host"),
-            cores: call.field_or("cores", 1, |arg| arg.whole(1, 1_024)),
+            cores: call.field_or("cores", 1, |arg| arg.integer(1, 1_024)),
             memory_mib: call.field_or("memory", 0, |arg| Some(arg.bytes()?.get().div_ceil(1 << 20))),
             datastore: call.field_or("datastore", "local-lvm".into(), text),
             snippets: call.field_or("snippets", "local".into(), text),

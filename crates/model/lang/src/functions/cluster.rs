@@ -34,5 +34,5 @@ fn lease(arg: &Arg<'_, '_>) -> Option<Millis> {
     if (least..=most).contains(&lease) {
         return Some(lease);
     }
-    arg.refuse(format!("a lease is from {least} to {most} long, not {lease}"), None)
+    arg.reject(format!("a lease is from {least} to {most} long, not {lease}"), None)
 }

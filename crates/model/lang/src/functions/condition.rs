@@ -93,7 +93,7 @@ pub(crate) static BETWEEN: Function = Function {
 };
 
 fn number(call: &mut Call<'_, '_>, name: &'static str) -> Option<i64> {
-    call.field(name, |arg| arg.whole(i64::MIN, i64::MAX))
+    call.field(name, |arg| arg.integer(i64::MIN, i64::MAX))
 }
 
 /// Reads the argument `require` of a service.
@@ -119,7 +119,7 @@ fn condition(label: &str, arg: &Arg<'_, '_>) -> Option<(String, Condition)> {
         Component::ClockError(most) if label == "clock" => {
             Some((CLOCK_LABEL.to_owned(), Condition { at_most: most.get().try_into().ok(), ..Condition::default() }))
         }
-        _ => arg.refuse(
+        _ => arg.reject(
             format!("the label {label:?} cannot be compared with a time"),
             "did you mean \"clock\"?".to_owned(),
         ),

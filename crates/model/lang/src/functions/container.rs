@@ -93,9 +93,9 @@ pub(crate) static DOCKERFILE: Function = Function {
         let from = call.site.call.filename().to_owned();
         let context = call.field("context", |arg| {
             let path = arg.text()?;
-            resolve_directory(&from, &path).map_err(|error| refuse_path(arg, &path, &error)).ok()
+            resolve_directory(&from, &path).map_err(|error| reject_path(arg, &path, &error)).ok()
         });
-        let file = call.field("file", |arg| file_beside(arg, &from));
+        let file = call.field("file", |arg| relative_file(arg, &from));
         let target = call.field("target", |arg| arg.text());
         let args = call.field_or("args", Vec::new(), |arg| arg.entries(|_, value| value.text()));
         let context = call.if_valid(context);
@@ -113,7 +113,7 @@ pub(crate) static ARCHIVE: Function = Function {
     },
     call: |call| {
         let from = call.site.call.filename().to_owned();
-        let path = call.field("path", |arg| file_beside(arg, &from));
+        let path = call.field("path", |arg| relative_file(arg, &from));
         Outcome::component(path.map(|archive| Component::Image(Image::Archive { archive })))
     },
 };
@@ -153,7 +153,7 @@ fn container(call: &mut Call<'_, '_>) -> Option<Box<Container>> {
     if !is_vm && vm != VmSettings::default() && call.broken.is_empty() {
         for name in ["vmm", "vcpus", "boot_timeout", "snapshot"] {
             let help = "add isolation = \"vm\", or leave it out";
-            call.field(name, |arg| arg.refuse::<()>(format!("{name} is for a virtual machine"), help.to_owned()));
+            call.field(name, |arg| arg.reject::<()>(format!("{name} is for a virtual machine"), help.to_owned()));
         }
     }
     let (image, command) = image?;
@@ -191,11 +191,11 @@ fn image(arg: &Arg<'_, '_>) -> Option<(Image, Vec<String>)> {
 fn mount(target: &str, arg: &Arg<'_, '_>) -> Option<ContainerMount> {
     match arg.value().unpack_str() {
         Some(path) if path.starts_with('/') && !target.starts_with('/') => {
-            arg.refuse("the path in the container comes first", format!("write {path:?}: {target:?}"))
+            arg.reject("the path in the container comes first", format!("write {path:?}: {target:?}"))
         }
         Some(path) if path.starts_with(['/', '.']) => {
             let function = if path.starts_with('/') { "node_path" } else { "directory" };
-            arg.refuse("a text here is the name of a volume", format!("write {function}({path:?})"))
+            arg.reject("a text here is the name of a volume", format!("write {function}({path:?})"))
         }
         Some(_) => arg.name().map(|volume| ContainerMount::Volume { volume }),
         None => {
@@ -210,17 +210,17 @@ fn mount(target: &str, arg: &Arg<'_, '_>) -> Option<ContainerMount> {
 
 /// Reads the numbers that ports have within a container or a virtual machine.
 pub(super) fn published(arg: &Arg<'_, '_>) -> Option<BTreeMap<Name, u16>> {
-    let entries = arg.entries(|name, value| value.key(name).as_name(name).zip(value.whole(1, u16::MAX.into())))?;
+    let entries = arg.entries(|name, value| value.key(name).as_name(name).zip(value.integer(1, u16::MAX.into())))?;
     Some(entries.into_iter().map(|(_, port)| port).collect())
 }
 
 /// Reads the path of a file, which is relative to the file `from`. Returns it relative to the directory of the first file.
-pub(super) fn file_beside(arg: &Arg<'_, '_>, from: &str) -> Option<String> {
+pub(super) fn relative_file(arg: &Arg<'_, '_>, from: &str) -> Option<String> {
     let path = arg.text()?;
-    resolve(from, &path).map_err(|error| refuse_path(arg, &path, &error)).ok()
+    resolve(from, &path).map_err(|error| reject_path(arg, &path, &error)).ok()
 }
 
-fn refuse_path(arg: &Arg<'_, '_>, path: &str, error: &dyn std::fmt::Display) {
+fn reject_path(arg: &Arg<'_, '_>, path: &str, error: &dyn std::fmt::Display) {
     let help = "name something in the directory of the first file, or below it";
-    arg.refuse::<()>(format!("cannot use {path:?}: {error}"), help.to_owned());
+    arg.reject::<()>(format!("cannot use {path:?}: {error}"), help.to_owned());
 }

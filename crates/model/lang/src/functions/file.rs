@@ -38,11 +38,11 @@ pub(crate) static FILE: Function = Function {
         let content = call.field("content", content);
         let mode = call.field("mode", |arg| {
             let parsed = arg.text()?.parse::<FileMode>();
-            parsed.map_err(|error| arg.refuse::<()>(error.to_string(), None)).ok()
+            parsed.map_err(|error| arg.reject::<()>(error.to_string(), None)).ok()
         });
         let reload = call.field("reload", reload);
-        let whole = call.broken.is_empty();
-        let file = if whole {
+        let integer = call.broken.is_empty();
+        let file = if integer {
             path.zip(content).map(|(path, content)| {
                 let mut file = ConfigFile { content, mode: FileMode::DEFAULT, reload };
                 let usual = if file.secrets().is_empty() { FileMode::DEFAULT } else { FileMode::SECRET };
@@ -137,7 +137,7 @@ fn reload(arg: &Arg<'_, '_>) -> Option<Reload> {
     })?;
     let Some((signal, to)) = signal else { return Some(Reload::Restart) };
     if to == Some(StopTarget::All) {
-        return arg.refuse("only the main process is told of a changed file", "leave out \"to\"".to_owned());
+        return arg.reject("only the main process is told of a changed file", "leave out \"to\"".to_owned());
     }
     let signal = match signal {
         StopSignal::Hup => ReloadSignal::Hup,
@@ -146,7 +146,7 @@ fn reload(arg: &Arg<'_, '_>) -> Option<Reload> {
         StopSignal::Winch => ReloadSignal::Winch,
         StopSignal::Term | StopSignal::Int | StopSignal::Quit => {
             let message = format!("{} ends the program, so it cannot say that a file has changed", signal.name());
-            return arg.refuse(message, "write \"HUP\", \"USR1\", \"USR2\" or \"WINCH\"".to_owned());
+            return arg.reject(message, "write \"HUP\", \"USR1\", \"USR2\" or \"WINCH\"".to_owned());
         }
     };
     Some(Reload::Signal { signal })
@@ -164,7 +164,7 @@ pub(super) fn files(arg: &Arg<'_, '_>) -> Option<BTreeMap<String, ConfigFile>> {
     })?;
     for (path, file) in all {
         if files.insert(path.clone(), file).is_some() {
-            return arg.refuse(format!("there are two files {path:?}"), "leave out one of them".to_owned());
+            return arg.reject(format!("there are two files {path:?}"), "leave out one of them".to_owned());
         }
     }
     Some(files)

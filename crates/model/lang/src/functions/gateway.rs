@@ -140,7 +140,7 @@ fn routes_and_ports(call: &mut Call<'_, '_>) -> (Gateway, BTreeMap<Name, Port>) 
         tls: call.field("tls", tls),
         allow_http: call.field_or("allow_http", false, |arg| arg.flag()),
         trusted_proxies: call.field_or("trusted_proxies", Vec::new(), ranges),
-        connections: call.field_or("connections", Gateway::CONNECTIONS, |arg| arg.whole(4, 1_000_000)),
+        connections: call.field_or("connections", Gateway::CONNECTIONS, |arg| arg.integer(4, 1_000_000)),
         access_log: call.field_or("access_log", true, |arg| arg.flag()),
         ..Gateway::default()
     };
@@ -178,7 +178,7 @@ fn routes(arg: &Arg<'_, '_>) -> Option<Vec<AnyRoute>> {
         if let AnyRoute::Stream { name, .. } = route
             && !ports.insert(name)
         {
-            return arg.refuse(format!("two routes are for the port {name}"), None);
+            return arg.reject(format!("two routes are for the port {name}"), None);
         }
     }
     Some(routes)
@@ -188,7 +188,7 @@ fn tcp_port(arg: &Arg<'_, '_>) -> Option<Port> {
     match super::port::port(arg)? {
         Port::Fixed(number) | Port::Tcp(number) => Some(Port::Tcp(number)),
         Port::Dynamic => Some(Port::Dynamic),
-        Port::Udp(_) => arg.refuse("HTTP needs a port for TCP", None),
+        Port::Udp(_) => arg.reject("HTTP needs a port for TCP", None),
     }
 }
 

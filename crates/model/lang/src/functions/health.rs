@@ -7,7 +7,7 @@ use crate::call::Call;
 use crate::component::Component;
 use crate::docs::{FunctionDoc, ParameterDoc, optional, positional};
 
-const EVERY: ParameterDoc = optional("interval", "\"2s\"", "\"2s\"", "The time between two checks.");
+const INTERVAL: ParameterDoc = optional("interval", "\"2s\"", "\"2s\"", "The time between two checks.");
 const TIMEOUT: ParameterDoc = optional("timeout", "\"1s\"", "\"1s\"", "The time limit of a check.");
 const THRESHOLD: ParameterDoc =
     optional("threshold", "3", "3", "The number of consecutive failures after which the check has failed.");
@@ -28,7 +28,7 @@ pub(crate) static HTTP: Function = Function {
         parameters: &[
             positional("path", "\"/\"", "The path, starting with \"/\"."),
             PORT,
-            EVERY,
+            INTERVAL,
             TIMEOUT,
             THRESHOLD,
             GRACE,
@@ -85,7 +85,7 @@ pub(crate) static GRPC: Function = Function {
         parameters: &[
             PORT,
             optional("service", "\"shop.Orders\"", "\"\"", "The gRPC service to ask for; by default the whole server."),
-            EVERY,
+            INTERVAL,
             TIMEOUT,
             THRESHOLD,
             GRACE,
@@ -112,7 +112,7 @@ pub(crate) static TCP: Function = Function {
     doc: FunctionDoc {
         name: "tcp",
         summary: "Checks that the replica accepts connections.",
-        parameters: &[PORT, EVERY, TIMEOUT, THRESHOLD, GRACE],
+        parameters: &[PORT, INTERVAL, TIMEOUT, THRESHOLD, GRACE],
         example: "health = tcp(\"redis\", timeout = \"500ms\")",
     },
     call: |call| {
@@ -127,7 +127,7 @@ pub(crate) static COMMAND: Function = Function {
         summary: "Checks that a command exits with status 0. It runs in the replica's environment.",
         parameters: &[
             positional("command", "[\"pg_isready\"]", "The program and its arguments."),
-            EVERY,
+            INTERVAL,
             TIMEOUT,
             THRESHOLD,
             GRACE,
@@ -146,13 +146,13 @@ fn tls(arg: &Arg<'_, '_>) -> Option<CheckTls> {
 
 fn status(arg: &Arg<'_, '_>) -> Option<StatusRange> {
     let text = if arg.value().get_type() == "int" { arg.value().to_str() } else { arg.text()? };
-    text.parse().map_err(|error: InvalidStatus| arg.refuse::<()>(error.to_string(), None)).ok()
+    text.parse().map_err(|error: InvalidStatus| arg.reject::<()>(error.to_string(), None)).ok()
 }
 
 fn health<'v>(call: &mut Call<'_, 'v>, probe: Option<Probe>) -> Outcome<'v> {
     let interval = call.field_or("interval", Health::default_interval(), |arg| arg.millis());
     let timeout = call.field_or("timeout", Health::default_timeout(), |arg| arg.millis());
-    let threshold = call.field_or("threshold", Health::default_threshold(), |arg| arg.whole(1, 1_000));
+    let threshold = call.field_or("threshold", Health::default_threshold(), |arg| arg.integer(1, 1_000));
     let grace = call.field_or("grace", Health::default_grace(), |arg| arg.millis());
     let probe = call.if_valid(probe);
     Outcome::component(probe.map(|probe| Component::Health(Health { probe, interval, timeout, threshold, grace })))

@@ -2,7 +2,7 @@ use icefield_spec::{Dependency, Job, Schedule, ServiceName};
 
 use super::rule::rules;
 use super::unit::unit;
-use super::volume::refuse_name;
+use super::volume::reject_name;
 use super::{Function, Outcome, rule, steering, unit};
 use crate::arg::Arg;
 use crate::call::Call;
@@ -117,14 +117,14 @@ fn job(call: &mut Call<'_, '_>) -> Job {
     if let Some(named) = named.first() {
         let message =
             format!("the data of a job has no name of its own, but its volume {:?} has one", named.volume.as_str());
-        refuse_name(call, message, "leave out the name".to_owned());
+        reject_name(call, message, "leave out the name".to_owned());
     }
     Job {
         namespace: steering::namespace(call),
         priority: steering::priority(call),
         rules: rules(call),
         schedule: call.field("schedule", schedule),
-        retries: call.field_or("retries", Job::default_retries(), |arg| arg.whole(0, Job::MAX_RETRIES.into())),
+        retries: call.field_or("retries", Job::default_retries(), |arg| arg.integer(0, Job::MAX_RETRIES.into())),
         backoff: call.field_or("backoff", Job::default_backoff(), |arg| arg.millis()),
         deadline: call.field_or("deadline", Job::default_deadline(), |arg| arg.millis()),
         after: steering::after(call),
@@ -134,7 +134,7 @@ fn job(call: &mut Call<'_, '_>) -> Job {
 
 fn schedule(arg: &Arg<'_, '_>) -> Option<Schedule> {
     if let Some(pattern) = arg.value().unpack_str() {
-        return arg.refuse("\"schedule\" must say how: cron()", format!("write cron({pattern:?})"));
+        return arg.reject("\"schedule\" must say how: cron()", format!("write cron({pattern:?})"));
     }
     arg.component("made by cron()", |component| match component {
         Component::Schedule(schedule) => Some(schedule),

@@ -32,7 +32,7 @@ pub(crate) static KUBERNETES: Function = Function {
         let endpoint = call.field("endpoint", endpoint);
         let token = call.field("token", |arg| match arg.value().unpack_str() {
             Some(_) => {
-                arg.refuse("this is a credential in the file", "write secret(\"bootstrap-token\") instead".to_owned())
+                arg.reject("this is a credential in the file", "write secret(\"bootstrap-token\") instead".to_owned())
             }
             None => arg.component("secret()", secret),
         });
@@ -75,15 +75,15 @@ pub(crate) static CONTROL_PLANE: Function = Function {
 };
 
 fn endpoint(arg: &Arg<'_, '_>) -> Option<Endpoint> {
-    let refuse = |advice: &str| arg.refuse::<()>("this is not the address of an API server", advice.to_owned());
-    arg.text()?.parse().map_err(refuse).ok()
+    let reject = |advice: &str| arg.reject::<()>("this is not the address of an API server", advice.to_owned());
+    arg.text()?.parse().map_err(reject).ok()
 }
 
 fn ca_hash(arg: &Arg<'_, '_>) -> Option<String> {
     let text = arg.text()?;
     match text.strip_prefix("sha256:") {
         Some(digits) if digits.len() == 64 && digits.bytes().all(|digit| digit.is_ascii_hexdigit()) => Some(text),
-        _ => arg.refuse("a hash is \"sha256:\" and 64 hexadecimal digits", None),
+        _ => arg.reject("a hash is \"sha256:\" and 64 hexadecimal digits", None),
     }
 }
 
@@ -92,5 +92,5 @@ fn range(arg: &Arg<'_, '_>) -> Option<String> {
     if text.contains('/') && text.parse::<IpRange>().is_ok() {
         return Some(text);
     }
-    arg.refuse("this is not a range of addresses", "write it like \"10.244.0.0/16\"".to_owned())
+    arg.reject("this is not a range of addresses", "write it like \"10.244.0.0/16\"".to_owned())
 }

@@ -149,5 +149,5 @@ pub(super) fn plain_command(health: Health) -> Option<Vec<String>> {
 
 /// Reads an item of the argument `services`.
 fn pattern(arg: &Arg<'_, '_>) -> Option<ServicePattern> {
-    arg.text()?.parse().map_err(|error: InvalidName| arg.refuse::<()>(error.to_string(), None)).ok()
+    arg.text()?.parse().map_err(|error: InvalidName| arg.reject::<()>(error.to_string(), None)).ok()
 }

@@ -160,7 +160,7 @@ pub(crate) static WSL: Function = Function {
 fn pool<'v>(call: &mut Call<'_, 'v>) -> Outcome<'v> {
     const ORIGINS: &str = "hetzner(), aws(), gcp(), azure(), proxmox(), terraform_machine() or wsl()";
     let name = call.field("name", |arg| arg.name());
-    let count = call.field_or("count", 1, |arg| arg.whole(0, i64::from(u32::MAX)));
+    let count = call.field_or("count", 1, |arg| arg.integer(0, i64::from(u32::MAX)));
     let origin = call.field("machine", |arg| {
         arg.component(ORIGINS, |component| match component {
             Component::Cloud(cloud) => Some((Some(*cloud), None)),
@@ -218,7 +218,7 @@ fn base_and_role(call: &mut Call<'_, '_>) -> (Option<Name>, Option<KubernetesRol
     });
     let (base, plane) = base.unwrap_or_default();
     let worker = call.field("join", |arg| match plane {
-        Some(_) => arg.refuse("a control plane joins no other cluster", None),
+        Some(_) => arg.reject("a control plane joins no other cluster", None),
         None => arg.component("kubernetes()", |component| match component {
             Component::Kubernetes(role @ KubernetesRole::Worker { .. }, _) => Some(role),
             _ => None,
@@ -278,11 +278,11 @@ fn detected(mut machine: Machine, call: &Call<'_, '_>) -> Machine {
 fn ports(arg: &Arg<'_, '_>) -> Option<PortRange> {
     if arg.value().get_type() == "int" {
         let help = "write the first and the last port in quotes: \"20000-31999\"";
-        return arg.refuse("a range of ports has two ends", help.to_owned());
+        return arg.reject("a range of ports has two ends", help.to_owned());
     }
     match arg.text()?.parse::<PortRange>() {
         Ok(range) => Some(range),
-        Err(error) => arg.refuse(error.to_string(), None),
+        Err(error) => arg.reject(error.to_string(), None),
     }
 }
 
@@ -292,7 +292,7 @@ fn address(arg: &Arg<'_, '_>) -> Option<String> {
         Ok(host) => Some(host.to_string()),
         Err(_) => {
             let help = "write the address or host name alone, like \"10.0.0.11\" or \"db1.example.org\"";
-            arg.refuse(format!("{text:?} is not an address"), help.to_owned())
+            arg.reject(format!("{text:?} is not an address"), help.to_owned())
         }
     }
 }

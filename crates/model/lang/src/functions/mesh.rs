@@ -118,7 +118,7 @@ pub(crate) static ALLOW: Function = Function {
         let caller = call.field("caller", |arg| arg.service_name());
         let to = call.field("to", |arg| Some((arg.service_name()?, arg.location())));
         let port = call.field("port", |arg| arg.name());
-        let [methods, paths] = ["methods", "paths"].map(|name| call.field_or(name, Vec::new(), some_texts));
+        let [methods, paths] = ["methods", "paths"].map(|name| call.field_or(name, Vec::new(), non_empty_strings));
         let mut declarations = call.session.declarations.borrow_mut();
         if let Some((caller, (service, place))) = caller.zip(to)
             && declarations.count(call)
@@ -164,9 +164,9 @@ pub(crate) fn complete_mesh(session: &Session<'_>) {
 }
 
 /// Reads a list of texts. An empty one would look as if it allowed nothing.
-fn some_texts(arg: &Arg<'_, '_>) -> Option<Vec<String>> {
+fn non_empty_strings(arg: &Arg<'_, '_>) -> Option<Vec<String>> {
     match arg.items(|item| item.text())? {
-        texts if texts.is_empty() => arg.refuse("the list is empty", "leave it out to allow all".to_owned()),
+        texts if texts.is_empty() => arg.reject("the list is empty", "leave it out to allow all".to_owned()),
         texts => Some(texts),
     }
 }

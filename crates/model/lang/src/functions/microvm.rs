@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use icefield_spec::{Microvm, Package, Run, VmSettings, Vmm};
 
-use super::container::{file_beside, published};
+use super::container::{relative_file, published};
 use super::module::nix_module;
 use super::{Function, Outcome};
 use crate::arg::Arg;
@@ -84,7 +84,7 @@ pub(crate) static MICROVM: Function = Function {
 pub(super) fn vm_settings(call: &mut Call<'_, '_>) -> VmSettings {
     VmSettings {
         vmm: call.field_or("vmm", Vmm::default(), |arg| arg.choice(&Vmm::ALL)),
-        vcpus: call.field("vcpus", |arg| arg.whole(1, VmSettings::MOST_VCPUS.into())),
+        vcpus: call.field("vcpus", |arg| arg.integer(1, VmSettings::MAX_VCPUS.into())),
         boot_timeout: call.field("boot_timeout", |arg| arg.millis()).filter(|time| *time != VmSettings::BOOT_TIMEOUT),
         snapshot: false,
     }
@@ -93,7 +93,7 @@ pub(super) fn vm_settings(call: &mut Call<'_, '_>) -> VmSettings {
 /// Reads a kernel, an initrd or a root. A path is relative to the file `from`.
 fn boot_file(arg: &Arg<'_, '_>, from: &str) -> Option<Package> {
     if arg.value().unpack_str().is_some() {
-        return file_beside(arg, from).map(|path| Package::File { path });
+        return relative_file(arg, from).map(|path| Package::File { path });
     }
     arg.component("the path of a file, or made by directory() or fetch()", |component| match component {
         Component::Package(package) => Some(package),

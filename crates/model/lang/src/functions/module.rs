@@ -67,7 +67,7 @@ pub(super) fn read_file(call: &mut Call<'_, '_>) -> Option<FileText> {
         let resolved = resolve(&from, &path);
         let Ok(resolved) = resolved.map_err(|error| {
             let help = "name a file in the directory of the first file, or below it";
-            arg.refuse::<()>(format!("cannot read {path:?}: {error}"), help.to_owned());
+            arg.reject::<()>(format!("cannot read {path:?}: {error}"), help.to_owned());
         }) else {
             return None;
         };
@@ -81,7 +81,7 @@ pub(super) fn read_file(call: &mut Call<'_, '_>) -> Option<FileText> {
                 let name = resolved.rsplit('/').next().unwrap_or(&resolved).to_owned();
                 Some(FileText { path: resolved, name, text })
             }
-            Err(error) => arg.refuse(format!("cannot read {path:?}: {error}"), error.help().map(str::to_owned)),
+            Err(error) => arg.reject(format!("cannot read {path:?}: {error}"), error.help().map(str::to_owned)),
         }
     })
 }
@@ -96,5 +96,5 @@ pub(super) fn nix_module(arg: &Arg<'_, '_>) -> Option<NixModule> {
     if code.attribute.is_empty() {
         return Some(code.module);
     }
-    arg.refuse("a module is the whole file, and this names an attribute of it", "leave out attribute".to_owned())
+    arg.reject("a module is the whole file, and this names an attribute of it", "leave out attribute".to_owned())
 }

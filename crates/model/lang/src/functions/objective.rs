@@ -62,7 +62,7 @@ pub(crate) static SLO: Function = Function {
         let latency = call.field("latency", |arg| arg.millis());
         let window = call.field_or("window", Objective::MAX_WINDOW, |arg| match arg.millis()? {
             window if (Objective::MIN_WINDOW..=Objective::MAX_WINDOW).contains(&window) => Some(window),
-            _ => arg.refuse("a window is from \"1h\" to \"30d\"", None),
+            _ => arg.reject("a window is from \"1h\" to \"30d\"", None),
         });
         let mut declarations = call.session.declarations.borrow_mut();
         if let Some(((name, (service, place)), objective)) = name.zip(service).zip(objective)
@@ -129,10 +129,10 @@ fn percent(arg: &Arg<'_, '_>) -> Option<Percent> {
     let Some(number) = arg.json()?.as_f64() else { return arg.mismatch("a number such as 99.9", None) };
     match Percent::try_from(number) {
         Ok(_) if number < 1.0 => {
-            arg.refuse("an objective is in percent", format!("write {}", (number * 1e6).round() / 1e4))
+            arg.reject("an objective is in percent", format!("write {}", (number * 1e6).round() / 1e4))
         }
         Ok(percent) => Some(percent),
-        Err(error) => arg.refuse(error.to_string(), None),
+        Err(error) => arg.reject(error.to_string(), None),
     }
 }
 
@@ -152,7 +152,7 @@ pub(super) fn metrics(call: &mut Call<'_, '_>) -> Option<MetricsEndpoint> {
     let request_metric = call.field("request_metric", |arg| match is_given {
         true => arg.text(),
         false => arg
-            .refuse("the service declares no metrics", "add metrics = http(\"/metrics\", port = \"http\")".to_owned()),
+            .reject("the service declares no metrics", "add metrics = http(\"/metrics\", port = \"http\")".to_owned()),
     });
     endpoint.map(|(path, port)| MetricsEndpoint { path, port, request_metric })
 }

@@ -34,7 +34,7 @@ pub(crate) static DIRECTORY: Function = Function {
             let help = "name a directory in the directory of the first file, or below it";
             match resolve_directory(&from, &path) {
                 Ok(resolved) => Some(resolved),
-                Err(error) => arg.refuse(format!("cannot pack {path:?}: {error}"), help.to_owned()),
+                Err(error) => arg.reject(format!("cannot pack {path:?}: {error}"), help.to_owned()),
             }
         });
         let exclude = call.field_or("exclude", Vec::new(), |arg| arg.items(|item| item.text()));
@@ -74,7 +74,7 @@ pub(crate) static FETCH: Function = Function {
 pub(super) fn package(arg: &Arg<'_, '_>) -> Option<Package> {
     if let Some(path) = arg.value().unpack_str() {
         let function = if path.contains("://") { "fetch" } else { "directory" };
-        return arg.refuse("a package is made by directory() or fetch()", format!("write {function}({path:?})"));
+        return arg.reject("a package is made by directory() or fetch()", format!("write {function}({path:?})"));
     }
     arg.component("made by directory() or fetch()", |component| match component {
         Component::Package(package) => Some(package),

@@ -115,7 +115,7 @@ pub(crate) static BALANCE: Function = Function {
 };
 
 fn weight(arg: &Arg<'_, '_>) -> Option<u32> {
-    arg.whole(0, i64::from(Policy::MAX_WEIGHT))
+    arg.integer(0, i64::from(Policy::MAX_WEIGHT))
 }
 
 fn balance(arg: &Arg<'_, '_>) -> Option<Balance> {
@@ -132,15 +132,15 @@ fn soft_reserve(arg: &Arg<'_, '_>) -> Option<Vec<SoftReserve>> {
 
 /// Reads the rule for rebalancing. Reports settings that are given without it.
 fn rebalance(call: &mut Call<'_, '_>) -> Option<RebalanceRule> {
-    let every = call.field("rebalance", |arg| arg.millis());
-    let min_gain = call.field("min_gain", |arg| arg.whole(0, 1_000_000));
+    let interval = call.field("rebalance", |arg| arg.millis());
+    let min_gain = call.field("min_gain", |arg| arg.integer(0, 1_000_000));
     let solver = call.field("solver", |arg| arg.choice(&SolverChoice::ALL));
     for (name, _) in [("min_gain", min_gain.is_some()), ("solver", solver.is_some())]
         .into_iter()
-        .filter(|own| own.1 && every.is_none())
+        .filter(|own| own.1 && interval.is_none())
     {
         let report = Report::new(call.location(call.step(name)), format!("{name} has no effect without rebalance"));
         call.session.report(report.help("add rebalance = \"1h\"".to_owned()));
     }
-    Some(RebalanceRule { interval: every?, min_gain: min_gain.unwrap_or(10), solver: solver.unwrap_or_default() })
+    Some(RebalanceRule { interval: interval?, min_gain: min_gain.unwrap_or(10), solver: solver.unwrap_or_default() })
 }

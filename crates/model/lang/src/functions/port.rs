@@ -41,7 +41,7 @@ type NewPort = fn(u16) -> Port;
 const PROTOCOLS: [(&str, NewPort); 2] = [("tcp", Port::Tcp), ("udp", Port::Udp)];
 
 fn number(arg: &Arg<'_, '_>) -> Option<u16> {
-    arg.whole(1, i64::from(u16::MAX))
+    arg.integer(1, i64::from(u16::MAX))
 }
 
 /// Reads a value of a service's argument `ports`.
@@ -52,14 +52,14 @@ pub(super) fn port(arg: &Arg<'_, '_>) -> Option<Port> {
     let pair = arg.value().unpack_str().and_then(|text| text.split_once(':'));
     if let Some((Ok(node), Ok(inner))) = pair.map(|(node, inner)| (node.parse::<u16>(), inner.parse::<u16>())) {
         let help = format!("write {node} here, and publish = {{\"NAME\": {inner}}} in container()");
-        return arg.refuse("this is only the port on the node", help);
+        return arg.reject("this is only the port on the node", help);
     }
     if let Some((number, protocol)) = arg.value().unpack_str().and_then(|text| text.split_once('/')) {
         let kind = PROTOCOLS.iter().find(|(name, _)| *name == protocol);
         let number = number.parse().ok().filter(|number| *number > 0);
         return match kind.zip(number) {
             Some(((_, kind), number)) => Some(kind(number)),
-            None => arg.refuse("a port with a protocol is written like \"53/udp\" or \"80/tcp\"", None),
+            None => arg.reject("a port with a protocol is written like \"53/udp\" or \"80/tcp\"", None),
         };
     }
     arg.component("dynamic() or a number", |component| match component {

@@ -85,7 +85,7 @@ fn group(arg: &Arg<'_, '_>) -> Option<SystemGroup> {
     let text = if arg.value().get_type() == "int" { arg.value().to_str() } else { arg.text()? };
     match SystemGroup::new(&text) {
         Ok(group) => Some(group),
-        Err(error) => arg.refuse(error.to_string(), "write a name of /etc/group, or a number".to_owned()),
+        Err(error) => arg.reject(error.to_string(), "write a name of /etc/group, or a number".to_owned()),
     }
 }
 
@@ -95,15 +95,15 @@ fn umask(arg: &Arg<'_, '_>) -> Option<FileMode> {
     }
     let text = arg.text()?;
     let help = "write it in octal: \"022\", \"027\" or \"077\"".to_owned();
-    text.parse().ok().or_else(|| arg.refuse(format!("{text:?} is not a umask"), help))
+    text.parse().ok().or_else(|| arg.reject(format!("{text:?} is not a umask"), help))
 }
 
 fn nice(arg: &Arg<'_, '_>) -> Option<u8> {
     if arg.value().get_type() == "int" && arg.value().to_str().starts_with('-') {
         let message = "a negative \"nice\" would take CPU time from other services";
-        return arg.refuse(message, "reserve more for this one: cpu = \"2\"".to_owned());
+        return arg.reject(message, "reserve more for this one: cpu = \"2\"".to_owned());
     }
-    arg.whole(0, ProcessSettings::MAX_NICE.into())
+    arg.integer(0, ProcessSettings::MAX_NICE.into())
 }
 
 fn limits(arg: &Arg<'_, '_>) -> Option<Vec<(LimitedResource, Limit)>> {
@@ -115,7 +115,7 @@ fn limits(arg: &Arg<'_, '_>) -> Option<Vec<(LimitedResource, Limit)>> {
                 Some(near) => format!("did you mean {near:?}?"),
                 None => format!("there are limits of {}", words.join(", ")),
             };
-            return value.key(word).refuse(format!("a process has no limit of {word:?}"), help);
+            return value.key(word).reject(format!("a process has no limit of {word:?}"), help);
         };
         Some((*resource, limit(*resource, value)?))
     })?;
@@ -127,7 +127,7 @@ fn limit(resource: LimitedResource, arg: &Arg<'_, '_>) -> Option<Limit> {
         Some(Limit::UNLIMITED) => Some(Limit::Unlimited),
         Some(_) if resource.is_size() => arg.size().map(|size| Limit::AtMost(size.get())),
         Some(_) => arg.mismatch("a whole number or \"unlimited\"", None),
-        None => arg.whole(0, i64::MAX).map(Limit::AtMost),
+        None => arg.integer(0, i64::MAX).map(Limit::AtMost),
     }
 }
 
@@ -141,5 +141,5 @@ fn capability(arg: &Arg<'_, '_>) -> Option<Capability> {
         Some(near) => format!("did you mean {near:?}?"),
         None => "`man 7 capabilities` lists them; leave out the prefix CAP_".to_owned(),
     };
-    arg.refuse(error.to_string(), help)
+    arg.reject(error.to_string(), help)
 }

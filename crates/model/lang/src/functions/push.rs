@@ -47,7 +47,7 @@ pub(crate) static PUSH: Function = Function {
     },
     call: |call| {
         let usual = PushPolicy::default();
-        let number = |arg: &Arg<'_, '_>| arg.whole(0, 1_000_000);
+        let number = |arg: &Arg<'_, '_>| arg.integer(0, 1_000_000);
         let policy = PushPolicy {
             repositories: call.field_or("repositories", usual.repositories, number),
             storage: call.field_or("storage", usual.storage, |arg| arg.bytes()),
@@ -76,6 +76,6 @@ fn option(arg: &Arg<'_, '_>) -> Option<String> {
     let text = arg.text()?;
     match text.parse::<AttributePath>() {
         Ok(_) => Some(text),
-        Err(error) => arg.refuse(format!("{text:?} is not the name of an option: {error}"), None),
+        Err(error) => arg.reject(format!("{text:?} is not the name of an option: {error}"), None),
     }
 }

@@ -18,13 +18,13 @@ pub(super) fn reserve(arg: &Arg<'_, '_>) -> Option<Reserve> {
             .amount()
             .map(|amount| Reserve { resources: BTreeMap::from([(resource.to_owned(), amount)]), ..Reserve::default() }),
     })?;
-    let mut whole = Reserve::default();
+    let mut integer = Reserve::default();
     for (resource, part) in parts {
         match resource.as_str() {
-            "cpu" => whole.cpu = part.cpu,
-            "memory" => whole.memory = part.memory,
-            _ => whole.resources.extend(part.resources),
+            "cpu" => integer.cpu = part.cpu,
+            "memory" => integer.memory = part.memory,
+            _ => integer.resources.extend(part.resources),
         }
     }
-    Some(whole)
+    Some(integer)
 }

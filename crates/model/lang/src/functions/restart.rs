@@ -37,7 +37,7 @@ pub(crate) static RESTART: Function = Function {
             backoff: backoff.unwrap_or(RestartPolicy::default_backoff()),
             // A backoff that is longer than the default of the longest one needs no second argument.
             max_backoff: longest.unwrap_or(RestartPolicy::default_max_backoff().max(backoff.unwrap_or_default())),
-            attempts: call.field("attempts", |arg| arg.whole(0, i64::from(RestartPolicy::MAX_ATTEMPTS))),
+            attempts: call.field("attempts", |arg| arg.integer(0, i64::from(RestartPolicy::MAX_ATTEMPTS))),
         };
         Outcome::component(call.broken.is_empty().then_some(Component::Restart(policy)))
     },
@@ -46,7 +46,7 @@ pub(crate) static RESTART: Function = Function {
 /// Reads the argument `restart` of a service.
 pub(super) fn restart(arg: &Arg<'_, '_>) -> Option<RestartPolicy> {
     match arg.value().unpack_str() {
-        Some("on-failure" | "unless-stopped" | "no") => arg.refuse(
+        Some("on-failure" | "unless-stopped" | "no") => arg.reject(
             "\"restart\" must be \"always\", \"never\" or made by restart()",
             "a program that runs to completion is a job(), which is only repeated if it fails".to_owned(),
         ),

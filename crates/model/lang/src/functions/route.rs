@@ -100,8 +100,8 @@ pub(crate) static REDIRECT: Function = Function {
     },
     call: |call| {
         let url = call.field("url", |arg| arg.text());
-        let status = call.field_or("status", 308, |arg| arg.whole(301, 308));
-        Outcome::component(url.map(|url| Component::Answer(RouteAction::Redirect { url, status })))
+        let status = call.field_or("status", 308, |arg| arg.integer(301, 308));
+        Outcome::component(url.map(|url| Component::Response(RouteAction::Redirect { url, status })))
     },
 };
 
@@ -121,8 +121,8 @@ pub(crate) static PAGE: Function = Function {
     },
     call: |call| {
         let text = call.field("text", |arg| arg.text());
-        let status = call.field_or("status", 503, |arg| arg.whole(200, 599));
-        Outcome::component(text.map(|text| Component::Answer(RouteAction::Page(Page { status, text }))))
+        let status = call.field_or("status", 503, |arg| arg.integer(200, 599));
+        Outcome::component(text.map(|text| Component::Response(RouteAction::Page(Page { status, text }))))
     },
 };
 
@@ -209,7 +209,7 @@ fn with_options(call: &mut Call<'_, '_>, route: Route) -> Route {
         compress: call.field_or("compress", false, |arg| arg.flag()),
         fallback: call.field("fallback", |arg| {
             arg.component("made by page()", |component| match component {
-                Component::Answer(RouteAction::Page(page)) => Some(page),
+                Component::Response(RouteAction::Page(page)) => Some(page),
                 _ => None,
             })
         }),
@@ -222,11 +222,11 @@ fn action(arg: &Arg<'_, '_>) -> Option<RouteAction> {
         return Some(RouteAction::Forward(vec![backend(arg, text, 1)?]));
     }
     if arg.value().get_type() == "dict" {
-        let weighted = arg.entries(|name, weight| backend(weight, name, weight.whole(0, 10_000)?))?;
+        let weighted = arg.entries(|name, weight| backend(weight, name, weight.integer(0, 10_000)?))?;
         return Some(RouteAction::Forward(weighted.into_iter().map(|(_, backend)| backend).collect()));
     }
     arg.component("the name of a service, services with weights, redirect() or page()", |component| match component {
-        Component::Answer(action) => Some(action),
+        Component::Response(action) => Some(action),
         _ => None,
     })
 }
@@ -246,7 +246,7 @@ fn rate(arg: &Arg<'_, '_>) -> Option<RateLimit> {
         let (_, per) = [("s", 1_000), ("m", 60_000), ("h", 3_600_000)].into_iter().find(|(name, _)| *name == unit)?;
         Some(RateLimit { requests: requests.parse().ok()?, per: Millis::new(per) })
     };
-    read(&arg.text()?).or_else(|| arg.refuse("a rate is written like \"100/s\", \"20/m\" or \"5/h\"", None))
+    read(&arg.text()?).or_else(|| arg.reject("a rate is written like \"100/s\", \"20/m\" or \"5/h\"", None))
 }
 
 /// Reads a list of addresses and networks.
@@ -255,9 +255,9 @@ pub(super) fn ranges(arg: &Arg<'_, '_>) -> Option<Vec<IpRange>> {
         let text = item.text()?;
         if text.to_ascii_lowercase().starts_with("::ffff:") {
             return item
-                .refuse("clients with IPv4 are known by their IPv4 address", "leave out \"::ffff:\"".to_owned());
+                .reject("clients with IPv4 are known by their IPv4 address", "leave out \"::ffff:\"".to_owned());
         }
         let range = text.parse().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpRange::from));
-        range.or_else(|| item.refuse("this is not an address, or a network like \"10.0.0.0/8\"", None))
+        range.or_else(|| item.reject("this is not an address, or a network like \"10.0.0.0/8\"", None))
     })
 }

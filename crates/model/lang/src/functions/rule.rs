@@ -23,7 +23,7 @@ pub(crate) static PREFER: Function = Function {
     call: |call| {
         let label = call.field("label", |arg| arg.text());
         let value = call.field("value", |arg| arg.text());
-        let weight = call.field_or("weight", 1, |arg| arg.whole(-100, 100));
+        let weight = call.field_or("weight", 1, |arg| arg.integer(-100, 100));
         let named = call.if_valid(label.zip(value));
         Outcome::component(named.map(|(label, value)| Component::Prefer(Prefer { label, value, weight })))
     },
@@ -56,10 +56,10 @@ pub(crate) static SPREAD: Function = Function {
     call: |call| {
         let most = i64::from(u32::MAX);
         let label = call.field("label", |arg| arg.text());
-        let max = call.field("max", |arg| arg.whole(1, most));
-        let max_skew = call.field("max_skew", |arg| arg.whole(1, most));
-        let min_domains = call.field("min_domains", |arg| arg.whole(1, most));
-        let weight = call.field("weight", |arg| arg.whole(0, i64::from(Spread::MAX_WEIGHT)));
+        let max = call.field("max", |arg| arg.integer(1, most));
+        let max_skew = call.field("max_skew", |arg| arg.integer(1, most));
+        let min_domains = call.field("min_domains", |arg| arg.integer(1, most));
+        let weight = call.field("weight", |arg| arg.integer(0, i64::from(Spread::MAX_WEIGHT)));
         let label = call.if_valid(label);
         Outcome::component(label.map(|label| Component::Spread(Spread { label, max, max_skew, min_domains, weight })))
     },
@@ -119,14 +119,14 @@ pub(super) fn rules(call: &mut Call<'_, '_>) -> Rules {
         require: call.field_or("require", BTreeMap::new(), require),
         prefer: call.field_or("prefer", Vec::new(), |arg| arg.items(prefer)),
         spread: call.field_or("spread", Vec::new(), |arg| arg.items(spread)),
-        affinity: call.field_or("affinity", Vec::new(), |arg| arg.items(company)),
-        anti_affinity: call.field_or("anti_affinity", Vec::new(), |arg| arg.items(company)),
+        affinity: call.field_or("affinity", Vec::new(), |arg| arg.items(affinity)),
+        anti_affinity: call.field_or("anti_affinity", Vec::new(), |arg| arg.items(affinity)),
         talks_to: call.field_or("talks_to", BTreeMap::new(), traffic),
         tolerate: call.field_or("tolerate", Vec::new(), |arg| arg.items(|item| item.text())),
         layout: call.field_or("layout", Layout::default(), |arg| {
             arg.choice(&[("balanced", Layout::Balanced), ("packed", Layout::Packed), ("any", Layout::Any)])
         }),
-        move_cost: call.field("move_cost", |arg| arg.whole(0, i64::from(Rules::MAX_MOVE_COST))),
+        move_cost: call.field("move_cost", |arg| arg.integer(0, i64::from(Rules::MAX_MOVE_COST))),
         gang: call.field_or("gang", false, |arg| arg.flag()),
     }
 }
@@ -150,12 +150,12 @@ fn traffic(arg: &Arg<'_, '_>) -> Option<BTreeMap<ServiceName, Bytes>> {
     Some(entries.into_iter().map(|(_, entry)| entry).collect())
 }
 
-fn company(arg: &Arg<'_, '_>) -> Option<Affinity> {
+fn affinity(arg: &Arg<'_, '_>) -> Option<Affinity> {
     if arg.value().unpack_str().is_some() {
         return arg.service_name().map(|service| Affinity { service, label: Affinity::same_node() });
     }
     arg.component("the name of a service, or made by near(\"service\", \"label\")", |component| match component {
-        Component::Affinity(company) => Some(company),
+        Component::Affinity(affinity) => Some(affinity),
         _ => None,
     })
 }

@@ -112,7 +112,7 @@ pub(super) fn command(arg: &Arg<'_, '_>) -> Option<Vec<String>> {
         && let Some(words) = words(arg.value())
     {
         let help = format!("write {}; there is no shell that would split it", bracketed(&words));
-        return arg.refuse("a command is a list: the program and its arguments", help);
+        return arg.reject("a command is a list: the program and its arguments", help);
     }
     arg.items(|item| item.text())
 }

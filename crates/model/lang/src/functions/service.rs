@@ -152,7 +152,7 @@ pub(crate) static SERVICE: Function = Function {
 fn replicas(call: &mut Call<'_, '_>, daemon: bool) -> (u32, Option<Autoscale>) {
     let given = call.field("replicas", |arg| match arg.is_component() {
         true => super::auto::replicas(arg).map(|auto| (auto.min, Some(auto))),
-        false => Some((arg.whole(0, i64::from(Service::MAX_REPLICAS))?, None)),
+        false => Some((arg.integer(0, i64::from(Service::MAX_REPLICAS))?, None)),
     });
     if !daemon {
         return given.unwrap_or((1, None));

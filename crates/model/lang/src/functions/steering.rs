@@ -29,7 +29,7 @@ pub(super) const AFTER: ParameterDoc = optional(
 
 pub(super) fn priority(call: &mut Call<'_, '_>) -> i32 {
     let (least, most) = Service::PRIORITIES.into_inner();
-    call.field_or("priority", 0, |arg| arg.whole(least.into(), most.into()))
+    call.field_or("priority", 0, |arg| arg.integer(least.into(), most.into()))
 }
 
 pub(super) fn namespace(call: &mut Call<'_, '_>) -> Option<Name> {
@@ -40,7 +40,7 @@ pub(super) fn namespace(call: &mut Call<'_, '_>) -> Option<Name> {
         name => {
             let message =
                 format!("{} declares only what is in {}, and not in {name}", team.stack, team.namespace);
-            arg.refuse(message, "leave out the namespace".to_owned())
+            arg.reject(message, "leave out the namespace".to_owned())
         }
     });
     Some(team.namespace.clone())

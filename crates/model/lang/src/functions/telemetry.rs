@@ -51,7 +51,7 @@ pub(crate) static TELEMETRY: Function = Function {
     },
     call: |call| {
         let telemetry = Telemetry {
-            every: call.field_or("interval", Telemetry::default().interval, |arg| arg.millis()),
+            interval: call.field_or("interval", Telemetry::default().interval, |arg| arg.millis()),
             export: call.field("export", collector),
             prometheus: call.field("prometheus", |arg| {
                 arg.component("made by prometheus()", |component| match component {
@@ -86,7 +86,7 @@ pub(crate) static PROMETHEUS: Function = Function {
     },
     call: |call| {
         let endpoint = endpoint(call);
-        whole(call, endpoint.map(Component::Prometheus))
+        integer(call, endpoint.map(Component::Prometheus))
     },
 };
 
@@ -102,7 +102,7 @@ pub(crate) static WEBHOOK: Function = Function {
     },
     call: |call| {
         let endpoint = endpoint(call);
-        whole(call, endpoint.map(|endpoint| Component::Alerts(AlertReceiver::Webhook { endpoint })))
+        integer(call, endpoint.map(|endpoint| Component::Alerts(AlertReceiver::Webhook { endpoint })))
     },
 };
 
@@ -129,12 +129,12 @@ pub(crate) static EMAIL: Function = Function {
         let login = call.field("login", secret_name);
         let email =
             to.zip(sender).zip(server).map(|((to, sender), server)| EmailReceiver { to, sender, server, login });
-        whole(call, email.map(|email| Component::Alerts(AlertReceiver::Email(email))))
+        integer(call, email.map(|email| Component::Alerts(AlertReceiver::Email(email))))
     },
 };
 
 /// Returns a component unless one of its arguments was invalid.
-fn whole<'v>(call: &Call<'_, 'v>, component: Option<Component>) -> Outcome<'v> {
+fn integer<'v>(call: &Call<'_, 'v>, component: Option<Component>) -> Outcome<'v> {
     Outcome::component(call.if_valid(component))
 }
 

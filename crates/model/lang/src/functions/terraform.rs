@@ -206,7 +206,7 @@ pub(super) fn identifier(arg: &Arg<'_, '_>) -> Option<String> {
     if Address::is_identifier(&text) {
         return Some(text);
     }
-    arg.refuse("this is no name in Terraform", "use letters, digits, '_' and '-', and begin with a letter".to_owned())
+    arg.reject("this is no name in Terraform", "use letters, digits, '_' and '-', and begin with a letter".to_owned())
 }
 
 /// Reads a text or a reference.
@@ -222,7 +222,7 @@ pub(super) fn settings(arg: &Arg<'_, '_>) -> Option<Settings> {
     let special = |value: &Arg<'_, '_>| {
         values.set(values.get() + 1);
         if values.get() > MOST_VALUES {
-            return Some(arg.refuse(format!("these settings have more than {MOST_VALUES} values"), None));
+            return Some(arg.reject(format!("these settings have more than {MOST_VALUES} values"), None));
         }
         if value.is_component() {
             let name = value.component("a plain value, a reference or secret()", secret);

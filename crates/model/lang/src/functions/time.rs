@@ -25,8 +25,8 @@ pub(crate) static NTP: Function = Function {
     },
     call: |call| {
         let servers = call.field("servers", |arg| arg.items(|item| item.text()));
-        let every = call.field("interval", |arg| arg.millis());
-        Outcome::component(servers.map(|servers| Component::Time(TimeSync::Ntp { servers, every })))
+        let interval = call.field("interval", |arg| arg.millis());
+        Outcome::component(servers.map(|servers| Component::Time(TimeSync::Ntp { servers, interval })))
     },
 };
 
@@ -55,7 +55,7 @@ pub(crate) static PTP: Function = Function {
     },
     call: |call| {
         let interface = call.field("interface", |arg| arg.text());
-        let domain = call.field_or("domain", 0, |arg| arg.whole(0, 127));
+        let domain = call.field_or("domain", 0, |arg| arg.integer(0, 127));
         let hardware = call.field_or("hardware", true, |arg| arg.flag());
         let gptp = call.field_or("gptp", false, |arg| arg.flag());
         let accuracy = call.field_or("accuracy", Nanos::new(100_000), |arg| arg.nanos());
@@ -102,7 +102,7 @@ pub(crate) static GPS: Function = Function {
     },
     call: |call| {
         let device = call.field("device", |arg| arg.text());
-        let baud = call.field_or("baud", 9_600, |arg| arg.whole(1, u32::MAX.into()));
+        let baud = call.field_or("baud", 9_600, |arg| arg.integer(1, u32::MAX.into()));
         let gpsd = call.field_or("gpsd", true, |arg| arg.flag());
         let pps = call.field_or("pps", None, pulse);
         let latency = call.field_or("latency", Millis::new(400), |arg| arg.millis());
@@ -131,5 +131,5 @@ fn pulse(arg: &Arg<'_, '_>) -> Option<Option<Pulse>> {
 pub(super) fn network(arg: &Arg<'_, '_>) -> Option<IpNet> {
     let text = arg.text()?;
     let network = text.parse::<IpNet>().ok().map(|network| network.trunc());
-    network.or_else(|| arg.refuse(format!("{text:?} is not a network"), "write it like \"10.0.0.0/8\"".to_owned()))
+    network.or_else(|| arg.reject(format!("{text:?} is not a network"), "write it like \"10.0.0.0/8\"".to_owned()))
 }

@@ -33,7 +33,7 @@ pub(crate) static FLOW: Function = Function {
     call: |call| {
         let [name, source, to] = ["name", "source", "to"].map(|name| call.field(name, |arg| arg.name()));
         let [every, deadline] = ["every", "deadline"].map(|name| call.field(name, |arg| arg.nanos()));
-        let bytes = call.field("bytes", |arg| arg.whole(1, PeriodicFlow::MAX_BYTES.into()));
+        let bytes = call.field("bytes", |arg| arg.integer(1, PeriodicFlow::MAX_BYTES.into()));
         declare(call, |network| {
             let every = every?;
             let deadline = deadline.unwrap_or(every);
@@ -59,7 +59,7 @@ pub(crate) static SWITCH: Function = Function {
         let name = call.field("name", |arg| arg.name());
         let ports = call.field("ports", |arg| arg.items(|item| item.text()));
         let latency = call.field_or("latency", Nanos::new(2_000), |arg| arg.nanos());
-        let entries = call.field_or("entries", 1_024, |arg| arg.whole(2, 1_000_000));
+        let entries = call.field_or("entries", 1_024, |arg| arg.integer(2, 1_000_000));
         declare(call, |network| {
             network.switches.push(Switch { name: name?, ports: ports?, latency, entries });
             Some(Part::Switch(network.switches.len() - 1))
@@ -112,7 +112,7 @@ pub(crate) static LINK: Function = Function {
         let [one, other] = ["one", "other"].map(|name| call.field(name, port));
         let megabits = call.field_or("speed", 1_000, speed);
         let delay = call.field_or("delay", Nanos::new(500), |arg| arg.nanos());
-        let queues = call.field_or("queues", 4, |arg| arg.whole(2, 7));
+        let queues = call.field_or("queues", 4, |arg| arg.integer(2, 7));
         let shapers = [("gates", Shaper::Gates), ("launch-time", Shaper::LaunchTime)];
         let shaper = call.field_or("shaper", Shaper::Gates, |arg| arg.choice(&shapers));
         let offload = call.field_or("offload", false, |arg| arg.flag());
@@ -162,10 +162,10 @@ pub(crate) static TSN: Function = Function {
             precision: call.field_or("precision", usual.precision, |arg| arg.nanos()),
             jitter: call.field_or("jitter", usual.jitter, |arg| arg.nanos()),
             best_effort: call.field_or("best_effort", usual.best_effort, |arg| arg.flag()),
-            first_vlan: call.field_or("first_vlan", usual.first_vlan, |arg| arg.whole(2, 4_094)),
+            first_vlan: call.field_or("first_vlan", usual.first_vlan, |arg| arg.integer(2, 4_094)),
             subnet: call.field_or("subnet", usual.subnet, |arg| match network(arg)? {
                 IpNet::V4(subnet) => Some(subnet),
-                IpNet::V6(_) => arg.refuse("flows have addresses of IPv4", None),
+                IpNet::V6(_) => arg.reject("flows have addresses of IPv4", None),
             }),
         };
         declare(call, |network| {
@@ -186,7 +186,7 @@ fn declare<'v>(call: &Call<'_, 'v>, add: impl FnOnce(&mut Network) -> Option<Par
 fn port(arg: &Arg<'_, '_>) -> Option<PortName> {
     let text = arg.text()?;
     let Some((owner, port)) = text.split_once(':') else {
-        return arg.refuse(format!("{text:?} names no port"), format!("write it like \"{text}:eth1\""));
+        return arg.reject(format!("{text:?} names no port"), format!("write it like \"{text}:eth1\""));
     };
     Some(PortName { owner: arg.as_name(owner)?, port: port.to_owned() })
 }
@@ -197,6 +197,6 @@ fn speed(arg: &Arg<'_, '_>) -> Option<u32> {
     let in_unit = |(unit, megabits): (&str, f64)| Some(text.strip_suffix(unit)?.parse::<f64>().ok()? * megabits);
     match [("Mbit", 1.0), ("Gbit", 1e3)].into_iter().find_map(in_unit) {
         Some(megabits) => Some(megabits as u32),
-        None => arg.refuse(format!("{text:?} is not a speed"), "write it like \"100Mbit\" or \"2.5Gbit\"".to_owned()),
+        None => arg.reject(format!("{text:?} is not a speed"), "write it like \"100Mbit\" or \"2.5Gbit\"".to_owned()),
     }
 }

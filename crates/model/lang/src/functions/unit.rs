@@ -145,7 +145,7 @@ fn size(call: &mut Call<'_, '_>, default_memory: Bytes) -> (Cpu, Bytes, Option<A
 fn run(arg: &Arg<'_, '_>) -> Option<Run> {
     if let Some(words) = words(arg.value()) {
         let message = "\"run\" must say how: exec(), nix(), nixos(), container() or microvm()";
-        return arg.refuse(message, format!("write exec({})", bracketed(&words)));
+        return arg.reject(message, format!("write exec({})", bracketed(&words)));
     }
     arg.component("made by exec(), nix(), nixos(), container() or microvm()", |component| match component {
         Component::Run(run) => Some(run),
@@ -157,7 +157,7 @@ fn user(arg: &Arg<'_, '_>) -> Option<SystemUser> {
     let text = if arg.value().get_type() == "int" { arg.value().to_str() } else { arg.text()? };
     match SystemUser::new(&text) {
         Ok(user) => Some(user),
-        Err(error) => arg.refuse(error.to_string(), "write a name of /etc/passwd, or a number".to_owned()),
+        Err(error) => arg.reject(error.to_string(), "write a name of /etc/passwd, or a number".to_owned()),
     }
 }
 

@@ -81,15 +81,15 @@ pub(crate) static CANARY: Function = Function {
         example: "update = canary(percent = 10, bake_time = \"10m\")",
     },
     call: |call| {
-        const DEFAULT_HOLD: Millis = Millis::new(30_000);
-        let count = call.field("count", |arg| arg.whole(1, i64::from(u32::MAX)));
-        let percent = call.field("percent", |arg| arg.whole(1, 100));
+        const DEFAULT_BAKE_TIME: Millis = Millis::new(30_000);
+        let count = call.field("count", |arg| arg.integer(1, i64::from(u32::MAX)));
+        let percent = call.field("percent", |arg| arg.integer(1, 100));
         if count.is_some() && percent.is_some() {
             report_both(call, "percent", "count and percent both say how many are first");
         }
         let share = percent.map(Share::Percent).or(count.map(Share::Count)).unwrap_or(Share::Count(1));
-        let wait = wait(call, DEFAULT_HOLD);
-        let traffic = call.field("traffic", |arg| arg.whole(0, 100));
+        let wait = wait(call, DEFAULT_BAKE_TIME);
+        let traffic = call.field("traffic", |arg| arg.integer(0, 100));
         let update = Update { traffic, ..rolling(call, Strategy::Canary { share, wait }) };
         outcome(call, update)
     },
@@ -120,9 +120,9 @@ pub(crate) static BLUE_GREEN: Function = Function {
         example: "update = blue_green(manual_promotion = True, scale_down_delay = \"5m\")",
     },
     call: |call| {
-        const DEFAULT_KEEP: Millis = Millis::new(10_000);
+        const DEFAULT_SCALE_DOWN_DELAY: Millis = Millis::new(10_000);
         let wait = wait(call, Millis::default());
-        let keep = call.field_or("scale_down_delay", DEFAULT_KEEP, |arg| arg.millis());
+        let keep = call.field_or("scale_down_delay", DEFAULT_SCALE_DOWN_DELAY, |arg| arg.millis());
         let update = steps(call, Update { kind: Strategy::BlueGreen { wait, keep }, ..Update::default() });
         outcome(call, update)
     },
@@ -137,7 +137,7 @@ fn outcome<'v>(call: &Call<'_, 'v>, update: Update) -> Outcome<'v> {
 fn rolling(call: &mut Call<'_, '_>, kind: Strategy) -> Update {
     let default = Update::default();
     let count =
-        |call: &mut Call<'_, '_>, name, default| call.field_or(name, default, |arg| arg.whole(0, i64::from(u32::MAX)));
+        |call: &mut Call<'_, '_>, name, default| call.field_or(name, default, |arg| arg.integer(0, i64::from(u32::MAX)));
     let max_unavailable = count(call, "max_unavailable", default.max_unavailable);
     let max_surge = count(call, "max_surge", default.max_surge);
     steps(call, Update { kind, max_unavailable, max_surge, ..default })

@@ -116,13 +116,13 @@ pub(super) fn named_volume(call: &Call<'_, '_>, named: Vec<NamedVolume>) -> Opti
     if let (Some(first), Some(second)) = (&first, named.next()) {
         let message = format!("the volumes of a replica stay together, so {:?} needs no name", second.volume.as_str());
         let help = format!("leave out its name; it goes along with {:?}", first.volume.as_str());
-        refuse_name(call, message, help);
+        reject_name(call, message, help);
     }
     first
 }
 
 /// Reports that a volume cannot have a name.
-pub(super) fn refuse_name(call: &Call<'_, '_>, message: String, help: String) {
+pub(super) fn reject_name(call: &Call<'_, '_>, message: String, help: String) {
     call.session.report(Report::new(call.location(call.step("volumes")), message).help(help));
 }
 

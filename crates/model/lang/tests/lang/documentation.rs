@@ -3,7 +3,7 @@
 use crate::common::{rendered, run};
 use icefield_lang::docs;
 
-const SURROUNDINGS: &str = "
+const PRELUDE: &str = "
 node(\"surroundings\", cpu = 1, memory = \"1GiB\", labels = {\"zone\": \"a\", \"disk\": \"ssd\", \"generation\": \"3\"},
     resources = {\"gpu\": 1, \"disk\": \"1TiB\"}, taints = [\"gpu\"])
 service(\"db\", run = exec([\"true\"]))
@@ -28,7 +28,7 @@ fn works(name: &str, text: &str) {
     let has_job = text.contains("job(\"migrate\", run");
     let job = if has_job { "" } else { "job(\"migrate\", run = exec([\"true\"]))\n" };
     let mesh = if name == "allow" && !text.contains("mesh()") { "mesh()\n" } else { "" };
-    let evaluation = run(&format!("{cluster}{base}{namespace}{job}{mesh}{text}{SURROUNDINGS}"), &[]);
+    let evaluation = run(&format!("{cluster}{base}{namespace}{job}{mesh}{text}{PRELUDE}"), &[]);
     assert!(evaluation.spec.is_some() && evaluation.diagnostics.is_empty(), "{}", rendered(&evaluation));
 }
 
@@ -115,7 +115,7 @@ fn every_default_means_the_same_as_nothing() {
                 _ => call,
             };
             let cluster = if function.name == "cluster" { "" } else { "cluster(\"c\")\n" };
-            let evaluation = run(&format!("{cluster}{used}{SURROUNDINGS}"), &[]);
+            let evaluation = run(&format!("{cluster}{used}{PRELUDE}"), &[]);
             (rendered(&evaluation), evaluation.spec)
         };
         assert_eq!(with(true), with(false), "{}", function.name);

@@ -5,7 +5,7 @@ use std::path::Path;
 use crate::common::{rendered, run};
 
 #[test]
-fn each_mistake_is_explained() {
+fn each_error_is_explained() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/errors");
     let mut files: Vec<_> = std::fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.retain(|path| path.extension().is_some_and(|extension| extension == "star"));

@@ -37,7 +37,7 @@ pub enum TimeSync {
         servers: Vec<String>,
         /// The longest time between two requests to a server. Without it, chrony chooses 64 to 1,024 seconds.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        every: Option<Millis>,
+        interval: Option<Millis>,
     },
     /// A grandmaster of the Precision Time Protocol.
     Ptp(Ptp),

@@ -51,7 +51,7 @@ impl Name {
     }
 
     /// Returns the name in the form used in environment variables: `raft-rpc` becomes `RAFT_RPC`.
-    pub(crate) fn in_capitals(&self) -> String {
+    pub(crate) fn to_env_name(&self) -> String {
         self.0.to_ascii_uppercase().replace('-', "_")
     }
 }

@@ -67,7 +67,7 @@ impl ServiceName {
     }
 
     /// Returns the name in the form used in environment variables: `BANK_ORDER_LOG` for `bank/order-log`.
-    pub(crate) fn in_capitals(&self) -> String {
+    pub(crate) fn to_env_name(&self) -> String {
         self.0.to_ascii_uppercase().replace(['-', '/'], "_")
     }
 }
@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn is_written_as_it_is_read() {
+    fn round_trips() {
         for (text, namespace, name, file) in
             [("web", None, "web", "web"), ("shop/order-log", Some("shop"), "order-log", "shop.order-log")]
         {

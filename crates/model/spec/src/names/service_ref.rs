@@ -26,8 +26,8 @@ impl ServiceRef {
     }
 
     /// Returns the form used in environment variables: `BANK_DB` for `bank/db`.
-    pub(crate) fn in_capitals(&self) -> String {
-        self.0.in_capitals()
+    pub(crate) fn to_env_name(&self) -> String {
+        self.0.to_env_name()
     }
 
     /// Returns the service of exactly this name, which is the meaning wherever no nearer service has the name.

@@ -12,12 +12,12 @@ pub type FixedPorts = BTreeMap<ServiceRef, BTreeMap<Name, u16>>;
 
 /// Returns the name of the variable that contains the host name of `service`: `ORDER_LOG_HOST` for `order-log`.
 pub(crate) fn host_variable(service: &ServiceRef) -> String {
-    format!("{}_HOST", service.in_capitals())
+    format!("{}_HOST", service.to_env_name())
 }
 
 /// Returns the name of the variable that contains a port of `service`: `DB_PORT_HTTP` for the port `http` of `db`.
 pub(crate) fn port_variable(service: &ServiceRef, port: &Name) -> String {
-    format!("{}_PORT_{}", service.in_capitals(), port.in_capitals())
+    format!("{}_PORT_{}", service.to_env_name(), port.to_env_name())
 }
 
 impl Unit {

@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_is_no_machine_or_more_than_one() {
+    fn rejects_invalid_and_non_unicast_addresses() {
         let attack = "127.0.2.66;\n}\nload_module /tmp/evil.so;\n#";
         let long = "a.".repeat(127) + "aa";
         for text in [

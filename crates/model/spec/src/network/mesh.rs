@@ -132,7 +132,7 @@ impl Allow {
     }
 
     /// Returns the call of `allow()` that gives `service` this rule.
-    pub fn declaration(&self, service: &ServiceName) -> String {
+    pub fn to_starlark(&self, service: &ServiceName) -> String {
         let port = self.port.iter().map(|port| format!(", port = {:?}", port.as_str()));
         let lists =
             [("methods", &self.methods), ("paths", &self.paths)].into_iter().filter(|(_, list)| !list.is_empty());
@@ -154,7 +154,7 @@ impl DeniedCall {
         let request = [methods, paths].into_iter().flatten().map(|word| format!(" {word}")).collect::<String>();
         let what = if request.is_empty() { " a connection".into() } else { request };
         let verdict = if report_only { "would refuse" } else { "refused" };
-        format!("{verdict}{what} from {caller}; this allows it: {}", self.rule.declaration(&self.service))
+        format!("{verdict}{what} from {caller}; this allows it: {}", self.rule.to_starlark(&self.service))
     }
 }
 
@@ -212,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_rule_shuts_out_all_that_no_rule_names() {
+    fn any_rule_makes_a_service_default_deny() {
         let name = |text: &str| text.parse::<ServiceName>().unwrap();
         let http = Name::new("http").unwrap();
         let admin = Name::new("admin").unwrap();
@@ -227,7 +227,7 @@ mod tests {
         assert_eq!(of(rules, "shop/web", &admin), Permission::Nothing);
         assert!(rule.admits("PUT", "/v1/a") && !rule.admits("PUT", "/v10"));
         assert_eq!(
-            rule.declaration(&name("shop/api")),
+            rule.to_starlark(&name("shop/api")),
             r#"allow("shop/web", to = "shop/api", port = "http", paths = ["/v1/*"])"#
         );
     }

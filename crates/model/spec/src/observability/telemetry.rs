@@ -10,7 +10,7 @@ use crate::{HttpEndpoint, Millis, Name};
 #[serde(deny_unknown_fields, default)]
 pub struct Telemetry {
     /// The shortest time between two measurements. A large fleet is measured less often.
-    pub every: Millis,
+    pub interval: Millis,
     /// The OpenTelemetry collector that gets metrics and traces.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub export: Option<HttpEndpoint>,
@@ -27,7 +27,7 @@ pub struct Telemetry {
 
 impl Default for Telemetry {
     fn default() -> Self {
-        Self { every: Millis::new(10_000), export: None, prometheus: None, alerts: Vec::new(), dead_mans_switch: None }
+        Self { interval: Millis::new(10_000), export: None, prometheus: None, alerts: Vec::new(), dead_mans_switch: None }
     }
 }
 

@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_the_rest_with_a_reason() {
+    fn rejects_invalid_input_with_a_reason() {
         use InvalidAttributePath::*;
         for (text, reason) in [
             ("", MissingName),

@@ -69,7 +69,7 @@ impl ImageFiles {
     /// The name of the file in each package.
     pub const BLOB: &str = "blob";
     /// The most layers of an image. Overlay file systems allow no more.
-    pub const MOST_LAYERS: usize = 127;
+    pub const MAX_LAYERS: usize = 127;
 
     /// Returns all packages.
     pub fn paths(&self) -> impl Iterator<Item = &StorePath> {

@@ -78,7 +78,7 @@ impl VmSettings {
     /// The default of [`Self::boot_timeout`]: two minutes, which is enough without KVM.
     pub const BOOT_TIMEOUT: Millis = Millis::new(120_000);
     /// The most vCPUs. Firecracker allows no more.
-    pub const MOST_VCPUS: u8 = 32;
+    pub const MAX_VCPUS: u8 = 32;
 
     fn is_default(&self) -> bool {
         *self == Self::default()

@@ -75,7 +75,7 @@ impl Run {
     }
 
     /// Returns what the agent of a node needs to have the driver with this name; `None` if every agent has it.
-    pub fn needs_of_driver(driver: &str) -> Option<&'static str> {
+    pub fn driver_requirements(driver: &str) -> Option<&'static str> {
         Some(match driver {
             "gateway" | "mesh" => "a newer version",
             "nix" => "Nix",

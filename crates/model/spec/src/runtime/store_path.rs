@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn is_short_for_people() {
+    fn has_a_short_display_form() {
         assert_eq!(
             StorePath::new(&format!("/nix/store/{HASH}-nixos-system")).unwrap().short(),
             "s5zyn9lm-nixos-system"

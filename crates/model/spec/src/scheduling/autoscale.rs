@@ -82,7 +82,7 @@ impl Autoscale {
 
 impl Service {
     /// Returns the most replicas that it can have without another change by a person.
-    pub fn most_replicas(&self) -> u32 {
+    pub fn max_replicas(&self) -> u32 {
         self.autoscale.as_ref().map_or(self.replicas, |auto| auto.max.max(self.replicas))
     }
 

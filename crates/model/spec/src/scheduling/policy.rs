@@ -31,7 +31,7 @@ pub struct Policy {
 #[serde(deny_unknown_fields)]
 pub struct RebalanceRule {
     /// The time between two plans. Each reserves room for the load that is expected within twice this time.
-    pub every: Millis,
+    pub interval: Millis,
     /// The points that the moves of a plan must save, unless they make room for its reservations.
     pub min_gain: u32,
     /// The solvers that look for the plan.
@@ -40,7 +40,7 @@ pub struct RebalanceRule {
 
 impl RebalanceRule {
     /// The shortest and the longest time between two plans.
-    pub const EVERY: std::ops::RangeInclusive<Millis> = Millis::new(10_000)..=Millis::new(12 * 3_600_000);
+    pub const INTERVAL: std::ops::RangeInclusive<Millis> = Millis::new(10_000)..=Millis::new(12 * 3_600_000);
 }
 
 /// The solvers that look for a better layout.

@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_in_force_stays_until_it_changes() {
+    fn an_applied_priority_is_valid_until_it_changes() {
         let old = shop(0, 10);
         let mut next = old.clone();
         next.services.insert(name("api").into(), Service::new(1, old.services["web"].unit.clone()));

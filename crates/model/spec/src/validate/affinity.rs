@@ -49,7 +49,7 @@ impl<'a> Check<'a> {
     /// Reports services that must be placed near each other in a circle. Of circles that share services, only one is
     /// reported. A service that is kept with itself is fine, because its first replica may go anywhere.
     pub(super) fn affinity_cycles(&mut self) {
-        for cycle in cycles(self.spec.services.keys(), |name| self.kept_with(name)) {
+        for cycle in cycles(self.spec.services.keys(), |name| self.affinity_targets(name)) {
             let (Some(first), Some(second)) = (cycle.first(), cycle.get(1)) else { continue };
             let shown = format_cycle(cycle.iter().map(|name| name.as_str()));
             let message = format!("keeping with {:?} goes in a circle: {shown}", second.as_str());
@@ -59,7 +59,7 @@ impl<'a> Check<'a> {
     }
 
     /// Returns the other services in `affinity` of the service `name`, in reverse order and without duplicates.
-    fn kept_with(&self, name: &ServiceName) -> Vec<&'a ServiceName> {
+    fn affinity_targets(&self, name: &ServiceName) -> Vec<&'a ServiceName> {
         let Some(service) = self.spec.services.get(name) else { return Vec::new() };
         let mut seen = BTreeSet::new();
         let mut others = Vec::new();

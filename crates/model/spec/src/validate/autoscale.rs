@@ -20,7 +20,7 @@ impl Check<'_> {
         if max < min || *max > Service::MAX_REPLICAS {
             self.report(&at, format!("max is {max}, and must be from min ({min}) to {}", Service::MAX_REPLICAS));
         }
-        if service.daemon || service.unit.is_singleton() || service.unit.is_tied() {
+        if service.daemon || service.unit.is_singleton() || service.unit.is_pinned() {
             self.report(
                 &at,
                 "the replicas of a daemon, a singleton or a service with data cannot come and go with the load",

@@ -138,7 +138,7 @@ impl Check<'_> {
         });
         if let Some(found) = refused.next() {
             self.report(format!("{path}.routes"), format!("no rule allows {name} to call {found}")).help =
-                Some(format!("add {}", Allow::everything(name.clone()).declaration(found)));
+                Some(format!("add {}", Allow::everything(name.clone()).to_starlark(found)));
         }
     }
 }

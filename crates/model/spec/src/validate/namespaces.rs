@@ -28,7 +28,7 @@ impl Check<'_> {
         if service.replicas == 0 && !service.daemon {
             return;
         }
-        for (all, needed) in too_little(quota, service) {
+        for (all, needed) in insufficient_quota(quota, service) {
             let message = format!("{:?} may have {all} in all, but one replica needs {needed}", namespace.as_str());
             self.report(&at, message).help =
                 Some("raise the namespace's limit, or lower what the service needs".into());
@@ -40,7 +40,7 @@ impl Check<'_> {
 }
 
 /// Returns the quota's limits that a single replica exceeds, each with the amount that the replica needs.
-fn too_little(quota: &Quota, service: &Service) -> Vec<(String, String)> {
+fn insufficient_quota(quota: &Quota, service: &Service) -> Vec<(String, String)> {
     let unit = &service.unit;
     let mut found = Vec::new();
     if let Some(all) = quota.cpu.filter(|all| unit.cpu > *all) {

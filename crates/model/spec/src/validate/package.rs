@@ -9,14 +9,14 @@ impl Check<'_> {
     pub(super) fn package(&mut self, at: &str, package: &Package) {
         match package {
             Package::Directory { path, exclude } => {
-                self.beside(at, path);
+                self.project_path(at, path);
                 if exclude.len() > PATTERNS || exclude.iter().any(|pattern| pattern.len() > PATTERN_LEN) {
                     let message =
                         format!("it leaves out more than {PATTERNS} patterns, or one of more than {PATTERN_LEN} bytes");
                     self.report(at, message);
                 }
             }
-            Package::File { path } => self.beside(at, path),
+            Package::File { path } => self.project_path(at, path),
             Package::Download { url, sha256 } => {
                 let is_web = url.starts_with("https://") || url.starts_with("http://");
                 if !is_web || url.chars().any(|c| c.is_whitespace() || c.is_control()) {
@@ -38,7 +38,7 @@ impl Check<'_> {
     }
 
     /// Reports a path that leads out of the directory of the declaration.
-    pub(super) fn beside(&mut self, at: &str, path: &str) {
+    pub(super) fn project_path(&mut self, at: &str, path: &str) {
         let leads_out = path.starts_with('/') || path.split('/').any(|part| part == "..");
         if path.is_empty() || path.contains('\0') || leads_out {
             let problem = self.report(at, format!("{path:?} is not beside the declaration"));

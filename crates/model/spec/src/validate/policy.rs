@@ -5,9 +5,9 @@ use crate::{Amount, Balance, Bytes, Policy};
 
 impl Check<'_> {
     pub(super) fn policy(&mut self, policy: &Policy) {
-        let every = crate::RebalanceRule::EVERY;
-        if policy.rebalance.is_some_and(|rule| !every.contains(&rule.interval)) {
-            let message = format!("the time between two plans must be from {} to {}", every.start(), every.end());
+        let interval = crate::RebalanceRule::INTERVAL;
+        if policy.rebalance.is_some_and(|rule| !interval.contains(&rule.interval)) {
+            let message = format!("the time between two plans must be from {} to {}", interval.start(), interval.end());
             self.report("policy.rebalance", message);
         }
         for resource in &policy.transient {

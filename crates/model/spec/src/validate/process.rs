@@ -4,7 +4,7 @@ use super::Check;
 use crate::{Limit, LimitedResource, ProcessSettings, Run, Unit};
 
 /// The lowest limit of open files with which programs can load their libraries.
-const LEAST_FILES: u64 = 32;
+const MIN_OPEN_FILES: u64 = 32;
 
 impl Check<'_> {
     /// Checks the surroundings of a unit's program.
@@ -35,9 +35,9 @@ impl Check<'_> {
             self.report(format!("{at}.nice"), format!("{} is more than {}", process.nice, ProcessSettings::MAX_NICE));
         }
         if let Some(Limit::AtMost(files)) = process.limits.get(&LimitedResource::Nofile)
-            && *files < LEAST_FILES
+            && *files < MIN_OPEN_FILES
         {
-            let message = format!("no program can start with {files} open files; at least {LEAST_FILES} are needed");
+            let message = format!("no program can start with {files} open files; at least {MIN_OPEN_FILES} are needed");
             self.report(format!("{at}.limits.nofile"), message);
         }
         if let Some(workdir) = &process.workdir {

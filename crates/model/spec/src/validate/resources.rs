@@ -10,13 +10,13 @@ const COMMON: [&str; 2] = ["cpu", "memory"];
 const PORTS: &str = "ports";
 
 /// The smallest amount of memory that makes sense. Below it, the unit was probably left out.
-const LEAST_MEMORY: Bytes = Bytes::new(1 << 20);
+const MIN_MEMORY: Bytes = Bytes::new(1 << 20);
 
 impl Check<'_> {
     /// Reports an amount of memory that is too small for anything. Numbers without a unit are bytes, but in other tools
     /// they are megabytes.
     pub(super) fn tiny_memory(&mut self, at: &str, memory: Bytes, reason: &str) {
-        if memory == Bytes::default() || memory >= LEAST_MEMORY {
+        if memory == Bytes::default() || memory >= MIN_MEMORY {
             return;
         }
         let help = match memory.get() {

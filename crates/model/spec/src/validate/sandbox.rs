@@ -19,7 +19,7 @@ const VM_MEMORY: Bytes = Bytes::new(64 << 20);
 /// The longest addition to a kernel's command line, in bytes. The whole line has at most 2,048.
 const LONGEST_CMDLINE: usize = 1_500;
 
-fn least_memory(unit: &Unit) -> Bytes {
+fn min_memory(unit: &Unit) -> Bytes {
     unit.auto_memory().map_or(unit.memory, |bounds| bounds.min)
 }
 
@@ -41,7 +41,7 @@ impl Check<'_> {
         self.container_mounts(&at, unit, container);
         match &container.vm {
             Some(vm) => self.container_in_vm(path, unit, container, vm),
-            None if least_memory(unit) < CONTAINER_MEMORY => {
+            None if min_memory(unit) < CONTAINER_MEMORY => {
                 self.report(format!("{path}.memory"), format!("no container starts in less than {CONTAINER_MEMORY}"));
             }
             None => {}
@@ -55,10 +55,10 @@ impl Check<'_> {
                     self.report(at, error.to_string());
                 }
             }
-            Image::Archive { archive } => self.beside(at, archive),
+            Image::Archive { archive } => self.project_path(at, archive),
             Image::Dockerfile(dockerfile) => {
-                self.beside(at, &dockerfile.context);
-                dockerfile.file.iter().for_each(|file| self.beside(at, file));
+                self.project_path(at, &dockerfile.context);
+                dockerfile.file.iter().for_each(|file| self.project_path(at, file));
                 if let Some(name) = dockerfile.args.keys().find(|name| !is_variable(name)) {
                     self.report(at, format!("{name:?} is not the name of an argument of a build"));
                 }
@@ -74,7 +74,7 @@ impl Check<'_> {
 
     fn stored_image(&mut self, at: &str, stored: &StoredImage) {
         let is_whole = |files: &ImageFiles| {
-            files.layers.len() <= ImageFiles::MOST_LAYERS && files.paths().all(crate::StorePath::is_package)
+            files.layers.len() <= ImageFiles::MAX_LAYERS && files.paths().all(crate::StorePath::is_package)
         };
         if !ImageReference::is_digest(&stored.digest)
             || stored.systems.len() > 16
@@ -107,7 +107,7 @@ impl Check<'_> {
         }
         let mut taken = BTreeSet::new();
         for target in mounts.keys().chain(tmpfs).chain(devices) {
-            self.whole_path(at, target);
+            self.absolute_path(at, target);
             if !taken.insert(target) || unit.files.contains_key(target) {
                 self.report(at, format!("{target} is given twice"));
             }
@@ -123,7 +123,7 @@ impl Check<'_> {
                 ContainerMount::Volume { .. } => {}
                 ContainerMount::Package { package } => self.package(at, package),
                 ContainerMount::Node { path, .. } => {
-                    self.whole_path(at, path);
+                    self.absolute_path(at, path);
                     reaches_node = true;
                 }
             }
@@ -137,7 +137,7 @@ impl Check<'_> {
     }
 
     /// Reports a path that is not absolute and plain. Podman separates the parts of its options with `:` and `,`.
-    fn whole_path(&mut self, at: &str, path: &str) {
+    fn absolute_path(&mut self, at: &str, path: &str) {
         let is_plain = |part: &str| {
             !matches!(part, "" | "." | "..") && !part.contains(|c: char| c.is_control() || ":,\"".contains(c))
         };
@@ -217,11 +217,11 @@ impl Check<'_> {
             self.report(format!("{path}.user"), message).help =
                 Some("leave it out, and say it in the machine's modules or in container()".into());
         }
-        if least_memory(unit) < VM_MEMORY {
+        if min_memory(unit) < VM_MEMORY {
             self.report(format!("{path}.memory"), format!("Linux does not boot in less than {VM_MEMORY}"));
         }
-        if vm.vcpus.is_some_and(|vcpus| !(1..=VmSettings::MOST_VCPUS).contains(&vcpus)) {
-            self.report(&at, format!("a virtual machine has from 1 to {} vcpus", VmSettings::MOST_VCPUS));
+        if vm.vcpus.is_some_and(|vcpus| !(1..=VmSettings::MAX_VCPUS).contains(&vcpus)) {
+            self.report(&at, format!("a virtual machine has from 1 to {} vcpus", VmSettings::MAX_VCPUS));
         }
         if unit.volumes.len() + packages > MOST_DISKS {
             self.report(&at, format!("a virtual machine has at most {MOST_DISKS} volumes and mounted directories"));

@@ -106,12 +106,12 @@ impl Check<'_> {
     pub(super) fn telemetry(&mut self) {
         self.count_objectives();
         self.reserved_secret();
-        let Some(Telemetry { every, export, prometheus, alerts, dead_mans_switch }) = self.spec.telemetry.as_deref()
+        let Some(Telemetry { interval, export, prometheus, alerts, dead_mans_switch }) = self.spec.telemetry.as_deref()
         else {
             return;
         };
-        if !(Millis::new(1_000)..=Millis::new(300_000)).contains(every) {
-            self.report("telemetry.interval", format!("{every} is not within 1s to 5m"));
+        if !(Millis::new(1_000)..=Millis::new(300_000)).contains(interval) {
+            self.report("telemetry.interval", format!("{interval} is not within 1s to 5m"));
         }
         export.iter().for_each(|endpoint| self.endpoint("telemetry.export", endpoint));
         prometheus.iter().for_each(|endpoint| self.endpoint("telemetry.prometheus", endpoint));

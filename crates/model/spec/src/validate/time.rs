@@ -18,12 +18,12 @@ fn is_device(path: &str, beginnings: &[&str]) -> bool {
 impl Check<'_> {
     pub(super) fn time(&mut self, at: &str, time: &TimeSync) {
         match time {
-            TimeSync::Ntp { servers, every } => {
+            TimeSync::Ntp { servers, interval } => {
                 if servers.is_empty() {
                     self.report(at, "ntp needs at least one server");
                 }
                 self.time_servers(at, servers);
-                if every.is_some_and(|every| !(Millis::new(1_000)..=Millis::new(1_024_000)).contains(&every)) {
+                if interval.is_some_and(|interval| !(Millis::new(1_000)..=Millis::new(1_024_000)).contains(&interval)) {
                     self.report(at, "interval must be from 1s to 1024s");
                 }
             }

@@ -47,7 +47,7 @@ impl Check<'_> {
         let mut needed = Totals::default();
         for (name, service) in &self.spec.services {
             let path = format!("services.{name}");
-            let count = if service.daemon { self.spec.node_count() } else { service.most_replicas().into() };
+            let count = if service.daemon { self.spec.node_count() } else { service.max_replicas().into() };
             let unit = &service.unit;
             for (resource, end, amount) in parts(unit.cpu, unit.memory, &unit.resources) {
                 if needed.overflows(resource, amount, count) {

@@ -5,7 +5,7 @@ use super::totals::volumes;
 use crate::{Amount, Bytes, Name, NamedVolume, Service, Unit, Volume, VolumeSource};
 
 /// The smallest size of a volume. Below it, the unit was probably left out.
-const LEAST_SIZE: Bytes = Bytes::new(4096);
+const MIN_SIZE: Bytes = Bytes::new(4096);
 
 impl Check<'_> {
     /// Checks the sources and sizes of volumes. Directories of nodes count towards the nodes' `disk`, if they declare that resource.
@@ -19,7 +19,7 @@ impl Check<'_> {
             }
             if size == Bytes::default() {
                 self.report(at, "a volume of size 0 holds nothing");
-            } else if size < LEAST_SIZE {
+            } else if size < MIN_SIZE {
                 let number = size.get();
                 let message = format!("a volume of {number} bytes holds next to nothing");
                 self.report(at, message).help = Some(format!("did you mean \"{number}GiB\"?"));

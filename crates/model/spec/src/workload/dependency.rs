@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn is_written_as_it_is_read() {
+    fn round_trips() {
         for text in ["db", "job:migrate", "bank/db", "job:bank/migrate"] {
             let dependency: Dependency = text.parse().unwrap();
             assert_eq!(dependency.to_string(), text);

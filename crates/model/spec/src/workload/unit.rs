@@ -147,7 +147,7 @@ impl Unit {
     }
 
     /// True if a directory on a node ties each replica to that node.
-    pub fn is_tied(&self) -> bool {
+    pub fn is_pinned(&self) -> bool {
         self.local_volumes().next().is_some()
     }
 

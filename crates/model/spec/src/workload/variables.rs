@@ -62,7 +62,7 @@ const MAX_TOTAL_LEN: usize = 6 << 20;
 
 /// Returns the name of the variable for a port: `PORT_HTTP` for `http`, `PORT_RAFT_RPC` for `raft-rpc`.
 fn port_variable(port: &Name) -> String {
-    format!("PORT_{}", port.in_capitals())
+    format!("PORT_{}", port.to_env_name())
 }
 
 /// The name of the variable with the directory of a unit's package.
@@ -70,7 +70,7 @@ const PACKAGE: &str = "PACKAGE";
 
 /// Returns the name of the variable for a volume: `VOLUME_DATA` for `data`.
 fn volume_variable(volume: &Name) -> String {
-    format!("VOLUME_{}", volume.in_capitals())
+    format!("VOLUME_{}", volume.to_env_name())
 }
 
 /// Returns the name of the variable for a file: `FILE_CONF_APP_TOML` for `conf/app.toml`.
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_it_does_not_know() {
+    fn rejects_unknown_variables() {
         assert_eq!(expanded("$NOPE"), Err(InvalidReference::Unknown("NOPE".into())));
         assert_eq!(expanded("5$"), Err(InvalidReference::Lone));
         assert_eq!(expanded("$1"), Err(InvalidReference::Lone));

@@ -88,7 +88,7 @@ fn amounts_that_cannot_be_counted() {
 }
 
 #[test]
-fn nothing_of_a_resource_is_nothing_in_every_kind() {
+fn zero_is_valid_for_every_kind_of_resource() {
     let mut none = spec(json!({"web": service(json!({}))}), json!({}));
     none["services"]["web"]["unit"]["resources"] = json!({"gpu": "0B", "disk": 0});
     none["nodes"]["n"]["machine"]["reserve"] = json!({"resources": {"gpu": "0B", "disk": 0}});
@@ -96,7 +96,7 @@ fn nothing_of_a_resource_is_nothing_in_every_kind() {
 }
 
 #[test]
-fn a_daemon_of_many() {
+fn a_daemon_with_a_replica_count() {
     let web = json!({"daemon": true, "rules": {"spread": [{"label": "zone", "min_domains": 9}]}});
     insta::assert_snapshot!(problems(&spec(json!({"log": service(web)}), json!({}))), @"
     services.log.replicas: a daemon runs once on every node that fits, so it has no number of replicas (leave out one of the two)
@@ -131,7 +131,7 @@ fn a_spec_of_the_first_form_still_means_the_same() {
 }
 
 #[test]
-fn circles_of_company_are_told_once_however_long_they_are() {
+fn affinity_cycles_of_any_length_are_reported_once() {
     let keeping = |with: &[String]| {
         let with: Vec<Value> = with.iter().map(|name| json!({"service": name})).collect();
         service(json!({"rules": {"affinity": with}}))
@@ -162,7 +162,7 @@ fn circles_of_company_are_told_once_however_long_they_are() {
 }
 
 #[test]
-fn variables_that_tell_of_services() {
+fn discovery_variables() {
     let of = |argument: &str, uses: Value, more: Value| {
         let unit = |command: Value, more: Value| {
             let mut unit = json!({"run": {"kind": "exec", "command": command}, "cpu": "100m", "memory": "64MiB"});
@@ -215,7 +215,7 @@ fn option_paths_can_have_quoted_names() {
 }
 
 #[test]
-fn one_variable_tells_of_one_thing() {
+fn variable_collisions_are_rejected() {
     let of = |env: Value| {
         let unit = |own: Value| {
             let mut unit = json!({"run": {"kind": "exec", "command": ["true"]}, "cpu": "1", "memory": "1MiB"});
@@ -231,7 +231,7 @@ fn one_variable_tells_of_one_thing() {
 }
 
 #[test]
-fn what_only_one_may_have_is_of_one_service_or_job() {
+fn an_exclusive_volume_has_one_owner() {
     let volumes = json!({"data": {"source": {"kind": "nfs", "server": "s", "path": "/export"}}});
     let unit = json!({"run": {"kind": "exec", "command": ["true"]}, "cpu": "1", "memory": "1MiB", "volumes": volumes});
     let job = json!({"jobs": {"migrate": {"unit": unit}}});

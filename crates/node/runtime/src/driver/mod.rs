@@ -63,7 +63,7 @@ pub trait Driver: Sync {
     /// Returns the name: see [`Run::driver`].
     fn name(&self) -> &'static str;
 
-    /// True if the machine has what the driver needs: see [`Run::needs_of_driver`].
+    /// True if the machine has what the driver needs: see [`Run::driver_requirements`].
     fn is_available(&self, _host: &DriverHost) -> bool {
         true
     }
@@ -200,7 +200,7 @@ impl Drivers {
     pub fn of(&self, unit: &Unit) -> Result<&'static dyn Driver, StartError> {
         let name = unit.run.driver();
         self.available.iter().copied().find(|driver| driver.name() == name).ok_or_else(|| {
-            let needs = Run::needs_of_driver(name).unwrap_or("a newer version");
+            let needs = Run::driver_requirements(name).unwrap_or("a newer version");
             StartError::permanent(format!("this agent has no {name} driver; for that it needs {needs}"))
         })
     }

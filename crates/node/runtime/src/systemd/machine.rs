@@ -76,7 +76,7 @@ impl Systemd {
     /// Some `nix(…)` services need a supervisor instead. It ends a singleton when the node's lease expires, even if the agent has
     /// ended by then. It records the result of a job, and it holds the lock of volumes on this node.
     pub fn runs(&self, unit: &Unit) -> bool {
-        matches!(unit.run, Run::Nix { .. }) && !unit.once && !unit.is_singleton() && !unit.is_tied()
+        matches!(unit.run, Run::Nix { .. }) && !unit.once && !unit.is_singleton() && !unit.is_pinned()
     }
 
     /// Returns the units that make up a replica.

@@ -57,7 +57,7 @@ impl Report<'_> {
         let reason = match service.filter(|service| service.is_wanted()) {
             None => "the service was removed".into(),
             Some(service) => {
-                let unavailable = if service.is_tied() { self.unavailable(before) } else { None };
+                let unavailable = if service.is_pinned() { self.unavailable(before) } else { None };
                 let replicas = service.replicas.len();
                 match unavailable {
                     Some(reason) => reason,

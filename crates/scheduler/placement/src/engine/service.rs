@@ -62,7 +62,7 @@ impl Service {
     }
 
     /// True if any of its replicas is tied to a node.
-    pub(crate) fn is_tied(&self) -> bool {
+    pub(crate) fn is_pinned(&self) -> bool {
         self.demands.iter().any(|demand| !demand.ties.is_empty())
     }
 

@@ -33,7 +33,7 @@ impl Hard for Driver {
 
     fn remedy(&self, excluded: &ExcludedNode<'_>) -> Remedy {
         let node = excluded.node_name();
-        let text = match Run::needs_of_driver(&self.kind) {
+        let text = match Run::driver_requirements(&self.kind) {
             Some(needs) => format!("give {node} {needs}, and restart its agent"),
             None => format!("upgrade the agent of {node}"),
         };

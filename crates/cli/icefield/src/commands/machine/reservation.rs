@@ -67,7 +67,7 @@ pub(super) fn lacks_room(spec: &Spec, status: &Status, pool: &Name) -> bool {
     let waiting: BTreeSet<_> = waiting.map(|service| &service.name).collect();
     let mut alone = spec.clone();
     as_it_is(&mut alone, status);
-    alone.services.retain(|name, service| waiting.contains(name) && !service.daemon && !service.unit.is_tied());
+    alone.services.retain(|name, service| waiting.contains(name) && !service.daemon && !service.unit.is_pinned());
     alone.services.values_mut().for_each(|service| service.replicas = 1);
     (alone.nodes, alone.jobs) = Default::default();
     alone.pools.retain(|name, _| name == pool);

@@ -57,7 +57,7 @@ impl State {
         }
         let mut services: BTreeSet<ServiceName> = self.volumes.0.keys().map(|owner| owner.service.clone()).collect();
         services
-            .extend(spec.services.iter().filter(|(_, service)| service.unit.is_tied()).map(|(name, _)| name.clone()));
+            .extend(spec.services.iter().filter(|(_, service)| service.unit.is_pinned()).map(|(name, _)| name.clone()));
         self.attach_volumes(version, &services, events);
 
         let owners: Vec<VolumeOwner> = self.volumes.0.keys().cloned().collect();
@@ -174,7 +174,7 @@ impl State {
     fn create_volumes(&mut self, version: StateVersion, service: &ServiceName, events: &mut EventBatch) {
         let of_service = self.services.get(service).into_iter().flat_map(|record| record.units.values());
         let of_job = self.jobs.get(service).into_iter().flat_map(|record| record.units.values());
-        if !of_service.chain(of_job).any(|planned| planned.unit.is_tied()) {
+        if !of_service.chain(of_job).any(|planned| planned.unit.is_pinned()) {
             return;
         }
         let mut missing = Vec::new();

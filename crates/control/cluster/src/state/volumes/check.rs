@@ -127,7 +127,7 @@ impl State {
         let services = spec.services.iter().map(|(name, service)| (name, &service.unit));
         let jobs = spec.jobs.iter().map(|(name, job)| (name, &job.unit));
         for (name, unit) in services.chain(jobs) {
-            if !unit.is_tied() || before.services.contains_key(name) || before.jobs.contains_key(name) {
+            if !unit.is_pinned() || before.services.contains_key(name) || before.jobs.contains_key(name) {
                 continue;
             }
             // A node can report unrecorded volumes in any namespace.

@@ -234,7 +234,7 @@ impl State {
         plan.recovering = self.recovery.is_some();
         self.plan_moves(plan);
         for (id, replica) in &mut plan.replicas {
-            let Some(planned) = plan.units.get(&replica.revision).filter(|planned| planned.unit.is_tied()) else {
+            let Some(planned) = plan.units.get(&replica.revision).filter(|planned| planned.unit.is_pinned()) else {
                 continue;
             };
             let owner = self.volume_owner(id);

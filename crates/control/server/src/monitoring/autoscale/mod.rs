@@ -21,7 +21,7 @@ use icefield_spec::{Name, ServiceName, Spec};
 
 pub(super) use self::autoscaler::Autoscaler;
 use self::load::PastLoads;
-pub(super) use self::view::most_replicas;
+pub(super) use self::view::max_replicas;
 pub(crate) use self::view::{forecast, replay};
 use super::{Monitoring, now};
 use crate::http::App;

@@ -102,7 +102,7 @@ fn expected_trace(profile: &Profile, need: Option<f32>, (now, step): (u32, u32),
 }
 
 /// Returns the most replicas that a service with `replicas` is expected to have within `ahead` seconds.
-pub(in crate::monitoring) fn most_replicas(
+pub(in crate::monitoring) fn max_replicas(
     autoscaler: &Autoscaler,
     replicas: u32,
     time: (u32, u32),

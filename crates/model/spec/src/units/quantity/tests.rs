@@ -2,7 +2,7 @@ use super::*;
 use proptest::prelude::*;
 
 #[test]
-fn reads_what_people_write() {
+fn parses_common_notations() {
     assert_eq!("500m".parse(), Ok(Cpu(500)));
     assert_eq!("0.5".parse(), Ok(Cpu(500)));
     assert_eq!(Cpu::from_cores(0.1), Ok(Cpu(100)));
@@ -14,7 +14,7 @@ fn reads_what_people_write() {
 }
 
 #[test]
-fn refuses_the_rest_with_a_reason() {
+fn rejects_invalid_input_with_a_reason() {
     let reason = |r: Result<Bytes, InvalidQuantity>| r.unwrap_err().to_string();
     assert_eq!(reason("-1MiB".parse()), "\"-1MiB\" is not an amount of memory: it is negative");
     assert!(reason("12 parsecs".parse()).contains("unknown unit \"parsecs\""));

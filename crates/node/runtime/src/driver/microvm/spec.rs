@@ -99,7 +99,7 @@ impl Hardware {
                     &format!(" loglevel=1 root={tools} ro fastboot init={} -- {} init", words[0], words[1..].join(" "));
             }
         }
-        let by_cpu = unit.cpu.millis().div_ceil(1_000).clamp(1, VmSettings::MOST_VCPUS.into());
+        let by_cpu = unit.cpu.millis().div_ceil(1_000).clamp(1, VmSettings::MAX_VCPUS.into());
         Self {
             vmm: vm.vmm,
             path: host.tool_path.clone(),
