@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use icefield::CommandError;
-use icefield::connect::authorities_file;
+use icefield::connect::ca_bundle_path;
 use icefield::environment::variable;
 use icefield::paint::one_line;
 use icefield::platform::OnArgs;
@@ -29,7 +29,7 @@ impl Nomad {
     pub(super) fn connect(on: &OnArgs) -> Result<Self, CommandError> {
         let text = |name| variable(name).map(|value| value.to_string_lossy().into_owned());
         let url = text("NOMAD_ADDR").unwrap_or_else(|| "http://127.0.0.1:4646".into()).trim_end_matches('/').to_owned();
-        let path = variable("NOMAD_CACERT").map_or_else(authorities_file, Into::into);
+        let path = variable("NOMAD_CACERT").map_or_else(ca_bundle_path, Into::into);
         let failed = |error: &dyn std::error::Error| {
             CommandError::caused_by(format!("{} has no authorities to trust", path.display()), error)
         };

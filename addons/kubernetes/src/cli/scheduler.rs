@@ -1,7 +1,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use clap::{Args, Subcommand};
-use icefield::platform::ChronyArgument;
+use icefield::platform::ChronyArgs;
 use icefield::render::count;
 use icefield::{CommandError, connect, daemon, output};
 use icefield_clock::ClockMeter;
@@ -53,7 +53,7 @@ enum SchedulerCommand {
         #[arg(long, value_name = "NAME")]
         node: String,
         #[command(flatten)]
-        chrony: ChronyArgument,
+        chrony: ChronyArgs,
     },
 }
 

@@ -15,7 +15,7 @@ mod workload;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use icefield::platform::LARGEST_INPUT;
+use icefield::platform::MAX_INPUT_SIZE;
 use icefield_compose::starlark::{SourceList, comment, enclose, one_line, quote, unique_name, valid_name};
 use icefield_compose::yaml::Yaml;
 use icefield_spec::{Bytes, Revision};
@@ -157,7 +157,7 @@ impl SharedParts {
 }
 
 fn manifests(texts: &[String]) -> Result<Vec<Manifest>, ManifestError> {
-    if texts.iter().map(String::len).sum::<usize>() > LARGEST_INPUT {
+    if texts.iter().map(String::len).sum::<usize>() > MAX_INPUT_SIZE {
         return Err(ManifestError::TooLarge);
     }
     let mut all = Vec::new();
@@ -211,7 +211,7 @@ pub fn convert(texts: &[String], origin: &str, cluster: Option<&str>) -> Result<
         let call = reader.call();
         if append(&workload.name, reader.notes, call)
             + shared.constants.values().map(|(_, text)| text.len()).sum::<usize>()
-            > LARGEST_INPUT
+            > MAX_INPUT_SIZE
         {
             return Err(ManifestError::TooLarge);
         }

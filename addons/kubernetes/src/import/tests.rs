@@ -57,7 +57,7 @@ fn references_that_double_a_value_end() {
     let pod = format!(
         "{{kind: Pod, metadata: {{name: a}}, spec: {{containers: [{{image: a, env: [{{name: V0, value: x}}, {variables}]}}]}}}}"
     );
-    assert!(convert(&[pod], "a", None).map_or(true, |conversion| conversion.starlark.len() < LARGEST_INPUT));
+    assert!(convert(&[pod], "a", None).map_or(true, |conversion| conversion.starlark.len() < MAX_INPUT_SIZE));
 }
 
 proptest! {

@@ -14,7 +14,7 @@ use crate::{Gang, Replica, RunKey, Stage, Task};
 /// Takes part in a run, with the variables and the working directory that an agent gives a replica.
 pub(super) fn run() -> Result<u8, CommandError> {
     daemon::log_to_stderr();
-    open_files::allow_many_files();
+    open_files::raise_file_limit();
     let directory = std::env::current_dir()?;
     // The results wait in the directory until the run is removed. An agent would restart a replica that ends.
     while matches!(Stage::of(&directory), Stage::Done | Stage::Failed) {

@@ -42,8 +42,8 @@ fn machines(nodes: &[NodeStatus], spec: Option<&Spec>, (label, value): (&str, &s
         .filter(|node| node.state == NodeState::Ready && node.labels.get(label).is_some_and(|is| is == value));
     let line = |node: &NodeStatus| {
         let machine = spec?.fleet_node(node.name.as_str())?.machine;
-        let at_once = (node.cpu.millis() / 1000).max(1);
-        Some(format!("ssh-ng://{}{store} {} - {at_once}", node.address.as_deref()?, machine.system))
+        let parallel = (node.cpu.millis() / 1000).max(1);
+        Some(format!("ssh-ng://{}{store} {} - {parallel}", node.address.as_deref()?, machine.system))
     };
     able.filter_map(line).collect()
 }
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_nodes_with_the_label_that_are_ready_build() {
+    fn ready_nodes_with_the_label_are_builders() {
         let node = |name: &str, state: &str, role: &str| {
             json!({
                 "name": name, "state": state, "labels": {"role": role}, "address": format!("10.0.0.{}", name.len()),

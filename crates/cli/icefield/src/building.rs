@@ -23,9 +23,9 @@ use crate::packages;
 /// The options for building programs and getting images.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Building")]
-pub(crate) struct BuildArguments {
+pub(crate) struct BuildOptions {
     #[command(flatten)]
-    pub(crate) nix: NixArguments,
+    pub(crate) nix: NixArgs,
     /// The nixpkgs to use if the file names none: a path or a flake reference [default: the input `nixpkgs` of the flake beside the
     /// file, or else nixos-26.05]
     #[arg(long, env = "ICEFIELD_NIXPKGS", value_name = "REFERENCE")]
@@ -75,7 +75,7 @@ pub(crate) struct BuildArguments {
 
 /// The options for the Nix program and its store.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct NixArguments {
+pub(crate) struct NixArgs {
     /// The Nix program, if not the one in PATH
     #[arg(long, env = "ICEFIELD_NIX", value_name = "PROGRAM", default_value = "nix")]
     nix: OsString,
@@ -142,9 +142,9 @@ pub(crate) trait BuildListener: Sync {
 }
 
 /// The maximum number of parallel builds: more would only wait for the same disk.
-const MOST_AT_A_TIME: usize = 8;
+const MAX_PARALLEL: usize = 8;
 
-impl NixArguments {
+impl NixArgs {
     /// Returns the configuration for `icefield_nix`.
     pub(crate) fn config(&self) -> NixConfig {
         NixConfig { program: self.nix.clone(), store: self.nix_store.clone() }
@@ -160,7 +160,7 @@ impl NixArguments {
     }
 }
 
-impl BuildArguments {
+impl BuildOptions {
     /// Returns these options with the selected nodes of the cluster as further builders.
     pub(crate) fn on(&self, builders: &BuildersArgs, cluster: &ClusterArgs) -> Result<Self, CommandError> {
         let mut all = Self { cluster: Some(cluster.clone()), ..self.clone() };
@@ -204,7 +204,7 @@ impl BuildArguments {
             Ok(path) if text.is_absolute() || text.starts_with(".") => readable.push_mut(path).clone(),
             _ => text.to_owned(),
         };
-        let nix = NixArguments { nix: local(self.nix.nix.as_ref()).into(), nix_store: Some(store) };
+        let nix = NixArgs { nix: local(self.nix.nix.as_ref()).into(), nix_store: Some(store) };
         let nixpkgs = self.nixpkgs.as_ref().map(|nixpkgs| local(nixpkgs.as_ref()).display().to_string());
         let program = self.program.as_deref().map(local);
         (
@@ -267,7 +267,7 @@ impl BuildArguments {
             reserved: self.reserved.clone(),
         };
         if !self.impure {
-            refuse_private_directory(scope.directory)?;
+            reject_private_directory(scope.directory)?;
         }
         Ok(wanted)
     }
@@ -306,7 +306,7 @@ impl BuildArguments {
         let builder = Builder {
             nix: &nix,
             cache: &cache,
-            jobs: std::thread::available_parallelism().map_or(1, usize::from).min(MOST_AT_A_TIME),
+            jobs: std::thread::available_parallelism().map_or(1, usize::from).min(MAX_PARALLEL),
             timeout: self.build_timeout.duration(),
             builders: self.builder.clone(),
             evaluate_only: self.evaluate_only,
@@ -362,7 +362,7 @@ pub(crate) fn hint_for(failure: &NixError) -> Option<&'static str> {
 }
 
 /// Refuses a source directory that contains the user's home directory or login file, because Nix expressions can read all of it.
-fn refuse_private_directory(directory: &Path) -> Result<(), CommandError> {
+fn reject_private_directory(directory: &Path) -> Result<(), CommandError> {
     let home = variable("HOME").map(PathBuf::from);
     let login = LoginFile::path().ok();
     let directory = std::fs::canonicalize(directory)?;
@@ -379,7 +379,7 @@ fn refuse_private_directory(directory: &Path) -> Result<(), CommandError> {
 }
 
 /// Builds the services of a spec that is about to be shown or applied.
-pub(crate) fn build_services(spec: &mut Spec, directory: &Path, build: &BuildArguments) -> Result<(), CommandError> {
+pub(crate) fn build_services(spec: &mut Spec, directory: &Path, build: &BuildOptions) -> Result<(), CommandError> {
     let view = BuildView::new(build.logs);
     let scope = Scope { directory, bases: false };
     build.build(spec, &scope, &view)?;
@@ -387,7 +387,7 @@ pub(crate) fn build_services(spec: &mut Spec, directory: &Path, build: &BuildArg
 }
 
 /// Builds only what Nix builds of them.
-pub(crate) fn build_closures(spec: &mut Spec, directory: &Path, build: &BuildArguments) -> Result<(), CommandError> {
+pub(crate) fn build_closures(spec: &mut Spec, directory: &Path, build: &BuildOptions) -> Result<(), CommandError> {
     if is_needed(spec, false) {
         let scope = Scope { directory, bases: false };
         let builds = build.with_nix(&scope, &BuildView::new(build.logs), |scope, nix| targets(spec, scope, nix))?;

@@ -7,7 +7,7 @@ use icefield_emit::CHRONY_SOCKET;
 
 /// The way to the chrony of this machine.
 #[derive(Debug, Args)]
-pub struct ChronyArgument {
+pub struct ChronyArgs {
     /// The address at which chrony tells the error of this machine's clock
     #[arg(long, env = "ICEFIELD_CHRONY", value_name = "ADDRESS:PORT", default_value = CHRONY_ADDRESS, help_heading = "Clock")]
     pub chrony: SocketAddr,
@@ -15,9 +15,9 @@ pub struct ChronyArgument {
 
 /// The options of an agent for its machine's clock.
 #[derive(Debug, Args)]
-pub(crate) struct ClockArguments {
+pub(crate) struct ClockArgs {
     #[command(flatten)]
-    chrony: ChronyArgument,
+    chrony: ChronyArgs,
     /// The socket at which chrony takes the time that the agent reads from a receiver
     #[arg(long, env = "ICEFIELD_CHRONY_SOCKET", value_name = "PATH", default_value = CHRONY_SOCKET, help_heading = "Clock")]
     chrony_socket: PathBuf,
@@ -26,7 +26,7 @@ pub(crate) struct ClockArguments {
     clockbound: PathBuf,
 }
 
-impl ClockArguments {
+impl ClockArgs {
     pub(crate) fn config(self) -> ClockConfig {
         ClockConfig { chrony: self.chrony.chrony, socket: self.chrony_socket, segment: self.clockbound }
     }

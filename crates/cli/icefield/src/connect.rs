@@ -48,7 +48,7 @@ pub fn require(cluster: &ClusterArgs) -> Result<Client, CommandError> {
 }
 
 /// Returns true for a cluster without certificates, which runs on this machine only.
-pub(crate) fn is_development(client: &Client) -> bool {
+pub(crate) fn is_dev_cluster(client: &Client) -> bool {
     client.servers().iter().all(|url| url.starts_with("http://"))
 }
 
@@ -66,12 +66,12 @@ pub fn now() -> Timestamp {
 }
 
 /// Warns on standard error that the user's token ends soon.
-pub(crate) fn warn_token_end(ends: Timestamp) {
+pub(crate) fn warn_token_expiry(ends: Timestamp) {
     output::print_to_stderr(&render::token_end(ends, now()));
 }
 
 /// Returns a client for a command that only reads, and that may accept a stale response.
-pub(crate) fn require_to_read(cluster: &ClusterArgs, stale: StaleArgs) -> Result<Client, CommandError> {
+pub(crate) fn require_for_read(cluster: &ClusterArgs, stale: StaleArgs) -> Result<Client, CommandError> {
     Ok(require(cluster)?.stale(stale.stale))
 }
 
@@ -98,7 +98,7 @@ fn client_for(urls: &[String]) -> Result<Client, CommandError> {
 
 /// Returns a client that trusts only the CA that the token names.
 pub(crate) fn pinned(urls: Vec<String>, token: &UserToken) -> Client {
-    anonymous(urls, token.authority()).with_token(&token.reveal()).on_token_expiry(warn_token_end)
+    anonymous(urls, token.authority()).with_token(&token.reveal()).on_token_expiry(warn_token_expiry)
 }
 
 /// Returns a client without a token that trusts only the CA with this fingerprint.
@@ -173,14 +173,14 @@ pub fn runtime() -> Result<tokio::runtime::Runtime, CommandError> {
 }
 
 /// Returns the file with the CAs that this machine trusts for public servers. Nix looks for it in the same places.
-pub fn authorities_file() -> PathBuf {
+pub fn ca_bundle_path() -> PathBuf {
     let found = variable("NIX_SSL_CERT_FILE").or_else(|| variable("SSL_CERT_FILE"));
     found.map_or_else(|| "/etc/ssl/certs/ca-certificates.crt".into(), PathBuf::from)
 }
 
 /// Returns an HTTP client for public servers. Their certificates must come from a CA that this machine trusts.
 pub(crate) fn public_http(options: HttpOptions) -> Result<Http, CommandError> {
-    let path = authorities_file();
+    let path = ca_bundle_path();
     let failed = |error: &dyn std::error::Error| {
         CommandError::caused_by(format!("{} has no authorities to trust", path.display()), error)
     };

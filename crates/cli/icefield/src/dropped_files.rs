@@ -11,7 +11,7 @@ use crate::command_error::CommandError;
 use crate::wanted::team_context;
 
 /// The most files of one request.
-const FILES: usize = 100;
+const MAX_FILES: usize = 100;
 
 /// Evaluates files in a directory of their own and in a process with limits, as the command line does.
 pub(crate) fn evaluate(request: EvaluateRequest, in_force: Option<Spec>) -> EvaluateResponse {
@@ -24,9 +24,9 @@ fn try_evaluate(
     in_force: Option<Spec>,
 ) -> Result<EvaluateResponse, CommandError> {
     let is_plain = |name: &String| !name.is_empty() && !name.starts_with('.') && !name.contains(['/', '\0']);
-    if files.len() > FILES || !files.keys().all(is_plain) || !files.contains_key(&root) {
+    if files.len() > MAX_FILES || !files.keys().all(is_plain) || !files.contains_key(&root) {
         return Err(CommandError::new(format!(
-            "give one file, or icefield.star and at most {FILES} files of the same directory"
+            "give one file, or icefield.star and at most {MAX_FILES} files of the same directory"
         )));
     }
     let no_fleet = || CommandError::new("no machines are declared yet");

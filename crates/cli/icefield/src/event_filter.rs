@@ -25,7 +25,7 @@ pub(crate) struct EventFilter {
 
 impl EventFilter {
     /// Returns true for an event that meets all conditions.
-    pub(crate) fn admits(&self, event: &Event) -> bool {
+    pub(crate) fn matches(&self, event: &Event) -> bool {
         let is_by = |name: &String| event.by.as_deref().is_some_and(|by| refers_to(by, name));
         (self.subjects.is_empty() || self.subjects.iter().any(|name| refers_to(&event.subject, name)))
             && (self.kind.is_empty() || self.kind.contains(&event.kind))
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_means_what_has_it() {
+    fn name_matches_any_subject_with_that_name() {
         for subject in ["service web", "web/3", "job web", "node web", "web"] {
             assert!(refers_to(subject, "web"), "{subject}");
         }
@@ -84,16 +84,16 @@ mod tests {
     }
 
     #[test]
-    fn all_that_is_asked_for_must_be_so() {
+    fn all_filters_must_match() {
         let drained = event("node n1", EventKind::Node, Some("user anna"));
         let filter = EventFilter { by: Some("anna".into()), kind: vec![EventKind::Node], ..EventFilter::default() };
-        assert!(EventFilter::default().admits(&drained) && filter.admits(&drained));
-        assert!(!filter.admits(&event("node n1", EventKind::Node, None)));
-        assert!(!filter.admits(&event("service web", EventKind::Rollout, Some("user anna"))));
+        assert!(EventFilter::default().matches(&drained) && filter.matches(&drained));
+        assert!(!filter.matches(&event("node n1", EventKind::Node, None)));
+        assert!(!filter.matches(&event("service web", EventKind::Rollout, Some("user anna"))));
         let of = |subjects: &[&str], since| {
             let subjects = subjects.iter().map(ToString::to_string).collect();
             EventFilter { subjects, since: Some(TimeArgument(Timestamp::from_millis(since))), ..filter.clone() }
-                .admits(&drained)
+                .matches(&drained)
         };
         assert!(of(&["web", "n1"], 5_000));
         assert!(!of(&["web"], 5_000) && !of(&["n1"], 5_001));

@@ -9,7 +9,7 @@ use crate::environment::variable;
 /// The options of a node for virtual machines.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Virtual machines")]
-pub(crate) struct GuestArguments {
+pub(crate) struct GuestArgs {
     /// The kernel for containers with isolation = "vm", instead of the one in /boot that this machine runs
     #[arg(long, env = "ICEFIELD_GUEST_KERNEL", value_name = "FILE")]
     guest_kernel: Option<PathBuf>,
@@ -21,7 +21,7 @@ pub(crate) struct GuestArguments {
     no_kvm: bool,
 }
 
-impl GuestArguments {
+impl GuestArgs {
     /// Returns the kernel that the agents of a dev cluster get by their environment.
     pub(crate) fn from_environment() -> Self {
         let file = |name: &str| variable(name).map(PathBuf::from);

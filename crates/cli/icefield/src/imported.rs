@@ -18,7 +18,7 @@ pub(crate) struct Imported {
     /// The configurations by their names in the flake.
     pub(crate) configurations: BTreeMap<String, Configuration>,
     /// The names of the configurations that could not be evaluated.
-    pub(crate) left_out: Vec<String>,
+    pub(crate) skipped: Vec<String>,
 }
 
 /// The comment at the top of the declaration.
@@ -31,7 +31,7 @@ impl Imported {
     /// Returns the declaration in Starlark, or the reason why it cannot be made.
     pub(crate) fn text(&self) -> Result<String, String> {
         let mut out = String::from(HEAD);
-        for name in &self.left_out {
+        for name in &self.skipped {
             let _ = writeln!(out, "# {name:?} is left out, because it could not be evaluated.");
         }
         let _ = write!(out, "\ncluster({})\n", quoted(self.cluster.as_str()));
@@ -148,7 +148,7 @@ mod tests {
             cpu: Cpu::from_millis(1_500),
             memory: Bytes::new(1 << 30),
             configurations: configurations.iter().map(one).collect(),
-            left_out: vec!["broken".into()],
+            skipped: vec!["broken".into()],
         }
     }
 
@@ -174,7 +174,7 @@ node("db", base = "db", cpu = "1500m", memory = "1GiB")
     }
 
     #[test]
-    fn two_of_a_name_and_one_without_are_refused() {
+    fn duplicate_and_empty_names_are_rejected() {
         let none: &[&str] = &[];
         let error = imported(&[("a_b", "x", none), ("a.b", "x", none)]).text().unwrap_err();
         assert!(error.contains("would both be the node a-b"), "{error}");

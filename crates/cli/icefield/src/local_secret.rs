@@ -9,7 +9,7 @@ use crate::environment::variable;
 use crate::token_argument::token_or_file;
 
 /// The largest value, which is also that of Kubernetes.
-const LARGEST: u64 = 1 << 20;
+const MAX_SIZE: u64 = 1 << 20;
 
 /// Returns the name of the variable with a secret's value.
 pub fn secret_variable(name: &Name) -> String {
@@ -31,9 +31,9 @@ pub fn local_secret_bytes(name: &Name) -> Result<Option<Vec<u8>>, CommandError> 
     let Some(path) = value.to_str().and_then(|text| text.strip_prefix('@')) else { return Ok(Some(value.into_vec())) };
     let mut bytes = Vec::new();
     let read = std::fs::File::open(path)
-        .and_then(|file| std::io::copy(&mut std::io::Read::take(file, LARGEST + 1), &mut bytes));
+        .and_then(|file| std::io::copy(&mut std::io::Read::take(file, MAX_SIZE + 1), &mut bytes));
     match read.map_err(|error| CommandError::caused_by(format!("cannot read {path}"), &error))? {
-        size if size > LARGEST => Err(CommandError::new(format!("{path} is larger than a secret can be"))),
+        size if size > MAX_SIZE => Err(CommandError::new(format!("{path} is larger than a secret can be"))),
         _ => Ok(Some(bytes)),
     }
 }

@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_silent_log_holds_no_other_up() {
+    async fn idle_log_does_not_block_the_others() {
         let (one, first) = live();
         let (two, second) = live();
         let (_silent, third) = live();

@@ -16,7 +16,7 @@ pub(crate) struct LogOrder {
 
 /// The judgement of one line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Doubt {
+pub(crate) struct Uncertainty {
     /// The most by which its time is wrong, if that is known.
     pub(crate) error: Option<Nanos>,
     /// True if it may have been written before the line above it.
@@ -35,7 +35,7 @@ impl LogOrder {
     }
 
     /// Judges the next line, which `node` has stamped with `at`.
-    pub(crate) fn next(&mut self, node: Option<&Name>, at: Option<Timestamp>) -> Doubt {
+    pub(crate) fn next(&mut self, node: Option<&Name>, at: Option<Timestamp>) -> Uncertainty {
         let error = node.zip(at).and_then(|(node, at)| self.clocks.get(node)?.error_at(at));
         let bounded = at.zip(error).map(|(at, error)| (Duration::from_millis(at.millis()), error.duration()));
         let earliest = bounded.map(|(at, error)| at.saturating_sub(error));
@@ -45,7 +45,7 @@ impl LogOrder {
             (node.is_none() || other.as_ref() != node)
                 && earliest.zip(above).is_none_or(|(earliest, above)| earliest < above)
         });
-        Doubt { error, may_be_earlier }
+        Uncertainty { error, may_be_earlier }
     }
 }
 

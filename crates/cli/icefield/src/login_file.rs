@@ -96,7 +96,7 @@ impl LoginFile {
     /// Returns a client that uses only these servers of the cluster.
     pub(crate) fn client_of(self, servers: Vec<String>) -> Client {
         let token = self.token.clone();
-        self.anonymous_client(servers).with_token(&token).on_token_expiry(connect::warn_token_end)
+        self.anonymous_client(servers).with_token(&token).on_token_expiry(connect::warn_token_expiry)
     }
 
     /// Like [`Self::client_of`], without the token.

@@ -3,10 +3,10 @@ use std::time::{Duration, Instant};
 use crate::output;
 
 /// The pause before the next request if no server answered.
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The silence after which people are told. An election takes less.
-const UNNOTICED: Duration = Duration::from_secs(3);
+const WARN_AFTER: Duration = Duration::from_secs(3);
 
 /// A time without a response from the cluster, for commands that run until Ctrl-C: they wait for it, and say so.
 #[derive(Debug, Default)]
@@ -19,12 +19,12 @@ impl Outage {
     /// Waits a moment before the next request. Returns true if people are to be told now that no server answers.
     pub(crate) async fn pause(&mut self) -> bool {
         let since = *self.since.get_or_insert_with(Instant::now);
-        tokio::time::sleep(PAUSE).await;
-        !self.reported && since.elapsed() > UNNOTICED && !std::mem::replace(&mut self.reported, true)
+        tokio::time::sleep(RETRY_DELAY).await;
+        !self.reported && since.elapsed() > WARN_AFTER && !std::mem::replace(&mut self.reported, true)
     }
 
     /// Waits like [`Self::pause`], and tells people on standard error.
-    pub(crate) async fn pause_aloud(&mut self) {
+    pub(crate) async fn pause_and_warn(&mut self) {
         if self.pause().await {
             output::print_to_stderr("no server answers; waiting for one …\n");
         }

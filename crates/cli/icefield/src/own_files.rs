@@ -15,7 +15,7 @@ use crate::command_error::CommandError;
 ///
 /// # Errors
 /// The directory cannot be created, or belongs to another user.
-pub(crate) fn own_directory(path: &Path) -> Result<PathBuf, CommandError> {
+pub(crate) fn private_directory(path: &Path) -> Result<PathBuf, CommandError> {
     let failed = |error| CommandError::caused_by(format!("cannot use the directory {}", path.display()), &error);
     DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed)?;
     let found = existing_directory(path)?;
@@ -44,7 +44,7 @@ pub(crate) fn existing_directory(path: &Path) -> Result<PathBuf, CommandError> {
 ///
 /// # Errors
 /// The file cannot be read, or another user could have written it: [`ErrorKind::PermissionDenied`].
-pub(crate) fn read_own(path: &Path) -> io::Result<Vec<u8>> {
+pub(crate) fn read_private(path: &Path) -> io::Result<Vec<u8>> {
     // Without NONBLOCK, a named pipe that somebody has put there would keep the command waiting.
     let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
     let mut file = File::options().read(true).custom_flags(flags).open(path)?;
@@ -68,44 +68,44 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_for_this_user_alone() {
+    fn written_files_are_private() {
         let home = tempfile::tempdir().unwrap();
-        let directory = own_directory(&home.path().join("a/b")).unwrap();
+        let directory = private_directory(&home.path().join("a/b")).unwrap();
         assert_eq!((mode(&directory), mode(directory.parent().unwrap())), (0o700, 0o700));
         let path = directory.join("file");
         // A draft from an earlier run, which others could read.
         fs::write(directory.join("file.new"), "old").unwrap();
         icefield_fs::write_private(&path, b"new").unwrap();
-        assert_eq!((read_own(&path).unwrap(), mode(&path)), (b"new".to_vec(), 0o600));
+        assert_eq!((read_private(&path).unwrap(), mode(&path)), (b"new".to_vec(), 0o600));
         fs::set_permissions(&directory, Permissions::from_mode(0o777)).unwrap();
-        assert_eq!(mode(&own_directory(&directory).unwrap()), 0o755);
+        assert_eq!(mode(&private_directory(&directory).unwrap()), 0o755);
     }
 
     #[test]
-    fn what_others_could_have_written_is_not_read() {
+    fn files_writable_by_others_are_rejected() {
         let home = tempfile::tempdir().unwrap();
         let path = home.path().join("file");
         fs::write(&path, "x").unwrap();
-        assert!(read_own(&path).is_ok());
+        assert!(read_private(&path).is_ok());
         symlink(&path, home.path().join("link")).unwrap();
-        assert!(read_own(&home.path().join("link")).is_err());
+        assert!(read_private(&home.path().join("link")).is_err());
         fs::set_permissions(&path, Permissions::from_mode(0o666)).unwrap();
-        assert_eq!(read_own(&path).unwrap_err().kind(), ErrorKind::PermissionDenied);
+        assert_eq!(read_private(&path).unwrap_err().kind(), ErrorKind::PermissionDenied);
     }
 
     mod system {
         use super::*;
 
         #[test]
-        fn what_belongs_to_another_user_is_not_read() {
+        fn files_of_other_users_are_rejected() {
             icefield_lab::require::root();
             let home = tempfile::tempdir().unwrap();
             let path = home.path().join("file");
             fs::write(&path, "x").unwrap();
             chown(&path, Some(65_534), None).unwrap();
-            assert_eq!(read_own(&path).unwrap_err().kind(), ErrorKind::PermissionDenied);
+            assert_eq!(read_private(&path).unwrap_err().kind(), ErrorKind::PermissionDenied);
             chown(home.path(), Some(65_534), None).unwrap();
-            let error = own_directory(home.path()).unwrap_err().text();
+            let error = private_directory(home.path()).unwrap_err().text();
             assert!(error.contains("belongs to another user"), "{error}");
         }
     }

@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn marked_colours_take_no_room() {
+    fn marked_colours_have_zero_width() {
         assert_eq!(console::measure_text_width(&red("four")), 4);
         let cut = console::truncate_str(&red("a long text"), 4, "…").into_owned();
         assert_eq!(safe_for_terminal(&cut), "\u{1b}[31ma l…\u{1b}[0m");

@@ -13,7 +13,7 @@ use icefield_spec::{Base, Machine, Name, Pool, ServiceName, Spec};
 use serde::Serialize;
 
 use crate::build_view::BuildView;
-use crate::building::{BuildArguments, BuildListener as _, Scope};
+use crate::building::{BuildOptions, BuildListener as _, Scope};
 use crate::command_error::CommandError;
 use crate::commands::cache::source::{http, open, public_key, secret_key};
 use crate::connect;
@@ -25,7 +25,7 @@ use crate::token_argument::token_or_file;
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ImageOptions {
     #[command(flatten)]
-    pub(crate) build: BuildArguments,
+    pub(crate) build: BuildOptions,
     /// Take an image of a root file system from --cache if this key has signed it (NAME:BASE64), besides that of --key; may be
     /// given several times
     #[arg(long, value_name = "KEY", value_parser = public_key, requires = "cache")]

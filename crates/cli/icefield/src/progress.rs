@@ -307,7 +307,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_waits_for_a_person_is_told_apart_from_what_goes_on() {
+    fn pending_approval_differs_from_in_progress() {
         let mut status = status([HEALTHY, HEALTHY], RolloutState::Progressing);
         let rollout = status.services[0].rollout.as_mut().unwrap();
         rollout.phase = Some(RolloutPhase::Held);

@@ -52,9 +52,9 @@ impl SavedPlan {
     /// Reads a plan from a file; `None` if the file is something else.
     pub(crate) fn read(path: &Path) -> Result<Option<Self>, CommandError> {
         /// The size limit of a plan's file in bytes: twice that of a spec, because the file also has the changes.
-        const MOST: u64 = 512 << 20;
+        const MAX_BYTES: u64 = 512 << 20;
         // Directories, pipes and larger files are no plans. `Source` handles them, and reports the errors.
-        let is_file = fs::metadata(path).is_ok_and(|metadata| metadata.is_file() && metadata.len() <= MOST);
+        let is_file = fs::metadata(path).is_ok_and(|metadata| metadata.is_file() && metadata.len() <= MAX_BYTES);
         if !is_file {
             return Ok(None);
         }
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn is_read_as_it_was_written() {
+    fn round_trips() {
         let home = tempfile::tempdir().unwrap();
         let path = home.path().join("plan");
         plan().write(&path).unwrap();
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn another_file_is_none_and_a_broken_plan_is_told() {
+    fn other_file_is_none_and_corrupt_plan_is_an_error() {
         let home = tempfile::tempdir().unwrap();
         let path = home.path().join("file");
         assert!(SavedPlan::read(&path).unwrap().is_none());

@@ -6,7 +6,7 @@ use icefield_spec::{Revision, ServiceName, Spec, nearest};
 
 use crate::args::{ClusterArgs, SourceArgs};
 use crate::builders::BuildersArgs;
-use crate::building::{BuildArguments, build_services};
+use crate::building::{BuildOptions, build_services};
 use crate::command_error::CommandError;
 use crate::source::Source;
 use crate::{connect, output, packages};
@@ -18,7 +18,7 @@ pub(crate) struct Selection {
     /// The revision of the spec that was in force.
     base: Revision,
     /// The names of everything else that the file declares in another way than the cluster has it.
-    left_alone: Vec<String>,
+    untouched: Vec<String>,
 }
 
 impl Selection {
@@ -30,7 +30,7 @@ impl Selection {
         cluster: &ClusterArgs,
         source: &SourceArgs,
         names: &[ServiceName],
-        (build, builders): (&BuildArguments, &BuildersArgs),
+        (build, builders): (&BuildOptions, &BuildersArgs),
     ) -> Result<Self, CommandError> {
         let source = Source::find(source)?;
         let mut file = source.load()?.spec;
@@ -54,19 +54,19 @@ impl Selection {
         }
         let base = in_force.revision();
         let in_force = in_force.into_part(None);
-        let left_alone = left_alone(&in_force, &file, names);
+        let untouched = untouched(&in_force, &file, names);
         let mut spec = merged(in_force, file, names);
         // What is in force has been built already.
         build_services(&mut spec, source.directory(), &build.on(builders, cluster)?)?;
-        Ok(Self { spec, base, left_alone })
+        Ok(Self { spec, base, untouched })
     }
 
     /// Says what stays as it is although the file declares it in another way.
     pub(crate) fn explain(&self) {
-        if !self.left_alone.is_empty() {
+        if !self.untouched.is_empty() {
             output::print_to_stderr(&format!(
                 "Left as it is, though the file differs: {}\n",
-                self.left_alone.join(", ")
+                self.untouched.join(", ")
             ));
         }
     }
@@ -114,7 +114,7 @@ fn merged(mut in_force: Spec, mut file: Spec, names: &[ServiceName]) -> Spec {
 }
 
 /// Returns what differs between the specs besides `names`: services and jobs by name, then the rest in one entry.
-fn left_alone(in_force: &Spec, file: &Spec, names: &[ServiceName]) -> Vec<String> {
+fn untouched(in_force: &Spec, file: &Spec, names: &[ServiceName]) -> Vec<String> {
     let in_force = without_builds(in_force.clone());
     let file = without_builds(file.clone().resolve().into_spec());
     let all = in_force.services.keys().chain(in_force.jobs.keys()).chain(file.services.keys()).chain(file.jobs.keys());
@@ -173,7 +173,7 @@ mod tests {
         let in_force = spec(&[("api", 1), ("db", 1), ("old", 1), ("same", 1)], "4");
         let file = spec(&[("api", 2), ("db", 2), ("new", 1), ("same", 1)], "8");
         let names = ["api", "old"].map(|name| name.parse().unwrap());
-        assert_eq!(left_alone(&in_force, &file, &names), ["db", "new", "nodes, bases, policies and log sinks"]);
+        assert_eq!(untouched(&in_force, &file, &names), ["db", "new", "nodes, bases, policies and log sinks"]);
         let merged = merged(in_force, file, &names);
         assert_eq!(merged, spec(&[("api", 2), ("db", 1), ("same", 1)], "4"));
         let unknown = check_known(&"apj".parse().unwrap(), &merged, &merged).unwrap_err();

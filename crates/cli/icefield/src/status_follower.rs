@@ -11,7 +11,7 @@ use crate::command_error::CommandError;
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The pause after a request that nobody has answered.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Reads the status of a cluster again whenever it changes, for a command that follows a change.
 pub struct StatusFollower<'a> {
@@ -19,13 +19,13 @@ pub struct StatusFollower<'a> {
     /// The index of the last status.
     seen: Option<u64>,
     /// The time since when no server has answered.
-    silent_since: Option<Instant>,
+    unreachable_since: Option<Instant>,
 }
 
 impl<'a> StatusFollower<'a> {
     /// Creates a follower that has not read a status yet.
     pub const fn new(client: &'a Client) -> Self {
-        Self { client, seen: None, silent_since: None }
+        Self { client, seen: None, unreachable_since: None }
     }
 
     /// Waits for another status, for `limit` at most, and returns the present one. Returns `None` if the servers do not answer at
@@ -37,16 +37,16 @@ impl<'a> StatusFollower<'a> {
         match self.client.status(self.seen, limit).await {
             Ok(status) => {
                 self.seen = Some(status.index);
-                self.silent_since = None;
+                self.unreachable_since = None;
                 Ok(Some(status))
             }
             Err(error) if error.is_passing() => {
-                let since = *self.silent_since.get_or_insert_with(Instant::now);
+                let since = *self.unreachable_since.get_or_insert_with(Instant::now);
                 if since.elapsed() > RECONNECT_TIMEOUT {
                     let message = format!("the cluster has not answered for {} s", RECONNECT_TIMEOUT.as_secs());
                     return Err(CommandError::caused_by(message, &error));
                 }
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
                 Ok(None)
             }
             Err(error) => Err(error.into()),

@@ -9,7 +9,7 @@ use icefield_nix::Nix;
 use icefield_spec::{Name, Spec, StorePath};
 use serde::Serialize;
 
-use crate::building::BuildArguments;
+use crate::building::BuildOptions;
 use crate::command_error::CommandError;
 use crate::packages::local_manifest;
 use crate::{connect, render};
@@ -30,7 +30,7 @@ pub(crate) struct SystemChange {
 pub(crate) async fn system_changes(
     client: &Client,
     spec: &Spec,
-    build: &BuildArguments,
+    build: &BuildOptions,
 ) -> Result<Vec<SystemChange>, CommandError> {
     if spec.bases.values().all(|base| base.system.is_none()) {
         return Ok(Vec::new());

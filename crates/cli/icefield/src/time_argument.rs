@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_is_read_as_people_write_it() {
+    fn parses_common_time_formats() {
         let now: Zoned = "2026-12-24T12:30:00+01:00[Europe/Berlin]".parse().unwrap();
         let read = |text: &str| {
             let TimeArgument(found) = moment(text, &now).unwrap();

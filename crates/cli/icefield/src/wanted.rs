@@ -11,7 +11,7 @@ use icefield_spec::{Base, StackName, ServiceName, Spec};
 use crate::args::{ClusterArgs, StackArgs, SourceArgs};
 use crate::build_view::BuildView;
 use crate::builders::BuildersArgs;
-use crate::building::{BuildArguments, Scope};
+use crate::building::{BuildOptions, Scope};
 use crate::command_error::CommandError;
 use crate::platform::{self, Delegation, DeployTask, Intent, KubernetesArgs, OnArgs, SpecSource, Task};
 use crate::selection::Selection;
@@ -45,7 +45,7 @@ impl DesiredSpecArgs {
     /// Returns the task of planning or applying the file on another platform, if `--on` names one.
     pub(crate) fn delegation<'a>(
         &'a self,
-        build: &'a BuildArguments,
+        build: &'a BuildOptions,
         allow_unplaced: bool,
         intent: Intent,
     ) -> Result<Delegation<'a>, CommandError> {
@@ -68,7 +68,7 @@ impl DesiredSpecArgs {
     pub(crate) fn request(
         &self,
         cluster: &ClusterArgs,
-        (build, builders): (&BuildArguments, &BuildersArgs),
+        (build, builders): (&BuildOptions, &BuildersArgs),
     ) -> Result<DesiredSpec, CommandError> {
         let name = self.part.stack.as_ref();
         let mut stack = name.cloned().map(Stack::new);
@@ -89,7 +89,7 @@ impl DesiredSpecArgs {
             let Evaluated { mut spec, infrastructure: own, .. } = source.load()?;
             infrastructure = own;
             let mut bases = name.is_none() && spec.bases.values().any(Base::needs_build);
-            if bases && connect::is_development(&connect::require(cluster)?) {
+            if bases && connect::is_dev_cluster(&connect::require(cluster)?) {
                 output::print_to_stderr(
                     "Bases are left out: a development cluster does not change this machine's system.\n",
                 );

@@ -10,7 +10,7 @@ use icefield_spec::{Millis, Revision, Spec};
 
 use crate::args::ClusterArgs;
 use crate::builders::BuildersArgs;
-use crate::building::BuildArguments;
+use crate::building::BuildOptions;
 use crate::command_error::CommandError;
 use crate::followed::Followed;
 use crate::paint::style;
@@ -50,7 +50,7 @@ pub(crate) struct ApplyArgs {
     #[arg(long, value_name = "TIME", default_value = "10m")]
     timeout: Millis,
     #[command(flatten)]
-    build: BuildArguments,
+    build: BuildOptions,
     #[command(flatten)]
     builders: BuildersArgs,
 }
@@ -96,8 +96,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, Co
         }
         // A file that now declares the number that a service was scaled to ends the scaling. That must be applied, though no
         // replica changes.
-        let ends_scale = report.scaled.iter().any(PlannedScale::ends);
-        if report.changes.is_empty() && report.unplaced.is_empty() && !ends_scale {
+        let resets_scale = report.scaled.iter().any(PlannedScale::ends);
+        if report.changes.is_empty() && report.unplaced.is_empty() && !resets_scale {
             // After a restore from a backup, the servers lack the files of programs.
             send_packages(&client, &request.spec, &arguments.build).await?;
             return unchanged(&client, scope, arguments).await;
@@ -129,16 +129,16 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, Co
             output::line(&format!("applied as revision {}", applied.revision.short()))?;
             return Ok(0);
         }
-        follow_or_leave(&client, &applied.revision, scope, arguments).await
+        wait_unless_detached(&client, &applied.revision, scope, arguments).await
     })
 }
 
 /// Sends the files of programs and the Nix closures to the cluster, which a spec must find there.
-pub(crate) async fn send_packages(client: &Client, spec: &Spec, build: &BuildArguments) -> Result<(), CommandError> {
+pub(crate) async fn send_packages(client: &Client, spec: &Spec, build: &BuildOptions) -> Result<(), CommandError> {
     let report = |line: &str| output::print_to_stderr(&format!("{line}\n"));
     packages::send(client, spec, report).await?;
     // A development cluster shares this machine's store.
-    if build.cache.is_some() || connect::is_development(client) || packages::closures_of(spec).is_empty() {
+    if build.cache.is_some() || connect::is_dev_cluster(client) || packages::closures_of(spec).is_empty() {
         return Ok(());
     }
     // Without Nix, the spec was built elsewhere.
@@ -147,7 +147,7 @@ pub(crate) async fn send_packages(client: &Client, spec: &Spec, build: &BuildArg
 }
 
 /// Follows until the cluster is as declared or the user presses Ctrl-C.
-async fn follow_or_leave(
+async fn wait_unless_detached(
     client: &Client,
     revision: &Revision,
     scope: Followed<'_>,
@@ -177,13 +177,13 @@ async fn unchanged(client: &Client, scope: Followed<'_>, arguments: &ApplyArgs) 
         }
         Progress::Failed(reasons) => Err(failed("not all is as it declares", reasons, None)),
         _ if arguments.no_wait => Ok(0),
-        _ => follow_or_leave(client, &revision, scope, arguments).await,
+        _ => wait_unless_detached(client, &revision, scope, arguments).await,
     }
 }
 
 /// Returns an error with everything in the applied spec that has failed, was rolled back or was undone; `None` if there is
 /// nothing.
-pub(crate) async fn standing_failure(
+pub(crate) async fn existing_failure(
     client: &Client,
     scope: Followed<'_>,
 ) -> Result<Option<CommandError>, CommandError> {
@@ -333,10 +333,10 @@ pub(crate) async fn follow_progress(
 
 /// Returns the first lines, and the number of those left out.
 pub(crate) fn shortened(mut lines: Vec<String>) -> Vec<String> {
-    const SHOWN: usize = 12;
-    if lines.len() > SHOWN {
-        let more = lines.len() - SHOWN;
-        lines.truncate(SHOWN);
+    const MAX_SHOWN: usize = 12;
+    if lines.len() > MAX_SHOWN {
+        let more = lines.len() - MAX_SHOWN;
+        lines.truncate(MAX_SHOWN);
         lines.push(format!("… and {more} more services"));
     }
     lines

@@ -8,7 +8,7 @@ use serde::Serialize;
 use crate::args::{ClusterArgs, JsonArgs, SourceArgs};
 use crate::build_view::BuildView;
 use crate::builders::BuildersArgs;
-use crate::building::{BuildArguments, Builds, Scope};
+use crate::building::{BuildOptions, Builds, Scope};
 use crate::command_error::CommandError;
 use crate::output;
 use crate::paint::style;
@@ -36,7 +36,7 @@ pub(crate) struct BuildArgs {
     #[arg(long, value_name = "SPEC")]
     out: Option<PathBuf>,
     #[command(flatten)]
-    build: BuildArguments,
+    build: BuildOptions,
     #[command(flatten)]
     builders: BuildersArgs,
 }

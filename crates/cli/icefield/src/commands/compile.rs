@@ -16,7 +16,7 @@ use icefield_provision::install::AGENT_PORT;
 use icefield_spec::{Mesh, Name, NixModule, ResolvedSpec, Run, ServiceName, Spec};
 
 use crate::args::SourceArgs;
-use crate::building::BuildArguments;
+use crate::building::BuildOptions;
 use crate::command_error::CommandError;
 use crate::output;
 use crate::output_directory::OutputDirectory;
@@ -52,7 +52,7 @@ pub(crate) struct CompileArgs {
     #[command(flatten)]
     kubernetes: KubernetesArgs,
     #[command(flatten)]
-    build: BuildArguments,
+    build: BuildOptions,
 }
 
 /// Returns the files that a spec gives for another program.
@@ -182,7 +182,7 @@ fn write_nodes(
     let mut shared = emitter.shared().map_err(inexpressible)?;
     if target == Target::Nix {
         complete_flake(&spec, Source::find(&arguments.source)?.directory(), &mut shared, &mut artefacts)?;
-        warn_of_gaps(&spec);
+        warn_about_gaps(&spec);
     }
     artefacts.write(shared)?;
     if target == Target::Nix {
@@ -252,7 +252,7 @@ fn complete_flake(
 }
 
 /// Says what the NixOS systems still need from the user.
-fn warn_of_gaps(spec: &Spec) {
+fn warn_about_gaps(spec: &Spec) {
     let may_have_hardware = |name: &Name| {
         spec.bases.get(name).is_some_and(|base| {
             base.flake.is_some()

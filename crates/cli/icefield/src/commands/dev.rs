@@ -5,7 +5,7 @@ use clap::{Args, Subcommand};
 use icefield_spec::Millis;
 
 use crate::args::SourceArgs;
-use crate::building::BuildArguments;
+use crate::building::BuildOptions;
 use crate::command_error::CommandError;
 use crate::dev::{self, DevGit, DevSecrets, Options, Registry};
 use crate::source::Source;
@@ -49,7 +49,7 @@ pub(crate) struct DevArgs {
     #[arg(long, conflicts_with = "detach", help_heading = "Running in the background")]
     stop: bool,
     #[command(flatten)]
-    build: BuildArguments,
+    build: BuildOptions,
     /// This is the background process of --detach
     #[arg(long, hide = true)]
     background: bool,

@@ -45,7 +45,7 @@ enum EventsCommand {
 const MAX_WAIT: Duration = Duration::from_secs(30);
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &EventsArgs) -> Result<u8, CommandError> {
-    let client = connect::require_to_read(cluster, arguments.stale)?;
+    let client = connect::require_for_read(cluster, arguments.stale)?;
     connect::runtime()?.block_on(async {
         if let Some(EventsCommand::Add { text }) = &arguments.command {
             client.note(text).await?;
@@ -54,7 +54,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &EventsArgs) -> Result<u8, C
         let start = connect::now();
         let mut answer = client.events(None, connect::NO_WAIT).await?;
         let mut seen = answer.events.last().map_or(0, |event| event.number);
-        answer.events.retain(|event| arguments.filter.admits(event));
+        answer.events.retain(|event| arguments.filter.matches(event));
         if let Some(last) = arguments.last {
             answer.events.drain(..answer.events.len().saturating_sub(last));
         }
@@ -84,12 +84,12 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &EventsArgs) -> Result<u8, C
             let mut outage = Outage::default();
             answer = loop {
                 match client.events(Some(seen), MAX_WAIT).await {
-                    Err(error) if error.is_passing() => outage.pause_aloud().await,
+                    Err(error) if error.is_passing() => outage.pause_and_warn().await,
                     answer => break answer?,
                 }
             };
             seen = answer.events.last().map_or(seen, |event| event.number);
-            answer.events.retain(|event| arguments.filter.admits(event));
+            answer.events.retain(|event| arguments.filter.matches(event));
         }
     })
 }

@@ -37,8 +37,8 @@ impl ExplainArgs {
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &ExplainArgs) -> Result<u8, CommandError> {
     let (service, index) = service_or_replica(&arguments.what)?;
-    let client = connect::require_to_read(cluster, arguments.stale)?;
-    let mut answer = connect::runtime()?.block_on(ask(&client, &service))?;
+    let client = connect::require_for_read(cluster, arguments.stale)?;
+    let mut answer = connect::runtime()?.block_on(fetch_explanation(&client, &service))?;
     let service = answer.service.clone();
     if let Some(index) = index {
         answer.replicas.retain(|replica| replica.explanation.replica.index == index);
@@ -55,7 +55,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ExplainArgs) -> Result<u8, 
     Ok(0)
 }
 
-async fn ask(client: &Client, service: &ServiceName) -> Result<ServiceExplanation, CommandError> {
+async fn fetch_explanation(client: &Client, service: &ServiceName) -> Result<ServiceExplanation, CommandError> {
     match client.explain(service).await {
         Err(ClientError::Refused(body)) if body.code == ErrorCode::NotFound => {
             let status = client.status(None, connect::NO_WAIT).await?;

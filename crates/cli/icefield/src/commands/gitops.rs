@@ -95,7 +95,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &GitopsArgs) -> Result<u8, C
         })?;
         output::line(&format!("{name} follows {} of {url}", arguments.branch))?;
         output::line(&format!("its webhook is POST /hooks/{secret} at the HTTPS address of any git endpoint"))?;
-        if arguments.no_wait { Ok(0) } else { first_round(&client, request.stack.as_ref()).await }
+        if arguments.no_wait { Ok(0) } else { first_sync(&client, request.stack.as_ref()).await }
     })
 }
 
@@ -124,9 +124,9 @@ impl GitopsArgs {
 }
 
 /// Waits for the first round, and shows its outcome.
-async fn first_round(client: &Client, stack: Option<&StackName>) -> Result<u8, CommandError> {
+async fn first_sync(client: &Client, stack: Option<&StackName>) -> Result<u8, CommandError> {
     /// The time within which a running endpoint begins a round.
-    const CLAIMED: Duration = Duration::from_secs(10);
+    const CLAIM_TIMEOUT: Duration = Duration::from_secs(10);
     let start = Instant::now();
     loop {
         let sources = client.call(ListGitopsSources, [], &()).await?.sources;
@@ -136,7 +136,7 @@ async fn first_round(client: &Client, stack: Option<&StackName>) -> Result<u8, C
             output::print(&render::gitops_sources(&[status]))?;
             return Ok(if matches!(outcome, SyncOutcome::Failed | SyncOutcome::Unreachable) { FAILED } else { 0 });
         }
-        if status.turn.is_none() && start.elapsed() > CLAIMED {
+        if status.turn.is_none() && start.elapsed() > CLAIM_TIMEOUT {
             let error = CommandError::new("no server has begun to fetch it").code(UNFINISHED);
             return Err(
                 error.hint("it begins as soon as one runs `icefield git serve`; `icefield dev` needs --push for that")

@@ -9,7 +9,7 @@ use icefield_spec::{Bytes, Cpu, Name};
 use parking_lot::Mutex;
 
 use super::import_compose;
-use crate::building::{NixArguments, hint_for};
+use crate::building::{NixArgs, hint_for};
 use crate::command_error::CommandError;
 use crate::imported::{Imported, name_of};
 use crate::output;
@@ -42,13 +42,13 @@ pub(crate) struct ImportArgs {
     #[arg(long)]
     impure: bool,
     #[command(flatten)]
-    nix: NixArguments,
+    nix: NixArgs,
     #[command(flatten)]
     on: OnArgs,
 }
 
 /// The number of configurations that are evaluated at a time. Each has a process that holds a whole NixOS in memory.
-const AT_A_TIME: usize = 4;
+const MAX_PARALLEL: usize = 4;
 
 impl ImportArgs {
     pub(crate) fn delegation(&self) -> Result<Delegation<'_>, CommandError> {
@@ -98,7 +98,7 @@ pub(crate) fn run(arguments: &ImportArgs) -> Result<u8, CommandError> {
         cpu: arguments.cpu,
         memory: arguments.memory,
         configurations,
-        left_out: failures.keys().cloned().collect(),
+        skipped: failures.keys().cloned().collect(),
     };
     if found > 0 {
         let text = imported.text().map_err(|reason| CommandError::new("cannot import").cause(reason))?;
@@ -126,7 +126,7 @@ fn evaluate(nix: &Nix, flake: &str, names: &[String], impure: bool) -> Vec<(Stri
     let left = Mutex::new(names.iter());
     let done = Mutex::new(Vec::new());
     std::thread::scope(|scope| {
-        for _ in 0..names.len().min(AT_A_TIME) {
+        for _ in 0..names.len().min(MAX_PARALLEL) {
             scope.spawn(|| {
                 loop {
                     let next = left.lock().next();

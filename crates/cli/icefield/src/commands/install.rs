@@ -19,7 +19,7 @@ use crate::token_argument::{token_or_file};
 use crate::{connect, output};
 
 /// The time for which the token of a machine is valid. It is used at once.
-const TOKEN_VALIDITY: Millis = Millis::new(600_000);
+const TOKEN_TTL: Millis = Millis::new(600_000);
 
 /// Sets up a Linux or NixOS machine as a node, or also as a server
 ///
@@ -350,7 +350,7 @@ impl InstallArgs {
         match self.token()? {
             Some(token) => Ok(token),
             None => {
-                connect::runtime()?.block_on(join_token::create(&connect::require(cluster)?, holder, TOKEN_VALIDITY))
+                connect::runtime()?.block_on(join_token::create(&connect::require(cluster)?, holder, TOKEN_TTL))
             }
         }
     }
@@ -366,7 +366,7 @@ fn first_node_token(shell: &Shell, installation: &Installation) -> Result<JoinTo
     let url = &installation.servers[0];
     // A new server writes the admin's token a moment before it accepts it.
     let script = format!(
-        "create() {{ ICEFIELD_TOKEN=$(cat {SERVER_DATA}/admin-token) icefield --server {url} auth join-token create --ttl {TOKEN_VALIDITY}; }}
+        "create() {{ ICEFIELD_TOKEN=$(cat {SERVER_DATA}/admin-token) icefield --server {url} auth join-token create --ttl {TOKEN_TTL}; }}
         for _ in 1 2 3 4 5; do create 2>/dev/null && exit; sleep 1; done; create"
     );
     parse(&shell.run(&script).map_err(|error| CommandError::caused_by("no join token can be made", &error))?)

@@ -65,7 +65,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &JobArgs) -> Result<u8, Comm
     let runtime = connect::runtime()?;
     match &arguments.command {
         JobCommand::List { json, stale } => {
-            let jobs = runtime.block_on(connect::require_to_read(cluster, *stale)?.jobs())?;
+            let jobs = runtime.block_on(connect::require_for_read(cluster, *stale)?.jobs())?;
             if json.json {
                 output::json(&jobs)?;
             } else {
@@ -75,7 +75,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &JobArgs) -> Result<u8, Comm
             Ok(0)
         }
         JobCommand::History { job, json, stale } => {
-            let client = connect::require_to_read(cluster, *stale)?;
+            let client = connect::require_for_read(cluster, *stale)?;
             let history = runtime.block_on(async { known(&client, client.job(job).await, job).await })?;
             if json.json {
                 output::json(&history)?;

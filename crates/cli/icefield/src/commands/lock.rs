@@ -2,7 +2,7 @@ use clap::Args;
 use icefield_nix::{LockFile, Nix, targets};
 
 use crate::args::SourceArgs;
-use crate::building::{BuildArguments, Scope};
+use crate::building::{BuildOptions, Scope};
 use crate::command_error::CommandError;
 use crate::output;
 use crate::source::Source;
@@ -18,7 +18,7 @@ pub(crate) struct LockArgs {
     #[arg(long)]
     update: bool,
     #[command(flatten)]
-    build: BuildArguments,
+    build: BuildOptions,
 }
 
 pub(crate) fn run(arguments: &LockArgs) -> Result<u8, CommandError> {

@@ -16,7 +16,7 @@ use crate::command_error::CommandError;
 use crate::commands::naming::{full_name, service_or_replica};
 use crate::commands::status::unknown_service;
 use crate::log_merge::{Lines, LogMerge, Merged, SourceLine, SourceLines};
-use crate::log_order::{Doubt, LogOrder};
+use crate::log_order::{Uncertainty, LogOrder};
 use crate::paint::style;
 use crate::time_argument::TimeArgument;
 use crate::{connect, output, render};
@@ -63,13 +63,13 @@ pub(crate) struct LogsArgs {
 }
 
 /// The most logs that are read at the same time, unless they are followed. Servers limit the number of each user.
-const AT_ONCE: usize = 64;
+const MAX_PARALLEL: usize = 64;
 
 /// The interval at which a followed service is checked for new replicas.
-const REFRESH: Duration = Duration::from_secs(3);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(3);
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &LogsArgs) -> Result<u8, CommandError> {
-    read(arguments, || connect::require_to_read(cluster, arguments.stale), |_| true)
+    read(arguments, || connect::require_for_read(cluster, arguments.stale), |_| true)
 }
 
 /// Shows the output, unless `may_read` refuses the service.
@@ -101,25 +101,25 @@ pub(crate) fn read(
             order: LogOrder::default(),
             problem: None,
         };
-        let places = reader.places_with_ended().await?;
+        let locations = reader.locations_with_stopped().await?;
         if let Some(index) = index
-            && places.is_empty()
+            && locations.is_empty()
         {
             let service = &reader.service;
             return Err(CommandError::new(format!("no node has {service}/{index}"))
                 .hint(format!("`icefield status {service}` shows its replicas")));
         }
-        if arguments.follow { reader.follow(places).await } else { reader.show(places).await }
+        if arguments.follow { reader.follow(locations).await } else { reader.show(locations).await }
     })
 }
 
 /// A replica, and its node if that is known.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Place {
+struct LogLocation {
     index: ReplicaIndex,
     node: Option<Name>,
     /// True if the replica no longer runs there.
-    has_ended: bool,
+    is_stopped: bool,
 }
 
 /// Reads the logs of a service.
@@ -140,7 +140,7 @@ struct LogsReader<'a> {
 }
 
 struct OpenedLog {
-    place: Place,
+    location: LogLocation,
     /// True until the log has ended or broken off.
     is_open: bool,
     /// The time of the last line that was shown.
@@ -152,11 +152,11 @@ type LogEnd = (usize, Option<Box<dyn Error + Send + Sync>>);
 
 impl LogsReader<'_> {
     /// Shows what was written up to now.
-    async fn show(mut self, places: Vec<Place>) -> Result<u8, CommandError> {
+    async fn show(mut self, locations: Vec<LogLocation>) -> Result<u8, CommandError> {
         let tail = self.arguments.tail.map(|lines| lines as usize);
         // The last lines of one group are merged with the next group, so that memory stays bounded.
-        let tail = if places.len() > AT_ONCE { tail.or(Some(usize::MAX)) } else { tail };
-        let mut groups = places.chunks(AT_ONCE).peekable();
+        let tail = if locations.len() > MAX_PARALLEL { tail.or(Some(usize::MAX)) } else { tail };
+        let mut groups = locations.chunks(MAX_PARALLEL).peekable();
         let mut last = SourceLines::default();
         while let Some(group) = groups.next() {
             let mut logs = self.open(group).await;
@@ -175,15 +175,15 @@ impl LogsReader<'_> {
 
     /// Shows what was written, and then what is written. Replicas that are started later are added, and logs that break off are
     /// opened again.
-    async fn follow(mut self, places: Vec<Place>) -> Result<u8, CommandError> {
-        let logs = self.open(&places).await;
+    async fn follow(mut self, locations: Vec<LogLocation>) -> Result<u8, CommandError> {
+        let logs = self.open(&locations).await;
         if logs.is_empty()
             && let Some(problem) = self.problem
         {
             return Err(problem);
         }
         let mut merge = LogMerge::new(logs, true, self.arguments.tail.map(|lines| lines as usize));
-        let mut refresh = Box::pin(sleep(REFRESH));
+        let mut refresh = Box::pin(sleep(REFRESH_INTERVAL));
         loop {
             tokio::select! {
                 Some(merged) = merge.next() => match merged {
@@ -191,9 +191,9 @@ impl LogsReader<'_> {
                     Merged::Ended(end) => self.on_end(end).await?,
                 },
                 () = &mut refresh => {
-                    refresh.set(sleep(REFRESH));
-                    match self.places().await {
-                        Ok(places) => self.open_new(places).await.into_iter().for_each(|log| merge.add(log)),
+                    refresh.set(sleep(REFRESH_INTERVAL));
+                    match self.locations().await {
+                        Ok(locations) => self.open_new(locations).await.into_iter().for_each(|log| merge.add(log)),
                         Err(error) if self.opened.iter().all(|opened| !opened.is_open) => return Err(error),
                         Err(_) => {}
                     }
@@ -203,14 +203,14 @@ impl LogsReader<'_> {
     }
 
     /// Returns the replicas that are on a node.
-    async fn places(&mut self) -> Result<Vec<Place>, CommandError> {
+    async fn locations(&mut self) -> Result<Vec<LogLocation>, CommandError> {
         let status = self.client.status(None, connect::NO_WAIT).await?;
         self.order.follow(&status.nodes);
         let Self { service, index, .. } = &*self;
         if let Some(job) = status.jobs.iter().find(|job| job.name == *service) {
             // The status lists only the newest attempts of a job. An earlier one can be asked for by its number.
-            let earlier = index.map(|index| vec![Place { index, node: None, has_ended: false }]);
-            let listed = attempts(job).into_iter().filter(|place| index.is_none_or(|index| index == place.index));
+            let earlier = index.map(|index| vec![LogLocation { index, node: None, is_stopped: false }]);
+            let listed = attempts(job).into_iter().filter(|location| index.is_none_or(|index| index == location.index));
             return Ok(Some(listed.collect())
                 .filter(|listed: &Vec<_>| !listed.is_empty())
                 .or(earlier)
@@ -221,29 +221,29 @@ impl LogsReader<'_> {
         let known = known.ok_or_else(|| unknown_service(service.as_str(), names))?;
         let placed = known.replicas.iter().filter(|replica| replica.node.is_some());
         let wanted = placed.filter(|replica| index.is_none_or(|index| index == replica.index));
-        Ok(wanted.map(|replica| Place { index: replica.index, node: replica.node.clone(), has_ended: false }).collect())
+        Ok(wanted.map(|replica| LogLocation { index: replica.index, node: replica.node.clone(), is_stopped: false }).collect())
     }
 
     /// Returns the same, and the replicas that have left their node, if their output may be wanted.
-    async fn places_with_ended(&mut self) -> Result<Vec<Place>, CommandError> {
-        let places = self.places().await;
-        if self.arguments.since.is_none() && places.as_ref().is_ok_and(|places| !places.is_empty()) {
-            return places;
+    async fn locations_with_stopped(&mut self) -> Result<Vec<LogLocation>, CommandError> {
+        let locations = self.locations().await;
+        if self.arguments.since.is_none() && locations.as_ref().is_ok_and(|locations| !locations.is_empty()) {
+            return locations;
         }
         // The logs of running replicas are still worth showing if this request fails.
         let ended = self.client.ended_logs(&self.service).await.map_or_else(|_| Vec::new(), |ended| ended.logs);
         let wanted = ended.into_iter().filter(|log| self.index.is_none_or(|index| index == log.index));
-        let ended: Vec<Place> =
-            wanted.map(|log| Place { index: log.index, node: Some(log.node), has_ended: true }).collect();
-        match places {
+        let ended: Vec<LogLocation> =
+            wanted.map(|log| LogLocation { index: log.index, node: Some(log.node), is_stopped: true }).collect();
+        match locations {
             // The service may have been removed.
             Err(_) if !ended.is_empty() => Ok(ended),
-            places => Ok(places?.into_iter().chain(ended).collect()),
+            locations => Ok(locations?.into_iter().chain(ended).collect()),
         }
     }
 
     /// Opens the logs of these replicas.
-    async fn open(&mut self, places: &[Place]) -> Vec<Lines<LogEnd>> {
+    async fn open(&mut self, locations: &[LogLocation]) -> Vec<Lines<LogEnd>> {
         let LogsArgs { follow, tail, since, until, ref grep, .. } = *self.arguments;
         let request = LogRequest {
             tail,
@@ -255,31 +255,31 @@ impl LogsReader<'_> {
         };
         let client = &self.client;
         let service = &self.service;
-        let opening = places.iter().map(|place| {
-            let node = if place.has_ended { place.node.clone() } else { None };
+        let opening = locations.iter().map(|location| {
+            let node = if location.is_stopped { location.node.clone() } else { None };
             let request = LogRequest { node, ..request.clone() };
-            async move { client.logs(service, place.index, &request).await }
+            async move { client.logs(service, location.index, &request).await }
         });
-        let opened: Vec<_> = stream::iter(opening).buffered(AT_ONCE).collect().await;
+        let opened: Vec<_> = stream::iter(opening).buffered(MAX_PARALLEL).collect().await;
         let mut logs = Vec::new();
-        for (place, result) in places.iter().zip(opened) {
+        for (location, result) in locations.iter().zip(opened) {
             match result {
-                Ok(log) => logs.push(self.add(place, log)),
-                Err(error) => self.note(self.unreadable(place.index, error)),
+                Ok(log) => logs.push(self.add(location, log)),
+                Err(error) => self.note(self.unreadable(location.index, error)),
             }
         }
         logs
     }
 
     /// Opens the logs of replicas that have come to a node since the last time, and of those whose logs broke off.
-    async fn open_new(&mut self, places: Vec<Place>) -> Vec<Lines<LogEnd>> {
+    async fn open_new(&mut self, locations: Vec<LogLocation>) -> Vec<Lines<LogEnd>> {
         let mut logs = Vec::new();
-        for place in places {
-            let mut earlier = self.opened.iter().filter(|opened| opened.place == place);
+        for location in locations {
+            let mut earlier = self.opened.iter().filter(|opened| opened.location == location);
             if earlier.any(|opened| opened.is_open) {
                 continue;
             }
-            let last = self.opened.iter().filter(|opened| opened.place == place).filter_map(|opened| opened.last).max();
+            let last = self.opened.iter().filter(|opened| opened.location == location).filter_map(|opened| opened.last).max();
             let request = LogRequest {
                 follow: true,
                 since: Some(last.map_or(self.began, |last| Timestamp::from_millis(last.millis() + 1))),
@@ -287,18 +287,18 @@ impl LogsReader<'_> {
                 ..LogRequest::default()
             };
             // A replica that has not been started yet has no log. It is tried again.
-            if let Ok(log) = self.client.logs(&self.service, place.index, &request).await {
-                logs.push(self.add(&place, log));
+            if let Ok(log) = self.client.logs(&self.service, location.index, &request).await {
+                logs.push(self.add(&location, log));
             }
         }
         logs
     }
 
     /// Adds a log that was opened, and returns its lines.
-    fn add(&mut self, place: &Place, log: LogStream) -> Lines<LogEnd> {
+    fn add(&mut self, location: &LogLocation, log: LogStream) -> Lines<LogEnd> {
         let number = self.opened.len();
-        self.has_several |= self.opened.iter().any(|opened| opened.place != *place);
-        self.opened.push(OpenedLog { place: place.clone(), is_open: true, last: None });
+        self.has_several |= self.opened.iter().any(|opened| opened.location != *location);
+        self.opened.push(OpenedLog { location: location.clone(), is_open: true, last: None });
         let next = move |log: Option<LogStream>| async move {
             let mut log = log?;
             let received = match log.next().await {
@@ -316,7 +316,7 @@ impl LogsReader<'_> {
         if let Some(error) = error {
             // A server also closes the log when this user may no longer read it. This request then fails with the reason.
             self.client.members().await?;
-            let index = self.opened[number].place.index;
+            let index = self.opened[number].location.index;
             if !self.arguments.follow {
                 self.note(CommandError::caused_by(format!("the log of {}/{index} broke off", self.service), &*error));
             }
@@ -342,13 +342,13 @@ impl LogsReader<'_> {
         const COLOURS: [Color; 5] = [Color::Cyan, Color::Green, Color::Yellow, Color::Magenta, Color::Blue];
         let opened = &mut self.opened[*source];
         opened.last = line.at.max(opened.last);
-        let place = &self.opened[*source].place;
-        let replica = format!("{}/{}", self.service, place.index);
-        let Doubt { error, may_be_earlier } = self.order.next(place.node.as_ref(), line.at);
+        let location = &self.opened[*source].location;
+        let replica = format!("{}/{}", self.service, location.index);
+        let Uncertainty { error, may_be_earlier } = self.order.next(location.node.as_ref(), line.at);
         if self.arguments.json.json {
             let text = String::from_utf8_lossy(&line.text);
             let mut entry =
-                json!({ "schema": SCHEMA, "replica": replica, "node": place.node, "at": line.at, "line": text });
+                json!({ "schema": SCHEMA, "replica": replica, "node": location.node, "at": line.at, "line": text });
             if self.order.has_clocks() {
                 entry["error"] = json!(error);
                 entry["may_be_earlier"] = may_be_earlier.into();
@@ -364,17 +364,17 @@ impl LogsReader<'_> {
             head += &format!("{} ", style(format!("{time:23}")).dim());
         }
         if self.has_several {
-            let node = if place.has_ended { place.node.as_ref() } else { None };
+            let node = if location.is_stopped { location.node.as_ref() } else { None };
             let name = node.map_or_else(|| replica.clone(), |node| format!("{replica}@{node}"));
-            head += &format!("{} ", style(name).fg(COLOURS[place.index.get() as usize % COLOURS.len()]));
+            head += &format!("{} ", style(name).fg(COLOURS[location.index.get() as usize % COLOURS.len()]));
         }
         output::program_line(&head, &line.text)
     }
 }
 
 /// Returns the attempts of a job's newest run that were on a node.
-fn attempts(job: &JobStatus) -> Vec<Place> {
+fn attempts(job: &JobStatus) -> Vec<LogLocation> {
     let run = job.run.iter().chain(&job.last).find(|run| !run.attempts.is_empty());
     let attempts = run.into_iter().flat_map(|run| &run.attempts).filter(|attempt| attempt.node.is_some());
-    attempts.map(|attempt| Place { index: attempt.index, node: attempt.node.clone(), has_ended: false }).collect()
+    attempts.map(|attempt| LogLocation { index: attempt.index, node: attempt.node.clone(), is_stopped: false }).collect()
 }

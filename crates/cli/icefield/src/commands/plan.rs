@@ -9,9 +9,9 @@ use serde::Serialize;
 
 use crate::args::{ClusterArgs, JsonArgs};
 use crate::builders::BuildersArgs;
-use crate::building::BuildArguments;
+use crate::building::BuildOptions;
 use crate::command_error::CommandError;
-use crate::commands::apply::{send_packages, standing_failure};
+use crate::commands::apply::{send_packages, existing_failure};
 use crate::followed::Followed;
 use crate::platform::{Delegation, Intent};
 use crate::saved_plan::SavedPlan;
@@ -41,7 +41,7 @@ pub(crate) struct PlanArgs {
     #[arg(long, value_name = "PLAN", conflicts_with_all = ["offline", "on"])]
     out: Option<PathBuf>,
     #[command(flatten)]
-    build: BuildArguments,
+    build: BuildOptions,
     #[command(flatten)]
     builders: BuildersArgs,
 }
@@ -89,7 +89,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &PlanArgs) -> Result<u8, Com
             systems = runtime.block_on(system_changes(&client, &request.spec, &arguments.build))?;
             if report.changes.is_empty() && !arguments.json.json {
                 let scope = Followed { part: request.part(), only: &[], allow_unplaced: arguments.allow_unplaced };
-                failure = runtime.block_on(standing_failure(&client, scope))?;
+                failure = runtime.block_on(existing_failure(&client, scope))?;
             }
             if let Some(path) = &arguments.out {
                 // The plan may be applied on another machine.

@@ -25,7 +25,7 @@ pub(crate) struct ProxyArgs {
 
 pub(crate) fn run(arguments: ProxyArgs) -> Result<u8, CommandError> {
     daemon::log_to_stderr();
-    open_files::allow_many_files();
+    open_files::raise_file_limit();
     let files = ProxyFiles { config: arguments.config, endpoints: arguments.endpoints };
     match arguments.address {
         Some(address) => {

@@ -6,7 +6,7 @@ use serde_json::{json};
 
 use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
 use crate::command_error::{CommandError};
-use super::wait::{FollowArgs, FollowState, follow};
+use super::wait::{WaitArgs, WaitState, follow};
 use crate::commands::naming::{full_name, service_or_replica};
 use crate::commands::rollout_target::{RolloutTarget};
 use crate::commands::status::{on_platform, unknown_service};
@@ -56,7 +56,7 @@ enum RolloutCommand {
         #[command(flatten)]
         of: RolloutTargetArgs,
         #[command(flatten)]
-        follow: FollowArgs,
+        follow: WaitArgs,
         /// The revision to go back to, or its first characters, as `icefield rollout history` shows it
         #[arg(long, value_name = "REVISION")]
         to: Option<String>,
@@ -68,7 +68,7 @@ enum RolloutCommand {
         #[command(flatten)]
         of: RolloutTargetArgs,
         #[command(flatten)]
-        follow: FollowArgs,
+        follow: WaitArgs,
     },
     /// Pauses a rollout, whether it goes forward or back
     Pause(RolloutTargetArgs),
@@ -139,7 +139,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &RolloutArgs) -> Result<u8, 
                     None => action,
                 };
                 match client.rollout(service, action).await {
-                    Err(error) => return Err(explained(&client, service, error).await),
+                    Err(error) => return Err(with_hint(&client, service, error).await),
                     Ok(answer) if of.json.json => return output::json(&answer).map(|()| 0),
                     Ok(answer) => match followed {
                         Some(arguments) => {
@@ -159,49 +159,49 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &RolloutArgs) -> Result<u8, 
                 answer => answer.rollout,
             },
         };
-        output::line(&sentence(action, &of.of, &rollout))?;
+        output::line(&outcome_message(action, &of.of, &rollout))?;
         Ok(0)
     })
 }
 
 /// Returns the progress of a service after `undo`.
-fn undo_state(service: &ServiceStatus) -> FollowState {
+fn undo_state(service: &ServiceStatus) -> WaitState {
     let name = &service.name;
-    let Some(rollout) = &service.rollout else { return FollowState::Failed(format!("{name} is gone")) };
+    let Some(rollout) = &service.rollout else { return WaitState::Failed(format!("{name} is gone")) };
     match rollout.state {
         RolloutState::RollingBack if rollout.paused => {
-            FollowState::NeedsApproval(format!("{name}: {}", rollout.message))
+            WaitState::NeedsApproval(format!("{name}: {}", rollout.message))
         }
-        RolloutState::RollingBack => FollowState::on_its_way(service),
-        RolloutState::Failed => FollowState::Failed(format!("{name}: {}", rollout.message)),
-        RolloutState::RolledBack => FollowState::Done(format!("{name} is back")),
+        RolloutState::RollingBack => WaitState::in_progress(service),
+        RolloutState::Failed => WaitState::Failed(format!("{name}: {}", rollout.message)),
+        RolloutState::RolledBack => WaitState::Done(format!("{name} is back")),
         RolloutState::Progressing | RolloutState::Done | RolloutState::Superseded => {
-            FollowState::Done(format!("{name} goes to another revision, which someone has asked for since"))
+            WaitState::Done(format!("{name} goes to another revision, which someone has asked for since"))
         }
     }
 }
 
 /// Returns the progress of a service after `retry`.
-fn retry_state(service: &ServiceStatus) -> FollowState {
+fn retry_state(service: &ServiceStatus) -> WaitState {
     let name = &service.name;
-    let Some(rollout) = &service.rollout else { return FollowState::Failed(format!("{name} is gone")) };
+    let Some(rollout) = &service.rollout else { return WaitState::Failed(format!("{name} is gone")) };
     match rollout.state {
         RolloutState::Progressing if rollout.paused => {
-            FollowState::NeedsApproval(format!("{name}: {}", rollout.message))
+            WaitState::NeedsApproval(format!("{name}: {}", rollout.message))
         }
         RolloutState::Progressing | RolloutState::RollingBack | RolloutState::Superseded => {
-            FollowState::on_its_way(service)
+            WaitState::in_progress(service)
         }
-        RolloutState::Failed => FollowState::Failed(format!("{name}: {}", rollout.message)),
-        RolloutState::RolledBack => FollowState::Failed(format!("{name}: rolled back, because {}", rollout.message)),
-        RolloutState::Done => FollowState::Done(format!("{name} is as the file declares it")),
+        RolloutState::Failed => WaitState::Failed(format!("{name}: {}", rollout.message)),
+        RolloutState::RolledBack => WaitState::Failed(format!("{name}: rolled back, because {}", rollout.message)),
+        RolloutState::Done => WaitState::Done(format!("{name} is as the file declares it")),
     }
 }
 
 /// Returns the one revision that begins with `text` among those that are kept to go back to.
 async fn find_kept_revision(client: &Client, service: &ServiceName, text: &str) -> Result<Revision, CommandError> {
     let history = match client.rollouts(service).await {
-        Err(error) => return Err(explained(client, service, error).await),
+        Err(error) => return Err(with_hint(client, service, error).await),
         history => history?,
     };
     let mut found = history.kept.iter().filter(|revision| revision.to_string().starts_with(text));
@@ -217,7 +217,7 @@ async fn find_kept_revision(client: &Client, service: &ServiceName, text: &str) 
 }
 
 fn status(cluster: &ClusterArgs, of: Option<&str>, json: JsonArgs, stale: StaleArgs) -> Result<u8, CommandError> {
-    let client = connect::require_to_read(cluster, stale)?;
+    let client = connect::require_for_read(cluster, stale)?;
     let mut status = connect::runtime()?.block_on(client.status(None, connect::NO_WAIT))?;
     if let Some(base) = of.and_then(|of| of.strip_prefix("base/")) {
         status.bases.retain(|known| known.name.as_str() == base);
@@ -257,10 +257,10 @@ fn status(cluster: &ClusterArgs, of: Option<&str>, json: JsonArgs, stale: StaleA
 }
 
 fn history(cluster: &ClusterArgs, service: &ServiceName, json: JsonArgs, stale: StaleArgs) -> Result<u8, CommandError> {
-    let client = connect::require_to_read(cluster, stale)?;
+    let client = connect::require_for_read(cluster, stale)?;
     let history = connect::runtime()?.block_on(async {
         match client.rollouts(service).await {
-            Err(error) => Err(explained(&client, service, error).await),
+            Err(error) => Err(with_hint(&client, service, error).await),
             history => Ok(history?),
         }
     })?;
@@ -274,7 +274,7 @@ fn history(cluster: &ClusterArgs, service: &ServiceName, json: JsonArgs, stale: 
 }
 
 fn base_history(cluster: &ClusterArgs, base: &Name, json: JsonArgs, stale: StaleArgs) -> Result<u8, CommandError> {
-    let client = connect::require_to_read(cluster, stale)?;
+    let client = connect::require_for_read(cluster, stale)?;
     let history = connect::runtime()?.block_on(client.base_rollouts(base))?;
     if json.json {
         output::json(&history)?;
@@ -286,7 +286,7 @@ fn base_history(cluster: &ClusterArgs, base: &Name, json: JsonArgs, stale: Stale
 }
 
 /// Converts an error. The one for an unknown service suggests one that exists.
-pub(crate) async fn explained(client: &Client, service: &ServiceName, error: ClientError) -> CommandError {
+pub(crate) async fn with_hint(client: &Client, service: &ServiceName, error: ClientError) -> CommandError {
     if let ClientError::Refused(body) = &error
         && body.code == ErrorCode::NotFound
         && let Ok(status) = client.status(None, connect::NO_WAIT).await
@@ -296,7 +296,7 @@ pub(crate) async fn explained(client: &Client, service: &ServiceName, error: Cli
     error.into()
 }
 
-fn sentence(action: RolloutAction, service: &RolloutTarget, rollout: &RolloutStatus) -> String {
+fn outcome_message(action: RolloutAction, service: &RolloutTarget, rollout: &RolloutStatus) -> String {
     match action {
         RolloutAction::Pause => {
             format!("the rollout of {service} is paused; `icefield rollout resume {service}` has it go on")

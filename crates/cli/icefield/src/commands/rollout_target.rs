@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_base_is_told_by_its_beginning() {
+    fn base_is_recognised_by_its_prefix() {
         for service in ["web", "shop/web"] {
             let expected = RolloutTarget::Service(service.parse().unwrap());
             assert_eq!(service.parse::<RolloutTarget>().unwrap(), expected);

@@ -60,7 +60,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &SecretArgs) -> Result<u8, C
         match &arguments.command {
             SecretCommand::Set { name, namespace, file } => {
                 let value = value(file.as_ref())?;
-                let namespace = or_own(&client, namespace.clone()).await?;
+                let namespace = resolve_namespace(&client, namespace.clone()).await?;
                 let request = SecretRequest { name: name.clone(), namespace, value };
                 let answer = client.set_secret(&request).await?;
                 let version = answer.version;
@@ -88,7 +88,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &SecretArgs) -> Result<u8, C
                 }
             }
             SecretCommand::Rm { name, namespace, force } => {
-                let namespace = or_own(&client, namespace.clone()).await?;
+                let namespace = resolve_namespace(&client, namespace.clone()).await?;
                 client.remove_secret(name, namespace.as_ref(), *force).await?;
                 output::line(&format!("{name} is gone"))?;
             }
@@ -98,7 +98,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &SecretArgs) -> Result<u8, C
 }
 
 /// Returns `namespace`, or else the team of a caller who has only one.
-async fn or_own(client: &Client, namespace: Option<Name>) -> Result<Option<Name>, CommandError> {
+async fn resolve_namespace(client: &Client, namespace: Option<Name>) -> Result<Option<Name>, CommandError> {
     if namespace.is_some() {
         return Ok(namespace);
     }

@@ -10,10 +10,10 @@ use icefield_raft::{DirectoryDisk, Timings};
 use icefield_server::{AuditSink, Begin, Clock, Security, Server, ServerConfig, ServerError, StartError};
 use icefield_spec::Millis;
 
-use crate::clock_arguments::ChronyArgument;
+use crate::clock_arguments::ChronyArgs;
 use crate::command_error::CommandError;
 use crate::daemon::{die_with_parent, log_to_stderr, shutdown_signal};
-use crate::open_files::{allow_many_files, keep_open_files};
+use crate::open_files::{raise_file_limit, keep_open_files};
 use crate::token_argument::{join_token, token_or_file};
 use crate::{connect, dev, output};
 
@@ -82,7 +82,7 @@ pub(crate) struct ServerArgs {
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
     #[command(flatten)]
-    chrony: ChronyArgument,
+    chrony: ChronyArgs,
     /// End when the process that started this one ends
     #[arg(long, hide = true, value_name = "PID")]
     die_with_parent: Option<i32>,
@@ -99,7 +99,7 @@ pub(crate) fn run(arguments: ServerArgs) -> Result<u8, CommandError> {
     }
     keep_open_files();
     log_to_stderr();
-    allow_many_files();
+    raise_file_limit();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(workers()).enable_all().build()?;
     let begin = match (arguments.new_cluster, arguments.join, arguments.peer) {
         (true, _, _) => Begin::Form(Vec::new()),
@@ -208,7 +208,7 @@ fn extras(
     icefield_server::Extras {
         pages: icefield_dashboard::pages(),
         evaluator: Some(crate::dropped_files::evaluate),
-        authorities: connect::authorities_file(),
+        authorities: connect::ca_bundle_path(),
         alert_programs: programs(alert_programs),
         dns_programs: programs(dns_programs),
         chrony: Some(chrony),

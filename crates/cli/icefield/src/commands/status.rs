@@ -47,7 +47,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &StatusArgs) -> Result<u8, C
     if arguments.watch {
         return super::watch::run(cluster, arguments.json, arguments.stale);
     }
-    let client = connect::require_to_read(cluster, arguments.stale)?;
+    let client = connect::require_for_read(cluster, arguments.stale)?;
     let mut status = connect::runtime()?.block_on(client.status(None, connect::NO_WAIT))?;
     if let Some(written) = &arguments.service {
         let service = connect::runtime()?.block_on(full_name(&client, &service_or_replica(written)?.0))?;

@@ -12,13 +12,13 @@ use crate::render::{LiveText, amount};
 use crate::{connect, output};
 
 /// The pause between two looks at the progress.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The time that the replica may take to become healthy on the other node before this command stops watching.
-const START: Duration = Duration::from_secs(120);
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The bytes that a network of one gigabit passes on in a second, with its overhead.
-const USUAL_RATE: u64 = 110 << 20;
+const ASSUMED_RATE: u64 = 110 << 20;
 
 /// The arguments of `icefield volume move`.
 #[derive(Debug, Args)]
@@ -84,7 +84,7 @@ fn describe(owner: &VolumeOwner, node: &Name, preview: &VolumeMovePreview) -> St
     if !runs {
         return sizes;
     }
-    let time = Duration::from_secs(size.get() / USUAL_RATE + 1);
+    let time = Duration::from_secs(size.get() / ASSUMED_RATE + 1);
     format!("{sizes}\n{owner} is down until they are copied: about {} over a network of 1 Gbit/s", seconds(time))
 }
 
@@ -95,7 +95,7 @@ async fn watch(client: &Client, owner: &VolumeOwner) -> Result<(), CommandError>
     loop {
         let volumes = match client.volumes().await {
             Err(error) if error.is_passing() => {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             }
             volumes => volumes?.volumes,
@@ -114,7 +114,7 @@ async fn watch(client: &Client, owner: &VolumeOwner) -> Result<(), CommandError>
             };
             live.show(&text)?;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -133,7 +133,7 @@ fn progress(now: CopyProgress, passed: Duration, before: CopyProgress) -> String
 /// Returns true if the replica becomes healthy in time.
 async fn wait_until_healthy(client: &Client, owner: &VolumeOwner) -> Result<bool, CommandError> {
     let begin = Instant::now();
-    while begin.elapsed() < START {
+    while begin.elapsed() < START_TIMEOUT {
         match client.status(None, connect::NO_WAIT).await {
             Err(error) if !error.is_passing() => return Err(error.into()),
             Ok(status) => {
@@ -146,7 +146,7 @@ async fn wait_until_healthy(client: &Client, owner: &VolumeOwner) -> Result<bool
             }
             Err(_) => {}
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(false)
 }
@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_progress_has_its_rate_and_the_rest() {
+    fn progress_shows_rate_and_remaining_time() {
         let at = |copied| CopyProgress { copied: Bytes::new(copied), total: Bytes::new(10 << 30) };
         assert_eq!(progress(at(1 << 30), Duration::ZERO, at(1 << 30)), "1GiB of 10GiB copied");
         let later = progress(at(3 << 30), Duration::from_secs(20), at(1 << 30));

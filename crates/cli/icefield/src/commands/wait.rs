@@ -16,7 +16,7 @@ use crate::{connect, output};
 
 /// The options for how long a command follows the change that it has started.
 #[derive(Debug, Clone, Copy, Args)]
-pub(crate) struct FollowArgs {
+pub(crate) struct WaitArgs {
     /// Return at once, without following
     #[arg(long)]
     no_wait: bool,
@@ -25,7 +25,7 @@ pub(crate) struct FollowArgs {
     timeout: Millis,
 }
 
-impl FollowArgs {
+impl WaitArgs {
     /// Returns the longest time to follow; `None` for not at all.
     pub(crate) fn limit(self) -> Option<std::time::Duration> {
         (!self.no_wait).then(|| self.timeout.duration())
@@ -34,7 +34,7 @@ impl FollowArgs {
 
 /// The progress of a service that a command follows.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum FollowState {
+pub(crate) enum WaitState {
     /// The change is under way; holds what it waits for.
     Waiting(String),
     /// The change goes on only after a person confirms or resumes it; holds the rollout's message.
@@ -45,9 +45,9 @@ pub(crate) enum FollowState {
     Failed(String),
 }
 
-impl FollowState {
+impl WaitState {
     /// Returns `Waiting` with what the service waits for.
-    pub(crate) fn on_its_way(service: &ServiceStatus) -> Self {
+    pub(crate) fn in_progress(service: &ServiceStatus) -> Self {
         let line = service_progress(service, 0).and_then(Result::ok);
         Self::Waiting(line.unwrap_or_else(|| service.name.to_string()))
     }
@@ -58,8 +58,8 @@ impl FollowState {
 pub(crate) async fn follow(
     client: &Client,
     service: &ServiceName,
-    arguments: FollowArgs,
-    state_of: impl Fn(&ServiceStatus) -> FollowState,
+    arguments: WaitArgs,
+    state_of: impl Fn(&ServiceStatus) -> WaitState,
 ) -> Result<u8, CommandError> {
     if arguments.no_wait {
         output::line(&format!("asked for; `icefield rollout status {service}` shows how far it is"))?;
@@ -78,7 +78,7 @@ async fn poll(
     client: &Client,
     service: &ServiceName,
     limit: Duration,
-    state_of: impl Fn(&ServiceStatus) -> FollowState,
+    state_of: impl Fn(&ServiceStatus) -> WaitState,
 ) -> Result<u8, CommandError> {
     let start = Instant::now();
     let mut live = LiveText::new(Term::stdout());
@@ -97,19 +97,19 @@ async fn poll(
         };
         let error = |message: &str, cause, code| CommandError::new(message).cause(cause).code(code);
         match state_of(found) {
-            FollowState::Done(what) => {
+            WaitState::Done(what) => {
                 live.show("")?;
                 live.note(&format!("{} {what}, after {:.1} s", style("✓").green(), start.elapsed().as_secs_f64()))?;
                 return Ok(0);
             }
-            FollowState::Failed(why) => {
-                let ill = found.replicas.iter().find(|replica| replica.state != ReplicaState::Healthy);
-                let which = ill.map_or_else(|| "N".to_owned(), |replica| replica.index.to_string());
+            WaitState::Failed(why) => {
+                let unhealthy = found.replicas.iter().find(|replica| replica.state != ReplicaState::Healthy);
+                let which = unhealthy.map_or_else(|| "N".to_owned(), |replica| replica.index.to_string());
                 let hint = format!("`icefield logs {service}/{which}` shows what it wrote");
                 return Err(error("it has failed", why, FAILED).hint(hint));
             }
-            FollowState::NeedsApproval(how) => return Err(error("it waits for a person's decision", how, UNFINISHED)),
-            FollowState::Waiting(line) => {
+            WaitState::NeedsApproval(how) => return Err(error("it waits for a person's decision", how, UNFINISHED)),
+            WaitState::Waiting(line) => {
                 live.show(&format!("{} {line}\n", style("…").yellow()))?;
                 last = line;
             }

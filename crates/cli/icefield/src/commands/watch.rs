@@ -16,7 +16,7 @@ use crate::{connect, output, render};
 const MAX_WAIT: Duration = Duration::from_secs(30);
 
 pub(super) fn run(cluster: &ClusterArgs, json: JsonArgs, stale: StaleArgs) -> Result<u8, CommandError> {
-    let client = connect::require_to_read(cluster, stale)?;
+    let client = connect::require_for_read(cluster, stale)?;
     connect::runtime()?.block_on(async {
         let mut live = LiveText::new(Term::stdout());
         let mut seen = None;
@@ -26,7 +26,7 @@ pub(super) fn run(cluster: &ClusterArgs, json: JsonArgs, stale: StaleArgs) -> Re
             let status = match client.status(seen, MAX_WAIT).await {
                 Err(error) if seen.is_some() && error.is_passing() => {
                     if json.json {
-                        outage.pause_aloud().await;
+                        outage.pause_and_warn().await;
                     } else if outage.pause().await {
                         let notice = style("no server answers; this is what was known last").red();
                         live.show(&format!("{notice}\n{shown}"))?;

@@ -13,7 +13,7 @@ use crate::packages::{self, SendError};
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// The longest time for agents to register before the spec is applied without them.
 const AGENTS_TIMEOUT: Duration = Duration::from_secs(5);
-const RETRY_PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Waits until the agents of `nodes` have registered, so that the first placement spreads over all of them.
 pub(super) async fn wait_for_agents(client: &Client, nodes: &[Name]) {
@@ -27,7 +27,7 @@ pub(super) async fn wait_for_agents(client: &Client, nodes: &[Name]) {
                 return;
             }
         }
-        tokio::time::sleep(RETRY_PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
@@ -38,7 +38,7 @@ pub(super) async fn set_given(client: &Client, secrets: &DevSecrets) -> Result<(
         if !error.is_passing() || start.elapsed() > TIMEOUT {
             return Err(error.into());
         }
-        tokio::time::sleep(RETRY_PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
     Ok(())
 }
@@ -69,7 +69,7 @@ pub(super) async fn apply(
         if let ClientError::Refused(body) = &error
             && body.code == ErrorCode::UnknownSecret
         {
-            let names = secrets.make_missing(client, &request.spec).await?;
+            let names = secrets.generate_missing(client, &request.spec).await?;
             if !names.is_empty() {
                 made(&names)?;
                 continue;
@@ -78,6 +78,6 @@ pub(super) async fn apply(
         if !error.is_passing() || start.elapsed() > TIMEOUT {
             return Err(error.into());
         }
-        tokio::time::sleep(RETRY_PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }

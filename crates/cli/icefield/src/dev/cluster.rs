@@ -17,7 +17,7 @@ use super::process::{ProcessSpec, Supervised};
 use super::reserved_port::ReservedPort;
 use super::slots::Slots;
 use super::stop::kill_replicas;
-use crate::building::{BuildArguments, NixArguments};
+use crate::building::{BuildOptions, NixArgs};
 use crate::command_error::CommandError;
 
 /// The processes of a dev cluster.
@@ -30,7 +30,7 @@ pub(super) struct DevCluster {
     /// The source file that is applied.
     file: PathBuf,
     temporary: bool,
-    nix: NixArguments,
+    nix: NixArgs,
     servers: BTreeMap<String, (String, Supervised)>,
     git: Option<(RunningGit, Supervised)>,
     /// The reservations of the servers' ports.
@@ -51,7 +51,7 @@ impl DevCluster {
         layout: Layout,
         file: PathBuf,
         temporary: bool,
-        nix: NixArguments,
+        nix: NixArgs,
         notes: mpsc::UnboundedSender<String>,
     ) -> Result<Self, CommandError> {
         let slots = Slots::load(&layout)?;
@@ -106,7 +106,7 @@ impl DevCluster {
     }
 
     /// Starts the git endpoint. The servers must have been started.
-    pub(super) fn start_git(&mut self, git: &DevGit, build: &BuildArguments) -> Result<RunningGit, CommandError> {
+    pub(super) fn start_git(&mut self, git: &DevGit, build: &BuildOptions) -> Result<RunningGit, CommandError> {
         let (ssh, reserved) = match ReservedPort::take(DevGit::PORT) {
             Ok(reserved) => (DevGit::PORT, reserved),
             Err(_) => self.slots.server("git-ssh")?,

@@ -9,10 +9,10 @@ use icefield_client::Client;
 use icefield_spec::{Revision, Spec};
 
 use super::layout::Layout;
-use super::runnable::leave_out_unrunnable;
+use super::runnable::skip_unrunnable;
 use super::sample::nodes_to_start;
 use super::secrets::UNSET;
-use super::session::{Options, already_running, refuse_second};
+use super::session::{Options, already_running, reject_second_cluster};
 use super::websites::websites;
 use crate::building::build_services;
 use crate::command_error::CommandError;
@@ -29,14 +29,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration) -> Result<u8, CommandError> {
     // Mistakes in the file are shown here, and not in the log of the background process.
     let mut spec = options.source.load()?.spec;
-    for line in leave_out_unrunnable(&mut spec, &options.build.nix)? {
+    for line in skip_unrunnable(&mut spec, &options.build.nix)? {
         output::line(&line)?;
     }
     build_services(&mut spec, options.source.directory(), &options.build)?;
     spec.make_gateways_local();
     let spec = spec.resolve();
     nodes_to_start(&spec, options.sample)?;
-    refuse_second(options)?;
+    reject_second_cluster(options)?;
     let layout = Layout::prepare(&options.data)?;
     if layout.is_locked() {
         return Err(already_running(&layout));

@@ -12,20 +12,20 @@ const PROGRESS_NOTICE_DELAY: Duration = Duration::from_secs(30);
 
 /// The latest apply of a dev cluster, until its end.
 #[derive(Debug)]
-pub(super) struct FollowedApply {
+pub(super) struct TrackedApply {
     /// The revision that the apply has put in force.
     revision: Revision,
     start: Instant,
     /// True if a status with this revision was seen. A status from before that is older than the apply.
-    is_in_force: bool,
+    is_applied: bool,
     /// The progress that was told last.
     printed: Option<Progress>,
 }
 
-impl FollowedApply {
+impl TrackedApply {
     /// Follows the apply that has put `revision` in force and began at `start`.
     pub(super) fn new(revision: Revision, start: Instant) -> Self {
-        Self { revision, start, is_in_force: false, printed: None }
+        Self { revision, start, is_applied: false, printed: None }
     }
 
     /// Returns true if it is time to say that the apply still goes on.
@@ -34,13 +34,13 @@ impl FollowedApply {
     }
 
     /// Returns what to tell about the apply: how it has ended, or that it still goes on. `None` if there is nothing new.
-    pub(super) fn news(&mut self, status: &Status) -> Option<String> {
+    pub(super) fn updates(&mut self, status: &Status) -> Option<String> {
         match status.revision {
-            Some(revision) if revision == self.revision => self.is_in_force = true,
+            Some(revision) if revision == self.revision => self.is_applied = true,
             // Someone has applied another file by hand, or has set a secret.
-            Some(revision) if self.is_in_force => {
+            Some(revision) if self.is_applied => {
                 *self = Self::new(revision, Instant::now());
-                self.is_in_force = true;
+                self.is_applied = true;
             }
             _ => return None,
         }
@@ -87,33 +87,33 @@ mod tests {
     use super::*;
     use crate::progress::tests::{HEALTHY, status};
 
-    fn followed(since: Duration) -> FollowedApply {
-        FollowedApply::new(Revision::of("spec"), Instant::now().checked_sub(since).unwrap())
+    fn followed(since: Duration) -> TrackedApply {
+        TrackedApply::new(Revision::of("spec"), Instant::now().checked_sub(since).unwrap())
     }
 
     #[test]
-    fn a_rollback_is_told_once_with_its_reason() {
+    fn rollback_is_reported_once_with_its_reason() {
         let mut apply = followed(Duration::ZERO);
-        assert_eq!(apply.news(&status([HEALTHY, HEALTHY], RolloutState::RollingBack)), None);
+        assert_eq!(apply.updates(&status([HEALTHY, HEALTHY], RolloutState::RollingBack)), None);
         let rolled_back = status([HEALTHY, HEALTHY], RolloutState::RolledBack);
-        let news = apply.news(&rolled_back).unwrap();
-        assert!(news.ends_with("not all is as declared:\n  web: rolled back, because it broke"), "{news}");
-        assert_eq!(apply.news(&rolled_back), None);
+        let updates = apply.updates(&rolled_back).unwrap();
+        assert!(updates.ends_with("not all is as declared:\n  web: rolled back, because it broke"), "{updates}");
+        assert_eq!(apply.updates(&rolled_back), None);
         // Someone has tried it again, and now it works.
-        let news = apply.news(&status([HEALTHY, HEALTHY], RolloutState::Done)).unwrap();
-        assert!(news.contains("all is as declared, after"), "{news}");
-        assert_eq!(apply.news(&rolled_back), None);
+        let updates = apply.updates(&status([HEALTHY, HEALTHY], RolloutState::Done)).unwrap();
+        assert!(updates.contains("all is as declared, after"), "{updates}");
+        assert_eq!(apply.updates(&rolled_back), None);
     }
 
     #[test]
-    fn one_that_takes_long_is_said_to_go_on() {
+    fn slow_apply_is_reported_as_in_progress() {
         let under_way = status([HEALTHY, (None, None)], RolloutState::Progressing);
-        assert_eq!(followed(Duration::ZERO).news(&under_way), None);
+        assert_eq!(followed(Duration::ZERO).updates(&under_way), None);
         let mut apply = followed(PROGRESS_NOTICE_DELAY);
         assert!(apply.is_overdue());
-        let news = apply.news(&under_way).unwrap();
-        assert!(news.contains("still going on after") && news.contains("web: 1/2"), "{news}");
-        assert!(!apply.is_overdue() && apply.news(&under_way).is_none());
+        let updates = apply.updates(&under_way).unwrap();
+        assert!(updates.contains("still going on after") && updates.contains("web: 1/2"), "{updates}");
+        assert!(!apply.is_overdue() && apply.updates(&under_way).is_none());
     }
 
     #[test]
@@ -121,8 +121,8 @@ mod tests {
         let mut apply = followed(Duration::ZERO);
         let mut other = status([HEALTHY, HEALTHY], RolloutState::Done);
         other.revision = Some(Revision::of("other"));
-        assert_eq!(apply.news(&other), None);
-        assert!(apply.news(&status([HEALTHY, HEALTHY], RolloutState::Done)).is_some());
-        assert!(apply.news(&other).is_some());
+        assert_eq!(apply.updates(&other), None);
+        assert!(apply.updates(&status([HEALTHY, HEALTHY], RolloutState::Done)).is_some());
+        assert!(apply.updates(&other).is_some());
     }
 }

@@ -8,12 +8,12 @@ use icefield_fs::write_private;
 use serde::{Deserialize, Serialize};
 
 use super::layout::Layout;
-use crate::building::BuildArguments;
+use crate::building::BuildOptions;
 use crate::command_error::CommandError;
 use crate::commands::git::check_programs;
 use crate::environment::variable;
 use crate::home::home;
-use crate::own_files::own_directory;
+use crate::own_files::private_directory;
 use crate::source::ROOT_FILE;
 use crate::ssh_keys::read_ssh_keys;
 
@@ -75,10 +75,10 @@ impl DevGit {
         &self,
         layout: &Layout,
         ports: RunningGit,
-        build: &BuildArguments,
+        build: &BuildOptions,
     ) -> Result<Vec<OsString>, CommandError> {
         // With one host key for all dev clusters of a user, ssh does not take the next one for an attacker.
-        let secret = own_directory(&home()?.join("push"))?.join("host-secret");
+        let secret = private_directory(&home()?.join("push"))?.join("host-secret");
         if !secret.exists() {
             write_private(&secret, icefield_gitops::random_hex()?.as_bytes())?;
         }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::git::RunningGit;
 use crate::command_error::CommandError;
-use crate::own_files::{own_directory, read_own};
+use crate::own_files::{private_directory, read_private};
 
 /// The name of the file with the list of running processes.
 const RUNNING: &str = "dev.json";
@@ -28,7 +28,7 @@ pub(crate) struct Layout {
 }
 
 /// Lets all users pass through a directory of root's, without listing it.
-fn open_to_pass(directory: &Path) -> io::Result<()> {
+fn make_traversable(directory: &Path) -> io::Result<()> {
     let found = fs::metadata(directory)?;
     match found.uid() == 0 && found.mode() & 0o001 == 0 {
         true => fs::set_permissions(directory, Permissions::from_mode(found.mode() & 0o7777 | 0o011)),
@@ -88,7 +88,7 @@ impl Running {
 
     /// Returns the token that the cluster accepts; `None` if it cannot be read.
     pub(crate) fn token(&self) -> Option<LocalToken> {
-        let text = read_own(&Layout::new(self.data.clone()).token()).ok()?;
+        let text = read_private(&Layout::new(self.data.clone()).token()).ok()?;
         std::str::from_utf8(&text).ok()?.parse().ok()
     }
 
@@ -175,11 +175,11 @@ impl Layout {
             // If this fails, the next step says why.
             let _ = DirBuilder::new().recursive(true).mode(0o711).create(path);
         }
-        let root = own_directory(path)?;
+        let root = private_directory(path)?;
         if geteuid().is_root() {
             // An earlier command may have created the directory above for this user alone.
             for directory in [root.parent(), Some(&root)].into_iter().flatten() {
-                open_to_pass(directory).map_err(|error| {
+                make_traversable(directory).map_err(|error| {
                     CommandError::caused_by(format!("cannot open {} to users of replicas", directory.display()), &error)
                 })?;
             }
@@ -245,7 +245,7 @@ impl Layout {
 
     /// Reads the list of running processes, which may be out of date; `None` if another user could have written it.
     pub(crate) fn read_running(&self) -> Option<Running> {
-        serde_json::from_slice(&read_own(&self.root.join(RUNNING)).ok()?).ok()
+        serde_json::from_slice(&read_private(&self.root.join(RUNNING)).ok()?).ok()
     }
 }
 

@@ -35,8 +35,8 @@ pub(super) struct ProcessSpec {
     pub(super) shutdown_timeout: Duration,
 }
 
-const FIRST_PAUSE: Duration = Duration::from_millis(250);
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(250);
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// A process that ran longer than this has started well, which resets the backoff.
 const BACKOFF_RESET: Duration = Duration::from_secs(5);
 /// The interval for checks if a node has its power back.
@@ -67,7 +67,7 @@ async fn supervise(
     mut stop: watch::Receiver<bool>,
     notes: mpsc::UnboundedSender<String>,
 ) {
-    let mut pause = FIRST_PAUSE;
+    let mut pause = INITIAL_BACKOFF;
     loop {
         while spec.power_off_marker.as_ref().is_some_and(|marker| marker.exists()) {
             tokio::select! {
@@ -97,7 +97,7 @@ async fn supervise(
             continue;
         }
         if started.elapsed() > BACKOFF_RESET {
-            pause = FIRST_PAUSE;
+            pause = INITIAL_BACKOFF;
         }
         // The receiver is gone when the cluster is being ended.
         let _ = notes.send(format!("{} {ended}; starting it anew (log: {})", spec.title, spec.log.display()));
@@ -105,7 +105,7 @@ async fn supervise(
             () = tokio::time::sleep(pause) => {}
             _ = stop.changed() => return,
         }
-        pause = (pause * 2).min(LONGEST_PAUSE);
+        pause = (pause * 2).min(MAX_BACKOFF);
     }
 }
 

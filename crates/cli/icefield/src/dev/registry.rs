@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::layout::{Layout, Running, write_json};
 use crate::command_error::CommandError;
 use crate::home::home;
-use crate::own_files::{existing_directory, own_directory, read_own};
+use crate::own_files::{existing_directory, private_directory, read_private};
 
 /// The list of this user's dev clusters, which lets commands find them by themselves.
 #[derive(Debug)]
@@ -40,7 +40,7 @@ impl Registry {
 
     /// Adds a cluster.
     pub(crate) fn add(&self, data: &Path) -> Result<(), CommandError> {
-        own_directory(&self.directory)?;
+        private_directory(&self.directory)?;
         write_json(&self.entry(data), &Entry { data: data.to_path_buf() })
     }
 
@@ -55,7 +55,7 @@ impl Registry {
         let entries = fs::read_dir(&self.directory).into_iter().flatten().flatten();
         let mut known: Vec<PathBuf> = entries
             .filter(|entry| entry.path().extension().is_some_and(|extension| extension == "json"))
-            .filter_map(|entry| Some(serde_json::from_slice::<Entry>(&read_own(&entry.path()).ok()?).ok()?.data))
+            .filter_map(|entry| Some(serde_json::from_slice::<Entry>(&read_private(&entry.path()).ok()?).ok()?.data))
             .collect();
         known.sort();
         known.into_iter().map(Layout::new).collect()

@@ -1,19 +1,19 @@
 use icefield_agent::Agent;
 use icefield_spec::{Run, Spec, Unit};
 
-use crate::building::NixArguments;
+use crate::building::NixArgs;
 use crate::command_error::CommandError;
 use crate::environment::variable;
-use crate::guest_arguments::GuestArguments;
+use crate::guest_arguments::GuestArgs;
 
 /// Removes the services and jobs from `spec` that this machine lacks a program for. Returns a line about each.
 ///
 /// # Errors
 /// Nothing would be left, or the others need them.
-pub(super) fn leave_out_unrunnable(spec: &mut Spec, nix: &NixArguments) -> Result<Vec<String>, CommandError> {
+pub(super) fn skip_unrunnable(spec: &mut Spec, nix: &NixArgs) -> Result<Vec<String>, CommandError> {
     let path = variable("PATH").unwrap_or_default();
     let drivers =
-        Agent::drivers_here(&path.to_string_lossy(), nix.config(), &GuestArguments::from_environment().config());
+        Agent::drivers_here(&path.to_string_lossy(), nix.config(), &GuestArgs::from_environment().config());
     let lacks = |unit: &Unit| {
         let nix = unit.run.closures().map(|_| "nix");
         std::iter::once(unit.run.driver())

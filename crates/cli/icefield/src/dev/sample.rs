@@ -34,8 +34,8 @@ fn pick(spec: &Spec, count: usize) -> Vec<Name> {
         }
     }
     let longest = kinds.values().map(Vec::len).max().unwrap_or(0);
-    let in_turn = (0..longest).flat_map(|turn| kinds.values().filter_map(move |kind| kind.get(turn)));
-    let mut picked: Vec<Name> = in_turn.take(count).cloned().collect();
+    let round_robin = (0..longest).flat_map(|turn| kinds.values().filter_map(move |kind| kind.get(turn)));
+    let mut picked: Vec<Name> = round_robin.take(count).cloned().collect();
     picked.sort();
     picked
 }

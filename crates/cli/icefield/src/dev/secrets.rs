@@ -46,7 +46,7 @@ impl DevSecrets {
     }
 
     /// Gives a random value to each secret that `spec` names and the cluster does not have, and returns their names.
-    pub(super) async fn make_missing(&self, client: &Client, spec: &Spec) -> Result<Vec<String>, CommandError> {
+    pub(super) async fn generate_missing(&self, client: &Client, spec: &Spec) -> Result<Vec<String>, CommandError> {
         let there: BTreeSet<Id> =
             client.secrets().await?.secrets.into_iter().map(|secret| (secret.namespace, secret.name)).collect();
         let services = spec.services.values().map(|service| (&service.namespace, &service.unit));
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_up_is_text_and_another_each_time() {
+    fn generated_secrets_are_unique_text() {
         let value = random().unwrap();
         assert_eq!(value.text().unwrap().len(), 32);
         assert!(value != random().unwrap());

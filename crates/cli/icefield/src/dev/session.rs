@@ -14,17 +14,17 @@ use tokio::task::JoinHandle;
 
 use super::apply_loop::{apply, set_given, wait_for_agents};
 use super::cluster::DevCluster;
-use super::followed_apply::FollowedApply;
+use super::followed_apply::TrackedApply;
 use super::git::DevGit;
 use super::layout::{Layout, Running};
 use super::registry::Registry;
-use super::runnable::leave_out_unrunnable;
+use super::runnable::skip_unrunnable;
 use super::sample::{MAX_AGENTS, nodes_to_start};
 use super::secrets::{DevSecrets, UNSET};
-use super::stop::{remove_traces, sweep};
+use super::stop::{remove_leftovers, sweep};
 use super::watched_files::WatchedFiles;
 use crate::build_view::{BuildView, end_line};
-use crate::building::{BuildArguments, BuildFailure, BuildListener, Builds, Scope};
+use crate::building::{BuildOptions, BuildFailure, BuildListener, Builds, Scope};
 use crate::command_error::CommandError;
 use crate::paint::style;
 use crate::render::{self, LiveText};
@@ -42,7 +42,7 @@ pub(crate) struct Options {
     /// The number of nodes that get an agent; all if `None`.
     pub(crate) sample: Option<u32>,
     /// The options for builds with Nix.
-    pub(crate) build: BuildArguments,
+    pub(crate) build: BuildOptions,
     /// The number of servers.
     pub(crate) servers: u8,
     /// The secrets that were given on the command line.
@@ -59,7 +59,7 @@ const MAX_WAIT: Duration = Duration::from_secs(5);
 /// Runs the cluster until Ctrl-C or SIGTERM, then ends all of it.
 pub(crate) fn run(options: &Options) -> Result<u8, CommandError> {
     let mut evaluated = options.source.load()?;
-    for line in leave_out_unrunnable(&mut evaluated.spec, &options.build.nix)? {
+    for line in skip_unrunnable(&mut evaluated.spec, &options.build.nix)? {
         crate::output::line(&line)?;
     }
     let view = BuildView::new(options.build.logs);
@@ -67,7 +67,7 @@ pub(crate) fn run(options: &Options) -> Result<u8, CommandError> {
     let Builds { watched, .. } = options.build.build(&mut evaluated.spec, &scope, &view)?;
     evaluated.files.extend(watched);
     let nodes = nodes_to_start(&evaluated.spec, options.sample)?;
-    refuse_second(options)?;
+    reject_second_cluster(options)?;
     let layout = Layout::prepare(&options.data)?;
     let Some(_lock) = layout.lock()? else {
         return Err(already_running(&layout));
@@ -94,7 +94,7 @@ pub(crate) fn run(options: &Options) -> Result<u8, CommandError> {
         cluster.stop().await;
         result
     });
-    remove_traces(&registry, &layout, options.temporary);
+    remove_leftovers(&registry, &layout, options.temporary);
     result
 }
 
@@ -106,7 +106,7 @@ pub(super) fn already_running(layout: &Layout) -> CommandError {
 }
 
 /// Refuses to start a cluster for a file that has one already, unless a data directory was named. Commands could not tell them apart.
-pub(super) fn refuse_second(options: &Options) -> Result<(), CommandError> {
+pub(super) fn reject_second_cluster(options: &Options) -> Result<(), CommandError> {
     let running = if options.temporary { Registry::open()?.running() } else { Vec::new() };
     match running.into_iter().find(|running| running.file == options.source.path()) {
         Some(running) => {
@@ -191,7 +191,7 @@ impl Session<'_> {
         let secrets = &self.options.secrets;
         set_given(&client, secrets).await?;
         let applied = apply(&client, evaluated.spec, secrets, |made| note_random_secrets(live, made)).await?.revision;
-        self.follow(&client, files, FollowedApply::new(applied, start)).await
+        self.follow(&client, files, TrackedApply::new(applied, start)).await
     }
 
     /// Shows the status, and applies the file whenever it changes. Returns only if something fails.
@@ -199,7 +199,7 @@ impl Session<'_> {
         &mut self,
         client: &Client,
         mut files: WatchedFiles,
-        mut latest: FollowedApply,
+        mut latest: TrackedApply,
     ) -> Result<u8, CommandError> {
         let (sender, mut statuses) = watch::channel(None);
         let _watching = AbortOnDrop(tokio::spawn(watch_status(client.clone(), sender)));
@@ -226,7 +226,7 @@ impl Session<'_> {
             }
             self.write_running()?;
             if files.have_changed()
-                && let Some(applied) = self.apply_anew(client, &mut files).await?
+                && let Some(applied) = self.reapply(client, &mut files).await?
             {
                 latest = applied;
             }
@@ -256,7 +256,7 @@ impl Session<'_> {
             };
             let scope = Scope { directory: source.directory(), bases: false };
             let listener = BuildLines { lines, stop };
-            let built = leave_out_unrunnable(&mut evaluated.spec, &build.nix).map_err(BuildFailure::from).and_then(
+            let built = skip_unrunnable(&mut evaluated.spec, &build.nix).map_err(BuildFailure::from).and_then(
                 |left_out| {
                     left_out.iter().for_each(|line| listener.note(line));
                     build.build(&mut evaluated.spec, &scope, &listener)
@@ -282,11 +282,11 @@ impl Session<'_> {
     }
 
     /// Applies the file again after a change. A file with errors leaves the cluster as it is.
-    async fn apply_anew(
+    async fn reapply(
         &mut self,
         client: &Client,
         files: &mut WatchedFiles,
-    ) -> Result<Option<FollowedApply>, CommandError> {
+    ) -> Result<Option<TrackedApply>, CommandError> {
         let evaluated = match self.evaluate().await {
             Ok(Ok(evaluated)) => evaluated,
             Ok(Err(mistakes)) => {
@@ -315,11 +315,11 @@ impl Session<'_> {
         let revision = applied.revision;
         self.cluster.stop_other_nodes(&nodes).await;
         self.live.note(&format!("{} revision {} is being rolled out", style("…").yellow(), revision.short()))?;
-        Ok(Some(FollowedApply::new(revision, start)))
+        Ok(Some(TrackedApply::new(revision, start)))
     }
 
     /// Shows why a change is not applied.
-    fn reject(&mut self, error: &CommandError) -> Result<Option<FollowedApply>, CommandError> {
+    fn reject(&mut self, error: &CommandError) -> Result<Option<TrackedApply>, CommandError> {
         self.live.note(error.text().trim_end())?;
         self.live.note(&format!("{} the cluster stays as it was", style("!").yellow()))?;
         Ok(None)
@@ -327,12 +327,12 @@ impl Session<'_> {
 
     /// Says how the latest apply has ended, or that it still goes on, if that was not said yet. Unless the status is shown all
     /// the time, it is shown with that.
-    fn print_changes(&mut self, status: &Status, latest: &mut FollowedApply) -> Result<(), CommandError> {
-        let Some(news) = latest.news(status) else { return Ok(()) };
+    fn print_changes(&mut self, status: &Status, latest: &mut TrackedApply) -> Result<(), CommandError> {
+        let Some(updates) = latest.updates(status) else { return Ok(()) };
         if !self.live.is_live() {
             self.live.show(&render::status(status, usize::MAX))?;
         }
-        self.live.note(&news)
+        self.live.note(&updates)
     }
 
     /// Writes the list of running processes for other commands, if it has changed.

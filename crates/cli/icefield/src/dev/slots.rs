@@ -130,17 +130,17 @@ impl Slots {
 
 /// Reserves a port that the cluster had before. Waits up to two seconds for the processes of its last run to end.
 fn reserve_again(port: u16) -> Result<ReservedPort, CommandError> {
-    const TRIES: u32 = 100;
-    const RETRY_PAUSE: Duration = Duration::from_millis(20);
+    const MAX_ATTEMPTS: u32 = 100;
+    const RETRY_DELAY: Duration = Duration::from_millis(20);
     let mut tries = 0;
     loop {
         match ReservedPort::take(port) {
             Ok(reserved) => return Ok(reserved),
-            Err(error) if tries == TRIES => {
+            Err(error) if tries == MAX_ATTEMPTS => {
                 return Err(CommandError::caused_by(format!("cannot use port {port} of 127.0.0.1 again"), &error)
                     .hint("end the program that listens there, or start with another --data"));
             }
-            Err(_) => std::thread::sleep(RETRY_PAUSE),
+            Err(_) => std::thread::sleep(RETRY_DELAY),
         }
         tries += 1;
     }
@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_get_places_of_their_own_and_keep_them() {
+    fn nodes_get_distinct_stable_slots() {
         let mut slots = Slots::new("test");
         let a = slots.node("a").unwrap();
         let b = slots.node("b").unwrap();
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_where_something_listens_is_passed_over() {
+    fn slot_with_a_port_in_use_is_skipped() {
         let free = Slots::new("test").node("a").unwrap().1;
         let _listener = TcpListener::bind((Ipv4Addr::LOCALHOST, free.first() + 5)).unwrap();
         assert_ne!(Slots::new("test").node("a").unwrap().1, free);

@@ -80,12 +80,12 @@ fn is_kept(layout: &Layout) -> bool {
 fn clear(registry: &Registry, layout: &Layout) {
     kill_replicas(&layout.nodes());
     let is_temporary = layout.read_running().is_some_and(|running| running.temporary);
-    remove_traces(registry, layout, is_temporary);
+    remove_leftovers(registry, layout, is_temporary);
 }
 
 /// Removes the data directory of a cluster that has ended, if it is temporary, and then its entry in the registry. The entry stays
 /// if the directory cannot be removed, so that the next sweep tries again.
-pub(super) fn remove_traces(registry: &Registry, layout: &Layout, is_temporary: bool) {
+pub(super) fn remove_leftovers(registry: &Registry, layout: &Layout, is_temporary: bool) {
     if is_temporary && let Err(error) = layout.remove() {
         output::print_to_stderr(&format!("cannot remove {}: {error}\n", layout.root().display()));
         return;

@@ -14,9 +14,9 @@ pub(super) struct WatchedFiles {
 }
 
 /// The share of the time that checks may take, as a divisor.
-const SHARE: u32 = 20;
+const TIME_BUDGET_DIVISOR: u32 = 20;
 /// The time that a check may take in any case.
-const SHORT: Duration = Duration::from_millis(10);
+const MIN_TIME_BUDGET: Duration = Duration::from_millis(10);
 
 /// The state of a file: its modification time and its length, which are cheap to check, and a hash of its content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,8 +60,8 @@ impl WatchedFiles {
             *known = now;
         }
         let took = began.elapsed();
-        if took > SHORT {
-            self.next = Instant::now() + took * SHARE;
+        if took > MIN_TIME_BUDGET {
+            self.next = Instant::now() + took * TIME_BUDGET_DIVISOR;
         }
         changed
     }
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_while_nobody_looked_is_not_missed() {
+    fn change_between_polls_is_detected() {
         let directory = tempfile::tempdir().unwrap();
         let old = directory.path().join("old.star");
         let new = directory.path().join("new.star");
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn tells_a_change_once() {
+    fn reports_a_change_once() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("a.star");
         fs::write(&file, "1").unwrap();

@@ -32,7 +32,7 @@ pub(crate) struct ClusterFacts {
 /// Checks a cluster at `now`.
 pub(crate) fn check(facts: &ClusterFacts, now: Timestamp) -> Vec<Finding> {
     vec![
-        tokens_end(&facts.tokens),
+        token_expiry(&facts.tokens),
         join_tokens(&facts.join_tokens, now),
         quotas(facts.spec.as_ref()),
         backups(facts, now),
@@ -41,19 +41,19 @@ pub(crate) fn check(facts: &ClusterFacts, now: Timestamp) -> Vec<Finding> {
     ]
 }
 
-fn tokens_end(tokens: &[UserTokenStatus]) -> Finding {
-    let endless = tokens.iter().filter(|token| token.secrets.iter().any(|(_, expires)| expires.is_none()));
+fn token_expiry(tokens: &[UserTokenStatus]) -> Finding {
+    let non_expiring = tokens.iter().filter(|token| token.secrets.iter().any(|(_, expires)| expires.is_none()));
     Finding::new(
         "3.1",
         "Every person's token ends",
         Outcome::Fail,
-        endless.map(|token| format!("the token of {} ({}) has no end", token.name, token.role)).collect(),
+        non_expiring.map(|token| format!("the token of {} ({}) has no end", token.name, token.role)).collect(),
         "icefield auth token rotate NAME",
     )
 }
 
 fn join_tokens(tokens: &[JoinTokenStatus], now: Timestamp) -> Finding {
-    let lies_about = |token: &&JoinTokenStatus| !token.is_spent() && token.expires > now + DAY;
+    let is_long_lived = |token: &&JoinTokenStatus| !token.is_spent() && token.expires > now + DAY;
     let line = |token: &JoinTokenStatus| {
         let role = token.role;
         let joins_as = token.name.as_ref().map_or_else(|| format!("any {role}"), |name| format!("the {role} {name}"));
@@ -63,7 +63,7 @@ fn join_tokens(tokens: &[JoinTokenStatus], now: Timestamp) -> Finding {
         "3.2",
         "No unused join token is good for days",
         Outcome::Warn,
-        tokens.iter().filter(lies_about).map(line).collect(),
+        tokens.iter().filter(is_long_lived).map(line).collect(),
         "icefield auth join-token revoke ID",
     )
 }
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_does_not_count_if_it_was_refused_or_has_the_former_authority() {
+    fn denied_or_pre_rotation_backups_do_not_count() {
         let outcome = |audit| backups(&ClusterFacts { audit, secrets: 0, ..facts() }, NOW).outcome;
         assert_eq!(outcome(vec![done("ca-rotate", NOW - DAY), done("backup", NOW)]), Outcome::Pass);
         assert_eq!(outcome(vec![done("backup", NOW - DAY), done("ca-rotate", NOW)]), Outcome::Warn);
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn each_lack_of_a_cluster_is_told() {
+    fn each_cluster_weakness_is_reported() {
         assert!(check(&facts(), NOW).iter().all(|one| one.outcome == Outcome::Pass));
         let name = |text| Name::new(text).unwrap();
         let id = "abcdefg2".parse().unwrap();

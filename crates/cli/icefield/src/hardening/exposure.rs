@@ -10,7 +10,7 @@ use procfs::net::TcpState;
 use serde_json::Value;
 
 use super::program::Role;
-use super::{Finding, Outcome, Program};
+use super::{Finding, Outcome, Daemon};
 
 /// The ports of SSH and of the cluster, whose clients must authenticate.
 const AUTHENTICATED: [u16; 6] = [22, SERVER_PORT, AGENT_PORT, AGENT_PORT + 1, GIT_PORT, GIT_PORT + 1];
@@ -26,7 +26,7 @@ pub(crate) struct Exposure {
 
 impl Exposure {
     /// Reads the facts from the kernel; `None` if no agent with a public address is installed or among `programs`.
-    pub(crate) fn read(programs: &[Program]) -> Option<Self> {
+    pub(crate) fn read(programs: &[Daemon]) -> Option<Self> {
         let agents = programs.iter().filter(|program| program.role == Role::Agent);
         let running = agents.flat_map(|agent| &agent.listens).map(SocketAddr::ip);
         // Replicas keep running while their agent is stopped.

@@ -5,16 +5,16 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use super::program::Role;
-use super::{Finding, Outcome, Program};
+use super::{Finding, Outcome, Daemon};
 
 /// The permissions of everybody except the owner.
-const OTHERS: u32 = 0o077;
+const NON_OWNER_BITS: u32 = 0o077;
 /// The permission to reach a file in a directory by its name, without listing the directory. Services need it for their own files.
-const THROUGH: u32 = 0o011;
+const TRAVERSE_BITS: u32 = 0o011;
 
 /// Checks the files of `programs`, the data directories `also`, and this user's login file.
-pub(crate) fn check(programs: &[Program], also: &[PathBuf], login: Option<&Path>) -> Vec<Finding> {
-    let mut directories: Vec<PathBuf> = programs.iter().filter_map(Program::data).chain(also.iter().cloned()).collect();
+pub(crate) fn check(programs: &[Daemon], also: &[PathBuf], login: Option<&Path>) -> Vec<Finding> {
+    let mut directories: Vec<PathBuf> = programs.iter().filter_map(Daemon::data).chain(also.iter().cloned()).collect();
     directories.sort();
     directories.dedup();
     if directories.is_empty() {
@@ -34,7 +34,7 @@ pub(crate) fn check(programs: &[Program], also: &[PathBuf], login: Option<&Path>
 
 fn data_directories(directories: &[PathBuf]) -> Finding {
     let is_open = |directory: &PathBuf| {
-        let open = fs::metadata(directory).ok()?.permissions().mode() & OTHERS & !THROUGH;
+        let open = fs::metadata(directory).ok()?.permissions().mode() & NON_OWNER_BITS & !TRAVERSE_BITS;
         (open != 0).then(|| format!("{} can be listed or written by others ({})", directory.display(), mode(directory)))
     };
     Finding::new(
@@ -50,7 +50,7 @@ fn keys(directories: &[PathBuf]) -> Finding {
     let mut open = Vec::new();
     for directory in directories {
         for (path, metadata) in files(directory) {
-            if metadata.permissions().mode() & OTHERS != 0 && holds_keys(&path) {
+            if metadata.permissions().mode() & NON_OWNER_BITS != 0 && holds_keys(&path) {
                 open.push(format!("{} is readable for others ({})", path.display(), mode(&path)));
             }
         }
@@ -76,8 +76,8 @@ fn admin_token(directories: &[PathBuf]) -> Finding {
     )
 }
 
-fn tokens_on_command_lines(programs: &[Program]) -> Finding {
-    let given = |program: &&Program| program.arguments.iter().any(|word| word.contains("icefield-join."));
+fn tokens_on_command_lines(programs: &[Daemon]) -> Finding {
+    let given = |program: &&Daemon| program.arguments.iter().any(|word| word.contains("icefield-join."));
     Finding::new(
         "1.4",
         "No token stands on a command line, where everybody can read it",
@@ -87,12 +87,12 @@ fn tokens_on_command_lines(programs: &[Program]) -> Finding {
     )
 }
 
-fn token_files(programs: &[Program]) -> Finding {
+fn token_files(programs: &[Daemon]) -> Finding {
     let mut open = Vec::new();
     for program in programs {
         let option = if program.role == Role::Server { "--token" } else { "--join" };
         let named = program.option(option).filter_map(|value| value.strip_prefix('@')).map(PathBuf::from);
-        let exposed = |path: &PathBuf| fs::metadata(path).is_ok_and(|data| data.permissions().mode() & OTHERS != 0);
+        let exposed = |path: &PathBuf| fs::metadata(path).is_ok_and(|data| data.permissions().mode() & NON_OWNER_BITS != 0);
         let line = |path: PathBuf| format!("{} is readable for others ({})", path.display(), mode(&path));
         open.extend(named.filter(exposed).map(line));
     }
@@ -111,7 +111,7 @@ fn login_file(login: Option<&Path>) -> Finding {
         return Finding::skipped("1.6", TITLE, "this user is not logged in");
     };
     let own = rustix::process::geteuid().as_raw();
-    let wrong = fs::metadata(path).is_ok_and(|data| data.permissions().mode() & OTHERS != 0 || data.uid() != own);
+    let wrong = fs::metadata(path).is_ok_and(|data| data.permissions().mode() & NON_OWNER_BITS != 0 || data.uid() != own);
     let details = wrong.then(|| format!("{} is readable for others ({})", path.display(), mode(path)));
     Finding::new("1.6", TITLE, Outcome::Fail, details.into_iter().collect(), "chmod 600 FILE")
 }
@@ -149,7 +149,7 @@ mod tests {
         set("notes", 0o644);
         let token = format!("@{}", set("token", 0o600).display());
         let data = directory.path().to_str().unwrap();
-        let program = Program::sample(Role::Agent, &["agent", "--data", data, "--join", &token]);
+        let program = Daemon::sample(Role::Agent, &["agent", "--data", data, "--join", &token]);
         assert_eq!(failed(&check(std::slice::from_ref(&program), &[], Some(&login))), [""; 0]);
 
         fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755)).unwrap();
@@ -158,7 +158,7 @@ mod tests {
         set("admin-token", 0o600);
         set("token", 0o644);
         assert_eq!(failed(&check(&[program], &[], Some(&login))), ["1.1", "1.2", "1.3", "1.5", "1.6"]);
-        let spoken = Program::sample(Role::Agent, &["agent", "--data", "/nowhere", "--join", "icefield-join.abc"]);
+        let spoken = Daemon::sample(Role::Agent, &["agent", "--data", "/nowhere", "--join", "icefield-join.abc"]);
         assert_eq!(failed(&check(&[spoken], &[], None)), ["1.4"]);
         assert_eq!(check(&[], &[], None)[0].outcome, Outcome::Skipped, "nothing was looked at");
     }

@@ -32,7 +32,7 @@ pub(crate) enum Outcome {
 }
 
 /// The largest number of lines that a finding shows.
-const SHOWN: usize = 10;
+const MAX_SHOWN: usize = 10;
 
 impl Finding {
     /// Creates a finding with `outcome` if there are `details`, and one that passes if there are none.
@@ -46,9 +46,9 @@ impl Finding {
         if details.is_empty() {
             return Self { id, title, outcome: Outcome::Pass, details, remedy: "" };
         }
-        let more = details.len().saturating_sub(SHOWN);
+        let more = details.len().saturating_sub(MAX_SHOWN);
         if more > 0 {
-            details.truncate(SHOWN);
+            details.truncate(MAX_SHOWN);
             details.push(format!("and {more} more"));
         }
         Self { id, title, outcome, details, remedy }

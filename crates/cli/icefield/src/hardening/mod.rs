@@ -14,5 +14,5 @@ pub(crate) use cluster::{ClusterFacts, check as check_cluster};
 pub(crate) use exposure::Exposure;
 pub(crate) use files::check as check_files;
 pub(crate) use finding::{Finding, Outcome};
-pub(crate) use program::Program;
+pub(crate) use program::Daemon;
 pub(crate) use programs::check as check_programs;

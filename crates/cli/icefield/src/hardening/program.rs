@@ -9,7 +9,7 @@ use procfs::{ProcError, ProcResult};
 
 /// A running server, agent or cache of Icefield on this machine, as the kernel describes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Program {
+pub(crate) struct Daemon {
     /// Its process id.
     pub(crate) pid: i32,
     /// Its subcommand.
@@ -29,7 +29,7 @@ pub(crate) struct Program {
 }
 
 /// The bit of `CAP_NET_BIND_SERVICE`.
-const LISTEN_BELOW_1024: u64 = 1 << 10;
+const CAP_NET_BIND_SERVICE: u64 = 1 << 10;
 
 /// The kind of an Icefield program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,7 +59,7 @@ impl Role {
     }
 }
 
-impl Program {
+impl Daemon {
     /// Returns all servers, agents and caches of this machine except those of `icefield dev`, and the number of processes that
     /// this user may not examine.
     ///
@@ -102,7 +102,7 @@ impl Program {
             pid: process.pid(),
             role,
             arguments,
-            privileged: status.capeff & !LISTEN_BELOW_1024 != 0,
+            privileged: status.capeff & !CAP_NET_BIND_SERVICE != 0,
             dumps_core: !matches!(core, LimitValue::Value(0)),
             no_new_privileges: status.nonewprivs == Some(1),
             system_is_read_only: is_read_only(Path::new("/etc"), &process.mountinfo()?.0),
@@ -152,7 +152,7 @@ fn listens(process: &Process) -> ProcResult<BTreeSet<SocketAddr>> {
 }
 
 #[cfg(test)]
-impl Program {
+impl Daemon {
     /// Returns a program without any problems.
     pub(crate) fn sample(role: Role, arguments: &[&str]) -> Self {
         Self {
@@ -174,7 +174,7 @@ mod tests {
 
     #[test]
     fn options_are_read_in_both_forms() {
-        let program = Program::sample(Role::Server, &["server", "--data", "/a", "--join=x", "--join", "y"]);
+        let program = Daemon::sample(Role::Server, &["server", "--data", "/a", "--join=x", "--join", "y"]);
         assert_eq!(program.data(), Some("/a".into()));
         assert_eq!(program.option("--join").collect::<Vec<_>>(), ["y", "x"]);
     }
@@ -194,6 +194,6 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let own = listens(&Process::myself().unwrap()).unwrap();
         assert!(own.contains(&listener.local_addr().unwrap()), "{own:?}");
-        assert!(Program::running().is_ok());
+        assert!(Daemon::running().is_ok());
     }
 }

@@ -3,17 +3,17 @@
 use std::net::SocketAddr;
 
 use super::program::Role;
-use super::{Finding, Outcome, Program};
+use super::{Finding, Outcome, Daemon};
 
 /// Checks how `programs` run.
-pub(crate) fn check(programs: &[Program]) -> Vec<Finding> {
+pub(crate) fn check(programs: &[Daemon]) -> Vec<Finding> {
     if programs.is_empty() {
         let reason =
             "no server, agent or cache of Icefield runs here, or this user may not look at them (run it as root)";
         return vec![Finding::skipped("2", "The programs of this machine are confined", reason)];
     }
     let servers = || programs.iter().filter(|program| program.role != Role::Agent);
-    let named = |wrong: Vec<&Program>, what: &str| {
+    let named = |wrong: Vec<&Daemon>, what: &str| {
         wrong.into_iter().map(|program| format!("{} {what}", program.name())).collect::<Vec<String>>()
     };
     vec![
@@ -65,13 +65,13 @@ pub(crate) fn check(programs: &[Program]) -> Vec<Finding> {
     ]
 }
 
-fn allows_root(program: &Program) -> bool {
+fn allows_root(program: &Daemon) -> bool {
     program.role == Role::Agent && program.option("--allow-user").any(|user| matches!(user, "root" | "0"))
 }
 
-fn listeners(programs: &[Program]) -> Finding {
+fn listeners(programs: &[Daemon]) -> Finding {
     let is_everywhere = |address: &&SocketAddr| address.ip().is_unspecified();
-    let line = |program: &Program, address: &SocketAddr| format!("{} listens on {address}", program.name());
+    let line = |program: &Daemon, address: &SocketAddr| format!("{} listens on {address}", program.name());
     let details = programs
         .iter()
         .flat_map(|program| program.listens.iter().filter(is_everywhere).map(move |address| line(program, address)));
@@ -89,10 +89,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_lack_is_told_of_the_program_that_has_it() {
-        let good = Program::sample(Role::Server, &["server", "--audit-to", "syslog"]);
+    fn each_weakness_names_its_daemon() {
+        let good = Daemon::sample(Role::Server, &["server", "--audit-to", "syslog"]);
         assert!(check(std::slice::from_ref(&good)).iter().all(|one| one.outcome == Outcome::Pass));
-        let bare = Program {
+        let bare = Daemon {
             privileged: true,
             dumps_core: true,
             no_new_privileges: false,
@@ -100,10 +100,10 @@ mod tests {
             arguments: vec!["server".into()],
             ..good.clone()
         };
-        let open = Program::sample(Role::Agent, &["agent", "--allow-user", "postgres", "--allow-user=root"]);
+        let open = Daemon::sample(Role::Agent, &["agent", "--allow-user", "postgres", "--allow-user=root"]);
         let findings = check(&[good.clone(), bare.clone(), open]);
         assert!(findings.iter().all(|one| one.outcome != Outcome::Pass && one.details.len() == 1), "{findings:?}");
-        let agent = Program {
+        let agent = Daemon {
             role: Role::Agent,
             arguments: vec!["agent".into()],
             dumps_core: false,

@@ -10,12 +10,12 @@ use icefield_cache::Hash;
 use icefield_spec::{ImageFiles, StoredImage};
 use serde::Deserialize;
 
-use super::manifest::{Blobs, Descriptor, LARGEST_DOCUMENT, digest_of, store_image, suits};
+use super::manifest::{Blobs, Descriptor, MAX_DOCUMENT_SIZE, digest_of, store_image, suits};
 use super::store::ImageStore;
 use crate::command_error::CommandError;
 
 /// The most bytes in an archive when it is decompressed.
-const LARGEST_ARCHIVE: u64 = 16 << 30;
+const MAX_ARCHIVE_SIZE: u64 = 16 << 30;
 
 /// An image in the `manifest.json` of `docker save`.
 #[derive(Deserialize)]
@@ -34,7 +34,7 @@ pub(super) fn read_archive(store: &ImageStore<'_>, archive: &Path) -> Result<Sto
         }
         store.image(&(archive, found.ino(), found.len(), found.ctime(), found.ctime_nsec()), || {
             let directory = store.scratch()?;
-            icefield_archive::extract_files(File::open(archive)?, directory.path(), LARGEST_ARCHIVE)?;
+            icefield_archive::extract_files(File::open(archive)?, directory.path(), MAX_ARCHIVE_SIZE)?;
             match (directory.path().join("index.json").exists(), directory.path().join("manifest.json").exists()) {
                 (true, _) => read_layout(store, directory.path()),
                 (false, true) => read_docker(store, directory.path()),
@@ -82,7 +82,7 @@ fn read_docker(store: &ImageStore<'_>, directory: &Path) -> io::Result<StoredIma
 /// Reads a manifest or a configuration.
 pub(super) fn read_document(file: &Path) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
-    open(file)?.take(LARGEST_DOCUMENT).read_to_end(&mut text)?;
+    open(file)?.take(MAX_DOCUMENT_SIZE).read_to_end(&mut text)?;
     Ok(text)
 }
 

@@ -11,9 +11,9 @@ use serde::Deserialize;
 use super::store::ImageStore;
 
 /// The largest manifest or configuration, in bytes.
-pub(super) const LARGEST_DOCUMENT: u64 = 4 << 20;
+pub(super) const MAX_DOCUMENT_SIZE: u64 = 4 << 20;
 /// The deepest nesting of indexes.
-const DEEPEST: u32 = 3;
+const MAX_INDEX_DEPTH: u32 = 3;
 
 /// A registry or a directory that has the parts of an image. Nothing that it gives is trusted.
 pub(super) trait Blobs {
@@ -90,11 +90,11 @@ fn store_for(
     match document
         .map_err(|_| io::Error::other("its manifest has neither the format of OCI nor Docker's second one"))?
     {
-        Document::Index { .. } if depth >= DEEPEST => Err(io::Error::other("its indexes nest too deeply")),
+        Document::Index { .. } if depth >= MAX_INDEX_DEPTH => Err(io::Error::other("its indexes nest too deeply")),
         Document::Index { manifests } => {
             let suits = |one: &&Descriptor| one.platform.as_ref().is_none_or(|platform| platform.suits(system));
             let Some(chosen) = manifests.iter().find(suits) else { return Ok(None) };
-            check(chosen, LARGEST_DOCUMENT)?;
+            check(chosen, MAX_DOCUMENT_SIZE)?;
             let inner = blobs.manifest(&chosen.digest)?;
             verify(&chosen.digest, Hash::of(&inner))?;
             store_for(store, blobs, &inner, system, depth + 1)
@@ -103,7 +103,7 @@ fn store_for(
             Err(io::Error::other(format!("it has more than {} layers", ImageFiles::MAX_LAYERS)))
         }
         Document::Manifest { config, layers } => {
-            check(&config, LARGEST_DOCUMENT)?;
+            check(&config, MAX_DOCUMENT_SIZE)?;
             layers.iter().try_for_each(|layer| check(layer, LARGEST_PACKAGE - 4_096))?;
             let file = store.scratch()?;
             let text = file.path().join("config");

@@ -19,9 +19,9 @@ use crate::command_error::CommandError;
 use crate::packages::within;
 
 /// The number of Podman's last lines that an error shows.
-const SHOWN: usize = 12;
+const MAX_ERROR_LINES: usize = 12;
 /// The most files of a build that `icefield dev` watches.
-const WATCHED: usize = 5_000;
+const MAX_WATCHED_FILES: usize = 5_000;
 
 /// Builds an image for each system of the cluster. Podman's cache makes that quick if nothing has changed.
 pub(super) fn build(
@@ -33,7 +33,7 @@ pub(super) fn build(
     watched.push(sources.directory.join(&dockerfile.context));
     let context = within(sources.directory, &dockerfile.context)?;
     let file = dockerfile.file.as_ref().map(|file| within(sources.directory, file)).transpose()?;
-    watched.extend(files_below(&context).into_iter().chain(file.clone()));
+    watched.extend(files_under(&context).into_iter().chain(file.clone()));
     let build_for = |system: &String| {
         let id = store.scratch()?;
         let id = id.path().join("id");
@@ -111,7 +111,7 @@ fn run(command: &mut Command, sources: &ImageSources<'_>) -> io::Result<String> 
             Ok(line) => {
                 sources.listener.on_output(&line);
                 last.push_back(line);
-                last.drain(..last.len().saturating_sub(SHOWN));
+                last.drain(..last.len().saturating_sub(MAX_ERROR_LINES));
             }
             Err(RecvTimeoutError::Timeout) if child.try_wait()?.is_none() => {}
             Err(_) => break,
@@ -129,11 +129,11 @@ fn run(command: &mut Command, sources: &ImageSources<'_>) -> io::Result<String> 
 }
 
 /// Returns the files and directories below `top`, outer ones first, without hidden ones.
-fn files_below(top: &Path) -> Vec<PathBuf> {
+fn files_under(top: &Path) -> Vec<PathBuf> {
     let mut found = vec![top.to_owned()];
     let mut at = 0;
     while let Some(path) = found.get(at)
-        && found.len() < WATCHED
+        && found.len() < MAX_WATCHED_FILES
     {
         let entries = if path.is_symlink() { None } else { fs::read_dir(path).ok() };
         let entries = entries.into_iter().flatten().flatten();
@@ -141,7 +141,7 @@ fn files_below(top: &Path) -> Vec<PathBuf> {
             entries
                 .filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."))
                 .map(|entry| entry.path())
-                .take(WATCHED),
+                .take(MAX_WATCHED_FILES),
         );
         at += 1;
     }

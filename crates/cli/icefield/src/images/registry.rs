@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 use super::ImageSources;
 use super::login::{self, LoginSecret};
-use super::manifest::{Blobs, Descriptor, LARGEST_DOCUMENT, store_image, verify};
+use super::manifest::{Blobs, Descriptor, MAX_DOCUMENT_SIZE, store_image, verify};
 use super::store::ImageStore;
 use crate::command_error::CommandError;
 use crate::connect;
@@ -154,7 +154,7 @@ impl RegistryClient {
             .append_pair("scope", &format!("repository:{}:pull", self.repository));
         let answer = successful(self.send(self.with_login(self.request(Method::GET, &url)?, &url))?)?;
         let mut text = Vec::new();
-        self.read(answer, LARGEST_DOCUMENT, &mut text)?;
+        self.read(answer, MAX_DOCUMENT_SIZE, &mut text)?;
         let answer: serde_json::Value = serde_json::from_slice(&text)?;
         let token = answer["token"].as_str().or(answer["access_token"].as_str());
         token
@@ -213,7 +213,7 @@ impl Blobs for RegistryClient {
     fn manifest(&mut self, name: &str) -> io::Result<Vec<u8>> {
         let answer = self.ask(Method::GET, &format!("manifests/{name}"))?;
         let mut text = Vec::new();
-        self.read(answer, LARGEST_DOCUMENT, &mut text).map(|()| text)
+        self.read(answer, MAX_DOCUMENT_SIZE, &mut text).map(|()| text)
     }
 
     fn copy(&mut self, blob: &Descriptor, to: &Path) -> io::Result<()> {

@@ -14,7 +14,7 @@ use crate::command_error::CommandError;
 use crate::home::home;
 
 /// The time for which an image is kept on this machine after its last use.
-const KEEP: Duration = Duration::from_secs(14 * 24 * 3600);
+const RETENTION: Duration = Duration::from_secs(14 * 24 * 3600);
 
 /// The images and layers that this user's commands have packed, so that none is pulled twice.
 pub(super) struct ImageStore<'a> {
@@ -34,7 +34,7 @@ pub(crate) fn recently_used() -> Vec<icefield_cache::StorePath> {
     let mut used = Vec::new();
     for entry in records().into_iter().filter_map(|directory| fs::read_dir(directory).ok()).flatten().flatten() {
         let age = entry.metadata().and_then(|record| record.modified()).ok().and_then(|at| at.elapsed().ok());
-        if age.is_some_and(|age| age > KEEP) {
+        if age.is_some_and(|age| age > RETENTION) {
             let _ = fs::remove_file(entry.path()).or_else(|_| fs::remove_dir_all(entry.path()));
         } else if let Some(image) = read_record::<StoredImage>(&entry.path()) {
             let paths = image.systems.values().flat_map(ImageFiles::paths);

@@ -8,7 +8,7 @@ use crate::command_error::CommandError;
 
 /// The names that are left out of each package: the history of the files, what Python and macOS add to directories, and the declarations
 /// themselves, so that a change of a declaration alone does not make a new revision.
-const LEFT_OUT: [&str; 7] = [".git", ".hg", ".jj", ".svn", "__pycache__", ".DS_Store", "*.star"];
+const DEFAULT_EXCLUDES: [&str; 7] = [".git", ".hg", ".jj", ".svn", "__pycache__", ".DS_Store", "*.star"];
 
 /// Packs the directory `path` below `base`, without what `exclude` names. `watched` receives everything that was packed.
 pub(super) fn pack(
@@ -83,7 +83,7 @@ impl FileSelection {
     fn new(exclude: &[String]) -> Result<Self, CommandError> {
         let mut names = Vec::new();
         let mut paths = Vec::new();
-        for text in LEFT_OUT.into_iter().chain(exclude.iter().map(String::as_str)) {
+        for text in DEFAULT_EXCLUDES.into_iter().chain(exclude.iter().map(String::as_str)) {
             let whole = text.trim_end_matches('/');
             let pattern = Pattern::new(whole.trim_start_matches('/')).map_err(|error| {
                 CommandError::caused_by(format!("{text:?} is not a pattern of files to leave out"), &error)
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_may_not_lead_out_of_the_project() {
+    fn symlink_cannot_escape_the_project() {
         let home = tempfile::tempdir().unwrap();
         let project = home.path().join("project");
         for directory in ["project/app", "private/keys"] {
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_left_out_at_any_depth_and_paths_in_one_place() {
+    fn names_are_excluded_at_any_depth_and_paths_are_anchored() {
         let exclude = [".venv", "*.log", "docs/*.pdf", "/build/"].map(str::to_owned);
         let selection = FileSelection::new(&exclude).unwrap();
         for (path, wanted) in [

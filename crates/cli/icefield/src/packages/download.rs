@@ -14,8 +14,8 @@ use crate::connect;
 use crate::home::home;
 
 /// The longest pause of a server while it sends a file, and the longest time for the whole file.
-const PAUSE: Duration = Duration::from_secs(30);
-const LONGEST: Duration = Duration::from_secs(1800);
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
+const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// Packs the files of the archive or the program at `url`, whose hash must be `sha256`. It is downloaded only if no earlier command
 /// has packed it.
@@ -73,17 +73,17 @@ fn parse(text: &str) -> Result<Hash, CommandError> {
 
 async fn download(url: &str, to: &Path) -> Result<(), CommandError> {
     let failed = |error: &dyn std::error::Error| CommandError::caused_by(format!("cannot download {url}"), error);
-    let options = HttpOptions { redirects: true, connect: PAUSE, ..HttpOptions::default() };
+    let options = HttpOptions { redirects: true, connect: READ_TIMEOUT, ..HttpOptions::default() };
     let http = if url.starts_with("http://") { Http::new(options, None) } else { connect::public_http(options)? };
     let load = async {
-        let late = || CommandError::new(format!("{url} sends nothing for {} seconds", PAUSE.as_secs()));
-        let answer = timeout(PAUSE, http.client().get(url).send()).await.map_err(|_| late())?;
+        let late = || CommandError::new(format!("{url} sends nothing for {} seconds", READ_TIMEOUT.as_secs()));
+        let answer = timeout(READ_TIMEOUT, http.client().get(url).send()).await.map_err(|_| late())?;
         let mut answer =
             answer.and_then(|answer| answer.error_for_status()).map_err(|error| failed(&error.without_url()))?;
         let mut file = io::BufWriter::new(File::create_new(to)?);
         let mut size = 0;
         while let Some(piece) =
-            timeout(PAUSE, answer.chunk()).await.map_err(|_| late())?.map_err(|error| failed(&error.without_url()))?
+            timeout(READ_TIMEOUT, answer.chunk()).await.map_err(|_| late())?.map_err(|error| failed(&error.without_url()))?
         {
             size += piece.len() as u64;
             if size > LARGEST_PACKAGE {
@@ -95,8 +95,8 @@ async fn download(url: &str, to: &Path) -> Result<(), CommandError> {
         file.flush()?;
         Ok(())
     };
-    let late = || CommandError::new(format!("{url} is not here after {} minutes", LONGEST.as_secs() / 60));
-    timeout(LONGEST, load).await.unwrap_or_else(|_| Err(late()))
+    let late = || CommandError::new(format!("{url} is not here after {} minutes", DOWNLOAD_TIMEOUT.as_secs() / 60));
+    timeout(DOWNLOAD_TIMEOUT, load).await.unwrap_or_else(|_| Err(late()))
 }
 
 /// Returns the name for a single program: the last part of its address.

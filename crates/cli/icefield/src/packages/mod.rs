@@ -20,7 +20,7 @@ use crate::command_error::CommandError;
 use crate::home::home;
 
 /// The time for which packed files are kept after their last use.
-const KEEP: Duration = Duration::from_secs(3600);
+const RETENTION: Duration = Duration::from_secs(3600);
 
 /// Opens the packages that this user's commands have packed.
 pub fn open() -> Result<Packages, CommandError> {
@@ -90,7 +90,7 @@ pub(crate) fn delete_old() {
     if home().is_ok_and(|home| home.join("packages").exists())
         && let Ok(packages) = open()
     {
-        let _ = packages.remove_others(crate::images::recently_used(), KEEP);
+        let _ = packages.remove_others(crate::images::recently_used(), RETENTION);
     }
 }
 

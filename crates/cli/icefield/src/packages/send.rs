@@ -14,9 +14,9 @@ use super::open;
 use crate::command_error::CommandError;
 
 /// The longest time for a majority of the servers to get a package after it was sent.
-const SPREADING: Duration = Duration::from_secs(300);
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(300);
 /// The pause before the cluster is asked again.
-const PAUSE: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The reason why a package could not be sent.
 #[derive(Debug)]
@@ -88,13 +88,13 @@ async fn send_one(
             part = read(file, at, size).map_err(|error| SendError::Other(error.into()))?;
             continue;
         }
-        if complete.get_or_insert_with(Instant::now).elapsed() > SPREADING {
+        if complete.get_or_insert_with(Instant::now).elapsed() > REPLICATION_TIMEOUT {
             let message = format!("the package {} was sent, but most servers do not get it", path.short());
             let error = CommandError::new(message).hint("`icefield cluster member list` shows which servers answer");
             return Err(SendError::Other(error));
         }
         part = Bytes::new();
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

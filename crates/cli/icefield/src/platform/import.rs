@@ -11,10 +11,10 @@ use crate::command_error::CommandError;
 use crate::commands::find_compose_file;
 
 /// The limit on the total size of imported manifests, in bytes.
-pub const LARGEST_INPUT: usize = 32 << 20;
+pub const MAX_INPUT_SIZE: usize = 32 << 20;
 
 /// The most levels of directories that are searched for manifests.
-const DEPTH: usize = 3;
+const MAX_DEPTH: usize = 3;
 
 /// The options of `import`.
 #[derive(Debug)]
@@ -48,10 +48,10 @@ impl ManifestImport<'_> {
         Ok(if self.read()?.is_empty() { None } else { Some(Platform::Kubernetes) })
     }
 
-    /// Returns the text of each manifest file in `source`. Fails if they exceed [`LARGEST_INPUT`].
+    /// Returns the text of each manifest file in `source`. Fails if they exceed [`MAX_INPUT_SIZE`].
     pub fn read(&self) -> Result<Vec<String>, CommandError> {
         let texts = if self.source == Path::new("-") {
-            read(io::stdin().lock(), LARGEST_INPUT).map(|text| vec![text])
+            read(io::stdin().lock(), MAX_INPUT_SIZE).map(|text| vec![text])
         } else {
             manifests(self.source)
         };
@@ -72,19 +72,19 @@ fn is_manifest(text: &str) -> bool {
 
 fn read(from: impl Read, most: usize) -> io::Result<String> {
     let text = io::read_to_string(from.take(most as u64 + 1))?;
-    if text.len() > most { Err(io::Error::other(format!("it has more than {LARGEST_INPUT} bytes"))) } else { Ok(text) }
+    if text.len() > most { Err(io::Error::other(format!("it has more than {MAX_INPUT_SIZE} bytes"))) } else { Ok(text) }
 }
 
 /// Reads the manifests in a file, or below a directory in the order of their paths.
 fn manifests(source: &Path) -> io::Result<Vec<String>> {
     let mut open = vec![(source.to_owned(), 0)];
     let mut texts = Vec::new();
-    let mut left = LARGEST_INPUT;
+    let mut left = MAX_INPUT_SIZE;
     while let Some((path, depth)) = open.pop() {
         // Links in a directory are not followed: they could bring in any file of this machine.
         let Ok(found) = (if depth == 0 { fs::metadata(&path) } else { fs::symlink_metadata(&path) }) else { continue };
         let is_hidden = depth > 0 && path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
-        if found.is_dir() && depth < DEPTH && !is_hidden {
+        if found.is_dir() && depth < MAX_DEPTH && !is_hidden {
             let mut entries: Vec<PathBuf> =
                 fs::read_dir(&path)?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?;
             entries.sort();

@@ -14,12 +14,12 @@ use console::Term;
 use icefield_lang::PLATFORM_VARIABLE;
 use icefield_spec::{Bytes, Cpu, Machine, Name, Node, Spec};
 
-pub use self::import::{LARGEST_INPUT, ManifestImport};
+pub use self::import::{MAX_INPUT_SIZE, ManifestImport};
 pub(crate) use self::task::Delegation;
 pub use self::task::{CompileTask, DeployTask, Task, run_forwarded};
 use crate::args::SourceArgs;
-use crate::building::{BuildArguments, build_closures};
-pub use crate::clock_arguments::ChronyArgument;
+use crate::building::{BuildOptions, build_closures};
+pub use crate::clock_arguments::ChronyArgs;
 use crate::command_error::CommandError;
 use crate::commands::apply::{AS_DECLARED, INTERRUPTED, confirmed, follow_progress};
 pub use crate::commands::apply::{ProgressView, UNFINISHED};
@@ -99,7 +99,7 @@ pub struct KubernetesArgs {
 pub struct SpecSource<'a> {
     pub(crate) platform: Platform,
     pub(crate) source: &'a SourceArgs,
-    pub(crate) build: &'a BuildArguments,
+    pub(crate) build: &'a BuildOptions,
 }
 
 impl SpecSource<'_> {
@@ -155,7 +155,7 @@ pub async fn follow(
     limit: Duration,
     mut look: impl AsyncFnMut() -> Result<ProgressView, CommandError>,
 ) -> Result<u8, CommandError> {
-    const PAUSE: Duration = Duration::from_millis(250);
+    const POLL_INTERVAL: Duration = Duration::from_millis(250);
     let mut live = LiveText::new(Term::stdout());
     let mut pause = Duration::ZERO;
     let goal = if is_undo { "it is back" } else { AS_DECLARED };
@@ -164,7 +164,7 @@ pub async fn follow(
         let start = std::time::Instant::now();
         let view = look().await;
         // A large or busy cluster is asked less often.
-        pause = start.elapsed().clamp(PAUSE, 8 * PAUSE);
+        pause = start.elapsed().clamp(POLL_INTERVAL, 8 * POLL_INTERVAL);
         view.map(Some)
     };
     tokio::select! {

@@ -16,12 +16,12 @@ use icefield_spec::{StackName, Image, ImageReference, Run, Spec, StorePath};
 use super::worker::{BuildJob, BuildResponse, BuildStep, CLOSURES, VARIABLES, units};
 use super::{Pipeline, open_packages};
 use crate::command_error::CommandError;
-use crate::connect::is_development;
+use crate::connect::is_dev_cluster;
 use crate::packages::{publish, send_from};
 use crate::wanted::{in_force, team_context};
 
 /// The largest spec that a sandbox may answer with, in bytes as JSON.
-const LARGEST_SPEC: u64 = 32 << 20;
+const MAX_SPEC_SIZE: u64 = 32 << 20;
 
 /// The files of a commit, and what they are to be.
 pub(super) struct Commit<'a> {
@@ -49,7 +49,7 @@ impl Pipeline<'_> {
         let mut scratch = session.new_path("scratch");
         let mut answer = self.run(&job, commit.source.0, &session.new_path("work"), &scratch)?;
         if answer.packages.is_none() {
-            let logins = wanted_logins(&mut answer.spec).into_iter().map(|request| {
+            let logins = required_logins(&mut answer.spec).into_iter().map(|request| {
                 let login = session.wait(self.client.registry_login(&request))?;
                 Ok::<_, CommandError>((request, login))
             });
@@ -85,8 +85,8 @@ impl Pipeline<'_> {
     }
 
     fn run(&self, job: &BuildJob, source: &Path, work: &Path, scratch: &Path) -> Result<BuildResponse, CommandError> {
-        let (build, readable) = self.workshop.build.in_sandbox();
-        let mut settings = self.workshop.sandbox.clone();
+        let (build, readable) = self.build_settings.build.in_sandbox();
+        let mut settings = self.build_settings.sandbox.clone();
         settings.readable.extend(readable);
         settings.variables.extend(VARIABLES.map(|(name, value)| (name.into(), value.into())));
         let is_online = matches!(job.step, BuildStep::Build { .. });
@@ -130,7 +130,7 @@ impl Pipeline<'_> {
         if !systems.is_empty() && !self.session.wait(self.client.call(GetCaller, [], &()))?.namespaces.is_empty() {
             return Err(CommandError::new("only a deployer of all namespaces can deploy systems"));
         }
-        let build = &self.workshop.build;
+        let build = &self.build_settings.build;
         let own = build.nix.config();
         let directory = self.session.new_path("store").display().to_string();
         let store = format!(
@@ -148,7 +148,7 @@ impl Pipeline<'_> {
         build.key.iter().try_for_each(|key| nix.sign(&paths, key)).map_err(failed)?;
         match &build.cache {
             Some(cache) => nix.copy_to(&paths, cache).map_err(failed),
-            None if is_development(self.client) => {
+            None if is_dev_cluster(self.client) => {
                 nix.copy_to(&paths, own.store.as_deref().unwrap_or("auto")).map_err(failed)
             }
             None => self.session.wait(publish(
@@ -162,7 +162,7 @@ impl Pipeline<'_> {
 }
 
 /// Returns the logins that the images of a spec need.
-fn wanted_logins(spec: &mut Spec) -> Vec<RegistryLoginRequest> {
+fn required_logins(spec: &mut Spec) -> Vec<RegistryLoginRequest> {
     let mut wanted = Vec::new();
     for (namespace, unit) in units(spec) {
         if let Run::Container(container) = &unit.run
@@ -182,7 +182,7 @@ fn wanted_logins(spec: &mut Spec) -> Vec<RegistryLoginRequest> {
 fn receive(output: &mut dyn Read, packages: &Packages, most: u64) -> io::Result<BuildResponse> {
     let mut output = BufReader::new(output.take(most));
     let mut line = String::new();
-    if output.by_ref().take(LARGEST_SPEC).read_line(&mut line)? == 0 {
+    if output.by_ref().take(MAX_SPEC_SIZE).read_line(&mut line)? == 0 {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
     let answer: BuildResponse = serde_json::from_str(&line).map_err(io::Error::other)?;

@@ -40,7 +40,7 @@ enum SshCommand {
 }
 
 /// Carries out a command, and returns the exit code.
-pub(super) fn run(session: &Session, workshop: &BuildSettings, words: &[String]) -> Result<u8, CommandError> {
+pub(super) fn run(session: &Session, build_settings: &BuildSettings, words: &[String]) -> Result<u8, CommandError> {
     let command = match SshCommandLine::try_parse_from(words) {
         Ok(line) => line.command,
         Err(error) => {
@@ -50,7 +50,7 @@ pub(super) fn run(session: &Session, workshop: &BuildSettings, words: &[String])
     };
     match command {
         SshCommand::Status { name } => status(session, name.as_ref()).map(|()| 0),
-        SshCommand::Rollback { name } => rollback(session, workshop, &name).map(|()| 0),
+        SshCommand::Rollback { name } => rollback(session, build_settings, &name).map(|()| 0),
         SshCommand::Logs(arguments) => {
             Session::on_hang_up(|| std::process::exit(1));
             let spec = session.wait(in_force(&session.client))?;
@@ -93,7 +93,7 @@ fn status(session: &Session, only: Option<&StackName>) -> Result<(), CommandErro
     }
 }
 
-fn rollback(session: &Session, workshop: &BuildSettings, name: &StackName) -> Result<(), CommandError> {
+fn rollback(session: &Session, build_settings: &BuildSettings, name: &StackName) -> Result<(), CommandError> {
     // It goes on to its end without a reader.
     let say = |text: &str| drop(output::line(text.trim_end()));
     let mut kept =
@@ -109,7 +109,7 @@ fn rollback(session: &Session, workshop: &BuildSettings, name: &StackName) -> Re
         Some((branch, commit)) if kept.can_move(branch, commit)? => kept.begin_trial(branch, Some(commit))?,
         _ => moving = None,
     }
-    let pipeline = Pipeline { session, workshop, client: &session.client, lease: kept.lease(), say: &say };
+    let pipeline = Pipeline { session, build_settings, client: &session.client, lease: kept.lease(), say: &say };
     pipeline.plan(&request)?;
     pipeline.roll_out(request, releases.releases.first(), Waiting { skips: false, promotes: true })?;
     if let Some((branch, commit)) = moving {

@@ -16,7 +16,7 @@ use crate::wanted::in_force;
 /// Deploys the branches of a push.
 pub(super) struct Deploys<'a> {
     pub(super) session: &'a Session,
-    pub(super) workshop: &'a BuildSettings,
+    pub(super) build_settings: &'a BuildSettings,
 }
 
 impl Deployer for Deploys<'_> {
@@ -33,8 +33,8 @@ impl Deployer for Deploys<'_> {
 
     fn deploy(&self, deploy: &Deploy<'_>) -> Result<(), PushError> {
         let say = |text: &str| deploy.progress.say(&safe_for_terminal(text));
-        let Self { session, workshop } = *self;
-        let pipeline = Pipeline { session, workshop, client: &session.client, lease: deploy.lease, say: &say };
+        let Self { session, build_settings } = *self;
+        let pipeline = Pipeline { session, build_settings, client: &session.client, lease: deploy.lease, say: &say };
         pipeline.deploy(deploy).map_err(|error| refusal(&error))
     }
 }

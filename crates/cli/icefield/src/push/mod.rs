@@ -15,7 +15,7 @@ use icefield_client::Client;
 use icefield_gitops::{Lease, SandboxSettings, Session, Task, serve_git};
 
 pub(crate) use self::worker::{BuildJob, work};
-use crate::building::BuildArguments;
+use crate::building::BuildOptions;
 use crate::command_error::CommandError;
 
 /// The endpoint's settings for builds.
@@ -24,14 +24,14 @@ pub(crate) struct BuildSettings {
     /// The settings of sandboxes.
     pub(crate) sandbox: SandboxSettings,
     /// The store, the cache and the key for results.
-    pub(crate) build: BuildArguments,
+    pub(crate) build: BuildOptions,
 }
 
 /// The way of one commit into force.
 #[derive(Clone, Copy)]
 struct Pipeline<'a> {
     session: &'a Session,
-    workshop: &'a BuildSettings,
+    build_settings: &'a BuildSettings,
     /// A client with the rights of the user who is responsible for it.
     client: &'a Client,
     /// The lease that keeps others from changing the declaration meanwhile.
@@ -41,11 +41,11 @@ struct Pipeline<'a> {
 }
 
 /// Carries out the task of a session, and returns the exit code.
-pub(crate) fn run(session: &Session, workshop: &BuildSettings) -> Result<u8, CommandError> {
+pub(crate) fn run(session: &Session, build_settings: &BuildSettings) -> Result<u8, CommandError> {
     match &session.ticket.task {
-        Task::Git(request) => Ok(serve_git(session, request, &deploy::Deploys { session, workshop })),
-        Task::Command(words) => commands::run(session, workshop, words),
-        Task::Round { stack, turn } => round::run(session, workshop, stack.as_ref(), *turn).map(|()| 0),
+        Task::Git(request) => Ok(serve_git(session, request, &deploy::Deploys { session, build_settings })),
+        Task::Command(words) => commands::run(session, build_settings, words),
+        Task::Round { stack, turn } => round::run(session, build_settings, stack.as_ref(), *turn).map(|()| 0),
     }
 }
 

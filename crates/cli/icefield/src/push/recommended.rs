@@ -8,7 +8,7 @@ use icefield_spec::{Autosize, StackName, ServiceName};
 use crate::connect::NO_WAIT;
 
 /// The most services for whose number of replicas something is proposed. Each takes a request.
-const MOST_FORECASTS: usize = 20;
+const MAX_FORECASTS: usize = 20;
 
 /// Returns the proposals for the services of a declaration.
 pub(super) async fn recommended(
@@ -24,7 +24,7 @@ pub(super) async fn recommended(
         edits.extend(sized.into_iter().filter_map(|(name, auto)| sizes(name, auto, size_of(name)?)).flatten());
     }
     let counted = own().filter(|(_, service)| service.autoscale.as_ref().is_some_and(|auto| auto.recommend));
-    for (name, _) in counted.take(MOST_FORECASTS) {
+    for (name, _) in counted.take(MAX_FORECASTS) {
         edits.extend(replicas(&client.forecast(name).await?));
     }
     Ok(edits)

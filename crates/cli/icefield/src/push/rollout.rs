@@ -21,11 +21,11 @@ use crate::status_follower::StatusFollower;
 use crate::{connect, render};
 
 /// The longest time that a rollout is waited for. Each of its steps has its own deadline, so only a long job takes this long.
-const LONGEST: Duration = Duration::from_secs(30 * 60);
+const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// The number of last lines that are shown of a replica that has failed.
 const LOG_LINES: u32 = 15;
 /// The number of services and jobs whose last lines are shown.
-const LOGS: usize = 3;
+const MAX_LOGS_SHOWN: usize = 3;
 
 /// The way in which a rollout is waited for.
 #[derive(Debug, Clone, Copy, Default)]
@@ -128,7 +128,7 @@ impl Pipeline<'_> {
             self.show_logs(&status, matches!(progress, Progress::Failed(_)), &mut shown).await;
             match progress {
                 Progress::Done { .. } => break,
-                Progress::Waiting(_) if start.elapsed() < LONGEST => {}
+                Progress::Waiting(_) if start.elapsed() < ROLLOUT_TIMEOUT => {}
                 Progress::NeedsApproval(_) if waiting.promotes && self.promote(&status).await => {}
                 Progress::Waiting(lines) | Progress::NeedsApproval(lines) => {
                     (self.say)(&format!("! it is in force, and goes on later:\n{}", shortened(lines).join("\n")));
@@ -194,7 +194,7 @@ impl Pipeline<'_> {
             Some((&job.name, attempt.index, attempt.node.clone()))
         });
         for (name, index, node) in replicas.chain(jobs) {
-            if shown.len() >= LOGS || !shown.insert(name.clone()) {
+            if shown.len() >= MAX_LOGS_SHOWN || !shown.insert(name.clone()) {
                 continue;
             }
             let request = LogRequest { tail: Some(LOG_LINES), node, ..LogRequest::default() };

@@ -28,7 +28,7 @@ const FOR_GOOD: u32 = u32::MAX;
 /// Carries out the round that the endpoint has claimed, and reports it.
 pub(super) fn run(
     session: &Session,
-    workshop: &BuildSettings,
+    build_settings: &BuildSettings,
     stack: Option<&StackName>,
     turn: u64,
 ) -> Result<(), CommandError> {
@@ -49,7 +49,7 @@ pub(super) fn run(
         output.drain(..surplus);
     };
     let client = session.connections.client(status.user.as_ref());
-    let pipeline = Pipeline { session, workshop, client: &client, lease: &lease, say: &say };
+    let pipeline = Pipeline { session, build_settings, client: &client, lease: &lease, say: &say };
     let at = connect::now();
     let outcome = SyncOutcome::Unreachable;
     let details = Vec::new();
@@ -85,7 +85,7 @@ struct Round<'a> {
 impl Round<'_> {
     /// Updates the report. After an error, its outcome says how far the round has come.
     fn run(&mut self, credentials: Option<&icefield_api::SecretValue>) -> Result<(), CommandError> {
-        let Pipeline { session, workshop, client, .. } = self.pipeline;
+        let Pipeline { session, build_settings, client, .. } = self.pipeline;
         let before = std::mem::replace(&mut self.report.outcome, SyncOutcome::Unreachable);
         if let (Some(secret), None) = (&self.source.credentials, credentials) {
             return Err(CommandError::new(format!(
@@ -93,7 +93,7 @@ impl Round<'_> {
             )));
         }
         let policy = session.wait(client.spec())?.map(|spec| spec.push_policy()).unwrap_or_default();
-        let remote = Remote::new(session, (&workshop.sandbox, &policy), self.stack, (self.source, credentials))?;
+        let remote = Remote::new(session, (&build_settings.sandbox, &policy), self.stack, (self.source, credentials))?;
         let commit = remote.fetch()?;
         let (releases, changed) = self.history()?;
         let (recommended, is_proposed) = self.recommended();
@@ -291,7 +291,7 @@ fn pinned_digests(spec: &mut Spec) -> Vec<Edit> {
 /// Returns the texts of the Starlark files in `directory` and below, by their paths within `source`. No link is followed.
 fn declaration_files(source: &Path, directory: &Path) -> BTreeMap<PathBuf, String> {
     /// The most bytes that are read in all.
-    const MOST: u64 = 16 << 20;
+    const MAX_BYTES: u64 = 16 << 20;
     let mut files = BTreeMap::new();
     let mut directories = vec![PathBuf::new()];
     let mut bytes = 0;
@@ -306,7 +306,7 @@ fn declaration_files(source: &Path, directory: &Path) -> BTreeMap<PathBuf, Strin
             {
                 bytes += found.len();
                 files.extend(
-                    (bytes <= MOST).then(|| fs::read_to_string(entry.path()).ok()).flatten().map(|text| (path, text)),
+                    (bytes <= MAX_BYTES).then(|| fs::read_to_string(entry.path()).ok()).flatten().map(|text| (path, text)),
                 );
             }
         }

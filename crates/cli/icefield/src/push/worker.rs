@@ -14,7 +14,7 @@ use icefield_spec::{Base, Name, NixModule, Package, PushPolicy, Run, Spec, Store
 use serde::{Deserialize, Serialize};
 
 use crate::build_view::BuildView;
-use crate::building::{BuildArguments, Scope};
+use crate::building::{BuildOptions, Scope};
 use crate::command_error::CommandError;
 use crate::commands::ComposeDirectory;
 use crate::source::{ROOT_FILE, Source};
@@ -56,7 +56,7 @@ pub(super) fn units(spec: &mut Spec) -> impl Iterator<Item = (Option<&Name>, &mu
 }
 
 /// Carries out a job, and returns the exit code.
-pub(crate) fn work(job: BuildJob, build: BuildArguments) -> u8 {
+pub(crate) fn work(job: BuildJob, build: BuildOptions) -> u8 {
     let Err(error) = answer(job, build) else { return 0 };
     // The pusher can neither read the server's files nor give it options.
     for line in error.text().lines().filter(|line| !(line.starts_with("hint:") && line.contains("--"))) {
@@ -69,7 +69,7 @@ fn say(line: &str) {
     output::print_to_stderr(&format!("{line}\n"));
 }
 
-fn answer(BuildJob { directory, policy, step }: BuildJob, mut build: BuildArguments) -> Result<(), CommandError> {
+fn answer(BuildJob { directory, policy, step }: BuildJob, mut build: BuildOptions) -> Result<(), CommandError> {
     let directory = packages::within(Path::new("/source"), &directory)?;
     let mut spec = match step {
         BuildStep::Evaluate { team, branch, variables } => {
@@ -183,7 +183,7 @@ fn needs_network(run: &Run) -> bool {
 }
 
 /// Leaves the systems that were built here for the endpoint.
-fn export_systems(spec: &Spec, build: &BuildArguments) -> Result<(), CommandError> {
+fn export_systems(spec: &Spec, build: &BuildOptions) -> Result<(), CommandError> {
     let config = build.nix.config();
     let systems = spec.bases.values().filter_map(|base| base.system.clone());
     let built: Vec<StorePath> = systems.filter(|path| Path::new(&config.physical(path.as_str())).exists()).collect();
@@ -195,7 +195,7 @@ fn export_systems(spec: &Spec, build: &BuildArguments) -> Result<(), CommandErro
 }
 
 /// Gives the closures of a spec the names of their contents, and leaves them for the endpoint.
-fn export_closures(spec: &mut Spec, build: &BuildArguments) -> Result<(), CommandError> {
+fn export_closures(spec: &mut Spec, build: &BuildOptions) -> Result<(), CommandError> {
     let closures = units(spec).filter_map(|(_, unit)| unit.run.closures_mut());
     let mut paths: Vec<&mut StorePath> = closures.flat_map(|closures| closures.values_mut()).collect();
     if paths.is_empty() {

@@ -7,7 +7,7 @@ use super::{count, time};
 use crate::paint::style;
 
 /// The lines of the chart.
-const HEIGHT: u32 = 10;
+const CHART_HEIGHT: u32 = 10;
 
 /// Returns the state of a service's autoscaler, its chart, and the changes to come.
 pub(crate) fn forecast(forecast: &Forecast) -> String {
@@ -54,7 +54,7 @@ fn chart(Forecast { past, expected, autoscale, .. }: &Forecast) -> String {
         .flatten()
         .chain(expected.iter().map(|part| part.band[1]));
     let highest = values.fold(1.0, f32::max).min(2.0 * autoscale.max as f32).ceil() as u32;
-    let unit = highest.div_ceil(HEIGHT).max(1);
+    let unit = highest.div_ceil(CHART_HEIGHT).max(1);
     let mut text = String::new();
     for level in (1..=highest.div_ceil(unit)).rev().map(|line| line * unit) {
         let reaches = |value: f32| value >= level as f32 - unit as f32 / 2.0;

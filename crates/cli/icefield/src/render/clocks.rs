@@ -11,10 +11,10 @@ use crate::paint::style;
 pub(crate) fn clocks(nodes: &[NodeStatus], all: &[Condition]) -> String {
     let mut table = Table::new(["NODE", "CLOCK", "SOURCE", "OFFSET", "ERROR", "GRADE", "NOTE"]);
     for node in nodes {
-        let is_heard = node.applied.is_some() && node.state != NodeState::Lost;
-        let clock = if is_heard { node.clock.as_ref() } else { None };
+        let is_reporting = node.applied.is_some() && node.state != NodeState::Lost;
+        let clock = if is_reporting { node.clock.as_ref() } else { None };
         let state = match clock.map_or(ClockState::NoDaemon, |clock| clock.state) {
-            _ if !is_heard => style("unknown".to_owned()).yellow(),
+            _ if !is_reporting => style("unknown".to_owned()).yellow(),
             state @ ClockState::Synchronised => style(state.to_string()).green(),
             state @ ClockState::Conflict => style(state.to_string()).red(),
             state => style(state.to_string()).yellow(),
@@ -41,11 +41,11 @@ pub(crate) fn clocks(nodes: &[NodeStatus], all: &[Condition]) -> String {
 
 /// Returns a line for each of the first flows, and one about the busiest link.
 pub(crate) fn schedule(schedule: &Schedule) -> String {
-    const SHOWN: usize = 30;
+    const MAX_SHOWN: usize = 30;
     let mut table =
         Table::new(["FLOW", "ROUTE", "EVERY", "OPENS AT", "ARRIVES WITHIN", "VLAN", "PRIORITY", "TO", "NOTE"]);
     for ScheduledFlow { declared, vlan, priority, addresses, launch, latency, hops } in
-        schedule.flows.iter().take(SHOWN)
+        schedule.flows.iter().take(MAX_SHOWN)
     {
         let route: Vec<&str> = hops.iter().map(|hop| hop.from.owner.as_str()).chain([declared.to.as_str()]).collect();
         table.row([
@@ -61,8 +61,8 @@ pub(crate) fn schedule(schedule: &Schedule) -> String {
         ]);
     }
     let mut text = table.render();
-    if schedule.flows.len() > SHOWN {
-        text += &format!("… and {}; --json has all\n", count((schedule.flows.len() - SHOWN) as u64, "more flow"));
+    if schedule.flows.len() > MAX_SHOWN {
+        text += &format!("… and {}; --json has all\n", count((schedule.flows.len() - MAX_SHOWN) as u64, "more flow"));
     }
     if let Some(port) = schedule.ports.iter().max_by(|one, other| one.load().total_cmp(&other.load())) {
         let percent = (port.load() * 100.0).ceil();

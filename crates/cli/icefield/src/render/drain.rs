@@ -6,9 +6,9 @@ use crate::paint::style;
 use crate::render::{Table, count};
 
 /// The largest number of replicas that are listed one by one.
-const LISTED: usize = 40;
+const MAX_LISTED: usize = 40;
 /// The largest number of remaining replicas that are named while a drain is followed.
-const NAMED: usize = 12;
+const MAX_NAMED: usize = 12;
 
 /// Returns a line for each replica with what a drain of its node would do to it.
 pub(crate) fn drain(report: &DrainReport) -> String {
@@ -16,7 +16,7 @@ pub(crate) fn drain(report: &DrainReport) -> String {
         return format!("Nothing runs on {}.\n", report.node);
     }
     let mut table = Table::new(["", "REPLICA", "WHAT HAPPENS"]);
-    for row in report.replicas.iter().take(LISTED) {
+    for row in report.replicas.iter().take(MAX_LISTED) {
         let sign = match &row.fate {
             DrainOutcome::Moves { .. } => style("~").yellow(),
             DrainOutcome::Stops { .. } => style("-").red(),
@@ -25,12 +25,12 @@ pub(crate) fn drain(report: &DrainReport) -> String {
         };
         table.row([sign.to_string(), row.replica.to_string(), fate(&report.node, row)]);
     }
-    for moved in report.others.iter().take(LISTED) {
+    for moved in report.others.iter().take(MAX_LISTED) {
         let text = format!("moves from {} to {}, to make room", moved.from, moved.to);
         table.row([style("~").yellow().to_string(), moved.replica.to_string(), text]);
     }
     let mut text = table.render();
-    let more = report.replicas.len().saturating_sub(LISTED) + report.others.len().saturating_sub(LISTED);
+    let more = report.replicas.len().saturating_sub(MAX_LISTED) + report.others.len().saturating_sub(MAX_LISTED);
     if more > 0 {
         text.push_str(&format!("  … and {more} more\n"));
     }
@@ -42,14 +42,14 @@ pub(crate) fn drain(report: &DrainReport) -> String {
 }
 
 /// Returns lines about the rest of a drain: first the replicas that are left, then the reasons why some cannot leave yet.
-pub(crate) fn drain_left(report: &DrainReport) -> Vec<String> {
+pub(crate) fn drain_remaining(report: &DrainReport) -> Vec<String> {
     let replicas = &report.replicas;
     if replicas.is_empty() {
         return vec!["nothing left, but the node is still stopping what it had".to_owned()];
     }
-    let mut names: Vec<String> = replicas.iter().take(NAMED).map(|row| row.replica.to_string()).collect();
-    if replicas.len() > NAMED {
-        names.push(format!("… {} more", replicas.len() - NAMED));
+    let mut names: Vec<String> = replicas.iter().take(MAX_NAMED).map(|row| row.replica.to_string()).collect();
+    if replicas.len() > MAX_NAMED {
+        names.push(format!("… {} more", replicas.len() - MAX_NAMED));
     }
     let kept = replicas.iter().filter(|row| match &row.fate {
         DrainOutcome::Moves { waits_for, .. } => waits_for.is_some(),
@@ -57,7 +57,7 @@ pub(crate) fn drain_left(report: &DrainReport) -> Vec<String> {
         DrainOutcome::Stays { .. } | DrainOutcome::Ends => true,
     });
     let mut lines = vec![format!("{} left: {}", count(replicas.len() as u64, "replica"), names.join(", "))];
-    lines.extend(kept.take(NAMED).map(|row| format!("{} {}", row.replica, fate(&report.node, row))));
+    lines.extend(kept.take(MAX_NAMED).map(|row| format!("{} {}", row.replica, fate(&report.node, row))));
     lines
 }
 
@@ -150,12 +150,12 @@ mod tests {
 
     #[test]
     fn says_what_is_left_and_what_keeps_it() {
-        assert_snapshot!(drain_left(&all()).join("\n"));
-        assert_snapshot!(drain_left(&report(Vec::new())).join("\n"), @"nothing left, but the node is still stopping what it had");
+        assert_snapshot!(drain_remaining(&all()).join("\n"));
+        assert_snapshot!(drain_remaining(&report(Vec::new())).join("\n"), @"nothing left, but the node is still stopping what it had");
         let many = (0..50).map(|index| (format!("web/{index}"), DrainOutcome::Stays { obstacles: Vec::new() }));
         let many: Vec<_> = many.collect();
-        let lines = drain_left(&report(many.iter().map(|(name, fate)| (name.as_str(), fate.clone())).collect()));
-        assert_eq!(lines.len(), 1 + NAMED);
+        let lines = drain_remaining(&report(many.iter().map(|(name, fate)| (name.as_str(), fate.clone())).collect()));
+        assert_eq!(lines.len(), 1 + MAX_NAMED);
         assert!(lines[0].starts_with("50 replicas left: web/0, ") && lines[0].ends_with(", … 38 more"), "{}", lines[0]);
     }
 }

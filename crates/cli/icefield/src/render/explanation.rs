@@ -7,7 +7,7 @@ use crate::paint::style;
 use crate::render::{Table, count};
 
 /// The largest number of replicas that are explained in full. If there are more, they get an overview.
-const IN_FULL: usize = 3;
+const MAX_DETAILED: usize = 3;
 
 /// Explains why each replica of a service is where it is. `option` is added to the command that it suggests.
 pub fn explanation(answer: &ServiceExplanation, option: &str) -> String {
@@ -17,14 +17,14 @@ pub fn explanation(answer: &ServiceExplanation, option: &str) -> String {
     }
     let mut blocks = Vec::new();
     let placed: Vec<_> = replicas.iter().filter(|replica| replica.explanation.assignment.is_some()).collect();
-    if placed.len() > IN_FULL {
+    if placed.len() > MAX_DETAILED {
         blocks.push(overview(&placed));
     } else {
-        blocks.extend(placed.iter().map(|replica| somewhere(replica)));
+        blocks.extend(placed.iter().map(|replica| placed_block(replica)));
     }
     let nowhere: Vec<_> = replicas.iter().filter(|replica| replica.explanation.assignment.is_none()).collect();
-    blocks.extend(nowhere.chunk_by(|a, b| a.explanation.excluded == b.explanation.excluded).map(nowhere_block));
-    if placed.len() > IN_FULL {
+    blocks.extend(nowhere.chunk_by(|a, b| a.explanation.excluded == b.explanation.excluded).map(unschedulable_block));
+    if placed.len() > MAX_DETAILED {
         let first = &placed[0].explanation.replica;
         blocks.push(format!("`icefield explain {first}{option}` shows how its points add up.\n"));
     }
@@ -50,7 +50,7 @@ fn overview(replicas: &[&ExplainedReplica]) -> String {
 }
 
 /// Explains a replica that is on a node: the reason, a comparison with the next best nodes, and the nodes that cannot take it.
-fn somewhere(explained: &ExplainedReplica) -> String {
+fn placed_block(explained: &ExplainedReplica) -> String {
     let explanation = &explained.explanation;
     let node = explanation.assignment.as_ref().map(|assignment| assignment.node.as_str()).unwrap_or_default();
     let mut text = format!("{} is on {}", style(&explanation.replica).bold(), style(node).bold());
@@ -120,7 +120,7 @@ fn verdict(node: &str, explanation: &Explanation) -> String {
 }
 
 /// Returns the explanation for replicas that fit nowhere, all for the same reasons.
-fn nowhere_block(replicas: &[&ExplainedReplica]) -> String {
+fn unschedulable_block(replicas: &[&ExplainedReplica]) -> String {
     let [first, rest @ ..] = replicas else { return String::new() };
     let explanation = &first.explanation;
     let who = style(&explanation.replica).bold();

@@ -43,7 +43,7 @@ pub(crate) use clocks::{clock_warnings, clocks, schedule};
 pub(crate) use commands::{addon_markdown, commands_markdown};
 pub use count::count;
 pub(crate) use docs::{docs_function, docs_markdown, docs_overview};
-pub(crate) use drain::{drain, drain_left};
+pub(crate) use drain::{drain, drain_remaining};
 pub(crate) use event::{event, history, is_of_day, time};
 pub use explanation::explanation;
 pub(crate) use generation_diff::{generation_diff, version_changes};

@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_that_no_node_enforces_are_told_once() {
+    fn unenforced_limits_are_reported_once() {
         let limits = "memory and CPU limits are not enforced: cannot make /sys/fs/cgroup/x, there is no cpu controller";
         let both = format!("its store is full; {limits}");
         let shown = |all: &[NodeStatus]| console::strip_ansi_codes(&nodes(all, &[])).into_owned();

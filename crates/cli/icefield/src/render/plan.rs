@@ -9,7 +9,7 @@ use crate::render::count;
 use crate::render::scale::planned_scale;
 
 /// The largest number of a service's replicas that are listed one by one.
-const LISTED: usize = 12;
+const MAX_LISTED: usize = 12;
 
 /// Returns the changes that an apply would make, and where replicas would go.
 pub(crate) fn plan(report: &PlanReport) -> String {
@@ -25,11 +25,11 @@ pub(crate) fn plan(report: &PlanReport) -> String {
         by_service.entry(change.name.rsplit_once('/').map_or("", |(service, _)| service)).or_default().push(change);
     }
     for changes in by_service.values() {
-        for change in changes.iter().take(LISTED) {
+        for change in changes.iter().take(MAX_LISTED) {
             let _ = writeln!(text, "{} {}  {} {}", sign(&change.action), change.name, change.action, change.reason);
         }
-        if changes.len() > LISTED {
-            let _ = writeln!(text, "  … and {} more", changes.len() - LISTED);
+        if changes.len() > MAX_LISTED {
+            let _ = writeln!(text, "  … and {} more", changes.len() - MAX_LISTED);
         }
     }
     let mut unplaced: BTreeMap<&ServiceName, Vec<&UnplacedReplica>> = BTreeMap::new();
@@ -54,8 +54,8 @@ pub(crate) fn plan(report: &PlanReport) -> String {
 /// Returns the old and the new value of each field, a field a line.
 fn fields(fields: &[FieldChange]) -> String {
     /// The widest name to which the others are aligned.
-    const WIDEST: usize = 32;
-    let width = fields.iter().map(|field| field.field.chars().count()).filter(|width| *width <= WIDEST).max();
+    const MAX_NAME_WIDTH: usize = 32;
+    let width = fields.iter().map(|field| field.field.chars().count()).filter(|width| *width <= MAX_NAME_WIDTH).max();
     let mut text = String::new();
     for FieldChange { field, old, new, lines } in fields {
         let name = format!("{:<width$}", one_line(field.clone()), width = width.unwrap_or(0));

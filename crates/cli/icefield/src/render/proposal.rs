@@ -8,7 +8,7 @@ use crate::paint::style;
 use crate::render::{Table, count, time};
 
 /// The largest number of changes that are listed one by one.
-const LISTED: usize = 40;
+const MAX_LISTED: usize = 40;
 
 /// Returns a description of a plan: its inputs, the results of its solvers, its moves and its reservations.
 pub(crate) fn proposal(proposal: &RebalanceProposal) -> String {
@@ -64,7 +64,7 @@ pub(super) fn reservations(label: &str, reservations: &[Reservation]) -> String 
         let until = time(own[0].until, "%H:%M:%S");
         format!("{label}: room for {replicas} of {service} on {on}, until {until}\n")
     };
-    services.into_iter().take(LISTED).map(line).collect()
+    services.into_iter().take(MAX_LISTED).map(line).collect()
 }
 
 /// Describes the moves, and their gain.
@@ -74,12 +74,12 @@ fn moves(proposal: &RebalanceProposal) -> String {
         return format!("No better layout was found. The present one costs {before:.2} points.\n");
     }
     let mut table = Table::new(["", "REPLICA", "FROM", "TO", "BECAUSE"]);
-    for change in changes.iter().take(LISTED) {
+    for change in changes.iter().take(MAX_LISTED) {
         table.row(row(change));
     }
     let mut text = table.render();
-    if changes.len() > LISTED {
-        let _ = writeln!(text, "  … and {} more", changes.len() - LISTED);
+    if changes.len() > MAX_LISTED {
+        let _ = writeln!(text, "  … and {} more", changes.len() - MAX_LISTED);
     }
     if after >= before {
         let _ = writeln!(text, "\n{} would make room.", count(changes.len() as u64, "move"));

@@ -19,7 +19,7 @@ mod tests {
     use icefield_api::StateVersion;
 
     #[test]
-    fn says_of_when_it_is() {
+    fn shows_the_age() {
         let heard = |leader_heard| {
             stale(&Stale { version: StateVersion::new(7), leader_heard }, Timestamp::from_millis(65_400))
         };

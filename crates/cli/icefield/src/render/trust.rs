@@ -61,7 +61,7 @@ pub(crate) fn user_tokens(tokens: &[UserTokenStatus], now: Timestamp) -> String 
     let mut table = Table::new(["NAME", "ROLE", "NAMESPACES", "MADE", "BY", "SECRETS"]);
     let secret = |(id, ends): &(TokenId, Option<Timestamp>)| match ends {
         Some(ends) if *ends - now <= UserTokenStatus::SOON => {
-            format!("{id} {}", style(format!("until {} ({})", time(*ends, TIME), ends_in(*ends, now))).yellow())
+            format!("{id} {}", style(format!("until {} ({})", time(*ends, TIME), expires_in(*ends, now))).yellow())
         }
         Some(ends) => format!("{id} until {}", time(*ends, TIME)),
         None => format!("{id} forever"),
@@ -87,12 +87,12 @@ pub(crate) fn token_end(ends: Timestamp, now: Timestamp) -> String {
     format!(
         "{} your token ends {}, at {}; log in with a new one, which an admin makes (`icefield auth token rotate NAME`)\n",
         style("!").yellow(),
-        ends_in(ends, now),
+        expires_in(ends, now),
         time(ends, TIME)
     )
 }
 
-fn ends_in(ends: Timestamp, now: Timestamp) -> String {
+fn expires_in(ends: Timestamp, now: Timestamp) -> String {
     match (ends - now).get() / 3_600_000 {
         0 => "within an hour".to_owned(),
         hours @ ..24 => format!("in {}", count(hours, "hour")),
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_that_end_soon_or_never_or_have_ended_are_told_apart() {
+    fn expiring_expired_and_permanent_tokens_differ() {
         let day = |day: u64| Timestamp::from_millis(day * 24 * 3_600_000);
         let listed = |secrets: &[Option<Timestamp>]| {
             let id = "abcdefg2".parse::<TokenId>().unwrap();

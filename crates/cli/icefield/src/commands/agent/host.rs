@@ -70,7 +70,7 @@ pub(super) fn memory() -> Result<Bytes, CommandError> {
 
 /// Returns the variables that every replica gets: enough to find programs and to write text.
 pub(super) fn base_environment() -> BTreeMap<String, String> {
-    const PASSED_ON: [&str; 10] =
+    const INHERITED: [&str; 10] =
         ["PATH", "HOME", "LANG", "LC_ALL", "LOCALE_ARCHIVE", "TZ", "TZDIR", "TMPDIR", "USER", "SHELL"];
-    PASSED_ON.iter().filter_map(|name| Some(((*name).to_owned(), std::env::var(name).ok()?))).collect()
+    INHERITED.iter().filter_map(|name| Some(((*name).to_owned(), std::env::var(name).ok()?))).collect()
 }

@@ -17,13 +17,13 @@ use rustix::process::geteuid;
 
 use self::host::{base_environment, cpu, dns_address, dns_forwarding, host_config, memory, resolve};
 use crate::args::ClusterArgs;
-use crate::building::NixArguments;
-use crate::clock_arguments::ClockArguments;
+use crate::building::NixArgs;
+use crate::clock_arguments::ClockArgs;
 use crate::command_error::CommandError;
 use crate::connect;
 use crate::daemon::{die_with_parent, log_to_stderr, shutdown_signal};
 use crate::environment::variable;
-use crate::guest_arguments::GuestArguments;
+use crate::guest_arguments::GuestArgs;
 use crate::open_files::keep_open_files;
 use crate::token_argument::join_token;
 
@@ -57,10 +57,10 @@ pub(crate) struct AgentArgs {
     manage_host: bool,
     /// The time for which the output of replicas is kept that have left this node
     #[arg(long, value_name = "DURATION", default_value = "24h")]
-    keep_logs: Millis,
+    log_retention: Millis,
     /// The space for that output. The oldest goes first
     #[arg(long, value_name = "SIZE", default_value = "64MiB")]
-    keep_logs_size: Bytes,
+    log_max_size: Bytes,
     /// The range that dynamic ports are taken from, instead of the one that the file declares
     #[arg(long, value_name = "FIRST-LAST")]
     ports: Option<PortRange>,
@@ -107,7 +107,7 @@ pub(crate) struct AgentArgs {
     #[arg(long, hide = true, value_name = "FILE", default_value = "/proc/sys/kernel/random/boot_id")]
     boot_id: PathBuf,
     #[command(flatten, next_help_heading = "Nix")]
-    nix: NixArguments,
+    nix: NixArgs,
     /// Fetch what Nix has built from this binary cache first, before those in Nix's own configuration; may be given several
     /// times
     #[arg(long, value_name = "URL", help_heading = "Nix")]
@@ -141,9 +141,9 @@ pub(crate) struct AgentArgs {
     #[arg(long, value_name = "ADDRESS:PORT")]
     metrics: Option<SocketAddr>,
     #[command(flatten)]
-    guests: GuestArguments,
+    guests: GuestArgs,
     #[command(flatten)]
-    clock: ClockArguments,
+    clock: ClockArgs,
     /// The file with the token of a cluster that speaks plain HTTP on this machine
     #[arg(long, hide = true, value_name = "FILE")]
     plain: Option<PathBuf>,
@@ -194,7 +194,7 @@ pub(crate) fn run(arguments: AgentArgs) -> Result<u8, CommandError> {
         return Err(CommandError::new(format!("{open} is open to other machines, so it needs TLS"))
             .hint("a cluster without certificates runs on one machine; its agents listen on loopback addresses"));
     }
-    let authorities = connect::authorities_file();
+    let authorities = connect::ca_bundle_path();
     let exchange = (!arguments.no_peers).then_some(ExchangeConfig { listen: cache_listen, authorities });
     let systemd = systemd(&arguments)?;
     let users = users(&arguments, !is_local)?;
@@ -219,7 +219,7 @@ pub(crate) fn run(arguments: AgentArgs) -> Result<u8, CommandError> {
         secrets_on_disk: is_local,
         timings: Timings::default(),
         log: LogLimits::default(),
-        ended_logs: LogRetention { keep_for: arguments.keep_logs, bytes: arguments.keep_logs_size },
+        ended_logs: LogRetention { keep_for: arguments.log_retention, bytes: arguments.log_max_size },
         system,
         systemd,
         guests: arguments.guests.config(),
@@ -293,14 +293,14 @@ fn system(arguments: &AgentArgs, sources: &Sources) -> Option<SystemConfig> {
     environment.extend(std::env::vars().filter(|(name, _)| name.starts_with("NIX_")));
     // The switch may restart the agent. It runs in a unit of its own, so that it survives that; `--pipe` connects its output to
     // the file that the agent gives it.
-    let apart = ["systemd-run", "--quiet", "--collect", "--wait", "--pipe", "--unit=icefield-activation"];
-    let is_apart = std::path::Path::new("/run/systemd/system").exists() && arguments.system_run == *"/run";
+    let isolated = ["systemd-run", "--quiet", "--collect", "--wait", "--pipe", "--unit=icefield-activation"];
+    let is_isolated = std::path::Path::new("/run/systemd/system").exists() && arguments.system_run == *"/run";
     Some(SystemConfig {
         profile,
         run: arguments.system_run.clone(),
         environment,
         sources: sources.clone(),
-        switch: if is_apart { apart.map(str::to_owned).to_vec() } else { Vec::new() },
+        switch: if is_isolated { isolated.map(str::to_owned).to_vec() } else { Vec::new() },
         reboot: arguments.reboot_command.split_whitespace().map(str::to_owned).collect(),
         boot_id: arguments.boot_id.clone(),
     })

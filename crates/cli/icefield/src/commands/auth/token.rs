@@ -162,12 +162,12 @@ fn recover(cluster: &ClusterArgs, name: &Name, data: &Path) -> Result<u8, Comman
     let failed = |error: &dyn std::error::Error| {
         CommandError::caused_by(format!("cannot use the identity in {}", data.display()), error)
     };
-    let held = IdentityDirectory::new(data).load().map_err(|error| failed(&error))?;
-    let held = held.ok_or_else(|| {
+    let credentials = IdentityDirectory::new(data).load().map_err(|error| failed(&error))?;
+    let credentials = credentials.ok_or_else(|| {
         CommandError::new(format!("{} has no identity of a server", data.display()))
             .hint("--data names the server's directory")
     })?;
-    let client = Client::over(Keyring::new(held).http(HttpOptions::default(), ExpectedPeer::Server), servers);
+    let client = Client::over(Keyring::new(credentials).http(HttpOptions::default(), ExpectedPeer::Server), servers);
     connect::runtime()?.block_on(async {
         let (token, proof) = new_token(&client).await?;
         client.recover_admin(&AdminTokenRequest { name: name.clone(), token: proof }).await?;

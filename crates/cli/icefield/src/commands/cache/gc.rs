@@ -34,7 +34,7 @@ pub(crate) struct GcArgs {
 }
 
 /// The default for --older-than: an upload's paths need time until something refers to them.
-const GRACE: Duration = Duration::from_secs(3600);
+const GRACE_PERIOD: Duration = Duration::from_secs(3600);
 
 pub(super) fn run(arguments: &GcArgs) -> Result<u8, CommandError> {
     let directory = existing(&arguments.dir)?;
@@ -53,7 +53,7 @@ pub(super) fn run(arguments: &GcArgs) -> Result<u8, CommandError> {
             Some(roots.collect::<Result<Vec<PathHash>, _>>()?)
         }
     };
-    let older_than = arguments.older_than.map_or(GRACE, |millis| Duration::from_millis(millis.get()));
+    let older_than = arguments.older_than.map_or(GRACE_PERIOD, |millis| Duration::from_millis(millis.get()));
     let options = GcOptions { roots, older_than, dry_run: arguments.dry_run };
     let collected = directory.collect(&options).map_err(|error| {
         CommandError::caused_by(format!("{} cannot be cleaned up", arguments.dir.display()), &error)

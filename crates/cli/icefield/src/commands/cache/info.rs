@@ -11,7 +11,7 @@ use crate::command_error::CommandError;
 use crate::{connect, output};
 
 /// The most bytes of a response: a narinfo with its references.
-const MAX_ANSWER: usize = 4 << 20;
+const MAX_RESPONSE_SIZE: usize = 4 << 20;
 
 /// Shows the description of a cache, or of a store path in it
 #[derive(Debug, Args)]
@@ -116,7 +116,7 @@ fn get(from: &str, name: &str) -> Result<Option<String>, CommandError> {
         let answer = http.client().get(format!("{url}/{name}")).send().await.map_err(failed)?;
         match answer.status().as_u16() {
             200 => {
-                let text = read_body(answer, MAX_ANSWER).await.map_err(failed)?;
+                let text = read_body(answer, MAX_RESPONSE_SIZE).await.map_err(failed)?;
                 Ok(Some(String::from_utf8_lossy(&text).into_owned()))
             }
             404 => Ok(None),

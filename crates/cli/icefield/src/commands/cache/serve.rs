@@ -14,7 +14,7 @@ use super::source::{StoreArgs, http, open, public_key, read, secret_key, shared,
 use crate::command_error::CommandError;
 use crate::connect;
 use crate::daemon::{die_with_parent, log_to_stderr, shutdown_signal};
-use crate::open_files::allow_many_files;
+use crate::open_files::raise_file_limit;
 use crate::output;
 
 /// Serves a Nix binary cache: a directory, this machine's store, and paths from other caches
@@ -83,7 +83,7 @@ pub(super) fn run(arguments: ServeArgs) -> Result<u8, CommandError> {
         die_with_parent(parent)?;
     }
     log_to_stderr();
-    allow_many_files();
+    raise_file_limit();
     let keyring = arguments.identity.as_ref().map(keyring).transpose()?;
     let security = security(&arguments, keyring.clone())?;
     let address = arguments.listen;

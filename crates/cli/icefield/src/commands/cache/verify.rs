@@ -41,8 +41,8 @@ pub(super) fn run(arguments: &VerifyArgs) -> Result<u8, CommandError> {
         }
         let paths = count(verification.paths as u64, "path");
         let size = size(verification.bytes);
-        let mistakes = count(bad as u64, "mistake");
-        output::line(&format!("{paths} ({size}) looked at, {mistakes}"))?;
+        let errors = count(bad as u64, "mistake");
+        output::line(&format!("{paths} ({size}) looked at, {errors}"))?;
     }
     Ok(u8::from(bad > 0))
 }

@@ -55,7 +55,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &BackupArgs) -> Result<u8, C
             output::line(&format!("{path} holds the key to what is sealed in it: keep it apart from the backup"))?;
         }
         (Some(_), None) => output::line("nothing in it is sealed, so there is no key to it")?,
-        (None, _) if !runtime.block_on(has_sealed(&client))? => {}
+        (None, _) if !runtime.block_on(has_secrets(&client))? => {}
         (None, _) => output::line(
             "its secrets and the private key of its certificate authority are sealed: `icefield cluster backup --key-out KEY` also \
              writes what opens them; without that, a restore makes a new authority and every machine joins again",
@@ -65,7 +65,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &BackupArgs) -> Result<u8, C
 }
 
 /// Returns true if the cluster has secrets or a certificate authority.
-async fn has_sealed(client: &Client) -> Result<bool, CommandError> {
+async fn has_secrets(client: &Client) -> Result<bool, CommandError> {
     Ok(!client.ca().await?.authorities.is_empty() || !client.secrets().await?.secrets.is_empty())
 }
 

@@ -17,7 +17,7 @@ pub(crate) struct HistoryArgs {
 }
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &HistoryArgs) -> Result<u8, CommandError> {
-    let client = connect::require_to_read(cluster, arguments.stale)?;
+    let client = connect::require_for_read(cluster, arguments.stale)?;
     let runtime = connect::runtime()?;
     let mut history = runtime.block_on(client.history())?;
     let part = arguments.part.stack.as_ref();

@@ -10,7 +10,7 @@ use crate::command_error::CommandError;
 use crate::output;
 
 /// The risks, which are shown if --yes is missing.
-const RISK: &str = "\
+const DATA_LOSS_WARNING: &str = "\
 This makes a new cluster of this server alone, from what it knows.
 
   - Changes that the lost servers had agreed on and this one had not received are gone: maybe the last ones before the loss.
@@ -44,7 +44,7 @@ pub(crate) fn run(arguments: &RecoverArgs) -> Result<u8, CommandError> {
     let disk: Arc<dyn Disk> = Arc::new(DirectoryDisk::open(data.clone()).map_err(|error| failed(&error))?);
     if !yes {
         let known = icefield_raft::read_directory(&disk).map_err(|error| failed(&error))?;
-        output::line(RISK)?;
+        output::line(DATA_LOSS_WARNING)?;
         output::line("")?;
         output::line(&format!(
             "{} is that of server {}, which knows the state as of version {}.",
@@ -54,7 +54,7 @@ pub(crate) fn run(arguments: &RecoverArgs) -> Result<u8, CommandError> {
         ))?;
         return Err(CommandError::new("nothing has been done").hint("--yes does it"));
     }
-    let aside = free_name(data);
+    let aside = unused_path(data);
     let kept = DirectoryDisk::open(aside.clone()).map_err(|error| failed(&error))?;
     let api = format!("https://{listen}");
     let recovered = icefield_raft::recover(&disk, &api, icefield_raft::new_group(), Clock::start().now(), &kept)
@@ -74,7 +74,7 @@ pub(crate) fn run(arguments: &RecoverArgs) -> Result<u8, CommandError> {
 }
 
 /// Returns the first free name for a directory beside `data`.
-fn free_name(data: &std::path::Path) -> PathBuf {
+fn unused_path(data: &std::path::Path) -> PathBuf {
     let name = |number: u32| data.with_extension(format!("before-recovery-{number}"));
     (1..).map(name).find(|path| !path.exists()).unwrap_or_else(|| data.with_extension("before-recovery"))
 }

@@ -6,7 +6,7 @@ use icefield_client::{Client, ClientError};
 
 use crate::args::{ClusterArgs, JsonArgs};
 use crate::command_error::CommandError;
-use crate::hardening::{self, ClusterFacts, Finding, Outcome, Program};
+use crate::hardening::{self, ClusterFacts, Finding, Outcome, Daemon};
 use crate::login_file::LoginFile;
 use crate::{connect, output, render};
 
@@ -37,12 +37,12 @@ enum SecurityCommand {
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &SecurityArgs) -> Result<u8, CommandError> {
     let SecurityCommand::Check { data, json } = &arguments.command;
     let (programs, hidden) =
-        Program::running().map_err(|error| CommandError::caused_by("cannot read /proc", &error))?;
+        Daemon::running().map_err(|error| CommandError::caused_by("cannot read /proc", &error))?;
     let login = LoginFile::path().ok();
     let mut findings = hardening::check_files(&programs, data, login.as_deref());
     findings.extend(hardening::check_programs(&programs));
     findings.extend(hardening::Exposure::read(&programs).iter().flat_map(hardening::Exposure::check));
-    findings.extend(of_cluster(cluster));
+    findings.extend(cluster_findings(cluster));
     if json.json {
         output::json(&serde_json::json!({ "schema": SCHEMA, "findings": findings }))?;
     } else {
@@ -55,13 +55,13 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &SecurityArgs) -> Result<u8,
 }
 
 /// Checks the cluster that the user is logged in to. If that is not possible, the finding says why.
-fn of_cluster(cluster: &ClusterArgs) -> Vec<Finding> {
+fn cluster_findings(cluster: &ClusterArgs) -> Vec<Finding> {
     let skipped = |reason: String| vec![Finding::skipped("3", "The cluster's own settings are in order", reason)];
     let client = match connect::require(cluster) {
         Ok(client) => client,
         Err(_) => return skipped("no cluster is known here: log in as an admin (icefield login URL)".into()),
     };
-    let facts = connect::runtime().map(|runtime| runtime.block_on(ask(&client)));
+    let facts = connect::runtime().map(|runtime| runtime.block_on(fetch_facts(&client)));
     match facts {
         Ok(Ok(facts)) => hardening::check_cluster(&facts, connect::now()),
         Ok(Err(error)) => skipped(format!("the cluster does not answer that: {error}")),
@@ -69,7 +69,7 @@ fn of_cluster(cluster: &ClusterArgs) -> Vec<Finding> {
     }
 }
 
-async fn ask(client: &Client) -> Result<ClusterFacts, ClientError> {
+async fn fetch_facts(client: &Client) -> Result<ClusterFacts, ClientError> {
     Ok(ClusterFacts {
         tokens: client.tokens().await?.tokens,
         join_tokens: client.join_tokens().await?.tokens,

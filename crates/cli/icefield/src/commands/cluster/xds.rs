@@ -30,11 +30,11 @@ use crate::command_error::{CommandError};
 use crate::{connect, daemon, output};
 
 /// The longest time that a request is held without news. Envoy waits for 30 s.
-const HOLD: Duration = Duration::from_secs(20);
+const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(20);
 /// The time between two looks at the routes. Endpoints are followed at once.
-const ROUTES: Duration = Duration::from_secs(2);
+const ROUTE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The time that Envoy gets to learn of a cluster before a route leads to it, and to give up a route before its cluster goes.
-const LEAD: Duration = Duration::from_millis(500);
+const PROPAGATION_DELAY: Duration = Duration::from_millis(500);
 
 /// The limits of its connections. An Envoy has one for each service, and three more.
 const LIMITS: Limits = Limits {
@@ -88,9 +88,9 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &XdsArgs) -> Result<u8, Comm
         let spec = client.spec().await?.filter(|spec| spec.gateways().any(|(own, _)| *own == name));
         let spec = spec.ok_or_else(|| CommandError::new(format!("there is no gateway {name}")))?;
         let mut source =
-            FollowedGateway { client, name, address: arguments.address, spec, endpoints: BTreeMap::new(), mark: None, notes: Vec::new() };
-        source.follow_endpoints().await?;
-        source.tell_notes();
+            GatewayWatcher { client, name, address: arguments.address, spec, endpoints: BTreeMap::new(), mark: None, notes: Vec::new() };
+        source.watch_endpoints().await?;
+        source.log_warnings();
         let listener = TcpListener::bind(arguments.listen).await;
         let listener = listener
             .map_err(|error| CommandError::caused_by(format!("cannot listen on {}", arguments.listen), &error))?;
@@ -119,7 +119,7 @@ impl Host for XdsHost {
 }
 
 /// A gateway as the cluster has it.
-struct FollowedGateway {
+struct GatewayWatcher {
     client: Client,
     name: ServiceName,
     address: IpAddr,
@@ -130,7 +130,7 @@ struct FollowedGateway {
     notes: Vec<String>,
 }
 
-impl FollowedGateway {
+impl GatewayWatcher {
     fn gateway(&self) -> Option<EnvoyGateway<'_>> {
         let service = self.spec.services.get(&self.name)?;
         let gateway = service.gateway.as_deref()?;
@@ -144,14 +144,14 @@ impl FollowedGateway {
     }
 
     /// Prints the files that Envoy needs and the settings that it lacks, as far as they are new.
-    fn tell_notes(&mut self) {
+    fn log_warnings(&mut self) {
         let notes = self.gateway().map(|gateway| gateway.notes(&self.spec)).unwrap_or_default();
         notes.iter().filter(|note| !self.notes.contains(note)).for_each(|note| tracing::warn!("{note}"));
         self.notes = notes;
     }
 
-    async fn follow_endpoints(&mut self) -> Result<(), ClientError> {
-        let changes = self.client.changed_endpoints(self.mark, ROUTES).await?;
+    async fn watch_endpoints(&mut self) -> Result<(), ClientError> {
+        let changes = self.client.changed_endpoints(self.mark, ROUTE_POLL_INTERVAL).await?;
         self.endpoints.retain(|service, _| !changes.whole && !changes.gone.contains(service));
         self.endpoints.extend(changes.services);
         self.mark = Some(changes.mark);
@@ -161,15 +161,15 @@ impl FollowedGateway {
     async fn run(&mut self, served: &watch::Sender<Arc<EnvoyResources>>) {
         let mut read = Instant::now();
         loop {
-            let mut result = self.follow_endpoints().await;
-            if result.is_ok() && read.elapsed() >= ROUTES {
+            let mut result = self.watch_endpoints().await;
+            if result.is_ok() && read.elapsed() >= ROUTE_POLL_INTERVAL {
                 read = Instant::now();
                 result = self.client.spec().await.map(|spec| spec.into_iter().for_each(|spec| self.spec = spec));
-                self.tell_notes();
+                self.log_warnings();
             }
             if let Err(error) = result {
                 tracing::warn!("Envoy keeps what it has: {error}");
-                sleep(ROUTES).await;
+                sleep(ROUTE_POLL_INTERVAL).await;
             }
             let old = Arc::clone(&served.borrow());
             let new = self.resources();
@@ -182,7 +182,7 @@ impl FollowedGateway {
                         EnvoyResources { clusters: clusters.clone(), endpoints: endpoints.clone(), ..routing.clone() }
                             .into(),
                     );
-                    sleep(LEAD).await;
+                    sleep(PROPAGATION_DELAY).await;
                 }
             }
             if *old != new {
@@ -204,10 +204,10 @@ struct Offers(Mutex<BTreeMap<&'static str, (String, Instant, u32)>>);
 
 impl Offers {
     /// Counts an offer. An Envoy that refuses one asks again at once and gives no reason, so repetitions are slowed down and reported.
-    async fn pace(&self, kind: &'static str, version: &str) {
+    async fn stage_updates(&self, kind: &'static str, version: &str) {
         let count = {
             let mut all = self.0.lock();
-            let last = all.get(kind).filter(|(last, at, _)| last == version && at.elapsed() < 2 * ROUTES);
+            let last = all.get(kind).filter(|(last, at, _)| last == version && at.elapsed() < 2 * ROUTE_POLL_INTERVAL);
             let count = last.map_or(1, |(.., count)| count.saturating_add(1));
             all.insert(kind, (version.to_owned(), Instant::now(), count));
             count
@@ -218,7 +218,7 @@ impl Offers {
             );
         }
         if count > 3 {
-            sleep(ROUTES / 2).await;
+            sleep(ROUTE_POLL_INTERVAL / 2).await;
         }
     }
 }
@@ -240,17 +240,17 @@ async fn discover(
         tracing::warn!("Envoy has refused {kind}: {:.500}", reason.to_string());
     }
     let type_url = format!("type.googleapis.com/envoy.config.{message}");
-    let is_wanted =
+    let is_requested =
         |one: &&Value| request.resource_names.is_empty() || request.resource_names.iter().any(|name| one[key] == *name);
     let news = async {
         loop {
             let mut resources: Vec<Value> =
-                of_kind(&served.borrow_and_update()).iter().filter(is_wanted).cloned().collect();
+                of_kind(&served.borrow_and_update()).iter().filter(is_requested).cloned().collect();
             let version = Revision::of(&resources).to_string();
             if version != request.version_info {
                 // Endpoints are asked for service by service, and are never refused.
                 if key == "name" {
-                    offers.pace(message, &version).await;
+                    offers.stage_updates(message, &version).await;
                 }
                 resources.iter_mut().for_each(|one| one["@type"] = type_url.as_str().into());
                 return Some(json!({"version_info": version, "type_url": type_url, "resources": resources}));
@@ -258,5 +258,5 @@ async fn discover(
             served.changed().await.ok()?;
         }
     };
-    timeout(HOLD, news).await.ok().flatten().map(Json).ok_or(StatusCode::NOT_MODIFIED)
+    timeout(LONG_POLL_TIMEOUT, news).await.ok().flatten().map(Json).ok_or(StatusCode::NOT_MODIFIED)
 }

@@ -13,7 +13,7 @@ use self::options::EndpointArgs;
 use self::serve::GitServeArgs;
 pub(crate) use self::serve::check_programs;
 use crate::args::{ClusterArgs, JsonArgs};
-use crate::building::BuildArguments;
+use crate::building::BuildOptions;
 use crate::command_error::CommandError;
 use crate::environment::variable;
 use crate::{connect, output, push, render};
@@ -52,7 +52,7 @@ enum GitCommand {
     },
     /// Builds a commit within a sandbox
     #[command(hide = true)]
-    Build(Box<BuildArguments>),
+    Build(Box<BuildOptions>),
 }
 
 /// A key that has reached the system's sshd.
@@ -104,7 +104,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: GitArgs) -> Result<u8, Comma
             arguments.ask(Some((text("SSH_ORIGINAL_COMMAND"), text("GIT_PROTOCOL")))).map(|(_, code)| code)
         }
         GitCommand::Session { endpoint, directory } => {
-            push::run(&endpoint.session(cluster, &directory)?, &endpoint.workshop())
+            push::run(&endpoint.session(cluster, &directory)?, &endpoint.build_settings())
         }
         GitCommand::Build(build) => {
             let mut job = String::new();

@@ -7,7 +7,7 @@ use icefield_gitops::{Connections, Directories, Network, SandboxSettings, Sessio
 use icefield_pki::ExpectedPeer;
 
 use crate::args::ClusterArgs;
-use crate::building::BuildArguments;
+use crate::building::BuildOptions;
 use crate::command_error::CommandError;
 use crate::connect;
 use crate::daemon::die_with_parent;
@@ -33,7 +33,7 @@ pub(super) struct EndpointArgs {
     #[arg(long, hide = true, value_name = "PID")]
     pub(super) die_with_parent: Option<i32>,
     #[command(flatten)]
-    build: BuildArguments,
+    build: BuildOptions,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -108,7 +108,7 @@ impl EndpointArgs {
         )?)
     }
 
-    pub(super) fn workshop(&self) -> BuildSettings {
+    pub(super) fn build_settings(&self) -> BuildSettings {
         let network = match self.build_network {
             BuildNetwork::Outside => Network::Outside,
             BuildNetwork::Host => Network::Host,
@@ -116,7 +116,7 @@ impl EndpointArgs {
         };
         // Within the sandbox, Nix builds as its only user.
         let nix = format!("{}\nbuild-users-group =\n", variable("NIX_CONFIG").unwrap_or_default().display());
-        let authorities = connect::authorities_file();
+        let authorities = connect::ca_bundle_path();
         let mut variables = vec![("NIX_CONFIG".into(), nix.into())];
         variables.extend(
             ["SSL_CERT_FILE", "GIT_SSL_CAINFO", "NIX_SSL_CERT_FILE"]

@@ -17,7 +17,7 @@ use super::options::EndpointArgs;
 use crate::args::ClusterArgs;
 use crate::command_error::CommandError;
 use crate::daemon::{die_with_parent, log_to_stderr, shutdown_signal};
-use crate::open_files::{allow_many_files, keep_open_files};
+use crate::open_files::{raise_file_limit, keep_open_files};
 use crate::ssh_keys::{read_ssh_keys, read_text};
 use crate::{connect, dev};
 
@@ -56,15 +56,15 @@ pub(super) struct GitServeArgs {
 }
 
 /// The interval at which the server's certificate is read again.
-const RELOAD: Duration = Duration::from_secs(5);
+const CERT_RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) fn run(cluster: &ClusterArgs, arguments: &GitServeArgs) -> Result<u8, CommandError> {
     let options = &arguments.endpoint;
     options.die_with_parent.map_or(Ok(()), die_with_parent)?;
     keep_open_files();
     log_to_stderr();
-    allow_many_files();
-    check_programs()?;
+    raise_file_limit();
+    check_tools()?;
     let (connections, keyring) = options.connections(cluster)?;
     let developer = match &options.plain {
         Some(file) => {
@@ -79,7 +79,7 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &GitServeArgs) -> Result<u8,
             let _tasks = start(arguments, &endpoint, &client, keyring.as_ref()).await?;
             // After an upgrade, systemd starts the new program.
             while !endpoint.is_idle() || std::env::current_exe().is_ok_and(|program| program.exists()) {
-                tokio::time::sleep(RELOAD).await;
+                tokio::time::sleep(CERT_RELOAD_INTERVAL).await;
             }
             tracing::info!("the program was replaced, so this process ends");
             Ok(0)
@@ -87,7 +87,7 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &GitServeArgs) -> Result<u8,
         // Also during the start, which needs the cluster: after a long time off, the server has yet to replace its certificate.
         let reloading = async {
             loop {
-                tokio::time::sleep(RELOAD).await;
+                tokio::time::sleep(CERT_RELOAD_INTERVAL).await;
                 if let (Some(keyring), Ok(identity)) = (&keyring, options.identity()) {
                     keyring.update(|content| *content = identity);
                 }
@@ -102,7 +102,7 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &GitServeArgs) -> Result<u8,
 }
 
 /// Refuses to start without the programs that every push needs.
-pub(crate) fn check_programs() -> Result<(), CommandError> {
+pub(crate) fn check_tools() -> Result<(), CommandError> {
     for (program, package) in [("git", "git"), ("bwrap", "bubblewrap"), ("unshare", "util-linux")] {
         if Command::new(program).arg("--version").output().is_err() {
             return Err(CommandError::new(format!("pushes need the program {program}"))

@@ -12,7 +12,7 @@ use icefield_spec::{Millis, Name, Spec};
 use tokio::process::{Command};
 use tokio::task::{JoinSet};
 
-use super::reservation::{any_is_empty, as_it_is, expected_replicas, is_usable, lacks_room, needed_machines};
+use super::reservation::{any_is_empty, current_spec, expected_replicas, is_usable, lacks_capacity, needed_machines};
 use crate::args::{ClusterArgs};
 use crate::command_error::{CommandError};
 use crate::commands::auth::join_token::{self, TokenHolder};
@@ -152,7 +152,7 @@ impl PoolScaler<'_> {
         let has = usable + self.starting.len();
         let mut needed = self.needed(spec.clone(), &status).await? as usize;
         // The running replicas may leave less room in one piece than a new layout would.
-        if self.starting.is_empty() && lacks_room(&spec, &status, &self.arguments.pool) {
+        if self.starting.is_empty() && lacks_capacity(&spec, &status, &self.arguments.pool) {
             needed = needed.max(usable + usize::from(!any_is_empty(&own, &status)));
         }
         if needed >= has {
@@ -183,7 +183,7 @@ impl PoolScaler<'_> {
         for (name, service) in spec.services.iter_mut().filter(|(_, service)| service.autoscale.is_some()) {
             service.replicas = expected_replicas(&self.client.forecast(name).await?, now, lead);
         }
-        as_it_is(&mut spec, status);
+        current_spec(&mut spec, status);
         Ok(needed_machines(&spec, &self.arguments.pool, (self.arguments.min.min(most), most)))
     }
 

@@ -42,13 +42,13 @@ pub(super) fn run(arguments: &ConsoleArgs) -> Result<(), CommandError> {
     let terminal = RawTerminal::enter()?;
     // The thread may wait for a key until the process ends.
     std::thread::spawn(move || {
-        let _ = pass_keys(&keyboard);
+        let _ = forward_input(&keyboard);
         let _ = keyboard.shutdown(Shutdown::Both);
     });
     let mut out = io::stdout();
-    let mut piece = [0; 4_096];
-    while let Ok(read @ 1..) = screen.read(&mut piece) {
-        out.write_all(&piece[..read])?;
+    let mut chunk = [0; 4_096];
+    while let Ok(read @ 1..) = screen.read(&mut chunk) {
+        out.write_all(&chunk[..read])?;
         out.flush()?;
     }
     drop(terminal);
@@ -56,7 +56,7 @@ pub(super) fn run(arguments: &ConsoleArgs) -> Result<(), CommandError> {
 }
 
 /// Sends what is typed to the machine, until that is [`ESCAPE`].
-fn pass_keys(mut machine: &UnixStream) -> io::Result<()> {
+fn forward_input(mut machine: &UnixStream) -> io::Result<()> {
     for key in io::stdin().lock().bytes() {
         match key? {
             ESCAPE => break,

@@ -25,7 +25,7 @@ use crate::{connect, output, render};
 /// The memory in bytes that a machine has for its system, besides that for replicas.
 const SYSTEM_MEMORY: u64 = 512 << 20;
 /// The time within which new machines must join.
-const TOKEN_VALIDITY: Millis = Millis::new(24 * 3_600_000);
+const TOKEN_TTL: Millis = Millis::new(24 * 3_600_000);
 
 /// Boots virtual machines of a pool on this computer, until they are nodes
 ///
@@ -159,7 +159,7 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &CreateArgs) -> Result<(), C
                 .find(|node| node.name == machine.name)
                 .and_then(|node| Some((node.name.clone(), node.started?))),
         );
-        site.switch_on(machine)?;
+        site.power_on(machine)?;
     }
     drop(lock);
     if arguments.no_wait {
@@ -211,7 +211,7 @@ impl CreateArgs {
             )));
         }
         let holder = TokenHolder::Pool(PoolLimit { name: self.pool.clone(), limit: count });
-        let token = join_token::create(client, holder, TOKEN_VALIDITY).await?;
+        let token = join_token::create(client, holder, TOKEN_TTL).await?;
         let emulated = self.emulate || !has_kvm();
         if emulated && !self.emulate {
             output::line(&format!(

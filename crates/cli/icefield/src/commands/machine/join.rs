@@ -22,9 +22,9 @@ use crate::paint::one_line;
 pub(super) const CONSOLE_PREFIX: &str = "icefield: ";
 
 /// The first pause between two attempts, and the longest one.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 /// The pause after the cluster has refused the machine. Each refusal is an entry of its audit log.
-const AFTER_REFUSAL: Duration = Duration::from_secs(30);
+const REJECTION_BACKOFF: Duration = Duration::from_secs(30);
 
 /// Makes this machine a node by its seed, and runs its agent; images do this at boot
 ///
@@ -102,7 +102,7 @@ pub(super) fn run(arguments: JoinArgs) -> Result<u8, CommandError> {
 }
 
 async fn until_booted(boot: &Boot) -> JoinedCluster {
-    let mut pause = PAUSES.0;
+    let mut pause = BACKOFF.0;
     let mut said = String::new();
     loop {
         let error = match boot.attempt().await {
@@ -114,8 +114,8 @@ async fn until_booted(boot: &Boot) -> JoinedCluster {
             announce(boot, &reason);
             said = reason;
         }
-        tokio::time::sleep(if error.is_refusal() { AFTER_REFUSAL } else { pause }).await;
-        pause = (pause * 2).min(PAUSES.1);
+        tokio::time::sleep(if error.is_refusal() { REJECTION_BACKOFF } else { pause }).await;
+        pause = (pause * 2).min(BACKOFF.1);
     }
 }
 
@@ -146,7 +146,7 @@ pub(super) fn set_clock(check: &str) -> Result<(), CommandError> {
         serde_json::from_str(check).map_err(|error| CommandError::caused_by("no servers are named", &error))?;
     connect::runtime()?.block_on(async {
         while check.correct().await.is_err() {
-            tokio::time::sleep(PAUSES.1).await;
+            tokio::time::sleep(BACKOFF.1).await;
         }
     });
     Ok(())

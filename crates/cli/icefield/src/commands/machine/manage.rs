@@ -106,7 +106,7 @@ pub(super) fn start(name: &Name) -> Result<(), CommandError> {
     if machine.process().pid().is_some() {
         output::line(&format!("{name} is on already"))
     } else {
-        site.switch_on(&machine)
+        site.power_on(&machine)
     }
 }
 
@@ -119,14 +119,14 @@ pub(super) fn destroy(arguments: &DestroyArgs) -> Result<(), CommandError> {
         .into_iter()
         .filter(|machine| arguments.all || named.iter().any(|one| one.name == machine.name))
         .collect();
-    let ends_cluster = arguments.all && site.has_own_server();
+    let destroys_cluster = arguments.all && site.has_own_server();
     let question = format!(
         "Delete {} with all data{}?",
         match arguments.all {
             true => count(machines.len() as u64, "machine"),
             false => machines.iter().map(|machine| machine.name.as_str()).collect::<Vec<_>>().join(", "),
         },
-        if ends_cluster { ", and their cluster" } else { "" }
+        if destroys_cluster { ", and their cluster" } else { "" }
     );
     if !arguments.yes && !confirmed(&question)? {
         return Err(CommandError::new("nothing was deleted"));
@@ -136,7 +136,7 @@ pub(super) fn destroy(arguments: &DestroyArgs) -> Result<(), CommandError> {
         let name = &machine.name;
         site.destroy(&machine)?;
         output::line(&format!("{name} is deleted"))?;
-        if ends_cluster {
+        if destroys_cluster {
             continue;
         }
         let removed =
@@ -155,6 +155,6 @@ pub(super) fn destroy(arguments: &DestroyArgs) -> Result<(), CommandError> {
         return Ok(());
     }
     site.delete()?;
-    let cluster = if ends_cluster { ", their cluster and your login to it are" } else { " is" };
+    let cluster = if destroys_cluster { ", their cluster and your login to it are" } else { " is" };
     output::line(&format!("their network{cluster} deleted; images stay in {}", image_directory()?.display()))
 }

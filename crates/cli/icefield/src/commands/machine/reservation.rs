@@ -22,7 +22,7 @@ pub(super) fn expected_replicas(forecast: &Forecast, now: Timestamp, lead: Milli
 }
 
 /// Reduces `spec` to the nodes that take replicas now, and gives its services the sizes that they ask for.
-pub(super) fn as_it_is(spec: &mut Spec, status: &Status) {
+pub(super) fn current_spec(spec: &mut Spec, status: &Status) {
     let usable = status.nodes.iter().filter(|node| is_usable(node.state));
     let usable: BTreeSet<&Name> = usable.map(|node| &node.name).collect();
     let mut counts: BTreeMap<Name, u32> = BTreeMap::new();
@@ -61,12 +61,12 @@ pub(super) fn needed_machines(spec: &Spec, pool: &Name, (mut least, mut most): (
 }
 
 /// True if a replica is on no node although it would fit on an empty machine of `pool`.
-pub(super) fn lacks_room(spec: &Spec, status: &Status, pool: &Name) -> bool {
+pub(super) fn lacks_capacity(spec: &Spec, status: &Status, pool: &Name) -> bool {
     let waiting =
         status.services.iter().filter(|service| service.replicas.iter().any(|replica| replica.node.is_none()));
     let waiting: BTreeSet<_> = waiting.map(|service| &service.name).collect();
     let mut alone = spec.clone();
-    as_it_is(&mut alone, status);
+    current_spec(&mut alone, status);
     alone.services.retain(|name, service| waiting.contains(name) && !service.daemon && !service.unit.is_pinned());
     alone.services.values_mut().for_each(|service| service.replicas = 1);
     (alone.nodes, alone.jobs) = Default::default();
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pool_grows_for_what_it_can_help_within_its_bounds() {
+    fn pool_grows_within_bounds_only_for_replicas_it_can_host() {
         let pool: Name = "web".parse().unwrap();
         let memory = Bytes::new(1 << 20);
         let mut spec = Spec::empty(pool.clone());
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn room_is_reserved_as_far_ahead_as_a_machine_and_a_replica_take_to_start() {
+    fn capacity_is_reserved_ahead_by_the_startup_time() {
         let at = |seconds: u64| Timestamp::from_millis(seconds * 1_000);
         let forecast = Forecast {
             schema: SCHEMA,

@@ -46,7 +46,7 @@ pub(super) struct SeedArgs {
     out: PathBuf,
     /// The time within which the machines must join: seven days at most
     #[arg(long, value_name = "TIME", default_value = "24h")]
-    valid: Millis,
+    ttl: Millis,
     /// The URL at which machines reach `icefield machine serve`
     #[arg(long, value_parser = plain_url)]
     url: Option<String>,
@@ -93,7 +93,7 @@ impl SshKeyArgs {
 }
 
 /// A seed that is to be written.
-struct WantedSeed {
+struct SeedRequest {
     node: Option<Name>,
     network: Option<Network>,
 }
@@ -113,9 +113,9 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &SeedArgs) -> Result<(), Com
         TokenHolder::Pool(pool) => format!("admits {}", count(pool.limit.into(), "machine")),
         TokenHolder::Node(_) | TokenHolder::Server => format!("replaces any machine that is {} now", arguments.name),
     };
-    let token = runtime.block_on(join_token::create(&client, holder, arguments.valid))?;
-    let name_of = |seed: &WantedSeed| seed.node.as_ref().unwrap_or(&arguments.name).to_string();
-    let ends = Some(connect::now() + arguments.valid);
+    let token = runtime.block_on(join_token::create(&client, holder, arguments.ttl))?;
+    let name_of = |seed: &SeedRequest| seed.node.as_ref().unwrap_or(&arguments.name).to_string();
+    let ends = Some(connect::now() + arguments.ttl);
     for one in &wanted {
         let seed = Seed {
             ends,
@@ -136,7 +136,7 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &SeedArgs) -> Result<(), Com
     output::line(&format!(
         "{done} {seeds} in {out}: {which}; the join token {} {effect}, and ends in {}",
         token.id(),
-        arguments.valid
+        arguments.ttl
     ))
 }
 
@@ -192,7 +192,7 @@ impl SeedArgs {
         &self,
         client: &Client,
         directory: &SeedDirectory,
-    ) -> Result<(TokenHolder, Vec<WantedSeed>), CommandError> {
+    ) -> Result<(TokenHolder, Vec<SeedRequest>), CommandError> {
         let name = &self.name;
         let spec = client.spec().await?;
         let spec = spec.ok_or_else(|| {
@@ -208,7 +208,7 @@ impl SeedArgs {
             if self.shared || self.count.is_some_and(|count| count > 1) {
                 return Err(CommandError::new(format!("{name} is one node, and --count and --shared are for pools")));
             }
-            let seed = WantedSeed { node: Some(name.clone()), network: self.network(name, 0)? };
+            let seed = SeedRequest { node: Some(name.clone()), network: self.network(name, 0)? };
             return Ok((TokenHolder::Node(Some(name.clone())), vec![seed]));
         }
         find_pool(&spec, name)?;
@@ -219,13 +219,13 @@ impl SeedArgs {
             let limit = self
                 .count
                 .map_or_else(|| free_names(&nodes, name, None, |_| false).map(|free| free.len() as u32), Ok)?;
-            return Ok((holder(limit), vec![WantedSeed { node: None, network: None }]));
+            return Ok((holder(limit), vec![SeedRequest { node: None, network: None }]));
         }
         let names = free_names(&nodes, name, self.count, |node| directory.has(node.as_str()))?;
         let wanted = names
             .into_iter()
-            .map(|(number, node)| Ok(WantedSeed { network: self.network(&node, number - 1)?, node: Some(node) }));
-        let wanted: Vec<WantedSeed> = wanted.collect::<Result<_, CommandError>>()?;
+            .map(|(number, node)| Ok(SeedRequest { network: self.network(&node, number - 1)?, node: Some(node) }));
+        let wanted: Vec<SeedRequest> = wanted.collect::<Result<_, CommandError>>()?;
         Ok((holder(wanted.len() as u32), wanted))
     }
 

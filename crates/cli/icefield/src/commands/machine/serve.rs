@@ -7,7 +7,7 @@ use tokio::net::TcpListener;
 
 use crate::command_error::CommandError;
 use crate::daemon::{log_to_stderr, shutdown_signal};
-use crate::open_files::allow_many_files;
+use crate::open_files::raise_file_limit;
 use crate::{connect, output};
 
 /// Hands out the seeds of a directory by HTTP, to machines that boot with their URLs
@@ -27,7 +27,7 @@ pub(super) struct ServeSeedsArgs {
 
 pub(super) fn run(arguments: &ServeSeedsArgs) -> Result<(), CommandError> {
     log_to_stderr();
-    allow_many_files();
+    raise_file_limit();
     let directory = SeedDirectory::new(&arguments.directory);
     directory.names()?;
     connect::runtime()?.block_on(async {

@@ -159,7 +159,7 @@ impl Site {
     }
 
     /// Switches a machine on, unless it runs.
-    pub(super) fn switch_on(&self, machine: &LocalMachine) -> Result<(), CommandError> {
+    pub(super) fn power_on(&self, machine: &LocalMachine) -> Result<(), CommandError> {
         if machine.settings.form.is_fetched() {
             self.serve_seeds()?;
         }

@@ -28,7 +28,7 @@ pub(crate) struct DiffArgs {
 }
 
 pub(crate) fn run(client: &Client, arguments: &DiffArgs) -> Result<u8, CommandError> {
-    let (old, new) = connect::runtime()?.block_on(both(client, arguments))?;
+    let (old, new) = connect::runtime()?.block_on(fetch_both(client, arguments))?;
     let plans = icefield_plan::diff(&old.generation.config, &new.generation.config);
     if arguments.json.json {
         let size = |one: &PastGeneration| one.closure.as_ref().map(|closure| closure.values().sum::<u64>());
@@ -45,7 +45,7 @@ pub(crate) fn run(client: &Client, arguments: &DiffArgs) -> Result<u8, CommandEr
     Ok(0)
 }
 
-async fn both(client: &Client, arguments: &DiffArgs) -> Result<(PastGeneration, PastGeneration), CommandError> {
+async fn fetch_both(client: &Client, arguments: &DiffArgs) -> Result<(PastGeneration, PastGeneration), CommandError> {
     let old = client.node_generation(&arguments.node, arguments.old).await?;
     let new = client.node_generation(&arguments.node, arguments.new).await?;
     Ok((old, new))

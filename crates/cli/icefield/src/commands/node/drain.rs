@@ -38,7 +38,7 @@ pub(crate) struct DrainArgs {
 
 pub(super) async fn run(client: &Client, arguments: &DrainArgs) -> Result<u8, CommandError> {
     let DrainArgs { node, dry_run, json, yes, wait, timeout } = arguments;
-    let report = node::explained(client, node, client.drain_report(node).await).await?;
+    let report = node::with_hint(client, node, client.drain_report(node).await).await?;
     if *json {
         output::json(&report)?;
         return Ok(0);
@@ -48,8 +48,8 @@ pub(super) async fn run(client: &Client, arguments: &DrainArgs) -> Result<u8, Co
         return Ok(0);
     }
     // A node that is being drained already was confirmed before.
-    let is_news = report.state != NodeState::Draining;
-    if is_news && !yes && report.down().next().is_some() && !apply::confirmed(&format!("Drain {node}?"))? {
+    let has_changed = report.state != NodeState::Draining;
+    if has_changed && !yes && report.down().next().is_some() && !apply::confirmed(&format!("Drain {node}?"))? {
         return Err(CommandError::new("not drained"));
     }
     let status = node::ask(client, node, NodeAction::Drain).await?;
@@ -69,18 +69,18 @@ pub(super) async fn run(client: &Client, arguments: &DrainArgs) -> Result<u8, Co
 /// Follows a drain until nothing is left on the node.
 async fn follow(client: &Client, node: &Name, limit: Option<Duration>) -> Result<u8, CommandError> {
     /// The shortest pause between two requests.
-    const MIN_PAUSE: Duration = Duration::from_millis(250);
+    const MIN_POLL_INTERVAL: Duration = Duration::from_millis(250);
     let start = Instant::now();
     let mut printed = Vec::new();
     loop {
         let asked = Instant::now();
         match client.drain_report(node).await {
-            Ok(report) if is_over(&report)? => {
+            Ok(report) if is_finished(&report)? => {
                 output::line(&format!("node {node} is empty"))?;
                 return Ok(0);
             }
             Ok(report) => {
-                let left = render::drain_left(&report);
+                let left = render::drain_remaining(&report);
                 for line in left.iter().filter(|line| !printed.contains(*line)) {
                     output::line(line)?;
                 }
@@ -101,12 +101,12 @@ async fn follow(client: &Client, node: &Name, limit: Option<Duration>) -> Result
             return Err(printed.into_iter().fold(error, CommandError::cause));
         }
         // The larger the fleet, the more work the response is for the leader. It is asked less often then.
-        tokio::time::sleep((asked.elapsed() * 10).max(MIN_PAUSE).min(left)).await;
+        tokio::time::sleep((asked.elapsed() * 10).max(MIN_POLL_INTERVAL).min(left)).await;
     }
 }
 
 /// Returns true once nothing runs on a node that is being drained; an error if the drain was ended.
-fn is_over(report: &DrainReport) -> Result<bool, CommandError> {
+fn is_finished(report: &DrainReport) -> Result<bool, CommandError> {
     match report.state {
         NodeState::Draining | NodeState::Suspect => Ok(report.is_done()),
         // The agent of a lost node cannot report that everything has stopped.

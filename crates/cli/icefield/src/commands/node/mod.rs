@@ -126,7 +126,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &NodeArgs) -> Result<u8, Com
             (node, if *force { NodeAction::ForceRemove } else { NodeAction::Remove })
         }
     };
-    let status = runtime.block_on(ask(&client, node, action))?;
+    let status = runtime.block_on(request_action(&client, node, action))?;
     match action {
         NodeAction::Remove | NodeAction::ForceRemove => output::line(&format!("node {node} is removed"))?,
         NodeAction::Rollback => {
@@ -168,16 +168,16 @@ pub(super) fn print_state(status: &NodeStatus) -> Result<(), CommandError> {
     Ok(())
 }
 
-pub(super) async fn ask(client: &Client, node: &Name, action: NodeAction) -> Result<NodeStatus, CommandError> {
-    explained(client, node, client.node(node, action).await).await
+pub(super) async fn request_action(client: &Client, node: &Name, action: NodeAction) -> Result<NodeStatus, CommandError> {
+    with_hint(client, node, client.node(node, action).await).await
 }
 
 async fn history(client: &Client, node: &Name) -> Result<NodeHistory, CommandError> {
-    explained(client, node, client.node_history(node).await).await
+    with_hint(client, node, client.node_history(node).await).await
 }
 
 /// Returns the response. The error for an unknown node suggests one that exists.
-pub(super) async fn explained<T>(
+pub(super) async fn with_hint<T>(
     client: &Client,
     node: &Name,
     answer: Result<T, ClientError>,

@@ -45,14 +45,14 @@ pub(crate) fn run(client: &Client, arguments: &ShowArgs) -> Result<u8, CommandEr
     let emitter = Emitter::new(target, &spec, &plans, icefield_template::render).map_err(inexpressible)?;
     let own = emitter.node(plan).map_err(inexpressible)?;
     let shared = emitter.shared().map_err(inexpressible)?;
-    let is_of_node = |file: &File| match file.path.split_once('/') {
-        Some(("services", rest)) => plan.replicas.keys().any(|id| is_of(rest, &id.service.file_name())),
-        Some(("bases", rest)) => plan.base.as_ref().is_some_and(|base| is_of(rest, base.as_str())),
+    let belongs_to_node = |file: &File| match file.path.split_once('/') {
+        Some(("services", rest)) => plan.replicas.keys().any(|id| belongs_to(rest, &id.service.file_name())),
+        Some(("bases", rest)) => plan.base.as_ref().is_some_and(|base| belongs_to(rest, base.as_str())),
         Some(("endpoints", _)) => false,
         _ => file.path != "flake.nix",
     };
     let (common, shared): (Vec<File>, Vec<File>) =
-        shared.into_iter().filter(is_of_node).partition(|file| file.path == "icefield.nix");
+        shared.into_iter().filter(belongs_to_node).partition(|file| file.path == "icefield.nix");
     let own = own.into_iter().filter(|file| !file.path.ends_with(".json"));
     let mut text = String::new();
     // Files that are the same for every node come last.
@@ -64,6 +64,6 @@ pub(crate) fn run(client: &Client, arguments: &ShowArgs) -> Result<u8, CommandEr
 }
 
 /// Returns true if a path belongs to the service or base `name`: `web.nix`, `web.1234.nix`, `web/module.nix`.
-fn is_of(path: &str, name: &str) -> bool {
+fn belongs_to(path: &str, name: &str) -> bool {
     path.strip_prefix(name).is_some_and(|rest| rest.starts_with(['.', '/']))
 }

@@ -61,7 +61,7 @@ async fn execute(client: &Client, replica: &ReplicaId, arguments: &ExecArgs) -> 
     let session = client.session(&replica.service, replica.index, &request).await?;
     let raw = if has_terminal && arguments.interactive { Some(RawTerminal::enter()?) } else { None };
     let end = tokio::select! {
-        end = attend(&session, has_terminal, arguments.interactive) => end,
+        end = attach(&session, has_terminal, arguments.interactive) => end,
         code = stopped(), if has_terminal => return Ok(code),
     };
     drop(raw);
@@ -80,7 +80,7 @@ async fn execute(client: &Client, replica: &ReplicaId, arguments: &ExecArgs) -> 
 }
 
 /// Passes on all streams until the command has ended, and its output is written.
-async fn attend(session: &Session, has_terminal: bool, has_input: bool) -> Result<SessionEnd, CommandError> {
+async fn attach(session: &Session, has_terminal: bool, has_input: bool) -> Result<SessionEnd, CommandError> {
     let input = async {
         if has_input {
             // A command need not read all of its input.
@@ -99,12 +99,12 @@ async fn attend(session: &Session, has_terminal: bool, has_input: bool) -> Resul
     tokio::select! {
         done = async { tokio::try_join!(output, errors, end) } => done.map(|((), (), end)| end),
         never = input => never,
-        error = follow_size(session), if has_terminal => Err(error),
+        error = forward_resizes(session), if has_terminal => Err(error),
     }
 }
 
 /// Keeps the size of the command's terminal equal to this one's.
-async fn follow_size(session: &Session) -> CommandError {
+async fn forward_resizes(session: &Session) -> CommandError {
     let mut changes = match signal(SignalKind::window_change()) {
         Ok(changes) => changes,
         Err(error) => return error.into(),

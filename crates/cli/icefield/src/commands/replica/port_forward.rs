@@ -34,10 +34,10 @@ pub(crate) struct PortForwardArgs {
 }
 
 /// The number of attempts to connect, and the pause between them. A replica is replaced in about that time.
-const ATTEMPTS: u32 = 10;
-const PAUSE: Duration = Duration::from_millis(500);
+const CONNECT_ATTEMPTS: u32 = 10;
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The timeout of each attempt. The agent gives up a little earlier.
-const CONNECT: Duration = Duration::from_secs(7);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(7);
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &PortForwardArgs) -> Result<u8, CommandError> {
     let (local, port) = match arguments.port.split_once(':') {
@@ -65,7 +65,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &PortForwardArgs) -> Result<
                 }
                 Err(error) => {
                     output::print_to_stderr(&format!("a connection was not accepted: {error}\n"));
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
             }
         }
@@ -98,9 +98,9 @@ impl Forwarder {
 
     async fn forward(self: Arc<Self>, mut connection: TcpStream) {
         let mut last = CommandError::silent();
-        for attempt in 0..ATTEMPTS {
+        for attempt in 0..CONNECT_ATTEMPTS {
             if attempt > 0 {
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
             let session = match self.session().await {
                 Ok(session) => session,
@@ -110,7 +110,7 @@ impl Forwarder {
                 }
             };
             // A node that has lost its power says nothing.
-            let connected = tokio::time::timeout(CONNECT, session.connect()).await;
+            let connected = tokio::time::timeout(CONNECT_TIMEOUT, session.connect()).await;
             match connected.unwrap_or_else(|_| Err(SessionError::Refused("the replica does not answer".into()))) {
                 Ok(mut other) => {
                     // Either side may break the connection off at any time.

@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use crate::command_error::CommandError;
 
 /// The bytes that are read from standard input at once.
-const PIECE: usize = 32 << 10;
+const CHUNK_SIZE: usize = 32 << 10;
 
 /// Returns standard input as a stream.
 ///
@@ -30,7 +30,7 @@ fn read_from<R: io::Read>(
     let (sender, receiver) = mpsc::channel(2);
     std::thread::spawn(move || {
         let mut input = open();
-        let mut buffer = vec![0; PIECE];
+        let mut buffer = vec![0; CHUNK_SIZE];
         loop {
             let read = match input.read(&mut buffer) {
                 Ok(0) => return,
@@ -65,12 +65,12 @@ pub(super) async fn copy<W: io::Write + 'static>(
 
 /// Returns the beginning of a short stream as text.
 pub(super) async fn text(from: impl Stream<Item = Result<Bytes, SessionError>>) -> Result<String, CommandError> {
-    const KEPT: usize = 4 << 10;
+    const MAX_LENGTH: usize = 4 << 10;
     let mut from = pin!(from);
     let mut kept = Vec::new();
     while let Some(chunk) = from.next().await {
         let chunk = chunk.map_err(lost)?;
-        kept.extend_from_slice(&chunk[..chunk.len().min(KEPT - kept.len())]);
+        kept.extend_from_slice(&chunk[..chunk.len().min(MAX_LENGTH - kept.len())]);
     }
     Ok(String::from_utf8_lossy(&kept).trim_end().to_owned())
 }
@@ -80,7 +80,7 @@ pub(super) struct StreamWriter(pub(super) mpsc::Sender<io::Result<Bytes>>);
 
 impl io::Write for StreamWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let piece = &bytes[..bytes.len().min(PIECE)];
+        let piece = &bytes[..bytes.len().min(CHUNK_SIZE)];
         let sent = self.0.blocking_send(Ok(Bytes::copy_from_slice(piece)));
         sent.map(|()| piece.len()).map_err(|_| io::ErrorKind::BrokenPipe.into())
     }

@@ -27,9 +27,9 @@ pub(crate) struct TopArgs {
 }
 
 /// The pause between two measurements on a terminal.
-const REFRESH: Duration = Duration::from_secs(2);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 /// The pause between two measurements elsewhere, and before the first result.
-const FIRST: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &TopArgs) -> Result<u8, CommandError> {
     let client = connect::require(cluster)?;
@@ -45,11 +45,11 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &TopArgs) -> Result<u8, Comm
         {
             return Err(unknown_service(written, status.services.iter().map(|known| known.name.as_str())));
         }
-        tokio::time::sleep(FIRST).await;
+        tokio::time::sleep(SAMPLE_INTERVAL).await;
         loop {
             let (now, status) = match measure(&client, service.as_ref()).await {
                 Err(error) if error.is_passing() && live.is_live() => {
-                    tokio::time::sleep(REFRESH).await;
+                    tokio::time::sleep(REFRESH_INTERVAL).await;
                     continue;
                 }
                 measured => measured?,
@@ -66,7 +66,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &TopArgs) -> Result<u8, Comm
             }
             live.show(&text.lines().take(live.rows()).collect::<Vec<_>>().join("\n"))?;
             before = now;
-            tokio::time::sleep(REFRESH).await;
+            tokio::time::sleep(REFRESH_INTERVAL).await;
         }
     })
 }

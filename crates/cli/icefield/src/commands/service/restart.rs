@@ -7,7 +7,7 @@ use icefield_spec::{ServiceName};
 
 use crate::args::{ClusterArgs};
 use crate::command_error::{CommandError};
-use crate::commands::wait::{FollowArgs, FollowState, follow, is_job};
+use crate::commands::wait::{WaitArgs, WaitState, follow, is_job};
 use crate::commands::naming::{full_name, split};
 use crate::commands::rollout::{explained};
 use crate::{connect};
@@ -23,7 +23,7 @@ pub(crate) struct RestartArgs {
     #[arg(value_name = "SERVICE[/N]")]
     of: Restarted,
     #[command(flatten)]
-    follow: FollowArgs,
+    follow: WaitArgs,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,7 +44,7 @@ impl FromStr for Restarted {
 }
 
 /// The restart of a replica counts as failed once its new process has ended this many times.
-const MAX_ENDS: u32 = 3;
+const MAX_EXITS: u32 = 3;
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &RestartArgs) -> Result<u8, CommandError> {
     let (service, action) = match &arguments.of {
@@ -72,35 +72,35 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &RestartArgs) -> Result<u8, 
 }
 
 /// Returns the progress of the restart of a whole service.
-fn service_state(service: &ServiceStatus) -> FollowState {
+fn service_state(service: &ServiceStatus) -> WaitState {
     let name = &service.name;
-    let Some(rollout) = &service.rollout else { return FollowState::Failed(format!("{name} is gone")) };
+    let Some(rollout) = &service.rollout else { return WaitState::Failed(format!("{name} is gone")) };
     match (rollout.restarted, rollout.state) {
-        (Some(_), _) if rollout.paused => FollowState::NeedsApproval(format!("{name}: {}", rollout.message)),
-        (Some(_), _) => FollowState::on_its_way(service),
-        (None, RolloutState::Failed) => FollowState::Failed(format!("{name}: {}", rollout.message)),
+        (Some(_), _) if rollout.paused => WaitState::NeedsApproval(format!("{name}: {}", rollout.message)),
+        (Some(_), _) => WaitState::in_progress(service),
+        (None, RolloutState::Failed) => WaitState::Failed(format!("{name}: {}", rollout.message)),
         (None, RolloutState::Progressing | RolloutState::RollingBack) => {
-            FollowState::Done(format!("{name} goes to another revision, which starts all its replicas anew"))
+            WaitState::Done(format!("{name} goes to another revision, which starts all its replicas anew"))
         }
         (None, _) if service.replicas.len() > service.desired as usize => {
-            FollowState::Waiting(format!("{name}: waits for its extra replicas to stop"))
+            WaitState::Waiting(format!("{name}: waits for its extra replicas to stop"))
         }
-        (None, _) => FollowState::Done(format!("{name} is restarted: {} healthy", service.healthy)),
+        (None, _) => WaitState::Done(format!("{name} is restarted: {} healthy", service.healthy)),
     }
 }
 
 /// Returns the progress of the restart of one replica.
-fn replica_state(service: &ServiceStatus, replica: &ReplicaId) -> FollowState {
+fn replica_state(service: &ServiceStatus, replica: &ReplicaId) -> WaitState {
     let Some(row) = service.replicas.iter().find(|row| row.index == replica.index) else {
-        return FollowState::Failed(format!("{replica} is gone: it is needed no more"));
+        return WaitState::Failed(format!("{replica} is gone: it is needed no more"));
     };
     let because = row.message.as_ref().map_or_else(String::new, |message| format!(": {message}"));
     match row.state {
-        ReplicaState::Healthy => FollowState::Done(format!("{replica} is restarted")),
-        _ if row.restarts >= MAX_ENDS => {
-            FollowState::Failed(format!("{replica} ended {} times{because}", row.restarts))
+        ReplicaState::Healthy => WaitState::Done(format!("{replica} is restarted")),
+        _ if row.restarts >= MAX_EXITS => {
+            WaitState::Failed(format!("{replica} ended {} times{because}", row.restarts))
         }
-        state => FollowState::Waiting(format!("{replica} is {state}{because}")),
+        state => WaitState::Waiting(format!("{replica} is {state}{because}")),
     }
 }
 
@@ -112,8 +112,8 @@ mod tests {
     #[test]
     fn a_restart_is_not_done_while_its_surge_replica_exists() {
         let mut service = status([HEALTHY, HEALTHY], RolloutState::Done).services.remove(0);
-        assert!(matches!(service_state(&service), FollowState::Done(_)));
+        assert!(matches!(service_state(&service), WaitState::Done(_)));
         service.desired = 1;
-        assert!(matches!(service_state(&service), FollowState::Waiting(_)));
+        assert!(matches!(service_state(&service), WaitState::Waiting(_)));
     }
 }

@@ -4,7 +4,7 @@ use icefield_spec::{ServiceName};
 
 use crate::args::{ClusterArgs};
 use crate::command_error::{CommandError};
-use crate::commands::wait::{FollowArgs, FollowState, follow, is_job};
+use crate::commands::wait::{WaitArgs, WaitState, follow, is_job};
 use crate::commands::naming::{full_name};
 use crate::commands::rollout::{explained};
 use crate::progress::{service_progress};
@@ -30,7 +30,7 @@ pub(crate) struct ScaleArgs {
     #[arg(long)]
     allow_unplaced: bool,
     #[command(flatten)]
-    follow: FollowArgs,
+    follow: WaitArgs,
 }
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &ScaleArgs) -> Result<u8, CommandError> {
@@ -63,7 +63,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ScaleArgs) -> Result<u8, Co
     })
 }
 
-fn scale_state(service: &ServiceStatus, allow_unplaced: bool) -> FollowState {
+fn scale_state(service: &ServiceStatus, allow_unplaced: bool) -> WaitState {
     let without_place = |replica: &&icefield_api::ReplicaStatus| replica.node.is_none() && replica.message.is_some();
     let without_place = if allow_unplaced { service.replicas.iter().filter(without_place).count() } else { 0 };
     // An earlier rollout that failed does not count: this command only changes the number of replicas.
@@ -71,9 +71,9 @@ fn scale_state(service: &ServiceStatus, allow_unplaced: bool) -> FollowState {
         matches!(rollout.state, RolloutState::Failed | RolloutState::RolledBack) && service.healthy >= service.desired
     });
     match service_progress(service, without_place) {
-        None => FollowState::Done(format!("{} of {} are healthy", service.healthy, service.name)),
-        _ if is_over => FollowState::Done(format!("{} of {} are healthy", service.healthy, service.name)),
-        Some(Ok(line)) => FollowState::Waiting(line),
-        Some(Err(line)) => FollowState::Failed(line),
+        None => WaitState::Done(format!("{} of {} are healthy", service.healthy, service.name)),
+        _ if is_over => WaitState::Done(format!("{} of {} are healthy", service.healthy, service.name)),
+        Some(Ok(line)) => WaitState::Waiting(line),
+        Some(Err(line)) => WaitState::Failed(line),
     }
 }

@@ -13,7 +13,7 @@ use crate::command_error::CommandError;
 use crate::connect;
 
 /// The number of machines that are looked at at a time.
-const SURVEYS: usize = 32;
+const MAX_PARALLEL_SURVEYS: usize = 32;
 
 /// A machine with a server, a node, or both.
 #[derive(Debug, Clone)]
@@ -57,7 +57,7 @@ impl Fleet {
     ) -> Result<Self, CommandError> {
         let mut fleet = Self::default();
         let machines = fleet.list(client, runtime, arguments)?;
-        for batch in machines.chunks(SURVEYS) {
+        for batch in machines.chunks(MAX_PARALLEL_SURVEYS) {
             for (machine, survey) in
                 batch.iter().zip(in_parallel(batch, |machine| Survey::of(&machine.replacement.shell)))
             {

@@ -41,7 +41,7 @@ pub(crate) struct UpgradeArgs {
     only: Vec<Name>,
     /// The number of nodes that are upgraded at a time, after the first machine
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=500))]
-    at_once: u16,
+    parallel: u16,
     /// The time for which a machine must do well
     #[arg(long, value_name = "TIME", default_value = "10s")]
     healthy_for: Millis,
@@ -79,7 +79,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &UpgradeArgs) -> Result<u8, 
     if due.is_empty() {
         return outcome(0);
     }
-    let waves = waves(&due, arguments.at_once.into());
+    let waves = waves(&due, arguments.parallel.into());
     output::line(&format!("{PROGRAM} becomes {}, in this order:", version(&program)))?;
     for (number, wave) in (1..).zip(&waves) {
         output::line(&format!("{number:>3}. {}", wave.iter().map(Candidate::title).collect::<Vec<_>>().join(", ")))?;
@@ -105,7 +105,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &UpgradeArgs) -> Result<u8, 
             // The last server has run the new version even if it failed, so only one that is still to come counts as old.
             let has_old_server = due.iter().filter(|machine| machine.server.is_some()).count()
                 > done.iter().copied().chain(wave).filter(|machine| machine.server.is_some()).count();
-            return Err(go_back(&trial, &done, has_old_server, arguments.at_once.into())
+            return Err(roll_back(&trial, &done, has_old_server, arguments.parallel.into())
                 .into_iter()
                 .fold(error, CommandError::hint));
         }
@@ -114,20 +114,20 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &UpgradeArgs) -> Result<u8, 
 }
 
 /// Divides machines into those that are upgraded together. The first one and each server are alone.
-fn waves(machines: &[Candidate], at_once: usize) -> Vec<&[Candidate]> {
+fn waves(machines: &[Candidate], parallel: usize) -> Vec<&[Candidate]> {
     let alone = machines.iter().take_while(|machine| machine.server.is_some()).count().max(1).min(machines.len());
     let (alone, together) = machines.split_at(alone);
-    alone.chunks(1).chain(together.chunks(at_once)).collect()
+    alone.chunks(1).chain(together.chunks(parallel)).collect()
 }
 
 /// Takes upgraded machines back, the last one first. Returns a hint for each kind of machine that stays.
-fn go_back(trial: &Trial<'_>, done: &[&Candidate], has_old_server: bool, at_once: usize) -> Vec<String> {
+fn roll_back(trial: &Trial<'_>, done: &[&Candidate], has_old_server: bool, parallel: usize) -> Vec<String> {
     let (servers, nodes): (Vec<Candidate>, Vec<Candidate>) =
         done.iter().rev().map(|machine| (*machine).clone()).partition(|machine| machine.server.is_some());
     let mut hints = Vec::new();
     let old_servers = if has_old_server { &servers[..] } else { &[] };
-    for wave in nodes.chunks(at_once).chain(old_servers.chunks(1)) {
-        for (machine, result) in wave.iter().zip(trial.go_back(wave)) {
+    for wave in nodes.chunks(parallel).chain(old_servers.chunks(1)) {
+        for (machine, result) in wave.iter().zip(trial.roll_back(wave)) {
             hints.extend(
                 result.err().map(|reason| format!("look after {}, which has not gone back: {reason}", machine.name)),
             );

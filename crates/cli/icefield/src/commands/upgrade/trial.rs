@@ -19,9 +19,9 @@ use crate::paint::style;
 use crate::{connect, output};
 
 /// The pause between two looks at the cluster.
-const PAUSE: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The time that this command has for its own steps, before a machine goes back by itself.
-const MARGIN: Duration = Duration::from_secs(120);
+const ROLLBACK_MARGIN: Duration = Duration::from_secs(120);
 
 /// The reason why a machine has not come up.
 #[derive(Debug)]
@@ -29,7 +29,7 @@ pub(super) enum TrialFailure {
     /// A command on it has failed.
     Shell(io::Error),
     /// The cluster does not see it doing well.
-    Unwell(&'static str),
+    Unhealthy(&'static str),
     /// It has not come up, and then has not gone back either.
     Stuck(Box<[Self; 2]>),
 }
@@ -38,7 +38,7 @@ impl std::fmt::Display for TrialFailure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Shell(error) => error.fmt(f),
-            Self::Unwell(reason) => f.write_str(reason),
+            Self::Unhealthy(reason) => f.write_str(reason),
             Self::Stuck(reasons) => write!(f, "{}; and it has not gone back: {}", reasons[0], reasons[1]),
         }
     }
@@ -74,7 +74,7 @@ impl<'a> Trial<'a> {
     pub(super) fn new(client: &Client, runtime: &'a Runtime, program: &'a Program, arguments: &UpgradeArgs) -> Self {
         let UpgradeArgs { healthy_for, deadline, .. } = *arguments;
         Self {
-            client: client.clone().retry_for(PAUSE * 3),
+            client: client.clone().retry_for(POLL_INTERVAL * 3),
             program,
             healthy_for,
             deadline,
@@ -84,7 +84,7 @@ impl<'a> Trial<'a> {
     }
 
     /// Returns a view of the cluster that was asked for after `since`; `None` if the cluster does not answer.
-    fn look(&self, since: Instant) -> Option<Arc<ClusterView>> {
+    fn poll(&self, since: Instant) -> Option<Arc<ClusterView>> {
         let mut last = self.view.lock();
         if last.as_ref().is_none_or(|(asked, _)| *asked < since) {
             let asked = Instant::now();
@@ -100,14 +100,14 @@ impl<'a> Trial<'a> {
 
     /// Upgrades machines at the same time. Each one that fails is taken back.
     pub(super) fn upgrade(&self, machines: &[Candidate]) -> Result<Vec<Verdict>, CommandError> {
-        let limit = self.deadline.duration().saturating_add(self.healthy_for.duration()).saturating_add(MARGIN);
+        let limit = self.deadline.duration().saturating_add(self.healthy_for.duration()).saturating_add(ROLLBACK_MARGIN);
         let verdicts = in_parallel(machines, |machine| {
             let replacement = &machine.replacement;
             replacement.stage(self.program).map_err(TrialFailure::Shell)?;
             let confirm = |()| replacement.confirm().map_err(TrialFailure::Shell);
             match self.restart(machine, true, || replacement.switch(limit)).and_then(confirm) {
                 Ok(()) => Ok(()),
-                Err(failure) => Err(match self.take_back(machine) {
+                Err(failure) => Err(match self.roll_back_one(machine) {
                     Ok(()) => failure,
                     Err(second) => TrialFailure::Stuck(Box::new([failure, second])),
                 }),
@@ -120,12 +120,12 @@ impl<'a> Trial<'a> {
     }
 
     /// Takes upgraded machines back at the same time.
-    pub(super) fn go_back(&self, machines: &[Candidate]) -> Vec<Verdict> {
-        in_parallel(machines, |machine| self.take_back(machine))
+    pub(super) fn roll_back(&self, machines: &[Candidate]) -> Vec<Verdict> {
+        in_parallel(machines, |machine| self.roll_back_one(machine))
     }
 
-    fn take_back(&self, machine: &Candidate) -> Verdict {
-        self.restart(machine, false, || machine.replacement.go_back())?;
+    fn roll_back_one(&self, machine: &Candidate) -> Verdict {
+        self.restart(machine, false, || machine.replacement.roll_back())?;
         // A closed output must not keep the other machines from going back.
         let _ = output::line(&format!("{} {} has gone back", style("←").yellow(), machine.name));
         Ok(())
@@ -135,7 +135,7 @@ impl<'a> Trial<'a> {
     /// replicas must stay healthy, too.
     fn restart(&self, machine: &Candidate, is_strict: bool, change: impl FnOnce() -> io::Result<()>) -> Verdict {
         let mut before = self
-            .look(Instant::now())
+            .poll(Instant::now())
             .zip(machine.node.as_ref())
             .map(|(view, node)| view.before(node))
             .unwrap_or_default();
@@ -148,19 +148,19 @@ impl<'a> Trial<'a> {
         // The cluster does not notice a program that ends and is started again within a second.
         let check = || match first.is_some() && processes()? == first {
             true => Ok(()),
-            false => Err(TrialFailure::Unwell("its program has ended; `journalctl -u 'icefield-*'` there says why")),
+            false => Err(TrialFailure::Unhealthy("its program has ended; `journalctl -u 'icefield-*'` there says why")),
         };
         let began = Instant::now();
-        let mut well_since = None;
+        let mut healthy_since = None;
         for round in 1_u64.. {
             let since = Instant::now();
-            std::thread::sleep(PAUSE);
-            match self.look(since).map_or(Some("the cluster does not answer"), |view| view.trouble(machine, &before)) {
-                Some(reason) if began.elapsed() > self.deadline.duration() => return Err(TrialFailure::Unwell(reason)),
+            std::thread::sleep(POLL_INTERVAL);
+            match self.poll(since).map_or(Some("the cluster does not answer"), |view| view.health_problem(machine, &before)) {
+                Some(reason) if began.elapsed() > self.deadline.duration() => return Err(TrialFailure::Unhealthy(reason)),
                 // A broken program is noticed early, so that the old one is back before the node is lost.
-                Some(_) if round % 3 == 0 => check().map(|()| well_since = None)?,
-                Some(_) => well_since = None,
-                None if well_since.get_or_insert_with(Instant::now).elapsed() >= self.healthy_for.duration() => break,
+                Some(_) if round % 3 == 0 => check().map(|()| healthy_since = None)?,
+                Some(_) => healthy_since = None,
+                None if healthy_since.get_or_insert_with(Instant::now).elapsed() >= self.healthy_for.duration() => break,
                 None => {}
             }
         }
@@ -182,7 +182,7 @@ impl ClusterView {
     }
 
     /// Returns the reason why a machine does not do well; `None` if it does.
-    fn trouble(&self, machine: &Candidate, NodeBaseline { started, healthy }: &NodeBaseline) -> Option<&'static str> {
+    fn health_problem(&self, machine: &Candidate, NodeBaseline { started, healthy }: &NodeBaseline) -> Option<&'static str> {
         if let Some(name) = &machine.server
             && !self.servers.servers.iter().any(|server| server.name == *name && server.answers)
         {

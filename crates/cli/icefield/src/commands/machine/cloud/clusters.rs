@@ -22,11 +22,11 @@ use crate::commands::machine::kubernetes::{KubernetesSeeder};
 use crate::{connect, output, render};
 
 /// The most machines that can join before the cluster declares them. Each needs a token of its own, and tokens are limited.
-const MOST_UNDECLARED: usize = 100;
+const MAX_UNDECLARED: usize = 100;
 /// The time that a cloud gets for making the machines of one state, before their tokens expire.
-const MAKING: Millis = Millis::new(2 * 3_600_000);
+const CREATE_TIMEOUT: Millis = Millis::new(2 * 3_600_000);
 /// The time for which a replica may have no place to go before a drain is given up.
-const STUCK: Duration = Duration::from_secs(5);
+const STUCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The relation of a machine to its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,12 +95,12 @@ impl<'a> Clusters<'a> {
     }
 
     /// Asks the clusters about machines. A Kubernetes that does not answer is no error: it may be among the machines to make.
-    pub(super) fn standings(&self, machines: &[&MachineAddress]) -> Result<MemberStates, CommandError> {
+    pub(super) fn member_states(&self, machines: &[&MachineAddress]) -> Result<MemberStates, CommandError> {
         let has_nodes = machines.iter().any(|machine| machine.role == Role::Node);
         let nodes = if has_nodes { self.nodes(&self.client()?)? } else { BTreeMap::new() };
         let mut of_kubernetes = BTreeMap::new();
-        let standing = |machine: &&MachineAddress| {
-            let standing = if machine.role == Role::Node {
+        let member_state = |machine: &&MachineAddress| {
+            let member_state = if machine.role == Role::Node {
                 match nodes.get(&machine.node).filter(|node| node.enrolled).map(|node| node.state) {
                     None => MemberState::Absent,
                     Some(NodeState::Lost | NodeState::Joining) => MemberState::Lost,
@@ -118,9 +118,9 @@ impl<'a> Clusters<'a> {
                     Some(Some(true)) => MemberState::Serving,
                 }
             };
-            (machine.node.clone(), standing)
+            (machine.node.clone(), member_state)
         };
-        Ok(machines.iter().map(standing).collect())
+        Ok(machines.iter().map(member_state).collect())
     }
 
     /// Fails if the machines could not get their seeds, or the outputs could not be stored.
@@ -132,9 +132,9 @@ impl<'a> Clusters<'a> {
         let spec = self.runtime.block_on(self.client()?.spec())?;
         let is_undeclared = |node: &&Name| spec.as_ref().is_none_or(|spec| spec.fleet_node(node.as_str()).is_none());
         match own.iter().filter(is_undeclared).collect::<Vec<_>>() {
-            many if many.len() > MOST_UNDECLARED => {
+            many if many.len() > MAX_UNDECLARED => {
                 Err(CommandError::new(format!("the cluster does not declare {} yet", names(many))).hint(format!(
-                    "for more than {MOST_UNDECLARED} new machines, `icefield apply --no-wait` comes first"
+                    "for more than {MAX_UNDECLARED} new machines, `icefield apply --no-wait` comes first"
                 )))
             }
             _ => Ok(()),
@@ -186,11 +186,11 @@ impl<'a> Clusters<'a> {
             )
         };
         let mut workers: BTreeMap<_, (Vec<Name>, Vec<Name>)> = BTreeMap::new();
-        for (machine, standing) in members.iter().filter(|(machine, _)| machine.role == Role::Worker) {
+        for (machine, member_state) in members.iter().filter(|(machine, _)| machine.role == Role::Worker) {
             let Some(kubectl) = self.kubectl(machine) else { continue };
             let (all, serving) = workers.entry(kubectl.kubeconfig).or_default();
             all.push(machine.node.clone());
-            serving.extend((*standing == MemberState::Serving).then(|| machine.node.clone()));
+            serving.extend((*member_state == MemberState::Serving).then(|| machine.node.clone()));
         }
         for (kubeconfig, (all, serving)) in workers {
             let kubectl = Kubectl { kubeconfig };
@@ -249,7 +249,7 @@ impl<'a> Clusters<'a> {
             let together = TokenHolder::Pool(PoolLimit { name: pool.clone(), limit: declared.len() as u32 });
             let groups = others.into_iter().map(|node| (TokenHolder::Node(Some(node.clone())), vec![node]));
             for (holder, nodes) in groups.chain((!declared.is_empty()).then_some((together, declared))) {
-                let token = self.runtime.block_on(join_token::create(&client, holder, MAKING + timeout.min(MAKING)))?;
+                let token = self.runtime.block_on(join_token::create(&client, holder, CREATE_TIMEOUT + timeout.min(CREATE_TIMEOUT)))?;
                 for node in nodes {
                     seeds.push(Seed::new(Some(node), known.servers.clone(), &token)?);
                 }
@@ -274,10 +274,10 @@ impl<'a> Clusters<'a> {
         loop {
             let asked = Instant::now();
             // An election is over in a moment.
-            let standings = self.standings(&waiting).unwrap_or_default();
+            let member_states = self.member_states(&waiting).unwrap_or_default();
             let joined: Vec<&MachineAddress>;
             (joined, waiting) =
-                waiting.iter().partition(|machine| standings.get(&machine.node) == Some(&MemberState::Serving));
+                waiting.iter().partition(|machine| member_states.get(&machine.node) == Some(&MemberState::Serving));
             if !joined.is_empty() {
                 output::line(&format!("… joined: {}", which(&joined)))?;
             }
@@ -337,8 +337,8 @@ async fn drain(client: &Client, nodes: &[Name], timeout: Millis, force: bool) ->
                 report => report?,
             };
             // A silent agent cannot report that everything has stopped.
-            let is_silent = matches!(report.state, NodeState::Lost | NodeState::Joining);
-            if report.is_done() || is_silent && report.replicas.is_empty() {
+            let is_unreachable = matches!(report.state, NodeState::Lost | NodeState::Joining);
+            if report.is_done() || is_unreachable && report.replicas.is_empty() {
                 break;
             }
             let stays = report.replicas.iter().filter(|row| matches!(row.fate, DrainOutcome::Stays { .. })).count();
@@ -348,7 +348,7 @@ async fn drain(client: &Client, nodes: &[Name], timeout: Millis, force: bool) ->
             } else if force {
                 break;
             }
-            if moving_at.elapsed() > STUCK || start.elapsed() > timeout.duration() {
+            if moving_at.elapsed() > STUCK_TIMEOUT || start.elapsed() > timeout.duration() {
                 let error = CommandError::new(format!(
                     "cannot drain {node}, so {} not destroyed",
                     match nodes {
@@ -356,7 +356,7 @@ async fn drain(client: &Client, nodes: &[Name], timeout: Millis, force: bool) ->
                         all => format!("{} were", names(all)),
                     }
                 ));
-                return Err(render::drain_left(&report).into_iter().fold(error, CommandError::cause));
+                return Err(render::drain_remaining(&report).into_iter().fold(error, CommandError::cause));
             }
             tokio::time::sleep(Duration::from_millis(250)).await;
         }

@@ -73,7 +73,7 @@ pub(super) struct CloudApplyArgs {
     force: bool,
     /// The number of machines that are replaced at a time
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
-    at_once: u16,
+    parallel: u16,
     /// The longest time to wait for a drain, and for machines to join
     #[arg(long, value_name = "TIME", default_value = "15m")]
     timeout: Millis,
@@ -155,16 +155,16 @@ pub(super) fn plan(cluster: &ClusterArgs, arguments: &CloudPlanArgs) -> Result<u
     survey.states.iter().for_each(|one| project.terraform.forget_plan(&one.state.name));
     // A plan needs no cluster. With one, it also knows the machines that have not joined.
     let clusters = Clusters::new(cluster, &project, arguments.cloud.kubeconfig.as_deref())?;
-    let standings = clusters.standings(&survey.machines().map(|(machine, _)| machine).collect::<Vec<_>>());
-    let standings = standings.unwrap_or_else(|error| {
+    let member_states = clusters.member_states(&survey.machines().map(|(machine, _)| machine).collect::<Vec<_>>());
+    let member_states = member_states.unwrap_or_else(|error| {
         let reason = error.lines().next().unwrap_or_default();
         output::print_to_stderr(&format!("{} {reason}\n", style("!").yellow()));
         MemberStates::new()
     });
     if arguments.json.json {
-        output::json(&view::json(&survey, &standings))?;
+        output::json(&view::json(&survey, &member_states))?;
     } else {
-        output::print(&view::text(&project, &survey, &standings))?;
+        output::print(&view::text(&project, &survey, &member_states))?;
     }
     Ok(if survey.has_changes() { 2 } else { 0 })
 }
@@ -176,13 +176,13 @@ pub(super) fn apply(cluster: &ClusterArgs, arguments: &CloudApplyArgs) -> Result
     let clusters = Clusters::new(cluster, &project, arguments.cloud.kubeconfig.as_deref())?;
     let mut survey = Survey::take(&project, &arguments.cloud.replace)?;
     loop {
-        let standings = clusters.standings(&survey.machines().map(|(machine, _)| machine).collect::<Vec<_>>())?;
-        output::print(&view::text(&project, &survey, &standings))?;
+        let member_states = clusters.member_states(&survey.machines().map(|(machine, _)| machine).collect::<Vec<_>>())?;
+        output::print(&view::text(&project, &survey, &member_states))?;
         let steps = Steps {
             project: &project,
             clusters: &clusters,
             survey: &survey,
-            standings: &standings,
+            member_states: &member_states,
             arguments,
             keys: &keys,
         };

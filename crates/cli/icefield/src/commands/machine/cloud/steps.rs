@@ -30,7 +30,7 @@ pub(super) struct Steps<'a> {
     pub(super) project: &'a Project<'a>,
     pub(super) clusters: &'a Clusters<'a>,
     pub(super) survey: &'a Survey,
-    pub(super) standings: &'a MemberStates,
+    pub(super) member_states: &'a MemberStates,
     pub(super) arguments: &'a CloudApplyArgs,
     /// The public SSH keys for new machines.
     pub(super) keys: &'a [String],
@@ -48,15 +48,15 @@ enum Turn {
 }
 
 impl<'a> Steps<'a> {
-    fn standing(&self, machine: &MachineAddress) -> MemberState {
-        self.standings.get(&machine.node).copied().unwrap_or(MemberState::Unknown)
+    fn member_state(&self, machine: &MachineAddress) -> MemberState {
+        self.member_states.get(&machine.node).copied().unwrap_or(MemberState::Unknown)
     }
 
     fn machines(&self, states: &'a [PlannedState], turn: Turn) -> Vec<&'a MachineAddress> {
         let turn_of = |machine: &MachineAddress, action| match action {
             Action::Keep | Action::Update => None,
             Action::Destroy => Some(Turn::Leaves),
-            Action::Replace if matches!(self.standing(machine), MemberState::Serving | MemberState::Unknown) => {
+            Action::Replace if matches!(self.member_state(machine), MemberState::Serving | MemberState::Unknown) => {
                 Some(Turn::Waits)
             }
             Action::Create | Action::Replace => Some(Turn::Comes),
@@ -70,7 +70,7 @@ impl<'a> Steps<'a> {
     /// Refuses what would lose data or machines, before anything is changed.
     pub(super) fn check(&self) -> Result<(), CommandError> {
         let coming = self.machines(&self.survey.states, Turn::Comes);
-        let doubled: Vec<_> = coming.iter().filter(|machine| self.standing(machine) == MemberState::Serving).collect();
+        let doubled: Vec<_> = coming.iter().filter(|machine| self.member_state(machine) == MemberState::Serving).collect();
         if !doubled.is_empty() {
             let which = names(doubled.iter().map(|machine| &machine.node));
             return Err(CommandError::new(format!("in the cluster already, but not in Terraform's state: {which}"))
@@ -85,11 +85,11 @@ impl<'a> Steps<'a> {
             return Ok(());
         }
         let is_gone = |machine: &MachineAddress, action: Action| {
-            action.destroys() || action == Action::Create && self.standing(machine) == MemberState::Lost
+            action.destroys() || action == Action::Create && self.member_state(machine) == MemberState::Lost
         };
         let going = self.survey.machines().filter(|(machine, change)| is_gone(machine, change.action));
         let going: Vec<&MachineAddress> = going.map(|(machine, _)| machine).collect();
-        let unknown = going.iter().filter(|machine| self.standing(machine) == MemberState::Unknown);
+        let unknown = going.iter().filter(|machine| self.member_state(machine) == MemberState::Unknown);
         let unknown: Vec<&Name> =
             unknown.filter(|machine| machine.role == Role::Worker).map(|machine| &machine.node).collect();
         if !unknown.is_empty() {
@@ -103,7 +103,7 @@ impl<'a> Steps<'a> {
     /// Refuses to destroy machines that are in no cluster, unless it is certain that the right cluster was asked.
     fn check_cluster(&self, going: &[&MachineAddress]) -> Result<(), CommandError> {
         let is_member =
-            |machine: &&MachineAddress| matches!(self.standing(machine), MemberState::Serving | MemberState::Lost);
+            |machine: &&MachineAddress| matches!(self.member_state(machine), MemberState::Serving | MemberState::Lost);
         let with_members = self.survey.machines().map(|(machine, _)| machine).filter(is_member);
         let mut certain: BTreeSet<Role> = with_members.map(|machine| machine.role).collect();
         certain.extend(KnownCluster::is_in(&self.project.directory).then_some(Role::Node));
@@ -152,15 +152,15 @@ impl<'a> Steps<'a> {
             let staying =
                 self.survey.machines().filter(|(_, change)| matches!(change.action, Action::Keep | Action::Update));
             let late =
-                staying.map(|(machine, _)| machine).filter(|machine| self.standing(machine) == MemberState::Absent);
+                staying.map(|(machine, _)| machine).filter(|machine| self.member_state(machine) == MemberState::Absent);
             self.clusters.await_joins(&made.iter().chain(late).collect::<Vec<_>>(), self.arguments.timeout)?;
         }
-        states.iter().try_for_each(|one| self.replace_in_turn(one))
+        states.iter().try_for_each(|one| self.replace_in_batches(one))
     }
 
-    fn replace_in_turn(&self, one: &'a PlannedState) -> Result<(), CommandError> {
+    fn replace_in_batches(&self, one: &'a PlannedState) -> Result<(), CommandError> {
         let waiting = self.machines(std::slice::from_ref(one), Turn::Waits);
-        for batch in waiting.chunks(self.arguments.at_once.into()) {
+        for batch in waiting.chunks(self.arguments.parallel.into()) {
             self.retire(batch)?;
             let replaced = self.apply(one, Machines::Held, batch, &mut Vec::new());
             let joined = replaced.and_then(|()| self.clusters.await_joins(batch, self.arguments.timeout));
@@ -171,9 +171,9 @@ impl<'a> Steps<'a> {
 
     /// Takes those of the machines out of their clusters that are in one.
     fn retire(&self, machines: &[&MachineAddress]) -> Result<(), CommandError> {
-        let members = machines.iter().map(|machine| (*machine, self.standing(machine)));
+        let members = machines.iter().map(|machine| (*machine, self.member_state(machine)));
         let members: Vec<_> =
-            members.filter(|(_, standing)| matches!(standing, MemberState::Serving | MemberState::Lost)).collect();
+            members.filter(|(_, member_state)| matches!(member_state, MemberState::Serving | MemberState::Lost)).collect();
         self.clusters.retire(&members, self.arguments.timeout, self.arguments.force)
     }
 
@@ -205,7 +205,7 @@ impl<'a> Steps<'a> {
         let outcome = self.write_seeds(new).and_then(|()| {
             terraform.configure(name, &layout.configuration(&one.state, treatment), one.shared.as_ref())?;
             self.verify(&one.plan, &terraform.plan(name, &replace)?, new)?;
-            Ok(terraform.apply(name, &mut |completed| tell(completed, made))?)
+            Ok(terraform.apply(name, &mut |completed| announce(completed, made))?)
         });
         let _ = fs::remove_dir_all(&seeds);
         outcome
@@ -256,7 +256,7 @@ impl<'a> Steps<'a> {
 }
 
 /// Prints a step of Terraform. A closed output must not end the command while Terraform works.
-fn tell(completed: Completed, made: &mut Vec<MachineAddress>) {
+fn announce(completed: Completed, made: &mut Vec<MachineAddress>) {
     let word = match completed.action {
         Action::Keep => return,
         Action::Create | Action::Replace => "made",

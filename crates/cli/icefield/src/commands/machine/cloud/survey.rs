@@ -37,10 +37,10 @@ impl Survey {
             }
         }
         let main = plan_all(project, vec![(further.remove(0), None)], replace)?.remove(0);
-        let is_given_up = |name: &&Name| further.iter().all(|state| state.name != name.as_str());
-        let given_up = main.plan.former_states.iter().filter(is_given_up);
+        let is_abandoned = |name: &&Name| further.iter().all(|state| state.name != name.as_str());
+        let abandoned = main.plan.former_states.iter().filter(is_abandoned);
         let mut wanted: Vec<_> =
-            given_up.map(|name| (State { name: name.to_string(), machines: Vec::new() }, None)).collect();
+            abandoned.map(|name| (State { name: name.to_string(), machines: Vec::new() }, None)).collect();
         let main_at = wanted.len();
         if main.plan.shared.is_some() {
             wanted.extend(further.drain(..).map(|state| (state, main.plan.shared.clone())));

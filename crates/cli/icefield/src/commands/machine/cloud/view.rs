@@ -16,7 +16,7 @@ use crate::render::count;
 
 /// Returns the names of machines, with a range for those whose numbers follow each other: `web-1 to web-40, web-43`.
 pub(super) fn names<'a>(nodes: impl IntoIterator<Item = &'a Name>) -> String {
-    const SHOWN: usize = 8;
+    const MAX_SHOWN: usize = 8;
     let split = |node: &'a Name| node.as_str().rsplit_once('-').and_then(|(pool, at)| Some((pool, at.parse().ok()?)));
     let mut runs: Vec<(&str, u32, u32)> = Vec::new();
     for (pool, number) in nodes.into_iter().filter_map(split).collect::<BTreeSet<(&str, u32)>>() {
@@ -30,21 +30,21 @@ pub(super) fn names<'a>(nodes: impl IntoIterator<Item = &'a Name>) -> String {
         1 => format!("{pool}-{first}, {pool}-{last}"),
         _ => format!("{pool}-{first} to {pool}-{last}"),
     };
-    let rest: u32 = runs.iter().skip(SHOWN).map(|(_, first, last)| last - first + 1).sum();
-    let shown = runs.iter().take(SHOWN).map(run).chain((rest > 0).then(|| format!("and {rest} more")));
+    let rest: u32 = runs.iter().skip(MAX_SHOWN).map(|(_, first, last)| last - first + 1).sum();
+    let shown = runs.iter().take(MAX_SHOWN).map(run).chain((rest > 0).then(|| format!("and {rest} more")));
     shown.collect::<Vec<_>>().join(", ")
 }
 
 /// Returns the machines that stay, and are no members of their cluster.
-fn strays<'a>(survey: &'a Survey, standings: &MemberStates) -> Vec<&'a Name> {
+fn strays<'a>(survey: &'a Survey, member_states: &MemberStates) -> Vec<&'a Name> {
     let staying = survey.machines().filter(|(_, change)| matches!(change.action, Action::Keep | Action::Update));
     staying
         .map(|(machine, _)| &machine.node)
-        .filter(|node| standings.get(*node) == Some(&MemberState::Absent))
+        .filter(|node| member_states.get(*node) == Some(&MemberState::Absent))
         .collect()
 }
 
-pub(super) fn text(project: &Project<'_>, survey: &Survey, standings: &MemberStates) -> String {
+pub(super) fn text(project: &Project<'_>, survey: &Survey, member_states: &MemberStates) -> String {
     let mut text = String::new();
     let mut resources: BTreeMap<(Action, String, &[String]), u64> = BTreeMap::new();
     let mut machines: BTreeMap<(Action, &Name, &[String]), Vec<&MachineAddress>> = BTreeMap::new();
@@ -63,7 +63,7 @@ pub(super) fn text(project: &Project<'_>, survey: &Survey, standings: &MemberSta
     for ((action, pool, arguments), all) in machines {
         let kind = if action == Action::Create { project.file.infrastructure.pools.get(pool) } else { None };
         let kind = kind.map(|pool| format!(" of {}", pool.machine.kind())).unwrap_or_default();
-        let serves = |machine: &&MachineAddress| standings.get(&machine.node) != Some(&MemberState::Absent);
+        let serves = |machine: &&MachineAddress| member_states.get(&machine.node) != Some(&MemberState::Absent);
         let care = match all[0].role {
             _ if !action.destroys() => "",
             Role::ControlPlane => "; all data of Kubernetes is lost",
@@ -81,7 +81,7 @@ pub(super) fn text(project: &Project<'_>, survey: &Survey, standings: &MemberSta
     if !survey.has_changes() {
         text.push_str("no changes\n");
     }
-    if let all @ [first, ..] = &strays(survey, standings)[..] {
+    if let all @ [first, ..] = &strays(survey, member_states)[..] {
         let which = names(all.iter().copied());
         let _ = writeln!(
             text,
@@ -91,7 +91,7 @@ pub(super) fn text(project: &Project<'_>, survey: &Survey, standings: &MemberSta
     }
     let existing =
         survey.machines().filter(|(_, change)| change.action != Action::Create).map(|(machine, _)| &machine.node);
-    let unknown = names(existing.filter(|node| standings.get(*node) == Some(&MemberState::Unknown)));
+    let unknown = names(existing.filter(|node| member_states.get(*node) == Some(&MemberState::Unknown)));
     if !unknown.is_empty() {
         let _ = writeln!(text, "{} paid for, and their Kubernetes cannot be asked: {unknown}", style("!").yellow());
     }
@@ -126,7 +126,7 @@ fn effect(action: Action, arguments: &[String]) -> String {
     if arguments.is_empty() { format!(", {word}") } else { format!(", {word} ({})", arguments.join(", ")) }
 }
 
-pub(super) fn json(survey: &Survey, standings: &MemberStates) -> Value {
+pub(super) fn json(survey: &Survey, member_states: &MemberStates) -> Value {
     let change = |change: &Change| {
         let machine = change.machine.as_ref().filter(|machine| machine.is_machine).map(|machine| &machine.node);
         json!({"address": change.address, "action": change.action, "arguments": change.arguments, "machine": machine})
@@ -135,7 +135,7 @@ pub(super) fn json(survey: &Survey, standings: &MemberStates) -> Value {
         "schema": 1,
         "changes": survey.changes().map(change).collect::<Value>(),
         "deferred": survey.deferred.iter().map(|state| state.name.as_str()).collect::<Value>(),
-        "not_joined": strays(survey, standings),
+        "not_joined": strays(survey, member_states),
     })
 }
 
@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn machines_that_follow_each_other_are_a_range() {
+    fn consecutive_machines_are_shown_as_a_range() {
         let all = ["web-10", "web-9", "web-8", "db-a-1", "db-a-2", "web-12"].map(|name| name.parse().unwrap());
         assert_eq!(names(&all), "db-a-1, db-a-2, web-8 to web-10, web-12");
     }
