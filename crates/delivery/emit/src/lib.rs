@@ -23,7 +23,7 @@ mod package;
 mod replica;
 mod sandbox;
 mod secrets;
-mod surroundings;
+mod exec_context;
 mod systemd;
 mod target;
 mod target_writer;

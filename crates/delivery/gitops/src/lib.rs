@@ -10,7 +10,7 @@
 //! | `session` | the process of one request, and its clients of the cluster |
 //! | `wire/` | git's protocol for pushes, and the limits of a pack |
 //! | `receive` | the order of a push: queue, objects, and a deploy and a verdict for each branch |
-//! | `kept` | a repository that the cluster keeps, as packages and a record in its state |
+//! | `repository` | a repository that the cluster keeps, as packages and a record in its state |
 //! | `git`, `tree` | the real `git` on a temporary repository, and the limits of a commit's files |
 //! | `remote` | fetches from a followed repository, signatures, and commits for review |
 //! | `sandbox/` | bubblewrap, and the limits of a build |
@@ -39,7 +39,7 @@ mod error;
 #[doc(hidden)]
 pub mod fuzz;
 mod git;
-mod kept;
+mod repository;
 mod objects;
 mod propose;
 mod receive;
@@ -53,7 +53,7 @@ pub use directories::{Directories, random_hex, remove_tree};
 pub use endpoint::{Developer, Endpoint, HostKey, ask_socket, serve_https, serve_rounds, serve_socket, serve_ssh};
 pub use error::PushError;
 pub use git::Git;
-pub use kept::{KeptRepository, stack_of};
+pub use repository::{KeptRepository, stack_of};
 pub use propose::{Proposal, flake_machine, propose};
 pub use receive::{Deploy, Deployer, PushOptions, serve_git};
 pub use remote::Remote;

@@ -14,7 +14,7 @@ use icefield_cache::LARGEST_PACKAGE;
 use icefield_spec::{Bytes, StackName, RepositoryName, StorePath};
 
 use crate::directories::remove_tree;
-use crate::kept::read_record;
+use crate::repository::read_record;
 use crate::objects::Objects;
 use crate::wire::{FLUSH, RefUpdate, UpdateRequest, Verdict, advertisement, copy_pack, packet};
 use crate::{

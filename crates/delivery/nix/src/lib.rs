@@ -18,7 +18,7 @@ mod error;
 mod evaluation;
 mod expression;
 mod fetchers;
-mod handover;
+mod transfer;
 mod inputs;
 mod lock_file;
 mod nix;

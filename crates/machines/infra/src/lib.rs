@@ -5,7 +5,7 @@
 //!
 //! | module | purpose |
 //! |---|---|
-//! | `declaration` | the types that the language fills in |
+//! | `config` | the types that the language fills in |
 //! | `reference` | references within the texts of settings |
 //! | `cloud` | the resources that make one machine, for each cloud |
 //! | `catalog` | the resource types of providers, and the machine types of clouds |
@@ -30,7 +30,7 @@
 mod catalog;
 mod check;
 mod cloud;
-mod declaration;
+mod config;
 mod graph;
 mod kubernetes;
 mod reference;
@@ -40,7 +40,7 @@ mod wsl;
 pub use catalog::{MachineSize, UnknownMachineType};
 pub use check::{InfraError, Subject};
 pub use cloud::{Cloud, CloudMachine};
-pub use declaration::{Backend, CloudPool, Infrastructure, Output, Provider, Resource, Role, Settings};
+pub use config::{Backend, CloudPool, Infrastructure, Output, Provider, Resource, Role, Settings};
 pub use kubernetes::{ControlPlane, Endpoint, KubernetesPool, KubernetesRole, WorkerCredentials};
 pub use reference::{Address, Reference, Target, find_reference};
 pub use terraform::{Layout, MachineAddress, Machines, State, secret_variable};

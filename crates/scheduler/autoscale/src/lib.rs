@@ -32,7 +32,7 @@ mod risk;
 mod scaler;
 pub mod size;
 mod trace;
-mod trust;
+mod forecast_accuracy;
 mod vertical;
 
 pub use learned_policy::LearnedPolicy;
@@ -42,7 +42,7 @@ pub use replay::{Replayer, propose};
 pub use risk::{Member, Risks};
 pub use scaler::{Cause, Observation, Scaler};
 pub use trace::Trace;
-pub use trust::Trust;
+pub use forecast_accuracy::Trust;
 pub use vertical::vertical_proposal;
 
 use icefield_spec::Millis;

@@ -116,7 +116,8 @@ impl Scaler {
     /// Returns the replicas that the profile asks for; 0 if it expects no rise, or is not used.
     fn forecast(&mut self, auto: &Autoscale, lessons: &LearnedPolicy, seen: Observation, need: f32) -> u32 {
         self.trust.observe(seen.now, need);
-        let (Some(profile), lead) = (&lessons.profile, lessons.lead(seen.step)) else { return 0 };
+        let Some(profile) = &lessons.profile else { return 0 };
+        let lead = lessons.lead(seen.step);
         let peak = profile.moments(lead).map(|ahead| profile.expected((seen.now, need), ahead)).fold(0.0, f32::max);
         if peak <= need * (1.0 + TOLERANCE) + 0.5 {
             return 0;
@@ -130,7 +131,10 @@ impl Scaler {
     fn trend(&mut self, lessons: &LearnedPolicy, step: u32, need: f32) -> u32 {
         let before = std::mem::replace(&mut self.recent, [Some(need), None]);
         self.recent[1] = before[0];
-        let ([Some(last), Some(earlier)], true) = (before, lessons.is_brisk) else { return 0 };
+        if !lessons.is_brisk {
+            return 0;
+        }
+        let [Some(last), Some(earlier)] = before else { return 0 };
         let rise = (need - last).min(last - earlier) * lessons.lead(step) as f32 / step as f32;
         if rise > 0.0 { ((need + rise.min(need)) / (1.0 + TOLERANCE)).ceil() as u32 } else { 0 }
     }
@@ -246,7 +250,8 @@ mod tests {
         ) {
             let mut scaler = Scaler::default();
             let lessons = LearnedPolicy { is_brisk, ..learned(start) };
-            let (mut now, mut replicas) = (0_u32, 2);
+            let mut now = 0_u32;
+            let mut replicas = 2;
             for (passed, need) in steps {
                 now = now.wrapping_add(passed);
                 let (next, _) = scaler.decide(&auto(), &lessons, seen(now, replicas, need));

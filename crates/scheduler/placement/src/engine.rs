@@ -18,7 +18,7 @@ use icefield_spec::{Amount, Bytes, Cpu, Name, Quota, ReplicaIndex, ServiceName, 
 
 use crate::{Assignment, Change, ChangeKind, Demand, Explanation, Host, Objective, Placement, ReplicaId, Solution};
 
-mod agenda;
+mod work_queue;
 mod backtrack;
 mod branch;
 mod change_log;
@@ -27,7 +27,7 @@ mod compile;
 mod daemon;
 mod departure;
 mod explain;
-mod feed;
+mod update;
 mod fewest;
 mod fit;
 mod gang;
@@ -35,10 +35,10 @@ mod group;
 mod id;
 mod id_map;
 mod improve;
-mod ladder;
+mod fit_index;
 mod lower;
 mod node;
-mod obstacles;
+mod exclusions;
 mod place;
 mod port_set;
 mod preempt;
@@ -50,8 +50,8 @@ mod settle;
 mod side;
 mod state;
 mod tally;
-mod urgency;
-mod used;
+mod placement_order;
+mod quota_usage;
 mod world;
 
 pub(crate) use column::Column;

@@ -10,7 +10,7 @@
 //! | `.quarantine/` | files that were found to be damaged |
 //! | `.lock` | a lock: shared by all that publish paths, exclusive for removing paths |
 
-mod draft;
+mod temp_file;
 mod gc;
 mod stamp;
 #[cfg(test)]
@@ -30,7 +30,7 @@ use hyper::header::HeaderValue;
 use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{FlockOperation, flock};
 
-pub(crate) use self::draft::Draft;
+pub(crate) use self::temp_file::Draft;
 pub use self::gc::{GcOptions, GcReport};
 pub(crate) use self::stamp::Stamp;
 pub(crate) use self::verify::check_file;
@@ -192,7 +192,7 @@ impl Directory {
             let name = entry.file_name();
             let Some(name) = name.to_str() else { continue };
             let old = || entry.metadata().and_then(|file| file.modified()).is_ok_and(|at| is_older(at, UPLOAD_WAITS));
-            let left = if name.ends_with(draft::ENDING) { !is_anothers(name) } else { name != ".serving" && old() };
+            let left = if name.ends_with(temp_file::ENDING) { !is_anothers(name) } else { name != ".serving" && old() };
             if left {
                 tracing::info!(name, "removing what is left of an upload");
                 fs::remove_file(entry.path())?;
@@ -292,7 +292,7 @@ impl Directory {
     pub(crate) fn draft(&self) -> io::Result<Draft> {
         loop {
             let number = self.drafts.fetch_add(1, Ordering::Relaxed);
-            let name = format!("{}-{number}{}", std::process::id(), draft::ENDING);
+            let name = format!("{}-{number}{}", std::process::id(), temp_file::ENDING);
             match Draft::create(self.path.join(".incoming").join(name)) {
                 // An earlier process with the same id has left this file.
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}

@@ -6,7 +6,7 @@ use reqwest::header::{CONTENT_RANGE, RANGE, RETRY_AFTER};
 use reqwest::{Response, StatusCode};
 
 use super::{CLOSURE, VIA};
-use crate::narinfo::{LARGEST_NARINFO, NarInfo};
+use crate::narinfo::{InvalidNarInfo, LARGEST_NARINFO, NarInfo};
 use crate::store_path::PathHash;
 
 /// The longest time that a source may take to answer with a narinfo.
@@ -39,12 +39,35 @@ pub struct Source {
     avoided_until: Mutex<Option<Instant>>,
 }
 
-/// The reason why a source does not send a NAR.
+/// An error from a request to a source.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SourceError {
+    #[error("backing off after a recent failure")]
+    BackingOff,
+    #[error("{}", with_causes(.0))]
+    Request(reqwest::Error),
+    #[error("request timed out")]
+    TimedOut,
+    #[error("unexpected status {0}")]
+    Status(StatusCode),
+    #[error("unexpected status {status} for {url}")]
+    NarStatus { status: StatusCode, url: String },
+    #[error("Content-Range does not match the requested range")]
+    WrongRange,
+    #[error("narinfo is too large")]
+    NarInfoTooLarge,
+    #[error("narinfo is not valid UTF-8")]
+    NarInfoNotUtf8,
+    #[error("invalid narinfo: {0}")]
+    InvalidNarInfo(InvalidNarInfo),
+}
+
+/// The reason why a NAR download did not start.
 pub(super) enum Refused {
-    /// The source is busy and must be asked again after this time.
+    /// The source is busy; retry after this delay.
     Busy(Duration),
-    /// Any other reason.
-    Other(String),
+    /// The request failed.
+    Other(SourceError),
 }
 
 impl Source {
@@ -106,10 +129,10 @@ impl Source {
         &self.url
     }
 
-    async fn get(&self, path: &str, via: Option<&str>, from: u64) -> Result<Response, String> {
+    async fn get(&self, path: &str, via: Option<&str>, from: u64) -> Result<Response, SourceError> {
         let down = *self.avoided_until.lock();
         if down.is_some_and(|until| Instant::now() < until) {
-            return Err("it has failed a moment ago".into());
+            return Err(SourceError::BackingOff);
         }
         let mut url = format!("{}/{path}", self.url);
         if !self.query.is_empty() {
@@ -130,37 +153,37 @@ impl Source {
         if answer.as_ref().is_err_and(reqwest::Error::is_connect) {
             self.avoid_for(DOWN);
         }
-        answer.map_err(|error| with_causes(&error))
+        answer.map_err(SourceError::Request)
     }
 
     /// Returns the source's narinfo of a path, or `None` if it does not have the path.
-    pub(super) async fn narinfo(&self, hash: PathHash, via: Option<&str>) -> Result<Option<NarInfo>, String> {
+    pub(super) async fn narinfo(&self, hash: PathHash, via: Option<&str>) -> Result<Option<NarInfo>, SourceError> {
         let ask = async {
             let mut answer = self.get(&format!("{hash}.narinfo"), via, 0).await?;
             match answer.status() {
                 StatusCode::OK => {}
                 // Object stores may answer 403 for a file that they do not have.
                 StatusCode::NOT_FOUND | StatusCode::FORBIDDEN => return Ok(None),
-                status => return Err(format!("it answers {status}")),
+                status => return Err(SourceError::Status(status)),
             }
             let mut text = Vec::new();
-            while let Some(more) = answer.chunk().await.map_err(|error| with_causes(&error))? {
+            while let Some(more) = answer.chunk().await.map_err(SourceError::Request)? {
                 text.extend_from_slice(&more);
                 if text.len() > LARGEST_NARINFO {
-                    return Err("its narinfo is too large".into());
+                    return Err(SourceError::NarInfoTooLarge);
                 }
             }
-            let text = String::from_utf8(text).map_err(|_| "its narinfo is no text".to_owned())?;
-            text.parse().map(Some).map_err(|error| format!("its narinfo cannot be read: {error}"))
+            let text = String::from_utf8(text).map_err(|_| SourceError::NarInfoNotUtf8)?;
+            text.parse().map(Some).map_err(SourceError::InvalidNarInfo)
         };
         tokio::time::timeout(self.patience(NARINFO_TIMEOUT, via), ask)
             .await
             .unwrap_or_else(|_| Err(self.not_answering()))
     }
 
-    fn not_answering(&self) -> String {
+    fn not_answering(&self) -> SourceError {
         self.back_off();
-        "it does not answer".into()
+        SourceError::TimedOut
     }
 
     /// Starts to download a NAR from the byte `from` on. Returns the response, and the position of its first byte: 0 if
@@ -180,10 +203,10 @@ impl Source {
                 if begins == Some(from) {
                     Ok((answer, from))
                 } else {
-                    Err(Refused::Other("it sends another part".into()))
+                    Err(Refused::Other(SourceError::WrongRange))
                 }
             }
-            status => Err(Refused::Other(format!("it answers {status} for {url}"))),
+            status => Err(Refused::Other(SourceError::NarStatus { status, url: url.to_owned() })),
         }
     }
 

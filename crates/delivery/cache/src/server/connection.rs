@@ -9,6 +9,7 @@ use icefield_client::Keyring;
 use icefield_listen::{Host, Http2, HttpService, NewClient, network};
 use icefield_pki::LocalToken;
 use tokio::net::TcpListener;
+use tracing::Instrument as _;
 
 use super::client_limits::ClientLimitTable;
 use super::limits::{AHEAD, BUFFER, FIRST_REQUEST_TIMEOUT, HEAD, HEAD_BYTES, HEADERS, PARTS, STREAMS};
@@ -84,12 +85,15 @@ impl Host for Authenticator {
             // request is enough.
             let kept = refusal.is_some() || slot.is_authenticated() || slot.authenticate(Some(&owner)).is_ok();
             let refusal = refusal.or_else(|| (!kept).then(Rejection::busy));
+            // Record only the path: headers and the query string may carry credentials.
+            let span = tracing::info_span!("cache_request", client = %address, method = %request.method(), path = request.uri().path());
             async move {
                 Ok::<_, Infallible>(match refusal {
                     Some(refusal) => refusal.answer(),
                     None => service.answer(request, &client).await,
                 })
             }
+            .instrument(span)
         }))
     }
 

@@ -4,7 +4,7 @@ mod body;
 mod buffers;
 mod client_limits;
 mod connection;
-mod counts;
+mod metrics;
 mod etag;
 mod limits;
 mod range;

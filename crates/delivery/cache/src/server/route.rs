@@ -7,7 +7,7 @@ use tokio::sync::{AcquireError, Semaphore};
 use tokio::time::timeout;
 
 use super::client_limits::{ClientLimitTable, ClientLimits};
-use super::counts::RequestCounts;
+use super::metrics::RequestCounts;
 use super::limits::PERMIT_TIMEOUT;
 use super::response::{HttpResponse, Rejection, text};
 use super::{Body, Cache, Limits};

@@ -11,7 +11,7 @@ use crate::calendar::calendar;
 use crate::fleet::{ServiceRevision, endpoint_file};
 use crate::limits::{kill_mode, restart_interval, stop_timeout};
 use crate::package::Package;
-use crate::{files, sandbox, secrets, surroundings};
+use crate::{files, sandbox, secrets, exec_context};
 
 pub(super) fn text(cluster: &Name, service: &ServiceRevision<'_>, inputs: &Inputs<'_>) -> Result<String, EmitError> {
     let unit = service.unit;
@@ -139,7 +139,7 @@ fn head(out: &mut String, service: &ServiceRevision<'_>, package: Option<&Packag
 
 /// Writes the surroundings of the process besides its user.
 fn process(out: &mut String, unit: &Unit) -> Result<(), InvalidReference> {
-    let settings = surroundings::settings(unit);
+    let settings = exec_context::settings(unit);
     if !settings.is_empty() {
         out.push_str("    process = {\n");
         for (name, value) in settings {
@@ -149,8 +149,8 @@ fn process(out: &mut String, unit: &Unit) -> Result<(), InvalidReference> {
     }
     let quoted = |text: String| super::nix_string(&text);
     let (list_name, items) = match unit.run {
-        Run::Container { .. } => ("podmanOptions", surroundings::podman_options(unit)),
-        _ => ("capabilities", surroundings::declared_capabilities(unit).collect()),
+        Run::Container { .. } => ("podmanOptions", exec_context::podman_options(unit)),
+        _ => ("capabilities", exec_context::declared_capabilities(unit).collect()),
     };
     if !items.is_empty() {
         list(out, 4, list_name, items.into_iter().map(quoted).collect());

@@ -9,7 +9,7 @@ use crate::EmitError;
 use crate::fleet::endpoint_file;
 use crate::package::Package;
 use crate::replica::ENDPOINTS;
-use crate::{files, sandbox, secrets, surroundings, volumes};
+use crate::{files, sandbox, secrets, exec_context, volumes};
 
 /// The search path for programs: first the directory of a Nix that was installed on another Linux distribution, then
 /// systemd's defaults.
@@ -87,7 +87,7 @@ fn podman_options(
 ) -> Vec<String> {
     let mut argv = vec!["--network=host".to_owned()];
     argv.extend(unit.user.iter().map(|user| format!("--user={user}")));
-    argv.extend(surroundings::podman_options(unit));
+    argv.extend(exec_context::podman_options(unit));
     argv.extend(workdir.map(|directory| format!("--workdir={directory}")));
     argv.extend(variables.iter().map(|(name, value)| format!("--env={name}={value}")));
     if !unit.secret_env.is_empty() {

@@ -11,7 +11,7 @@ use crate::EmitError;
 use crate::fleet::ServiceRevision;
 use crate::limits::{cpu_weight, kill_mode, stop_timeout};
 use crate::replica::Replica;
-use crate::{files, secrets, surroundings, volumes};
+use crate::{files, secrets, exec_context, volumes};
 
 /// Returns true if a replica's file is a quadlet. Podman 4.4 has none that runs to its end, so jobs are plain units.
 pub(super) const fn is_quadlet(service: &ServiceRevision<'_>) -> bool {
@@ -143,12 +143,12 @@ fn process(
 ) -> Result<(), EmitError> {
     let unit = service.unit;
     let is_container = matches!(unit.run, Run::Container { .. });
-    if let Some(kept) = surroundings::capabilities(unit, replica.has_low_ports())
+    if let Some(kept) = exec_context::capabilities(unit, replica.has_low_ports())
         && !is_container
     {
         let _ = writeln!(out, "CapabilityBoundingSet={kept}\nAmbientCapabilities={kept}");
     }
-    for (setting, value) in surroundings::settings(unit) {
+    for (setting, value) in exec_context::settings(unit) {
         let _ = writeln!(out, "{setting}={value}");
     }
     if is_container {

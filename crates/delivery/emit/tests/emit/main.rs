@@ -2,7 +2,7 @@
 
 mod common;
 mod nix_files;
-mod refusals;
+mod errors;
 mod stability;
 mod system;
 mod systemd_files;

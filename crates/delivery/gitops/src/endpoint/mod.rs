@@ -119,7 +119,9 @@ impl Endpoint {
     fn start(&self, visitor: &Principal, task: Task, [input, output, errors]: [Stdio; 3]) -> io::Result<Started> {
         let busy = || io::Error::other("this server has too many sessions, of yours or in all; try again in a moment");
         let share = self.sessions.take(visitor.name()).ok_or_else(busy)?;
-        let directory = SessionDirectory(self.directories.sessions().join(random_hex()?));
+        let id = random_hex()?;
+        let span = session_span(&id, visitor, &task);
+        let directory = SessionDirectory(self.directories.sessions().join(id));
         std::fs::create_dir(&directory.0)?;
         std::fs::write(directory.0.join(Ticket::FILE), serde_json::to_vec(&Ticket { user: visitor.0.clone(), task })?)?;
         let (program, arguments) = self.command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
@@ -130,13 +132,27 @@ impl Endpoint {
             .stdout(output)
             .stderr(errors)
             .spawn()?;
-        Ok(Started { child, _directory: directory, _share: share })
+        tracing::debug!(parent: &span, pid = child.id(), "git session started");
+        Ok(Started { child, span, _directory: directory, _share: share })
     }
+}
+
+/// Creates the span of a session. It omits SSH command arguments, which may contain secrets, and records a repository name only
+/// once it is validated.
+fn session_span(id: &str, principal: &Principal, task: &Task) -> tracing::Span {
+    let (kind, repository) = match task {
+        Task::Git(request) => (request.service.name(), request.repository().ok()),
+        Task::Command(_) => ("command", None),
+        Task::Round { .. } => ("sync", None),
+    };
+    let user = principal.name().map(tracing::field::display);
+    tracing::info_span!("git_session", id, kind, user, repository = repository.map(tracing::field::display))
 }
 
 /// A running session. It is never killed: one that has changed the cluster goes on to its verdict without its client.
 struct Started {
     child: Child,
+    span: tracing::Span,
     _directory: SessionDirectory,
     _share: Share<Option<Name>>,
 }
@@ -145,6 +161,7 @@ impl Started {
     /// Waits for its end, and returns its exit code.
     async fn wait(mut self) -> u8 {
         let code = self.child.wait().await.ok().as_ref().and_then(ExitStatus::code);
+        tracing::debug!(parent: &self.span, exit_code = code, "git session exited");
         code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)
     }
 }

@@ -12,7 +12,7 @@
 //! a build that exceeds its limits. All processes end with the first one, because they have their own process namespace.
 
 mod entry;
-mod group;
+mod cgroup;
 mod layout;
 mod watchdog;
 
@@ -28,7 +28,7 @@ use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 pub use self::entry::enter_sandbox;
-use self::group::BuildGroup;
+use self::cgroup::BuildGroup;
 use self::watchdog::Watchdog;
 use crate::PushError;
 use crate::directories::remove_tree;

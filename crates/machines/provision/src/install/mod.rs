@@ -6,13 +6,13 @@ mod nixos;
 mod plan;
 mod replace;
 mod shell;
-mod survey;
+mod host_facts;
 mod unit;
 
 pub use self::plan::{FirstStart, Installation, Step};
 pub use self::replace::Replacement;
 pub use self::shell::{InvalidSshUrl, Shell, SshTarget};
-pub use self::survey::{Program, Survey};
+pub use self::host_facts::{Program, Survey};
 pub use self::unit::Unit;
 
 /// The path of the installed program.

@@ -1,7 +1,7 @@
 //! The operator's side of Kubernetes machines: the CA of a declared control plane, and `kubectl`.
 
-mod authority;
+mod ca;
 mod kubectl;
 
-pub use self::authority::{BootstrapToken, KubernetesCa};
+pub use self::ca::{BootstrapToken, KubernetesCa};
 pub use self::kubectl::Kubectl;

@@ -108,7 +108,8 @@ proptest! {
         let penalty: Vec<i64> = problem.resources.iter().map(|_| draw.number(5)).collect();
         state.set_penalty(penalty);
         for _ in 0..30 {
-            let (first, second) = (draw.below(problem.replicas.len()) as u32, draw.below(problem.replicas.len()) as u32);
+            let first = draw.below(problem.replicas.len()) as u32;
+            let second = draw.below(problem.replicas.len()) as u32;
             let to = draw.below(problem.nodes.len()) as u32;
             let Some(one) = state.node_of(first) else { continue };
             if one != to {

@@ -5,7 +5,7 @@ use icefield_spec::Name;
 
 use super::group::Group;
 use super::id::{NodeId, ReplicaKey};
-use super::obstacles::exclusions;
+use super::exclusions::exclusions;
 use super::state::State;
 use crate::rules::{Hard, POINT, Pin, Soft};
 use crate::{Alternative, Explanation, ScorePart};

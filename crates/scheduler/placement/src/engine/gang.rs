@@ -8,7 +8,7 @@ use icefield_spec::ReplicaIndex;
 
 use super::group::Group;
 use super::id::{NodeId, ReplicaKey};
-use super::obstacles::EXAMPLES;
+use super::exclusions::EXAMPLES;
 use super::place::place_each;
 use super::preempt;
 use super::state::State;

@@ -9,7 +9,7 @@ use super::id::{NodeId, ReplicaKey, ServiceId};
 use super::queue::{Queue, best_of};
 use super::settle::evict_without_neighbours;
 use super::state::State;
-use super::urgency::{Choices, Urgency};
+use super::placement_order::{Choices, Urgency};
 use super::{gang, preempt};
 use crate::rules::AppliesTo;
 

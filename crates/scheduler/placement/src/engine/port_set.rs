@@ -122,7 +122,8 @@ mod tests {
             foreign in proptest::collection::btree_set(95..112u16, 0..4),
         ) {
             let range = PortRange::new(100, 107).unwrap();
-            let (mut ports, mut model) = (PortSet::new(range, &foreign), BTreeSet::new());
+            let mut ports = PortSet::new(range, &foreign);
+            let mut model = BTreeSet::new();
             let is_free = |model: &BTreeSet<u16>, port: &u16| !model.contains(port) && !foreign.contains(port);
             for (step, port) in steps {
                 match step {

@@ -3,7 +3,7 @@ use std::sync::Arc;
 
 use super::departure::{Departure, Departures};
 use super::id::{NodeId, ReplicaKey, ServiceId};
-use super::obstacles::exclusions;
+use super::exclusions::exclusions;
 use super::state::State;
 use crate::rules::Pin;
 use crate::{Acceptance, Assignment, Change, ChangeKind, Exclusion, Host, Placement, ReplicaId, Solution, Unplaced};

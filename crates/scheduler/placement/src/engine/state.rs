@@ -3,15 +3,15 @@ use std::sync::Arc;
 
 use icefield_spec::PortRange;
 
-use super::agenda::WorkQueue;
+use super::work_queue::WorkQueue;
 use super::group::Group;
 use super::id::{LabelId, NodeId, QuotaId, ReplicaKey, ServiceId};
-use super::ladder::{Ladder, Ladders};
+use super::fit_index::{Ladder, Ladders};
 use super::port_set::PortSet;
 use super::service::Spot;
 use super::side::Side;
 use super::tally::Tally;
-use super::used::QuotaUsage;
+use super::quota_usage::QuotaUsage;
 use super::world::World;
 use crate::rules::Fill;
 use crate::{Assignment, ReplicaId};

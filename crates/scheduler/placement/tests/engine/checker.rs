@@ -2,7 +2,7 @@
 
 mod amounts;
 mod arrival;
-mod company;
+mod topology;
 mod node;
 
 use std::collections::BTreeMap;
@@ -52,7 +52,7 @@ pub(crate) fn violations(fleet: &Fleet) -> Vec<String> {
             (_, None) => found.push(format!("{id}: there is no node {}", at.node)),
             (Some(demand), Some(host)) => {
                 found.extend(node::breaches(demand, &id, at, host));
-                found.extend(company::breaches(fleet, &id, at));
+                found.extend(topology::breaches(fleet, &id, at));
             }
         }
     }

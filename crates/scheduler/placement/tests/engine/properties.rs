@@ -181,7 +181,10 @@ proptest! {
             let parts = |fix: &str| follows && (fix.contains("(used by") || fix.contains("take "));
             let reasons = unplaced.reasons.iter();
             let reasons = reasons.filter(|reason| !brings_together(&fleet, &reason.fix) && !parts(&reason.fix));
-            for reason in reasons.filter(|_| !after.hosts.is_empty()) {
+            if after.hosts.is_empty() {
+                continue;
+            }
+            for reason in reasons {
                 for fixed in carry_out(&after, &unplaced.replica, &reason.fix) {
                     let taken = fixed.hosts.keys().any(|node| takes(&fixed, &unplaced.replica, node));
                     prop_assert!(taken, "{}: {reason:?}", unplaced.replica);

@@ -54,7 +54,8 @@ fn ahead(fleet: &Fleet, id: &ReplicaId, node: &Name) -> Vec<String> {
     let demands = || fleet.services[&id.service].iter().filter(|demand| !demand.indexes.is_empty());
     let mut found = Vec::new();
     for spread in demands().flat_map(|demand| &demand.rules.spread) {
-        let (label, Some(most)) = (&spread.label, spread.max_skew) else { continue };
+        let Some(most) = spread.max_skew else { continue };
+        let label = &spread.label;
         // If several demands limit the skew over a label, the rules of the first one decide which domains count.
         let sets = |demand: &&Demand| {
             demand.rules.spread.iter().any(|spread| spread.label == *label && spread.max_skew.is_some())
