@@ -27,8 +27,8 @@ pub(super) fn read(spec: &Spec) -> Result<PackageFiles, CommandError> {
             all.insert(path.clone(), files);
         }
         // Its directories are read-only, which the temporary directory could not remove.
-        unpacked.take_out(name)?;
-        unpacked.delete_taken_out()?;
+        unpacked.move_to_trash(name)?;
+        unpacked.empty_trash()?;
     }
     Ok(all)
 }

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use icefield_placement::{
-    Acceptance, Assignment, ChangeKind, Demand, Effort, Engine, Explanation, Host, Improvement, Placement, ReplicaId,
+    Schedulability, Assignment, ChangeKind, Demand, Effort, Engine, Explanation, Host, Improvement, Placement, ReplicaId,
     Solution,
 };
 use icefield_spec::{Affinity, Amount, Bytes, Cpu, Name, Prefer, ReplicaIndex, Revision, Rules, ServiceName};
@@ -112,9 +112,9 @@ fn host(node: &NodeFacts, may_empty: bool) -> Host {
     let labels = node.labels.iter().map(|(key, value)| (constraints::label(key), value.clone()));
     let own = [("node".to_owned(), name.to_string()), (AVOIDED.to_owned(), node.is_avoided.to_string())];
     let acceptance = match node {
-        NodeFacts { is_failing: true, .. } if may_empty => Acceptance::Evicting,
-        NodeFacts { is_failing: false, is_schedulable: true, .. } => Acceptance::Ready,
-        _ => Acceptance::Cordoned,
+        NodeFacts { is_failing: true, .. } if may_empty => Schedulability::Evicting,
+        NodeFacts { is_failing: false, is_schedulable: true, .. } => Schedulability::Ready,
+        _ => Schedulability::Cordoned,
     };
     let labels = labels.chain(own).collect();
     let taints = node.taints.iter().map(taint_name).collect();
@@ -190,7 +190,7 @@ impl SnapshotContext<'_> {
                     privileges: Vec::new(),
                     priority: pod.priority,
                     namespace: None,
-                    ties: BTreeMap::new(),
+                    pins: BTreeMap::new(),
                     survives_loss: false,
                     beside: is_beside(pod),
                     optional: false,
@@ -204,7 +204,7 @@ impl SnapshotContext<'_> {
             if let Some(node) = pod.place()
                 && !is_free(pod)
             {
-                demand.ties.insert(index, engine_name(node));
+                demand.pins.insert(index, engine_name(node));
             }
         }
         classes.into_iter().map(|(_, demand)| demand).collect()

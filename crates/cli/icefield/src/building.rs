@@ -354,7 +354,7 @@ pub(crate) fn hint_for(failure: &NixError) -> Option<&'static str> {
         Some(
             "give the base its hardware-configuration.nix, or image = \"qcow2\" if its nodes boot an image, or unmanaged = True",
         )
-    } else if failure.is_about_sandbox() {
+    } else if failure.is_sandbox_error() {
         Some("--impure builds without a sandbox, if Nix is set up so; use it for files that you trust")
     } else {
         None

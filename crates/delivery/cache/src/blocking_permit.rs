@@ -11,7 +11,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 /// fewer permits than threads, because other work needs threads as well.
 pub(crate) struct BlockingPermit {
     /// The longest time for which the client may read nothing.
-    pause: Duration,
+    stall_timeout: Duration,
     progress: ReadProgress,
     _permits: [OwnedSemaphorePermit; 2],
 }
@@ -28,8 +28,8 @@ impl ReadProgress {
 }
 
 impl BlockingPermit {
-    pub(crate) fn new(permits: [OwnedSemaphorePermit; 2], pause: Duration) -> Self {
-        Self { pause, progress: ReadProgress::default(), _permits: permits }
+    pub(crate) fn new(permits: [OwnedSemaphorePermit; 2], stall_timeout: Duration) -> Self {
+        Self { stall_timeout, progress: ReadProgress::default(), _permits: permits }
     }
 
     /// Returns the counter that must be informed when the client reads something.
@@ -50,7 +50,7 @@ impl BlockingPermit {
         };
         loop {
             let before = self.progress.0.load(Ordering::Relaxed);
-            match Handle::current().block_on(to.send_timeout(next, self.pause)) {
+            match Handle::current().block_on(to.send_timeout(next, self.stall_timeout)) {
                 Ok(()) => return Ok(()),
                 Err(SendTimeoutError::Closed(_)) => return Err(io::ErrorKind::BrokenPipe.into()),
                 Err(SendTimeoutError::Timeout(again)) if self.progress.0.load(Ordering::Relaxed) != before => {
@@ -73,10 +73,10 @@ mod tests {
 
     use super::*;
 
-    fn permit(pause: Duration) -> BlockingPermit {
+    fn permit(stall_timeout: Duration) -> BlockingPermit {
         let places = Arc::new(Semaphore::new(2));
         let permits = [Arc::clone(&places), places].map(|places| places.try_acquire_owned().unwrap());
-        BlockingPermit::new(permits, pause)
+        BlockingPermit::new(permits, stall_timeout)
     }
 
     #[tokio::test]

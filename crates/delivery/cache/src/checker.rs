@@ -8,13 +8,13 @@ use crate::nar::{Event, Listing, Parser};
 use crate::narinfo::NarInfo;
 
 /// The most memory that xz may use for its dictionary, in bytes. Files made by Nix need a tenth of it.
-const XZ_MEMORY: u64 = 80 << 20;
+const XZ_MEMORY_LIMIT: u64 = 80 << 20;
 /// The number of bytes by which a compressed file may exceed its NAR, in addition to an eighth of the NAR's largest
 /// size. Data may not compress, and the format itself needs space. Without a limit, some formats could hide any amount
 /// of meaningless data.
 const OVERHEAD: u64 = 1 << 20;
 /// The largest accepted window of Zstandard, as a power of two in bytes.
-const ZSTD_WINDOW: u32 = 26;
+const ZSTD_WINDOW_LOG_MAX: u32 = 26;
 
 /// The hashes and sizes that were computed from a NAR's file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,7 +69,7 @@ pub(crate) struct Checker {
     hasher: Hasher,
     size: u64,
     /// The largest size that the file may have, in bytes.
-    largest: u64,
+    max_size: u64,
     decoder: Decoder,
 }
 
@@ -80,22 +80,22 @@ enum Decoder {
 }
 
 impl Checker {
-    /// Creates a checker for a file with this compression, whose NAR may have at most `largest` bytes.
+    /// Creates a checker for a file with this compression, whose NAR may have at most `max_size` bytes.
     ///
     /// # Errors
     /// The compression is not supported.
-    pub(crate) fn new(compression: &Compression, largest: u64) -> io::Result<Self> {
+    pub(crate) fn new(compression: &Compression, max_size: u64) -> io::Result<Self> {
         let plain =
-            Plain { hasher: Hasher::default(), size: 0, largest, parser: Parser::default(), listing: None, out: None };
+            Plain { hasher: Hasher::default(), size: 0, max_size, parser: Parser::default(), listing: None, out: None };
         let decoder = match compression {
             Compression::None => Decoder::Plain(Box::new(plain)),
             Compression::Zstd => {
                 let mut decoder = zstd::stream::write::Decoder::new(plain)?;
-                decoder.window_log_max(ZSTD_WINDOW)?;
+                decoder.window_log_max(ZSTD_WINDOW_LOG_MAX)?;
                 Decoder::Zstd(Box::new(decoder))
             }
             Compression::Xz => {
-                let stream = liblzma::stream::Stream::new_stream_decoder(XZ_MEMORY, 0)?;
+                let stream = liblzma::stream::Stream::new_stream_decoder(XZ_MEMORY_LIMIT, 0)?;
                 Decoder::Xz(Box::new(liblzma::write::XzDecoder::new_stream(plain, stream)))
             }
             Compression::Other(name) => {
@@ -103,8 +103,8 @@ impl Checker {
                 return Err(io::Error::new(io::ErrorKind::Unsupported, message));
             }
         };
-        let largest = largest.saturating_add(largest / 8).saturating_add(OVERHEAD);
-        Ok(Self { hasher: Hasher::default(), size: 0, largest, decoder })
+        let max_size = max_size.saturating_add(max_size / 8).saturating_add(OVERHEAD);
+        Ok(Self { hasher: Hasher::default(), size: 0, max_size, decoder })
     }
 
     /// Also writes the NAR's listing to `out`.
@@ -142,8 +142,8 @@ impl Checker {
     /// They cannot be decompressed, they are not part of a valid NAR, or the file or the NAR is too large.
     pub(crate) fn update(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.size += bytes.len() as u64;
-        if self.size > self.largest {
-            let message = format!("the file is larger than {} bytes, more than its NAR can need", self.largest);
+        if self.size > self.max_size {
+            let message = format!("the file is larger than {} bytes, more than its NAR can need", self.max_size);
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
         }
         match &mut self.decoder {
@@ -172,7 +172,7 @@ impl Checker {
             }
             Decoder::Xz(decoder) => (decoder.finish().map_err(of_file)?, self.hasher.finish()),
         };
-        if !plain.parser.is_whole() {
+        if !plain.parser.is_complete() {
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the NAR ends early"));
         }
         if let Some(listing) = plain.listing {
@@ -196,7 +196,7 @@ fn of_file(error: io::Error) -> io::Error {
 struct Plain {
     hasher: Hasher,
     size: u64,
-    largest: u64,
+    max_size: u64,
     parser: Parser,
     listing: Option<Listing<Box<dyn Write + Send>>>,
     /// The destination of the NAR, if it is kept.
@@ -206,8 +206,8 @@ struct Plain {
 impl Write for Plain {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.size += bytes.len() as u64;
-        if self.size > self.largest {
-            let message = format!("the NAR is larger than {} bytes", self.largest);
+        if self.size > self.max_size {
+            let message = format!("the NAR is larger than {} bytes", self.max_size);
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
         }
         self.hasher.update(bytes);
@@ -234,7 +234,7 @@ mod tests {
 
     fn check(compression: &Compression, bytes: &[u8]) -> io::Result<FileHashes> {
         let mut checker = Checker::new(compression, 1 << 20)?;
-        bytes.chunks(1000).try_for_each(|piece| checker.update(piece))?;
+        bytes.chunks(1000).try_for_each(|chunk| checker.update(chunk))?;
         checker.finish()
     }
 
@@ -269,7 +269,7 @@ mod tests {
         for (compression, file) in compressed(&nar) {
             let out = tempfile::tempfile().unwrap();
             let mut checker = Checker::new(&compression, 1 << 20).unwrap().unpacking(out.try_clone().unwrap());
-            file.chunks(100).try_for_each(|piece| checker.update(piece)).unwrap();
+            file.chunks(100).try_for_each(|chunk| checker.update(chunk)).unwrap();
             checker.finish().unwrap();
             let mut unpacked = vec![0; nar.len()];
             std::os::unix::fs::FileExt::read_exact_at(&out, &mut unpacked, 0).unwrap();

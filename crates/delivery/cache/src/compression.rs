@@ -17,7 +17,7 @@ pub enum Compression {
 
 impl Compression {
     /// True if files with this compression can be decompressed here.
-    pub(crate) const fn is_read(&self) -> bool {
+    pub(crate) const fn is_supported(&self) -> bool {
         !matches!(self, Self::Other(_))
     }
 

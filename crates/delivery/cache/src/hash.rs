@@ -30,11 +30,11 @@ impl Hash {
     /// It cannot be read.
     pub fn read(mut from: impl Read) -> io::Result<Self> {
         let mut hasher = Hasher::default();
-        let mut piece = vec![0; 256 << 10];
+        let mut chunk = vec![0; 256 << 10];
         loop {
-            match from.read(&mut piece) {
+            match from.read(&mut chunk) {
                 Ok(0) => return Ok(hasher.finish()),
-                Ok(read) => hasher.update(&piece[..read]),
+                Ok(read) => hasher.update(&chunk[..read]),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }

@@ -29,11 +29,11 @@ mod tls;
 
 pub use cache_info::CacheInfo;
 pub use compression::Compression;
-pub use directory::{DamagedFile, Directory, DirectoryError, GcOptions, GcReport, Verification};
+pub use directory::{CorruptFile, Directory, DirectoryError, GcOptions, GcReport, Verification};
 pub use fetch::{FetchError, FetchOptions, Fetcher, Peer, Peers, Source};
 pub use hash::{Hash, InvalidHash};
-pub use narinfo::{InvalidNarInfo, LARGEST_NARINFO, NarInfo};
-pub use packages::{LARGEST_PACKAGE, Packages, ReceiveError, UnpackedPackages, manifest_narinfos};
+pub use narinfo::{InvalidNarInfo, MAX_NARINFO_SIZE, NarInfo};
+pub use packages::{MAX_PACKAGE_SIZE, Packages, ReceiveError, UnpackedPackages, manifest_narinfos};
 pub use push::{Destination, Push, PushError, Pushed};
 pub use server::{Cache, Closures, Limits, Security, Server, Tokens};
 pub use signature::{InvalidKey, PublicKey, SecretKey, Signature};

@@ -48,7 +48,7 @@ pub enum InvalidNarInfo {
     Missing(&'static str),
     /// A field occurs twice, though it may occur only once.
     #[error("the field {0} is there twice")]
-    Twice(&'static str),
+    Duplicate(&'static str),
     /// A size is not a number.
     #[error("{0}: {1:?} is no number of bytes")]
     Size(&'static str, String),
@@ -67,7 +67,7 @@ pub enum InvalidNarInfo {
 }
 
 /// The largest size of a narinfo, in bytes. It has room for tens of thousands of references.
-pub const LARGEST_NARINFO: usize = 4 << 20;
+pub const MAX_NARINFO_SIZE: usize = 4 << 20;
 
 impl NarInfo {
     /// Returns the text that is signed. It contains the path, the hash and size of its NAR, and its references.
@@ -208,7 +208,7 @@ impl<'a> Fields<'a> {
                 _ => continue,
             };
             if field.replace(value).is_some() {
-                return Err(InvalidNarInfo::Twice(name));
+                return Err(InvalidNarInfo::Duplicate(name));
             }
         }
         Ok(fields)

@@ -45,7 +45,7 @@ pub enum InvalidKey {
     },
     /// The public half of a secret key does not belong to its private half.
     #[error("the secret key {0:?} is damaged: its public half does not belong to it")]
-    Halves(String),
+    KeyMismatch(String),
     /// The system has no random bytes.
     #[error("the system gives no random bytes for a key")]
     Random,
@@ -162,7 +162,7 @@ impl FromStr for SecretKey {
         seed.copy_from_slice(&bytes[..32]);
         public.copy_from_slice(&bytes[32..]);
         let pair =
-            Ed25519KeyPair::from_seed_and_public_key(&seed, &public).map_err(|_| InvalidKey::Halves(name.clone()))?;
+            Ed25519KeyPair::from_seed_and_public_key(&seed, &public).map_err(|_| InvalidKey::KeyMismatch(name.clone()))?;
         Ok(Self { name, seed, pair })
     }
 }

@@ -28,7 +28,7 @@ fn invalid(text: &str) -> InvalidStorePath {
 }
 
 /// The longest name that Nix allows after the hash.
-const LONGEST_NAME: usize = 211;
+const MAX_NAME_LEN: usize = 211;
 
 impl Default for StoreDir {
     fn default() -> Self {
@@ -107,7 +107,7 @@ impl FromStr for StorePath {
         let (hash, name) = text.split_at_checked(32).ok_or_else(|| invalid(text))?;
         hash.parse::<PathHash>()?;
         let name = name.strip_prefix('-').ok_or_else(|| invalid(text))?;
-        let fits = (1..=LONGEST_NAME).contains(&name.len())
+        let fits = (1..=MAX_NAME_LEN).contains(&name.len())
             && name.bytes().all(|letter| letter.is_ascii_alphanumeric() || b"+-._?=".contains(&letter));
         if fits { Ok(Self(text.to_owned())) } else { Err(invalid(text)) }
     }
@@ -170,7 +170,7 @@ mod tests {
         ] {
             assert!(dir.path(text).is_err(), "{text}");
         }
-        let long = "x".repeat(LONGEST_NAME + 1);
+        let long = "x".repeat(MAX_NAME_LEN + 1);
         for name in ["", "-", "-a b", "-../x", "-a\n", "-é", &format!("-{long}")] {
             assert!(format!("q21fflpvcd8pl7zsyj2437gljcpv3g8m{name}").parse::<StorePath>().is_err(), "{name}");
         }

@@ -23,9 +23,9 @@ pub enum InvalidCertificate {
 ///
 /// # Errors
 /// The file has no CAs.
-pub fn public_config(authorities: &str) -> Result<ClientConfig, InvalidCertificate> {
+pub fn public_config(ca_bundle: &str) -> Result<ClientConfig, InvalidCertificate> {
     let mut roots = RootCertStore::empty();
-    let (added, _) = roots.add_parsable_certificates(certificates(authorities)?);
+    let (added, _) = roots.add_parsable_certificates(certificates(ca_bundle)?);
     if added == 0 {
         return Err(InvalidCertificate::Missing("authority"));
     }

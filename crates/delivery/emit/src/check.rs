@@ -18,7 +18,7 @@ pub(crate) fn unit(service: &ServiceName, unit: &Unit) -> Result<(), EmitError> 
     for (variable, value) in &unit.env {
         let place = || format!("variable {variable}");
         text(service, value, &known, &place)?;
-        if let Some(character) = value.chars().find(|c| in_systemd && is_refused_by_systemd(*c)) {
+        if let Some(character) = value.chars().find(|c| in_systemd && is_invalid_in_systemd(*c)) {
             return Err(EmitError::Character {
                 place: format!("{} of service {service}", place()),
                 character,
@@ -56,7 +56,7 @@ pub(crate) fn unit(service: &ServiceName, unit: &Unit) -> Result<(), EmitError> 
         Run::Gateway {} | Run::Mesh {} => Err(EmitError::Gateway { service: service.clone() }),
         Run::Package { .. } => Err(EmitError::OwnFiles { service: service.clone() }),
         Run::Container(container) => {
-            agents_only(service, sandbox::unwritable_of_container(container))?;
+            agents_only(service, sandbox::unsupported_container_setting(container))?;
             match sandbox::image(container).chars().find(|c| c.is_control() || c.is_whitespace()) {
                 Some(character) => Err(EmitError::Character {
                     place: format!("the image of service {service}"),
@@ -66,7 +66,7 @@ pub(crate) fn unit(service: &ServiceName, unit: &Unit) -> Result<(), EmitError> 
                 None => Ok(()),
             }
         }
-        Run::Microvm(machine) => agents_only(service, sandbox::unwritable_of_microvm(machine)),
+        Run::Microvm(machine) => agents_only(service, sandbox::unsupported_microvm_setting(machine)),
         Run::Nixos(_) => Ok(()),
     }
 }
@@ -136,6 +136,6 @@ fn program_name(service: &ServiceName, program: &str) -> Result<(), EmitError> {
 }
 
 /// True if systemd ignores a variable whose value contains this character.
-fn is_refused_by_systemd(character: char) -> bool {
+fn is_invalid_in_systemd(character: char) -> bool {
     character.is_ascii_control() && character != '\t' && character != '\n'
 }

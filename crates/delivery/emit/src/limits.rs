@@ -24,9 +24,9 @@ pub const fn kill_mode(stop: Stop) -> &'static str {
 /// Returns the time within which systemd must count `attempts` restarts to give up. systemd has no notion of "in a row".
 pub(crate) fn restart_interval(policy: &RestartPolicy, attempts: u32) -> Millis {
     /// The time that a program may run until it fails.
-    const RUN: Millis = Millis::new(10_000);
+    const ASSUMED_RUNTIME: Millis = Millis::new(10_000);
     let pauses =
-        (1..=attempts).fold(Millis::default(), |sum, failures| sum + policy.backoff_after(failures, false) + RUN);
+        (1..=attempts).fold(Millis::default(), |sum, failures| sum + policy.backoff_after(failures, false) + ASSUMED_RUNTIME);
     pauses.min(Millis::MAX)
 }
 

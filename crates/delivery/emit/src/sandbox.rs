@@ -23,7 +23,7 @@ pub(crate) fn mounted_volumes(unit: &Unit) -> Vec<(&Name, &str)> {
 }
 
 /// Returns the first setting of a container that these files cannot express.
-pub(crate) fn unwritable_of_container(container: &Container) -> Option<&'static str> {
+pub(crate) fn unsupported_container_setting(container: &Container) -> Option<&'static str> {
     first([
         (!matches!(container.image, Image::Registry(_)), "an image that is in no registry"),
         (container.vm.is_some(), "isolation = \"vm\""),
@@ -37,7 +37,7 @@ pub(crate) fn unwritable_of_container(container: &Container) -> Option<&'static 
 }
 
 /// Returns the first setting of a virtual machine that these files cannot express.
-pub(crate) fn unwritable_of_microvm(machine: &Microvm) -> Option<&'static str> {
+pub(crate) fn unsupported_microvm_setting(machine: &Microvm) -> Option<&'static str> {
     first([
         (machine.kernel.is_some(), "a kernel of its own"),
         (machine.nixpkgs.is_some(), "a nixpkgs of its own"),

@@ -13,7 +13,7 @@ use icefield_spec::{StackName, Name, RepositoryName};
 use crate::PushError;
 
 /// The time after which a cache that nobody uses is removed.
-const UNUSED: Duration = Duration::from_secs(14 * 24 * 3600);
+const CACHE_TTL: Duration = Duration::from_secs(14 * 24 * 3600);
 
 /// The directories of an endpoint.
 #[derive(Debug, Clone)]
@@ -90,7 +90,7 @@ impl Directories {
     pub(crate) fn remove_unused(&self) {
         for entry in fs::read_dir(self.root.join("caches")).into_iter().flatten().flatten() {
             let used = entry.metadata().and_then(|found| found.modified());
-            if used.is_ok_and(|used| used.elapsed().is_ok_and(|age| age > UNUSED)) {
+            if used.is_ok_and(|used| used.elapsed().is_ok_and(|age| age > CACHE_TTL)) {
                 remove_tree(&entry.path());
             }
         }

@@ -4,16 +4,16 @@ use std::io::{BufReader, sink};
 
 use icefield_spec::Bytes;
 
-use crate::wire::{FLUSH, UpdateRequest, Verdict, copy_pack};
+use crate::wire::{FLUSH, UpdateRequest, RefStatus, copy_pack};
 
 /// Checks that the report on any accepted request consists of well-formed packets.
 pub fn request(mut data: &[u8]) {
     let Ok(request) = UpdateRequest::read(&mut data) else { return };
-    let verdicts = request.updates.iter().map(|update| match update.branch() {
-        Ok(_) => Verdict::Tried,
-        Err(error) => Verdict::Refused(error.to_string()),
+    let statuses = request.updates.iter().map(|update| match update.branch() {
+        Ok(_) => RefStatus::DryRun,
+        Err(error) => RefStatus::Refused(error.to_string()),
     });
-    let report = request.report(&verdicts.collect::<Vec<_>>());
+    let report = request.report(&statuses.collect::<Vec<_>>());
     let mut rest = report.as_slice();
     while rest != FLUSH {
         let length = usize::from_str_radix(str::from_utf8(&rest[..4]).unwrap(), 16).unwrap();

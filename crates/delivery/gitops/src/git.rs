@@ -33,7 +33,7 @@ writeReverseIndex = false
 const ATTRIBUTES: &str = "* -text -ident -filter -working-tree-encoding\n";
 
 /// The checks of `git fsck` that old and harmless repositories fail.
-pub(crate) const HARMLESS: [&str; 6] = [
+pub(crate) const IGNORED_FSCK_CHECKS: [&str; 6] = [
     "zeroPaddedFilemode",
     "badTimezone",
     "missingSpaceBeforeDate",
@@ -153,7 +153,7 @@ impl Git {
 /// Runs a command of git with `input`, and returns its output. `what` completes "git cannot".
 pub(crate) fn run(mut command: Command, input: &[u8], what: &'static str) -> Result<String, PushError> {
     /// The number of git's last lines in an error.
-    const SHOWN: usize = 5;
+    const STDERR_TAIL_LINES: usize = 5;
     let spawned = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
     let mut child = spawned.map_err(|error| PushError::Git { what, output: format!("it does not start: {error}") })?;
     let pipe = child.stdin.take();
@@ -168,5 +168,5 @@ pub(crate) fn run(mut command: Command, input: &[u8], what: &'static str) -> Res
     let errors = String::from_utf8_lossy(&output.stderr);
     let lines: Vec<&str> =
         errors.lines().map(|line| line.trim_start_matches("error: ").trim_start_matches("fatal: ")).collect();
-    Err(PushError::Git { what, output: lines[lines.len().saturating_sub(SHOWN)..].join("\n") })
+    Err(PushError::Git { what, output: lines[lines.len().saturating_sub(STDERR_TAIL_LINES)..].join("\n") })
 }

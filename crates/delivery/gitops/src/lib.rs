@@ -50,10 +50,10 @@ mod tree;
 mod wire;
 
 pub use directories::{Directories, random_hex, remove_tree};
-pub use endpoint::{Developer, Endpoint, HostKey, ask_socket, serve_https, serve_rounds, serve_socket, serve_ssh};
+pub use endpoint::{Developer, Endpoint, HostKey, call_socket, serve_https, serve_rounds, serve_socket, serve_ssh};
 pub use error::PushError;
 pub use git::Git;
-pub use repository::{KeptRepository, stack_of};
+pub use repository::{LockedRepository, stack_of};
 pub use propose::{Proposal, flake_machine, propose};
 pub use receive::{Deploy, Deployer, PushOptions, serve_git};
 pub use remote::Remote;

@@ -14,7 +14,7 @@ use icefield_api::{BranchName, CommitId, Repository, StoredPack};
 use icefield_cache::{Packages, Source, StoreDir, UnpackedPackages};
 use icefield_spec::RepositoryName;
 
-use crate::git::{HARMLESS, run};
+use crate::git::{IGNORED_FSCK_CHECKS, run};
 use crate::{Git, PushError, Session};
 
 /// A temporary copy of a repository.
@@ -80,7 +80,7 @@ impl Objects {
         let mut all = self.available.shallow.clone();
         all.extend(shallow.difference(&git.commits(shallow)?).cloned());
         git.set_shallow(&all)?;
-        let ignored: Vec<String> = HARMLESS.iter().map(|check| format!("{check}=ignore")).collect();
+        let ignored: Vec<String> = IGNORED_FSCK_CHECKS.iter().map(|check| format!("{check}=ignore")).collect();
         let mut command = git.command(["index-pack", &format!("--strict={}", ignored.join(","))]);
         command.arg(staged.join("incoming.pack"));
         let hash = run(command, &[], "accept these objects")?;

@@ -22,7 +22,7 @@ pub enum Proposal {
 const COMPOSE: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];
 
 /// The files that applications start with, each with its command.
-const PROGRAMS: [(&str, &str); 7] = [
+const ENTRY_POINTS: [(&str, &str); 7] = [
     ("manage.py", "python3 manage.py runserver --noreload $ICEFIELD_ADDRESS:$PORT"),
     ("app.py", "python3 app.py"),
     ("main.py", "python3 main.py"),
@@ -69,7 +69,7 @@ pub fn propose(repository: &RepositoryName, files: &dyn ProjectFiles) -> Result<
     // Scripts beside a first page are that page's.
     let is_site = has("index.html") && !has("package.json");
     if let Some((found, command)) =
-        PROGRAMS.into_iter().find(|(file, _)| has(file) && !(is_site && file.ends_with(".js")))
+        ENTRY_POINTS.into_iter().find(|(file, _)| has(file) && !(is_site && file.ends_with(".js")))
     {
         let (command, server) = python_server(found, files).unwrap_or_else(|| (command.into(), None));
         return application(found, setup.with_python_library(server).service("web", &command, ""));

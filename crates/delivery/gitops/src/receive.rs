@@ -10,15 +10,15 @@ use std::sync::atomic::Ordering;
 
 use flate2::read::GzDecoder;
 use icefield_api::{BranchName, CommitId, Line, Repository};
-use icefield_cache::LARGEST_PACKAGE;
+use icefield_cache::MAX_PACKAGE_SIZE;
 use icefield_spec::{Bytes, StackName, RepositoryName, StorePath};
 
 use crate::directories::remove_tree;
 use crate::repository::read_record;
 use crate::objects::Objects;
-use crate::wire::{FLUSH, RefUpdate, UpdateRequest, Verdict, advertisement, copy_pack, packet};
+use crate::wire::{FLUSH, RefUpdate, UpdateRequest, RefStatus, advertisement, copy_pack, packet};
 use crate::{
-    Git, GitPhase, GitRequest, GitService, KeptRepository, Lease, Progress, PushError, Session, stack_of, tree,
+    Git, GitPhase, GitRequest, GitService, LockedRepository, Lease, Progress, PushError, Session, stack_of, tree,
 };
 
 /// The options of `git push -o`.
@@ -121,7 +121,7 @@ fn service_line(request: &GitRequest) -> Vec<u8> {
 
 fn upload(session: &Session, request: &GitRequest, name: &RepositoryName) -> Result<u8, PushError> {
     /// The most bytes of a client's wishes after decompression.
-    const WISHES: u64 = 16 << 20;
+    const MAX_FETCH_REQUEST_SIZE: u64 = 16 << 20;
     let record = read_record(session, name)?;
     if record.branches.is_empty() {
         return Err(PushError::refused(format!("there is no repository {name}; the first push creates it")));
@@ -140,14 +140,14 @@ fn upload(session: &Session, request: &GitRequest, name: &RepositoryName) -> Res
             write(&service_line(request))?;
             command.args(["--stateless-rpc", "--advertise-refs"]);
         }
-        GitPhase::Answer { gzip } => {
+        GitPhase::Rpc { gzip } => {
             command.arg("--stateless-rpc").stdin(if gzip { Stdio::piped() } else { Stdio::inherit() });
         }
     }
     let mut child = command.arg(git.directory()).spawn()?;
     if let Some(mut wishes) = child.stdin.take() {
         // Git reports a request that breaks off.
-        let _ = io::copy(&mut GzDecoder::new(io::stdin().lock()).take(WISHES), &mut wishes);
+        let _ = io::copy(&mut GzDecoder::new(io::stdin().lock()).take(MAX_FETCH_REQUEST_SIZE), &mut wishes);
     }
     Ok(u8::from(!child.wait()?.success()))
 }
@@ -166,8 +166,8 @@ fn receive(
     };
     let mut input: Box<dyn BufRead> = match request.phase {
         GitPhase::Advertise => return Ok(write(&[service_line(request), branches()].concat())?),
-        GitPhase::Answer { gzip: true } => Box::new(BufReader::new(GzDecoder::new(io::stdin().lock()))),
-        GitPhase::Answer { gzip: false } => Box::new(BufReader::with_capacity(64 << 10, io::stdin().lock())),
+        GitPhase::Rpc { gzip: true } => Box::new(BufReader::new(GzDecoder::new(io::stdin().lock()))),
+        GitPhase::Rpc { gzip: false } => Box::new(BufReader::with_capacity(64 << 10, io::stdin().lock())),
         GitPhase::Whole => {
             write(&branches())?;
             Box::new(BufReader::with_capacity(64 << 10, io::stdin().lock()))
@@ -181,13 +181,13 @@ fn receive(
     let progress = Progress::start(updates.has("side-band-64k"), Arc::clone(&session.stop));
     let stop = Arc::clone(&session.stop);
     Session::on_hang_up(move || stop.store(true, Ordering::Relaxed));
-    let verdicts = staged.and_then(|staged| {
+    let statuses = staged.and_then(|staged| {
         let push =
             Push { session, name, deployer, progress: &progress, options: PushOptions::parse(&updates.options)? };
         push.run(&updates, staged.as_deref())
     });
-    let verdicts = verdicts.unwrap_or_else(|error| vec![refuse(&progress, &error); updates.updates.len()]);
-    progress.finish(&updates.report(&verdicts));
+    let statuses = statuses.unwrap_or_else(|error| vec![reject(&progress, &error); updates.updates.len()]);
+    progress.finish(&updates.report(&statuses));
     Ok(())
 }
 
@@ -196,18 +196,18 @@ fn stage(session: &Session, input: &mut dyn BufRead, deployer: &dyn Deployer) ->
     let directory = session.new_path("pack");
     fs::create_dir(&directory)?;
     let mut file = BufWriter::with_capacity(256 << 10, File::create(directory.join("incoming.pack"))?);
-    let objects = copy_pack(input, &mut file, deployer.storage()?.min(Bytes::new(LARGEST_PACKAGE)))?;
+    let objects = copy_pack(input, &mut file, deployer.storage()?.min(Bytes::new(MAX_PACKAGE_SIZE)))?;
     file.flush()?;
     Ok((objects > 0).then_some(directory))
 }
 
 /// Shows an error in full, and returns the verdict with its first line.
-fn refuse(progress: &Progress, error: &PushError) -> Verdict {
+fn reject(progress: &Progress, error: &PushError) -> RefStatus {
     let text = error.to_string();
     for (number, line) in text.lines().enumerate() {
         progress.say(&format!("{} {}", if number == 0 { "error:" } else { " " }, Line::from(line.to_owned()).as_str()));
     }
-    Verdict::Refused(text)
+    RefStatus::Refused(text)
 }
 
 /// A push whose pack has arrived.
@@ -221,38 +221,38 @@ struct Push<'a> {
 
 impl Push<'_> {
     /// Returns the verdict for each update. An error concerns all of them.
-    fn run(&self, request: &UpdateRequest, staged: Option<&Path>) -> Result<Vec<Verdict>, PushError> {
+    fn run(&self, request: &UpdateRequest, staged: Option<&Path>) -> Result<Vec<RefStatus>, PushError> {
         let waiting = |ahead| self.progress.say(&format!("… waiting for other pushes to {}: {ahead} ahead", self.name));
-        let mut kept = KeptRepository::enter(self.session, self.name, waiting)?;
-        let objects = match kept.open() {
+        let mut locked = LockedRepository::enter(self.session, self.name, waiting)?;
+        let objects = match locked.open() {
             // Deleting needs no objects.
             Err(_) if !request.has_pack() => Objects::fetch(self.session, self.name, &Repository::default())?,
             opened => opened?,
         };
         let shallow = staged.map(|staged| objects.index(staged, &request.shallow)).transpose()?;
-        let checked: Vec<_> = request.updates.iter().map(|update| self.check(&kept, &objects, update)).collect();
+        let checked: Vec<_> = request.updates.iter().map(|update| self.check(&locked, &objects, update)).collect();
         let good = request.updates.iter().zip(&checked).filter(|(_, checked)| checked.is_ok());
         let new: Vec<&CommitId> = good.filter_map(|(update, _)| update.to.as_ref()).collect();
         if let Some(pack) = staged.zip(shallow)
             && !new.is_empty()
             && !self.options.dry_run
         {
-            kept.store(&objects, pack, &new, &|package| self.deployer.send(package))?;
+            locked.store(&objects, pack, &new, &|package| self.deployer.send(package))?;
         }
         let verdict = |(update, checked): (&RefUpdate, Result<BranchName, PushError>)| {
             let to = update.to.as_ref().map_or("deleted", CommitId::short);
             let name = Line::from(update.name.trim_start_matches("refs/heads/").to_owned());
             self.progress.say(&format!("── {}: {to}", name.as_str()));
-            let done = checked.and_then(|branch| self.deploy(&mut kept, &objects.git, &branch, update.to.as_ref()));
-            done.unwrap_or_else(|error| refuse(self.progress, &error))
+            let done = checked.and_then(|branch| self.deploy(&mut locked, &objects.git, &branch, update.to.as_ref()));
+            done.unwrap_or_else(|error| reject(self.progress, &error))
         };
         Ok(request.updates.iter().zip(checked).map(verdict).collect())
     }
 
     /// Checks an update without running anything of it. Returns its branch.
-    fn check(&self, kept: &KeptRepository<'_>, objects: &Objects, update: &RefUpdate) -> Result<BranchName, PushError> {
+    fn check(&self, locked: &LockedRepository<'_>, objects: &Objects, update: &RefUpdate) -> Result<BranchName, PushError> {
         let branch = update.branch()?;
-        let current = kept.record.branches.get(&branch);
+        let current = locked.record.branches.get(&branch);
         let is_lost = objects.lost_branches.contains(&branch);
         if !is_lost && current != update.from.as_ref() {
             return Err(PushError::refused("another push has moved the branch meanwhile; fetch first"));
@@ -281,15 +281,15 @@ impl Push<'_> {
 
     fn deploy(
         &self,
-        kept: &mut KeptRepository<'_>,
+        locked: &mut LockedRepository<'_>,
         git: &Git,
         branch: &BranchName,
         to: Option<&CommitId>,
-    ) -> Result<Verdict, PushError> {
+    ) -> Result<RefStatus, PushError> {
         let stack = stack_of(self.name, branch)?;
         let is_below = |a: &BranchName, b: &BranchName| a.as_str().starts_with(&format!("{b}/"));
-        let directory_of = kept.record.branches.keys().find(|other| is_below(other, branch) || is_below(branch, other));
-        let same = kept.branch_of(&stack).map(|(other, _)| other).filter(|other| *other != branch);
+        let directory_of = locked.record.branches.keys().find(|other| is_below(other, branch) || is_below(branch, other));
+        let same = locked.branch_of(&stack).map(|(other, _)| other).filter(|other| *other != branch);
         if let Some(other) = same.or(directory_of) {
             return Err(PushError::refused(format!("its name is too similar to that of the branch {other}")));
         }
@@ -300,7 +300,7 @@ impl Push<'_> {
             return Err(PushError::refused("production is the branch main; push to that"));
         }
         if !self.options.dry_run {
-            kept.begin_trial(branch, to)?;
+            locked.begin_trial(branch, to)?;
         }
         let directory = self.session.new_path("source");
         to.map_or(Ok(()), |commit| git.write_files(commit, &directory))?;
@@ -310,18 +310,18 @@ impl Push<'_> {
             stack,
             source,
             options: &self.options,
-            lease: kept.lease(),
+            lease: locked.lease(),
             progress: self.progress,
         };
         let deployed = self.deployer.deploy(&deploy);
         remove_tree(&directory);
         deployed?;
         if self.options.dry_run {
-            return Ok(Verdict::Tried);
+            return Ok(RefStatus::DryRun);
         }
         let failed = |error| {
             PushError::refused(format!("the branch could not be moved, so the cluster goes back; push again\n{error}"))
         };
-        kept.move_branch(branch, to).map(|()| Verdict::Moved).map_err(failed)
+        locked.move_branch(branch, to).map(|()| RefStatus::Moved).map_err(failed)
     }
 }

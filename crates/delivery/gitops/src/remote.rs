@@ -10,12 +10,12 @@ use icefield_api::{BranchName, CommitId, GitopsSource, SecretValue};
 use icefield_spec::{StackName, PushPolicy};
 use parking_lot::Mutex;
 
-use crate::git::{HARMLESS, run};
+use crate::git::{IGNORED_FSCK_CHECKS, run};
 use crate::{Git, PushError, Sandbox, SandboxSettings, Session};
 
 /// The start of each script. Its input is the login, and `$1` the URL. No code of the repository runs in this sandbox, and it
 /// has a directory of its own.
-const LOG_IN: &str = r#"set -e
+const AUTH_PRELUDE: &str = r#"set -e
 (umask 077; cat > /tmp/login)
 export GIT_DIR=/work/repository GIT_TERMINAL_PROMPT=0 GIT_ALLOW_PROTOCOL=https:http:git:ssh
 export GIT_SSH_COMMAND='ssh -F /dev/null -o BatchMode=yes -o ConnectTimeout=20 -o ServerAliveInterval=20 -o StrictHostKeyChecking=accept-new -o UserKnownHostsFile=/work/known_hosts -o IdentitiesOnly=yes -i /tmp/login'
@@ -45,7 +45,7 @@ echo signed
 "#;
 
 /// The most new commits whose signatures are checked in one round.
-const SIGNED: usize = 1_000;
+const MAX_VERIFIED_COMMITS: usize = 1_000;
 
 /// The repository that a stack follows.
 #[derive(Debug)]
@@ -82,7 +82,7 @@ impl<'a> Remote<'a> {
     /// # Errors
     /// Git fails, or exceeds the limits of a build.
     pub fn fetch(&self) -> Result<CommitId, PushError> {
-        let ignored: String = HARMLESS.iter().map(|check| format!(" -c fetch.fsck.{check}=ignore")).collect();
+        let ignored: String = IGNORED_FSCK_CHECKS.iter().map(|check| format!(" -c fetch.fsck.{check}=ignore")).collect();
         let script = format!(
             "remote{ignored} fetch --quiet --no-tags --no-recurse-submodules -- \"$1\" \"+refs/heads/$2:refs/heads/followed\"\n\
              git rev-parse --verify 'refs/heads/followed^{{commit}}'"
@@ -99,7 +99,7 @@ impl<'a> Remote<'a> {
     /// Runs a script that talks to the repository.
     fn run(&self, script: &str, argument: &str, what: &'static str) -> Result<String, PushError> {
         let login = self.credentials.map_or(&[][..], SecretValue::reveal);
-        self.run_sandboxed(&format!("{LOG_IN}{script}"), argument, login, what)
+        self.run_sandboxed(&format!("{AUTH_PRELUDE}{script}"), argument, login, what)
     }
 
     /// Runs a script in the sandbox, with the URL as `$1` and `argument` as `$2`.
@@ -156,16 +156,16 @@ impl<'a> Remote<'a> {
                     applied.short()
                 )));
             }
-            let most = format!("--max-count={}", SIGNED + 1);
+            let max = format!("--max-count={}", MAX_VERIFIED_COMMITS + 1);
             commits = run(
-                self.git.command(["rev-list", &most, &format!("{applied}..{commit}")]),
+                self.git.command(["rev-list", &max, &format!("{applied}..{commit}")]),
                 &[],
                 "list the new commits",
             )?;
         }
-        if commits.lines().count() > SIGNED {
+        if commits.lines().count() > MAX_VERIFIED_COMMITS {
             return Err(PushError::refused(format!(
-                "there are more than {SIGNED} new commits; run `icefield gitops` again"
+                "there are more than {MAX_VERIFIED_COMMITS} new commits; run `icefield gitops` again"
             )));
         }
         // A tenant chooses the keys and the signatures, and a kilobyte of either can keep GnuPG busy for hours.

@@ -19,9 +19,9 @@ use crate::objects::{Objects, move_into_cache};
 use crate::{Lease, PushError, Session};
 
 /// The number of packs from which on they are made one.
-const PACKS: usize = 32;
+const REPACK_THRESHOLD: usize = 32;
 /// The most commits of a repository whose parents are missing.
-const SHALLOW: usize = 1_000;
+const MAX_SHALLOW_COMMITS: usize = 1_000;
 
 /// Sends a package of the session to a majority of the servers.
 pub(crate) type SendPackage<'a> = &'a dyn Fn(&StorePath) -> Result<(), PushError>;
@@ -40,7 +40,7 @@ pub fn stack_of(repository: &RepositoryName, branch: &BranchName) -> Result<Stac
 
 /// A repository of the cluster while this session is the first in its queue. Dropping it lets the next one go on.
 #[derive(Debug)]
-pub struct KeptRepository<'a> {
+pub struct LockedRepository<'a> {
     session: &'a Session,
     name: RepositoryName,
     turn: u64,
@@ -48,7 +48,7 @@ pub struct KeptRepository<'a> {
     pub(crate) record: Repository,
 }
 
-impl<'a> KeptRepository<'a> {
+impl<'a> LockedRepository<'a> {
     /// Waits for the turn. `on_wait` gets the number of pushes ahead whenever that changes.
     ///
     /// # Errors
@@ -66,12 +66,12 @@ impl<'a> KeptRepository<'a> {
             let change = RepositoryChange { turn, step: RepositoryStep::Renew };
             async move { client.call(ChangeRepository, [&name], &change).await.map(drop) }
         });
-        let mut kept = Self { session, name: name.clone(), turn, lease, record };
+        let mut locked = Self { session, name: name.clone(), turn, lease, record };
         let mut told = 0;
         loop {
-            match kept.record.queue.iter().position(|waiting| waiting.id == turn) {
+            match locked.record.queue.iter().position(|waiting| waiting.id == turn) {
                 // The leader first settles a push that was interrupted.
-                Some(0) if kept.record.trial.is_none() => return Ok(kept),
+                Some(0) if locked.record.trial.is_none() => return Ok(locked),
                 Some(ahead) if !session.stop.load(Ordering::Relaxed) => {
                     if std::mem::replace(&mut told, ahead) != ahead {
                         on_wait(ahead);
@@ -80,7 +80,7 @@ impl<'a> KeptRepository<'a> {
                 _ => return Err(PushError::Cancelled),
             }
             std::thread::sleep(Duration::from_millis(50));
-            kept.record = read_record(session, name)?;
+            locked.record = read_record(session, name)?;
         }
     }
 
@@ -146,7 +146,7 @@ impl<'a> KeptRepository<'a> {
         new: &[&CommitId],
         send: SendPackage<'_>,
     ) -> Result<(), PushError> {
-        if !objects.has_lost_packs && self.record.packs.len() < PACKS && shallow.len() < SHALLOW {
+        if !objects.has_lost_packs && self.record.packs.len() < REPACK_THRESHOLD && shallow.len() < MAX_SHALLOW_COMMITS {
             match self.store_pack(staged, shallow.clone(), false, send) {
                 Err(PushError::Cluster(ClientError::Refused(body))) if body.code == ErrorCode::TooLarge => {}
                 stored => return stored,
@@ -189,7 +189,7 @@ impl<'a> KeptRepository<'a> {
     }
 }
 
-impl Drop for KeptRepository<'_> {
+impl Drop for LockedRepository<'_> {
     fn drop(&mut self) {
         // Otherwise the lease ends by itself.
         let _ = self.change(RepositoryStep::Leave);

@@ -77,7 +77,7 @@ pub enum GitPhase {
     /// The list of branches, which is the first request by HTTP.
     Advertise,
     /// The rest, by HTTP.
-    Answer {
+    Rpc {
         /// True if the request's body is compressed.
         gzip: bool,
     },

@@ -14,18 +14,18 @@ use crate::git::run;
 use crate::{Git, PushError};
 
 /// The most files and directories.
-const ENTRIES: u64 = 200_000;
+const MAX_ENTRIES: u64 = 200_000;
 /// The most bytes in all files.
-const BYTES: u64 = 1 << 30;
+const MAX_TOTAL_SIZE: u64 = 1 << 30;
 /// The most bytes in all paths.
-const PATHS: u64 = 32 << 20;
+const MAX_PATH_BYTES: u64 = 32 << 20;
 /// The most directories within each other.
-const DEPTH: usize = 64;
+const MAX_DEPTH: usize = 64;
 /// The most links that Linux follows in one path, and the longest target of one.
-const HOPS: usize = 40;
-const TARGET: u64 = 1_024;
+const MAX_SYMLINK_HOPS: usize = 40;
+const MAX_TARGET_LEN: u64 = 1_024;
 /// The most links.
-const LINKS: usize = 10_000;
+const MAX_SYMLINKS: usize = 10_000;
 
 /// Refuses a commit whose files must not be written to a server's disk.
 pub(crate) fn check(git: &Git, commit: &CommitId) -> Result<(), PushError> {
@@ -35,28 +35,28 @@ pub(crate) fn check(git: &Git, commit: &CommitId) -> Result<(), PushError> {
     let mut bytes = 0_u64;
     let mut links = BTreeMap::new();
     for (facts, path) in listing.split('\0').filter_map(|line| line.split_once('\t')) {
-        let [mode, _, id, size] = facts.split_whitespace().collect::<Vec<_>>()[..] else { return Err(damaged()) };
+        let [mode, _, id, size] = facts.split_whitespace().collect::<Vec<_>>()[..] else { return Err(corrupt()) };
         if mode == "160000" {
             return Err(PushError::refused(format!(
                 "{path} is a submodule; commit its files, or name them with fetch()"
             )));
         }
-        let size: u64 = size.parse().map_err(|_| damaged())?;
+        let size: u64 = size.parse().map_err(|_| corrupt())?;
         bytes += size;
-        if bytes > BYTES {
-            return Err(PushError::refused(format!("its files have more than {} MiB together", BYTES >> 20)));
+        if bytes > MAX_TOTAL_SIZE {
+            return Err(PushError::refused(format!("its files have more than {} MiB together", MAX_TOTAL_SIZE >> 20)));
         }
         if mode == "120000" {
             // Names that are not UTF-8 could look equal here, and differ on the disk.
-            let target = String::from_utf8(objects.read(id, TARGET)?);
+            let target = String::from_utf8(objects.read(id, MAX_TARGET_LEN)?);
             let target = if path.contains('\u{fffd}') { None } else { target.ok() };
             links.insert(path, target.ok_or_else(|| PushError::refused(format!("the link {path} is not UTF-8")))?);
         }
-        if links.len() > LINKS {
-            return Err(PushError::refused(format!("it has more than {LINKS} symbolic links")));
+        if links.len() > MAX_SYMLINKS {
+            return Err(PushError::refused(format!("it has more than {MAX_SYMLINKS} symbolic links")));
         }
     }
-    match links.iter().find(|(path, _)| leads_out(path, &links)) {
+    match links.iter().find(|(path, _)| escapes_root(path, &links)) {
         Some((path, target)) => {
             Err(PushError::refused(format!("the link {path} → {target} leads out of the repository")))
         }
@@ -66,7 +66,7 @@ pub(crate) fn check(git: &Git, commit: &CommitId) -> Result<(), PushError> {
 
 /// The contents of a directory, with all directories in it.
 #[derive(Debug, Clone, Copy, Default)]
-struct Extent {
+struct TreeStats {
     entries: u64,
     /// The bytes of the paths of all entries.
     paths: u64,
@@ -78,37 +78,37 @@ fn count(
     objects: &mut ObjectReader,
     id: &str,
     above: usize,
-    known: &mut HashMap<String, Extent>,
-) -> Result<Extent, PushError> {
-    let too_deep = || PushError::refused(format!("it has more than {DEPTH} directories within each other"));
+    known: &mut HashMap<String, TreeStats>,
+) -> Result<TreeStats, PushError> {
+    let too_deep = || PushError::refused(format!("it has more than {MAX_DEPTH} directories within each other"));
     if let Some(extent) = known.get(id) {
-        return if above + extent.depth > DEPTH { Err(too_deep()) } else { Ok(*extent) };
+        return if above + extent.depth > MAX_DEPTH { Err(too_deep()) } else { Ok(*extent) };
     }
-    if above > DEPTH {
+    if above > MAX_DEPTH {
         return Err(too_deep());
     }
-    let tree = objects.read(id, PATHS.saturating_sub(objects.bytes))?;
+    let tree = objects.read(id, MAX_PATH_BYTES.saturating_sub(objects.bytes))?;
     let mut rest = &tree[..];
-    let mut extent = Extent::default();
+    let mut extent = TreeStats::default();
     while !rest.is_empty() {
         // An entry is a mode in octal, a space, a name, a zero byte and a hash.
-        let end = rest.iter().position(|byte| *byte == 0).ok_or_else(damaged)?;
+        let end = rest.iter().position(|byte| *byte == 0).ok_or_else(corrupt)?;
         let head = String::from_utf8_lossy(&rest[..end]);
-        let hash = rest.get(end + 1..end + 21).ok_or_else(damaged)?;
-        let (mode, name) = head.split_once(' ').ok_or_else(damaged)?;
+        let hash = rest.get(end + 1..end + 21).ok_or_else(corrupt)?;
+        let (mode, name) = head.split_once(' ').ok_or_else(corrupt)?;
         if matches!(name, "" | "." | "..") || name.eq_ignore_ascii_case(".git") || name.contains('/') {
             return Err(PushError::refused(format!("it has a file called {name:?}")));
         }
-        let is_directory = u32::from_str_radix(mode, 8).map_err(|_| damaged())? & 0o170_000 == 0o040_000;
+        let is_directory = u32::from_str_radix(mode, 8).map_err(|_| corrupt())? & 0o170_000 == 0o040_000;
         let inner =
-            if is_directory { count(objects, &HEXLOWER.encode(hash), above + 1, known)? } else { Extent::default() };
+            if is_directory { count(objects, &HEXLOWER.encode(hash), above + 1, known)? } else { TreeStats::default() };
         extent.entries += 1 + inner.entries;
         extent.paths += (1 + inner.entries) * (name.len() as u64 + 1) + inner.paths;
         extent.depth = extent.depth.max(inner.depth + usize::from(is_directory));
-        if extent.entries > ENTRIES || extent.paths > PATHS {
-            let most = PATHS >> 20;
+        if extent.entries > MAX_ENTRIES || extent.paths > MAX_PATH_BYTES {
+            let max = MAX_PATH_BYTES >> 20;
             return Err(PushError::refused(format!(
-                "its tree explodes: it has more than {ENTRIES} files, or {most} MiB of paths"
+                "its tree explodes: it has more than {MAX_ENTRIES} files, or {max} MiB of paths"
             )));
         }
         rest = &rest[end + 21..];
@@ -118,7 +118,7 @@ fn count(
 }
 
 /// True if Linux would leave the repository while it resolves `path`. A loop of links leads nowhere.
-fn leads_out(path: &str, links: &BTreeMap<&str, String>) -> bool {
+fn escapes_root(path: &str, links: &BTreeMap<&str, String>) -> bool {
     let mut left: VecDeque<&str> = path.split('/').collect();
     let mut at = String::new();
     let mut hops = 0;
@@ -135,8 +135,8 @@ fn leads_out(path: &str, links: &BTreeMap<&str, String>) -> bool {
                 at.extend(["/", name]);
                 let Some(target) = links.get(&at[1..]) else { continue };
                 hops += 1;
-                if target.starts_with('/') || hops > HOPS {
-                    return hops <= HOPS;
+                if target.starts_with('/') || hops > MAX_SYMLINK_HOPS {
+                    return hops <= MAX_SYMLINK_HOPS;
                 }
                 at.truncate(before);
                 target.rsplit('/').for_each(|part| left.push_front(part));
@@ -146,15 +146,15 @@ fn leads_out(path: &str, links: &BTreeMap<&str, String>) -> bool {
     false
 }
 
-fn damaged() -> PushError {
+fn corrupt() -> PushError {
     PushError::refused("an object of the commit is missing or damaged")
 }
 
 /// A `git cat-file --batch` that answers one question after the other.
 struct ObjectReader {
     child: Child,
-    questions: ChildStdin,
-    answers: BufReader<ChildStdout>,
+    requests: ChildStdin,
+    responses: BufReader<ChildStdout>,
     /// The bytes of all objects that were read.
     bytes: u64,
 }
@@ -163,23 +163,23 @@ impl ObjectReader {
     fn start(git: &Git) -> Result<Self, PushError> {
         let mut command = git.command(["cat-file", "--batch=%(objectsize)"]);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
-        let (questions, answers) = child.stdin.take().zip(child.stdout.take()).ok_or_else(damaged)?;
-        Ok(Self { child, questions, answers: BufReader::new(answers), bytes: 0 })
+        let (requests, responses) = child.stdin.take().zip(child.stdout.take()).ok_or_else(corrupt)?;
+        Ok(Self { child, requests, responses: BufReader::new(responses), bytes: 0 })
     }
 
-    /// Returns the content of an object, which may have at most `largest` bytes.
-    fn read(&mut self, id: &str, largest: u64) -> Result<Vec<u8>, PushError> {
-        self.questions.write_all(format!("{id}\n").as_bytes())?;
+    /// Returns the content of an object, which may have at most `max_size` bytes.
+    fn read(&mut self, id: &str, max_size: u64) -> Result<Vec<u8>, PushError> {
+        self.requests.write_all(format!("{id}\n").as_bytes())?;
         let mut size = String::new();
-        self.answers.read_line(&mut size)?;
-        let size: u64 = size.trim().parse().map_err(|_| damaged())?;
-        if size > largest {
+        self.responses.read_line(&mut size)?;
+        let size: u64 = size.trim().parse().map_err(|_| corrupt())?;
+        if size > max_size {
             return Err(PushError::refused("a directory or the target of a link is too large"));
         }
         self.bytes += size;
         // A line end follows the content.
         let mut content = vec![0; size as usize + 1];
-        self.answers.read_exact(&mut content)?;
+        self.responses.read_exact(&mut content)?;
         content.pop();
         Ok(content)
     }
@@ -210,7 +210,7 @@ mod tests {
         ];
         let all = links.iter().map(|(path, target, _)| (*path, (*target).to_owned())).collect();
         for (path, _, expected) in links {
-            assert_eq!(leads_out(path, &all), expected, "{path}");
+            assert_eq!(escapes_root(path, &all), expected, "{path}");
         }
     }
 }

@@ -160,9 +160,9 @@ impl Builder<'_> {
         if !self.builders.is_empty() {
             command.args(["--builders", &self.builders.join(" ; "), "--max-jobs", "0"]);
         }
-        let answer = run(command, None)?;
+        let response = run(command, None)?;
         built.path =
-            output(&answer).ok_or_else(|| NixError::Unreadable { what, answer: answer.chars().take(200).collect() })?;
+            output(&response).ok_or_else(|| NixError::Unreadable { what, response: response.chars().take(200).collect() })?;
         built.closure = self.nix.closure(&built.path)?;
         if target.uncacheable.is_none() {
             self.cache.store(target, &built)?;
@@ -172,7 +172,7 @@ impl Builder<'_> {
 }
 
 /// Returns the store path from the response of `nix build --json`.
-fn output(answer: &str) -> Option<StorePath> {
-    let value: Value = serde_json::from_str(answer).ok()?;
+fn output(response: &str) -> Option<StorePath> {
+    let value: Value = serde_json::from_str(response).ok()?;
     value[0]["outputs"]["out"].as_str()?.parse().ok()
 }

@@ -26,11 +26,11 @@ pub(crate) struct Call<'a> {
 }
 
 /// The number of last lines that are shown after a failure.
-const SHOWN_LINES: usize = 25;
+const STDERR_TAIL_LINES: usize = 25;
 /// The longest line that is kept whole, in bytes.
 const MAX_LINE: u64 = 64 << 10;
 /// The longest answer, in bytes.
-const MAX_ANSWER: u64 = 64 << 20;
+const MAX_STDOUT: u64 = 64 << 20;
 /// The most bytes in a log.
 const MAX_LOG: u64 = 128 << 20;
 /// The interval for checking whether the program must be stopped.
@@ -88,17 +88,17 @@ impl<'a> Call<'a> {
         let program = self.command.get_program().to_string_lossy().into_owned();
         let mut command = std::mem::replace(&mut self.command, Command::new(&program));
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut transcript = Transcript::new(self.log.as_deref())?;
-        let follow = |mut child: Child| {
-            let end = self.follow(&mut child, &mut transcript);
-            if !matches!(end, Ok(End::Finished(..))) {
+        let mut transcript = StderrLog::new(self.log.as_deref())?;
+        let supervise = |mut child: Child| {
+            let end = self.supervise(&mut child, &mut transcript);
+            if !matches!(end, Ok(Outcome::Finished(..))) {
                 terminate(&mut child);
             }
             end
         };
         let started = match &self.confinement {
-            Some(confinement) => confinement.run(command, follow),
-            None => command.spawn().map(follow),
+            Some(confinement) => confinement.run(command, supervise),
+            None => command.spawn().map(supervise),
         };
         let end = started.map_err(|source| match source.kind() {
             ErrorKind::NotFound => NixError::Absent { program: program.clone() },
@@ -108,23 +108,23 @@ impl<'a> Call<'a> {
         let log = self.log;
         let output = transcript.last_lines();
         match end.map_err(|source| NixError::NotRun { program, source })? {
-            End::Finished(status, answer) if status.success() => Ok(answer),
-            End::Finished(status, _) if output.is_empty() => {
+            Outcome::Finished(status, response) if status.success() => Ok(response),
+            Outcome::Finished(status, _) if output.is_empty() => {
                 Err(NixError::Failed { what, output: status.to_string(), log })
             }
-            End::Finished(..) => Err(NixError::Failed { what, output, log }),
-            End::Stopped => Err(NixError::Stopped { what }),
-            End::TimedOut => Err(NixError::TimedOut { what, after: self.timeout, output, log }),
-            End::LongAnswer => Err(NixError::LongAnswer { what, limit: Bytes::new(MAX_ANSWER) }),
-            End::OutOfMemory(limit) => Err(NixError::OutOfMemory { what, limit }),
+            Outcome::Finished(..) => Err(NixError::Failed { what, output, log }),
+            Outcome::Stopped => Err(NixError::Stopped { what }),
+            Outcome::TimedOut => Err(NixError::TimedOut { what, after: self.timeout, output, log }),
+            Outcome::OutputTooLarge => Err(NixError::OutputTooLarge { what, limit: Bytes::new(MAX_STDOUT) }),
+            Outcome::OutOfMemory(limit) => Err(NixError::OutOfMemory { what, limit }),
         }
     }
 
     /// Takes the program's output until it has ended, or must be stopped.
-    fn follow(&self, child: &mut Child, transcript: &mut Transcript) -> std::io::Result<End> {
+    fn supervise(&self, child: &mut Child, transcript: &mut StderrLog) -> std::io::Result<Outcome> {
         let outputs = read_outputs(child);
         let start = Instant::now();
-        let mut answer = String::new();
+        let mut response = String::new();
         let mut next_check = start;
         loop {
             match outputs.recv_timeout(POLL_INTERVAL) {
@@ -135,19 +135,19 @@ impl<'a> Call<'a> {
                     self.on_line.inspect(|on_line| on_line(&line));
                     transcript.add(line);
                 }
-                Ok(Output::Answer(all)) => answer = all,
-                Ok(Output::LongAnswer) => return Ok(End::LongAnswer),
+                Ok(Output::Stdout(all)) => response = all,
+                Ok(Output::OutputTooLarge) => return Ok(Outcome::OutputTooLarge),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => match child.try_wait()? {
-                    Some(status) => return Ok(End::Finished(status, answer)),
+                    Some(status) => return Ok(Outcome::Finished(status, response)),
                     None => std::thread::sleep(Duration::from_millis(1)),
                 },
             }
             if self.stop.is_some_and(|stop| stop.load(Ordering::Relaxed)) {
-                return Ok(End::Stopped);
+                return Ok(Outcome::Stopped);
             }
             if start.elapsed() > self.timeout {
-                return Ok(End::TimedOut);
+                return Ok(Outcome::TimedOut);
             }
             if let Some(confinement) = self.confinement.as_ref()
                 && Instant::now() >= next_check
@@ -156,7 +156,7 @@ impl<'a> Call<'a> {
                 if memory_of(child) > confinement.memory {
                     // Within the grace time it could take gigabytes more.
                     child.kill()?;
-                    return Ok(End::OutOfMemory(confinement.memory));
+                    return Ok(Outcome::OutOfMemory(confinement.memory));
                 }
             }
         }
@@ -164,15 +164,15 @@ impl<'a> Call<'a> {
 }
 
 /// The reason why a call no longer waits for output.
-enum End {
+enum Outcome {
     /// The program has ended, with this response.
     Finished(ExitStatus, String),
     /// The caller wants the program to stop.
     Stopped,
     /// The program did not end in time.
     TimedOut,
-    /// The program's response is longer than [`MAX_ANSWER`].
-    LongAnswer,
+    /// The program's response is longer than [`MAX_STDOUT`].
+    OutputTooLarge,
     /// The program has taken more memory than this limit.
     OutOfMemory(Bytes),
 }
@@ -182,9 +182,9 @@ enum Output {
     /// A line of standard error.
     Line(String),
     /// All of standard output.
-    Answer(String),
-    /// Standard output goes on beyond [`MAX_ANSWER`].
-    LongAnswer,
+    Stdout(String),
+    /// Standard output goes on beyond [`MAX_STDOUT`].
+    OutputTooLarge,
 }
 
 /// Reads both outputs of a program on threads. The channel is closed when both have ended. While it is full, the program waits.
@@ -193,13 +193,13 @@ fn read_outputs(child: &mut Child) -> Receiver<Output> {
     if let Some(stdout) = child.stdout.take() {
         let sender = sender.clone();
         std::thread::spawn(move || {
-            let mut stdout = stdout.take(MAX_ANSWER + 1);
-            let mut answer = Vec::new();
+            let mut stdout = stdout.take(MAX_STDOUT + 1);
+            let mut response = Vec::new();
             // If reading fails halfway, the response cannot be parsed, which the caller reports.
-            let _ = stdout.read_to_end(&mut answer);
+            let _ = stdout.read_to_end(&mut response);
             let _ = sender.send(match stdout.limit() {
-                0 => Output::LongAnswer,
-                _ => Output::Answer(String::from_utf8_lossy(&answer).into_owned()),
+                0 => Output::OutputTooLarge,
+                _ => Output::Stdout(String::from_utf8_lossy(&response).into_owned()),
             });
         });
     }
@@ -219,13 +219,13 @@ fn read_outputs(child: &mut Child) -> Receiver<Output> {
 }
 
 /// The lines that a program has written to standard error: the last ones in memory, and the first [`MAX_LOG`] bytes in a file.
-struct Transcript {
+struct StderrLog {
     last: VecDeque<String>,
     log: Option<File>,
     logged: u64,
 }
 
-impl Transcript {
+impl StderrLog {
     fn new(log: Option<&Path>) -> Result<Self, NixError> {
         Ok(Self { last: VecDeque::new(), log: log.map(create).transpose()?, logged: 0 })
     }
@@ -242,7 +242,7 @@ impl Transcript {
         if line.starts_with("       error:") {
             self.last.clear();
         }
-        if self.last.len() == SHOWN_LINES {
+        if self.last.len() == STDERR_TAIL_LINES {
             self.last.pop_front();
         }
         self.last.push_back(line);

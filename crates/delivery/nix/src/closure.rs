@@ -30,8 +30,8 @@ impl Closure {
 
     /// Parses the response of `nix path-info --json`: a list of paths (until Nix 2.18), or a map by path. Leaves out
     /// paths that the store does not have.
-    pub(crate) fn parse(answer: &str) -> Option<Self> {
-        let value: Value = serde_json::from_str(answer).ok()?;
+    pub(crate) fn parse(response: &str) -> Option<Self> {
+        let value: Value = serde_json::from_str(response).ok()?;
         let mut paths = BTreeMap::new();
         match &value {
             Value::Array(list) => {
@@ -83,8 +83,8 @@ mod tests {
         let newest = format!(
             r#"{{"version":2,"storeDir":"/s/x","info":{{"{a}":{{"narSize":7,"references":["{a}"]}},"{b}":null}}}}"#
         );
-        for answer in [list, set, newest] {
-            let closure = Closure::parse(&answer).unwrap_or_else(|| panic!("{answer}"));
+        for response in [list, set, newest] {
+            let closure = Closure::parse(&response).unwrap_or_else(|| panic!("{response}"));
             let path: StorePath = format!("/s/x/{a}").parse().unwrap();
             assert_eq!(closure.paths.keys().collect::<Vec<_>>(), [&path]);
             assert_eq!((closure.size(), &closure.paths[&path].references), (7, &vec![path.clone()]));

@@ -41,7 +41,7 @@ pub struct Deployment {
 }
 
 /// The Nix function that extracts a [`Configuration`].
-const ASK: &str = r#"{ config, pkgs, ... }:
+const EXTRACT_CONFIGURATION: &str = r#"{ config, pkgs, ... }:
 with builtins;
 let
   scripted = interface: map (one: one.address) interface.ipv4.addresses;
@@ -73,7 +73,7 @@ impl Nix {
             let what = format!("looking at the inputs of {source}");
             check_inputs(self, Path::new("/"), source, &own, self.confinement(Some(&with_repositories(&own)))?, &what)?;
         }
-        self.ask(source, impure, "builtins.attrNames", format!("evaluating {source}"))
+        self.eval_configurations(source, impure, "builtins.attrNames", format!("evaluating {source}"))
     }
 
     /// Returns the machine's properties from one of the configurations.
@@ -81,16 +81,16 @@ impl Nix {
     /// # Errors
     /// Fails if the configuration cannot be evaluated.
     pub fn configuration(&self, source: &str, name: &str, impure: bool) -> Result<Configuration, NixError> {
-        self.ask(
+        self.eval_configurations(
             source,
             impure,
-            &format!("all: ({ASK}) all.{}", nix_string(name)),
+            &format!("all: ({EXTRACT_CONFIGURATION}) all.{}", nix_string(name)),
             format!("evaluating {source}#{name}"),
         )
     }
 
     /// Applies a Nix function to the set of all configurations, and returns the result.
-    fn ask<T: DeserializeOwned>(
+    fn eval_configurations<T: DeserializeOwned>(
         &self,
         source: &str,
         impure: bool,
@@ -121,9 +121,9 @@ impl Nix {
         command.args(["--apply", function]).current_dir(wrapper.path());
         let readable = [with_repositories(&own), vec![wrapper.path().to_owned()]].concat();
         let confinement = if impure { None } else { self.confinement(Some(&readable))? };
-        let answer = Call::new(command, &*what).confined(confinement).run()?;
-        serde_json::from_str(&answer)
-            .map_err(|_| NixError::Unreadable { what, answer: answer.chars().take(200).collect() })
+        let response = Call::new(command, &*what).confined(confinement).run()?;
+        serde_json::from_str(&response)
+            .map_err(|_| NixError::Unreadable { what, response: response.chars().take(200).collect() })
     }
 }
 

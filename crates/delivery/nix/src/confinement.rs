@@ -37,7 +37,7 @@ const SETTINGS: [&str; 5] = ["NIX_CONF_DIR", "NIX_SSL_CERT_FILE", "SSL_CERT_FILE
 /// The variables that move the directories of a store.
 const STORE: [&str; 3] = ["NIX_STORE_DIR", "NIX_STATE_DIR", "NIX_LOG_DIR"];
 /// The beginnings of the names of the variables that Nix keeps, beside those for proxies.
-const KEPT: &str = "PATH TMPDIR HOME USER LOGNAME LANG LC_ TZ TERM LD_LIBRARY_PATH NIX_ XDG_ SSL_CERT_ \
+const ENV_ALLOWLIST: &str = "PATH TMPDIR HOME USER LOGNAME LANG LC_ TZ TERM LD_LIBRARY_PATH NIX_ XDG_ SSL_CERT_ \
     GIT_SSL_CAINFO CURL_CA_BUNDLE SSH_AUTH_SOCK SUDO_UID";
 /// The XDG base directories: each variable with its default below the home directory.
 const XDG_CONFIG: (&str, &str) = ("XDG_CONFIG_HOME", ".config");
@@ -100,11 +100,11 @@ impl Confinement {
         Ok(Self { readable, writable, temporary, settings, memory: Bytes::new(memory) })
     }
 
-    /// Starts the program within the limits, and passes it to `follow`. It is killed when that returns, or when this process ends.
+    /// Starts the program within the limits, and passes it to `supervise`. It is killed when that returns, or when this process ends.
     /// On a kernel without Landlock (before Linux 5.13), it sees all files.
-    pub(crate) fn run<T>(&self, mut command: Command, follow: impl FnOnce(Child) -> T) -> io::Result<T> {
+    pub(crate) fn run<T>(&self, mut command: Command, supervise: impl FnOnce(Child) -> T) -> io::Result<T> {
         self.set_variables(&mut command)?;
-        die_with_thread(&mut command);
+        kill_on_parent_death(&mut command);
         std::thread::scope(|scope| {
             let (sender, started) = channel();
             let (_following, ended) = channel::<()>();
@@ -117,12 +117,12 @@ impl Confinement {
             let child = started.recv().map_err(io::Error::other)??;
             // Several evaluations together may still use up the memory. The kernel then ends one of them, and no other program.
             let _ = fs::write(format!("/proc/{}/oom_score_adj", child.id()), "1000");
-            Ok(follow(child))
+            Ok(supervise(child))
         })
     }
 
     fn set_variables(&self, command: &mut Command) -> io::Result<()> {
-        hide_variables(command);
+        scrub_environment(command);
         let programs = env::join_paths([self.temporary.path().to_owned()].into_iter().chain(paths_in("PATH")));
         command.env("PATH", programs.map_err(io::Error::other)?).env("TMPDIR", self.temporary.path());
         command.env("NIX_USER_CONF_FILES", "/dev/null").env("NIX_CONFIG", &self.settings);
@@ -148,9 +148,9 @@ impl Confinement {
 }
 
 /// Leaves Nix only the variables that it needs, and no tokens. Without a daemon, a build can ask for any of them (`impureEnvVars`).
-pub(crate) fn hide_variables(command: &mut Command) {
+pub(crate) fn scrub_environment(command: &mut Command) {
     let is_kept = |name: &str| {
-        name.to_ascii_lowercase().ends_with("_proxy") || KEPT.split(' ').any(|start| name.starts_with(start))
+        name.to_ascii_lowercase().ends_with("_proxy") || ENV_ALLOWLIST.split(' ').any(|start| name.starts_with(start))
     };
     command.env_clear().envs(env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_kept)));
     let settings = env::var("NIX_CONFIG").unwrap_or_default();
@@ -160,7 +160,7 @@ pub(crate) fn hide_variables(command: &mut Command) {
 
 /// Has the kernel kill the program when the thread ends that starts it. A Nix that only computes ignores other signals.
 #[expect(unsafe_code, reason = "only the new process itself can ask for this")]
-fn die_with_thread(command: &mut Command) {
+fn kill_on_parent_death(command: &mut Command) {
     // SAFETY: the closure makes one system call, and neither allocates nor takes a lock.
     unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::KILL))?)) };
 }

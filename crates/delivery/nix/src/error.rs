@@ -72,7 +72,7 @@ pub enum NixError {
     },
     /// The program's response is too long.
     #[error("{what}: the answer of nix is longer than {limit}")]
-    LongAnswer {
+    OutputTooLarge {
         /// The purpose of the call.
         what: String,
         /// The limit.
@@ -85,18 +85,18 @@ pub enum NixError {
         what: String,
     },
     /// The program's response could not be parsed.
-    #[error("{what}: cannot parse the answer of nix: {answer}")]
+    #[error("{what}: cannot parse the answer of nix: {response}")]
     Unreadable {
         /// The purpose of the call.
         what: String,
         /// The beginning of the response.
-        answer: String,
+        response: String,
     },
     /// A file is missing, or cannot be read or written.
-    #[error("cannot {doing} {}: {source}", .path.display())]
+    #[error("cannot {action} {}: {source}", .path.display())]
     File {
         /// The attempted operation.
-        doing: &'static str,
+        action: &'static str,
         /// The file.
         path: PathBuf,
         /// The reason.
@@ -148,7 +148,7 @@ impl NixError {
     }
 
     /// True if the build failed because Nix cannot use a sandbox.
-    pub fn is_about_sandbox(&self) -> bool {
+    pub fn is_sandbox_error(&self) -> bool {
         self.output().contains("sandbox")
     }
 
@@ -160,8 +160,8 @@ impl NixError {
         }
     }
 
-    pub(crate) fn file(doing: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
+    pub(crate) fn file(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
-        move |source| Self::File { doing, path, source }
+        move |source| Self::File { action, path, source }
     }
 }

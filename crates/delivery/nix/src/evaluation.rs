@@ -6,7 +6,7 @@ use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
 use crate::call::Call;
-use crate::confinement::{Confinement, hide_variables};
+use crate::confinement::{Confinement, scrub_environment};
 use crate::expression::ROOT;
 use crate::{Nix, NixError, Scope};
 
@@ -60,17 +60,17 @@ impl Evaluation {
         }
         let mut evaluate = self.in_sandbox(nix, &["eval", "--raw"]);
         self.name_expression(&mut evaluate, directory);
-        let answer = run(evaluate, nix.confinement(sources.as_deref())?)?;
-        answer
+        let response = run(evaluate, nix.confinement(sources.as_deref())?)?;
+        response
             .parse()
-            .map_err(|_| NixError::Unreadable { what: what.into(), answer: answer.chars().take(200).collect() })
+            .map_err(|_| NixError::Unreadable { what: what.into(), response: response.chars().take(200).collect() })
     }
 
     /// Returns the command that builds a derivation. It is a step of its own, because a confined Nix cannot make a build's sandbox.
     pub(crate) fn build_command(&self, nix: &Nix, derivation: &StorePath) -> Command {
         let mut build = self.in_sandbox(nix, &["build", "--json", "--print-build-logs", &format!("{derivation}^*")]);
         if self.confined_to.is_some() {
-            hide_variables(&mut build);
+            scrub_environment(&mut build);
         }
         build
     }
@@ -120,11 +120,11 @@ pub(crate) fn check_inputs(
 ) -> Result<(), NixError> {
     let mut command = nix.command(["flake", "metadata", "--json", "--no-write-lock-file", flake]);
     command.current_dir(directory);
-    let answer = Call::new(command, what).confined(confinement).run()?;
-    let answer: Value = serde_json::from_str(&answer)
-        .map_err(|_| NixError::Unreadable { what: what.into(), answer: answer.chars().take(200).collect() })?;
+    let response = Call::new(command, what).confined(confinement).run()?;
+    let response: Value = serde_json::from_str(&response)
+        .map_err(|_| NixError::Unreadable { what: what.into(), response: response.chars().take(200).collect() })?;
     let allowed: Vec<PathBuf> = with_targets(allowed.iter().map(PathBuf::as_path)).collect();
-    for (_, node) in answer["locks"]["nodes"].as_object().into_iter().flatten() {
+    for (_, node) in response["locks"]["nodes"].as_object().into_iter().flatten() {
         let forbidden = |path| NixError::Forbidden { what: what.into(), path };
         for source in local_sources(&node["locked"]).map_err(forbidden)? {
             let source = std::fs::canonicalize(&source).unwrap_or(source);

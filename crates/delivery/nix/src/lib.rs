@@ -40,6 +40,6 @@ pub use error::NixError;
 pub use lock_file::LockFile;
 pub use nix::{Nix, NixConfig};
 pub use scope::Scope;
-pub use source::{Copies, neighbours};
+pub use source::{Copies, referenced_files};
 pub use store::Sources;
 pub use target::{ImageRequest, Kind, Target, Targets, fill_in, image_target, is_needed, targets};

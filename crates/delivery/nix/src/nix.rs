@@ -106,7 +106,7 @@ impl Nix {
         let output = Call::new(command, "asking for its version").timeout(VERSION_TIMEOUT).run()?;
         let version_text = output.trim().to_owned();
         match Version::parse(&version_text) {
-            Some(version) if version >= Version::OLDEST => Ok(Self { config, version_text }),
+            Some(version) if version >= Version::MIN_SUPPORTED => Ok(Self { config, version_text }),
             _ => {
                 Err(NixError::TooOld { program: config.program.to_string_lossy().into_owned(), version: version_text })
             }

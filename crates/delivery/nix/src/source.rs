@@ -43,7 +43,7 @@ pub(crate) fn flake_url(directory: &Path) -> String {
 ///
 /// # Errors
 /// They are too many, or git cannot say which ones it ignores.
-pub fn neighbours(directory: &Path, modules: &[NixModule], destination: &str) -> Result<Copies, NixError> {
+pub fn referenced_files(directory: &Path, modules: &[NixModule], destination: &str) -> Result<Copies, NixError> {
     let directory = directory.canonicalize().map_err(NixError::file("read", directory))?;
     let mut inputs = Inputs::default();
     for module in modules {

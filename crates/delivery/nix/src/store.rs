@@ -16,7 +16,7 @@ pub struct Sources {
     /// Public keys whose signatures are accepted, in addition to those that the machine trusts already.
     pub trusted_keys: Vec<String>,
     /// True to ignore Nix's record of earlier answers of the caches.
-    pub ignore_answer_cache: bool,
+    pub ignore_narinfo_cache: bool,
     /// True to leave out the caches in the machine's own configuration.
     pub exclusive: bool,
 }
@@ -33,7 +33,7 @@ impl Sources {
         if !self.trusted_keys.is_empty() {
             option("extra-trusted-public-keys", &self.trusted_keys.join(" "));
         }
-        if self.ignore_answer_cache {
+        if self.ignore_narinfo_cache {
             option("narinfo-cache-negative-ttl", "0");
             option("narinfo-cache-positive-ttl", "0");
         }
@@ -121,9 +121,9 @@ impl Nix {
     }
 
     fn path_info<'a>(&self, arguments: impl IntoIterator<Item = &'a str>, what: &str) -> Result<Closure, NixError> {
-        let answer = Call::new(self.command(arguments), what).run()?;
-        Closure::parse(&answer)
-            .ok_or_else(|| NixError::Unreadable { what: what.into(), answer: answer.chars().take(200).collect() })
+        let response = Call::new(self.command(arguments), what).run()?;
+        Closure::parse(&response)
+            .ok_or_else(|| NixError::Unreadable { what: what.into(), response: response.chars().take(200).collect() })
     }
 
     /// Returns the metadata of a flake, without evaluating it. With `sources`, Nix is confined to them.
@@ -131,9 +131,9 @@ impl Nix {
         let what = format!("looking for the flake {url}");
         let mut command = self.command(["flake", "metadata", "--json", "--no-write-lock-file", "--refresh", url]);
         command.current_dir("/");
-        let answer = Call::new(command, &*what).confined(self.confinement(sources)?).run()?;
-        serde_json::from_str(&answer)
-            .map_err(|_| NixError::Unreadable { what, answer: answer.chars().take(200).collect() })
+        let response = Call::new(command, &*what).confined(self.confinement(sources)?).run()?;
+        serde_json::from_str(&response)
+            .map_err(|_| NixError::Unreadable { what, response: response.chars().take(200).collect() })
     }
 
     /// Copies a file into the store, and returns its path there.

@@ -8,7 +8,7 @@ use crate::evaluation::Evaluation;
 use crate::expression::{FLAKE, Files, Writer};
 use crate::inputs::{Inputs, relative_path};
 use crate::scope::Scope;
-use crate::source::{Copies, neighbours};
+use crate::source::{Copies, referenced_files};
 use crate::{Built, LockFile, Nix, NixError};
 
 /// The kinds of targets.
@@ -130,14 +130,14 @@ pub struct ImageRequest<'a> {
 ///
 /// # Errors
 /// As [`targets`].
-pub fn image_target(spec: &Spec, order: &ImageRequest<'_>, scope: &Scope, nix: &Nix) -> Result<Targets, NixError> {
+pub fn image_target(spec: &Spec, request: &ImageRequest<'_>, scope: &Scope, nix: &Nix) -> Result<Targets, NixError> {
     collect(scope, nix, |collector| {
-        let what = title(Kind::Image, order.name.as_str(), order.system);
-        let files = collector.writer.image(spec, &what, order)?;
-        let (name, base) = order.base;
+        let what = title(Kind::Image, request.name.as_str(), request.system);
+        let files = collector.writer.image(spec, &what, request)?;
+        let (name, base) = request.base;
         let mut inputs = Inputs::default();
         let copies = collector.modules(&what, &base.modules, &format!("bases/{name}"), &mut inputs)?;
-        collector.add(Kind::Image, order.name, order.system, (files, copies), inputs);
+        collector.add(Kind::Image, request.name, request.system, (files, copies), inputs);
         Ok(())
     })
 }
@@ -203,7 +203,7 @@ impl Collector<'_, '_> {
                 None => self.text(what, &module.text, inputs)?,
             }
         }
-        neighbours(&scope.directory, modules, destination)
+        referenced_files(&scope.directory, modules, destination)
     }
 
     fn base(&mut self, spec: &Spec, name: &Name, base: &Base) -> Result<(), NixError> {

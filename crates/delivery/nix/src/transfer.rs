@@ -15,7 +15,7 @@ use crate::call::Call;
 use crate::{Nix, NixError};
 
 /// The largest narinfo that is read, in bytes.
-const LARGEST_INFO: u64 = 1 << 20;
+const MAX_NARINFO_SIZE: u64 = 1 << 20;
 
 impl Nix {
     /// Rewrites the closures of `paths` into content-addressed ones, and copies those into the directory `to` as a binary cache.
@@ -25,15 +25,15 @@ impl Nix {
     /// Nix fails.
     pub fn export(&self, paths: &[StorePath], to: &Path) -> Result<BTreeMap<StorePath, StorePath>, NixError> {
         #[derive(Deserialize)]
-        struct Answer {
+        struct RewriteOutput {
             rewrites: BTreeMap<StorePath, StorePath>,
         }
         let what = "naming what was built by its contents";
         let mut command = self.command(["store", "make-content-addressed", "--json"]);
         command.args(paths.iter().map(StorePath::as_str));
-        let answer = Call::new(command, what).run()?;
-        let unreadable = |_| NixError::Unreadable { what: what.into(), answer: answer.chars().take(200).collect() };
-        let Answer { rewrites } = serde_json::from_str(&answer).map_err(unreadable)?;
+        let response = Call::new(command, what).run()?;
+        let unreadable = |_| NixError::Unreadable { what: what.into(), response: response.chars().take(200).collect() };
+        let RewriteOutput { rewrites } = serde_json::from_str(&response).map_err(unreadable)?;
         self.copy_to(&rewrites.values().cloned().collect::<Vec<_>>(), &self.cache_url(to))?;
         Ok(rewrites)
     }
@@ -104,7 +104,7 @@ fn check_cache(directory: &Path) -> std::io::Result<()> {
             let (found, path) = entry.and_then(|entry| Ok((entry.metadata()?, entry.path())))?;
             if found.is_dir() && next == directory {
                 directories.push(path);
-            } else if !found.is_file() || (next == directory && found.len() > LARGEST_INFO) {
+            } else if !found.is_file() || (next == directory && found.len() > MAX_NARINFO_SIZE) {
                 return Err(refused(&path));
             } else if path.extension().is_some_and(|ending| ending == "narinfo") {
                 let text = fs::read_to_string(&path)?;

@@ -9,7 +9,7 @@ pub(crate) struct Version {
 
 impl Version {
     /// The oldest version that nixpkgs supports.
-    pub(crate) const OLDEST: Self = Self { major: 2, minor: 18 };
+    pub(crate) const MIN_SUPPORTED: Self = Self { major: 2, minor: 18 };
 
     /// Parses `nix (Nix) 2.26.3`, `nix (Lix, like Nix) 2.91.1`, `nix (Determinate Nix 3.0.0) 2.28.1`.
     pub(crate) fn parse(text: &str) -> Option<Self> {
@@ -43,7 +43,7 @@ mod tests {
         assert_eq!(version("nix (Nix) 3.0pre").as_deref(), Some("3.0"));
         assert_eq!(version(""), None);
         assert_eq!(version("command not found"), None);
-        assert!(Version::parse("nix (Nix) 2.3.16").unwrap() < Version::OLDEST);
-        assert!(Version::parse("nix (Nix) 2.26.3").unwrap() > Version::OLDEST);
+        assert!(Version::parse("nix (Nix) 2.3.16").unwrap() < Version::MIN_SUPPORTED);
+        assert!(Version::parse("nix (Nix) 2.26.3").unwrap() > Version::MIN_SUPPORTED);
     }
 }

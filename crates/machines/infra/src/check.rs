@@ -8,11 +8,11 @@ use serde_json::Value;
 use crate::catalog::{BUILT_IN, KnownProvider, TypeSchema};
 use crate::graph::{Block, Graph};
 use crate::reference::{has_damaged_reference, references, references_in, texts};
-use crate::terraform::{EACH, GROUP, STATE_SIZE, fixed_port};
+use crate::terraform::{EACH, GROUP_SIZE, STATE_SIZE, fixed_port};
 use crate::{Address, Backend, Cloud, Infrastructure, Reference, Role, Settings, Target};
 
 /// The most bytes of settings in all files together.
-const MOST_BYTES: usize = 128 << 20;
+const MAX_BYTES: usize = 128 << 20;
 
 /// A declaration, by its place in the [`Infrastructure`].
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -60,66 +60,66 @@ struct Checker<'a> {
     spec: &'a Spec,
     infrastructure: &'a Infrastructure,
     graph: &'a Graph,
-    mistakes: Vec<InfraError>,
+    errors: Vec<InfraError>,
 }
 
 impl Infrastructure {
     /// The number of errors after which the search for more ends.
-    const MOST_MISTAKES: usize = 100;
+    const MAX_ERRORS: usize = 100;
 
     /// Returns the errors. `spec` is that of the same file.
     pub fn check(&self, spec: &Spec) -> Vec<InfraError> {
-        let mut mistakes = Vec::new();
-        let graph = Graph::new(&spec.cluster, self, &mut mistakes);
-        self.check_kubernetes(spec, &mut mistakes);
-        let mut checker = Checker { spec, infrastructure: self, graph: &graph, mistakes };
+        let mut errors = Vec::new();
+        let graph = Graph::new(&spec.cluster, self, &mut errors);
+        self.check_kubernetes(spec, &mut errors);
+        let mut checker = Checker { spec, infrastructure: self, graph: &graph, errors };
         let mut bytes = 0;
         for (address, block) in &graph.blocks {
             checker.block(address, block);
-            let copies = block.pool.as_ref().map_or(1, |pool| self.pools[pool].count.div_ceil(GROUP) as usize);
+            let copies = block.pool.as_ref().map_or(1, |pool| self.pools[pool].count.div_ceil(GROUP_SIZE) as usize);
             bytes += copies * (Value::from(block.settings.clone()).to_string().len() + 1_000);
-            if bytes > MOST_BYTES {
-                let message = format!("with this, the files for Terraform have more than {} MiB", MOST_BYTES >> 20);
-                checker.mistakes.push(InfraError::new(block.subject.clone(), message));
+            if bytes > MAX_BYTES {
+                let message = format!("with this, the files for Terraform have more than {} MiB", MAX_BYTES >> 20);
+                checker.errors.push(InfraError::new(block.subject.clone(), message));
             }
-            if bytes > MOST_BYTES || checker.mistakes.len() >= Self::MOST_MISTAKES {
+            if bytes > MAX_BYTES || checker.errors.len() >= Self::MAX_ERRORS {
                 break;
             }
         }
         checker.providers();
         checker.outputs();
         self.backend.iter().for_each(|backend| checker.backend(backend));
-        checker.mistakes
+        checker.errors
     }
 }
 
 impl Checker<'_> {
     fn block(&mut self, address: &Address, block: &Block) {
-        let mistake = |message: String| InfraError::new(block.subject.clone(), message);
+        let error = |message: String| InfraError::new(block.subject.clone(), message);
         let mut reserved = Role::ALL.map(Role::prefix).into_iter().chain([EACH]);
         if let Subject::Resource(_) = block.subject
             && let Some(word) = reserved.find(|word| address.name.starts_with(&format!("{word}_")))
         {
-            self.mistakes.push(mistake(format!("names that begin with {word}_ are those of machines")));
+            self.errors.push(error(format!("names that begin with {word}_ are those of machines")));
         }
         self.kind(address, block);
         for key in ["count", "for_each"].into_iter().filter(|key| block.settings.contains_key(*key)) {
             let help = "write a loop around the call, or refer to each_machine() for one resource for each machine";
-            self.mistakes.push(mistake(format!("{key} is not for settings")).at(Some(key)).help(help));
+            self.errors.push(error(format!("{key} is not for settings")).at(Some(key)).help(help));
         }
         self.credentials(&block.subject, &block.settings);
         for (key, _) in block.settings.iter().filter(|(_, value)| texts(value).into_iter().any(has_damaged_reference)) {
-            self.mistakes.push(damaged(&block.subject).at(Some(key)));
+            self.errors.push(damaged(&block.subject).at(Some(key)));
         }
         for (key, reference) in block.references() {
             let is_own = block.is_part && matches!(reference.target, Target::EachMachine(_));
             let found = match reference.is_user_data() && !is_own {
                 true => {
-                    Some(mistake("only a machine itself can have its user data, because that holds its token".into()))
+                    Some(error("only a machine itself can have its user data, because that holds its token".into()))
                 }
                 false => self.reference(&block.subject, &reference),
             };
-            self.mistakes.extend(found.map(|found| found.at(Some(key))));
+            self.errors.extend(found.map(|found| found.at(Some(key))));
         }
         if let Subject::Pool(pool) = &block.subject
             && let Cloud::Other { .. } = self.infrastructure.pools[pool].machine.cloud
@@ -127,7 +127,7 @@ impl Checker<'_> {
         {
             let help =
                 format!("give it to the setting for cloud-init: \"user_data\": each_machine(\"{pool}\").user_data");
-            self.mistakes.push(mistake("these machines get no seed, so they could never join".into()).help(help));
+            self.errors.push(error("these machines get no seed, so they could never join".into()).help(help));
         }
     }
 
@@ -135,7 +135,7 @@ impl Checker<'_> {
     fn kind(&mut self, address: &Address, block: &Block) {
         let name = address.provider();
         let kind = &address.kind;
-        let mistake = |message: String| InfraError::new(block.subject.clone(), message);
+        let error = |message: String| InfraError::new(block.subject.clone(), message);
         let mut declared = self.infrastructure.providers.iter().filter(|provider| provider.name == name).peekable();
         let Some(known) = KnownProvider::named(name) else {
             if declared.peek().is_none() && name != BUILT_IN {
@@ -143,8 +143,8 @@ impl Checker<'_> {
                     Some(near) => format!("did you mean {near}{}?", &kind[name.len()..]),
                     None => format!("declare it: provider(\"{name}\", source = \"OWNER/{name}\")"),
                 };
-                self.mistakes
-                    .push(mistake(format!("{kind} is of the provider {name}, which is not declared")).help(help));
+                self.errors
+                    .push(error(format!("{kind} is of the provider {name}, which is not declared")).help(help));
             }
             return;
         };
@@ -161,12 +161,12 @@ impl Checker<'_> {
                 );
                 let message =
                     format!("the provider {name} {} has no {what} {kind}", known.version.trim_start_matches("~> "));
-                self.mistakes.push(mistake(message).help(help));
+                self.errors.push(error(message).help(help));
             }
             Some(TypeSchema::Requires(mut required)) => {
                 required.retain(|key| block.settings.get(*key).is_none_or(Value::is_null));
                 if !required.is_empty() {
-                    self.mistakes.push(mistake(format!("{kind} needs {}", required.join(", "))));
+                    self.errors.push(error(format!("{kind} needs {}", required.join(", "))));
                 }
             }
             None => {}
@@ -174,23 +174,23 @@ impl Checker<'_> {
     }
 
     fn reference(&self, subject: &Subject, reference: &Reference) -> Option<InfraError> {
-        let mistake = |message: String| InfraError::new(subject.clone(), message);
+        let error = |message: String| InfraError::new(subject.clone(), message);
         match &reference.target {
             Target::Resource(address) if !self.graph.blocks.contains_key(address) => {
                 let all: Vec<String> = self.graph.blocks.keys().map(Address::to_string).collect();
                 let help = nearest(&address.to_string(), all.iter().map(String::as_str))
                     .map_or("a call with settings declares it".into(), |near| format!("did you mean {near}?"));
-                Some(mistake(format!("there is no {address}")).help(help))
+                Some(error(format!("there is no {address}")).help(help))
             }
             Target::EachMachine(pool) | Target::AllMachines(pool) if !self.graph.machines.contains_key(pool) => {
-                Some(mistake(format!("there is no pool {pool} with machine = of a cloud")))
+                Some(error(format!("there is no pool {pool} with machine = of a cloud")))
             }
             Target::AllMachines(pool) if self.infrastructure.pools[pool].count > STATE_SIZE => Some(
-                mistake(format!("machines() lists at most {STATE_SIZE} machines, and pool {pool} has more"))
+                error(format!("machines() lists at most {STATE_SIZE} machines, and pool {pool} has more"))
                     .help(format!("each_machine(\"{pool}\") makes one resource for each machine")),
             ),
             Target::Port(service, port) if fixed_port(self.spec, service, port).is_none() => Some(
-                mistake(format!("there is no service {service} with a fixed port {port}"))
+                error(format!("there is no service {service} with a fixed port {port}"))
                     .help("a dynamic port differs from node to node; fix it, or name the port of a gateway"),
             ),
             _ => None,
@@ -202,15 +202,15 @@ impl Checker<'_> {
         for (at, provider) in self.infrastructure.providers.iter().enumerate() {
             let subject = Subject::Provider(at);
             if !seen.insert((&provider.name, provider.settings.get("alias").and_then(Value::as_str))) {
-                let mistake =
+                let error =
                     InfraError::new(subject.clone(), format!("there is a provider {} already", provider.name));
-                self.mistakes.push(mistake.help("a second one needs the setting \"alias\""));
+                self.errors.push(error.help("a second one needs the setting \"alias\""));
             }
             self.credentials(&subject, &provider.settings);
             for (key, value) in &provider.settings {
                 if references(value).iter().any(|one| !matches!(one.target, Target::Secret(_))) {
                     let message = "a provider is set up before any resource exists, so it can only refer to secrets";
-                    self.mistakes.push(InfraError::new(subject.clone(), message).at(Some(key)));
+                    self.errors.push(InfraError::new(subject.clone(), message).at(Some(key)));
                 }
             }
         }
@@ -222,9 +222,9 @@ impl Checker<'_> {
             let subject = Subject::Output(at);
             if *values.entry(output.key()).or_insert(&output.value) != &output.value {
                 let message = format!("there is an output {} with another value already", output.name);
-                self.mistakes.push(InfraError::new(subject.clone(), message));
+                self.errors.push(InfraError::new(subject.clone(), message));
             }
-            self.mistakes.extend(has_damaged_reference(&output.value).then(|| damaged(&subject)));
+            self.errors.extend(has_damaged_reference(&output.value).then(|| damaged(&subject)));
             for reference in references_in(&output.value) {
                 let found = match self.graph.pool_of(&reference).is_some() || reference.is_user_data() {
                     true => Some(InfraError::new(
@@ -233,7 +233,7 @@ impl Checker<'_> {
                     )),
                     false => self.reference(&subject, &reference),
                 };
-                self.mistakes.extend(found);
+                self.errors.extend(found);
             }
         }
     }
@@ -241,9 +241,9 @@ impl Checker<'_> {
     fn backend(&mut self, backend: &Backend) {
         self.credentials(&Subject::Backend, &backend.settings);
         if let Some((key, _)) = backend.settings.iter().find(|(_, value)| !references(value).is_empty()) {
-            let mistake =
+            let error =
                 InfraError::new(Subject::Backend, "a backend cannot have references or secrets").at(Some(key));
-            self.mistakes.push(mistake.help("it reads credentials from its own environment variables"));
+            self.errors.push(error.help("it reads credentials from its own environment variables"));
         }
         // These tell states apart in the backends that there are.
         let places = ["address", "key", "path", "prefix", "schema_name", "secret_suffix", "workspaces"];
@@ -253,8 +253,8 @@ impl Checker<'_> {
             .flat_map(texts)
             .any(|text| text.contains(Backend::STATE))
         {
-            let mistake = InfraError::new(Subject::Backend, "large pools have several states, which need a place each");
-            self.mistakes.push(mistake.help("write {state} where the name of each goes: \"key\": \"shop/{state}\""));
+            let error = InfraError::new(Subject::Backend, "large pools have several states, which need a place each");
+            self.errors.push(error.help("write {state} where the name of each goes: \"key\": \"shop/{state}\""));
         }
     }
 
@@ -270,8 +270,8 @@ impl Checker<'_> {
                     key.replace('_', "-")
                 ),
             };
-            let mistake = InfraError::new(subject.clone(), format!("{key:?} has a credential in the file"));
-            self.mistakes.push(mistake.at(Some(key)).help(help));
+            let error = InfraError::new(subject.clone(), format!("{key:?} has a credential in the file"));
+            self.errors.push(error.at(Some(key)).help(help));
         }
     }
 }
@@ -284,7 +284,7 @@ fn damaged(subject: &Subject) -> InfraError {
 /// Returns true if a setting holds a credential, judging by its name or its text. `is_login` is for the settings of providers and
 /// backends, in which more names mean one: elsewhere, a "token" or a "secret" is often an id.
 fn has_credential(key: &str, value: &Value, is_login: bool) -> bool {
-    const ALWAYS: [&str; 9] = [
+    const CREDENTIAL_KEYS: [&str; 9] = [
         "password",
         "password_wo",
         "passphrase",
@@ -295,7 +295,7 @@ fn has_credential(key: &str, value: &Value, is_login: bool) -> bool {
         "secret_data",
         "auth_token",
     ];
-    const OF_LOGINS: [&str; 4] = ["token", "secret", "access_key", "api_key"];
+    const AUTH_CREDENTIAL_KEYS: [&str; 4] = ["token", "secret", "access_key", "api_key"];
     match value {
         Value::Array(items) => items.iter().any(|item| has_credential(key, item, is_login)),
         Value::Object(entries) => entries.iter().any(|(key, value)| has_credential(key, value, is_login)),
@@ -303,7 +303,7 @@ fn has_credential(key: &str, value: &Value, is_login: bool) -> bool {
             // A name in capitals is that of an environment variable.
             let is_login = is_login || key == key.to_ascii_uppercase();
             let key = key.to_ascii_lowercase();
-            let mut endings = ALWAYS.iter().chain(if is_login { &OF_LOGINS[..] } else { &[] });
+            let mut endings = CREDENTIAL_KEYS.iter().chain(if is_login { &AUTH_CREDENTIAL_KEYS[..] } else { &[] });
             let is_literal = !text.is_empty() && references_in(text).next().is_none();
             text.contains("PRIVATE KEY-----")
                 || is_literal && has_password(text)

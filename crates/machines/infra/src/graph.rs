@@ -34,15 +34,15 @@ impl Block {
 }
 
 impl Graph {
-    /// Collects the resources, and adds duplicates, circles and mixed pools to `mistakes`.
-    pub(crate) fn new(cluster: &Name, infrastructure: &Infrastructure, mistakes: &mut Vec<InfraError>) -> Self {
+    /// Collects the resources, and adds duplicates, circles and mixed pools to `errors`.
+    pub(crate) fn new(cluster: &Name, infrastructure: &Infrastructure, errors: &mut Vec<InfraError>) -> Self {
         let mut graph = Self::default();
         for (at, Resource { address, settings }) in infrastructure.resources.iter().cloned().enumerate() {
             let block = Block { subject: Subject::Resource(at), settings, pool: None, is_part: false };
             if graph.blocks.insert(address.clone(), block).is_some() {
-                let mistake = InfraError::new(Subject::Resource(at), format!("there is a {address} already"));
-                mistakes
-                    .push(mistake.help("give one of them another name; without settings, the call only refers to it"));
+                let error = InfraError::new(Subject::Resource(at), format!("there is a {address} already"));
+                errors
+                    .push(error.help("give one of them another name; without settings, the call only refers to it"));
             }
         }
         for (name, pool) in &infrastructure.pools {
@@ -54,8 +54,8 @@ impl Graph {
                 graph.blocks.insert(address, Block { subject: Subject::Pool(name.clone()), settings, pool, is_part });
             }
         }
-        for address in graph.order(mistakes) {
-            graph.find_pool(&address, mistakes);
+        for address in graph.order(errors) {
+            graph.find_pool(&address, errors);
         }
         graph
     }
@@ -72,7 +72,7 @@ impl Graph {
     }
 
     /// Returns the resources so that each follows those that it refers to (Kahn's algorithm), and reports one circle.
-    fn order(&self, mistakes: &mut Vec<InfraError>) -> Vec<Address> {
+    fn order(&self, errors: &mut Vec<InfraError>) -> Vec<Address> {
         let mut waits_for: BTreeMap<&Address, BTreeSet<&Address>> = BTreeMap::new();
         let mut users: BTreeMap<&Address, Vec<&Address>> = BTreeMap::new();
         for (address, block) in &self.blocks {
@@ -97,7 +97,7 @@ impl Graph {
         let mut next = waits_for.keys().next().copied();
         while let Some(address) = next {
             if let Some(start) = places.insert(address, walk.len()) {
-                mistakes.push(self.circle(&walk[start..]));
+                errors.push(self.cycle(&walk[start..]));
                 break;
             }
             walk.push(address);
@@ -106,7 +106,7 @@ impl Graph {
         order
     }
 
-    fn circle(&self, members: &[&Address]) -> InfraError {
+    fn cycle(&self, members: &[&Address]) -> InfraError {
         const SHOWN: usize = 8;
         let name = |address: &&Address| match &self.blocks[*address].subject {
             Subject::Pool(pool) => format!("pool {pool}"),
@@ -124,7 +124,7 @@ impl Graph {
     }
 
     /// Gives a resource the pool of the single machines that it refers to.
-    fn find_pool(&mut self, address: &Address, mistakes: &mut Vec<InfraError>) {
+    fn find_pool(&mut self, address: &Address, errors: &mut Vec<InfraError>) {
         let block = &self.blocks[address];
         let mut found = block.pool.clone();
         for (key, reference) in block.references() {
@@ -133,7 +133,7 @@ impl Graph {
             if first != pool {
                 let message = format!("this refers to single machines of two pools, {first} and {pool}");
                 let help = format!("machines(\"{pool}\") is the list of all its machines");
-                mistakes.push(InfraError::new(block.subject.clone(), message).at(Some(key)).help(help));
+                errors.push(InfraError::new(block.subject.clone(), message).at(Some(key)).help(help));
             }
         }
         self.blocks.entry(address.clone()).and_modify(|block| block.pool = found);

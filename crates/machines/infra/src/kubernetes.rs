@@ -133,14 +133,14 @@ impl Infrastructure {
         Some(Spec { bases: [(name.clone(), base)].into(), pools, ..Spec::empty(spec.cluster.clone()) })
     }
 
-    pub(crate) fn check_kubernetes(&self, spec: &Spec, mistakes: &mut Vec<InfraError>) {
+    pub(crate) fn check_kubernetes(&self, spec: &Spec, errors: &mut Vec<InfraError>) {
         let is_plane = |pool: &&KubernetesPool| matches!(pool.role, KubernetesRole::ControlPlane(_));
         let plane = self.kubernetes.values().find(is_plane);
         let mut machines = spec.node_count();
         for (name, pool) in &self.kubernetes {
             let mut report = |key: &str, message: String, help: &str| {
-                let mistake = InfraError::new(Subject::Pool(name.clone()), message).at(Some(key));
-                mistakes.push(if help.is_empty() { mistake } else { mistake.help(help) });
+                let error = InfraError::new(Subject::Pool(name.clone()), message).at(Some(key));
+                errors.push(if help.is_empty() { error } else { error.help(help) });
             };
             machines += u64::from(pool.count);
             if machines > Spec::MAX_NODES {
@@ -159,7 +159,7 @@ impl Infrastructure {
             let pairs = pool.labels.iter().map(|(key, value)| ("labels", key.as_str(), value.as_str()));
             let taints = pool.taints.iter().map(|taint| taint.split_once('=').unwrap_or((taint, "")));
             for (field, key, value) in pairs.chain(taints.map(|(key, value)| ("taints", key, value))) {
-                if let Some(reason) = label_mistake(key, value, field == "labels") {
+                if let Some(reason) = label_error(key, value, field == "labels") {
                     report(field, format!("{key:?} {reason}"), "");
                 }
             }
@@ -197,7 +197,7 @@ impl Infrastructure {
 }
 
 /// Returns the reason for which a kubelet would refuse a label or a taint.
-fn label_mistake(key: &str, value: &str, is_label: bool) -> Option<&'static str> {
+fn label_error(key: &str, value: &str, is_label: bool) -> Option<&'static str> {
     let is_word = |text: &str| {
         let is_alphanumeric = |letter: char| letter.is_ascii_alphanumeric();
         text.len() <= 63

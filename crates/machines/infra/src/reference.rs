@@ -172,13 +172,13 @@ fn is_path(mut path: &str) -> bool {
 
 /// A part of a text.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Piece<'a> {
+pub(crate) enum Segment<'a> {
     Text(&'a str),
     Reference(Reference),
 }
 
 /// Splits a text into plain parts and references.
-pub(crate) fn pieces(text: &str) -> Vec<Piece<'_>> {
+pub(crate) fn segments(text: &str) -> Vec<Segment<'_>> {
     let mut found = Vec::new();
     let mut plain_from = 0;
     let mut opened = None;
@@ -189,26 +189,26 @@ pub(crate) fn pieces(text: &str) -> Vec<Piece<'_>> {
             && let Some(start) = opened.take()
             && let Some(reference) = Reference::parse(&text[start..at + CLOSE.len_utf8()])
         {
-            found.extend([Piece::Text(&text[plain_from..start]), Piece::Reference(reference)]);
+            found.extend([Segment::Text(&text[plain_from..start]), Segment::Reference(reference)]);
             plain_from = at + CLOSE.len_utf8();
         }
     }
-    found.push(Piece::Text(&text[plain_from..]));
-    found.retain(|piece| *piece != Piece::Text(""));
+    found.push(Segment::Text(&text[plain_from..]));
+    found.retain(|piece| *piece != Segment::Text(""));
     found
 }
 
 /// Returns the references in a text.
 pub(crate) fn references_in(text: &str) -> impl Iterator<Item = Reference> {
-    pieces(text).into_iter().filter_map(|piece| match piece {
-        Piece::Reference(reference) => Some(reference),
-        Piece::Text(_) => None,
+    segments(text).into_iter().filter_map(|piece| match piece {
+        Segment::Reference(reference) => Some(reference),
+        Segment::Text(_) => None,
     })
 }
 
 /// Returns true if a text has the remains of a reference that was cut or changed.
 pub(crate) fn has_damaged_reference(text: &str) -> bool {
-    pieces(text).iter().any(|piece| matches!(piece, Piece::Text(plain) if plain.contains([OPEN, CLOSE])))
+    segments(text).iter().any(|piece| matches!(piece, Segment::Text(plain) if plain.contains([OPEN, CLOSE])))
 }
 
 /// Returns the first reference in a text.
@@ -253,7 +253,7 @@ mod tests {
             ["⟦a_b.c⟧", "⟦data.a_b.c.d[0]['x:y']⟧", "⟦each:web.node⟧", "⟦all:web.id⟧", "⟦secret:a⟧", "⟦port:a/b:c⟧"]
         {
             assert_eq!(Reference::parse(text).unwrap().to_string(), text);
-            assert_eq!(pieces(&format!("⟦ {text}⟧")).len(), 3);
+            assert_eq!(segments(&format!("⟦ {text}⟧")).len(), 3);
         }
     }
 
@@ -261,7 +261,7 @@ mod tests {
     fn nothing_but_a_path_gets_into_an_expression() {
         for text in ["⟦a.b}${file(\"/etc/shadow\")⟧", "⟦a.b[\"${x}\"]⟧", "⟦a.b[x]⟧", "⟦a.b + 1⟧", "⟦a⟧", "⟦⟧", "⟧⟦"]
         {
-            assert_eq!(pieces(text), [Piece::Text(text)]);
+            assert_eq!(segments(text), [Segment::Text(text)]);
         }
     }
 }

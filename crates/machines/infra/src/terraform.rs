@@ -15,11 +15,11 @@ use serde_json::{Value, json};
 
 use crate::catalog::{BUILT_IN, KnownProvider};
 use crate::graph::{Block, Graph};
-use crate::reference::{Piece, map_texts, pieces};
+use crate::reference::{Segment, map_texts, segments};
 use crate::{Address, Backend, Infrastructure, NamedFile, Reference, Role, Target};
 
 /// The most instances of one resource.
-pub(crate) const GROUP: u32 = 50;
+pub(crate) const GROUP_SIZE: u32 = 50;
 /// The most machines of a pool in one state.
 pub(crate) const STATE_SIZE: u32 = 500;
 /// The first word in the names of declared resources that exist once for each machine.
@@ -124,7 +124,7 @@ impl<'a> Layout<'a> {
     pub fn addresses(&self, pool: &Name, node: &Name) -> Vec<String> {
         let number: u32 = node.as_str().rsplit('-').next().and_then(|number| number.parse().ok()).unwrap_or(1);
         let parts = self.graph.blocks.iter().filter(|(_, block)| block.is_part && block.pool.as_ref() == Some(pool));
-        parts.map(|(address, _)| format!("{}[\"{node}\"]", self.in_group(address, number.div_ceil(GROUP)))).collect()
+        parts.map(|(address, _)| format!("{}[\"{node}\"]", self.in_group(address, number.div_ceil(GROUP_SIZE)))).collect()
     }
 
     /// Returns the files of all states, and a README.
@@ -158,10 +158,10 @@ impl<'a> Layout<'a> {
                 // Terraform runs a provisioner at a destruction only while its resource is still there, so empty groups stay.
                 let last =
                     if with_provisioner.contains(pool) { numbers.start() + STATE_SIZE - 1 } else { *numbers.end() };
-                for first in (*numbers.start()..=last).step_by(GROUP as usize) {
-                    writer.group = first.div_ceil(GROUP);
+                for first in (*numbers.start()..=last).step_by(GROUP_SIZE as usize) {
+                    writer.group = first.div_ceil(GROUP_SIZE);
                     let mut settings = writer.block(block);
-                    let members = first..=*numbers.end().min(&(first + GROUP - 1));
+                    let members = first..=*numbers.end().min(&(first + GROUP_SIZE - 1));
                     // Terraform reads the text of `for_each` again for each instance, and a local value only once.
                     let local = format!("machines_{pool}_{}", writer.group);
                     settings["for_each"] = json!(format!("${{local.{local}}}"));
@@ -288,10 +288,10 @@ impl<'a> StateWriter<'a> {
     /// Returns a text as a template of Terraform.
     fn text(&mut self, text: &str) -> String {
         let mut template = String::new();
-        for piece in pieces(text) {
+        for piece in segments(text) {
             match piece {
-                Piece::Text(text) => template.push_str(&text.replace("${", "$${").replace("%{", "%%{")),
-                Piece::Reference(reference) => {
+                Segment::Text(text) => template.push_str(&text.replace("${", "$${").replace("%{", "%%{")),
+                Segment::Reference(reference) => {
                     // A dollar sign right before the expression would escape it.
                     let dollars = template.split_off(template.trim_end_matches('$').len());
                     if !dollars.is_empty() {
@@ -356,7 +356,7 @@ impl<'a> StateWriter<'a> {
     fn groups(&self, pool: &Name) -> impl Iterator<Item = Address> {
         let layout = self.layout;
         let machine = &self.layout.graph.machines[pool];
-        (1..=layout.infrastructure.pools[pool].count.div_ceil(GROUP)).map(|group| layout.in_group(machine, group))
+        (1..=layout.infrastructure.pools[pool].count.div_ceil(GROUP_SIZE)).map(|group| layout.in_group(machine, group))
     }
 
     /// Returns the whole resources that a reference leads to, for `depends_on`. Those of the main state exist before any other state.

@@ -24,22 +24,22 @@ impl<T, E: Into<io::Error>> Context<T> for Result<T, E> {
     }
 }
 
-/// Reads a file of at most `most` bytes; `None` if there is none.
-pub(crate) fn read_small(path: &Path, most: usize) -> io::Result<Option<Vec<u8>>> {
+/// Reads a file of at most `max_bytes` bytes; `None` if there is none.
+pub(crate) fn read_small(path: &Path, max_bytes: usize) -> io::Result<Option<Vec<u8>>> {
     let mut content = Vec::new();
-    match File::open(path).and_then(|file| file.take(most as u64 + 1).read_to_end(&mut content)) {
-        Ok(size) if size > most => Err(io::Error::other(format!("{} has more than {most} bytes", path.display()))),
+    match File::open(path).and_then(|file| file.take(max_bytes as u64 + 1).read_to_end(&mut content)) {
+        Ok(size) if size > max_bytes => Err(io::Error::other(format!("{} has more than {max_bytes} bytes", path.display()))),
         Ok(_) => Ok(Some(content)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error).context(format_args!("read {}", path.display())),
     }
 }
 
-/// Returns the last `most` bytes of a file as text.
-pub(crate) fn tail(mut file: &File, most: u64) -> io::Result<String> {
-    file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(most)))?;
+/// Returns the last `max_bytes` bytes of a file as text.
+pub(crate) fn tail(mut file: &File, max_bytes: u64) -> io::Result<String> {
+    file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(max_bytes)))?;
     let mut end = Vec::new();
-    file.take(most).read_to_end(&mut end)?;
+    file.take(max_bytes).read_to_end(&mut end)?;
     Ok(String::from_utf8_lossy(&end).trim().to_owned())
 }
 

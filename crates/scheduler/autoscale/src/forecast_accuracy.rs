@@ -1,9 +1,9 @@
 use std::collections::VecDeque;
 
 /// The number of forecasts in a row that end the trust, or restore it.
-const RUN: u32 = 5;
+const STREAK_LENGTH: u32 = 5;
 /// The most forecasts that wait for their time.
-const MOST_OPEN: usize = 64;
+const MAX_PENDING: usize = 64;
 
 /// The record of the forecasts that have asked for more replicas. It goes on while they are not used, so that they can earn trust again.
 #[derive(Debug, Clone, Default)]
@@ -22,7 +22,7 @@ pub struct Trust {
 
 impl Trust {
     pub(crate) fn expect(&mut self, until: u32, need: f32) {
-        if self.open.len() < MOST_OPEN {
+        if self.open.len() < MAX_PENDING {
             self.open.push_back((until, need, 0.0));
         }
     }
@@ -40,7 +40,7 @@ impl Trust {
             self.judged = self.judged.saturating_add(1);
             self.too_high = self.too_high.saturating_add(is_bad.into());
             self.run = if is_bad == self.is_lost { 0 } else { self.run + 1 };
-            if self.run == RUN {
+            if self.run == STREAK_LENGTH {
                 self.is_lost = is_bad;
                 self.run = 0;
             }

@@ -8,7 +8,7 @@ pub struct LearnedPolicy {
     /// The seconds within which 99 % of its replicas have started.
     pub start: u32,
     /// True for the brisk rule: it adds replicas while the load rises, and so can let them go sooner.
-    pub is_brisk: bool,
+    pub follows_trend: bool,
     /// The usual course of its day.
     pub profile: Option<Profile>,
 }
@@ -19,16 +19,16 @@ impl LearnedPolicy {
 
     /// Learns from `past`. The brisk rule is chosen if on the last day it would have cost less than the plain one, and lost no more.
     pub fn learn(past: &Trace, auto: &Autoscale, start: u32) -> Self {
-        let plain = Self { start, ..Self::default() };
+        let reactive = Self { start, ..Self::default() };
         if !auto.learn {
-            return plain;
+            return reactive;
         }
         let day = past.between(past.end().saturating_sub(seconds(auto.day)), u32::MAX);
         let is_known = day.measured().count() as u64 * u64::from(day.step) * 2 >= u64::from(seconds(auto.day));
         let replayer = Replayer { trace: &day, auto, start, fixed: auto.min };
-        let [usual, brisk] = [false, true].map(|is_brisk| replayer.with_lessons(&Self { is_brisk, ..plain.clone() }));
-        let is_brisk = is_known && brisk.lost <= usual.lost && brisk.replicas < usual.replicas;
-        Self { start, is_brisk, profile: Profile::fit(past, auto) }
+        let [usual, brisk] = [false, true].map(|follows_trend| replayer.with_policy(&Self { follows_trend, ..reactive.clone() }));
+        let follows_trend = is_known && brisk.lost <= usual.lost && brisk.replicas < usual.replicas;
+        Self { start, follows_trend, profile: Profile::fit(past, auto) }
     }
 
     /// Returns the seconds after which a service's lessons are learned again.
@@ -38,7 +38,7 @@ impl LearnedPolicy {
 
     /// Returns the seconds for which replicas stay after they were last needed.
     pub fn scale_down_delay(&self, auto: &Autoscale) -> u32 {
-        if self.is_brisk { (seconds(auto.scale_down_delay) * 3).div_ceil(5) } else { seconds(auto.scale_down_delay) }
+        if self.follows_trend { (seconds(auto.scale_down_delay) * 3).div_ceil(5) } else { seconds(auto.scale_down_delay) }
     }
 
     /// Returns the seconds from a rise of the load until a new replica helps: the step that measures it, and the start.

@@ -85,7 +85,7 @@ impl Meter {
         let per_replica = |sum: Option<f32>, level: Level| Some(plausible(sum)? / f64::from(level) as f32);
         let pressed = |ratio: Option<f32>| match requests? {
             0.0 => Some(0.0),
-            _ => Some(under_pressure(plausible(reading.healthy).filter(|healthy| *healthy > 0.0)?, plausible(ratio)?)),
+            _ => Some(latency_need(plausible(reading.healthy).filter(|healthy| *healthy > 0.0)?, plausible(ratio)?)),
         };
         let cores = service.unit.cpu.millis() as f32 / 1e3;
         let budget = target.slo.as_ref().and_then(|slo| service.objectives.get(slo)).map(|slo| slo.budget() as f32);
@@ -116,7 +116,7 @@ impl Meter {
 
 /// Returns the need of replicas whose answers take `ratio` times as long as they may. Latency does not fall in proportion to the number
 /// of replicas, so this says only in which direction to go, by a bounded step.
-fn under_pressure(healthy: f32, ratio: f32) -> f32 {
+fn latency_need(healthy: f32, ratio: f32) -> f32 {
     match ratio {
         ..0.5 => (healthy * 0.8).min(healthy - 1.0).max(0.0),
         ..=1.0 => healthy,

@@ -11,19 +11,19 @@ const MEAN_RATES: [f64; 3] = [48.0, 12.0, 3.0];
 /// The decay rate of their errors. Peaks are rare, so these need most of a day.
 const ERROR_RATE: f64 = 2.0;
 /// The exponent in the weights of the averages. With it, one whose errors have 7 % more variance gets half the weight.
-const PREFERENCE: i32 = 10;
+const WEIGHT_EXPONENT: i32 = 10;
 /// The share of the time in which any replica, however quiet it was, is expected to keep one more core busy.
-const SURPRISE: f64 = 0.001;
+const SPIKE_PROBABILITY: f64 = 0.001;
 /// The cores of a node below which such a peak is smaller in proportion. Otherwise idle replicas would be moved off small nodes.
 const SMALL_NODE: f64 = 3.0;
 /// The deviation that even the steadiest replica is expected to have, as a share of its mean.
-const LEAST_DEVIATION: f64 = 0.1;
+const MIN_DEVIATION: f64 = 0.1;
 /// The most cores of a replica that are believed.
-const MOST_CORES: f32 = 1_000.0;
+const MAX_CORES: f32 = 1_000.0;
 /// The slope of the logistic distribution that stands in for the normal one. Its longer tail allows for errors of the estimates.
 const SLOPE: f64 = 1.9;
 /// The least gain of a move, as a share of one node's time: a minute and a half of overload in a day.
-const LEAST_GAIN: f64 = 0.001;
+const MIN_GAIN: f64 = 0.001;
 /// The most replicas for which other nodes are looked at.
 const CANDIDATES: usize = 64;
 /// The number of replicas for each of which one may move in a day.
@@ -50,7 +50,7 @@ impl Load {
     pub fn after(day: &[f32]) -> Self {
         let estimates = MEAN_RATES.map(|rate| Self::smoothed(day, rate));
         let least = estimates.iter().map(|estimate| estimate.variance).fold(f64::INFINITY, f64::min);
-        let weights = estimates.map(|estimate| ((least + 1e-12) / (estimate.variance + 1e-12)).powi(PREFERENCE));
+        let weights = estimates.map(|estimate| ((least + 1e-12) / (estimate.variance + 1e-12)).powi(WEIGHT_EXPONENT));
         let combined = |of: fn(&Self) -> f64| {
             estimates.iter().zip(weights).map(|(estimate, weight)| of(estimate) * weight).sum::<f64>()
                 / weights.iter().sum::<f64>()
@@ -58,7 +58,7 @@ impl Load {
         let mean = combined(|estimate| estimate.mean);
         Self {
             mean,
-            variance: combined(|estimate| estimate.variance) + (LEAST_DEVIATION * mean).powi(2),
+            variance: combined(|estimate| estimate.variance) + (MIN_DEVIATION * mean).powi(2),
             third_moment: combined(|estimate| estimate.third_moment).max(0.0),
             replicas: 0.0,
         }
@@ -74,7 +74,7 @@ impl Load {
             mean_weight *= mean_decay;
             error_weight *= error_decay;
             if *cores >= 0.0 {
-                let error = f64::from(cores.min(MOST_CORES)) - load.mean;
+                let error = f64::from(cores.min(MAX_CORES)) - load.mean;
                 // Nothing has predicted the first value.
                 if mean_weight > 0.0 {
                     error_weight += 1.0;
@@ -110,9 +110,9 @@ impl Load {
     /// it keeps growing, so that an overloaded node is no free place for more.
     fn cost(self, cores: f64) -> f64 {
         // Surprises are independent even within a service.
-        let surprises = |power: i32| self.replicas * SURPRISE * (cores / SMALL_NODE).clamp(0.0, 1.0).powi(power);
-        let deviation = (self.variance + surprises(2)).sqrt().max(1e-6);
-        let skew = ((self.third_moment + surprises(3)) / deviation.powi(3)).clamp(0.01, 2.0);
+        let spikes = |power: i32| self.replicas * SPIKE_PROBABILITY * (cores / SMALL_NODE).clamp(0.0, 1.0).powi(power);
+        let deviation = (self.variance + spikes(2)).sqrt().max(1e-6);
+        let skew = ((self.third_moment + spikes(3)) / deviation.powi(3)).clamp(0.01, 2.0);
         let score = (cores - self.mean) / deviation;
         // The normal score of a gamma distribution with this skew (Wilson and Hilferty, 1931). Below the mean, it stays linear.
         let normal = if score > 0.0 { 6.0 / skew * ((1.0 + skew * score / 2.0).cbrt() - 1.0) } else { score };
@@ -156,7 +156,7 @@ impl LoadedNode {
 
 /// A move that makes overload less likely. Nodes are indexes.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Relief {
+pub struct RebalanceMove {
     /// The node that the replica leaves.
     pub from: usize,
     /// Its position among the replicas there.
@@ -173,55 +173,55 @@ pub struct Relief {
 /// `loads` has the load of one replica of each service. Both functions get a node and the position of a replica on it. `move_cost` returns
 /// `None` if it must stay, and otherwise points, each of which takes a minute and a half a day off the gain. `destinations` returns the
 /// other nodes that would take it, and is called at most 64 times.
-pub fn reliefs(
+pub fn rebalance_moves(
     loads: &[Load],
     nodes: &[LoadedNode],
     move_cost: impl Fn(usize, usize) -> Option<u32>,
     mut destinations: impl FnMut(usize, usize) -> Vec<usize>,
-) -> Vec<Relief> {
+) -> Vec<RebalanceMove> {
     let totals: Vec<Load> = nodes.iter().map(|node| node.load(loads)).collect();
     let costs: Vec<f64> = totals.iter().zip(nodes).map(|(total, node)| total.cost(node.cores())).collect();
     let mut candidates = Vec::new();
-    for (from, node) in nodes.iter().enumerate().filter(|(from, _)| costs[*from] > LEAST_GAIN) {
+    for (from, node) in nodes.iter().enumerate().filter(|(from, _)| costs[*from] > MIN_GAIN) {
         for (replica, service) in node.services.iter().enumerate() {
             let Some(points) = move_cost(from, replica) else { continue };
             let count = node.count(*service);
             let gain = costs[from] - totals[from].with(loads[*service], (count, count - 1)).cost(node.cores());
-            let gain = gain - LEAST_GAIN * f64::from(points);
-            candidates.push(Relief { from, replica, to: from, load: totals[from], gain });
+            let gain = gain - MIN_GAIN * f64::from(points);
+            candidates.push(RebalanceMove { from, replica, to: from, load: totals[from], gain });
         }
     }
-    let best_first = |reliefs: &mut Vec<Relief>| {
-        reliefs.retain(|relief| relief.gain > LEAST_GAIN);
-        reliefs.sort_by(|one, other| other.gain.total_cmp(&one.gain));
+    let best_first = |rebalance_moves: &mut Vec<RebalanceMove>| {
+        rebalance_moves.retain(|relief| relief.gain > MIN_GAIN);
+        rebalance_moves.sort_by(|one, other| other.gain.total_cmp(&one.gain));
     };
     best_first(&mut candidates);
-    let with_best_node = |candidate: Relief| {
+    let with_best_node = |candidate: RebalanceMove| {
         let service = nodes[candidate.from].services[candidate.replica];
         let onto = |to: usize| {
             let count = nodes[to].count(service);
             let cores = nodes[to].cores() - nodes[to].unmeasured.millis() as f64 / 1e3;
             let after = totals[to].with(loads[service], (count, count + 1));
             let gain = candidate.gain - (after.cost(cores) - costs[to]).max(0.0);
-            (after.mean < cores).then_some(Relief { to, gain, ..candidate })
+            (after.mean < cores).then_some(RebalanceMove { to, gain, ..candidate })
         };
         let possible = destinations(candidate.from, candidate.replica).into_iter().filter_map(onto);
         possible.min_by(|one, other| other.gain.total_cmp(&one.gain))
     };
-    let mut reliefs = candidates.into_iter().take(CANDIDATES).filter_map(with_best_node).collect();
-    best_first(&mut reliefs);
-    reliefs
+    let mut rebalance_moves = candidates.into_iter().take(CANDIDATES).filter_map(with_best_node).collect();
+    best_first(&mut rebalance_moves);
+    rebalance_moves
 }
 
 /// Returns the most moves in a day for this many replicas that may move: one in five, but one even for fewer than five.
-pub fn most_moves(replicas: usize) -> usize {
+pub fn max_daily_moves(replicas: usize) -> usize {
     (replicas / REPLICAS_PER_MOVE).max(replicas.min(1))
 }
 
 /// Returns the part of the `free` CPU of a node that its replicas may grow into. `total` is all of its CPU.
 ///
 /// A tenth stays free for replicas that arrive. Otherwise growth fills all nodes, and no replica can leave an overloaded one.
-pub const fn room_to_grow(total: Cpu, free: Cpu) -> Cpu {
+pub const fn growth_capacity(total: Cpu, free: Cpu) -> Cpu {
     Cpu::from_millis(free.millis().saturating_sub(total.millis().saturating_mul(HEADROOM) / 100))
 }
 
@@ -241,7 +241,7 @@ mod tests {
         let node = |services: &&[usize]| LoadedNode::new(Cpu::from_millis(4_000), services.to_vec());
         let nodes: Vec<LoadedNode> = nodes.iter().map(node).collect();
         let others = |from, _| (0..nodes.len()).filter(|to| *to != from).collect();
-        let relief = *reliefs(loads, &nodes, |_, _| Some(0), others).first()?;
+        let relief = *rebalance_moves(loads, &nodes, |_, _| Some(0), others).first()?;
         Some((nodes[relief.from].services[relief.replica], relief.to))
     }
 
@@ -273,7 +273,7 @@ mod tests {
         let loads = [between(0.0, 0.0), between(3.0, 3.0)];
         let cost = |cpu, services| LoadedNode::new(Cpu::from_millis(cpu), services).load(&loads).cost(cpu as f64 / 1e3);
         assert!(cost(4_000, [vec![0; 30], vec![1]].concat()) > 2.0 * cost(4_000, vec![1]));
-        assert!(cost(150, vec![0; 8]) < LEAST_GAIN / 100.0);
+        assert!(cost(150, vec![0; 8]) < MIN_GAIN / 100.0);
     }
 
     #[test]
@@ -309,7 +309,7 @@ mod tests {
                 let loaded = |services: &Vec<usize>| LoadedNode::new(Cpu::from_millis(4_000), services.clone());
                 let loaded: Vec<LoadedNode> = nodes.iter().map(loaded).collect();
                 let others = |from, _| (0..loaded.len()).filter(|to| *to != from).collect();
-                let Some(relief) = reliefs(&loads, &loaded, |_, _| Some(0), others).first().copied() else { break };
+                let Some(relief) = rebalance_moves(&loads, &loaded, |_, _| Some(0), others).first().copied() else { break };
                 let service = nodes[relief.from].remove(relief.replica);
                 nodes[relief.to].push(service);
                 prop_assert!(moves < 100);

@@ -5,11 +5,11 @@ use icefield_spec::Autoscale;
 use crate::{Trace, seconds};
 
 /// The most parts of a day: five minutes each.
-const PARTS: u32 = 288;
+const MAX_BUCKETS: u32 = 288;
 /// The most days that count.
 pub(crate) const DAYS: u32 = 7;
 /// The share of the variance that the time of day must explain. Hyndman's `nsdiffs` uses the same limit.
-const STRENGTH: f64 = 0.64;
+const MIN_SEASONAL_STRENGTH: f64 = 0.64;
 
 /// The need at each time of a day, by seasonal decomposition (STL; Cleveland and others, 1990).
 #[derive(Debug, Clone, PartialEq)]
@@ -27,7 +27,7 @@ impl Profile {
     /// Finds the profile of the last days of `trace`; `None` if it has fewer than two, large gaps, or days that are not alike.
     pub fn fit(trace: &Trace, auto: &Autoscale) -> Option<Self> {
         let day = seconds(auto.day);
-        let count = (day / trace.step).min(PARTS) as usize;
+        let count = (day / trace.step).min(MAX_BUCKETS) as usize;
         let days = ((trace.end() - trace.start) / day).min(DAYS);
         if count < 4 || days < 2 {
             return None;
@@ -64,7 +64,7 @@ impl Profile {
         let mut errors = fit.remainder().to_vec();
         errors.sort_by(f32::total_cmp);
         let band = [errors[errors.len() / 10].min(0.0), errors[errors.len() * 9 / 10].max(0.0)];
-        let is_pattern = fit.seasonal_strength() >= STRENGTH && parts.iter().all(|part| part.is_finite());
+        let is_pattern = fit.seasonal_strength() >= MIN_SEASONAL_STRENGTH && parts.iter().all(|part| part.is_finite());
         is_pattern.then_some(Self { day, origin, parts, band })
     }
 

@@ -27,18 +27,18 @@ impl Replayer<'_> {
         let auto = &Autoscale { learn: true, ..self.auto.clone() };
         let day = seconds(self.auto.day);
         let mut scaler = Scaler::default();
-        let mut lessons = LearnedPolicy::default();
+        let mut policy = LearnedPolicy::default();
         let mut due = 0;
         let mut is_due = |now: u32, pause: u32| (now >= due).then(|| due = now.saturating_add(pause)).is_some();
         let past = |now: u32| self.trace.between(now.saturating_sub(LearnedPolicy::DAYS * day), now);
         match rule {
             ScalingRule::Fixed => self.simulate(rule, self.fixed.into(), |_, capacity| capacity),
-            ScalingRule::Hpa => self.with_lessons(&lessons),
+            ScalingRule::Hpa => self.with_policy(&policy),
             ScalingRule::Icefield => self.simulate(rule, self.first(), |seen, _| {
                 if is_due(seen.now, LearnedPolicy::lifetime(auto)) {
-                    lessons = LearnedPolicy::learn(&past(seen.now), auto, self.start);
+                    policy = LearnedPolicy::learn(&past(seen.now), auto, self.start);
                 }
-                scaler.decide(auto, &lessons, seen).0.into()
+                scaler.decide(auto, &policy, seen).0.into()
             }),
             ScalingRule::Predictive => {
                 let mut profile = None;
@@ -51,7 +51,7 @@ impl Replayer<'_> {
                         moments.map(|ahead| profile.usual(seen.now.saturating_add(ahead))).fold(0.0, f32::max)
                     };
                     let least = profile.as_ref().map_or(0.0, hour).ceil() as u32;
-                    auto.clamp(scaler.decide(auto, &lessons, seen).0.max(least)).into()
+                    auto.clamp(scaler.decide(auto, &policy, seen).0.max(least)).into()
                 })
             }
             ScalingRule::Vpa => {
@@ -69,9 +69,9 @@ impl Replayer<'_> {
     }
 
     /// Returns the outcome of a scaler that learns nothing more.
-    pub(crate) fn with_lessons(&self, lessons: &LearnedPolicy) -> RuleOutcome {
+    pub(crate) fn with_policy(&self, policy: &LearnedPolicy) -> RuleOutcome {
         let mut scaler = Scaler::default();
-        self.simulate(ScalingRule::Hpa, self.first(), |seen, _| scaler.decide(self.auto, lessons, seen).0.into())
+        self.simulate(ScalingRule::Hpa, self.first(), |seen, _| scaler.decide(self.auto, policy, seen).0.into())
     }
 
     fn first(&self) -> f64 {
@@ -160,18 +160,18 @@ mod tests {
 
     #[test]
     fn a_replica_is_paid_for_at_once_and_serves_after_its_start() {
-        let [fixed, plain, ..] = outcomes([[5.0; 10], [10.0; 10]].concat().into_iter(), 6);
+        let [fixed, reactive, ..] = outcomes([[5.0; 10], [10.0; 10]].concat().into_iter(), 6);
         // Four and then eight replicas are busy. The step that shows it and the five of the start lose three each.
-        assert!((plain.lost - 18.0 / 120.0).abs() < 1e-9 && (fixed.lost - 20.0 / 120.0).abs() < 1e-9);
-        assert!((plain.replicas - 7.25).abs() < 1e-9 && plain.changes == 1);
+        assert!((reactive.lost - 18.0 / 120.0).abs() < 1e-9 && (fixed.lost - 20.0 / 120.0).abs() < 1e-9);
+        assert!((reactive.replicas - 7.25).abs() < 1e-9 && reactive.changes == 1);
     }
 
     #[test]
     fn a_daily_rush_is_met_by_forecasts_at_half_the_cost_of_a_fixed_number() {
         let all = outcomes((0..15 * 120).map(|time| if time % 120 >= 90 { 20.0 } else { 4.0 }), 20);
-        let [fixed, plain, vertical, _, own] = all;
+        let [fixed, reactive, vertical, _, own] = all;
         assert!(
-            own.lost < plain.lost / 5.0 && own.replicas < fixed.replicas * 0.55 && vertical.replicas > 17.0,
+            own.lost < reactive.lost / 5.0 && own.replicas < fixed.replicas * 0.55 && vertical.replicas > 17.0,
             "{all:#?}"
         );
         assert_eq!(

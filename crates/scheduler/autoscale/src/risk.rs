@@ -12,9 +12,9 @@ use icefield_spec::Name;
 const RAISED: f32 = 0.25;
 const HIGH: f32 = 0.5;
 /// The share of such a score down to which a node keeps its level.
-const KEPT: f32 = 0.6;
+const HYSTERESIS: f32 = 0.6;
 /// The seconds within which a sign of one node counts once.
-const ONCE_IN: u32 = 600;
+const DEDUP_WINDOW_SECS: u32 = 600;
 
 /// A node with the domains that it can fail with.
 #[derive(Debug, Clone, Copy)]
@@ -82,18 +82,18 @@ impl Risks {
         Self { nodes: known.iter().map(|(node, risk)| (node.clone(), scores(risk))).collect(), ..Self::default() }
     }
 
-    /// Notes the `signs` that members of the `fleet` show now, each with the position of its node.
-    pub fn note(&mut self, fleet: &[Member<'_>], signs: &[(usize, FailureSignal)], now: u32) {
+    /// Notes the `signals` that members of the `fleet` show now, each with the position of its node.
+    pub fn note(&mut self, fleet: &[Member<'_>], signals: &[(usize, FailureSignal)], now: u32) {
         let mut sizes: BTreeMap<(FailureSignal, &str), f32> = BTreeMap::new();
-        if signs.iter().any(|(_, sign)| *sign == FailureSignal::Lost) {
+        if signals.iter().any(|(_, sign)| *sign == FailureSignal::Lost) {
             fleet
                 .iter()
                 .flat_map(|member| member.domains())
                 .for_each(|domain| *sizes.entry(domain).or_default() += 1.0);
         }
-        for (member, sign) in signs.iter().filter_map(|(at, sign)| Some((fleet.get(*at)?, *sign))) {
+        for (member, sign) in signals.iter().filter_map(|(at, sign)| Some((fleet.get(*at)?, *sign))) {
             let score = self.nodes.entry(member.name.clone()).or_default().entry(sign).or_default();
-            if score.value > 0.0 && now.abs_diff(score.at) < ONCE_IN {
+            if score.value > 0.0 && now.abs_diff(score.at) < DEDUP_WINDOW_SECS {
                 continue;
             }
             score.raise(sign, weight(sign).0, now);
@@ -142,7 +142,7 @@ impl Risks {
         let mut risks = BTreeMap::new();
         let mut high = fleet.len().div_ceil(10);
         for (score, sign, member) in scored {
-            let reaches = |level, from: f32| score >= if level_of(member) >= Some(level) { from * KEPT } else { from };
+            let reaches = |level, from: f32| score >= if level_of(member) >= Some(level) { from * HYSTERESIS } else { from };
             let level = if high > 0 && reaches(RiskLevel::High, HIGH) { RiskLevel::High } else { RiskLevel::Raised };
             if reaches(RiskLevel::Raised, RAISED) && risks.len() < fleet.len().div_ceil(3) {
                 high -= usize::from(level == RiskLevel::High);
@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     /// Runs 40 nodes in racks of four through `hours`. Returns the numbers of nodes with a raised and a high risk, each time they change.
-    fn levels(hours: u32, signs: impl Fn(u32) -> Vec<(usize, FailureSignal)>) -> Vec<(usize, usize)> {
+    fn levels(hours: u32, signals: impl Fn(u32) -> Vec<(usize, FailureSignal)>) -> Vec<(usize, usize)> {
         let names: Vec<(Name, String)> =
             (0..40).map(|at| (format!("n{at}").parse().unwrap(), (at / 4).to_string())).collect();
         let fleet: Vec<_> = names.iter().map(|(name, rack)| Member { name, rack: Some(rack), zone: None }).collect();
@@ -167,7 +167,7 @@ mod tests {
         let mut known = BTreeMap::new();
         let mut levels = Vec::new();
         for minute in 0..hours * 60 {
-            risks.note(&fleet, &signs(minute), minute * 60);
+            risks.note(&fleet, &signals(minute), minute * 60);
             known = risks.judge(&fleet, &known, minute * 60);
             let high = known.values().filter(|risk| risk.level == RiskLevel::High).count();
             levels.push((known.len() - high, high));

@@ -13,7 +13,7 @@ use crate::{LearnedPolicy, Trust};
 /// The share by which the load may be off its target.
 const TOLERANCE: f32 = 0.1;
 /// The number of steps in a row that may lack measurements. After more, the hold begins again.
-const GAP: u32 = 2;
+const MAX_MISSED_STEPS: u32 = 2;
 
 /// The facts about a service at the end of a step.
 #[derive(Debug, Clone, Copy)]
@@ -47,7 +47,7 @@ pub enum Cause {
 #[derive(Debug, Clone, Default)]
 pub struct Scaler {
     /// The numbers that were wanted during the hold, each with its time. Only those above all later ones are kept.
-    wishes: VecDeque<(u32, u32)>,
+    recommendations: VecDeque<(u32, u32)>,
     /// The time of the last step that was measured.
     measured: Option<u32>,
     /// The needs of the last two steps, newest first.
@@ -58,35 +58,35 @@ pub struct Scaler {
 
 impl Scaler {
     /// Returns the use that is made of forecasts.
-    pub fn forecasts(&self, auto: &Autoscale, lessons: &LearnedPolicy, step: u32) -> ForecastUse {
-        match &lessons.profile {
+    pub fn forecasts(&self, auto: &Autoscale, policy: &LearnedPolicy, step: u32) -> ForecastUse {
+        match &policy.profile {
             _ if !auto.learn => ForecastUse::Off,
             None => ForecastUse::NoPattern,
-            Some(_) if lessons.start < step => ForecastUse::QuickStart,
+            Some(_) if policy.start < step => ForecastUse::QuickStart,
             Some(_) if self.trust.is_lost => ForecastUse::Distrusted,
             Some(_) => ForecastUse::Used,
         }
     }
 
     /// Returns the number of replicas after a step, which is within the bounds of `auto`.
-    pub fn decide(&mut self, auto: &Autoscale, lessons: &LearnedPolicy, seen: Observation) -> (u32, Cause) {
+    pub fn decide(&mut self, auto: &Autoscale, policy: &LearnedPolicy, seen: Observation) -> (u32, Cause) {
         let Observation { now, step, replicas, .. } = seen;
         let Some(need) = seen.need.filter(|need| *need >= 0.0).map(|need| need.min(1e9)) else {
             self.recent = [None; 2];
             return (auto.clamp(replicas), Cause::Load);
         };
         let gap = self.measured.replace(now).and_then(|last| now.checked_sub(last));
-        if gap.is_none_or(|gap| gap > step.saturating_mul(GAP + 1)) {
+        if gap.is_none_or(|gap| gap > step.saturating_mul(MAX_MISSED_STEPS + 1)) {
             // This is a new leader, the end of a silence, or a clock that has jumped. What was needed meanwhile is unknown.
-            self.wishes = [(now, replicas)].into();
+            self.recommendations = [(now, replicas)].into();
             self.recent = [None; 2];
             self.trust.forget_open();
         }
         let is_on_target = (need - replicas as f32).abs() <= TOLERANCE * replicas as f32;
         let measured = if is_on_target { replicas } else { need.ceil() as u32 };
         let kept = if seen.may_shrink { measured.saturating_add(seen.unhealthy).min(replicas) } else { replicas };
-        let expected = self.forecast(auto, lessons, seen, need);
-        let rising = self.trend(lessons, step, need);
+        let expected = self.forecast(auto, policy, seen, need);
+        let rising = self.trend(policy, step, need);
         let (wanted, cause) = [(rising, Cause::Trend), (expected, Cause::Forecast), (measured, Cause::Load)]
             .into_iter()
             .max_by_key(|(wanted, _)| *wanted)
@@ -96,46 +96,46 @@ impl Scaler {
         let held = self.remember(
             now,
             measured.max(expected).max(kept).min(grown.max(replicas)),
-            lessons.scale_down_delay(auto),
+            policy.scale_down_delay(auto),
         );
         if grown > replicas { (grown, cause) } else { (auto.clamp(held.max(wanted).min(replicas)), Cause::Load) }
     }
 
-    /// Adds a wish. Returns the highest one of the last `hold` seconds.
-    fn remember(&mut self, now: u32, wish: u32, hold: u32) -> u32 {
-        while self.wishes.back().is_some_and(|(_, last)| *last <= wish) {
-            self.wishes.pop_back();
+    /// Adds a wish. Returns the highest one of the last `scale_down_delay` seconds.
+    fn remember(&mut self, now: u32, recommendation: u32, scale_down_delay: u32) -> u32 {
+        while self.recommendations.back().is_some_and(|(_, last)| *last <= recommendation) {
+            self.recommendations.pop_back();
         }
-        self.wishes.push_back((now, wish));
-        while self.wishes.front().is_some_and(|(time, _)| now.saturating_sub(*time) >= hold) {
-            self.wishes.pop_front();
+        self.recommendations.push_back((now, recommendation));
+        while self.recommendations.front().is_some_and(|(time, _)| now.saturating_sub(*time) >= scale_down_delay) {
+            self.recommendations.pop_front();
         }
-        self.wishes.front().map_or(wish, |(_, highest)| *highest)
+        self.recommendations.front().map_or(recommendation, |(_, highest)| *highest)
     }
 
     /// Returns the replicas that the profile asks for; 0 if it expects no rise, or is not used.
-    fn forecast(&mut self, auto: &Autoscale, lessons: &LearnedPolicy, seen: Observation, need: f32) -> u32 {
+    fn forecast(&mut self, auto: &Autoscale, policy: &LearnedPolicy, seen: Observation, need: f32) -> u32 {
         self.trust.observe(seen.now, need);
-        let Some(profile) = &lessons.profile else { return 0 };
-        let lead = lessons.lead(seen.step);
+        let Some(profile) = &policy.profile else { return 0 };
+        let lead = policy.lead(seen.step);
         let peak = profile.moments(lead).map(|ahead| profile.expected((seen.now, need), ahead)).fold(0.0, f32::max);
         if peak <= need * (1.0 + TOLERANCE) + 0.5 {
             return 0;
         }
         self.trust.expect(seen.now.saturating_add(lead), peak);
-        let is_used = self.forecasts(auto, lessons, seen.step) == ForecastUse::Used;
+        let is_used = self.forecasts(auto, policy, seen.step) == ForecastUse::Used;
         if is_used { (peak / (1.0 + TOLERANCE)).ceil() as u32 } else { 0 }
     }
 
     /// Returns the replicas that a rise of the last two steps asks for, if it goes on until one has started; 0 under the plain rule.
-    fn trend(&mut self, lessons: &LearnedPolicy, step: u32, need: f32) -> u32 {
+    fn trend(&mut self, policy: &LearnedPolicy, step: u32, need: f32) -> u32 {
         let before = std::mem::replace(&mut self.recent, [Some(need), None]);
         self.recent[1] = before[0];
-        if !lessons.is_brisk {
+        if !policy.follows_trend {
             return 0;
         }
         let [Some(last), Some(earlier)] = before else { return 0 };
-        let rise = (need - last).min(last - earlier) * lessons.lead(step) as f32 / step as f32;
+        let rise = (need - last).min(last - earlier) * policy.lead(step) as f32 / step as f32;
         if rise > 0.0 { ((need + rise.min(need)) / (1.0 + TOLERANCE)).ceil() as u32 } else { 0 }
     }
 }
@@ -159,18 +159,18 @@ mod tests {
     /// Returns the number of replicas after each step.
     fn run(
         scaler: &mut Scaler,
-        lessons: &LearnedPolicy,
+        policy: &LearnedPolicy,
         mut replicas: u32,
         needs: impl IntoIterator<Item = (u32, f32)>,
     ) -> Vec<u32> {
         let step = |(now, need)| {
-            replicas = scaler.decide(&auto(), lessons, seen(now, replicas, need)).0;
+            replicas = scaler.decide(&auto(), policy, seen(now, replicas, need)).0;
             replicas
         };
         needs.into_iter().map(step).collect()
     }
 
-    fn plain(replicas: u32, needs: &[f32]) -> Vec<u32> {
+    fn reactive(replicas: u32, needs: &[f32]) -> Vec<u32> {
         run(&mut Scaler::default(), &LearnedPolicy::default(), replicas, (0..).zip(needs.iter().copied()))
     }
 
@@ -180,27 +180,27 @@ mod tests {
 
     fn learned(start: u32) -> LearnedPolicy {
         let profile = Profile::fit(&Trace { start: 0, step: 1, needs: (0..120).map(rush).collect() }, &auto());
-        LearnedPolicy { start, is_brisk: false, profile }
+        LearnedPolicy { start, follows_trend: false, profile }
     }
 
     #[test]
     fn the_plain_rule_tolerates_a_tenth_grows_at_once_and_shrinks_after_the_hold() {
         assert_eq!(
-            plain(10, &[10.9, 9.1, 11.2, 3.0, 5.0, 3.0, 3.0, 3.0, 0.0, 0.0, 0.0]),
+            reactive(10, &[10.9, 9.1, 11.2, 3.0, 5.0, 3.0, 3.0, 3.0, 0.0, 0.0, 0.0]),
             [10, 10, 12, 12, 12, 5, 5, 3, 3, 3, 2]
         );
     }
 
     #[test]
     fn a_thousandfold_jump_doubles_the_number_and_stays_within_the_bounds() {
-        assert_eq!(plain(5, &[5_000.0, 5.0, 5.0, 5.0]), [10, 10, 10, 5]);
-        assert_eq!(plain(2, &[f32::INFINITY; 5]), [6, 12, 24, 40, 40]);
+        assert_eq!(reactive(5, &[5_000.0, 5.0, 5.0, 5.0]), [10, 10, 10, 5]);
+        assert_eq!(reactive(2, &[f32::INFINITY; 5]), [6, 12, 24, 40, 40]);
     }
 
     #[test]
     fn nothing_goes_until_a_whole_hold_was_measured() {
         let unknown = [f32::NAN, -1.0, f32::NAN, f32::NAN];
-        assert_eq!(plain(9, &[&[9.0][..], &unknown, &[2.0; 4]].concat()), [9, 9, 9, 9, 9, 9, 9, 9, 2]);
+        assert_eq!(reactive(9, &[&[9.0][..], &unknown, &[2.0; 4]].concat()), [9, 9, 9, 9, 9, 9, 9, 9, 2]);
         let jumps = [500, 501, 90_000, 90_001, 20, 21, 22, 23].map(|now| (now, 2.0));
         assert_eq!(run(&mut Scaler::default(), &LearnedPolicy::default(), 9, jumps), [9, 9, 9, 9, 9, 9, 9, 2]);
     }
@@ -219,7 +219,7 @@ mod tests {
 
     #[test]
     fn replicas_are_ordered_a_start_before_the_rush_unless_they_start_at_once() {
-        let day = |lessons| run(&mut Scaler::default(), &lessons, 2, (120..180).map(|now| (now, rush(now))));
+        let day = |policy| run(&mut Scaler::default(), &policy, 2, (120..180).map(|now| (now, rush(now))));
         let ahead = day(learned(5));
         assert_eq!([20, 25, 40, 55].map(|at| ahead[at] >= 11), [false, true, true, false], "{ahead:?}");
         assert_eq!(day(learned(0)), day(LearnedPolicy::default()));
@@ -228,9 +228,9 @@ mod tests {
     #[test]
     fn a_run_of_bad_forecasts_ends_their_use_and_a_run_of_good_ones_restores_it() {
         let mut scaler = Scaler::default();
-        let lessons = learned(5);
+        let policy = learned(5);
         let mut before_the_rush = |day: u32, need: fn(u32) -> f32| {
-            run(&mut scaler, &lessons, 2, (day * 60..day * 60 + 60).map(|now| (now, need(now))))[28] > 2
+            run(&mut scaler, &policy, 2, (day * 60..day * 60 + 60).map(|now| (now, need(now))))[28] > 2
         };
         let days = [
             before_the_rush(2, |_| 2.0),
@@ -246,15 +246,15 @@ mod tests {
         fn whatever_is_measured_or_learned_the_guard_rails_hold(
             steps in prop::collection::vec((prop_oneof![9 => Just(1_u32), 1 => any::<u32>()], prop_oneof![0.0..50.0_f32, prop::num::f32::ANY]), 1..80),
             start in prop_oneof![0..20_u32, any::<u32>()],
-            is_brisk: bool,
+            follows_trend: bool,
         ) {
             let mut scaler = Scaler::default();
-            let lessons = LearnedPolicy { is_brisk, ..learned(start) };
+            let policy = LearnedPolicy { follows_trend, ..learned(start) };
             let mut now = 0_u32;
             let mut replicas = 2;
             for (passed, need) in steps {
                 now = now.wrapping_add(passed);
-                let (next, _) = scaler.decide(&auto(), &lessons, seen(now, replicas, need));
+                let (next, _) = scaler.decide(&auto(), &policy, seen(now, replicas, need));
                 prop_assert!((2..=40).contains(&next) && next <= (replicas * 2).max(replicas + 4));
                 prop_assert!(next >= replicas || next as f32 >= need, "{replicas} → {next} for {need}");
                 replicas = next;

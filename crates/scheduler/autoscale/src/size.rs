@@ -8,9 +8,9 @@ use icefield_spec::{Bytes, Cpu, Size};
 
 /// The standard deviations above its mean use that count as a node's peak: the 99th percentile of a normal distribution. The measured
 /// percentile rests on three values of a day, and says less about the next one.
-const PEAK: f32 = 2.33;
+const PEAK_Z_SCORE: f32 = 2.33;
 /// The share of the time in which full nodes are to have had enough CPU, by the margin.
-const COVERED: f32 = 0.996;
+const TARGET_COVERAGE: f32 = 0.996;
 /// The least and the largest margin for CPU, and the one without past days.
 const CPU_MARGINS: [f32; 3] = [1.05, 2.0, 1.3];
 /// The least and the largest margin for memory.
@@ -20,9 +20,9 @@ const NEAR_LIMIT_MARGIN: f32 = 1.375;
 /// The number of parts of a day in which the last one counts as recent use.
 const RECENT_PARTS: usize = 24;
 /// The least CPU of a replica, in cores.
-const LEAST_CPU: f32 = 0.01;
+const MIN_CPU: f32 = 0.01;
 /// The least memory of a replica. Its start is rarely measured, and needs some too.
-const LEAST_MEMORY: Bytes = Bytes::new(32 << 20);
+const MIN_MEMORY: Bytes = Bytes::new(32 << 20);
 
 /// The cores that one replica of each service has used in the same even intervals of a day; NaN where nothing was measured.
 #[derive(Debug, Clone, Copy)]
@@ -48,17 +48,17 @@ impl FleetDay<'_> {
                 let mean = means[service].unwrap_or(0.0);
                 self.0[service].iter().map(move |value| if value.is_nan() { 0.0 } else { value - mean })
             };
-            let total = sum_up(node.iter().map(|service| deviations(*service)));
+            let total = sum_series(node.iter().map(|service| deviations(*service)));
             let weights: Vec<f32> = node.iter().map(|service| root_mean_square(deviations(*service))).collect();
             let highest = total.iter().copied().fold(0.0, f32::max);
-            let peak = highest.min(PEAK * root_mean_square(total.into_iter()));
+            let peak = highest.min(PEAK_Z_SCORE * root_mean_square(total.into_iter()));
             let scale = peak / weights.iter().sum::<f32>().max(1e-12);
             for (service, weight) in node.iter().zip(weights) {
                 extras[*service] = (extras[*service].0 + weight * scale, extras[*service].1 + 1.0);
             }
         }
         let share = |(mean, (extra, replicas)): (Option<f32>, (f32, f32))| {
-            Some((mean? + extra / replicas.max(1.0)).max(LEAST_CPU))
+            Some((mean? + extra / replicas.max(1.0)).max(MIN_CPU))
         };
         means.into_iter().zip(extras).map(share).collect()
     }
@@ -68,7 +68,7 @@ impl FleetDay<'_> {
         let of_node = |node: &Vec<usize>| {
             let known = || node.iter().filter_map(|service| Some((&self.0[*service], shares[*service]?)));
             let size: f32 = known().map(|(_, share)| share).sum();
-            let used = sum_up(known().map(|(values, _)| values.iter().map(|value| value.max(0.0))));
+            let used = sum_series(known().map(|(values, _)| values.iter().map(|value| value.max(0.0))));
             used.into_iter().map(move |used| Utilization { factor: used / size, size })
         };
         nodes.iter().flat_map(of_node).collect()
@@ -89,7 +89,7 @@ pub fn cpu_margin(mut fullness: Vec<Utilization>) -> f32 {
     if fullness.is_empty() {
         return usual;
     }
-    let mut uncovered = fullness.iter().map(|one| f64::from(one.size)).sum::<f64>() * f64::from(1.0 - COVERED);
+    let mut uncovered = fullness.iter().map(|one| f64::from(one.size)).sum::<f64>() * f64::from(1.0 - TARGET_COVERAGE);
     fullness.retain(|one| one.factor > least);
     fullness.sort_unstable_by(|one, other| other.factor.total_cmp(&one.factor));
     let is_covered = |one: &&Utilization| {
@@ -111,7 +111,7 @@ pub fn proposed_memory(peaks: &[f32]) -> Option<Bytes> {
     let with_margin = peaks.iter().filter(|peak| **peak > 0.0).map(|peak| (*peak, least));
     let (peak, margin) =
         with_margin.reduce(|(highest, margin), (peak, _)| (highest.max(peak), margin.max(peak / highest)))?;
-    Some(mebibytes(peak * margin.min(most)).max(LEAST_MEMORY))
+    Some(mebibytes(peak * margin.min(most)).max(MIN_MEMORY))
 }
 
 /// Returns more memory for a replica that has `used` nine tenths of its `limit`. More than the limit is not believed.
@@ -161,7 +161,7 @@ fn root_mean_square(values: impl ExactSizeIterator<Item = f32>) -> f32 {
 }
 
 /// Adds up series, value by value.
-fn sum_up(series: impl Iterator<Item = impl ExactSizeIterator<Item = f32>>) -> Vec<f32> {
+fn sum_series(series: impl Iterator<Item = impl ExactSizeIterator<Item = f32>>) -> Vec<f32> {
     let mut total = Vec::new();
     for values in series {
         total.resize(total.len().max(values.len()), 0.0);

@@ -11,7 +11,7 @@ pub struct Trace {
 
 impl Trace {
     /// The most values of a trace. A longer time gets a longer step.
-    const MOST: u32 = 100_000;
+    const MAX_SAMPLES: u32 = 100_000;
 
     /// Creates a trace from measurements in the order of time, each with its start and its seconds. Of several within one step, the
     /// highest counts.
@@ -20,7 +20,7 @@ impl Trace {
             return Self { step: step.max(1), ..Self::default() };
         };
         let length = last.saturating_add(*seconds).saturating_sub(*start);
-        let step = step.max(length.div_ceil(Self::MOST)).max(1);
+        let step = step.max(length.div_ceil(Self::MAX_SAMPLES)).max(1);
         let mut needs = vec![f32::NAN; length.div_ceil(step) as usize];
         for ((time, seconds), need) in rows {
             let from = time.saturating_sub(*start);

@@ -13,7 +13,7 @@ use crate::Qubo;
 use crate::neighbourhood::{Neighbourhood, relocate};
 
 /// The penalty for one breach of a rule, and the reward for placing a replica, in typical costs of a move.
-const RULE: f64 = 3.0;
+const VIOLATION_PENALTY: f64 = 3.0;
 
 /// The weights of the penalties, in typical costs of a move.
 #[derive(Debug, Clone, Copy)]
@@ -27,7 +27,7 @@ pub(crate) struct Penalties {
 impl Penalties {
     /// Draws weights, evenly on a logarithmic scale. No single pair suits both full and empty nodes.
     pub(crate) fn draw(random: &mut Random) -> Self {
-        let mut between = |least: f64, most: f64| least * (most / least).powf(random.fraction());
+        let mut between = |least: f64, max_choices: f64| least * (max_choices / least).powf(random.fraction());
         Self { one_hot: between(1.0, 3.0), load: between(0.3, 6.0) }
     }
 }
@@ -38,20 +38,20 @@ struct Effect {
     /// The change in cost. Differences are taken in integers, since a cost can be too large for the precision of `f64`.
     amount: i128,
     /// The change in the number of breaches and of unplaced replicas.
-    breaches: i128,
+    violations: i128,
 }
 
 impl Effect {
     fn between(before: Quality, after: Quality) -> Self {
         Self {
             amount: i128::from(after.cost.amount) - i128::from(before.cost.amount),
-            breaches: i128::from(after.broken - before.broken)
+            violations: i128::from(after.broken - before.broken)
                 + i128::from((after.cost.unplaced - before.cost.unplaced).signum()),
         }
     }
 
     fn minus(self, other: Self) -> Self {
-        Self { amount: self.amount - other.amount, breaches: self.breaches - other.breaches }
+        Self { amount: self.amount - other.amount, violations: self.violations - other.violations }
     }
 }
 
@@ -67,7 +67,7 @@ pub(crate) fn encode(
     let effects = effects(state, neighbourhood, stop)?;
     let unit = typical_cost(&effects);
     for ([a, b], effect) in effects {
-        qubo.add(a as u32, b as u32, effect.amount as f64 / unit + RULE * effect.breaches as f64);
+        qubo.add(a as u32, b as u32, effect.amount as f64 / unit + VIOLATION_PENALTY * effect.violations as f64);
     }
     for group in &neighbourhood.groups {
         let ones: Vec<(u32, f64)> = group.clone().map(|bit| (bit as u32, 1.0)).collect();

@@ -29,8 +29,8 @@ pub(crate) struct Neighbourhood {
 }
 
 impl Neighbourhood {
-    /// Adds a movable replica with a choice for each node that it is allowed on, unless that makes more than `most`.
-    pub(crate) fn add(&mut self, problem: &Problem, state: &State<'_>, replica: u32, most: usize) {
+    /// Adds a movable replica with a choice for each node that it is allowed on, unless that makes more than `max_choices`.
+    pub(crate) fn add(&mut self, problem: &Problem, state: &State<'_>, replica: u32, max_choices: usize) {
         let facts = &problem.replicas[replica as usize];
         if !facts.movable || self.choices.iter().any(|choice| choice.replica == replica) {
             return;
@@ -41,7 +41,7 @@ impl Neighbourhood {
         let others = self.nodes.iter().filter(is_open).map(|node| Some(*node));
         let first = self.choices.len();
         self.choices.extend([present].into_iter().chain(others).map(|node| Choice { replica, node }));
-        if self.choices.len() == first + 1 || self.choices.len() > most {
+        if self.choices.len() == first + 1 || self.choices.len() > max_choices {
             self.choices.truncate(first);
         } else {
             self.groups.push(first..self.choices.len());

@@ -6,7 +6,7 @@ use crate::neighbourhood::{Choice, Extent, Neighbourhood, Neighbourhoods};
 use crate::repair::{Repair, relocate_all};
 
 /// The most threads. Each has a state of its own and they share nothing, so more would only take memory.
-const MOST_THREADS: usize = 8;
+const MAX_THREADS: usize = 8;
 
 /// The settings of a large neighbourhood search.
 #[derive(Debug, Clone, Copy)]
@@ -32,7 +32,7 @@ impl Rounds {
         effort: &Effort<'_>,
         progress: &mut dyn FnMut(&Progress),
     ) -> Result<Improved, InvalidProblem> {
-        let threads = effort.threads.clamp(1, MOST_THREADS) as u64;
+        let threads = effort.threads.clamp(1, MAX_THREADS) as u64;
         let steps = effort.steps.map(|steps| steps.div_ceil(threads));
         let search = |thread: u64, progress: &mut dyn FnMut(&Progress)| {
             let effort = Effort { seed: effort.seed ^ (thread << 56), steps, ..*effort };
@@ -66,7 +66,7 @@ impl Rounds {
         let mut random = Random::new(effort.seed);
         let mut steps = 0;
         if let Some(neighbourhoods) = Neighbourhoods::new(problem) {
-            while effort.steps.is_none_or(|most| steps < most) && !(effort.stop)() {
+            while effort.steps.is_none_or(|max_choices| steps < max_choices) && !(effort.stop)() {
                 steps = steps.saturating_add(self.steps_per_round);
                 let neighbourhood = neighbourhoods.draw(&state, self.extent, &mut random);
                 let qubo = encode(problem, &mut state, &neighbourhood, Penalties::draw(&mut random), effort.stop);

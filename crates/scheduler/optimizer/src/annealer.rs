@@ -13,7 +13,7 @@ use crate::annealer::possible_nodes::PossibleNodes;
 use crate::annealer::smoothing::Smoothing;
 use crate::annealer::temperature::{Noise, Temperature};
 use crate::effort::{Effort, Progress};
-use crate::model::NOWHERE;
+use crate::model::NO_NODE;
 use crate::random::Random;
 use crate::shared_best::SharedBest;
 use crate::state::Quality;
@@ -146,7 +146,7 @@ impl<'p, 'a> Annealer<'p, 'a> {
             }
         }
         for (replica, node) in (0..).zip(&places) {
-            if *node != NOWHERE && self.state.node_of(replica).is_none() {
+            if *node != NO_NODE && self.state.node_of(replica).is_none() {
                 self.state.put(replica, *node);
             }
         }
@@ -158,7 +158,7 @@ impl<'p, 'a> Annealer<'p, 'a> {
     /// Puts replicas on other nodes. The caller has checked that this is admitted.
     fn change(&mut self, to: &[(u32, u32)]) {
         for (replica, _) in to {
-            let from = self.state.take(*replica).unwrap_or(NOWHERE);
+            let from = self.state.take(*replica).unwrap_or(NO_NODE);
             self.best.note(*replica, from);
         }
         to.iter().for_each(|(replica, node)| self.state.put(*replica, *node));

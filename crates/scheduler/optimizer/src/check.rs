@@ -37,7 +37,7 @@ impl Problem {
             replica.start.map_or(Ok(()), |start| below(start, self.nodes.len(), "node", place))?;
         }
         if u32::try_from(self.replicas.len()).is_err() {
-            return refuse("there are more replicas than 32 bits can count".into());
+            return reject("there are more replicas than 32 bits can count".into());
         }
         self.check_sums()
     }
@@ -56,11 +56,11 @@ impl Problem {
         for (index, node) in self.nodes.iter().enumerate() {
             let place = || format!("node {index}");
             length(node.capacity.len(), self.resources.len(), "capacities", place)?;
-            length(node.comfort.len(), self.resources.len(), "comforts", place)?;
+            length(node.soft_capacity.len(), self.resources.len(), "comforts", place)?;
             node.capacity.iter().try_for_each(|capacity| not_negative(*capacity, "capacity", place))?;
-            node.comfort.iter().try_for_each(|comfort| not_negative(*comfort, "comfort", place))?;
+            node.soft_capacity.iter().try_for_each(|soft_capacity| not_negative(*soft_capacity, "comfort", place))?;
             if !(0..=1_000_000).contains(&node.size) {
-                return refuse(format!("{} has size {}; it must be from 0 to 1000000", place(), node.size));
+                return reject(format!("{} has size {}; it must be from 0 to 1000000", place(), node.size));
             }
         }
         let moves = || "the cost of moves".to_owned();
@@ -82,7 +82,7 @@ impl Problem {
         not_negative(kind.importance, "importance", place)?;
         not_negative(kind.move_cost, "move cost", place)?;
         if !(-1..=1).contains(&kind.fill) {
-            return refuse(format!("{} has fill {}; it must be -1, 0 or 1", place(), kind.fill));
+            return reject(format!("{} has fill {}; it must be -1, 0 or 1", place(), kind.fill));
         }
         for gain in &kind.gains {
             below(gain.label, self.labels.len(), "label", place)?;
@@ -93,7 +93,7 @@ impl Problem {
         let mut keys = kind.exclusive.to_vec();
         keys.sort_unstable();
         match keys.windows(2).find(|pair| pair[0] == pair[1]) {
-            Some(pair) => refuse(format!("{} wants exclusive {} twice; name it once", place(), pair[0])),
+            Some(pair) => reject(format!("{} wants exclusive {} twice; name it once", place(), pair[0])),
             None => Ok(()),
         }
     }
@@ -116,7 +116,7 @@ impl Problem {
             let mut eligible = skew.domains.to_vec();
             eligible.sort_unstable();
             if let Some(pair) = eligible.windows(2).find(|pair| pair[0] == pair[1]) {
-                return refuse(format!("{} has domain {} twice in a skew; name it once", place(), pair[0]));
+                return reject(format!("{} has domain {} twice in a skew; name it once", place(), pair[0]));
             }
         }
         service.even.iter().try_for_each(|even| not_negative(even.step, "step", place))?;
@@ -127,14 +127,14 @@ impl Problem {
             below(traffic.service, self.services.len(), "service", place)?;
             not_negative(traffic.own.min(traffic.theirs), "traffic", place)?;
             if traffic.service as usize == index {
-                return refuse(format!("{} has traffic with itself; name another service", place()));
+                return reject(format!("{} has traffic with itself; name another service", place()));
             }
         }
         Ok(())
     }
 }
 
-fn refuse(reason: String) -> Checked {
+fn reject(reason: String) -> Checked {
     Err(InvalidProblem::new(reason))
 }
 
@@ -142,13 +142,13 @@ fn below(index: u32, bound: usize, what: &str, place: impl Fn() -> String) -> Ch
     if (index as usize) < bound {
         return Ok(());
     }
-    refuse(format!("{} names {what} {index}, but there are only {bound} (counted from 0)", place()))
+    reject(format!("{} names {what} {index}, but there are only {bound} (counted from 0)", place()))
 }
 
-fn length(found: usize, wanted: usize, what: &str, place: impl Fn() -> String) -> Checked {
-    if found == wanted { Ok(()) } else { refuse(format!("{} has {found} {what}; it must have {wanted}", place())) }
+fn length(found: usize, expected: usize, what: &str, place: impl Fn() -> String) -> Checked {
+    if found == expected { Ok(()) } else { reject(format!("{} has {found} {what}; it must have {expected}", place())) }
 }
 
 fn not_negative(number: i64, what: &str, place: impl Fn() -> String) -> Checked {
-    if number >= 0 { Ok(()) } else { refuse(format!("{} has {what} {number}; it must not be less than 0", place())) }
+    if number >= 0 { Ok(()) } else { reject(format!("{} has {what} {number}; it must not be less than 0", place())) }
 }

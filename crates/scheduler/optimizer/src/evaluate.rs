@@ -98,7 +98,7 @@ impl<'a> View<'a> {
         for (number, node) in (0..).zip(&self.problem.nodes) {
             let used: Vec<i64> = (0..self.problem.resources.len()).map(|index| self.used(number, index)).collect();
             for (index, resource) in self.problem.resources.iter().enumerate() {
-                cost += resource.load_weight * (used[index] - node.comfort[index]).max(0);
+                cost += resource.load_weight * (used[index] - node.soft_capacity[index]).max(0);
             }
             for balance in &self.problem.balances {
                 let free = |resource: u32| node.capacity[resource as usize] - used[resource as usize];

@@ -1,7 +1,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::annealer::Annealer;
-use crate::model::NOWHERE;
+use crate::model::NO_NODE;
 use crate::shared_best::SharedBest;
 use crate::{Cost, Effort, InvalidProblem, Problem, Progress, State};
 
@@ -52,7 +52,7 @@ pub fn improve(
         steps.fetch_add(walked, Ordering::Relaxed);
     });
     let (quality, places) = shared.into_best();
-    let assignment = places.into_iter().map(|node| (node != NOWHERE).then_some(node)).collect();
+    let assignment = places.into_iter().map(|node| (node != NO_NODE).then_some(node)).collect();
     Ok(Improved { assignment, cost: quality.cost, steps: steps.into_inner() })
 }
 

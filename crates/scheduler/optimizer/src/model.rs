@@ -5,7 +5,7 @@ pub(crate) use service_rules::{Bound, Pair, ServiceRules, Step};
 use crate::Problem;
 
 /// The number for no node: the place of an unplaced replica, and the start of a new one.
-pub(crate) const NOWHERE: u32 = u32::MAX;
+pub(crate) const NO_NODE: u32 = u32::MAX;
 
 /// A problem in the form that the search reads: flat vectors, with everything that follows from the problem computed once.
 #[derive(Debug)]
@@ -50,7 +50,7 @@ impl<'p> Model<'p> {
         let transient = problem.resources.iter().map(|resource| resource.transient).cycle();
         let steady = need.iter().zip(transient).map(|(need, transient)| if transient { 0 } else { *need }).collect();
         let margin = |node: &crate::Node| -> Vec<i64> {
-            node.capacity.iter().zip(&node.comfort).map(|(capacity, comfort)| capacity - comfort).collect()
+            node.capacity.iter().zip(&node.soft_capacity).map(|(capacity, soft_capacity)| capacity - soft_capacity).collect()
         };
         let kind_of: Vec<u32> = problem.replicas.iter().map(|replica| replica.kind).collect();
         let service_of: Vec<u32> = problem.kinds.iter().map(|kind| kind.service).collect();
@@ -69,7 +69,7 @@ impl<'p> Model<'p> {
             margin: problem.nodes.iter().flat_map(margin).collect(),
             kind_of,
             service_of,
-            start: problem.replicas.iter().map(|replica| replica.start.unwrap_or(NOWHERE)).collect(),
+            start: problem.replicas.iter().map(|replica| replica.start.unwrap_or(NO_NODE)).collect(),
             move_cost: problem.kinds.iter().map(|kind| problem.moves.replica * kind.move_cost).collect(),
             service_move: problem.moves.service,
             rules,
@@ -125,7 +125,7 @@ impl<'p> Model<'p> {
     #[inline]
     pub(crate) fn is_away(&self, replica: u32, node: u32) -> bool {
         let start = self.start[replica as usize];
-        start != NOWHERE && start != node
+        start != NO_NODE && start != node
     }
 
     /// Returns the cost of the replica's move from its start to `node`.

@@ -51,7 +51,7 @@ pub struct Node {
     /// The capacity for each resource, which must not be exceeded.
     pub capacity: Box<[i64]>,
     /// The amount of each resource that can be used at no cost.
-    pub comfort: Box<[i64]>,
+    pub soft_capacity: Box<[i64]>,
     /// The node's size in millionths of the largest node. The cost of its fullness is reduced accordingly.
     pub size: i64,
 }

@@ -45,7 +45,7 @@ pub(crate) fn problem(draw: &mut Draw) -> Problem {
     let nodes: Vec<Node> = (0..2 + draw.below(5))
         .map(|_| Node {
             capacity: resources.iter().map(|_| 20 - draw.number(20)).collect(),
-            comfort: resources.iter().map(|_| draw.number(12)).collect(),
+            soft_capacity: resources.iter().map(|_| draw.number(12)).collect(),
             size: 1_000_000 / (1 + draw.number(3)),
         })
         .collect();

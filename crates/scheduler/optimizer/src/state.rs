@@ -19,7 +19,7 @@ use self::histogram::Histogram;
 use self::move_counts::MoveCounts;
 pub use self::quality::Quality;
 use self::tallies::Tallies;
-use crate::model::{Model, NOWHERE};
+use crate::model::{Model, NO_NODE};
 use crate::{Cost, InvalidProblem, Problem};
 
 /// A layout with all counts that rules and costs depend on, so that a change is cheap.
@@ -85,7 +85,7 @@ impl<'p> State<'p> {
         let replicas = problem.replicas.len();
         let mut free: Vec<i64> = problem.nodes.iter().flat_map(|node| node.capacity.iter().copied()).collect();
         for (replica, start) in (0..).zip(&model.start) {
-            if *start != NOWHERE {
+            if *start != NO_NODE {
                 let kind = model.kind(replica);
                 let held = model.need(kind).iter().zip(model.hold(replica, *start)).map(|(need, steady)| need - steady);
                 let free = &mut free[*start as usize * model.resources..][..model.resources];
@@ -95,10 +95,10 @@ impl<'p> State<'p> {
         let domains = |(label, size): &(u32, u32)| (problem.labels[*label as usize].domains, *size);
         let histograms = model.rules.iter().flat_map(|rules| &rules.skews);
         let mut state = Self {
-            place: vec![NOWHERE; replicas],
+            place: vec![NO_NODE; replicas],
             members: vec![Vec::new(); nodes],
             rank: vec![0; replicas],
-            over: problem.nodes.iter().flat_map(|node| node.comfort.iter().map(|comfort| -comfort)).collect(),
+            over: problem.nodes.iter().flat_map(|node| node.soft_capacity.iter().map(|soft_capacity| -soft_capacity)).collect(),
             excess: free.iter().map(|free| (-free).max(0)).sum(),
             free,
             node_cost: vec![0; nodes],
@@ -152,7 +152,7 @@ impl<'p> State<'p> {
         let model = Arc::clone(&self.model);
         let kind = model.kind(replica);
         let service = model.service(replica);
-        self.place[replica as usize] = NOWHERE;
+        self.place[replica as usize] = NO_NODE;
         let rank = self.rank[replica as usize] as usize;
         self.members[node as usize].swap_remove(rank);
         if let Some(drawn) = self.members[node as usize].get(rank) {
@@ -177,7 +177,7 @@ impl<'p> State<'p> {
     /// Returns the node that the replica is on; `None` if it is unplaced.
     pub fn node_of(&self, replica: u32) -> Option<u32> {
         let node = self.place[replica as usize];
-        (node != NOWHERE).then_some(node)
+        (node != NO_NODE).then_some(node)
     }
 
     /// Returns the cost of the layout.
@@ -204,7 +204,7 @@ impl<'p> State<'p> {
         &self.members[node as usize]
     }
 
-    /// Returns the node of each replica, or [`NOWHERE`].
+    /// Returns the node of each replica, or [`NO_NODE`].
     pub(crate) fn places(&self) -> &[u32] {
         &self.place
     }

@@ -32,7 +32,7 @@ pub struct Demand {
     /// The namespace whose quota the replicas count towards.
     pub namespace: Option<Name>,
     /// The node that each tied replica must be on, by the replica's index.
-    pub ties: BTreeMap<ReplicaIndex, Name>,
+    pub pins: BTreeMap<ReplicaIndex, Name>,
     /// True if the replicas keep their place on a lost node: no other node may run them, and the lost one may still do so.
     pub survives_loss: bool,
     /// True if these replicas run beside the service's own ones for a while, as during a blue/green rollout. They are
@@ -66,7 +66,7 @@ impl Demand {
             privileges: unit.privileges(),
             priority: service.priority,
             namespace: service.namespace.clone(),
-            ties: BTreeMap::new(),
+            pins: BTreeMap::new(),
             survives_loss: service.daemon || unit.is_pinned(),
             beside: false,
             optional: false,

@@ -6,7 +6,7 @@
 //! 2. `place` places the unplaced replicas, group by group. `preempt` evicts replicas of lower priority for them.
 //! 3. `fit` looks for room by moving other replicas. `backtrack` tries all combinations, if there are few enough.
 //! 4. `improve` searches for a better layout, if the caller asks for that.
-//! 5. `report` returns the changes with their reasons. `obstacles` finds the rules that exclude a replica.
+//! 5. `report` returns the changes with their reasons. `untolerated` finds the rules that exclude a replica.
 //!
 //! After that, the working copy returns to the real placement, until the caller reports that the changes were made.
 
@@ -25,7 +25,7 @@ mod change_log;
 mod column;
 mod compile;
 mod daemon;
-mod departure;
+mod eviction_reason;
 mod explain;
 mod update;
 mod fewest;
@@ -54,8 +54,8 @@ mod placement_order;
 mod quota_usage;
 mod world;
 
-pub(crate) use column::Column;
-use departure::Departures;
+pub(crate) use column::LabelColumn;
+use eviction_reason::Evictions;
 pub(crate) use group::Group;
 pub(crate) use id::{DomainId, LabelId, NodeId, QuotaId, ReplicaKey, ResourceId, ServiceId};
 pub use improve::{Cost, Effort, Improvement, Progress, SolverResult};
@@ -65,7 +65,7 @@ pub(crate) use state::State;
 pub(crate) use world::World;
 
 /// The most attempts to find room by moving placed replicas.
-const ROUNDS: usize = 4;
+const MAX_ROUNDS: usize = 4;
 
 /// Converts free amounts, which may be negative, into a size.
 fn room(free: impl Fn(ResourceId) -> i128) -> Size {
@@ -89,7 +89,7 @@ pub struct Engine {
     quotas: BTreeMap<Name, Quota>,
     objective: Objective,
     /// Placed replicas that no demand asks for.
-    unwanted: BTreeSet<ReplicaId>,
+    obsolete: BTreeSet<ReplicaId>,
     /// The facts above as numbers. Built on first use, and dropped when a change would give the numbers another meaning.
     state: Option<State>,
 }
@@ -132,11 +132,11 @@ impl Engine {
         if let Some(state) = &mut self.state {
             if demands.iter().all(|demand| state.world.resources.includes(&demand.resources)) {
                 state.set_service(&service, demands.clone(), &self.current);
-                self.unwanted.retain(|id| id.service != service);
+                self.obsolete.retain(|id| id.service != service);
                 let replicas = state.world.find_service(&service).map(|id| state.world.service(id));
-                let wanted = |index: ReplicaIndex| replicas.is_some_and(|known| known.replica(index).is_some());
-                let left = self.current.service(service.as_str()).filter(|(index, _)| !wanted(*index));
-                self.unwanted.extend(left.map(|(index, _)| ReplicaId::new(service.clone(), index)));
+                let desired = |index: ReplicaIndex| replicas.is_some_and(|known| known.replica(index).is_some());
+                let left = self.current.service(service.as_str()).filter(|(index, _)| !desired(*index));
+                self.obsolete.extend(left.map(|(index, _)| ReplicaId::new(service.clone(), index)));
             } else {
                 self.state = None;
             }
@@ -176,10 +176,10 @@ impl Engine {
         };
         let Some(state) = &mut self.state else { return };
         state.set_replica(&replica.service, replica.index, &self.current);
-        if is_placed && !state.is_wanted(&replica) {
-            self.unwanted.insert(replica);
+        if is_placed && !state.is_desired(&replica) {
+            self.obsolete.insert(replica);
         } else {
-            self.unwanted.remove(&replica);
+            self.obsolete.remove(&replica);
         }
     }
 
@@ -202,11 +202,11 @@ impl Engine {
 
     /// Returns the changes that meet every demand as well as possible.
     pub fn solve(&mut self) -> Solution {
-        self.with_decision(|state, current, unwanted, departures| report::report(state, current, unwanted, departures))
+        self.with_decision(|state, current, obsolete, evictions| report::report(state, current, obsolete, evictions))
     }
 
     /// Returns the CPU and the memory that replicas on `node` can still get, without its reserve.
-    pub fn room_on(&mut self, node: &Name) -> Size {
+    pub fn free_capacity(&mut self, node: &Name) -> Size {
         let state = self.built();
         let Some(node) = state.world.find_node(node) else { return Size::default() };
         room(|resource| {
@@ -217,7 +217,7 @@ impl Engine {
 
     /// Returns the namespace whose quota `namespace` counts towards, and the CPU and the memory that are left of it. Returns `None`
     /// without a quota.
-    pub fn room_in(&mut self, namespace: &Name) -> Option<(Name, Size)> {
+    pub fn remaining_quota(&mut self, namespace: &Name) -> Option<(Name, Size)> {
         let state = self.built();
         let quota = state.world.find_quota(namespace)?;
         let limits = &state.world.quotas[quota.at()];
@@ -261,11 +261,11 @@ impl Engine {
         effort: &Effort<'_>,
         progress: &mut dyn FnMut(&Progress),
     ) -> Improvement {
-        self.with_decision(|state, current, unwanted, departures| {
+        self.with_decision(|state, current, obsolete, evictions| {
             let improve::Gain { before, after, steps, results, winner } =
-                improve::improve(state, solvers, effort, departures, progress);
+                improve::improve(state, solvers, effort, evictions, progress);
             settle::keep_ports(state, current);
-            let Solution { changes, unplaced } = report::report(state, current, unwanted, departures);
+            let Solution { changes, unplaced } = report::report(state, current, obsolete, evictions);
             Improvement { changes, unplaced, before, after, steps, results, winner }
         })
     }
@@ -305,31 +305,31 @@ impl Engine {
     /// Makes a whole decision, calls `read` with the resulting state, and then undoes the decision.
     fn with_decision<T>(
         &mut self,
-        read: impl FnOnce(&mut State, &Placement, &BTreeSet<ReplicaId>, &mut Departures) -> T,
+        read: impl FnOnce(&mut State, &Placement, &BTreeSet<ReplicaId>, &mut Evictions) -> T,
     ) -> T {
         let mut state = self.state.take().unwrap_or_else(|| self.build());
-        let mut departures = Departures::new();
+        let mut evictions = Evictions::new();
         state.begin();
-        settle::settle(&mut state, &self.current, &mut departures);
-        place::place(&mut state, &mut departures);
-        for _ in 0..ROUNDS {
-            if !fit::fit(&mut state, &mut departures) {
+        settle::settle(&mut state, &self.current, &mut evictions);
+        place::place(&mut state, &mut evictions);
+        for _ in 0..MAX_ROUNDS {
+            if !fit::fit(&mut state, &mut evictions) {
                 break;
             }
             // The moves may have made room for more replicas.
-            place::place(&mut state, &mut departures);
+            place::place(&mut state, &mut evictions);
         }
         settle::keep_ports(&mut state, &self.current);
-        let nothing_left = departures.is_empty();
-        let result = read(&mut state, &self.current, &self.unwanted, &mut departures);
+        let nothing_left = evictions.is_empty();
+        let result = read(&mut state, &self.current, &self.obsolete, &mut evictions);
         state.undo();
         if nothing_left {
             // No replica had to leave its node, so no node breaks a rule.
-            state.agenda.nodes.clear();
+            state.work_queue.nodes.clear();
             // A replica may have a service that it must be near only through the decision that was just undone.
-            let services = std::mem::take(&mut state.agenda.services);
-            state.agenda.services =
-                services.into_iter().filter(|service| state.any_lacks_neighbour(*service)).collect();
+            let services = std::mem::take(&mut state.work_queue.services);
+            state.work_queue.services =
+                services.into_iter().filter(|service| state.any_violates_affinity(*service)).collect();
         }
         self.state = Some(state);
         result
@@ -350,8 +350,8 @@ impl Engine {
         for (name, demands) in &self.services {
             state.set_service(name, demands.clone(), &self.current);
         }
-        let left = self.current.iter().map(|(id, _)| id).filter(|id| !state.is_wanted(id));
-        self.unwanted = left.collect();
+        let left = self.current.iter().map(|(id, _)| id).filter(|id| !state.is_desired(id));
+        self.obsolete = left.collect();
         state
     }
 }

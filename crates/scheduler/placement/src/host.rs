@@ -27,12 +27,12 @@ pub struct Host {
     /// can start, and the users, groups and capabilities that services may have ([`Privilege::driver`]).
     pub drivers: Option<BTreeSet<String>>,
     /// Tells whether the node takes new replicas and keeps those it has.
-    pub acceptance: Acceptance,
+    pub acceptance: Schedulability,
 }
 
 /// A node's readiness to take new replicas and to keep those it has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Acceptance {
+pub enum Schedulability {
     /// The node keeps its replicas and takes new ones.
     Ready,
     /// The node may be about to be declared lost. It keeps its replicas, and takes no new ones until that is clear.
@@ -63,7 +63,7 @@ impl Host {
             foreign_ports: BTreeSet::new(),
             taints: BTreeSet::new(),
             drivers: None,
-            acceptance: Acceptance::Ready,
+            acceptance: Schedulability::Ready,
         }
     }
 

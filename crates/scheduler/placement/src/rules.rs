@@ -38,7 +38,7 @@ pub(crate) use traffic::Traffic;
 pub(crate) const POINT: i64 = 1_000_000_000;
 
 /// A hard rule: one that must hold.
-pub(crate) trait Hard: Send + Sync {
+pub(crate) trait HardRule: Send + Sync {
     /// Returns the rule's name, such as `"require disk=ssd"`.
     fn name(&self, world: &World) -> String;
 
@@ -94,7 +94,7 @@ pub(crate) trait Hard: Send + Sync {
     }
 
     /// Returns the reason why a replica that was on `node` cannot stay.
-    fn departure(&self, state: &State, node: NodeId) -> String;
+    fn eviction_reason(&self, state: &State, node: NodeId) -> String;
 
     /// Returns how far `node` is from being admitted, in the rule's own unit.
     fn distance(&self, _state: &State, _node: NodeId) -> u64 {
@@ -118,7 +118,7 @@ pub(crate) trait Hard: Send + Sync {
 
     /// Tells whether the rule would admit another node like `node`, on which nothing runs yet.
     fn similar_node(&self, state: &State, node: NodeId) -> SimilarNode {
-        if self.admits(state, node) { SimilarNode::Admitted } else { SimilarNode::Refused }
+        if self.admits(state, node) { SimilarNode::Admitted } else { SimilarNode::Rejected }
     }
 }
 
@@ -155,7 +155,7 @@ pub(crate) enum SimilarNode {
     Admitted,
     /// Admitted if it has more of something. The text follows `"at least"`, as in `"5 cpu"`.
     WithMore(String),
-    Refused,
+    Rejected,
 }
 
 /// A node that a rule excludes for the replicas of a group.
@@ -189,7 +189,7 @@ pub(crate) struct ByDomain {
 }
 
 /// A soft rule: one that gives points.
-pub(crate) trait Soft: Send + Sync {
+pub(crate) trait SoftRule: Send + Sync {
     /// Returns the rule's name, such as `"prefer zone=a"`.
     fn name(&self, world: &World) -> String;
 
@@ -232,9 +232,9 @@ pub(crate) trait Soft: Send + Sync {
 pub(crate) fn compile(state: &mut State, group: &mut Group, service: &ServiceRules) {
     let demand = std::sync::Arc::clone(&group.demand);
     let rules = &demand.rules;
-    let side = Side::of(&demand, service.is_accompanied);
+    let side = Side::of(&demand, service.has_parallel_set);
     let spreads = service.spreads(&demand);
-    let mut hard: Vec<Box<dyn Hard>> = Vec::new();
+    let mut hard: Vec<Box<dyn HardRule>> = Vec::new();
     hard.extend(acceptance::compile(demand.survives_loss).map(boxed));
     hard.push(boxed(taint::Taint::new(&rules.tolerate)));
     hard.extend(demand.driver.as_deref().map(driver::Driver::new).map(boxed));
@@ -260,7 +260,7 @@ pub(crate) fn compile(state: &mut State, group: &mut Group, service: &ServiceRul
     hard.extend(spreads.domains.iter().cloned().map(boxed));
     group.hard = hard;
 
-    let mut soft: Vec<Box<dyn Soft>> = Vec::new();
+    let mut soft: Vec<Box<dyn SoftRule>> = Vec::new();
     for (position, rule) in rules.spread.iter().enumerate() {
         let label = state.world.columns.intern(&rule.label, &state.world.nodes);
         let step = step_of(rule, position);
@@ -273,13 +273,13 @@ pub(crate) fn compile(state: &mut State, group: &mut Group, service: &ServiceRul
         let label = state.world.columns.intern(&rule.label, &state.world.nodes);
         soft.push(Box::new(prefer::Prefer::new(rule, label)));
     }
-    soft.extend(service.traffic.iter().cloned().map(|rule| Box::new(rule) as Box<dyn Soft>));
-    soft.extend(reserve::compile(group, &state.world).into_iter().map(|rule| Box::new(rule) as Box<dyn Soft>));
-    soft.extend(balance::compile(group, &state.world).into_iter().map(|rule| Box::new(rule) as Box<dyn Soft>));
-    soft.extend(layout::Fill::new(group).map(|rule| Box::new(rule) as Box<dyn Soft>));
+    soft.extend(service.traffic.iter().cloned().map(|rule| Box::new(rule) as Box<dyn SoftRule>));
+    soft.extend(reserve::compile(group, &state.world).into_iter().map(|rule| Box::new(rule) as Box<dyn SoftRule>));
+    soft.extend(balance::compile(group, &state.world).into_iter().map(|rule| Box::new(rule) as Box<dyn SoftRule>));
+    soft.extend(layout::Fill::new(group).map(|rule| Box::new(rule) as Box<dyn SoftRule>));
     group.soft = soft;
 }
 
-fn boxed(rule: impl Hard + 'static) -> Box<dyn Hard> {
+fn boxed(rule: impl HardRule + 'static) -> Box<dyn HardRule> {
     Box::new(rule)
 }

@@ -1,6 +1,6 @@
 use std::time::{Duration, Instant};
 
-use icefield_placement::{Acceptance, Demand};
+use icefield_placement::{Schedulability, Demand};
 use icefield_spec::{Name, ReplicaIndex, ServiceName};
 use serde::Serialize;
 
@@ -177,7 +177,7 @@ fn lose_nodes(engine: &mut TimedEngine, random: &mut Random, count: u32) -> Chan
     for number in 0..count {
         let Some(host) = engine.fleet.hosts.get(random.one_of(&names)).cloned() else { continue };
         let mut lost = host.clone();
-        lost.acceptance = Acceptance::Lost;
+        lost.acceptance = Schedulability::Lost;
         engine.set_host(lost);
         engine.solve();
         changes.0.push(engine.take_timings());

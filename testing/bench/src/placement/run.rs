@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use icefield_placement::Acceptance;
+use icefield_placement::Schedulability;
 
 use super::checker::Violations;
 use super::timed_engine::{TimedEngine, Timings};
@@ -38,7 +38,7 @@ impl ShapeRun {
         engine.check(cold);
         let checking = began.elapsed();
         Self {
-            nodes: engine.fleet.hosts.values().filter(|host| host.acceptance != Acceptance::Lost).count() as u64,
+            nodes: engine.fleet.hosts.values().filter(|host| host.acceptance != Schedulability::Lost).count() as u64,
             replicas: engine.fleet.wanted(),
             services: engine.fleet.services.len() as u64,
             placed,

@@ -100,10 +100,10 @@ impl TimedEngine {
 
     /// Demands one replica on each node that the demand's rules admit.
     pub(crate) fn set_daemon(&mut self, name: &ServiceName, mut demand: Demand) {
-        demand.ties = time(&mut self.timings.feed, || {
-            self.engine.daemon_ties(name, &demand.rules, demand.driver.as_deref(), &demand.privileges)
+        demand.pins = time(&mut self.timings.feed, || {
+            self.engine.daemon_pins(name, &demand.rules, demand.driver.as_deref(), &demand.privileges)
         });
-        demand.indexes = demand.ties.keys().copied().collect();
+        demand.indexes = demand.pins.keys().copied().collect();
         self.set_service(name, vec![demand]);
     }
 

@@ -198,7 +198,7 @@ fn scatter(problem: &mut Problem, nodes: usize, random: &mut Random) -> Vec<Opti
         let amounts = || used.iter().map(|used| used[resource]);
         amounts().fold(amounts().sum::<i64>() * 100 / (LOAD * nodes as i64), i64::max)
     });
-    problem.nodes = vec![Node { capacity: capacity.into(), comfort: capacity.into(), size: 1_000_000 }; nodes];
+    problem.nodes = vec![Node { capacity: capacity.into(), soft_capacity: capacity.into(), size: 1_000_000 }; nodes];
     problem.replicas.iter().map(|replica| replica.start).collect()
 }
 

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use clap::Args;
-use icefield_autoscale::overload::{Load, LoadedNode, reliefs};
+use icefield_autoscale::overload::{Load, LoadedNode, rebalance_moves};
 use icefield_autoscale::{LearnedPolicy, Meter, Observation, Reading, Scaler, Trace, size};
 use icefield_spec::{Autoscale, Bytes, Cpu, Run, Service, Unit};
 use serde::Serialize;
@@ -85,7 +85,7 @@ fn speed_of_sizes() -> f64 {
         LoadedNode::new(Cpu::from_millis(if at % 2 == 0 { 32_000 } else { 64_000 }), services.clone())
     };
     let loaded: Vec<LoadedNode> = nodes.iter().enumerate().map(loaded).collect();
-    black_box(reliefs(&loads, &loaded, |_, _| Some(0), |from, _| (0..nodes.len()).filter(|to| *to != from).collect()));
+    black_box(rebalance_moves(&loads, &loaded, |_, _| Some(0), |from, _| (0..nodes.len()).filter(|to| *to != from).collect()));
     for (share, recent) in day.shares(&nodes).into_iter().zip(day.recent()) {
         black_box(share.map(|share| size::proposed_cpu(share, margin, recent)));
     }

@@ -6,7 +6,7 @@ use std::io::read_to_string;
 use std::path::Path;
 
 use flate2::read::GzDecoder;
-use icefield_autoscale::overload::{Load, LoadedNode, most_moves, reliefs, room_to_grow};
+use icefield_autoscale::overload::{Load, LoadedNode, max_daily_moves, rebalance_moves, growth_capacity};
 use icefield_autoscale::size::{self, FleetDay};
 use icefield_autoscale::vertical_proposal;
 use icefield_spec::{Bytes, Cpu, Size};
@@ -202,7 +202,7 @@ impl Pair {
             let seen: Vec<Vec<f32>> = self.learned.iter().zip(&self.judged).map(until_now).collect();
             fleet.resize(FleetDay(&seen), margin);
             let loads: Vec<Load> = seen.iter().map(|day| Load::after(day)).collect();
-            while moves < most_moves(loads.len()) && fleet.relieve(&loads) {
+            while moves < max_daily_moves(loads.len()) && fleet.relieve(&loads) {
                 moves += 1;
             }
         }
@@ -237,7 +237,7 @@ impl SizedFleet {
     fn grow(&mut self) {
         for (node, machines) in self.nodes.iter().enumerate() {
             for machine in machines {
-                let room = room_to_grow(Cpu::from_millis(NODE), Cpu::from_millis(self.room(node)));
+                let room = growth_capacity(Cpu::from_millis(NODE), Cpu::from_millis(self.room(node)));
                 if self.wanted[*machine] - self.granted[*machine] <= room.millis() {
                     self.granted[*machine] = self.wanted[*machine];
                 }
@@ -253,7 +253,7 @@ impl SizedFleet {
         let with_room = |from: usize, at: usize| {
             (0..nodes.len()).filter(|to| *to != from && rooms[*to] >= self.granted[self.nodes[from][at]]).collect()
         };
-        let Some(best) = reliefs(loads, &nodes, |_, _| Some(0), with_room).first().copied() else { return false };
+        let Some(best) = rebalance_moves(loads, &nodes, |_, _| Some(0), with_room).first().copied() else { return false };
         let machine = self.nodes[best.from].remove(best.replica);
         self.nodes[best.to].push(machine);
         self.grow();

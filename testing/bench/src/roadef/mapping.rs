@@ -92,7 +92,7 @@ fn demand(instance: &Instance, process: &super::instance::Process, index: u32) -
         privileges: Vec::new(),
         priority: 0,
         namespace: None,
-        ties: Default::default(),
+        pins: Default::default(),
         survives_loss: false,
         beside: false,
         optional: false,

@@ -5,7 +5,7 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use icefield_compose::compose::{LARGEST_FILE, ProjectEntry, ProjectFiles};
+use icefield_compose::compose::{MAX_FILE_SIZE, ProjectEntry, ProjectFiles};
 
 use crate::command_error::CommandError;
 use crate::output;
@@ -51,13 +51,13 @@ fn directory_of(file: &Path) -> Result<PathBuf, CommandError> {
         .map_err(|error| CommandError::caused_by(format!("cannot read {}", directory.display()), &error))
 }
 
-/// Reads a text of at most [`LARGEST_FILE`] bytes. Refuses pipes and devices, which could block forever.
+/// Reads a text of at most [`MAX_FILE_SIZE`] bytes. Refuses pipes and devices, which could block forever.
 fn read_small(path: &Path) -> io::Result<String> {
     let found = fs::metadata(path)?;
-    if !found.is_file() || found.len() > LARGEST_FILE as u64 {
-        return Err(io::Error::other(format!("it is not a plain file of at most {LARGEST_FILE} bytes")));
+    if !found.is_file() || found.len() > MAX_FILE_SIZE as u64 {
+        return Err(io::Error::other(format!("it is not a plain file of at most {MAX_FILE_SIZE} bytes")));
     }
-    io::read_to_string(fs::File::open(path)?.take(LARGEST_FILE as u64))
+    io::read_to_string(fs::File::open(path)?.take(MAX_FILE_SIZE as u64))
 }
 
 /// The canonical path of the directory of a Compose file.

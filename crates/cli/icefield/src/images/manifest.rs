@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use icefield_cache::{Hash, LARGEST_PACKAGE};
+use icefield_cache::{Hash, MAX_PACKAGE_SIZE};
 use icefield_spec::{ImageFiles, ImageReference, StoredImage};
 use serde::Deserialize;
 
@@ -104,7 +104,7 @@ fn store_for(
         }
         Document::Manifest { config, layers } => {
             check(&config, MAX_DOCUMENT_SIZE)?;
-            layers.iter().try_for_each(|layer| check(layer, LARGEST_PACKAGE - 4_096))?;
+            layers.iter().try_for_each(|layer| check(layer, MAX_PACKAGE_SIZE - 4_096))?;
             let file = store.scratch()?;
             let text = file.path().join("config");
             blobs.copy(&config, &text)?;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use futures_util::{TryStreamExt as _, stream};
 use icefield_api::operations::PublishClosure;
 use icefield_api::{ClosureManifest, ManifestPath};
-use icefield_cache::{LARGEST_PACKAGE, Packages};
+use icefield_cache::{MAX_PACKAGE_SIZE, Packages};
 use icefield_client::Client;
 use icefield_nix::{Nix, NixError, boot_settings};
 use icefield_spec::{Spec, StorePath};
@@ -62,7 +62,7 @@ pub(crate) async fn publish(
         if missing.is_empty() {
             continue;
         }
-        for (path, _) in manifest.paths.iter().filter(|(_, own)| own.nar_size > LARGEST_PACKAGE) {
+        for (path, _) in manifest.paths.iter().filter(|(_, own)| own.nar_size > MAX_PACKAGE_SIZE) {
             report(&format!(
                 "{path} is too large for the cluster's cache; nodes must find it in their own substituters"
             ));

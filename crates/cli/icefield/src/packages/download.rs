@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use icefield_archive::extract;
-use icefield_cache::{Hash, LARGEST_PACKAGE, Packages, StorePath};
+use icefield_cache::{Hash, MAX_PACKAGE_SIZE, Packages, StorePath};
 use icefield_client::{Http, HttpOptions};
 use tokio::time::timeout;
 
@@ -53,7 +53,7 @@ pub(super) fn pack(packages: &Packages, url: &str, sha256: Option<&str>) -> Resu
     }
     let files = home.path().join("files");
     fs::create_dir(&files)?;
-    if !extract(File::open(&file)?, &files, LARGEST_PACKAGE).map_err(|error| failed(&error))? {
+    if !extract(File::open(&file)?, &files, MAX_PACKAGE_SIZE).map_err(|error| failed(&error))? {
         let program = files.join(program_name(url));
         fs::rename(&file, &program)?;
         fs::set_permissions(&program, Permissions::from_mode(0o755))?;
@@ -86,8 +86,8 @@ async fn download(url: &str, to: &Path) -> Result<(), CommandError> {
             timeout(READ_TIMEOUT, answer.chunk()).await.map_err(|_| late())?.map_err(|error| failed(&error.without_url()))?
         {
             size += piece.len() as u64;
-            if size > LARGEST_PACKAGE {
-                let most = LARGEST_PACKAGE >> 20;
+            if size > MAX_PACKAGE_SIZE {
+                let most = MAX_PACKAGE_SIZE >> 20;
                 return Err(CommandError::new(format!("{url} has more than {most} MiB, the most for a package")));
             }
             file.write_all(&piece)?;

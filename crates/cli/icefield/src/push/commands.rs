@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use clap::{Parser, Subcommand};
 use icefield_api::Stack;
 use icefield_api::operations::GetReleases;
-use icefield_gitops::{KeptRepository, Session};
+use icefield_gitops::{LockedRepository, Session};
 use icefield_spec::{StackName, ServiceName};
 
 use super::rollout::{Waiting, addresses, withdrawal};
@@ -97,7 +97,7 @@ fn rollback(session: &Session, build_settings: &BuildSettings, name: &StackName)
     // It goes on to its end without a reader.
     let say = |text: &str| drop(output::line(text.trim_end()));
     let mut kept =
-        KeptRepository::enter(session, &name.repository, |ahead| say(&format!("… waiting for pushes: {ahead} ahead")))?;
+        LockedRepository::enter(session, &name.repository, |ahead| say(&format!("… waiting for pushes: {ahead} ahead")))?;
     let releases = session.wait(session.client.call(GetReleases, [name], &()))?;
     let previous =
         releases.previous().ok_or_else(|| CommandError::new(format!("{name} has no earlier release to go back to")))?;

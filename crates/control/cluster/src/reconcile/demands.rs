@@ -41,7 +41,7 @@ impl Demands {
         record: &ServiceRecord,
     ) -> Vec<Demand> {
         let pins = state.volumes.pins(name);
-        let ties = Some(wanted.nodes(name).unwrap_or(&pins));
+        let pins = Some(wanted.nodes(name).unwrap_or(&pins));
         let mut alike: BTreeMap<(bool, Revision), Vec<ReplicaIndex>> =
             BTreeMap::from([((false, record.target), Vec::new())]);
         if record.rollout.is_over() {
@@ -65,7 +65,7 @@ impl Demands {
                     beside,
                     optional: beside && service.update.prefer_surge,
                     had_reservation: state.reservations.claimed.contains(name),
-                    ..self.demand(revision, &planned.unit, service, indexes, ties)
+                    ..self.demand(revision, &planned.unit, service, indexes, pins)
                 });
             }
         }
@@ -74,22 +74,22 @@ impl Demands {
         demands
     }
 
-    /// Returns the demand of the replicas `indexes`, which have one revision. `ties` may contain other replicas too.
+    /// Returns the demand of the replicas `indexes`, which have one revision. `pins` may contain other replicas too.
     pub(super) fn demand(
         self,
         revision: Revision,
         unit: &Unit,
         service: &Service,
         indexes: Vec<ReplicaIndex>,
-        ties: Option<&BTreeMap<ReplicaIndex, Name>>,
+        pins: Option<&BTreeMap<ReplicaIndex, Name>>,
     ) -> Demand {
         let mut demand = Demand::new(revision, unit, service, indexes);
         if self.avoids_risks {
             demand.rules.prefer.extend(super::risks::costs());
         }
-        if let Some(ties) = ties {
-            let tied = demand.indexes.iter().filter_map(|index| Some((*index, ties.get(index)?.clone())));
-            demand.ties = tied.collect();
+        if let Some(pins) = pins {
+            let tied = demand.indexes.iter().filter_map(|index| Some((*index, pins.get(index)?.clone())));
+            demand.pins = tied.collect();
         }
         let sizes = unit.volumes.values().filter_map(|volume| volume.size);
         let size = sizes.fold(0_u64, |sum, size| sum.saturating_add(size.get()));

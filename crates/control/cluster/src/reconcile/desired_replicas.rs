@@ -106,7 +106,7 @@ pub(super) fn nodes_of(
     name: &ServiceName,
     service: &Service,
 ) -> BTreeMap<ReplicaIndex, Name> {
-    let nodes = engine.daemon_ties(name, &service.rules, driver_of(&service.unit), &service.unit.privileges());
+    let nodes = engine.daemon_pins(name, &service.rules, driver_of(&service.unit), &service.unit.privileges());
     let tied = state.volumes.pins(name);
     if tied.is_empty() {
         return nodes;

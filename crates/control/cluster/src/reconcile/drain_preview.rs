@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use icefield_api::{DrainOutcome, DrainWait, DrainedReplica, ReplicaMove};
-use icefield_placement::{Acceptance, Change, ChangeKind, Engine, Host, ReplicaId};
+use icefield_placement::{Schedulability, Change, ChangeKind, Engine, Host, ReplicaId};
 use icefield_spec::{Name, ServiceName, Timestamp};
 
 use super::desired_replicas::{DesiredReplicas};
@@ -66,10 +66,10 @@ pub(crate) fn preview_drain(
 
 /// Moves all replicas that can leave `host` away in `engine`, and returns the moves.
 fn leave(engine: &mut Engine, state: &State, host: Host) -> Vec<Change> {
-    engine.set_host(Host { acceptance: Acceptance::Evicting, ..host.clone() });
+    engine.set_host(Host { acceptance: Schedulability::Evicting, ..host.clone() });
     let is_move = |change: &Change| matches!(change.kind, ChangeKind::Move { .. });
     let moves: Vec<Change> = engine.solve().changes.into_iter().filter(is_move).collect();
-    engine.set_host(Host { acceptance: Acceptance::Draining, ..host });
+    engine.set_host(Host { acceptance: Schedulability::Draining, ..host });
     let placement = state.placed.placement();
     let moves = match fitting(engine, placement, &moves) {
         Ok(moves) => moves,

@@ -42,9 +42,9 @@ impl Forecasts {
             return;
         }
         for mut host in spec.fleet().filter_map(|node| host(state, &node, UnjoinedNodes::Absent)) {
-            let comfort = (host.cpu.millis().saturating_mul(SOFT_CAPACITY) / 100).min(PLENTY);
+            let soft_capacity = (host.cpu.millis().saturating_mul(SOFT_CAPACITY) / 100).min(PLENTY);
             host.resources.insert(USE.into(), Amount::Count(PLENTY));
-            host.reserve.resources.insert(USE.into(), Amount::Count(PLENTY - comfort));
+            host.reserve.resources.insert(USE.into(), Amount::Count(PLENTY - soft_capacity));
             engine.set_host(host);
         }
         let mut objective: Objective = objective(spec);
@@ -73,7 +73,7 @@ impl Forecasts {
         placeholders.0.extend(indexes.iter().map(|index| (ReplicaId::new(name.clone(), *index), size)));
         // With the lowest priority they evict nothing.
         let priority = *Service::PRIORITIES.start();
-        demands.push(Demand { indexes, priority, ties: BTreeMap::new(), ..like.clone() });
+        demands.push(Demand { indexes, priority, pins: BTreeMap::new(), ..like.clone() });
     }
 }
 

@@ -1,4 +1,4 @@
-use icefield_placement::{Acceptance, Host};
+use icefield_placement::{Schedulability, Host};
 use icefield_spec::{CLOCK_LABEL, FleetNode, Name, Nanos, Size, Spec};
 
 use crate::{State};
@@ -53,18 +53,18 @@ fn clock_label(error: Nanos) -> (String, String) {
 ///
 /// The engine does not move the replicas of a draining node: they leave step by step, see [`super::drain`]. If the node
 /// is lost as well, its replicas serve nobody, and all leave at once.
-pub(super) fn acceptance(state: &State, node: &Name, record: &NodeRecord) -> Acceptance {
+pub(super) fn acceptance(state: &State, node: &Name, record: &NodeRecord) -> Schedulability {
     if record.lost && record.draining {
-        Acceptance::Evicting
+        Schedulability::Evicting
     } else if record.lost {
-        Acceptance::Lost
+        Schedulability::Lost
     } else if record.draining {
-        Acceptance::Draining
+        Schedulability::Draining
     } else if record.cordoned {
-        Acceptance::Cordoned
+        Schedulability::Cordoned
     } else if state.node_conditions.has_full_disk(node) {
-        Acceptance::Full
+        Schedulability::Full
     } else {
-        Acceptance::Ready
+        Schedulability::Ready
     }
 }

@@ -2,7 +2,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use icefield_api::{Capacity, RiskLevel, StateVersion};
-use icefield_placement::{Acceptance, Assignment, Change, ChangeKind, Engine, Host, ReplicaId, Solution};
+use icefield_placement::{Schedulability, Assignment, Change, ChangeKind, Engine, Host, ReplicaId, Solution};
 use icefield_spec::{Bytes, FleetNode, MachineFacts, Name, ReplicaIndex, ServiceName, Size, Spec};
 
 use super::changed_nodes::{ChangedNodes};
@@ -38,7 +38,7 @@ pub(super) struct IncrementalPlanner {
 /// The facts of a node that placement depends on. [`ChangedNodes`] must know the source of each.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct NodeInputs {
-    acceptance: Acceptance,
+    acceptance: Schedulability,
     capacity: Capacity,
     drivers: Vec<String>,
     foreign_ports: BTreeSet<u16>,
@@ -52,7 +52,7 @@ struct NodeInputs {
 #[derive(Debug)]
 struct ServiceInputs {
     record: ServiceRecord,
-    ties: BTreeMap<ReplicaIndex, Name>,
+    pins: BTreeMap<ReplicaIndex, Name>,
     traffic: BTreeMap<ServiceName, Bytes>,
     had_reservation: bool,
 }
@@ -71,7 +71,7 @@ impl NodeInputs {
             return None;
         }
         let acceptance = match acceptance(state, node, record) {
-            Acceptance::Ready if planner.suspects.contains(node) => Acceptance::Suspect,
+            Schedulability::Ready if planner.suspects.contains(node) => Schedulability::Suspect,
             acceptance => acceptance,
         };
         let foreign_ports = planner.foreign_ports.get(node).cloned().unwrap_or_default();
@@ -122,7 +122,7 @@ impl IncrementalPlanner {
             })
             .collect();
         for host in &hosts {
-            self.engine.set_host(Host { acceptance: Acceptance::Evicting, ..host.clone() });
+            self.engine.set_host(Host { acceptance: Schedulability::Evicting, ..host.clone() });
         }
         let changes = self.engine.solve().changes;
         for host in hosts {
@@ -373,7 +373,7 @@ impl IncrementalPlanner {
                 || redeclared
                 || previous.is_some_and(|previous| previous.had_reservation != had_reservation)
                 || previous.is_none_or(|previous| previous.record != *record || previous.traffic != traffic);
-            let ties = if !service.daemon {
+            let pins = if !service.daemon {
                 self.wanted.remove(name);
                 state.volumes.pins(name)
             } else if fresh || hosts_changed || moved.has(name) {
@@ -385,11 +385,11 @@ impl IncrementalPlanner {
             };
             // Only during a rollout does the revision that a replica is to have depend on the one that it has.
             let rolling = !record.rollout.is_over() && moved.has(name);
-            if fresh || rolling || previous.is_none_or(|previous| previous.ties != ties) {
+            if fresh || rolling || previous.is_none_or(|previous| previous.pins != pins) {
                 let made = demands.make(state, &self.wanted, name, service, record);
                 self.engine.set_service(name.clone(), made);
                 self.services
-                    .insert(name.clone(), ServiceInputs { record: record.clone(), ties, traffic, had_reservation });
+                    .insert(name.clone(), ServiceInputs { record: record.clone(), pins, traffic, had_reservation });
             }
         }
     }

@@ -33,7 +33,7 @@ impl JobInputs {
         let mut demand = demands.demand(self.revision, &planned.unit, &job.as_service(), indexes, None);
         // An attempt never moves, because it would have to start from the beginning.
         if let Some((index, Some(node))) = &self.attempt {
-            demand.ties.insert(*index, node.clone());
+            demand.pins.insert(*index, node.clone());
         }
         vec![demand]
     }

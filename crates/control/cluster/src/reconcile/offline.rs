@@ -22,7 +22,7 @@ pub fn place_offline(spec: &ResolvedSpec) -> (Solution, Placement) {
     let mut wanted = DesiredReplicas::default();
     for (name, service) in &spec.services {
         if service.daemon {
-            let nodes = engine.daemon_ties(name, &service.rules, driver_of(&service.unit), &service.unit.privileges());
+            let nodes = engine.daemon_pins(name, &service.rules, driver_of(&service.unit), &service.unit.privileges());
             // No node is lost here.
             wanted.set(&State::default(), name, nodes);
         }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::StateVersion;
-use icefield_autoscale::overload::{Load, LoadedNode, Relief, most_moves, reliefs};
+use icefield_autoscale::overload::{Load, LoadedNode, RebalanceMove, max_daily_moves, rebalance_moves};
 use icefield_placement::{Assignment, Change, ChangeKind, ReplicaId};
 use icefield_spec::{Cpu, Name, Service, ServiceName, Timestamp};
 
@@ -56,7 +56,7 @@ fn alternatives(state: &State, loads: &ExpectedLoads, planner: &mut IncrementalP
     let costs: Vec<Option<u32>> = services.iter().map(|name| spec.services.get(*name).and_then(move_cost)).collect();
     let placed = |service: usize| state.placed.placement().service(services[service].as_str());
     let movable_replicas = (0..services.len()).filter(|service| costs[*service].is_some()).flat_map(placed).count();
-    if loads.moves() >= most_moves(movable_replicas) {
+    if loads.moves() >= max_daily_moves(movable_replicas) {
         return None;
     }
     let cpus: BTreeMap<Name, _> = spec.fleet().map(|node| (node.name.clone(), state.node_size(&node).cpu)).collect();
@@ -67,7 +67,7 @@ fn alternatives(state: &State, loads: &ExpectedLoads, planner: &mut IncrementalP
         let good = planner.equally_good_nodes(replicas[node][at]);
         good.iter().filter_map(|name| names.binary_search(&name).ok()).collect()
     };
-    let change = |relief: Relief| {
+    let change = |relief: RebalanceMove| {
         let replica = replicas[relief.from][relief.replica].clone();
         let from = names[relief.from].clone();
         let [mean, deviation] = relief.load.as_cpu();
@@ -84,8 +84,8 @@ fn alternatives(state: &State, loads: &ExpectedLoads, planner: &mut IncrementalP
     let cost = |node: usize, at: usize| {
         if lacks_memory(state, replicas[node][at]) { None } else { costs[nodes[node].services[at]] }
     };
-    let reliefs = reliefs(&loads, &nodes, cost, destinations);
-    Some(reliefs.into_iter().filter_map(change).collect())
+    let rebalance_moves = rebalance_moves(&loads, &nodes, cost, destinations);
+    Some(rebalance_moves.into_iter().filter_map(change).collect())
 }
 
 /// Returns a node with its replicas of the `measured` services, and those replicas in the same order. `measured` must be sorted.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{SizeReason, StateVersion};
-use icefield_autoscale::overload::room_to_grow;
+use icefield_autoscale::overload::growth_capacity;
 use icefield_placement::ReplicaId;
 use icefield_spec::{Bytes, Cpu, Name, Service, ServiceName, Size, Timestamp, Unit};
 
@@ -45,7 +45,7 @@ pub(super) fn after_oom_kills(state: &State, seen: &Observations, now: Timestamp
 
 /// Returns the command that gives the next replicas their sizes, or else the one that moves replicas to nodes with room for them.
 ///
-/// A replica grows only into free room of its node and its quota; see also [`room_to_grow`]. Replicas that have to restart for it, or to
+/// A replica grows only into free room of its node and its quota; see also [`growth_capacity`]. Replicas that have to restart for it, or to
 /// move, do so by the rules of a rollout. Only a replica that waits for memory is moved, never its neighbours. CPU is no limit, so
 /// `overload` decides about moves for it.
 pub(super) fn due(
@@ -155,7 +155,7 @@ impl GrantRound<'_> {
 fn free_capacity_on(state: &State, planner: &mut IncrementalPlanner, node: &Name) -> Size {
     let free = planner.free_capacity_on(node);
     let declared = state.spec.as_ref().and_then(|spec| spec.fleet_node(node.as_str()));
-    Size { cpu: declared.map_or(free.cpu, |declared| room_to_grow(state.node_size(&declared).cpu, free.cpu)), ..free }
+    Size { cpu: declared.map_or(free.cpu, |declared| growth_capacity(state.node_size(&declared).cpu, free.cpu)), ..free }
 }
 
 /// Returns `to`, except for the resources whose growth is more than `room`.

@@ -30,29 +30,29 @@ use hyper::header::HeaderValue;
 use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{FlockOperation, flock};
 
-pub(crate) use self::temp_file::Draft;
+pub(crate) use self::temp_file::TempFile;
 pub use self::gc::{GcOptions, GcReport};
-pub(crate) use self::stamp::Stamp;
+pub(crate) use self::stamp::FileStamp;
 pub(crate) use self::verify::check_file;
-pub use self::verify::{DamagedFile, Verification};
+pub use self::verify::{CorruptFile, Verification};
 use crate::cache_info::CacheInfo;
-use crate::narinfo::{LARGEST_NARINFO, NarInfo, is_file_name};
+use crate::narinfo::{MAX_NARINFO_SIZE, NarInfo, is_file_name};
 use crate::store_path::{PathHash, StoreDir, StorePath};
 
 /// The number of narinfos that are kept in memory.
-const REMEMBERED: usize = 20_000;
+const NARINFO_CACHE_SIZE: usize = 20_000;
 /// The time for which an upload may wait for its narinfo.
-const UPLOAD_WAITS: Duration = Duration::from_secs(24 * 3600);
+const PENDING_UPLOAD_TTL: Duration = Duration::from_secs(24 * 3600);
 
 /// A cache on the disk. Its functions block while they access the disk.
 #[derive(Debug)]
 pub struct Directory {
     path: PathBuf,
     info: CacheInfo,
-    remembered: Mutex<HashMap<PathHash, Arc<CachedNarInfo>>>,
+    narinfo_cache: Mutex<HashMap<PathHash, Arc<CachedNarInfo>>>,
     /// The files whose hash was verified, with their state at that time.
-    verified: Mutex<HashMap<String, Stamp>>,
-    drafts: AtomicU64,
+    verified: Mutex<HashMap<String, FileStamp>>,
+    temp_counter: AtomicU64,
     /// Locked while a path is published.
     publishing: Mutex<()>,
 }
@@ -61,7 +61,7 @@ pub struct Directory {
 #[derive(Debug)]
 pub(crate) struct CachedNarInfo {
     pub(crate) info: Arc<NarInfo>,
-    stamp: Stamp,
+    stamp: FileStamp,
     /// The text that clients get, created at the first request.
     pub(crate) response: OnceLock<NarInfoResponse>,
 }
@@ -78,7 +78,7 @@ pub(crate) struct NarInfoResponse {
 pub(crate) struct NarFile {
     pub(crate) file: File,
     pub(crate) size: u64,
-    pub(crate) stamp: Stamp,
+    pub(crate) stamp: FileStamp,
 }
 
 /// Something that a path needs before it can be published.
@@ -157,9 +157,9 @@ impl Directory {
         let directory = Self {
             path,
             info,
-            remembered: Mutex::default(),
+            narinfo_cache: Mutex::default(),
             verified: Mutex::default(),
-            drafts: AtomicU64::default(),
+            temp_counter: AtomicU64::default(),
             publishing: Mutex::default(),
         };
         if new {
@@ -191,8 +191,8 @@ impl Directory {
             let entry = entry?;
             let name = entry.file_name();
             let Some(name) = name.to_str() else { continue };
-            let old = || entry.metadata().and_then(|file| file.modified()).is_ok_and(|at| is_older(at, UPLOAD_WAITS));
-            let left = if name.ends_with(temp_file::ENDING) { !is_anothers(name) } else { name != ".serving" && old() };
+            let old = || entry.metadata().and_then(|file| file.modified()).is_ok_and(|at| is_older(at, PENDING_UPLOAD_TTL));
+            let left = if name.ends_with(temp_file::SUFFIX) { !is_owned_by_other_process(name) } else { name != ".serving" && old() };
             if left {
                 tracing::info!(name, "removing what is left of an upload");
                 fs::remove_file(entry.path())?;
@@ -209,28 +209,28 @@ impl Directory {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error),
         };
-        let stamp = Stamp::from(&metadata);
-        let known = self.remembered.lock().get(&hash).cloned();
+        let stamp = FileStamp::from(&metadata);
+        let known = self.narinfo_cache.lock().get(&hash).cloned();
         if let Some(known) = known.filter(|known| known.stamp == stamp) {
             return Ok(Some(known));
         }
         let mut text = String::new();
         let mut file = File::open(&path)?;
-        let stamp = Stamp::from(&file.metadata()?);
-        Read::by_ref(&mut file).take(LARGEST_NARINFO as u64).read_to_string(&mut text)?;
-        let damaged = |problem: String| {
+        let stamp = FileStamp::from(&file.metadata()?);
+        Read::by_ref(&mut file).take(MAX_NARINFO_SIZE as u64).read_to_string(&mut text)?;
+        let corrupt = |problem: String| {
             io::Error::new(io::ErrorKind::InvalidData, format!("{} is damaged: {problem}", path.display()))
         };
-        let info: NarInfo = text.parse().map_err(|error| damaged(format!("{error}")))?;
+        let info: NarInfo = text.parse().map_err(|error| corrupt(format!("{error}")))?;
         if info.path.hash() != hash || info.store_dir != self.info.store_dir {
-            return Err(damaged(format!("it is of {}", info.store_dir.join(&info.path))));
+            return Err(corrupt(format!("it is of {}", info.store_dir.join(&info.path))));
         }
         let kept = Arc::new(CachedNarInfo { info: Arc::new(info), stamp, response: OnceLock::new() });
-        let mut remembered = self.remembered.lock();
-        if remembered.len() >= REMEMBERED {
-            remembered.clear();
+        let mut narinfo_cache = self.narinfo_cache.lock();
+        if narinfo_cache.len() >= NARINFO_CACHE_SIZE {
+            narinfo_cache.clear();
         }
-        remembered.insert(hash, Arc::clone(&kept));
+        narinfo_cache.insert(hash, Arc::clone(&kept));
         Ok(Some(kept))
     }
 
@@ -261,19 +261,19 @@ impl Directory {
             Err(error) => return Err(error),
         };
         let metadata = file.metadata()?;
-        let stamp = Stamp::from(&metadata);
+        let stamp = FileStamp::from(&metadata);
         Ok(Some(NarFile { size: metadata.len(), stamp, file }))
     }
 
     /// True if a file's hash was verified and the file has not changed since.
-    pub(crate) fn is_verified(&self, name: &str, stamp: Stamp) -> bool {
+    pub(crate) fn is_verified(&self, name: &str, stamp: FileStamp) -> bool {
         self.verified.lock().get(name) == Some(&stamp)
     }
 
     /// Records that a file's hash was verified.
-    pub(crate) fn note_verified(&self, name: &str, stamp: Stamp) {
+    pub(crate) fn mark_verified(&self, name: &str, stamp: FileStamp) {
         let mut verified = self.verified.lock();
-        if verified.len() >= REMEMBERED {
+        if verified.len() >= NARINFO_CACHE_SIZE {
             verified.clear();
         }
         verified.insert(name.to_owned(), stamp);
@@ -289,11 +289,11 @@ impl Directory {
     }
 
     /// Creates a file to write, with a temporary name.
-    pub(crate) fn draft(&self) -> io::Result<Draft> {
+    pub(crate) fn temp_file(&self) -> io::Result<TempFile> {
         loop {
-            let number = self.drafts.fetch_add(1, Ordering::Relaxed);
-            let name = format!("{}-{number}{}", std::process::id(), temp_file::ENDING);
-            match Draft::create(self.path.join(".incoming").join(name)) {
+            let number = self.temp_counter.fetch_add(1, Ordering::Relaxed);
+            let name = format!("{}-{number}{}", std::process::id(), temp_file::SUFFIX);
+            match TempFile::create(self.path.join(".incoming").join(name)) {
                 // An earlier process with the same id has left this file.
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
                 created => return created,
@@ -322,9 +322,9 @@ impl Directory {
         let path = self.path.join(name);
         let parent = path.parent().unwrap_or(&self.path);
         fs::create_dir_all(parent)?;
-        let mut draft = self.draft()?;
-        draft.write_all(bytes)?;
-        draft.place(&path)?;
+        let mut temp_file = self.temp_file()?;
+        temp_file.write_all(bytes)?;
+        temp_file.place(&path)?;
         sync(parent)
     }
 
@@ -372,7 +372,7 @@ impl Directory {
         }
         let Some(name) = info.file_name() else { return Ok(Err(MissingDependency::Nar(info.url.clone()))) };
         if let Some(nar) = nar {
-            rename_if_there(&nar, &self.nar_path(name))?;
+            rename_if_exists(&nar, &self.nar_path(name))?;
         }
         // Also if the NAR was moved there before: after a power cut there must be no narinfo without its NAR.
         sync(&self.path.join("nar"))?;
@@ -381,7 +381,7 @@ impl Directory {
         }
         let hash = info.path.hash();
         if let Some(listing) = listing {
-            rename_if_there(&listing, &self.path.join(format!("{hash}.ls")))?;
+            rename_if_exists(&listing, &self.path.join(format!("{hash}.ls")))?;
         }
         self.write(&format!("{hash}.narinfo"), info.to_string().as_bytes())?;
         Ok(Ok(()))
@@ -395,7 +395,7 @@ impl Directory {
 }
 
 /// Renames a file. It may be gone, if another upload of the same NAR was faster.
-fn rename_if_there(from: &Path, to: &Path) -> io::Result<()> {
+fn rename_if_exists(from: &Path, to: &Path) -> io::Result<()> {
     match fs::rename(from, to) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
@@ -403,8 +403,8 @@ fn rename_if_there(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// True if a draft belongs to another running process, which pushes into the same directory.
-fn is_anothers(draft: &str) -> bool {
-    let process = draft.split('-').next().unwrap_or_default();
+fn is_owned_by_other_process(temp_file: &str) -> bool {
+    let process = temp_file.split('-').next().unwrap_or_default();
     process != std::process::id().to_string() && Path::new("/proc").join(process).exists()
 }
 

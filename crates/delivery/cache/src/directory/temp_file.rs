@@ -5,16 +5,16 @@ use std::path::{Path, PathBuf};
 /// A file that is being written under a temporary name. If it does not get its final name, it is removed when this
 /// value is dropped, or at the next start after a crash.
 #[derive(Debug)]
-pub(crate) struct Draft {
+pub(crate) struct TempFile {
     path: PathBuf,
     file: File,
     placed: bool,
 }
 
 /// The ending of the names of drafts.
-pub(super) const ENDING: &str = ".part";
+pub(super) const SUFFIX: &str = ".part";
 
-impl Draft {
+impl TempFile {
     pub(super) fn create(path: PathBuf) -> io::Result<Self> {
         let file = File::options().read(true).write(true).create_new(true).open(&path)?;
         Ok(Self { path, file, placed: false })
@@ -35,7 +35,7 @@ impl Draft {
     }
 }
 
-impl Write for Draft {
+impl Write for TempFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.file.write(bytes)
     }
@@ -45,7 +45,7 @@ impl Write for Draft {
     }
 }
 
-impl Drop for Draft {
+impl Drop for TempFile {
     fn drop(&mut self) {
         if !self.placed
             && let Err(error) = fs::remove_file(&self.path)

@@ -2,8 +2,8 @@ use super::*;
 
 #[test]
 fn a_path_whose_nar_is_gone_is_not_published() {
-    let home = tempfile::tempdir().unwrap();
-    let directory = Directory::open(home.path(), None).unwrap();
+    let temp_dir = tempfile::tempdir().unwrap();
+    let directory = Directory::open(temp_dir.path(), None).unwrap();
     let info: NarInfo = "\
 StorePath: /nix/store/a14dyi2ck3gzgnlk5718pn8bcrwavq2k-top
 URL: nar/199gnwhsrbwq93lv16fixrdfz5xgbsk4diha6ds17l1vqr2yfjmh.nar.xz

@@ -12,7 +12,7 @@ use crate::signature::PublicKey;
 use crate::store_path::PathHash;
 
 /// The number of bytes that are read at a time.
-const PIECE: usize = 256 << 10;
+const CHUNK_SIZE: usize = 256 << 10;
 
 /// The result of verifying a directory.
 #[derive(Debug, Clone, Default, Serialize)]
@@ -22,12 +22,12 @@ pub struct Verification {
     /// The size of their files, in bytes.
     pub bytes: u64,
     /// The damaged files.
-    pub bad: Vec<DamagedFile>,
+    pub bad: Vec<CorruptFile>,
 }
 
 /// A file with a problem.
 #[derive(Debug, Clone, Serialize)]
-pub struct DamagedFile {
+pub struct CorruptFile {
     /// The file's path within the directory.
     pub file: String,
     /// The problem.
@@ -50,7 +50,7 @@ impl Directory {
             verification.paths += 1;
             for (file, problem) in self.problems(*hash, keys, &mut verification.bytes)? {
                 bad_paths.insert(*hash);
-                verification.bad.push(DamagedFile { file, problem, quarantined: false });
+                verification.bad.push(CorruptFile { file, problem, quarantined: false });
             }
         }
         if repair && !bad_paths.is_empty() {
@@ -107,19 +107,19 @@ impl Directory {
     pub(crate) fn quarantine(&self, name: &str) -> io::Result<()> {
         let to = self.path.join(".quarantine");
         fs::create_dir_all(&to)?;
-        super::rename_if_there(&self.path.join(name), &to.join(name.replace('/', "-")))
+        super::rename_if_exists(&self.path.join(name), &to.join(name.replace('/', "-")))
     }
 }
 
 /// Reads a NAR's file from its beginning, and returns its hashes and sizes.
-pub(crate) fn check_file(mut file: &fs::File, compression: &Compression, largest: u64) -> io::Result<FileHashes> {
+pub(crate) fn check_file(mut file: &fs::File, compression: &Compression, max_size: u64) -> io::Result<FileHashes> {
     io::Seek::rewind(&mut file)?;
-    let mut checker = Checker::new(compression, largest)?;
-    let mut piece = vec![0; PIECE];
+    let mut checker = Checker::new(compression, max_size)?;
+    let mut chunk = vec![0; CHUNK_SIZE];
     loop {
-        match file.read(&mut piece) {
+        match file.read(&mut chunk) {
             Ok(0) => return checker.finish(),
-            Ok(read) => checker.update(&piece[..read])?,
+            Ok(read) => checker.update(&chunk[..read])?,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(error),
         }

@@ -8,21 +8,21 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-use super::source::{Refused, Source, with_causes};
+use super::source::{NarUnavailable, Source, with_causes};
 use super::{FetchError, Fetcher};
 use crate::checker::{Checker, FileHashes};
 use crate::compression::Compression;
-use crate::directory::{Directory, Draft};
+use crate::directory::{Directory, TempFile};
 use crate::hash::Hash;
 use crate::narinfo::NarInfo;
 
 /// The number of attempts with one source, if its connection breaks.
-const TRIES: usize = 3;
+const MAX_ATTEMPTS: usize = 3;
 /// The time for which busy peers are asked again before other sources are used.
-const BUSY: Duration = Duration::from_secs(60);
-/// The number of bytes that are read at a time for a client. `AHEAD` such pieces may wait for the client.
-const PIECE: u64 = 256 << 10;
-const AHEAD: usize = 2;
+const BUSY_RETRY_WINDOW: Duration = Duration::from_secs(60);
+/// The number of bytes that are read at a time for a client. `BUFFERED_CHUNKS` such pieces may wait for the client.
+const CHUNK_SIZE: u64 = 256 << 10;
+const BUFFERED_CHUNKS: usize = 2;
 
 /// A NAR that is being downloaded into a file. Every client that wants it reads the file while it grows.
 pub(super) struct Download {
@@ -47,7 +47,7 @@ enum State {
 struct Partial {
     /// The narinfo of the source's file.
     info: NarInfo,
-    draft: Draft,
+    temp_file: TempFile,
     checker: Checker,
     received: u64,
     unpack: bool,
@@ -58,19 +58,19 @@ struct Partial {
 impl Partial {
     fn begin(directory: &Directory, info: NarInfo, unpack: bool) -> io::Result<Self> {
         let mut checker = Checker::new(&info.compression, info.nar_size)?;
-        let draft = directory.draft()?;
+        let temp_file = directory.temp_file()?;
         if unpack {
-            checker = checker.unpacking(draft.reader()?);
+            checker = checker.unpacking(temp_file.reader()?);
         }
-        Ok(Self { info, draft, checker, received: 0, unpack, mixed: false })
+        Ok(Self { info, temp_file, checker, received: 0, unpack, mixed: false })
     }
 
-    fn take(mut self, piece: &Bytes) -> io::Result<Self> {
-        self.checker.update(piece)?;
+    fn take(mut self, chunk: &Bytes) -> io::Result<Self> {
+        self.checker.update(chunk)?;
         if !self.unpack {
-            self.draft.write_all(piece)?;
+            self.temp_file.write_all(chunk)?;
         }
-        self.received += piece.len() as u64;
+        self.received += chunk.len() as u64;
         Ok(self)
     }
 
@@ -91,7 +91,7 @@ struct Progress {
 /// The reason why a source did not complete the download.
 enum Interrupted {
     /// The connection broke. The download can continue from here.
-    CutOff(Box<Partial>, String),
+    Disconnected(Box<Partial>, String),
     /// The source is busy.
     Busy(Box<Partial>, Duration),
     /// The received data is wrong.
@@ -134,15 +134,15 @@ impl Download {
     /// before other sources are used.
     pub(super) async fn run(&self, fetcher: &Fetcher, sources: Vec<Arc<Source>>, via: Option<String>) {
         // The semaphore is never closed.
-        let _permit = fetcher.downloads_at_once.acquire().await;
+        let _permit = fetcher.download_permits.acquire().await;
         let (mut peers, others): (Vec<_>, Vec<_>) = sources.into_iter().partition(|source| source.is_peer());
         let mut progress = Progress { problem: "no source has it".to_owned(), ..Progress::default() };
-        let deadline = Instant::now() + BUSY;
+        let deadline = Instant::now() + BUSY_RETRY_WINDOW;
         loop {
             let mut again = None;
             let mut busy = Vec::new();
             for source in peers {
-                match self.ask(fetcher, &source, via.as_deref(), &mut progress).await {
+                match self.try_source(fetcher, &source, via.as_deref(), &mut progress).await {
                     Ok(SourceOutcome::Complete) => return,
                     Ok(SourceOutcome::Busy(after)) => {
                         again = again.max(Some(after));
@@ -159,7 +159,7 @@ impl Download {
             peers = busy;
         }
         for source in others {
-            match self.ask(fetcher, &source, via.as_deref(), &mut progress).await {
+            match self.try_source(fetcher, &source, via.as_deref(), &mut progress).await {
                 Ok(SourceOutcome::Complete) => return,
                 Ok(SourceOutcome::Busy(_) | SourceOutcome::Failed | SourceOutcome::BadData) => {}
                 Err(error) => return self.fail_locally(error),
@@ -169,7 +169,7 @@ impl Download {
     }
 
     /// Downloads the NAR, or what is missing of it, from one source. An error is the fault of this machine.
-    async fn ask(
+    async fn try_source(
         &self,
         fetcher: &Fetcher,
         source: &Source,
@@ -178,7 +178,7 @@ impl Download {
     ) -> io::Result<SourceOutcome> {
         // Each source has its own URL for the file.
         let info = match source.narinfo(source.key_of(&self.info), via).await {
-            Ok(Some(info)) if self.has_same_content(&info) && info.compression.is_read() => info,
+            Ok(Some(info)) if self.has_same_content(&info) && info.compression.is_supported() => info,
             Ok(_) => return Ok(SourceOutcome::Failed),
             Err(error) => {
                 progress.problem = format!("{}: {error}", source.url());
@@ -191,7 +191,7 @@ impl Download {
         if let Some(partial) = &mut progress.partial {
             partial.mixed = true;
         }
-        for _ in 0..TRIES {
+        for _ in 0..MAX_ATTEMPTS {
             let partial = match progress.partial.take() {
                 Some(partial) => partial,
                 None => {
@@ -213,7 +213,7 @@ impl Download {
                     progress.partial = Some(*partial);
                     return Ok(SourceOutcome::Busy(after));
                 }
-                Err(Interrupted::CutOff(partial, error)) => {
+                Err(Interrupted::Disconnected(partial, error)) => {
                     progress.partial = Some(*partial);
                     error
                 }
@@ -223,7 +223,7 @@ impl Download {
             progress.problem = format!("{}: {error}", source.url());
             if progress.partial.is_none() && !mixed {
                 // All data came from this source and is bad, so it is not asked again.
-                fetcher.complain(source, self.info.path.as_str(), &error);
+                fetcher.report_bad_source(source, self.info.path.as_str(), &error);
                 return Ok(SourceOutcome::BadData);
             }
         }
@@ -258,26 +258,26 @@ impl Download {
         mut partial: Partial,
         round: usize,
     ) -> Result<Partial, Interrupted> {
-        let (mut answer, begins) = match source.nar(url, via, partial.received).await {
-            Ok(answer) => answer,
-            Err(Refused::Busy(after)) => return Err(Interrupted::Busy(Box::new(partial), after)),
-            Err(Refused::Other(error)) => return Err(Interrupted::CutOff(Box::new(partial), error)),
+        let (mut response, begins) = match source.nar(url, via, partial.received).await {
+            Ok(response) => response,
+            Err(NarUnavailable::Busy(after)) => return Err(Interrupted::Busy(Box::new(partial), after)),
+            Err(NarUnavailable::Other(error)) => return Err(Interrupted::Disconnected(Box::new(partial), error)),
         };
         // A source without support for ranges starts from the beginning. The part that is here already is skipped.
         let mut again = partial.received - begins;
-        let file = partial.draft.reader().map_err(Interrupted::LocalFailure)?;
+        let file = partial.temp_file.reader().map_err(Interrupted::LocalFailure)?;
         let file = Arc::new(file);
         loop {
-            let mut piece = match tokio::time::timeout(source.pause(via), answer.chunk()).await {
-                Ok(Ok(Some(piece))) => piece,
+            let mut chunk = match tokio::time::timeout(source.stall_timeout(via), response.chunk()).await {
+                Ok(Ok(Some(chunk))) => chunk,
                 Ok(Ok(None)) => break,
-                Ok(Err(error)) => return Err(Interrupted::CutOff(Box::new(partial), with_causes(&error))),
-                Err(_) => return Err(Interrupted::CutOff(Box::new(partial), "it does not go on".into())),
+                Ok(Err(error)) => return Err(Interrupted::Disconnected(Box::new(partial), with_causes(&error))),
+                Err(_) => return Err(Interrupted::Disconnected(Box::new(partial), "it does not go on".into())),
             };
-            let skipped = usize::try_from(again).unwrap_or(usize::MAX).min(piece.len());
+            let skipped = usize::try_from(again).unwrap_or(usize::MAX).min(chunk.len());
             again -= skipped as u64;
-            drop(piece.split_to(skipped));
-            let taken = tokio::task::spawn_blocking(move || partial.take(&piece)).await;
+            drop(chunk.split_to(skipped));
+            let taken = tokio::task::spawn_blocking(move || partial.take(&chunk)).await;
             partial = match taken {
                 Ok(Ok(partial)) => partial,
                 Ok(Err(error)) => return Err(Interrupted::from_error(error)),
@@ -289,7 +289,7 @@ impl Download {
         // If the size is not known, the hash shows whether the connection was closed too early.
         match partial.info.file_size {
             Some(size) if partial.received < size => {
-                Err(Interrupted::CutOff(Box::new(partial), "it was cut off".into()))
+                Err(Interrupted::Disconnected(Box::new(partial), "it was cut off".into()))
             }
             _ => Ok(partial),
         }
@@ -304,7 +304,7 @@ impl Download {
             if let Some(problem) = hashes.mismatch(&partial.info) {
                 return Err(Interrupted::BadData(problem));
             }
-            publish(&directory, &info, partial.draft, hashes, partial.unpack).map_err(Interrupted::LocalFailure)
+            publish(&directory, &info, partial.temp_file, hashes, partial.unpack).map_err(Interrupted::LocalFailure)
         });
         let (file, size) = stored.await.unwrap_or_else(|_| Err(Interrupted::cancelled()))?;
         self.state.send_replace(State::Complete { round, file, size });
@@ -327,19 +327,19 @@ impl Download {
 fn publish(
     directory: &Directory,
     info: &NarInfo,
-    draft: Draft,
+    temp_file: TempFile,
     hashes: FileHashes,
     unpack: bool,
 ) -> io::Result<(Arc<File>, u64)> {
-    let file = Arc::new(draft.reader()?);
+    let file = Arc::new(temp_file.reader()?);
     let (hash, size) = match unpack {
         true => (hashes.nar_hash, hashes.nar_size),
         false => (hashes.file_hash, hashes.file_size),
     };
     let name = format!("{}.nar{}", hash.base32(), info.compression.extension());
-    draft.place(&directory.nar_path(&name))?;
+    temp_file.place(&directory.nar_path(&name))?;
     if let Some(nar) = directory.nar(&name)? {
-        directory.note_verified(&name, nar.stamp);
+        directory.mark_verified(&name, nar.stamp);
     }
     let kept = NarInfo { url: format!("nar/{name}"), file_hash: Some(hash), file_size: Some(size), ..info.clone() };
     // The paths that it refers to are fetched when somebody asks for them.
@@ -371,7 +371,7 @@ impl Reader {
     /// Sends the bytes from `from` up to `to`. The file's last byte is held back until the whole is verified. If that
     /// fails, an error comes in its place.
     pub(crate) fn send(mut self, from: u64, to: u64) -> mpsc::Receiver<io::Result<Bytes>> {
-        let (pieces, receiver) = mpsc::channel(AHEAD);
+        let (chunks, receiver) = mpsc::channel(BUFFERED_CHUNKS);
         tokio::spawn(async move {
             let mut at = from;
             let mut first_round = None;
@@ -382,28 +382,28 @@ impl Reader {
                     State::Partial { round, file, received } => (round, Some(file), received.saturating_sub(1), false),
                     State::Complete { round, file, size } => (round, Some(file), size, true),
                     State::Failed(error) => {
-                        drop(pieces.send(Err(io::Error::other(error))).await);
+                        drop(chunks.send(Err(io::Error::other(error))).await);
                         return;
                     }
                 };
                 if let Some(file) = file {
                     if *first_round.get_or_insert(round) != round {
                         // The bytes sent so far may belong to another file than the new ones.
-                        drop(pieces.send(Err(io::Error::other("it was begun anew"))).await);
+                        drop(chunks.send(Err(io::Error::other("it was begun anew"))).await);
                         return;
                     }
                     while at < ready.min(to) {
                         let file = Arc::clone(&file);
-                        let length = (ready.min(to) - at).min(PIECE);
-                        let piece = tokio::task::spawn_blocking(move || {
-                            let mut piece = vec![0; usize::try_from(length).unwrap_or_default()];
-                            file.read_exact_at(&mut piece, at)?;
-                            Ok(Bytes::from(piece))
+                        let length = (ready.min(to) - at).min(CHUNK_SIZE);
+                        let chunk = tokio::task::spawn_blocking(move || {
+                            let mut chunk = vec![0; usize::try_from(length).unwrap_or_default()];
+                            file.read_exact_at(&mut chunk, at)?;
+                            Ok(Bytes::from(chunk))
                         });
-                        let piece = piece.await.unwrap_or_else(|_| Err(io::Error::other("reading was ended")));
-                        let ends = piece.is_err();
+                        let chunk = chunk.await.unwrap_or_else(|_| Err(io::Error::other("reading was ended")));
+                        let ends = chunk.is_err();
                         at += length;
-                        if pieces.send(piece).await.is_err() || ends {
+                        if chunks.send(chunk).await.is_err() || ends {
                             return;
                         }
                     }

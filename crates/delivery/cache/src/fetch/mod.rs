@@ -26,7 +26,7 @@ pub use self::source::Source;
 pub(crate) use self::source::with_causes;
 use crate::directory::Directory;
 use crate::narinfo::NarInfo;
-use crate::packages::LARGEST_PACKAGE;
+use crate::packages::MAX_PACKAGE_SIZE;
 use crate::signature::PublicKey;
 use crate::store_path::{PathHash, StoreDir, StorePath};
 
@@ -37,7 +37,7 @@ pub(crate) const CLOSURE: &str = "icefield-closure";
 /// The longest time that a peer waits for the first bytes of a NAR. Then it is told to ask again.
 const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(4);
 /// The largest number of complaints about sources that are remembered.
-const COMPLAINTS: usize = 16;
+const MAX_SOURCE_ERRORS: usize = 16;
 /// The largest number of peers that a request may pass.
 const MAX_HOPS: usize = 16;
 /// The time for which a path that no source has is not looked for again.
@@ -45,7 +45,7 @@ const NEGATIVE_TTL: Duration = Duration::from_secs(1);
 /// The time for which a source's narinfo is reused.
 const POSITIVE_TTL: Duration = Duration::from_secs(600);
 /// The number of paths whose narinfos are remembered.
-const REMEMBERED: usize = 20_000;
+const NARINFO_CACHE_SIZE: usize = 20_000;
 
 /// Fetches paths from other caches and keeps them in a directory.
 pub struct Fetcher {
@@ -61,9 +61,9 @@ pub struct Fetcher {
     unpack: bool,
     packages: bool,
     /// Limits the number of downloads at a time.
-    downloads_at_once: Semaphore,
+    download_permits: Semaphore,
     reserve: u64,
-    complaints: Mutex<Vec<String>>,
+    source_errors: Mutex<Vec<String>>,
 }
 
 /// Options for downloads.
@@ -146,9 +146,9 @@ impl Fetcher {
         Arc::new(Self {
             unpack: options.unpack,
             packages: options.packages,
-            downloads_at_once: Semaphore::new(options.at_once.max(1)),
+            download_permits: Semaphore::new(options.at_once.max(1)),
             reserve: options.reserve,
-            complaints: Mutex::default(),
+            source_errors: Mutex::default(),
             directory,
             peers,
             upstreams: upstreams.into_iter().map(Arc::new).collect(),
@@ -172,17 +172,17 @@ impl Fetcher {
     }
 
     /// Returns the misbehaviour of sources that was noticed since the last call.
-    pub fn complaints(&self) -> Vec<String> {
-        std::mem::take(&mut self.complaints.lock())
+    pub fn source_errors(&self) -> Vec<String> {
+        std::mem::take(&mut self.source_errors.lock())
     }
 
     /// Records that a source has sent something wrong. If it is a peer, it is not asked for a while.
-    fn complain(&self, source: &Source, path: &str, problem: &str) {
+    fn report_bad_source(&self, source: &Source, path: &str, problem: &str) {
         tracing::warn!(source = source.url(), path, "{problem}");
         source.back_off();
-        let mut complaints = self.complaints.lock();
-        if complaints.len() < COMPLAINTS {
-            complaints.push(format!("{}: {path}: {problem}", source.url()));
+        let mut source_errors = self.source_errors.lock();
+        if source_errors.len() < MAX_SOURCE_ERRORS {
+            source_errors.push(format!("{}: {path}: {problem}", source.url()));
         }
     }
 
@@ -222,7 +222,7 @@ impl Fetcher {
 
     async fn find(self: &Arc<Self>, hash: PathHash, via: Option<&str>) -> Result<Option<LocatedPath>, FetchError> {
         if self.is_loop(via) {
-            return self.ask(hash, self.upstreams.clone(), None).await;
+            return self.query_sources(hash, self.upstreams.clone(), None).await;
         }
         if let Some((at, found)) = self.known.lock().get(&hash)
             && at.elapsed() < if found.is_some() { POSITIVE_TTL } else { NEGATIVE_TTL }
@@ -231,38 +231,38 @@ impl Fetcher {
         }
         let lookup = {
             let mut lookups = self.lookups.lock();
-            let ask = || {
+            let query_sources = || {
                 let this = Arc::clone(self);
                 let via = self.extended_via(via);
-                let ask = async move {
-                    let found = this.ask(hash, this.sources(hash), via).await;
+                let query_sources = async move {
+                    let found = this.query_sources(hash, this.sources(hash), via).await;
                     this.lookups.lock().remove(&hash);
                     if let Ok(found) = &found {
-                        this.remember(hash, found.clone());
+                        this.cache_lookup(hash, found.clone());
                     }
                     found
                 };
                 // A separate task continues even if the client that asked first has gone.
-                let task = tokio::spawn(ask);
+                let task = tokio::spawn(query_sources);
                 async move { task.await.unwrap_or_else(|_| Err(FetchError::Sources("the question was ended".into()))) }
                     .boxed()
                     .shared()
             };
-            lookups.entry(hash).or_insert_with(ask).clone()
+            lookups.entry(hash).or_insert_with(query_sources).clone()
         };
         lookup.await
     }
 
-    fn remember(&self, hash: PathHash, found: Option<LocatedPath>) {
+    fn cache_lookup(&self, hash: PathHash, found: Option<LocatedPath>) {
         let mut known = self.known.lock();
-        if known.len() >= REMEMBERED {
+        if known.len() >= NARINFO_CACHE_SIZE {
             known.clear();
         }
         known.insert(hash, (Instant::now(), found));
     }
 
     /// Asks the sources in order until one has the path with a trusted signature.
-    async fn ask(
+    async fn query_sources(
         &self,
         hash: PathHash,
         sources: Vec<Arc<Source>>,
@@ -273,16 +273,16 @@ impl Fetcher {
             match source.narinfo(hash, via.as_deref()).await {
                 Ok(None) => {}
                 // Another source may have it with a supported compression.
-                Ok(Some(info)) if !info.compression.is_read() => {
+                Ok(Some(info)) if !info.compression.is_supported() => {
                     tracing::debug!(source = source.url(), %hash, "passed over: it has it by {}", info.compression);
                 }
-                Ok(Some(info)) => match self.distrust(hash, &info) {
+                Ok(Some(info)) => match self.rejection_reason(hash, &info) {
                     None => {
                         let info = Arc::new(if self.unpack { info.unpacked() } else { info });
                         return Ok(Some(LocatedPath { info, source }));
                     }
                     Some(problem) => {
-                        self.complain(&source, info.path.as_str(), &problem);
+                        self.report_bad_source(&source, info.path.as_str(), &problem);
                         failed = Some(format!("{}: {problem}", source.url()));
                     }
                 },
@@ -307,7 +307,7 @@ impl Fetcher {
     }
 
     /// Returns the reason to reject a source's narinfo, if there is one.
-    fn distrust(&self, hash: PathHash, info: &NarInfo) -> Option<String> {
+    fn rejection_reason(&self, hash: PathHash, info: &NarInfo) -> Option<String> {
         if info.path.hash() != hash {
             return Some("it answers with another path".into());
         }
@@ -315,8 +315,8 @@ impl Fetcher {
             return Some(format!("it is of the store {}, not of {}", info.store_dir, self.store_dir()));
         }
         if self.packages {
-            if info.nar_size > LARGEST_PACKAGE {
-                return Some(format!("a package has at most {} MiB", LARGEST_PACKAGE >> 20));
+            if info.nar_size > MAX_PACKAGE_SIZE {
+                return Some(format!("a package has at most {} MiB", MAX_PACKAGE_SIZE >> 20));
             }
             if info.path != StorePath::of_package(info.nar_hash) || !info.references.is_empty() {
                 return Some("its contents are not those that its name stands for".into());

@@ -8,7 +8,7 @@ use crate::hash::Hash;
 use crate::store_path::PathHash;
 
 /// The number of nodes that fetch a path from the same node.
-const CHILDREN: usize = 4;
+const FAN_OUT: usize = 4;
 
 /// Another node that serves its paths.
 #[derive(Debug, Clone)]
@@ -22,7 +22,7 @@ pub struct Peer {
 }
 
 /// Returns the HTTP client that reaches a peer.
-type Reach = Box<dyn Fn(&Peer) -> Http + Send + Sync>;
+type ClientFactory = Box<dyn Fn(&Peer) -> Http + Send + Sync>;
 
 /// The nodes that fetch paths from each other.
 ///
@@ -39,7 +39,7 @@ pub struct Peers {
 /// The way in which the peers for a path are chosen.
 enum PeerSources {
     /// All peers, and the way to reach them. The client of a peer is created when it is asked for the first time.
-    Tree(Vec<(Peer, OnceLock<Arc<Source>>)>, Reach),
+    Tree(Vec<(Peer, OnceLock<Arc<Source>>)>, ClientFactory),
     /// The peers to ask for any path, nearest first.
     Fixed(Vec<Arc<Source>>),
 }
@@ -121,7 +121,7 @@ fn ancestors<'a>(nodes: &[&'a str], of: &str) -> Vec<&'a str> {
     let mut above = Vec::new();
     let mut at = nodes.iter().position(|name| *name == of).unwrap_or_default();
     while at > 0 {
-        at = (at - 1) / CHILDREN;
+        at = (at - 1) / FAN_OUT;
         above.extend(nodes.get(at));
     }
     above
@@ -162,7 +162,7 @@ mod tests {
                 assert!(above.len() <= 5, "{above:?}");
             }
             assert_eq!((roots, across), (1, 2));
-            assert!(children.values().all(|children| *children <= CHILDREN + 2));
+            assert!(children.values().all(|children| *children <= FAN_OUT + 2));
         }
     }
 

@@ -6,18 +6,18 @@ use reqwest::header::{CONTENT_RANGE, RANGE, RETRY_AFTER};
 use reqwest::{Response, StatusCode};
 
 use super::{CLOSURE, VIA};
-use crate::narinfo::{InvalidNarInfo, LARGEST_NARINFO, NarInfo};
+use crate::narinfo::{InvalidNarInfo, MAX_NARINFO_SIZE, NarInfo};
 use crate::store_path::PathHash;
 
 /// The longest time that a source may take to answer with a narinfo.
 const NARINFO_TIMEOUT: Duration = Duration::from_secs(20);
 /// The longest pause of a source while it sends a NAR.
-const PAUSE: Duration = Duration::from_secs(30);
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time for which a source that could not be reached is not asked again.
-const DOWN: Duration = Duration::from_secs(5);
+const CONNECT_BACKOFF: Duration = Duration::from_secs(5);
 /// The same time for a peer that did not answer in time or has sent something wrong. It is longer, because other peers
 /// can replace it.
-const BACK_OFF: Duration = Duration::from_secs(120);
+const PEER_BACKOFF: Duration = Duration::from_secs(120);
 /// The timeout of a peer, for each further peer that it may be waiting for.
 const PEER_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The largest number of peers that may wait for each other.
@@ -36,7 +36,7 @@ pub struct Source {
     /// The query that each request has, besides its own.
     query: &'static str,
     /// The end of the time in which it is not asked.
-    avoided_until: Mutex<Option<Instant>>,
+    backoff_until: Mutex<Option<Instant>>,
 }
 
 /// An error from a request to a source.
@@ -63,7 +63,7 @@ pub(super) enum SourceError {
 }
 
 /// The reason why a NAR download did not start.
-pub(super) enum Refused {
+pub(super) enum NarUnavailable {
     /// The source is busy; retry after this delay.
     Busy(Duration),
     /// The request failed.
@@ -75,7 +75,7 @@ impl Source {
     pub fn new(url: impl Into<String>, http: Http) -> Self {
         let url: String = url.into();
         let url = url.trim_end_matches('/').to_owned();
-        Self { url, http, peer: false, closure: None, by_content: false, query: "", avoided_until: Mutex::default() }
+        Self { url, http, peer: false, closure: None, by_content: false, query: "", backoff_until: Mutex::default() }
     }
 
     /// Adds this query to each request.
@@ -105,7 +105,7 @@ impl Source {
 
     /// Returns the timeout of a request. A peer's timeout is shorter the more peers wait for its response, since it must
     /// give up before they do.
-    fn patience(&self, usual: Duration, via: Option<&str>) -> Duration {
+    fn request_timeout(&self, usual: Duration, via: Option<&str>) -> Duration {
         if !self.peer {
             return usual;
         }
@@ -117,12 +117,12 @@ impl Source {
     /// Stops asking a peer for a while after it has failed. Other sources stay in use.
     pub(super) fn back_off(&self) {
         if self.peer {
-            self.avoid_for(BACK_OFF);
+            self.back_off_for(PEER_BACKOFF);
         }
     }
 
-    fn avoid_for(&self, time: Duration) {
-        *self.avoided_until.lock() = Some(Instant::now() + time);
+    fn back_off_for(&self, time: Duration) {
+        *self.backoff_until.lock() = Some(Instant::now() + time);
     }
 
     pub(super) fn url(&self) -> &str {
@@ -130,7 +130,7 @@ impl Source {
     }
 
     async fn get(&self, path: &str, via: Option<&str>, from: u64) -> Result<Response, SourceError> {
-        let down = *self.avoided_until.lock();
+        let down = *self.backoff_until.lock();
         if down.is_some_and(|until| Instant::now() < until) {
             return Err(SourceError::BackingOff);
         }
@@ -149,70 +149,70 @@ impl Source {
         if from > 0 {
             request = request.header(RANGE, format!("bytes={from}-"));
         }
-        let answer = if self.peer { send_untrusted(request).await } else { request.send().await };
-        if answer.as_ref().is_err_and(reqwest::Error::is_connect) {
-            self.avoid_for(DOWN);
+        let response = if self.peer { send_untrusted(request).await } else { request.send().await };
+        if response.as_ref().is_err_and(reqwest::Error::is_connect) {
+            self.back_off_for(CONNECT_BACKOFF);
         }
-        answer.map_err(SourceError::Request)
+        response.map_err(SourceError::Request)
     }
 
     /// Returns the source's narinfo of a path, or `None` if it does not have the path.
     pub(super) async fn narinfo(&self, hash: PathHash, via: Option<&str>) -> Result<Option<NarInfo>, SourceError> {
-        let ask = async {
-            let mut answer = self.get(&format!("{hash}.narinfo"), via, 0).await?;
-            match answer.status() {
+        let pending = async {
+            let mut response = self.get(&format!("{hash}.narinfo"), via, 0).await?;
+            match response.status() {
                 StatusCode::OK => {}
                 // Object stores may answer 403 for a file that they do not have.
                 StatusCode::NOT_FOUND | StatusCode::FORBIDDEN => return Ok(None),
                 status => return Err(SourceError::Status(status)),
             }
             let mut text = Vec::new();
-            while let Some(more) = answer.chunk().await.map_err(SourceError::Request)? {
+            while let Some(more) = response.chunk().await.map_err(SourceError::Request)? {
                 text.extend_from_slice(&more);
-                if text.len() > LARGEST_NARINFO {
+                if text.len() > MAX_NARINFO_SIZE {
                     return Err(SourceError::NarInfoTooLarge);
                 }
             }
             let text = String::from_utf8(text).map_err(|_| SourceError::NarInfoNotUtf8)?;
             text.parse().map(Some).map_err(SourceError::InvalidNarInfo)
         };
-        tokio::time::timeout(self.patience(NARINFO_TIMEOUT, via), ask)
+        tokio::time::timeout(self.request_timeout(NARINFO_TIMEOUT, via), pending)
             .await
-            .unwrap_or_else(|_| Err(self.not_answering()))
+            .unwrap_or_else(|_| Err(self.on_timeout()))
     }
 
-    fn not_answering(&self) -> SourceError {
+    fn on_timeout(&self) -> SourceError {
         self.back_off();
         SourceError::TimedOut
     }
 
     /// Starts to download a NAR from the byte `from` on. Returns the response, and the position of its first byte: 0 if
     /// the source does not support ranges.
-    pub(super) async fn nar(&self, url: &str, via: Option<&str>, from: u64) -> Result<(Response, u64), Refused> {
-        let ask = tokio::time::timeout(self.patience(PAUSE, via), self.get(url, via, from));
-        let answer = ask.await.unwrap_or_else(|_| Err(self.not_answering())).map_err(Refused::Other)?;
-        match answer.status() {
-            StatusCode::OK => Ok((answer, 0)),
+    pub(super) async fn nar(&self, url: &str, via: Option<&str>, from: u64) -> Result<(Response, u64), NarUnavailable> {
+        let pending = tokio::time::timeout(self.request_timeout(STALL_TIMEOUT, via), self.get(url, via, from));
+        let response = pending.await.unwrap_or_else(|_| Err(self.on_timeout())).map_err(NarUnavailable::Other)?;
+        match response.status() {
+            StatusCode::OK => Ok((response, 0)),
             StatusCode::SERVICE_UNAVAILABLE if self.peer => {
-                let after = answer.headers().get(RETRY_AFTER).and_then(|after| after.to_str().ok()?.parse().ok());
-                Err(Refused::Busy(Duration::from_secs(after.unwrap_or(1)).min(NARINFO_TIMEOUT)))
+                let after = response.headers().get(RETRY_AFTER).and_then(|after| after.to_str().ok()?.parse().ok());
+                Err(NarUnavailable::Busy(Duration::from_secs(after.unwrap_or(1)).min(NARINFO_TIMEOUT)))
             }
             StatusCode::PARTIAL_CONTENT => {
-                let range = answer.headers().get(CONTENT_RANGE).and_then(|range| range.to_str().ok());
+                let range = response.headers().get(CONTENT_RANGE).and_then(|range| range.to_str().ok());
                 let begins = range.and_then(|range| range.strip_prefix("bytes ")?.split_once('-')?.0.parse().ok());
                 if begins == Some(from) {
-                    Ok((answer, from))
+                    Ok((response, from))
                 } else {
-                    Err(Refused::Other(SourceError::WrongRange))
+                    Err(NarUnavailable::Other(SourceError::WrongRange))
                 }
             }
-            status => Err(Refused::Other(SourceError::NarStatus { status, url: url.to_owned() })),
+            status => Err(NarUnavailable::Other(SourceError::NarStatus { status, url: url.to_owned() })),
         }
     }
 
     /// Returns the longest pause that it may make while it sends a NAR.
-    pub(super) fn pause(&self, via: Option<&str>) -> Duration {
-        self.patience(PAUSE, via)
+    pub(super) fn stall_timeout(&self, via: Option<&str>) -> Duration {
+        self.request_timeout(STALL_TIMEOUT, via)
     }
 }
 

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 /// The number of bytes that are read from a file at a time.
-const PIECE: usize = 256 << 10;
+const CHUNK_SIZE: usize = 256 << 10;
 
 /// A receiver of a NAR.
 pub trait Sink {
@@ -38,21 +38,21 @@ pub fn pack(path: &Path, sink: &mut impl Sink) -> io::Result<()> {
     pack_selected(path, sink, &mut |_| true)
 }
 
-/// Like [`pack`], but takes only those entries of directories for whose paths `is_wanted` returns true.
+/// Like [`pack`], but takes only those entries of directories for whose paths `include` returns true.
 pub(crate) fn pack_selected(
     path: &Path,
     sink: &mut impl Sink,
-    is_wanted: &mut dyn FnMut(&Path) -> bool,
+    include: &mut dyn FnMut(&Path) -> bool,
 ) -> io::Result<()> {
-    let mut packer = Packer { sink, is_wanted, piece: Vec::new() };
+    let mut packer = Packer { sink, include, chunk: Vec::new() };
     packer.text(b"nix-archive-1")?;
     packer.node(path)
 }
 
 struct Packer<'a, S> {
     sink: &'a mut S,
-    is_wanted: &'a mut dyn FnMut(&Path) -> bool,
-    piece: Vec<u8>,
+    include: &'a mut dyn FnMut(&Path) -> bool,
+    chunk: Vec<u8>,
 }
 
 impl<S: Sink> Packer<'_, S> {
@@ -94,7 +94,7 @@ impl<S: Sink> Packer<'_, S> {
         names.sort_unstable();
         for name in names {
             let entry = path.join(std::ffi::OsStr::from_bytes(&name));
-            if !(self.is_wanted)(&entry) {
+            if !(self.include)(&entry) {
                 continue;
             }
             self.texts(&[b"entry", b"(", b"name", &name, b"node"])?;
@@ -124,13 +124,13 @@ impl<S: Sink> Packer<'_, S> {
         let file = File::open(path).map_err(|error| of(path, &error))?;
         let Some(file) = self.sink.file(file, length)? else { return Ok(()) };
         let mut file = file.take(length);
-        self.piece.resize(PIECE, 0);
+        self.chunk.resize(CHUNK_SIZE, 0);
         let mut left = length;
         while left > 0 {
-            match file.read(&mut self.piece) {
+            match file.read(&mut self.chunk) {
                 Ok(0) => return Err(io::Error::other(format!("{} has become shorter", path.display()))),
                 Ok(read) => {
-                    self.sink.write(&self.piece[..read])?;
+                    self.sink.write(&self.chunk[..read])?;
                     left -= read as u64;
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}

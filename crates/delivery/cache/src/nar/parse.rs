@@ -41,13 +41,13 @@ impl From<InvalidNar> for io::Error {
 }
 
 /// The largest depth of nested directories.
-const DEEPEST: usize = 512;
+const MAX_DEPTH: usize = 512;
 /// The longest name of an entry, in bytes.
-const LONGEST_NAME: u64 = 255;
+const MAX_NAME_LEN: u64 = 255;
 /// The longest target of a link, in bytes.
-const LONGEST_TARGET: u64 = 4095;
+const MAX_TARGET_LEN: u64 = 4095;
 /// The longest keyword of the format, in bytes.
-const LONGEST_WORD: u64 = 16;
+const MAX_KEYWORD_LEN: u64 = 16;
 
 /// Parses a NAR piece by piece, and rejects everything that Nix would not have written. It needs memory only for one
 /// name in each open directory.
@@ -110,7 +110,7 @@ impl Default for Parser {
 
 impl Parser {
     /// True if the NAR is complete.
-    pub fn is_whole(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         self.expects == NextToken::Nothing && matches!(self.part, TokenPart::Length)
     }
 
@@ -120,7 +120,7 @@ impl Parser {
     /// The bytes are not part of a valid NAR, or `on_event` fails.
     pub fn read(&mut self, mut bytes: &[u8], on_event: &mut impl FnMut(Event<'_>) -> io::Result<()>) -> io::Result<()> {
         while !bytes.is_empty() {
-            if self.is_whole() {
+            if self.is_complete() {
                 return Err(self.invalid("something follows its end"));
             }
             let wanted = match self.part {
@@ -195,9 +195,9 @@ impl Parser {
             return Ok(());
         }
         let longest = match self.expects {
-            NextToken::Name => LONGEST_NAME,
-            NextToken::Target => LONGEST_TARGET,
-            _ => LONGEST_WORD,
+            NextToken::Name => MAX_NAME_LEN,
+            NextToken::Target => MAX_TARGET_LEN,
+            _ => MAX_KEYWORD_LEN,
         };
         if length > longest {
             return Err(self.invalid("a text is too long"));
@@ -232,7 +232,7 @@ impl Parser {
             }
             (NextToken::Type, b"symlink") => NextToken::TargetWord,
             (NextToken::Type, b"directory") => {
-                if self.open.len() == DEEPEST {
+                if self.open.len() == MAX_DEPTH {
                     return Err(self.invalid("its directories are too deep"));
                 }
                 self.open.push(Vec::new());

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use icefield_api::{ClosureManifest, ManifestPath};
 
-use super::{LARGEST_PACKAGE, NarWriter, Packages};
+use super::{MAX_PACKAGE_SIZE, NarWriter, Packages};
 use crate::checker::Checker;
 use crate::compression::Compression;
 use crate::nar::{self, Event, Parser, Sink as _};
@@ -31,7 +31,7 @@ pub fn manifest_narinfos(manifest: &ClosureManifest) -> io::Result<Vec<NarInfo>>
         let package = super::info_of(entry.nar_hash.parse().map_err(io::Error::other)?, entry.nar_size);
         Ok(NarInfo { store_dir: store_dir.clone(), path: member(path)?, references, ..package })
     };
-    manifest.paths.iter().filter(|(_, entry)| entry.nar_size <= LARGEST_PACKAGE).map(narinfo).collect()
+    manifest.paths.iter().filter(|(_, entry)| entry.nar_size <= MAX_PACKAGE_SIZE).map(narinfo).collect()
 }
 
 impl NarInfo {
@@ -78,9 +78,9 @@ impl Packages {
 
     pub(super) fn write_nar(&self, write: impl FnOnce(&mut NarWriter) -> io::Result<()>) -> io::Result<StorePath> {
         let checker = Checker::new(&Compression::None, u64::MAX)?;
-        let mut writer = NarWriter { draft: BufWriter::new(self.directory.draft()?), checker };
+        let mut writer = NarWriter { temp_file: BufWriter::new(self.directory.temp_file()?), checker };
         write(&mut writer)?;
         let hashes = writer.checker.finish()?;
-        self.place(writer.draft.into_inner().map_err(io::IntoInnerError::into_error)?, hashes)
+        self.place(writer.temp_file.into_inner().map_err(io::IntoInnerError::into_error)?, hashes)
     }
 }

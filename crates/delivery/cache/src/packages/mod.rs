@@ -23,18 +23,18 @@ pub(crate) use self::unpack::unpack;
 pub use self::unpacked::UnpackedPackages;
 use crate::checker::{Checker, FileHashes};
 use crate::compression::Compression;
-use crate::directory::{Directory, DirectoryError, Draft, GcOptions};
+use crate::directory::{Directory, DirectoryError, TempFile, GcOptions};
 use crate::fetch::{FetchError, FetchOptions, Fetcher, Source};
 use crate::nar::{self, Sink};
 use crate::narinfo::NarInfo;
 use crate::store_path::{PathHash, StoreDir, StorePath};
 
 /// The largest size of a package, in bytes.
-pub const LARGEST_PACKAGE: u64 = 1 << 30;
+pub const MAX_PACKAGE_SIZE: u64 = 1 << 30;
 /// The free space in bytes that a package must leave on the disk of a server. Whoever else uses the disk needs it more.
 const RESERVE: u64 = 256 << 20;
 /// The most files, directories and links in a package.
-const MOST_ENTRIES: usize = 250_000;
+const MAX_ENTRIES: usize = 250_000;
 
 /// A directory with packed packages. Its functions block while they access the disk, except for [`fetch`](Self::fetch).
 #[derive(Debug, Clone)]
@@ -61,12 +61,12 @@ impl Packages {
         Self { directory, receiving: Arc::default() }
     }
 
-    /// Packs the files of a directory, except for the entries for whose paths `is_wanted` returns false. Equal files give the same
+    /// Packs the files of a directory, except for the entries for whose paths `include` returns false. Equal files give the same
     /// path on every machine: neither times nor owners matter, and of the permissions only the one to execute a file.
     ///
     /// # Errors
     /// Something cannot be read or written, or the directory is too large.
-    pub fn pack(&self, from: &Path, is_wanted: &mut dyn FnMut(&Path) -> bool) -> io::Result<StorePath> {
+    pub fn pack(&self, from: &Path, include: &mut dyn FnMut(&Path) -> bool) -> io::Result<StorePath> {
         if !std::fs::metadata(from)?.is_dir() {
             return Err(io::ErrorKind::NotADirectory.into());
         }
@@ -75,13 +75,13 @@ impl Packages {
         self.write_nar(|writer| {
             let mut entries = 0;
             nar::pack_selected(&from, writer, &mut |path| {
-                let wanted = is_wanted(path);
+                let wanted = include(path);
                 entries += usize::from(wanted);
                 wanted
             })?;
-            if entries > MOST_ENTRIES {
+            if entries > MAX_ENTRIES {
                 return Err(io::Error::other(format!(
-                    "it has {entries} files, and a package has at most {MOST_ENTRIES}"
+                    "it has {entries} files, and a package has at most {MAX_ENTRIES}"
                 )));
             }
             Ok(())
@@ -89,10 +89,10 @@ impl Packages {
     }
 
     /// Moves a whole package to its place, unless it is there already.
-    fn place(&self, draft: Draft, hashes: FileHashes) -> io::Result<StorePath> {
+    fn place(&self, temp_file: TempFile, hashes: FileHashes) -> io::Result<StorePath> {
         let info = info(&hashes);
         if !self.renew(info.path.hash())? {
-            draft.place(&self.directory.nar_path(&file_name(&hashes)))?;
+            temp_file.place(&self.directory.nar_path(&file_name(&hashes)))?;
             self.directory.publish(&info, None, None, &|_| true)?.map_err(io::Error::other)?;
         }
         Ok(info.path)
@@ -154,14 +154,14 @@ impl Packages {
     pub fn remove_others(&self, needed: impl IntoIterator<Item = StorePath>, grace: Duration) -> io::Result<usize> {
         let roots = Some(needed.into_iter().map(|path| path.hash()).collect());
         let removed = self.directory.collect(&GcOptions { roots, older_than: grace, dry_run: false })?.removed;
-        self.remove_unfinished(|file| file.modified().is_ok_and(|at| is_older(at, receive::UNFINISHED)))?;
+        self.remove_unfinished(|file| file.modified().is_ok_and(|at| is_older(at, receive::PARTIAL_UPLOAD_TTL)))?;
         Ok(removed.len())
     }
 
     fn remove_unfinished(&self, is_old: impl Fn(&Metadata) -> bool) -> io::Result<()> {
         for entry in std::fs::read_dir(self.directory.incoming(""))? {
             let entry = entry?;
-            let is_part = entry.file_name().to_str().is_some_and(|name| name.ends_with(receive::ENDING));
+            let is_part = entry.file_name().to_str().is_some_and(|name| name.ends_with(receive::SUFFIX));
             if is_part && entry.metadata().is_ok_and(|file| is_old(&file)) {
                 std::fs::remove_file(entry.path())?;
             }
@@ -172,17 +172,17 @@ impl Packages {
 
 /// Writes a NAR to a file, and computes its hash.
 struct NarWriter {
-    draft: BufWriter<Draft>,
+    temp_file: BufWriter<TempFile>,
     checker: Checker,
 }
 
 impl Sink for NarWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.checker.update(bytes)?;
-        if self.checker.unpacked() > LARGEST_PACKAGE {
-            return Err(io::Error::other(format!("a package has at most {} MiB", LARGEST_PACKAGE >> 20)));
+        if self.checker.unpacked() > MAX_PACKAGE_SIZE {
+            return Err(io::Error::other(format!("a package has at most {} MiB", MAX_PACKAGE_SIZE >> 20)));
         }
-        self.draft.write_all(bytes)
+        self.temp_file.write_all(bytes)
     }
 }
 

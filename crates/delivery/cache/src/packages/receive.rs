@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use icefield_fs::untrusted::remove_tree;
 
-use super::{LARGEST_PACKAGE, Packages, RESERVE, info};
+use super::{MAX_PACKAGE_SIZE, Packages, RESERVE, info};
 use crate::compression::Compression;
 use crate::directory::check_file;
 use crate::store_path::StorePath;
 
 /// The time for which the parts of a package that nobody completes are kept.
-pub(super) const UNFINISHED: Duration = Duration::from_secs(24 * 3600);
+pub(super) const PARTIAL_UPLOAD_TTL: Duration = Duration::from_secs(24 * 3600);
 /// The ending of the names of files with such parts.
-pub(super) const ENDING: &str = ".package";
+pub(super) const SUFFIX: &str = ".package";
 
 /// The reason why a part of a package is not stored.
 #[derive(Debug, thiserror::Error)]
@@ -60,11 +60,11 @@ impl Packages {
         at: u64,
         part: &[u8],
     ) -> Result<u64, ReceiveError> {
-        let _alone = self.receiving.lock();
-        if size > LARGEST_PACKAGE {
-            return Err(ReceiveError::TooLarge(LARGEST_PACKAGE));
+        let _guard = self.receiving.lock();
+        if size > MAX_PACKAGE_SIZE {
+            return Err(ReceiveError::TooLarge(MAX_PACKAGE_SIZE));
         }
-        let name = self.directory.incoming(&format!("{path}{sender}{ENDING}"));
+        let name = self.directory.incoming(&format!("{path}{sender}{SUFFIX}"));
         let here = fs::metadata(&name).map_or(0, |file| file.len());
         if here >= size {
             // These bytes were never verified, so they must not pass for the package.
@@ -100,7 +100,7 @@ impl Packages {
 
     /// Checks a package that has arrived, and moves it to its place.
     fn complete(&self, path: &StorePath, file: &File, name: &Path) -> Result<(), ReceiveError> {
-        let hashes = check_file(file, &Compression::None, LARGEST_PACKAGE);
+        let hashes = check_file(file, &Compression::None, MAX_PACKAGE_SIZE);
         let hashes = hashes.map_err(|error| match error.raw_os_error() {
             Some(_) => ReceiveError::Io(error),
             None => ReceiveError::Damaged(error.to_string()),

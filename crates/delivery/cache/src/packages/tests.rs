@@ -21,9 +21,9 @@ fn all(_: &Path) -> bool {
 
 #[test]
 fn equal_files_have_the_same_path_and_are_unpacked_as_they_were() {
-    let home = tempfile::tempdir().unwrap();
-    let packages = Packages::open(home.path().join("packed")).unwrap();
-    let [one, two] = ["one", "two"].map(|name| home.path().join(name));
+    let temp_dir = tempfile::tempdir().unwrap();
+    let packages = Packages::open(temp_dir.path().join("packed")).unwrap();
+    let [one, two] = ["one", "two"].map(|name| temp_dir.path().join(name));
     sample(&one);
     sample(&two);
     fs::set_permissions(two.join("data"), Permissions::from_mode(0o600)).unwrap();
@@ -34,7 +34,7 @@ fn equal_files_have_the_same_path_and_are_unpacked_as_they_were() {
     let text = packages.narinfo(path.hash()).unwrap().unwrap();
     assert!(text.starts_with(&format!("StorePath: /icefield/packages/{path}\n")), "{text}");
 
-    let unpacked = UnpackedPackages::new(home.path().join("unpacked"));
+    let unpacked = UnpackedPackages::new(temp_dir.path().join("unpacked"));
     let (nar, _) = packages.open_nar(&path).unwrap().unwrap();
     unpacked.add(path.as_str(), nar).unwrap();
     let directory = unpacked.path(path.as_str());
@@ -44,30 +44,30 @@ fn equal_files_have_the_same_path_and_are_unpacked_as_they_were() {
     assert_eq!([mode("bin/tool"), mode("data"), mode("bin"), mode("")], [0o555, 0o444, 0o555, 0o555]);
     assert_eq!(packages.pack(&directory, &mut all).unwrap(), path, "it can be passed on");
     assert_eq!(unpacked.names(), [path.as_str()]);
-    unpacked.take_out(path.as_str()).unwrap();
+    unpacked.move_to_trash(path.as_str()).unwrap();
     assert!(unpacked.names().is_empty());
-    unpacked.delete_taken_out().unwrap();
-    assert_eq!(fs::read_dir(home.path().join("unpacked")).unwrap().count(), 0);
+    unpacked.empty_trash().unwrap();
+    assert_eq!(fs::read_dir(temp_dir.path().join("unpacked")).unwrap().count(), 0);
 }
 
 #[test]
 fn parts_that_arrive_twice_or_damaged_do_no_harm() {
-    let home = tempfile::tempdir().unwrap();
-    let [from, to] = ["from", "to"].map(|name| Packages::open(home.path().join(name)).unwrap());
-    sample(&home.path().join("files"));
-    let path = from.pack(&home.path().join("files"), &mut all).unwrap();
-    let nar = fs::read(home.path().join("from/nar").join(format!("{}.nar", path.as_str().replace('-', "")))).unwrap();
+    let temp_dir = tempfile::tempdir().unwrap();
+    let [from, to] = ["from", "to"].map(|name| Packages::open(temp_dir.path().join(name)).unwrap());
+    sample(&temp_dir.path().join("files"));
+    let path = from.pack(&temp_dir.path().join("files"), &mut all).unwrap();
+    let nar = fs::read(temp_dir.path().join("from/nar").join(format!("{}.nar", path.as_str().replace('-', "")))).unwrap();
     let size = nar.len() as u64;
     assert_eq!(to.receive(&path, size, 0, &[]).unwrap(), 0);
     assert_eq!(to.receive(&path, size, 0, &nar[..1000]).unwrap(), 1000);
     assert_eq!(to.receive(&path, size, 0, &nar[..1000]).unwrap(), 1000, "it was here");
     assert_eq!(to.receive(&path, size, 5000, &nar[5000..]).unwrap(), 1000, "something is missing before it");
     assert!(matches!(to.receive(&path, size, 1000, &nar), Err(ReceiveError::TooLarge(_))));
-    let mut damaged = nar[1000..].to_vec();
-    damaged[5000] ^= 1;
-    assert!(matches!(to.receive(&path, size, 1000, &damaged), Err(ReceiveError::Damaged(_))));
+    let mut corrupt = nar[1000..].to_vec();
+    corrupt[5000] ^= 1;
+    assert!(matches!(to.receive(&path, size, 1000, &corrupt), Err(ReceiveError::Damaged(_))));
     assert!(!to.has(path.hash()) && to.receive(&path, size, 0, &[]).unwrap() == 0, "it begins anew");
-    assert!(matches!(to.receive(&path, LARGEST_PACKAGE + 1, 0, &nar), Err(ReceiveError::TooLarge(_))));
+    assert!(matches!(to.receive(&path, MAX_PACKAGE_SIZE + 1, 0, &nar), Err(ReceiveError::TooLarge(_))));
     for at in (0..nar.len()).step_by(100_000) {
         let end = nar.len().min(at + 100_000);
         assert_eq!(to.receive(&path, size, at as u64, &nar[at..end]).unwrap(), end as u64);
@@ -78,10 +78,10 @@ fn parts_that_arrive_twice_or_damaged_do_no_harm() {
 
 #[test]
 fn what_is_needed_or_young_stays() {
-    let home = tempfile::tempdir().unwrap();
-    let packages = Packages::open(home.path().join("packed")).unwrap();
+    let temp_dir = tempfile::tempdir().unwrap();
+    let packages = Packages::open(temp_dir.path().join("packed")).unwrap();
     let add = |text: &str| {
-        let directory = home.path().join("files");
+        let directory = temp_dir.path().join("files");
         fs::create_dir_all(&directory).unwrap();
         fs::write(directory.join("text"), text).unwrap();
         packages.pack(&directory, &mut all).unwrap()
@@ -92,7 +92,7 @@ fn what_is_needed_or_young_stays() {
     std::thread::sleep(Duration::from_millis(20));
     assert_eq!(packages.remove_others([one.clone()], Duration::ZERO).unwrap(), 1);
     assert!(packages.has(one.hash()) && !packages.has(two.hash()));
-    assert_eq!(fs::read_dir(home.path().join("packed/nar")).unwrap().count(), 1);
+    assert_eq!(fs::read_dir(temp_dir.path().join("packed/nar")).unwrap().count(), 1);
 }
 
 /// Returns the texts of a NAR in its format.
@@ -108,9 +108,9 @@ fn nar(texts: &[&[u8]]) -> Vec<u8> {
 
 #[test]
 fn nothing_is_written_outside_of_a_package() {
-    let home = tempfile::tempdir().unwrap();
-    let unpacked = UnpackedPackages::new(home.path().join("unpacked"));
-    let other = home.path().join("other");
+    let temp_dir = tempfile::tempdir().unwrap();
+    let unpacked = UnpackedPackages::new(temp_dir.path().join("unpacked"));
+    let other = temp_dir.path().join("other");
     fs::create_dir(&other).unwrap();
     let target = other.to_str().unwrap().as_bytes();
     let head: [&[u8]; 4] = [b"nix-archive-1", b"(", b"type", b"directory"];
@@ -130,7 +130,7 @@ fn nothing_is_written_outside_of_a_package() {
         assert!(unpacked.add("p", nar(&texts).as_slice()).is_err());
     }
     assert!(unpacked.add("p", &nar(&head)[..]).is_err(), "it breaks off");
-    for directory in [&other, &home.path().join("unpacked")] {
+    for directory in [&other, &temp_dir.path().join("unpacked")] {
         assert_eq!(fs::read_dir(directory).unwrap().count(), 0);
     }
     let good = [&head[..], &file(b"b"), &[b")", b")"]].concat();

@@ -5,11 +5,11 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
-use super::MOST_ENTRIES;
+use super::MAX_ENTRIES;
 use crate::nar::{Event, Parser};
 
 /// The number of bytes that are read at a time.
-const PIECE: usize = 256 << 10;
+const CHUNK_SIZE: usize = 256 << 10;
 
 /// The permissions of directories and programs, and those of other files: everybody can read them, and nobody can write.
 const EXECUTABLE: u32 = 0o555;
@@ -23,12 +23,12 @@ const READABLE: u32 = 0o444;
 pub(crate) fn unpack(mut nar: impl Read, to: &Path) -> io::Result<()> {
     let mut unpacker = Unpacker { at: to.to_owned(), depth: 0, entries: 0, file: None };
     let mut parser = Parser::default();
-    let mut piece = vec![0; PIECE];
+    let mut chunk = vec![0; CHUNK_SIZE];
     loop {
-        match nar.read(&mut piece) {
-            Ok(0) if parser.is_whole() => return Ok(()),
+        match nar.read(&mut chunk) {
+            Ok(0) if parser.is_complete() => return Ok(()),
             Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-            Ok(read) => parser.read(&piece[..read], &mut |event| unpacker.take(event))?,
+            Ok(read) => parser.read(&chunk[..read], &mut |event| unpacker.take(event))?,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(error),
         }
@@ -64,8 +64,8 @@ impl Unpacker {
             }
             Event::Entry(name) => {
                 self.entries += 1;
-                if self.entries > MOST_ENTRIES {
-                    let message = format!("it has more than {MOST_ENTRIES} files");
+                if self.entries > MAX_ENTRIES {
+                    let message = format!("it has more than {MAX_ENTRIES} files");
                     return Err(io::Error::new(io::ErrorKind::InvalidData, message));
                 }
                 self.at.push(OsStr::from_bytes(name));

@@ -7,7 +7,7 @@ use icefield_fs::untrusted::remove_tree;
 use super::unpack::unpack;
 
 /// The ending of the names of packages whose files are to be deleted.
-const TAKEN_OUT: &str = ".old";
+const TRASH_SUFFIX: &str = ".old";
 
 /// A directory with unpacked packages, each in a read-only directory with the package's name. Only one process may change it.
 #[derive(Debug, Clone)]
@@ -42,40 +42,40 @@ impl UnpackedPackages {
     /// The NAR is not valid, or a file cannot be written.
     pub fn add(&self, name: &str, nar: impl Read) -> io::Result<()> {
         fs::create_dir_all(&self.directory)?;
-        let draft = self.draft(name);
-        delete(&draft)?;
-        let unpacked = unpack(nar, &draft).and_then(|()| {
+        let temp_file = self.temp_file(name);
+        delete(&temp_file)?;
+        let unpacked = unpack(nar, &temp_file).and_then(|()| {
             // One call for all files is much faster than one for each.
-            rustix::fs::syncfs(File::open(&draft)?)?;
-            fs::rename(&draft, self.path(name))
+            rustix::fs::syncfs(File::open(&temp_file)?)?;
+            fs::rename(&temp_file, self.path(name))
         });
         if unpacked.is_err() {
             // The first error matters. What is left is deleted at the next start.
-            let _ = delete(&draft);
+            let _ = delete(&temp_file);
         }
         unpacked?;
         File::open(&self.directory)?.sync_all()
     }
 
-    /// Takes a package out, which is quick. [`Self::delete_taken_out`] deletes its files, which may take long.
+    /// Takes a package out, which is quick. [`Self::empty_trash`] deletes its files, which may take long.
     ///
     /// # Errors
     /// The directory cannot be written.
-    pub fn take_out(&self, name: &str) -> io::Result<()> {
+    pub fn move_to_trash(&self, name: &str) -> io::Result<()> {
         let mut number = 0;
         // The package may be added again, and taken out again, before the files are deleted.
-        while self.taken_out(name, number).try_exists()? {
+        while self.trash_path(name, number).try_exists()? {
             number += 1;
         }
-        fs::rename(self.path(name), self.taken_out(name, number))
+        fs::rename(self.path(name), self.trash_path(name, number))
     }
 
     /// Deletes the packages that were taken out.
     ///
     /// # Errors
     /// A file cannot be deleted.
-    pub fn delete_taken_out(&self) -> io::Result<()> {
-        self.delete_all(|name| name.ends_with(TAKEN_OUT))
+    pub fn empty_trash(&self) -> io::Result<()> {
+        self.delete_all(|name| name.ends_with(TRASH_SUFFIX))
     }
 
     /// Deletes what a crash has left of packages that were being added or deleted. No package may be added meanwhile.
@@ -91,12 +91,12 @@ impl UnpackedPackages {
     }
 
     /// Returns the temporary path of a package that is being added.
-    fn draft(&self, name: &str) -> PathBuf {
+    fn temp_file(&self, name: &str) -> PathBuf {
         self.directory.join(format!(".{name}"))
     }
 
-    fn taken_out(&self, name: &str, number: u32) -> PathBuf {
-        self.directory.join(format!(".{name}-{number}{TAKEN_OUT}"))
+    fn trash_path(&self, name: &str, number: u32) -> PathBuf {
+        self.directory.join(format!(".{name}-{number}{TRASH_SUFFIX}"))
     }
 
     fn entries(&self) -> Vec<String> {

@@ -14,10 +14,10 @@ use crate::narinfo::NarInfo;
 use crate::store_path::PathHash;
 
 /// The number of bytes that are read at a time.
-const PIECE: u64 = 256 << 10;
+const CHUNK_SIZE: u64 = 256 << 10;
 
 /// The most bytes of a response: a narinfo, or the reason of a refusal.
-const MAX_ANSWER: usize = 4 << 20;
+const MAX_RESPONSE_SIZE: usize = 4 << 20;
 
 /// The destination of copied paths.
 #[derive(Debug)]
@@ -56,10 +56,10 @@ impl Destination {
             let to = Arc::clone(directory);
             let name = name.to_owned();
             let kept = tokio::task::spawn_blocking(move || {
-                let mut draft = to.draft()?;
+                let mut temp_file = to.temp_file()?;
                 io::Seek::rewind(&mut &file)?;
-                io::copy(&mut &file, &mut draft)?;
-                draft.place(&to.nar_path(&name))
+                io::copy(&mut &file, &mut temp_file)?;
+                temp_file.place(&to.nar_path(&name))
             });
             return kept.await.unwrap_or_else(|_| Err(io::Error::other("writing was ended"))).map_err(failed);
         }
@@ -69,23 +69,23 @@ impl Destination {
             return Ok(());
         }
         let file = Arc::new(file);
-        let pieces = stream::try_unfold(0, move |at| {
+        let chunks = stream::try_unfold(0, move |at| {
             let file = Arc::clone(&file);
-            let length = (size - at).min(PIECE);
+            let length = (size - at).min(CHUNK_SIZE);
             async move {
                 if length == 0 {
                     return Ok::<_, io::Error>(None);
                 }
                 let read = tokio::task::spawn_blocking(move || {
-                    let mut piece = vec![0; usize::try_from(length).unwrap_or_default()];
-                    file.read_exact_at(&mut piece, at)?;
-                    Ok(Bytes::from(piece))
+                    let mut chunk = vec![0; usize::try_from(length).unwrap_or_default()];
+                    file.read_exact_at(&mut chunk, at)?;
+                    Ok(Bytes::from(chunk))
                 });
-                let piece = read.await.unwrap_or_else(|_| Err(io::Error::other("reading was ended")))?;
-                Ok(Some((piece, at + length)))
+                let chunk = read.await.unwrap_or_else(|_| Err(io::Error::other("reading was ended")))?;
+                Ok(Some((chunk, at + length)))
             }
         });
-        let body = Body::wrap_stream(pieces);
+        let body = Body::wrap_stream(chunks);
         self.put(&info.url, |request| request.header(reqwest::header::CONTENT_LENGTH, size).body(body)).await
     }
 
@@ -124,9 +124,9 @@ impl Destination {
             path: name.to_owned(),
             problem: crate::fetch::with_causes(&error),
         };
-        let answer = with(request).send().await.map_err(problem)?;
-        let status = answer.status();
-        let text = read_body(answer, MAX_ANSWER).await.map_err(problem)?;
+        let response = with(request).send().await.map_err(problem)?;
+        let status = response.status();
+        let text = read_body(response, MAX_RESPONSE_SIZE).await.map_err(problem)?;
         Ok((status, String::from_utf8_lossy(&text).into_owned()))
     }
 }

@@ -16,7 +16,7 @@ use crate::signature::{PublicKey, SecretKey};
 use crate::store_path::{StoreDir, StorePath};
 
 /// The level of Zstandard.
-const LEVEL: i32 = 3;
+const ZSTD_LEVEL: i32 = 3;
 
 impl Destination {
     /// Stores the directory `from` as `path`, signed with `key`. Returns false if the cache has the path already. It blocks while it
@@ -28,7 +28,7 @@ impl Destination {
         if self.has(path.hash()).await? {
             return Ok(false);
         }
-        let packed = pack(from, Some(LEVEL)).map_err(|source| PushError::Pack { path: path.clone(), source });
+        let packed = pack(from, Some(ZSTD_LEVEL)).map_err(|source| PushError::Pack { path: path.clone(), source });
         let Packed { file, hashes, compression } = packed?;
         let mut info = NarInfo {
             store_dir: StoreDir::default(),
@@ -93,11 +93,11 @@ impl Destination {
 /// Writes the NAR in `packed` to `out`, and checks it against `info`.
 fn decompress(mut packed: &File, info: &NarInfo, out: File) -> io::Result<()> {
     let mut checker = Checker::new(&info.compression, info.nar_size)?.unpacking(out);
-    let mut piece = vec![0; 256 << 10];
+    let mut chunk = vec![0; 256 << 10];
     loop {
-        match packed.read(&mut piece)? {
+        match packed.read(&mut chunk)? {
             0 => return checker.finish()?.mismatch(info).map_or(Ok(()), |problem| Err(io::Error::other(problem))),
-            read => checker.update(&piece[..read])?,
+            read => checker.update(&chunk[..read])?,
         }
     }
 }

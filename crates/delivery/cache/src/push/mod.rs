@@ -17,7 +17,7 @@ use crate::store::{NixStore, QueryError};
 use crate::store_path::StorePath;
 
 /// The number of paths that are packed and sent at a time.
-const AT_ONCE: usize = 4;
+const CONCURRENCY: usize = 4;
 
 /// The options for copying paths into a cache.
 #[derive(Debug)]
@@ -81,8 +81,8 @@ impl Push {
         if let Some(missing) = paths.iter().find(|path| !closure.contains_key(path)) {
             return Err(PushError::NotInStore(self.store.dir().join(missing)));
         }
-        let order = in_order(&closure);
-        let mut packed = stream::iter(order.into_iter().map(|info| self.send_nar(info))).buffered(AT_ONCE);
+        let order = topological_order(&closure);
+        let mut packed = stream::iter(order.into_iter().map(|info| self.send_nar(info))).buffered(CONCURRENCY);
         while let Some(sent) = packed.next().await {
             match sent? {
                 (info, None) => on_pushed(Pushed::AlreadyPresent(info.path.clone())),
@@ -124,7 +124,7 @@ impl Push {
 }
 
 /// Returns the paths in an order in which each comes after all that it refers to.
-fn in_order(closure: &HashMap<StorePath, NarInfo>) -> Vec<&NarInfo> {
+fn topological_order(closure: &HashMap<StorePath, NarInfo>) -> Vec<&NarInfo> {
     let mut order = Vec::new();
     let mut seen: HashSet<&StorePath> = HashSet::new();
     let mut names: Vec<&StorePath> = closure.keys().collect();

@@ -13,7 +13,7 @@ use rustix::io::{ReadWriteFlags, preadv2};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::task::JoinHandle;
 
-use super::buffers::{Buffers, PIECE};
+use super::buffers::{Buffers, CHUNK_SIZE};
 use crate::blocking_permit::ReadProgress;
 use crate::store::Part;
 
@@ -26,7 +26,7 @@ pub(crate) enum Body {
     /// A NAR that is read from a store.
     Store(StoreNar),
     /// Pieces from another task, with the number of bytes that are left, if that is known.
-    Pieces(mpsc::Receiver<io::Result<Bytes>>, Option<u64>),
+    Chunks(mpsc::Receiver<io::Result<Bytes>>, Option<u64>),
     /// Another body, with the permits that it holds while it is sent.
     Counted { body: Box<Self>, _permits: [OwnedSemaphorePermit; 2] },
 }
@@ -66,7 +66,7 @@ impl StoreNar {
     fn next(&mut self, context: &mut Context<'_>) -> Poll<Option<io::Result<Bytes>>> {
         loop {
             if let Some(file) = self.file.as_mut().filter(|file| file.at < file.end) {
-                return file.next(context).map(|piece| Some(self.counted(piece)));
+                return file.next(context).map(|chunk| Some(self.counted(chunk)));
             }
             match ready!(self.parts.poll_recv(context)) {
                 Some(Ok(Part::File(file, range))) => {
@@ -80,12 +80,12 @@ impl StoreNar {
         }
     }
 
-    fn counted(&mut self, piece: io::Result<Bytes>) -> io::Result<Bytes> {
-        if let Ok(piece) = &piece {
-            self.left = self.left.saturating_sub(piece.len() as u64);
+    fn counted(&mut self, chunk: io::Result<Bytes>) -> io::Result<Bytes> {
+        if let Ok(chunk) = &chunk {
+            self.left = self.left.saturating_sub(chunk.len() as u64);
             self.progress.note();
         }
-        piece
+        chunk
     }
 }
 
@@ -97,15 +97,15 @@ impl FilePart {
     /// Returns the next piece: at once if it is in the page cache, else another thread reads it.
     fn next(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Bytes>> {
         let left = self.end - self.at;
-        let wanted = usize::try_from(left).unwrap_or(PIECE).min(PIECE);
+        let wanted = usize::try_from(left).unwrap_or(CHUNK_SIZE).min(CHUNK_SIZE);
         if self.reading.is_none() {
-            let mut piece = self.buffers.take();
+            let mut chunk = self.buffers.take();
             let read =
-                preadv2(&self.file, &mut [IoSliceMut::new(&mut piece[..wanted])], self.at, ReadWriteFlags::NOWAIT);
+                preadv2(&self.file, &mut [IoSliceMut::new(&mut chunk[..wanted])], self.at, ReadWriteFlags::NOWAIT);
             match read {
                 Ok(read) if read > 0 => {
                     self.at += read as u64;
-                    return Poll::Ready(Ok(self.buffers.piece(piece, read)));
+                    return Poll::Ready(Ok(self.buffers.chunk(chunk, read)));
                 }
                 // If this was an error, the other thread gets it as well.
                 _ => {
@@ -113,8 +113,8 @@ impl FilePart {
                     let at = self.at;
                     let buffers = self.buffers.clone();
                     self.reading = Some(tokio::task::spawn_blocking(move || {
-                        file.read_exact_at(&mut piece[..wanted], at)?;
-                        Ok(buffers.piece(piece, wanted))
+                        file.read_exact_at(&mut chunk[..wanted], at)?;
+                        Ok(buffers.chunk(chunk, wanted))
                     }));
                 }
             }
@@ -122,9 +122,9 @@ impl FilePart {
         let Some(reading) = &mut self.reading else { return Poll::Pending };
         let read = ready!(Pin::new(reading).poll(context));
         self.reading = None;
-        let piece = read.unwrap_or_else(|_| Err(io::Error::other("reading was ended")))?;
-        self.at += piece.len() as u64;
-        Poll::Ready(Ok(piece))
+        let chunk = read.unwrap_or_else(|_| Err(io::Error::other("reading was ended")))?;
+        self.at += chunk.len() as u64;
+        Poll::Ready(Ok(chunk))
     }
 }
 
@@ -133,29 +133,29 @@ impl hyper::body::Body for Body {
     type Error = io::Error;
 
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, io::Error>>> {
-        let piece = match self.get_mut() {
+        let chunk = match self.get_mut() {
             Self::Counted { body, .. } => return Pin::new(&mut **body).poll_frame(context),
             Self::Whole(bytes) if bytes.is_empty() => return Poll::Ready(None),
             Self::Whole(bytes) => Ok(std::mem::take(bytes)),
             Self::File(part) if part.at >= part.end => return Poll::Ready(None),
             Self::File(part) => ready!(part.next(context)),
             Self::Store(nar) => match ready!(nar.next(context)) {
-                Some(piece) => piece,
+                Some(chunk) => chunk,
                 None => return Poll::Ready(None),
             },
-            Self::Pieces(pieces, left) => match ready!(pieces.poll_recv(context)) {
-                Some(piece) => {
-                    if let (Some(left), Ok(piece)) = (left, &piece) {
-                        *left = left.saturating_sub(piece.len() as u64);
+            Self::Chunks(chunks, left) => match ready!(chunks.poll_recv(context)) {
+                Some(chunk) => {
+                    if let (Some(left), Ok(chunk)) = (left, &chunk) {
+                        *left = left.saturating_sub(chunk.len() as u64);
                     }
-                    piece
+                    chunk
                 }
                 // The sender has ended too early. The client must not take this for the end of the body.
                 None if left.is_some_and(|left| left > 0) => Err(io::ErrorKind::UnexpectedEof.into()),
                 None => return Poll::Ready(None),
             },
         };
-        Poll::Ready(Some(piece.map(Frame::data)))
+        Poll::Ready(Some(chunk.map(Frame::data)))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -163,7 +163,7 @@ impl hyper::body::Body for Body {
             Self::Whole(bytes) => bytes.is_empty(),
             Self::File(part) => part.at >= part.end,
             Self::Store(nar) => nar.left == 0,
-            Self::Pieces(_, left) => *left == Some(0),
+            Self::Chunks(_, left) => *left == Some(0),
             Self::Counted { body, .. } => body.is_end_stream(),
         }
     }
@@ -173,8 +173,8 @@ impl hyper::body::Body for Body {
             Self::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
             Self::File(part) => SizeHint::with_exact(part.end - part.at),
             Self::Store(nar) => SizeHint::with_exact(nar.left),
-            Self::Pieces(_, Some(left)) => SizeHint::with_exact(*left),
-            Self::Pieces(_, None) => SizeHint::default(),
+            Self::Chunks(_, Some(left)) => SizeHint::with_exact(*left),
+            Self::Chunks(_, None) => SizeHint::default(),
             Self::Counted { body, .. } => body.size_hint(),
         }
     }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 /// The number of bytes that are read from a file at a time.
-pub(super) const PIECE: usize = 256 << 10;
+pub(super) const CHUNK_SIZE: usize = 256 << 10;
 
 /// The buffers of a body. They are reused, so that no buffer has to be allocated and zeroed for each piece.
 #[derive(Debug, Clone, Default)]
@@ -14,19 +14,19 @@ pub(super) struct Buffers(Arc<Mutex<Vec<Vec<u8>>>>);
 struct Chunk {
     buffer: Vec<u8>,
     length: usize,
-    home: Buffers,
+    pool: Buffers,
 }
 
 impl Buffers {
-    /// Returns a buffer of [`PIECE`] bytes.
+    /// Returns a buffer of [`CHUNK_SIZE`] bytes.
     pub(super) fn take(&self) -> Vec<u8> {
         let free = self.0.lock().pop();
-        free.unwrap_or_else(|| vec![0; PIECE])
+        free.unwrap_or_else(|| vec![0; CHUNK_SIZE])
     }
 
     /// Returns the first `length` bytes of a buffer, ready to be sent.
-    pub(super) fn piece(&self, buffer: Vec<u8>, length: usize) -> Bytes {
-        Bytes::from_owner(Chunk { buffer, length, home: self.clone() })
+    pub(super) fn chunk(&self, buffer: Vec<u8>, length: usize) -> Bytes {
+        Bytes::from_owner(Chunk { buffer, length, pool: self.clone() })
     }
 }
 
@@ -39,7 +39,7 @@ impl AsRef<[u8]> for Chunk {
 impl Drop for Chunk {
     fn drop(&mut self) {
         let buffer = std::mem::take(&mut self.buffer);
-        self.home.0.lock().push(buffer);
+        self.pool.0.lock().push(buffer);
     }
 }
 
@@ -53,11 +53,11 @@ mod tests {
         let mut first = buffers.take();
         first[..2].copy_from_slice(b"ab");
         let place = first.as_ptr();
-        let piece = buffers.piece(first, 2);
-        assert_eq!(&piece[..], b"ab");
+        let chunk = buffers.chunk(first, 2);
+        assert_eq!(&chunk[..], b"ab");
         let second = buffers.take();
         assert_ne!(second.as_ptr(), place, "it is still to be sent");
-        drop(piece);
+        drop(chunk);
         let third = buffers.take();
         assert_eq!(third.as_ptr(), place);
     }

@@ -12,7 +12,7 @@ use tokio::net::TcpListener;
 use tracing::Instrument as _;
 
 use super::client_limits::ClientLimitTable;
-use super::limits::{AHEAD, BUFFER, FIRST_REQUEST_TIMEOUT, HEAD, HEAD_BYTES, HEADERS, PARTS, STREAMS};
+use super::limits::{STREAM_WINDOW, READ_BUFFER_SIZE, FIRST_REQUEST_TIMEOUT, HEADER_TIMEOUT, MAX_HEADER_BYTES, MAX_HEADERS, CLIENT_SHARE_DIVISOR, MAX_CONCURRENT_STREAMS};
 use super::response::Rejection;
 use super::route::Service;
 use super::{Body, Cache, Security};
@@ -28,19 +28,19 @@ pub(super) async fn serve(listener: TcpListener, security: Security, cache: Arc<
         }
         Security::Certificate(config) => icefield_listen::Security::Certificate(config),
     };
-    let pause = cache.limits.stall_timeout;
+    let stall_timeout = cache.limits.stall_timeout;
     let limits = icefield_listen::Limits {
         connections: cache.limits.connections,
         authentication_timeout: FIRST_REQUEST_TIMEOUT,
-        head_timeout: HEAD,
-        head_bytes: HEAD_BYTES as u32,
-        headers: HEADERS,
-        buffer: BUFFER,
-        write_timeout: pause,
-        http2: Some(Http2 { streams: STREAMS, window: Some(AHEAD), ping_interval: pause, ping_timeout: pause }),
+        head_timeout: HEADER_TIMEOUT,
+        head_bytes: MAX_HEADER_BYTES as u32,
+        headers: MAX_HEADERS,
+        buffer: READ_BUFFER_SIZE,
+        write_timeout: stall_timeout,
+        http2: Some(Http2 { streams: MAX_CONCURRENT_STREAMS, window: Some(STREAM_WINDOW), ping_interval: stall_timeout, ping_timeout: stall_timeout }),
     };
     // With a local token, all nodes are on one machine and count as one client, so that client may use everything.
-    let clients = ClientLimitTable::new(&cache.limits, if token.is_some() { 1 } else { PARTS });
+    let clients = ClientLimitTable::new(&cache.limits, if token.is_some() { 1 } else { CLIENT_SHARE_DIVISOR });
     let host = Authenticator { members, token, service: Arc::new(Service::new(cache, clients)) };
     icefield_listen::serve(listener, security, limits, Arc::new(host), end).await;
 }
@@ -75,7 +75,7 @@ impl Host for Authenticator {
         Some(service_fn(move |request: Request<Incoming>| {
             let service = Arc::clone(&service);
             let client = Arc::clone(&client);
-            let refusal = match (&token, &shown) {
+            let rejection = match (&token, &shown) {
                 (Some(token), _) => admit_local(token, request.headers()).err().map(Rejection::from),
                 // The machine may have been removed after it connected.
                 (None, Some((members, chain))) if members.member(chain).is_none() => Some(Rejection::removed()),
@@ -83,13 +83,13 @@ impl Host for Authenticator {
             };
             // A connection may stay once its client has proved itself. Anyone may read from this cache, so any accepted
             // request is enough.
-            let kept = refusal.is_some() || slot.is_authenticated() || slot.authenticate(Some(&owner)).is_ok();
-            let refusal = refusal.or_else(|| (!kept).then(Rejection::busy));
+            let kept = rejection.is_some() || slot.is_authenticated() || slot.authenticate(Some(&owner)).is_ok();
+            let rejection = rejection.or_else(|| (!kept).then(Rejection::busy));
             // Record only the path: headers and the query string may carry credentials.
             let span = tracing::info_span!("cache_request", client = %address, method = %request.method(), path = request.uri().path());
             async move {
-                Ok::<_, Infallible>(match refusal {
-                    Some(refusal) => refusal.answer(),
+                Ok::<_, Infallible>(match rejection {
+                    Some(rejection) => rejection.answer(),
                     None => service.answer(request, &client).await,
                 })
             }

@@ -12,7 +12,7 @@ pub(super) fn quoted(text: &str) -> HeaderValue {
 }
 
 /// True if the client already has the version that this ETag stands for.
-pub(super) fn is_known(headers: &HeaderMap, tag: &HeaderValue) -> bool {
+pub(super) fn matches_if_none_match(headers: &HeaderMap, tag: &HeaderValue) -> bool {
     let Some(known) = headers.get(IF_NONE_MATCH).and_then(|value| value.to_str().ok()) else { return false };
     let tag = tag.to_str().unwrap_or_default();
     known.split(',').map(|one| one.trim().trim_start_matches("W/")).any(|one| one == tag || one == "*")
@@ -20,6 +20,6 @@ pub(super) fn is_known(headers: &HeaderMap, tag: &HeaderValue) -> bool {
 
 /// True if a range may be sent. A client that continues a download with `If-Range` must have a part of the same
 /// version.
-pub(super) fn continues(headers: &HeaderMap, tag: &HeaderValue) -> bool {
+pub(super) fn matches_if_range(headers: &HeaderMap, tag: &HeaderValue) -> bool {
     headers.get(IF_RANGE).is_none_or(|known| known == tag)
 }

@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 
 use super::Body;
 use super::client_limits::ClientLimits;
-use super::etag::{continues, etag, is_known, quoted};
+use super::etag::{matches_if_range, etag, matches_if_none_match, quoted};
 use super::range::{RequestedRange, part};
 use super::response::{HttpResponse, Rejection, answer, text};
 use super::route::{Service, Target};
@@ -25,11 +25,11 @@ use crate::store_path::PathHash;
 /// The content type of NARs. `NARINFO` is that of narinfos.
 const NAR: &str = "application/x-nix-nar";
 const NARINFO: &str = "text/x-nix-narinfo";
-/// The number of bytes that are read from a file at a time. `AHEAD` such pieces may wait to be sent.
-const PIECE: usize = 256 << 10;
-const AHEAD: usize = 2;
+/// The number of bytes that are read from a file at a time. `BUFFERED_CHUNKS` such pieces may wait to be sent.
+const CHUNK_SIZE: usize = 256 << 10;
+const BUFFERED_CHUNKS: usize = 2;
 /// The largest file, in bytes, that is verified completely before any of it is sent.
-const SMALL: u64 = 1 << 20;
+const EAGER_VERIFY_SIZE: u64 = 1 << 20;
 
 impl Service {
     pub(super) async fn read(
@@ -51,7 +51,7 @@ impl Service {
             Target::NarInfo(hash) => {
                 let sent = self.narinfo(hash, headers).await?;
                 let sent = sent.ok_or_else(|| Rejection::not_found("no such path"))?;
-                let known = is_known(headers, &sent.etag);
+                let known = matches_if_none_match(headers, &sent.etag);
                 let status = if known { StatusCode::NOT_MODIFIED } else { StatusCode::OK };
                 let body = if known { Bytes::new() } else { sent.text };
                 let mut answer = answer(status, NARINFO, Body::Whole(body));
@@ -174,9 +174,9 @@ impl Service {
             let reader = fetcher.nar(&info, via(headers)).await.map_err(bad_gateway)?;
             return Ok(match info.file_size {
                 Some(size) => {
-                    send(name, size, headers, |from, to| Body::Pieces(reader.send(from, to), Some(to - from)))
+                    send(name, size, headers, |from, to| Body::Chunks(reader.send(from, to), Some(to - from)))
                 }
-                None => answer(StatusCode::OK, NAR, Body::Pieces(reader.send(0, u64::MAX), None)),
+                None => answer(StatusCode::OK, NAR, Body::Chunks(reader.send(0, u64::MAX), None)),
             });
         }
         Err(not_found())
@@ -206,34 +206,34 @@ impl Service {
         let owned = name.to_owned();
         let stamp = nar.stamp;
         let size = nar.size;
-        if headers.contains_key(RANGE) || nar.size <= SMALL {
+        if headers.contains_key(RANGE) || nar.size <= EAGER_VERIFY_SIZE {
             // The hash covers the whole file, so all of it must be read before a part can be sent. Small files are read
             // first as well, because little could be sent earlier.
             let file = blocking(move || {
                 let mut hasher = Hasher::default();
-                pieces(&nar.file, 0..nar.size, |piece| {
-                    hasher.update(&piece);
+                chunks(&nar.file, 0..nar.size, |chunk| {
+                    hasher.update(&chunk);
                     Ok(())
                 })?;
                 compare(&owned, hasher.finish(), hash)?;
-                directory.note_verified(&owned, stamp);
+                directory.mark_verified(&owned, stamp);
                 Ok(nar.file)
             })
             .await?;
             return Ok(send(name, size, headers, |from, to| Body::file(file, from, to)));
         }
         let permit = self.blocking_permit(client).await?;
-        let (sender, receiver) = mpsc::channel(AHEAD);
+        let (sender, receiver) = mpsc::channel(BUFFERED_CHUNKS);
         tokio::task::spawn_blocking(move || {
             let mut hasher = Hasher::default();
             let mut last = None;
-            let sent = pieces(&nar.file, 0..nar.size, |piece| {
-                hasher.update(&piece);
-                last.replace(piece).map_or(Ok(()), |piece| permit.send(&sender, Ok(piece)))
+            let sent = chunks(&nar.file, 0..nar.size, |chunk| {
+                hasher.update(&chunk);
+                last.replace(chunk).map_or(Ok(()), |chunk| permit.send(&sender, Ok(chunk)))
             });
             let sound = sent.and_then(|()| compare(&owned, hasher.finish(), hash));
             if sound.is_ok() {
-                directory.note_verified(&owned, stamp);
+                directory.mark_verified(&owned, stamp);
             }
             match (sound, last) {
                 (Ok(()), Some(last)) => {
@@ -246,7 +246,7 @@ impl Service {
                 }
             }
         });
-        Ok(send(name, size, headers, |_, _| Body::Pieces(receiver, Some(size))))
+        Ok(send(name, size, headers, |_, _| Body::Chunks(receiver, Some(size))))
     }
 }
 
@@ -254,12 +254,12 @@ impl Service {
 fn send(name: &str, size: u64, headers: &HeaderMap, body: impl FnOnce(u64, u64) -> Body) -> HttpResponse {
     // The name of a NAR contains its hash, so the contents for a name never change.
     let tag = quoted(name);
-    if is_known(headers, &tag) {
+    if matches_if_none_match(headers, &tag) {
         let mut known = answer(StatusCode::NOT_MODIFIED, NAR, Body::Whole(Bytes::new()));
         known.headers_mut().insert(ETAG, tag);
         return known;
     }
-    let range = if continues(headers, &tag) { headers.get(RANGE).and_then(|range| range.to_str().ok()) } else { None };
+    let range = if matches_if_range(headers, &tag) { headers.get(RANGE).and_then(|range| range.to_str().ok()) } else { None };
     let (mut sent, content_range) = match part(range, size) {
         RequestedRange::Whole => (answer(StatusCode::OK, NAR, body(0, size)), None),
         RequestedRange::Bytes(bytes) => {
@@ -282,30 +282,30 @@ fn send(name: &str, size: u64, headers: &HeaderMap, body: impl FnOnce(u64, u64) 
 
 /// Returns a part of a file that another thread reads while it is sent.
 fn read_ahead(file: File, range: Range<u64>, permit: BlockingPermit) -> Body {
-    let (sender, receiver) = mpsc::channel(AHEAD);
+    let (sender, receiver) = mpsc::channel(BUFFERED_CHUNKS);
     let length = range.end - range.start;
     tokio::task::spawn_blocking(move || {
-        if let Err(error) = pieces(&file, range, |piece| permit.send(&sender, Ok(piece))) {
+        if let Err(error) = chunks(&file, range, |chunk| permit.send(&sender, Ok(chunk))) {
             // If the channel is full, the client learns of the error by the early end of the body.
             drop(sender.try_send(Err(error)));
         }
     });
-    Body::Pieces(receiver, Some(length))
+    Body::Chunks(receiver, Some(length))
 }
 
 /// Reads a part of a file piece by piece.
-fn pieces(file: &File, range: Range<u64>, mut take: impl FnMut(Bytes) -> io::Result<()>) -> io::Result<()> {
+fn chunks(file: &File, range: Range<u64>, mut take: impl FnMut(Bytes) -> io::Result<()>) -> io::Result<()> {
     let mut file = file;
     let mut left = range.end - range.start;
     file.seek(SeekFrom::Start(range.start))?;
     while left > 0 {
-        let wanted = left.min(PIECE as u64);
-        let mut piece = Vec::with_capacity(PIECE);
-        if file.take(wanted).read_to_end(&mut piece)? as u64 != wanted {
+        let wanted = left.min(CHUNK_SIZE as u64);
+        let mut chunk = Vec::with_capacity(CHUNK_SIZE);
+        if file.take(wanted).read_to_end(&mut chunk)? as u64 != wanted {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         left -= wanted;
-        take(piece.into())?;
+        take(chunk.into())?;
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 use crate::narinfo::NarInfo;
 
 /// The largest number of signatures that a path can collect.
-const SIGNATURES: usize = 64;
+const MAX_SIGNATURES: usize = 64;
 
 /// Returns the new narinfo of a published path that is uploaded again: it has the new file, all signatures, and
 /// everything else as it was. Returns `None` if the upload has other contents or references, because the existing
@@ -12,7 +12,7 @@ pub(super) fn republish(published: &NarInfo, upload: NarInfo) -> Option<NarInfo>
     }
     let mut signatures = published.signatures.clone();
     for signature in upload.signatures {
-        if signatures.len() < SIGNATURES && !signatures.contains(&signature) {
+        if signatures.len() < MAX_SIGNATURES && !signatures.contains(&signature) {
             signatures.push(signature);
         }
     }
@@ -59,11 +59,11 @@ CA: text:sha256:1md7nfiwhigx1741y6n0cf0gcznbhhh2d6i5mkrmjhyp6f8389my
         assert!(again.is_signed_by(&[old.public()]) && again.is_signed_by(&[new.public()]));
         assert_eq!((&again.ca, again.url.as_str()), (&published.ca, "nar/y.nar.xz"));
         assert_eq!(republish(&again, upload.clone()).unwrap(), again);
-        for number in 0..SIGNATURES {
+        for number in 0..MAX_SIGNATURES {
             upload.sign(&SecretKey::generate(&format!("k{number}")).unwrap());
         }
         let full = republish(&published, upload).unwrap();
-        assert!(full.signatures.len() == SIGNATURES && full.is_signed_by(&[old.public()]));
+        assert!(full.signatures.len() == MAX_SIGNATURES && full.is_signed_by(&[old.public()]));
     }
 
     #[test]

@@ -87,12 +87,12 @@ impl Service {
     pub(super) fn new(cache: Arc<Cache>, clients: ClientLimitTable) -> Self {
         let uploads = Semaphore::new(cache.limits.uploads.max(1));
         let reading = Arc::new(Semaphore::new(cache.limits.reading.max(1)));
-        let most = cache.limits.sending.clamp(1, Semaphore::MAX_PERMITS);
-        let idle_above = most.saturating_sub(std::thread::available_parallelism().map_or(1, usize::from));
+        let max = cache.limits.sending.clamp(1, Semaphore::MAX_PERMITS);
+        let idle_above = max.saturating_sub(std::thread::available_parallelism().map_or(1, usize::from));
         Self {
             cache,
             uploads,
-            sending: Arc::new(Semaphore::new(most)),
+            sending: Arc::new(Semaphore::new(max)),
             reading,
             clients,
             idle_above,
@@ -123,7 +123,7 @@ impl Service {
         let result = match &target {
             None => Err(Rejection::not_found("there is nothing of that name in a Nix binary cache")),
             // A client that repeats an interrupted upload learns by this which NARs it need not send again.
-            Some(Target::Nar(name, _)) if head.method == Method::HEAD && self.waits(name, &head.headers) => {
+            Some(Target::Nar(name, _)) if head.method == Method::HEAD && self.is_pending_upload(name, &head.headers) => {
                 Ok(text(StatusCode::OK, ""))
             }
             Some(target) if head.method == Method::GET || head.method == Method::HEAD => {
@@ -137,14 +137,14 @@ impl Service {
                 Ok(answer)
             }
         };
-        let mut answer = result.unwrap_or_else(|refusal| {
+        let mut answer = result.unwrap_or_else(|rejection| {
             // A 503 is usually over in a moment. If it lasts, the cause is logged where it occurs.
-            if refusal.status.is_server_error() && refusal.status != StatusCode::SERVICE_UNAVAILABLE {
-                tracing::warn!(path = head.uri.path(), status = refusal.status.as_u16(), "{}", refusal.message);
+            if rejection.status.is_server_error() && rejection.status != StatusCode::SERVICE_UNAVAILABLE {
+                tracing::warn!(path = head.uri.path(), status = rejection.status.as_u16(), "{}", rejection.message);
             } else {
-                tracing::debug!(path = head.uri.path(), status = refusal.status.as_u16(), "{}", refusal.message);
+                tracing::debug!(path = head.uri.path(), status = rejection.status.as_u16(), "{}", rejection.message);
             }
-            refusal.answer()
+            rejection.answer()
         });
         self.counts.add(&head.method, target.as_ref(), answer.status());
         if head.method == Method::HEAD {

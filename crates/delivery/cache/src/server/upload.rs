@@ -11,7 +11,7 @@ use hyper::header::EXPECT;
 use hyper::{HeaderMap, StatusCode};
 use tokio::sync::mpsc;
 
-use super::limits::{EXTRA, SPARE};
+use super::limits::{MAX_EXTRA_FILE_SIZE, MIN_FREE_DISK};
 use super::read::{blocking, unavailable};
 use super::republish::republish;
 use super::response::{HttpResponse, Rejection, text};
@@ -20,14 +20,14 @@ use crate::checker::{Checker, FileHashes};
 use crate::compression::Compression;
 use crate::directory::{Directory, check_file};
 use crate::hash::Hash;
-use crate::narinfo::{LARGEST_NARINFO, NarInfo};
+use crate::narinfo::{MAX_NARINFO_SIZE, NarInfo};
 use crate::store_path::PathHash;
 
 /// The number of pieces of a body that may wait for the disk.
-const AHEAD: usize = 4;
-/// The amount of a refused body that is read, in bytes. `DRAIN_TIME` is the longest time for that.
-const DRAIN: usize = 256 << 20;
-const DRAIN_TIME: Duration = Duration::from_secs(5);
+const BUFFERED_CHUNKS: usize = 4;
+/// The amount of a refused body that is read, in bytes. `DRAIN_TIMEOUT` is the longest time for that.
+const MAX_DRAIN_BYTES: usize = 256 << 20;
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Service {
     /// Handles an upload.
@@ -37,16 +37,16 @@ impl Service {
         headers: &HeaderMap,
         mut body: Incoming,
     ) -> Result<HttpResponse, Rejection> {
-        let taken = self.take_body(target, headers, &mut body).await;
+        let taken = self.store_body(target, headers, &mut body).await;
         if taken.is_err() && !headers.contains_key(EXPECT) {
             // Many clients send the whole body before they read the response. They would not see the reason if the
             // connection was closed now.
-            drop(tokio::time::timeout(DRAIN_TIME, drain(&mut body)).await);
+            drop(tokio::time::timeout(DRAIN_TIMEOUT, drain(&mut body)).await);
         }
         taken
     }
 
-    async fn take_body(
+    async fn store_body(
         &self,
         target: &Target<'_>,
         headers: &HeaderMap,
@@ -65,30 +65,30 @@ impl Service {
         }
         // This is only what the client claims. The real size is checked while the body arrives.
         let announced = body.size_hint().exact().unwrap_or_default();
-        let largest = match target {
-            Target::Nar(..) => cache.limits.largest_nar,
-            Target::NarInfo(_) => LARGEST_NARINFO as u64,
-            _ => EXTRA as u64,
+        let max_size = match target {
+            Target::Nar(..) => cache.limits.max_nar_size,
+            Target::NarInfo(_) => MAX_NARINFO_SIZE as u64,
+            _ => MAX_EXTRA_FILE_SIZE as u64,
         };
-        if announced > largest {
-            let message = format!("the body is larger than {largest} bytes");
+        if announced > max_size {
+            let message = format!("the body is larger than {max_size} bytes");
             return Err(Rejection::new(StatusCode::PAYLOAD_TOO_LARGE, message));
         }
-        if directory.free()? < announced.saturating_add(SPARE) {
+        if directory.free()? < announced.saturating_add(MIN_FREE_DISK) {
             return Err(Rejection::new(StatusCode::INSUFFICIENT_STORAGE, "the cache's disk has no room for it"));
         }
         match *target {
-            Target::Nar(name, _) => self.take_nar(directory, name, body).await?,
+            Target::Nar(name, _) => self.upload_nar(directory, name, body).await?,
             Target::NarInfo(hash) => {
-                let body = self.small(body, LARGEST_NARINFO).await?;
-                self.take_narinfo(directory, hash, &body).await?;
+                let body = self.read_limited(body, MAX_NARINFO_SIZE).await?;
+                self.upload_narinfo(directory, hash, &body).await?;
             }
             // Both are ignored: the listing is made here from the NAR, and the cache's own description stays.
             Target::Listing(_) | Target::CacheInfo => {
-                self.small(body, EXTRA).await?;
+                self.read_limited(body, MAX_EXTRA_FILE_SIZE).await?;
             }
             Target::Extra(name) => {
-                let body = self.small(body, EXTRA).await?;
+                let body = self.read_limited(body, MAX_EXTRA_FILE_SIZE).await?;
                 let name = name.to_owned();
                 let write = move || {
                     if directory.conflicts_with_record(&name, &body)? {
@@ -107,13 +107,13 @@ impl Service {
     }
 
     /// True if a NAR has been uploaded completely and waits for its narinfo. Only clients that may upload are told so.
-    pub(super) fn waits(&self, name: &str, headers: &HeaderMap) -> bool {
+    pub(super) fn is_pending_upload(&self, name: &str, headers: &HeaderMap) -> bool {
         let directory = if self.cache.tokens.admits(headers) { self.cache.directory.as_ref() } else { None };
         directory.is_some_and(|directory| directory.incoming(name).exists())
     }
 
     /// Receives a NAR. It stays invisible until its narinfo arrives.
-    async fn take_nar(&self, directory: Arc<Directory>, name: &str, body: &mut Incoming) -> Result<(), Rejection> {
+    async fn upload_nar(&self, directory: Arc<Directory>, name: &str, body: &mut Incoming) -> Result<(), Rejection> {
         let compression = Compression::of_file(name).ok_or_else(|| {
             Rejection::new(
                 StatusCode::UNSUPPORTED_MEDIA_TYPE,
@@ -123,19 +123,19 @@ impl Service {
         })?;
         let hash = name.split_once('.').and_then(|(hash, _)| Hash::from_base32(hash));
         let hash = hash.ok_or_else(|| Rejection::bad("a NAR's file is called by its hash: nar/HASH.nar.zst"))?;
-        let Ok(_permit) = self.uploads.acquire().await else { return Err(ended().into()) };
-        let (pieces, receiver) = mpsc::channel(AHEAD);
+        let Ok(_permit) = self.uploads.acquire().await else { return Err(cancelled().into()) };
+        let (chunks, receiver) = mpsc::channel(BUFFERED_CHUNKS);
         let owned = name.to_owned();
-        let largest = self.limits().largest_nar;
+        let max_size = self.limits().max_nar_size;
         let receiving =
-            tokio::task::spawn_blocking(move || receive(&directory, &owned, &compression, hash, largest, receiver));
+            tokio::task::spawn_blocking(move || receive(&directory, &owned, &compression, hash, max_size, receiver));
         let mut came = Ok(());
         loop {
             match tokio::time::timeout(self.limits().stall_timeout, body.frame()).await {
                 Ok(Some(Ok(frame))) => {
                     let Ok(data) = frame.into_data() else { continue };
                     // Sending fails if the other thread has found an error, which it returns below.
-                    if pieces.send(Some(data)).await.is_err() {
+                    if chunks.send(Some(data)).await.is_err() {
                         break;
                     }
                 }
@@ -145,7 +145,7 @@ impl Service {
                 }
                 Ok(None) => {
                     // Only this marks the end of a complete body.
-                    drop(pieces.send(None).await);
+                    drop(chunks.send(None).await);
                     break;
                 }
                 Err(_) => {
@@ -154,14 +154,14 @@ impl Service {
                 }
             }
         }
-        drop(pieces);
-        let received = receiving.await.unwrap_or_else(|_| Err(ended()));
+        drop(chunks);
+        let received = receiving.await.unwrap_or_else(|_| Err(cancelled()));
         came?;
         received.map_err(Rejection::of_upload)
     }
 
     /// Receives a narinfo. If it matches the uploaded NAR, its path becomes visible.
-    async fn take_narinfo(&self, directory: Arc<Directory>, hash: PathHash, body: &[u8]) -> Result<(), Rejection> {
+    async fn upload_narinfo(&self, directory: Arc<Directory>, hash: PathHash, body: &[u8]) -> Result<(), Rejection> {
         let cache = &self.cache;
         let invalid = |message: String| Rejection::new(StatusCode::UNPROCESSABLE_ENTITY, message);
         let text = std::str::from_utf8(body).map_err(|_| invalid("a narinfo is text".into()))?;
@@ -191,12 +191,12 @@ impl Service {
             && let Some(found) = store.narinfo(hash).await.map_err(unavailable)?
             && found.info.fingerprint() != info.fingerprint()
         {
-            return Err(another(&info));
+            return Err(conflict(&info));
         }
         let cache = Arc::clone(cache);
         blocking(move || {
             // Two paths may share a NAR, so only one path is published at a time.
-            let _alone = directory.publishing();
+            let _guard = directory.publishing();
             let published = match directory.narinfo(hash) {
                 Ok(published) => published,
                 // A new upload replaces a damaged narinfo.
@@ -204,10 +204,10 @@ impl Service {
                 Err(error) => return Err(error),
             };
             if let Some(published) = published {
-                let refusal = another(&info);
+                let rejection = conflict(&info);
                 match republish(&published.info, info) {
                     Some(again) => info = again,
-                    None => return Ok(Err(refusal)),
+                    None => return Ok(Err(rejection)),
                 }
             }
             for key in &cache.keys {
@@ -232,8 +232,8 @@ impl Service {
         .map_err(Rejection::of_upload)?
     }
 
-    async fn small(&self, body: &mut Incoming, most: usize) -> Result<Bytes, Rejection> {
-        let mut limited = http_body_util::Limited::new(body, most);
+    async fn read_limited(&self, body: &mut Incoming, max: usize) -> Result<Bytes, Rejection> {
+        let mut limited = http_body_util::Limited::new(body, max);
         let mut came = BytesMut::new();
         loop {
             match tokio::time::timeout(self.limits().stall_timeout, limited.frame()).await {
@@ -252,7 +252,7 @@ impl Service {
 }
 
 /// Refuses the upload of a path that is already published with other contents.
-fn another(info: &NarInfo) -> Rejection {
+fn conflict(info: &NarInfo) -> Rejection {
     let message = format!(
         "{} is here already with other contents or references, and is not replaced; if it is wrong, remove it first with \
          `icefield cache gc`",
@@ -263,7 +263,7 @@ fn another(info: &NarInfo) -> Rejection {
 
 /// Reads and discards the rest of a body, up to a limit.
 async fn drain(body: &mut Incoming) {
-    let mut left = DRAIN;
+    let mut left = MAX_DRAIN_BYTES;
     while let Some(Ok(frame)) = body.frame().await {
         let read = frame.data_ref().map_or(0, Bytes::len);
         if read > left {
@@ -279,18 +279,18 @@ fn receive(
     name: &str,
     compression: &Compression,
     hash: Hash,
-    largest: u64,
-    mut pieces: mpsc::Receiver<Option<Bytes>>,
+    max_size: u64,
+    mut chunks: mpsc::Receiver<Option<Bytes>>,
 ) -> io::Result<()> {
-    let mut nar = directory.draft()?;
-    let listing = Arc::new(directory.draft()?);
+    let mut nar = directory.temp_file()?;
+    let listing = Arc::new(directory.temp_file()?);
     let listed = BufWriter::new(listing.reader()?);
-    let mut checker = Checker::new(compression, largest)?.listing(listed)?;
+    let mut checker = Checker::new(compression, max_size)?.listing(listed)?;
     loop {
-        match pieces.blocking_recv() {
-            Some(Some(piece)) => {
-                nar.write_all(&piece)?;
-                checker.update(&piece)?;
+        match chunks.blocking_recv() {
+            Some(Some(chunk)) => {
+                nar.write_all(&chunk)?;
+                checker.update(&chunk)?;
             }
             Some(None) => break,
             None => return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the upload was cut off")),
@@ -301,7 +301,7 @@ fn receive(
         let message = format!("what came has the hash {}, not that of its name", hashes.file_hash.base32());
         return Err(io::Error::new(io::ErrorKind::InvalidData, message));
     }
-    let listing = Arc::into_inner(listing).ok_or_else(ended)?;
+    let listing = Arc::into_inner(listing).ok_or_else(cancelled)?;
     listing.place(&directory.incoming(&format!("{name}.ls")))?;
     let text = serde_json::to_vec(&hashes)?;
     directory.write(&format!(".incoming/{name}.json"), &text)?;
@@ -334,6 +334,6 @@ fn discard(path: &std::path::Path) {
     }
 }
 
-fn ended() -> io::Error {
+fn cancelled() -> io::Error {
     io::Error::other("the work was ended")
 }

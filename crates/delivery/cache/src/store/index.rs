@@ -7,7 +7,7 @@ use crate::store_path::{PathHash, StorePath};
 
 /// The precision of file times. If a directory changed less than this before it was read, a later change may have the same
 /// time and go unnoticed.
-const COARSE: Duration = Duration::from_millis(50);
+const MTIME_GRANULARITY: Duration = Duration::from_millis(50);
 
 /// The names in a store's directory, by their hash.
 #[derive(Debug, Default)]
@@ -40,7 +40,7 @@ impl Index {
                     self.names.insert(path.hash(), path);
                 }
             }
-            let settled = SystemTime::now().duration_since(modified).is_ok_and(|age| age > COARSE);
+            let settled = SystemTime::now().duration_since(modified).is_ok_and(|age| age > MTIME_GRANULARITY);
             self.as_of = settled.then_some(modified);
         }
         Ok(self.names.get(&hash).cloned())

@@ -21,20 +21,20 @@ pub use self::query::{Nix, QueryError};
 use crate::blocking_permit::BlockingPermit;
 use crate::checker::Checker;
 use crate::compression::Compression;
-use crate::directory::{NarInfoResponse, Stamp};
+use crate::directory::{NarInfoResponse, FileStamp};
 use crate::hash::{Hash, Hasher};
 use crate::nar::{Sink, pack};
 use crate::narinfo::NarInfo;
 use crate::store_path::{PathHash, StoreDir, StorePath};
 
 /// The number of paths whose narinfos are kept in memory.
-const REMEMBERED: usize = 20_000;
+const NARINFO_CACHE_SIZE: usize = 20_000;
 /// The number of bytes of a NAR that are sent at a time.
-const PIECE: usize = 256 << 10;
+const CHUNK_SIZE: usize = 256 << 10;
 /// The number of pieces that may wait for a client that is slower than the disk.
-const AHEAD: usize = 2;
+const BUFFERED_CHUNKS: usize = 2;
 /// The size in bytes from which a file is read by the thread that sends it, if many NARs are being sent.
-const LARGE: u64 = 256 << 10;
+const INLINE_READ_SIZE: u64 = 256 << 10;
 
 /// A Nix store.
 #[derive(Debug)]
@@ -44,14 +44,14 @@ pub struct NixStore {
     /// The directory on this machine that has the paths.
     real: PathBuf,
     index: Mutex<Index>,
-    remembered: Mutex<HashMap<PathHash, Arc<StoreEntry>>>,
+    narinfo_cache: Mutex<HashMap<PathHash, Arc<StoreEntry>>>,
 }
 
 /// A path of the store.
 #[derive(Debug)]
 pub(crate) struct StoreEntry {
     pub(crate) info: Arc<NarInfo>,
-    stamp: Stamp,
+    stamp: FileStamp,
     /// The text that clients get, created at the first request.
     pub(crate) response: OnceLock<NarInfoResponse>,
     /// True if the NAR's hash was verified since the path was found.
@@ -61,7 +61,7 @@ pub(crate) struct StoreEntry {
 impl NixStore {
     /// Creates a store whose paths have names in `dir` and whose files are in the directory `real`.
     pub fn new(nix: Nix, dir: StoreDir, real: PathBuf) -> Self {
-        Self { nix: Arc::new(nix), dir, real, index: Mutex::default(), remembered: Mutex::default() }
+        Self { nix: Arc::new(nix), dir, real, index: Mutex::default(), narinfo_cache: Mutex::default() }
     }
 
     /// Returns the directory that is part of its paths' names.
@@ -72,12 +72,12 @@ impl NixStore {
     /// Drops everything that is kept in memory.
     pub(crate) fn forget(&self) {
         *self.index.lock() = Index::default();
-        *self.remembered.lock() = HashMap::new();
+        *self.narinfo_cache.lock() = HashMap::new();
     }
 
     /// Returns these paths and everything that they need, as far as the store has them.
     pub(crate) async fn closure(&self, paths: &[StorePath]) -> Result<HashMap<StorePath, NarInfo>, QueryError> {
-        self.nix.ask(&self.dir, paths, true).await
+        self.nix.path_info(&self.dir, paths, true).await
     }
 
     /// Returns the place of a path on this machine.
@@ -95,7 +95,7 @@ impl NixStore {
     pub(crate) async fn narinfo(self: &Arc<Self>, hash: PathHash) -> Result<Option<Arc<StoreEntry>>, QueryError> {
         let this = Arc::clone(self);
         let looked_up = {
-            let known = self.remembered.lock().get(&hash).cloned();
+            let known = self.narinfo_cache.lock().get(&hash).cloned();
             match known {
                 // A path that was removed and added again may have other contents.
                 Some(known) if self.stamp(&known.info).is_some_and(|stamp| stamp == known.stamp) => {
@@ -116,16 +116,16 @@ impl NixStore {
             response: OnceLock::new(),
             verified: AtomicBool::new(false),
         });
-        let mut remembered = self.remembered.lock();
-        if remembered.len() >= REMEMBERED {
-            remembered.clear();
+        let mut narinfo_cache = self.narinfo_cache.lock();
+        if narinfo_cache.len() >= NARINFO_CACHE_SIZE {
+            narinfo_cache.clear();
         }
-        remembered.insert(hash, Arc::clone(&found));
+        narinfo_cache.insert(hash, Arc::clone(&found));
         Ok(Some(found))
     }
 
-    fn stamp(&self, info: &NarInfo) -> Option<Stamp> {
-        std::fs::symlink_metadata(self.real_path(info)).ok().as_ref().map(Stamp::from)
+    fn stamp(&self, info: &NarInfo) -> Option<FileStamp> {
+        std::fs::symlink_metadata(self.real_path(info)).ok().as_ref().map(FileStamp::from)
     }
 
     /// Sends the bytes of a path's NAR from `from` up to `to` while the path is read. If the whole NAR does not have
@@ -140,7 +140,7 @@ impl NixStore {
         ahead: bool,
         permit: BlockingPermit,
     ) -> mpsc::Receiver<io::Result<Part>> {
-        let (parts, receiver) = mpsc::channel(AHEAD);
+        let (parts, receiver) = mpsc::channel(BUFFERED_CHUNKS);
         let this = Arc::clone(self);
         tokio::task::spawn_blocking(move || {
             let path = this.real_path(&found.info);
@@ -239,7 +239,7 @@ impl StoreEntry {
 struct Sender<'a> {
     parts: &'a mpsc::Sender<io::Result<Part>>,
     permit: &'a BlockingPermit,
-    piece: Vec<u8>,
+    chunk: Vec<u8>,
     at: u64,
     range: Range<u64>,
     hasher: Option<Hasher>,
@@ -257,7 +257,7 @@ impl<'a> Sender<'a> {
         Self {
             parts,
             permit,
-            piece: Vec::with_capacity(PIECE),
+            chunk: Vec::with_capacity(CHUNK_SIZE),
             at: 0,
             range,
             hasher: hash.then(Hasher::default),
@@ -271,9 +271,9 @@ impl<'a> Sender<'a> {
         within(self.range.start)..within(self.range.end.max(self.range.start))
     }
 
-    fn send_piece(&mut self) -> io::Result<()> {
-        let piece = std::mem::replace(&mut self.piece, Vec::with_capacity(PIECE));
-        self.send_part(Part::Bytes(piece.into()))
+    fn send_chunk(&mut self) -> io::Result<()> {
+        let chunk = std::mem::replace(&mut self.chunk, Vec::with_capacity(CHUNK_SIZE));
+        self.send_part(Part::Bytes(chunk.into()))
     }
 
     fn send_part(&self, part: Part) -> io::Result<()> {
@@ -287,7 +287,7 @@ impl<'a> Sender<'a> {
             None if self.at != found.info.nar_size => return Err(io::Error::other("it has another size than before")),
             None => {}
         }
-        if self.piece.is_empty() { Ok(()) } else { self.send_piece() }
+        if self.chunk.is_empty() { Ok(()) } else { self.send_chunk() }
     }
 }
 
@@ -302,11 +302,11 @@ impl Sink for Sender<'_> {
         let mut wanted = &bytes[place(wanted.start)..place(wanted.end)];
         while !wanted.is_empty() {
             // A full piece is sent only when more data follows, so the last one waits until the whole NAR is verified.
-            if self.piece.len() == PIECE {
-                self.send_piece()?;
+            if self.chunk.len() == CHUNK_SIZE {
+                self.send_chunk()?;
             }
-            let (now, rest) = wanted.split_at(wanted.len().min(PIECE - self.piece.len()));
-            self.piece.extend_from_slice(now);
+            let (now, rest) = wanted.split_at(wanted.len().min(CHUNK_SIZE - self.chunk.len()));
+            self.chunk.extend_from_slice(now);
             wanted = rest;
         }
         Ok(())
@@ -321,11 +321,11 @@ impl Sink for Sender<'_> {
     }
 
     fn file(&mut self, file: File, length: u64) -> io::Result<Option<File>> {
-        if self.hasher.is_some() || self.ahead || length < LARGE {
+        if self.hasher.is_some() || self.ahead || length < INLINE_READ_SIZE {
             return Ok(Some(file));
         }
-        if !self.piece.is_empty() {
-            self.send_piece()?;
+        if !self.chunk.is_empty() {
+            self.send_chunk()?;
         }
         let wanted = self.wanted(length);
         self.at += length;

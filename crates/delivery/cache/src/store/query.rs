@@ -17,7 +17,7 @@ use crate::store_path::{StoreDir, StorePath};
 /// The longest time that `nix` may take to answer.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The largest number of paths in one query.
-const AT_ONCE: usize = 500;
+const MAX_BATCH_SIZE: usize = 500;
 
 /// Queries the real `nix` for the metadata of paths. Requests that arrive while a query runs are collected and share
 /// the next query.
@@ -27,7 +27,7 @@ pub struct Nix {
     /// The store to query. Without it, `nix` uses its default.
     store: Option<String>,
     waiting: Mutex<Vec<(StorePath, Reply)>>,
-    one_at_a_time: Semaphore,
+    query_lock: Semaphore,
 }
 
 type Reply = oneshot::Sender<Result<Option<NarInfo>, QueryError>>;
@@ -40,13 +40,13 @@ pub enum QueryError {
     Io(Arc<io::Error>),
     /// The program takes too long.
     #[error("nix has not answered within {} seconds", QUERY_TIMEOUT.as_secs())]
-    Slow,
+    TimedOut,
     /// The program fails.
     #[error("nix path-info has failed: {0}")]
     Failed(String),
     /// The program's output is not understood.
     #[error("what nix path-info says is not understood: {0}")]
-    Strange(String),
+    InvalidOutput(String),
 }
 
 impl From<io::Error> for QueryError {
@@ -75,7 +75,7 @@ struct PathInfo {
 impl Nix {
     /// Uses this program (`nix`), with `store` as the value of its `--store` option if that is given.
     pub fn new(program: impl Into<OsString>, store: Option<String>) -> Self {
-        Self { program: program.into(), store, waiting: Mutex::default(), one_at_a_time: Semaphore::new(1) }
+        Self { program: program.into(), store, waiting: Mutex::default(), query_lock: Semaphore::new(1) }
     }
 
     /// Returns the metadata of a path, or `None` if the path is not valid, for example because it is still being
@@ -84,29 +84,29 @@ impl Nix {
         let this = Arc::clone(self);
         let dir = dir.clone();
         // A separate task continues even if this client has gone, because others may wait for the same answer.
-        let asking = tokio::spawn(async move { this.ask_together(&dir, path).await });
-        asking.await.unwrap_or_else(|_| Err(io::Error::other("the question was ended").into()))
+        let query_task = tokio::spawn(async move { this.query_batch(&dir, path).await });
+        query_task.await.unwrap_or_else(|_| Err(io::Error::other("the question was ended").into()))
     }
 
-    async fn ask_together(&self, dir: &StoreDir, path: StorePath) -> Result<Option<NarInfo>, QueryError> {
+    async fn query_batch(&self, dir: &StoreDir, path: StorePath) -> Result<Option<NarInfo>, QueryError> {
         let (reply, mut answer) = oneshot::channel();
         self.waiting().push((path, reply));
         loop {
             let permit = tokio::select! {
-                answer = &mut answer => return answer.unwrap_or(Err(QueryError::Slow)),
-                permit = self.one_at_a_time.acquire() => permit,
+                answer = &mut answer => return answer.unwrap_or(Err(QueryError::TimedOut)),
+                permit = self.query_lock.acquire() => permit,
             };
             let batch: Vec<_> = {
                 let mut waiting = self.waiting();
-                let rest = waiting.len().saturating_sub(AT_ONCE);
+                let rest = waiting.len().saturating_sub(MAX_BATCH_SIZE);
                 waiting.drain(rest..).collect()
             };
             if batch.is_empty() {
                 drop(permit);
-                return answer.await.unwrap_or(Err(QueryError::Slow));
+                return answer.await.unwrap_or(Err(QueryError::TimedOut));
             }
             let paths: Vec<StorePath> = batch.iter().map(|(path, _)| path.clone()).collect();
-            let mut found = self.ask(dir, &paths, false).await;
+            let mut found = self.path_info(dir, &paths, false).await;
             drop(permit);
             for (path, reply) in batch {
                 let details = match &mut found {
@@ -125,7 +125,7 @@ impl Nix {
 
     /// Returns the metadata of these paths, and with `closure` of everything that they need. Paths that are not valid
     /// are left out.
-    pub(super) async fn ask(
+    pub(super) async fn path_info(
         &self,
         dir: &StoreDir,
         paths: &[StorePath],
@@ -141,7 +141,7 @@ impl Nix {
         }
         command.args(paths.iter().map(|path| dir.join(path)));
         command.stdin(Stdio::null()).kill_on_drop(true);
-        let output = tokio::time::timeout(QUERY_TIMEOUT, command.output()).await.map_err(|_| QueryError::Slow)??;
+        let output = tokio::time::timeout(QUERY_TIMEOUT, command.output()).await.map_err(|_| QueryError::TimedOut)??;
         if !output.status.success() {
             let stderr = String::from_utf8_lossy(&output.stderr);
             return Err(QueryError::Failed(stderr.trim().chars().take(2000).collect()));
@@ -154,14 +154,14 @@ impl Nix {
 fn read(dir: &StoreDir, json: &[u8]) -> Result<HashMap<StorePath, NarInfo>, QueryError> {
     #[derive(Deserialize)]
     #[serde(untagged)]
-    enum HttpResponse {
+    enum PathInfoOutput {
         List(Vec<PathInfo>),
         ByPath(HashMap<String, Option<PathInfo>>),
     }
-    let answer: HttpResponse = serde_json::from_slice(json).map_err(|error| QueryError::Strange(error.to_string()))?;
+    let answer: PathInfoOutput = serde_json::from_slice(json).map_err(|error| QueryError::InvalidOutput(error.to_string()))?;
     let named: Vec<(Option<String>, PathInfo)> = match answer {
-        HttpResponse::List(list) => list.into_iter().map(|info| (info.path.clone(), info)).collect(),
-        HttpResponse::ByPath(all) => all.into_iter().filter_map(|(path, info)| Some((Some(path), info?))).collect(),
+        PathInfoOutput::List(list) => list.into_iter().map(|info| (info.path.clone(), info)).collect(),
+        PathInfoOutput::ByPath(all) => all.into_iter().filter_map(|(path, info)| Some((Some(path), info?))).collect(),
     };
     let valid = named.into_iter().filter(|(_, info)| info.valid != Some(false) && info.nar_hash.is_some());
     valid
@@ -173,14 +173,14 @@ fn read(dir: &StoreDir, json: &[u8]) -> Result<HashMap<StorePath, NarInfo>, Quer
 }
 
 fn narinfo(dir: &StoreDir, path: &str, info: PathInfo) -> Result<NarInfo, QueryError> {
-    let strange = |error: &dyn std::error::Error| QueryError::Strange(format!("{path}: {error}"));
+    let invalid_output = |error: &dyn std::error::Error| QueryError::InvalidOutput(format!("{path}: {error}"));
     // The newest versions of Nix leave out the store directory.
     let store_path = |text: &str| {
         let path = if text.starts_with('/') { dir.path(text) } else { text.parse() };
-        path.map_err(|error| strange(&error))
+        path.map_err(|error| invalid_output(&error))
     };
-    let nar_hash = info.nar_hash.unwrap_or_default().parse().map_err(|error| strange(&error))?;
-    let nar_size = info.nar_size.ok_or_else(|| QueryError::Strange(format!("{path} has no size")))?;
+    let nar_hash = info.nar_hash.unwrap_or_default().parse().map_err(|error| invalid_output(&error))?;
+    let nar_size = info.nar_size.ok_or_else(|| QueryError::InvalidOutput(format!("{path} has no size")))?;
     let mut references = info.references.iter().map(|text| store_path(text)).collect::<Result<Vec<_>, _>>()?;
     references.sort();
     Ok(NarInfo {
@@ -207,9 +207,9 @@ mod tests {
     use super::*;
 
     /// Waits until a condition is true.
-    async fn until(is_so: impl Fn() -> bool) {
+    async fn until(condition: impl Fn() -> bool) {
         let waiting = async {
-            while !is_so() {
+            while !condition() {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
@@ -217,7 +217,7 @@ mod tests {
     }
 
     /// Creates a replacement for `nix` that knows every path. It answers query N once the file `answer-N` exists.
-    fn stand_in(directory: &Path) -> Arc<Nix> {
+    fn fake_nix(directory: &Path) -> Arc<Nix> {
         const SCRIPT: &str = r#"#!/bin/sh
 cd "${0%/*}"
 number=1
@@ -242,18 +242,18 @@ printf '}'
     #[tokio::test]
     async fn one_that_leaves_takes_nobody_s_answer_along() {
         let directory = tempfile::tempdir().unwrap();
-        let nix = stand_in(directory.path());
-        let ask = |number: u32| {
+        let nix = fake_nix(directory.path());
+        let path_info = |number: u32| {
             let nix = Arc::clone(&nix);
             let path = format!("{number:0>32}-x").parse().unwrap();
             tokio::spawn(async move { nix.info(&StoreDir::default(), path).await })
         };
-        let first = ask(1);
+        let first = path_info(1);
         until(|| directory.path().join("asked-1").exists()).await;
         // Both wait for the next query. The client that came first sends it for both.
-        let leaving = ask(2);
+        let leaving = path_info(2);
         until(|| nix.waiting().len() == 1).await;
-        let staying = ask(3);
+        let staying = path_info(3);
         until(|| nix.waiting().len() == 2).await;
         std::fs::write(directory.path().join("answer-1"), "").unwrap();
         assert!(first.await.unwrap().unwrap().is_some());

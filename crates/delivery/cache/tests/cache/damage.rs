@@ -1,25 +1,25 @@
 use icefield_cache::StoreDir;
 use tempfile::tempdir;
 
-use crate::serving::{SamplePath, Serving, client, noise};
+use crate::serving::{SamplePath, TestServer, client, noise};
 
 #[tokio::test]
 async fn a_damaged_file_is_never_served_as_whole() {
-    let home = tempdir().unwrap();
-    let serving = Serving::directory(home.path(), &StoreDir::default()).await;
+    let temp_dir = tempdir().unwrap();
+    let serving = TestServer::directory(temp_dir.path(), &StoreDir::default()).await;
     for (number, length) in [(1, 100), (2, 256 << 10), (3, 3 << 20)] {
         let path = SamplePath::new(number, &noise(number.into(), length), &[]);
-        path.write(home.path());
-        let file = home.path().join(&path.info.url);
+        path.write(temp_dir.path());
+        let file = temp_dir.path().join(&path.info.url);
         assert_eq!(serving.body(&path.info.url).await.unwrap(), path.file);
-        let mut damaged = path.file.clone();
+        let mut corrupt = path.file.clone();
         for at in [0, path.file.len() / 2, path.file.len() - 1] {
-            damaged[at] ^= 1;
-            std::fs::write(&file, &damaged).unwrap();
+            corrupt[at] ^= 1;
+            std::fs::write(&file, &corrupt).unwrap();
             serving.body(&path.info.url).await.expect_err("damaged");
             let part = client().get(format!("{}/{}", serving.url, path.info.url)).header("range", "bytes=10-20");
             assert_eq!(part.send().await.unwrap().status(), 500);
-            damaged[at] ^= 1;
+            corrupt[at] ^= 1;
         }
         std::fs::write(&file, &path.file[..path.file.len() - 1]).unwrap();
         serving.body(&path.info.url).await.expect_err("cut off");
@@ -32,25 +32,25 @@ async fn a_damaged_file_is_never_served_as_whole() {
 
 #[tokio::test]
 async fn a_damaged_narinfo_is_the_server_s_fault() {
-    let home = tempdir().unwrap();
-    let serving = Serving::directory(home.path(), &StoreDir::default()).await;
+    let temp_dir = tempdir().unwrap();
+    let serving = TestServer::directory(temp_dir.path(), &StoreDir::default()).await;
     let path = SamplePath::new(1, b"one", &[]);
-    path.write(home.path());
+    path.write(temp_dir.path());
     let text = path.info.to_string();
-    for damaged in ["nonsense".as_bytes(), &text.as_bytes()[..text.len() / 2], &[0xff; 100]] {
-        std::fs::write(home.path().join(path.narinfo_name()), damaged).unwrap();
+    for corrupt in ["nonsense".as_bytes(), &text.as_bytes()[..text.len() / 2], &[0xff; 100]] {
+        std::fs::write(temp_dir.path().join(path.narinfo_name()), corrupt).unwrap();
         assert_eq!(serving.status(&path.narinfo_name()).await, 500);
     }
-    path.write(home.path());
+    path.write(temp_dir.path());
     assert_eq!(serving.status(&path.narinfo_name()).await, 200);
 }
 
 #[tokio::test]
 async fn parts_and_heads_are_as_http_has_them() {
-    let home = tempdir().unwrap();
-    let serving = Serving::directory(home.path(), &StoreDir::default()).await;
+    let temp_dir = tempdir().unwrap();
+    let serving = TestServer::directory(temp_dir.path(), &StoreDir::default()).await;
     let path = SamplePath::new(1, &noise(1, 1 << 20), &[]);
-    path.write(home.path());
+    path.write(temp_dir.path());
     let url = format!("{}/{}", serving.url, path.info.url);
     let size = path.file.len();
     let head = client().head(&url).send().await.unwrap();

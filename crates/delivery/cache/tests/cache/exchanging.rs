@@ -17,7 +17,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
 use crate::fetching::between;
-use crate::serving::{SamplePath, Serving, cache, client, directory, key, noise};
+use crate::serving::{SamplePath, TestServer, cache, client, directory, key, noise};
 
 /// The closure that all these tests fetch.
 const CLOSURE: &str = "00000000000000000000000000000009";
@@ -58,8 +58,8 @@ impl Closures for ClosureFetcher {
 /// A node that serves a closure while it is fetching it.
 struct Node {
     fetcher: Arc<Fetcher>,
-    serving: Serving,
-    _home: TempDir,
+    serving: TestServer,
+    _temp_dir: TempDir,
 }
 
 impl Node {
@@ -68,34 +68,34 @@ impl Node {
     }
 
     async fn limited(name: &str, peers: &[&str], upstreams: &[&str], trusted: &[PublicKey], limits: Limits) -> Self {
-        let home = tempdir().unwrap();
-        let fetcher = fetcher(directory(home.path(), &StoreDir::default()), name, peers, upstreams, trusted);
+        let temp_dir = tempdir().unwrap();
+        let fetcher = fetcher(directory(temp_dir.path(), &StoreDir::default()), name, peers, upstreams, trusted);
         let closures = Arc::new(ClosureFetcher(Mutex::new(Some(Arc::clone(&fetcher)))));
-        let serving = Serving::start(Cache { closures: Some(closures), limits, ..cache(None) }).await;
-        Self { fetcher, serving, _home: home }
+        let serving = TestServer::start(Cache { closures: Some(closures), limits, ..cache(None) }).await;
+        Self { fetcher, serving, _temp_dir: temp_dir }
     }
 
     /// Fetches a path, and returns its NAR.
     async fn get(&self, path: &SamplePath) -> Vec<u8> {
         let info = self.fetcher.fetch(path.hash()).await.unwrap().unwrap();
         assert_eq!((&info.compression, info.file_hash), (&Compression::None, Some(path.info.nar_hash)));
-        std::fs::read(self._home.path().join("nar").join(info.file_name().unwrap())).unwrap()
+        std::fs::read(self._temp_dir.path().join("nar").join(info.file_name().unwrap())).unwrap()
     }
 }
 
 /// Starts a cache with one path. Also returns the path, the trusted keys and the cache's directory.
-async fn origin(size: usize) -> (Serving, SamplePath, Vec<PublicKey>, TempDir) {
+async fn origin(size: usize) -> (TestServer, SamplePath, Vec<PublicKey>, TempDir) {
     let (secret, trusted) = key();
-    let home = tempdir().unwrap();
-    let serving = Serving::directory(home.path(), &StoreDir::default()).await;
+    let temp_dir = tempdir().unwrap();
+    let serving = TestServer::directory(temp_dir.path(), &StoreDir::default()).await;
     let path = SamplePath::new(1, &noise(1, size), &[]).signed(&secret);
-    path.write(home.path());
-    (serving, path, trusted, home)
+    path.write(temp_dir.path());
+    (serving, path, trusted, temp_dir)
 }
 
 #[tokio::test]
 async fn one_node_gets_it_from_elsewhere_and_the_others_from_each_other() {
-    let (origin, path, trusted, _home) = origin(2 << 20).await;
+    let (origin, path, trusted, _temp_dir) = origin(2 << 20).await;
     let (counted, sent) = between(&origin.url, None).await;
     let first = Node::start("n1", &[], &[&counted], &trusted).await;
     let second = Node::start("n2", &[&first.serving.url], &[&counted], &trusted).await;
@@ -118,7 +118,7 @@ async fn one_node_gets_it_from_elsewhere_and_the_others_from_each_other() {
 
 /// Starts a fake node. It answers each request with what `answer` returns for the first line. On `None` it does not
 /// answer and keeps the connection open.
-pub(crate) async fn pretender(answer: impl Fn(&str) -> Option<Vec<u8>> + Send + Sync + 'static) -> String {
+pub(crate) async fn fake_peer(answer: impl Fn(&str) -> Option<Vec<u8>> + Send + Sync + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let answer = Arc::new(answer);
@@ -147,39 +147,39 @@ pub(crate) async fn pretender(answer: impl Fn(&str) -> Option<Vec<u8>> + Send + 
 
 #[tokio::test]
 async fn one_that_lies_is_passed_over_and_told_of() {
-    let (origin, path, trusted, _home) = origin(300_000).await;
+    let (origin, path, trusted, _temp_dir) = origin(300_000).await;
     let narinfo = path.info.to_string();
     let mut file = path.file.clone();
     let middle = file.len() / 2;
     file[middle] ^= 1;
-    let corrupt = pretender(move |line| {
+    let corrupt = fake_peer(move |line| {
         Some(if line.contains(".narinfo") { narinfo.clone().into_bytes() } else { file.clone() })
     });
     let mut unsigned = path.clone();
     unsigned.info.signatures.clear();
-    let unsigned = pretender(move |_| Some(unsigned.info.to_string().into_bytes())).await;
+    let unsigned = fake_peer(move |_| Some(unsigned.info.to_string().into_bytes())).await;
     let node = Node::start("n1", &[&unsigned, &corrupt.await], &[&origin.url], &trusted).await;
     assert_eq!(icefield_cache::Hash::of(&node.get(&path).await), path.info.nar_hash);
-    let complaints = node.fetcher.complaints();
-    let [first, second] = &complaints[..] else { panic!("{complaints:?}") };
+    let source_errors = node.fetcher.source_errors();
+    let [first, second] = &source_errors[..] else { panic!("{source_errors:?}") };
     assert!(first.contains(&unsigned) && first.contains("no key that is trusted here"), "{first}");
     assert!(second.contains(path.info.path.as_str()), "{second}");
-    assert!(node.fetcher.complaints().is_empty(), "told once");
+    assert!(node.fetcher.source_errors().is_empty(), "told once");
 }
 
 #[tokio::test]
 async fn one_that_hangs_is_passed_over() {
-    let (origin, path, trusted, _home) = origin(300_000).await;
+    let (origin, path, trusted, _temp_dir) = origin(300_000).await;
     let requests = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&requests);
-    let silent = pretender(move |_| {
+    let unresponsive = fake_peer(move |_| {
         counter.fetch_add(1, Ordering::SeqCst);
         None
     })
     .await;
     let narinfo = path.info.to_string();
-    let half = pretender(move |line| line.contains(".narinfo").then(|| narinfo.clone().into_bytes())).await;
-    let node = Node::start("n1", &[&silent, &half], &[&origin.url], &trusted).await;
+    let half = fake_peer(move |line| line.contains(".narinfo").then(|| narinfo.clone().into_bytes())).await;
+    let node = Node::start("n1", &[&unresponsive, &half], &[&origin.url], &trusted).await;
     assert_eq!(icefield_cache::Hash::of(&node.get(&path).await), path.info.nar_hash);
     // The silent peer is not asked again for the next path.
     let other = SamplePath::new(2, b"x", &[]);
@@ -190,7 +190,7 @@ async fn one_that_hangs_is_passed_over() {
 
 #[tokio::test]
 async fn one_that_has_too_much_to_do_is_asked_again_and_nobody_else_is() {
-    let (origin, path, trusted, _home) = origin(8 << 20).await;
+    let (origin, path, trusted, _temp_dir) = origin(8 << 20).await;
     let limits = Limits { sending: 1, ..Limits::default() };
     let first = Node::limited("n1", &[], &[&origin.url], &trusted, limits).await;
     first.get(&path).await;

@@ -10,15 +10,15 @@ use tempfile::tempdir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::exchanging::pretender;
-use crate::serving::{SamplePath, Serving, client, directory, fetching, key, noise};
+use crate::exchanging::fake_peer;
+use crate::serving::{SamplePath, TestServer, client, directory, fetching, key, noise};
 
 fn source(url: &str) -> Source {
     Source::new(url, Http::new(HttpOptions::default(), None))
 }
 
-fn fetcher(home: &Path, upstreams: &[&str], trusted: &[PublicKey]) -> (Arc<Directory>, Arc<Fetcher>) {
-    let directory = directory(home, &StoreDir::default());
+fn fetcher(temp_dir: &Path, upstreams: &[&str], trusted: &[PublicKey]) -> (Arc<Directory>, Arc<Fetcher>) {
+    let directory = directory(temp_dir, &StoreDir::default());
     let upstreams = upstreams.iter().map(|url| source(url)).collect();
     (Arc::clone(&directory), Fetcher::new(directory, None, upstreams, trusted.to_vec()))
 }
@@ -42,8 +42,8 @@ pub(crate) async fn between(url: &str, cut_after: Option<u64>) -> (String, Arc<A
                 let (mut from_client, mut to_client) = client.into_split();
                 let (mut from_server, mut to_server) = server.into_split();
                 tokio::spawn(async move { tokio::io::copy(&mut from_client, &mut to_server).await });
-                let mut piece = vec![0; 8192];
-                while let Ok(read) = from_server.read(&mut piece).await {
+                let mut chunk = vec![0; 8192];
+                while let Ok(read) = from_server.read(&mut chunk).await {
                     if read == 0 || left.load(Ordering::SeqCst) < read as u64 {
                         left.store(u64::MAX, Ordering::SeqCst);
                         return;
@@ -52,7 +52,7 @@ pub(crate) async fn between(url: &str, cut_after: Option<u64>) -> (String, Arc<A
                         left.fetch_sub(read as u64, Ordering::SeqCst);
                     }
                     counted.fetch_add(read as u64, Ordering::SeqCst);
-                    if to_client.write_all(&piece[..read]).await.is_err() {
+                    if to_client.write_all(&chunk[..read]).await.is_err() {
                         return;
                     }
                 }
@@ -64,14 +64,14 @@ pub(crate) async fn between(url: &str, cut_after: Option<u64>) -> (String, Arc<A
 
 #[tokio::test]
 async fn what_others_have_comes_through_and_stays() {
-    let origin_home = tempdir().unwrap();
-    let home = tempdir().unwrap();
+    let origin_dir = tempdir().unwrap();
+    let temp_dir = tempdir().unwrap();
     let (secret, trusted) = key();
-    let origin = Serving::directory(origin_home.path(), &StoreDir::default()).await;
+    let origin = TestServer::directory(origin_dir.path(), &StoreDir::default()).await;
     let path = SamplePath::new(1, &noise(1, 2 << 20), &[]).signed(&secret);
-    path.write(origin_home.path());
-    let (directory, fetcher) = fetcher(home.path(), &[&origin.url], &trusted);
-    let serving = Serving::start(fetching(Arc::clone(&directory), fetcher)).await;
+    path.write(origin_dir.path());
+    let (directory, fetcher) = fetcher(temp_dir.path(), &[&origin.url], &trusted);
+    let serving = TestServer::start(fetching(Arc::clone(&directory), fetcher)).await;
     let info = serving.narinfo(path.hash()).await.unwrap();
     assert_eq!(info.url, format!("{}?hash={}", path.info.url, path.hash()));
     assert!(info.is_signed_by(&trusted));
@@ -86,15 +86,15 @@ async fn what_others_have_comes_through_and_stays() {
 
 #[tokio::test]
 async fn many_who_ask_at_once_are_one_request() {
-    let origin_home = tempdir().unwrap();
-    let home = tempdir().unwrap();
+    let origin_dir = tempdir().unwrap();
+    let temp_dir = tempdir().unwrap();
     let (secret, trusted) = key();
-    let origin = Serving::directory(origin_home.path(), &StoreDir::default()).await;
+    let origin = TestServer::directory(origin_dir.path(), &StoreDir::default()).await;
     let path = SamplePath::new(1, &noise(1, 4 << 20), &[]).signed(&secret);
-    path.write(origin_home.path());
+    path.write(origin_dir.path());
     let (url, sent) = between(&origin.url, None).await;
-    let (directory, fetcher) = fetcher(home.path(), &[&url], &trusted);
-    let serving = Arc::new(Serving::start(fetching(directory, fetcher)).await);
+    let (directory, fetcher) = fetcher(temp_dir.path(), &[&url], &trusted);
+    let serving = Arc::new(TestServer::start(fetching(directory, fetcher)).await);
     let clients: Vec<_> = (0..20)
         .map(|_| {
             let serving = Arc::clone(&serving);
@@ -116,43 +116,43 @@ async fn many_who_ask_at_once_are_one_request() {
 async fn a_source_that_lies_or_ends_early_is_replaced_by_the_next() {
     let (secret, trusted) = key();
     let path = SamplePath::new(1, &noise(1, 3 << 20), &[]).signed(&secret);
-    let good_home = tempdir().unwrap();
-    let good = Serving::directory(good_home.path(), &StoreDir::default()).await;
-    path.write(good_home.path());
+    let good_dir = tempdir().unwrap();
+    let good = TestServer::directory(good_dir.path(), &StoreDir::default()).await;
+    path.write(good_dir.path());
 
     // This cache has a damaged file, so it ends its response early.
-    let bad_home = tempdir().unwrap();
-    let bad = Serving::directory(bad_home.path(), &StoreDir::default()).await;
-    path.write(bad_home.path());
-    let mut damaged = path.file.clone();
-    damaged[1_000_000] ^= 1;
-    std::fs::write(bad_home.path().join(&path.info.url), damaged).unwrap();
+    let bad_dir = tempdir().unwrap();
+    let bad = TestServer::directory(bad_dir.path(), &StoreDir::default()).await;
+    path.write(bad_dir.path());
+    let mut corrupt = path.file.clone();
+    corrupt[1_000_000] ^= 1;
+    std::fs::write(bad_dir.path().join(&path.info.url), corrupt).unwrap();
 
     // This cache has a path that no trusted key has signed.
-    let forged_home = tempdir().unwrap();
-    let forged = Serving::directory(forged_home.path(), &StoreDir::default()).await;
-    SamplePath::new(1, b"forged", &[]).signed(&key().0).write(forged_home.path());
+    let forged_dir = tempdir().unwrap();
+    let forged = TestServer::directory(forged_dir.path(), &StoreDir::default()).await;
+    SamplePath::new(1, b"forged", &[]).signed(&key().0).write(forged_dir.path());
 
     let (cut, _) = between(&good.url, Some(1_500_000)).await;
     for sources in [vec![&bad.url, &good.url], vec![&forged.url, &good.url], vec![&cut], vec![&bad.url, &cut]] {
-        let home = tempdir().unwrap();
+        let temp_dir = tempdir().unwrap();
         let urls: Vec<&str> = sources.iter().map(|url| url.as_str()).collect();
-        let (directory, fetcher) = fetcher(home.path(), &urls, &trusted);
+        let (directory, fetcher) = fetcher(temp_dir.path(), &urls, &trusted);
         let info = fetcher.fetch(path.hash()).await.unwrap().unwrap();
         assert_eq!(info.nar_hash, path.info.nar_hash, "{urls:?}");
         assert!(directory.verify(&trusted, false).unwrap().bad.is_empty());
-        assert_eq!(std::fs::read(home.path().join(&info.url)).unwrap(), path.file);
+        assert_eq!(std::fs::read(temp_dir.path().join(&info.url)).unwrap(), path.file);
     }
     for sources in [vec![&bad.url], vec![&forged.url]] {
-        let home = tempdir().unwrap();
+        let temp_dir = tempdir().unwrap();
         let urls: Vec<&str> = sources.iter().map(|url| url.as_str()).collect();
-        let (directory, fetcher) = fetcher(home.path(), &urls, &trusted);
+        let (directory, fetcher) = fetcher(temp_dir.path(), &urls, &trusted);
         fetcher.fetch(path.hash()).await.unwrap_err();
-        let serving = Serving::start(fetching(directory, fetcher)).await;
+        let serving = TestServer::start(fetching(directory, fetcher)).await;
         let url = format!("{}?hash={}", path.info.url, path.hash());
         let whole = serving.body(&url).await.is_ok_and(|body| body.len() == path.file.len());
         assert!(!whole, "{urls:?}");
-        assert!(!home.path().join(path.narinfo_name()).exists());
+        assert!(!temp_dir.path().join(path.narinfo_name()).exists());
     }
 }
 
@@ -168,7 +168,7 @@ async fn a_source_cannot_say_afterwards_that_a_path_is_larger() {
         let message = path.info.to_string();
         let then = larger.to_string();
         let counted = Arc::clone(&sent);
-        let liar = pretender(move |line| {
+        let liar = fake_peer(move |line| {
             if !line.contains(".narinfo") {
                 counted.fetch_add(1, Ordering::SeqCst);
                 return Some(vec![0; 1 << 20]);
@@ -176,10 +176,10 @@ async fn a_source_cannot_say_afterwards_that_a_path_is_larger() {
             let first = asked.fetch_add(1, Ordering::SeqCst) == 0;
             Some(if first { message.clone() } else { then.clone() }.into_bytes())
         });
-        let home = tempdir().unwrap();
+        let temp_dir = tempdir().unwrap();
         let upstreams = vec![source(&liar.await)];
         let options = FetchOptions { unpack, ..FetchOptions::default() };
-        let directory = directory(home.path(), &StoreDir::default());
+        let directory = directory(temp_dir.path(), &StoreDir::default());
         Fetcher::with(options, directory, None, upstreams, trusted.clone()).fetch(path.hash()).await.unwrap_err();
         assert_eq!(sent.load(Ordering::SeqCst), 0, "nothing is got from there");
     }
@@ -192,19 +192,19 @@ async fn a_source_that_has_it_in_a_form_that_is_not_read_is_passed_over() {
     let mut other = path.info.clone();
     other.compression = Compression::Other("bzip2".into());
     other.url = other.url.replace(".zst", ".bz2");
-    let strange = pretender(move |_| Some(other.to_string().into_bytes())).await;
-    let good_home = tempdir().unwrap();
-    let good = Serving::directory(good_home.path(), &StoreDir::default()).await;
-    path.write(good_home.path());
+    let strange = fake_peer(move |_| Some(other.to_string().into_bytes())).await;
+    let good_dir = tempdir().unwrap();
+    let good = TestServer::directory(good_dir.path(), &StoreDir::default()).await;
+    path.write(good_dir.path());
     for unpack in [false, true] {
-        let home = tempdir().unwrap();
+        let temp_dir = tempdir().unwrap();
         let get = async |urls: &[&str]| {
             let upstreams = urls.iter().map(|url| source(url)).collect();
             let options = FetchOptions { unpack, ..FetchOptions::default() };
-            let directory = directory(home.path(), &StoreDir::default());
+            let directory = directory(temp_dir.path(), &StoreDir::default());
             let fetcher = Fetcher::with(options, directory, None, upstreams, trusted.clone());
             let info = fetcher.fetch(path.hash()).await.unwrap();
-            assert!(fetcher.complaints().is_empty(), "that is no fault");
+            assert!(fetcher.source_errors().is_empty(), "that is no fault");
             info
         };
         assert!(get(&[&strange]).await.is_none());
@@ -214,19 +214,19 @@ async fn a_source_that_has_it_in_a_form_that_is_not_read_is_passed_over() {
 
 #[tokio::test]
 async fn that_it_cannot_be_kept_here_is_no_source_s_fault() {
-    let origin_home = tempdir().unwrap();
-    let home = tempdir().unwrap();
+    let origin_dir = tempdir().unwrap();
+    let temp_dir = tempdir().unwrap();
     let (secret, trusted) = key();
-    let origin = Serving::directory(origin_home.path(), &StoreDir::default()).await;
+    let origin = TestServer::directory(origin_dir.path(), &StoreDir::default()).await;
     let path = SamplePath::new(1, &noise(1, 1000), &[]).signed(&secret);
-    path.write(origin_home.path());
-    let (directory, fetcher) = fetcher(home.path(), &[&origin.url], &trusted);
-    let nars = home.path().join("nar");
+    path.write(origin_dir.path());
+    let (directory, fetcher) = fetcher(temp_dir.path(), &[&origin.url], &trusted);
+    let nars = temp_dir.path().join("nar");
     std::fs::remove_dir(&nars).unwrap();
     std::fs::write(&nars, "in its way").unwrap();
     let error = fetcher.fetch(path.hash()).await.unwrap_err();
     assert!(matches!(error, FetchError::Store { .. }), "{error}");
-    assert!(fetcher.complaints().is_empty());
+    assert!(fetcher.source_errors().is_empty());
     std::fs::remove_file(&nars).unwrap();
     std::fs::create_dir(&nars).unwrap();
     assert!(fetcher.fetch(path.hash()).await.unwrap().is_some());
@@ -237,19 +237,19 @@ async fn that_it_cannot_be_kept_here_is_no_source_s_fault() {
 async fn nodes_get_it_from_each_other() {
     const NODES: usize = 16;
     let (secret, trusted) = key();
-    let origin_home = tempdir().unwrap();
-    let origin = Serving::directory(origin_home.path(), &StoreDir::default()).await;
+    let origin_dir = tempdir().unwrap();
+    let origin = TestServer::directory(origin_dir.path(), &StoreDir::default()).await;
     let paths: Vec<SamplePath> =
         (1..=4).map(|n| SamplePath::new(n, &noise(n.into(), 500_000), &[]).signed(&secret)).collect();
     for path in &paths {
-        path.write(origin_home.path());
+        path.write(origin_dir.path());
     }
     let (url, sent) = between(&origin.url, None).await;
     // Each node needs the addresses of all others before any of them serves.
     let listeners: Vec<std::net::SocketAddr> = (0..NODES).map(|_| icefield_lab::reserve_port().unwrap()).collect();
     let mut nodes = Vec::new();
     for (number, address) in listeners.iter().enumerate() {
-        let home = tempdir().unwrap();
+        let temp_dir = tempdir().unwrap();
         let peers = listeners.iter().enumerate().map(|(n, address)| Peer {
             name: format!("n{n}"),
             zone: format!("z{}", n % 2),
@@ -258,7 +258,7 @@ async fn nodes_get_it_from_each_other() {
         let peers = Peers::new(format!("n{number}"), format!("z{}", number % 2), peers, |_| {
             Http::new(HttpOptions::default(), None)
         });
-        let directory = directory(home.path(), &StoreDir::default());
+        let directory = directory(temp_dir.path(), &StoreDir::default());
         let fetcher = Fetcher::new(Arc::clone(&directory), Some(peers), vec![source(&url)], trusted.clone());
         // Two nodes are missing. The nodes below them in the tree must ask the next one above.
         if number >= 2 {
@@ -266,14 +266,14 @@ async fn nodes_get_it_from_each_other() {
                 icefield_cache::Server::bind(*address, fetching(directory, Arc::clone(&fetcher))).await.unwrap();
             tokio::spawn(server.run_until(icefield_cache::Security::Plain, std::future::pending()));
         }
-        nodes.push((home, fetcher));
+        nodes.push((temp_dir, fetcher));
     }
-    let fetches = nodes[2..].iter().map(|(home, fetcher)| {
+    let fetches = nodes[2..].iter().map(|(temp_dir, fetcher)| {
         let paths = &paths;
         async move {
             for path in paths {
                 let info = fetcher.fetch(path.hash()).await.unwrap().unwrap();
-                assert!(std::fs::read(home.path().join(&info.url)).unwrap() == path.file);
+                assert!(std::fs::read(temp_dir.path().join(&info.url)).unwrap() == path.file);
             }
         }
     });

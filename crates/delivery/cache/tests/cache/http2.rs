@@ -3,15 +3,15 @@ use icefield_cache::{Security, StoreDir, certificate_config, public_config};
 use icefield_client::{Http, HttpOptions};
 use tempfile::tempdir;
 
-use crate::serving::{SamplePath, Serving, TOKEN, cache, certificates, directory, noise};
+use crate::serving::{SamplePath, TestServer, TOKEN, cache, certificates, directory, noise};
 
 #[tokio::test]
 async fn one_connection_of_http_2_has_all_that_clients_ask_at_once() {
-    let home = tempdir().unwrap();
-    let [authority, chain, key] = certificates();
+    let temp_dir = tempdir().unwrap();
+    let [ca, chain, key] = certificates();
     let security = Security::Certificate(certificate_config(&chain, &key).unwrap());
-    let serving = Serving::secured(cache(Some(directory(home.path(), &StoreDir::default()))), security).await;
-    let client = Http::new(HttpOptions::default(), Some(public_config(&authority).unwrap())).client();
+    let serving = TestServer::secured(cache(Some(directory(temp_dir.path(), &StoreDir::default()))), security).await;
+    let client = Http::new(HttpOptions::default(), Some(public_config(&ca).unwrap())).client();
     let url = |name: &str| format!("{}/{name}", serving.url);
 
     // Concurrent uploads, whose bodies are larger than the flow-control window.
@@ -22,18 +22,18 @@ async fn one_connection_of_http_2_has_all_that_clients_ask_at_once() {
         assert_eq!(answer.version(), reqwest::Version::HTTP_2);
         (answer.status().as_u16(), answer.text().await.unwrap())
     };
-    let stranger = put(paths[0].info.url.clone(), paths[0].file.clone(), "somebody").await;
-    assert_eq!(stranger.0, 401, "{}", stranger.1);
+    let untrusted = put(paths[0].info.url.clone(), paths[0].file.clone(), "somebody").await;
+    assert_eq!(untrusted.0, 401, "{}", untrusted.1);
     let uploads = paths.iter().map(|path| put(path.info.url.clone(), path.file.clone(), TOKEN));
     assert!(join_all(uploads).await.iter().all(|(status, _)| *status == 200));
     let infos = paths.iter().map(|path| put(path.narinfo_name(), path.info.to_string().into(), TOKEN));
     assert!(join_all(infos).await.iter().all(|(status, _)| *status == 200));
 
     // Concurrent downloads, one of which is damaged. Only that one breaks off; the connection stays open.
-    let damaged = home.path().join(&paths[3].info.url);
+    let corrupt = temp_dir.path().join(&paths[3].info.url);
     let mut bytes = paths[3].file.clone();
     bytes[1 << 20] ^= 1;
-    std::fs::write(&damaged, bytes).unwrap();
+    std::fs::write(&corrupt, bytes).unwrap();
     let get = async |name: &str| {
         let answer = client.get(url(name)).send().await?.error_for_status()?;
         assert_eq!(answer.version(), reqwest::Version::HTTP_2);

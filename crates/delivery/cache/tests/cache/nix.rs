@@ -9,7 +9,7 @@ use tokio::process::Command;
 
 /// The real Nix, with a store of its own in which it builds.
 pub(crate) struct RealNix {
-    home: TempDir,
+    temp_dir: TempDir,
     /// The path that was built. It needs a path that needs another one.
     pub(crate) top: StorePath,
 }
@@ -28,11 +28,11 @@ impl RealNix {
     /// Builds the paths.
     pub(crate) async fn find() -> Self {
         require::program("nix");
-        let home = tempfile::tempdir().unwrap();
+        let temp_dir = tempfile::tempdir().unwrap();
         for name in ["store", "home", "etc"] {
-            std::fs::create_dir(home.path().join(name)).unwrap();
+            std::fs::create_dir(temp_dir.path().join(name)).unwrap();
         }
-        let mut nix = Self { home, top: "00000000000000000000000000000000-none".parse().unwrap() };
+        let mut nix = Self { temp_dir, top: "00000000000000000000000000000000-none".parse().unwrap() };
         let mut build = nix.command("nix-build");
         let built = build.args(["--no-out-link", "--expr", EXPRESSION]).output().await.unwrap();
         assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
@@ -41,7 +41,7 @@ impl RealNix {
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.home.path().join(name)
+        self.temp_dir.path().join(name)
     }
 
     pub(crate) fn dir(&self) -> StoreDir {

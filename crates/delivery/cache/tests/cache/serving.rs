@@ -11,12 +11,12 @@ use icefield_client::{Http, HttpOptions};
 pub(crate) const TOKEN: &str = "let-me-in";
 
 /// A cache server in this process. It ends when this value is dropped.
-pub(crate) struct Serving {
+pub(crate) struct TestServer {
     pub(crate) url: String,
     _ending: tokio::sync::oneshot::Sender<()>,
 }
 
-impl Serving {
+impl TestServer {
     pub(crate) async fn start(cache: Cache) -> Self {
         Self::secured(cache, Security::Plain).await
     }
@@ -182,12 +182,12 @@ pub(crate) fn key() -> (SecretKey, Vec<PublicKey>) {
 pub(crate) fn certificates() -> [String; 3] {
     let own = rcgen::KeyPair::generate().unwrap();
     let key = rcgen::KeyPair::generate().unwrap();
-    let mut authority = rcgen::CertificateParams::new(Vec::<String>::new()).unwrap();
-    authority.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let mut ca = rcgen::CertificateParams::new(Vec::<String>::new()).unwrap();
+    ca.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     // Without a name of its own, the CA would have the same name as the certificate, and they would be confused.
-    authority.distinguished_name.push(rcgen::DnType::CommonName, "an authority");
-    let authority_text = authority.self_signed(&own).unwrap().pem();
-    let issuer = rcgen::Issuer::new(authority, own);
+    ca.distinguished_name.push(rcgen::DnType::CommonName, "an authority");
+    let ca_pem = ca.self_signed(&own).unwrap().pem();
+    let issuer = rcgen::Issuer::new(ca, own);
     let leaf = rcgen::CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
-    [authority_text, leaf.signed_by(&key, &issuer).unwrap().pem(), key.serialize_pem()]
+    [ca_pem, leaf.signed_by(&key, &issuer).unwrap().pem(), key.serialize_pem()]
 }

@@ -12,51 +12,51 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-use crate::serving::{SamplePath, Serving, cache, certificates, client, directory, noise};
+use crate::serving::{SamplePath, TestServer, cache, certificates, client, directory, noise};
 
 /// Makes a directory with a large path that does not fit into the buffers between server and client, and with a smaller
 /// one. Their files are not verified yet, so a thread sends each of them.
 fn filled() -> (TempDir, SamplePath, SamplePath) {
-    let home = tempdir().unwrap();
-    directory(home.path(), &StoreDir::default());
+    let temp_dir = tempdir().unwrap();
+    directory(temp_dir.path(), &StoreDir::default());
     let large = SamplePath::new(1, &noise(1, 24 << 20), &[]);
     let small = SamplePath::new(2, &noise(2, 2 << 20), &[]);
-    large.write(home.path());
-    small.write(home.path());
-    (home, large, small)
+    large.write(temp_dir.path());
+    small.write(temp_dir.path());
+    (temp_dir, large, small)
 }
 
 #[tokio::test]
 async fn a_client_of_http_2_that_is_gone_without_a_word_loses_its_connection() {
-    let [authority, chain, key] = certificates();
+    let [ca, chain, key] = certificates();
     let security = Security::Certificate(certificate_config(&chain, &key).unwrap());
     let mut served = cache(None);
     served.limits.stall_timeout = Duration::from_millis(200);
-    let serving = Serving::secured(served, security).await;
-    let config = Arc::new(public_config(&authority).unwrap());
+    let serving = TestServer::secured(served, security).await;
+    let config = Arc::new(public_config(&ca).unwrap());
     let stream = TcpStream::connect(serving.url.strip_prefix("https://").unwrap()).await.unwrap();
     let name = "127.0.0.1".try_into().unwrap();
-    let mut silent = TlsConnector::from(config).connect(name, stream).await.unwrap();
-    assert_eq!(silent.get_ref().1.alpn_protocol(), Some(&b"h2"[..]));
+    let mut unresponsive = TlsConnector::from(config).connect(name, stream).await.unwrap();
+    assert_eq!(unresponsive.get_ref().1.alpn_protocol(), Some(&b"h2"[..]));
     // It sends the beginning of HTTP/2 with empty settings, and never answers anything after that.
-    silent.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
+    unresponsive.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
     let mut reported = Vec::new();
-    drop(timeout(Duration::from_secs(20), silent.read_to_end(&mut reported)).await.unwrap());
+    drop(timeout(Duration::from_secs(20), unresponsive.read_to_end(&mut reported)).await.unwrap());
     assert!(!reported.is_empty(), "it was greeted");
 }
 
 #[tokio::test]
 async fn a_stream_of_which_nothing_is_taken_holds_no_thread() {
-    let (home, large, small) = filled();
-    let [authority, chain, key] = certificates();
+    let (temp_dir, large, small) = filled();
+    let [ca, chain, key] = certificates();
     let security = Security::Certificate(certificate_config(&chain, &key).unwrap());
-    let mut served = cache(Some(directory(home.path(), &StoreDir::default())));
+    let mut served = cache(Some(directory(temp_dir.path(), &StoreDir::default())));
     served.limits.stall_timeout = Duration::from_secs(2);
     served.limits.reading = 1;
-    let serving = Serving::secured(served, security).await;
+    let serving = TestServer::secured(served, security).await;
     // Each request has its own connection.
     let get = async |path: &SamplePath| {
-        let client = Http::new(HttpOptions::default(), Some(public_config(&authority).unwrap())).client();
+        let client = Http::new(HttpOptions::default(), Some(public_config(&ca).unwrap())).client();
         client.get(format!("{}/{}", serving.url, path.info.url)).send().await.unwrap()
     };
     // The connection is alive, but nothing reads from the stream.
@@ -67,18 +67,18 @@ async fn a_stream_of_which_nothing_is_taken_holds_no_thread() {
     assert!(answer.bytes().await.unwrap() == small.file);
     // The server has given up, so the file is incomplete.
     let mut came = 0;
-    while let Ok(Some(piece)) = stalled.chunk().await {
-        came += piece.len();
+    while let Ok(Some(chunk)) = stalled.chunk().await {
+        came += chunk.len();
     }
     assert!(came < large.file.len());
 }
 
 #[tokio::test]
 async fn whoever_comes_while_all_threads_wait_for_clients_waits_for_a_turn() {
-    let (home, large, small) = filled();
-    let mut served = cache(Some(directory(home.path(), &StoreDir::default())));
+    let (temp_dir, large, small) = filled();
+    let mut served = cache(Some(directory(temp_dir.path(), &StoreDir::default())));
     served.limits.reading = 1;
-    let serving = Serving::start(served).await;
+    let serving = TestServer::start(served).await;
     let first = serving.get(&large.info.url).await;
     let url = format!("{}/{}", serving.url, small.info.url);
     let second = tokio::spawn(async move { client().get(url).send().await.unwrap().bytes().await.unwrap() });
@@ -90,11 +90,11 @@ async fn whoever_comes_while_all_threads_wait_for_clients_waits_for_a_turn() {
 
 #[tokio::test]
 async fn whoever_takes_nothing_holds_only_its_own_threads() {
-    let (home, large, small) = filled();
-    let mut served = cache(Some(directory(home.path(), &StoreDir::default())));
+    let (temp_dir, large, small) = filled();
+    let mut served = cache(Some(directory(temp_dir.path(), &StoreDir::default())));
     served.limits.reading = 4;
     served.limits.stall_timeout = Duration::from_secs(3_600);
-    let serving = Serving::start(served).await;
+    let serving = TestServer::start(served).await;
     let address: SocketAddr = serving.url.strip_prefix("http://").unwrap().parse().unwrap();
     let mut held = Vec::new();
     for _ in 0..8 {

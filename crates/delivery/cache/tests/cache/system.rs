@@ -4,7 +4,7 @@ use std::sync::Arc;
 use icefield_cache::{Cache, Destination, Push, Security};
 
 use crate::nix::RealNix;
-use crate::serving::{Serving, TOKEN, cache, certificates, client, directory, key};
+use crate::serving::{TestServer, TOKEN, cache, certificates, client, directory, key};
 
 /// Copies from a cache into an empty store that accepts only signed paths.
 async fn copy_back(nix: &RealNix, url: &str, trusted: &str, name: &str) -> (bool, String) {
@@ -41,7 +41,7 @@ async fn nix_copies_from_a_store_that_is_served() {
     let (secret, trusted) = key();
     let mut served = Cache { store: Some(nix.store()), keys: vec![secret], ..cache(None) };
     served.info.store_dir = nix.dir();
-    let serving = Serving::start(served).await;
+    let serving = TestServer::start(served).await;
     let (done, message) = copy_back(&nix, &serving.url, "", "untrusting").await;
     assert!(!done && message.contains("signature"), "{message}");
     let (done, message) = copy_back(&nix, &serving.url, &trusted[0].to_string(), "one").await;
@@ -66,11 +66,11 @@ async fn nix_copies_from_a_store_that_is_served() {
     let file = nix.path("store").join(nix.top.as_str()).join("large");
     let text = std::fs::read(&file).unwrap();
     std::fs::set_permissions(&file, std::os::unix::fs::PermissionsExt::from_mode(0o644)).unwrap();
-    let mut damaged = text.clone();
-    damaged[5] = b'!';
-    std::fs::write(&file, damaged).unwrap();
+    let mut corrupt = text.clone();
+    corrupt[5] = b'!';
+    std::fs::write(&file, corrupt).unwrap();
     let fresh = Cache { store: Some(nix.store()), ..cache(None) };
-    let fresh = Serving::start(fresh).await;
+    let fresh = TestServer::start(fresh).await;
     fresh.body(&info.url).await.expect_err("damaged");
     std::fs::write(&file, text).unwrap();
     assert!(fresh.body(&info.url).await.unwrap() == nar);
@@ -83,11 +83,11 @@ async fn nix_copies_to_a_directory_and_back() {
     let netrc = nix.path("netrc");
     std::fs::write(&netrc, format!("machine 127.0.0.1 login anyone password {TOKEN}\n")).unwrap();
     for compression in ["xz", "zstd", "none"] {
-        let home = nix.path(&format!("cache-{compression}"));
+        let temp_dir = nix.path(&format!("cache-{compression}"));
         let (secret, trusted) = key();
-        let kept = directory(&home, &nix.dir());
+        let kept = directory(&temp_dir, &nix.dir());
         let served = Cache { keys: vec![secret], ..cache(Some(Arc::clone(&kept))) };
-        let serving = Serving::start(served).await;
+        let serving = TestServer::start(served).await;
         let to = format!("{}?compression={compression}", serving.url);
         let (done, message) = nix.copy(&["--to", &to]).await;
         assert!(!done && message.contains("401"), "{message}");
@@ -105,8 +105,8 @@ async fn nix_copies_to_a_directory_and_back() {
 #[tokio::test]
 async fn a_push_brings_all_and_nix_takes_it() {
     let nix = RealNix::find().await;
-    let home = nix.path("cache");
-    let serving = Serving::directory(&home, &nix.dir()).await;
+    let temp_dir = nix.path("cache");
+    let serving = TestServer::directory(&temp_dir, &nix.dir()).await;
     let (secret, trusted) = key();
     let http = icefield_client::Http::new(icefield_client::HttpOptions::default(), None);
     let to = Destination::Url { url: serving.url.clone(), http, token: Some(TOKEN.into()) };
@@ -118,7 +118,7 @@ async fn a_push_brings_all_and_nix_takes_it() {
     sent.clear();
     push.run(std::slice::from_ref(&nix.top), &mut |pushed| sent.push(pushed)).await.unwrap();
     assert!(sent.iter().all(|one| matches!(one, icefield_cache::Pushed::AlreadyPresent(_))));
-    assert_eq!(directory(&home, &nix.dir()).verify(&trusted, false).unwrap().bad.len(), 0);
+    assert_eq!(directory(&temp_dir, &nix.dir()).verify(&trusted, false).unwrap().bad.len(), 0);
     let (done, message) = copy_back(&nix, &serving.url, &trusted[0].to_string(), "one").await;
     assert!(done, "{message}");
     check_top(&nix, "one");
@@ -133,18 +133,18 @@ async fn a_push_brings_all_and_nix_takes_it() {
 #[tokio::test]
 async fn nix_uploads_and_fetches_over_tls() {
     let nix = RealNix::find().await;
-    let [authority, chain, key_text] = certificates();
+    let [ca, chain, key_text] = certificates();
     let config = icefield_cache::certificate_config(&chain, &key_text).unwrap();
     let (secret, trusted) = key();
     let kept = directory(&nix.path("cache"), &nix.dir());
     let served = Cache { keys: vec![secret], ..cache(Some(kept)) };
-    let serving = Serving::secured(served, Security::Certificate(config)).await;
+    let serving = TestServer::secured(served, Security::Certificate(config)).await;
     let netrc = nix.path("netrc");
-    let authorities = nix.path("authority.pem");
+    let ca_bundle = nix.path("authority.pem");
     std::fs::write(&netrc, format!("machine 127.0.0.1 login anyone password {TOKEN}\n")).unwrap();
-    std::fs::write(&authorities, &authority).unwrap();
+    std::fs::write(&ca_bundle, &ca).unwrap();
     let netrc = netrc.to_str().unwrap();
-    let authorities = authorities.to_str().unwrap();
+    let ca_bundle = ca_bundle.to_str().unwrap();
 
     let to = format!("{}?compression=zstd", serving.url);
     let upload = ["--to", &to, "--option", "netrc-file", netrc];
@@ -156,10 +156,10 @@ async fn nix_uploads_and_fetches_over_tls() {
         for trusts in [false, true] {
             let mut copy = nix.command("nix");
             // Nix caches the narinfos that it has uploaded, which lack the cache's signatures.
-            let remembered = nix.path(&format!("xdg{}", options[0]));
-            copy.env("XDG_CACHE_HOME", remembered).arg("copy").args(options).arg(nix.top());
+            let narinfo_cache = nix.path(&format!("xdg{}", options[0]));
+            copy.env("XDG_CACHE_HOME", narinfo_cache).arg("copy").args(options).arg(nix.top());
             if trusts {
-                copy.env("NIX_SSL_CERT_FILE", authorities);
+                copy.env("NIX_SSL_CERT_FILE", ca_bundle);
             }
             let output = copy.output().await.unwrap();
             let message = String::from_utf8_lossy(&output.stderr);

@@ -5,12 +5,12 @@ use tempfile::tempdir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::serving::{SamplePath, Serving, TOKEN, cache, client, directory, key, noise};
+use crate::serving::{SamplePath, TestServer, TOKEN, cache, client, directory, key, noise};
 
 #[tokio::test]
 async fn a_path_is_there_when_all_of_it_is() {
-    let home = tempdir().unwrap();
-    let serving = Serving::directory(home.path(), &StoreDir::default()).await;
+    let temp_dir = tempdir().unwrap();
+    let serving = TestServer::directory(temp_dir.path(), &StoreDir::default()).await;
     let below = SamplePath::new(1, &noise(1, 300_000), &[]);
     let above = SamplePath::new(2, b"above", &[&below]);
     let (status, message) = serving.put_path(&above).await;
@@ -37,11 +37,11 @@ async fn a_path_is_there_when_all_of_it_is() {
 
 #[tokio::test]
 async fn a_published_path_is_not_replaced() {
-    let home = tempdir().unwrap();
-    let mut served = cache(Some(directory(home.path(), &StoreDir::default())));
+    let temp_dir = tempdir().unwrap();
+    let mut served = cache(Some(directory(temp_dir.path(), &StoreDir::default())));
     let (secret, trusted) = key();
     served.keys = vec![secret];
-    let serving = Serving::start(served).await;
+    let serving = TestServer::start(served).await;
     let path = SamplePath::new(1, b"as it was built", &[]);
     let other = SamplePath::new(1, b"with something else in it", &[]);
     assert_eq!(serving.put_path(&path).await.0, 200);
@@ -63,8 +63,8 @@ async fn a_published_path_is_not_replaced() {
 
 #[tokio::test]
 async fn what_is_not_true_is_not_taken() {
-    let home = tempdir().unwrap();
-    let serving = Serving::directory(home.path(), &StoreDir::default()).await;
+    let temp_dir = tempdir().unwrap();
+    let serving = TestServer::directory(temp_dir.path(), &StoreDir::default()).await;
     let path = SamplePath::new(1, &noise(1, 10_000), &[]);
     let mut other_file = path.file.clone();
     other_file[100] ^= 1;
@@ -103,11 +103,11 @@ async fn what_is_not_true_is_not_taken() {
 
 #[tokio::test]
 async fn uploads_need_a_token_and_a_signature_that_is_trusted() {
-    let home = tempdir().unwrap();
+    let temp_dir = tempdir().unwrap();
     let (secret, trusted) = key();
-    let mut served = cache(Some(directory(home.path(), &StoreDir::default())));
+    let mut served = cache(Some(directory(temp_dir.path(), &StoreDir::default())));
     served.trusted = trusted;
-    let serving = Serving::start(served).await;
+    let serving = TestServer::start(served).await;
     let path = SamplePath::new(1, b"one", &[]);
     for request in [
         client().put(format!("{}/{}", serving.url, path.info.url)),
@@ -122,18 +122,18 @@ async fn uploads_need_a_token_and_a_signature_that_is_trusted() {
     assert!(status == 403 && message.contains("signed by one of test-1"), "{status} {message}");
     assert_eq!(serving.put_path(&path.signed(&secret)).await.0, 200);
     // Without any tokens, a cache accepts no uploads.
-    let mut closed = cache(Some(directory(home.path(), &StoreDir::default())));
+    let mut closed = cache(Some(directory(temp_dir.path(), &StoreDir::default())));
     closed.tokens = icefield_cache::Tokens::default();
-    assert_eq!(Serving::start(closed).await.put("nar/x.nar", "").await.0, 403);
+    assert_eq!(TestServer::start(closed).await.put("nar/x.nar", "").await.0, 403);
 }
 
 #[tokio::test]
 async fn what_is_too_large_or_too_slow_is_not_taken() {
-    let home = tempdir().unwrap();
-    let mut served = cache(Some(directory(home.path(), &StoreDir::default())));
-    served.limits.largest_nar = 50_000;
+    let temp_dir = tempdir().unwrap();
+    let mut served = cache(Some(directory(temp_dir.path(), &StoreDir::default())));
+    served.limits.max_nar_size = 50_000;
     served.limits.stall_timeout = Duration::from_secs(2);
-    let serving = Serving::start(served).await;
+    let serving = TestServer::start(served).await;
     let large = SamplePath::new(1, &noise(1, 60_000), &[]);
     assert_eq!(serving.put_path(&large).await.0, 413);
     // A small file that decompresses to a large NAR.
@@ -151,17 +151,17 @@ async fn what_is_too_large_or_too_slow_is_not_taken() {
 
 #[tokio::test]
 async fn what_is_small_may_come_slowly_too() {
-    let home = tempdir().unwrap();
-    let mut served = cache(Some(directory(home.path(), &StoreDir::default())));
+    let temp_dir = tempdir().unwrap();
+    let mut served = cache(Some(directory(temp_dir.path(), &StoreDir::default())));
     served.limits.stall_timeout = Duration::from_millis(1500);
-    let serving = Serving::start(served).await;
+    let serving = TestServer::start(served).await;
     let path = SamplePath::new(1, b"one", &[]);
     assert_eq!(serving.put(&path.info.url, path.file.clone()).await.0, 200);
-    let pieces: Vec<Vec<u8>> = path.info.to_string().as_bytes().chunks(60).map(<[u8]>::to_vec).collect();
-    assert!(pieces.len() > 4);
-    let slowly = futures_util::stream::unfold(pieces.into_iter(), async |mut pieces| {
+    let chunks: Vec<Vec<u8>> = path.info.to_string().as_bytes().chunks(60).map(<[u8]>::to_vec).collect();
+    assert!(chunks.len() > 4);
+    let slowly = futures_util::stream::unfold(chunks.into_iter(), async |mut chunks| {
         tokio::time::sleep(Duration::from_millis(400)).await;
-        Some((Ok::<_, std::io::Error>(pieces.next()?), pieces))
+        Some((Ok::<_, std::io::Error>(chunks.next()?), chunks))
     });
     let (status, message) = serving.put(&path.narinfo_name(), reqwest::Body::wrap_stream(slowly)).await;
     assert_eq!(status, 200, "{message}");
@@ -169,13 +169,13 @@ async fn what_is_small_may_come_slowly_too() {
 
 #[tokio::test]
 async fn two_may_upload_the_same_at_once() {
-    let home = tempdir().unwrap();
-    let serving = Serving::directory(home.path(), &StoreDir::default()).await;
+    let temp_dir = tempdir().unwrap();
+    let serving = TestServer::directory(temp_dir.path(), &StoreDir::default()).await;
     let path = SamplePath::new(1, b"one", &[]);
     assert_eq!(serving.put(&path.info.url, path.file.clone()).await.0, 200);
     // Another client's narinfo arrived just before this one, and moved the listing to its place.
     let listing = path.info.url.replace("nar/", ".incoming/") + ".ls";
-    std::fs::rename(home.path().join(listing), home.path().join(format!("{}.ls", path.hash()))).unwrap();
+    std::fs::rename(temp_dir.path().join(listing), temp_dir.path().join(format!("{}.ls", path.hash()))).unwrap();
     let (status, message) = serving.put(&path.narinfo_name(), path.info.to_string()).await;
     assert_eq!(status, 200, "{message}");
     assert_eq!(serving.body(&path.info.url).await.unwrap(), path.file);
@@ -183,7 +183,7 @@ async fn two_may_upload_the_same_at_once() {
 }
 
 /// Starts to upload a NAR.
-async fn begin(serving: &Serving, path: &SamplePath) -> TcpStream {
+async fn begin(serving: &TestServer, path: &SamplePath) -> TcpStream {
     let mut stream = TcpStream::connect(serving.url.strip_prefix("http://").unwrap()).await.unwrap();
     let head = format!(
         "PUT /{} HTTP/1.1\r\nhost: x\r\nauthorization: Bearer {TOKEN}\r\ncontent-length: {}\r\n\r\n",
@@ -196,10 +196,10 @@ async fn begin(serving: &Serving, path: &SamplePath) -> TcpStream {
 
 #[tokio::test]
 async fn an_upload_that_is_cut_off_leaves_nothing() {
-    let home = tempdir().unwrap();
-    let serving = Serving::directory(home.path(), &StoreDir::default()).await;
+    let temp_dir = tempdir().unwrap();
+    let serving = TestServer::directory(temp_dir.path(), &StoreDir::default()).await;
     let path = SamplePath::new(1, &noise(1, 1_000_000), &[]);
-    let incoming = || std::fs::read_dir(home.path().join(".incoming")).unwrap().count();
+    let incoming = || std::fs::read_dir(temp_dir.path().join(".incoming")).unwrap().count();
     for cut in [0, 1, 500_000, path.file.len() - 1] {
         let mut stream = begin(&serving, &path).await;
         stream.write_all(&path.file[..cut]).await.unwrap();
@@ -214,12 +214,12 @@ async fn an_upload_that_is_cut_off_leaves_nothing() {
     }
     // Files that a crash has left are removed at the next start.
     for process in [4_194_999, 1] {
-        std::fs::write(home.path().join(format!(".incoming/{process}-1.part")), "half").unwrap();
+        std::fs::write(temp_dir.path().join(format!(".incoming/{process}-1.part")), "half").unwrap();
     }
-    let directory = directory(home.path(), &StoreDir::default());
+    let directory = directory(temp_dir.path(), &StoreDir::default());
     let lock = directory.sweep().unwrap();
-    assert!(!home.path().join(".incoming/4194999-1.part").exists());
-    assert!(home.path().join(".incoming/1-1.part").exists(), "another process may be writing it");
+    assert!(!temp_dir.path().join(".incoming/4194999-1.part").exists());
+    assert!(temp_dir.path().join(".incoming/1-1.part").exists(), "another process may be writing it");
     assert!(directory.sweep().unwrap_err().to_string().contains("another process"));
     drop(lock);
     directory.sweep().unwrap();

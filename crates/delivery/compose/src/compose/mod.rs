@@ -16,13 +16,13 @@ use std::fmt;
 pub use project::convert;
 
 /// The largest Compose file, and the largest file beside it that is worth reading, in bytes.
-pub const LARGEST_FILE: usize = 1 << 20;
+pub const MAX_FILE_SIZE: usize = 1 << 20;
 
 /// The directory of a Compose file. Paths are relative to it and contain no `..`.
 pub trait ProjectFiles {
     /// Returns the kind of thing at a path.
     fn kind(&self, path: &str) -> ProjectEntry;
-    /// Reads a file. Returns `None` if it is missing, not text, or larger than [`LARGEST_FILE`].
+    /// Reads a file. Returns `None` if it is missing, not text, or larger than [`MAX_FILE_SIZE`].
     fn read(&self, path: &str) -> Option<String>;
 }
 

@@ -89,7 +89,7 @@ impl ServiceReader<'_> {
 
     /// Reserves a path in the container, and returns it in its plain form.
     fn claim(&mut self, path: &str, table: &mut MountTable) -> Option<String> {
-        let target = plain_absolute(path).filter(|target| table.targets.insert(target.clone()));
+        let target = normalize_absolute(path).filter(|target| table.targets.insert(target.clone()));
         if target.is_none() {
             self.note(format!("the mount at {path:?} is left out: the path is not absolute and plain, or is taken"));
         }
@@ -122,7 +122,7 @@ impl ServiceReader<'_> {
             self.note(format!("{source} is left out: nodes run no Docker daemon"));
         } else if ["/etc/localtime", "/etc/timezone"].contains(&source.as_str()) {
             self.note(format!("{source} is left out, as it would need root; set TZ in env"));
-        } else if let Some(path) = plain_absolute(&source) {
+        } else if let Some(path) = normalize_absolute(&source) {
             let writable = if read_only { "" } else { ", writable = True" };
             table.mounts.entry(&target, format!("node_path({}{writable})", quote(&path)));
             table.needs_root = true;
@@ -239,7 +239,7 @@ impl ServiceReader<'_> {
 }
 
 /// Returns an absolute path in the form that `container()` accepts.
-fn plain_absolute(path: &str) -> Option<String> {
+fn normalize_absolute(path: &str) -> Option<String> {
     let is_plain = path.len() <= 1_000 && !path.contains(|c: char| c.is_control() || ":,\"".contains(c));
     if !is_plain {
         return None;

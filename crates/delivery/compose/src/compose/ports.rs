@@ -6,7 +6,7 @@ use super::service::{ServiceDraft, ServiceReader};
 use crate::starlark::{SourceList, quote, unique_name};
 use crate::yaml::Yaml;
 
-const MOST_PORTS: usize = 64;
+const MAX_PORTS: usize = 64;
 /// The lowest port that a node can open without root.
 const FIRST_UNPRIVILEGED: u16 = 1024;
 /// The port on which the nodes of `icefield dev` answer DNS.
@@ -52,7 +52,7 @@ impl ServiceReader<'_> {
                 } else {
                     self.text(item, key).unwrap_or_default()
                 };
-                match parse(&text).filter(|ports| ports.len() + self.draft.ports.len() <= MOST_PORTS) {
+                match parse(&text).filter(|ports| ports.len() + self.draft.ports.len() <= MAX_PORTS) {
                     Some(ports) => self.draft.ports.extend(ports),
                     None => self.note(format!("the port {text} is left out: it is malformed, or there are too many")),
                 }
@@ -72,7 +72,7 @@ fn parse(text: &str) -> Option<Vec<PortMapping>> {
     let range = |text: &str| {
         let (first, last) = text.split_once('-').unwrap_or((text, text));
         let range = first.parse::<u16>().ok().filter(|first| *first > 0)?..=last.parse().ok()?;
-        (1..=MOST_PORTS).contains(&range.len()).then_some(range)
+        (1..=MAX_PORTS).contains(&range.len()).then_some(range)
     };
     let (numbers, protocol) = text.split_once('/').unwrap_or((text, ""));
     let mut parts = numbers.rsplit(':');
@@ -120,17 +120,17 @@ impl ServiceDraft {
         let image = self.image.split('@').next().and_then(|name| name.rsplit('/').next()?.split(':').next());
         let known = WELL_KNOWN.iter().find(|(.., images)| image.is_some_and(|image| images.contains(&image)));
         let guessed = if wanted.is_empty() { known.map(|(port, ..)| port) } else { None };
-        let numbers = named.into_iter().flatten().take(MOST_PORTS).chain(guessed);
+        let numbers = named.into_iter().flatten().take(MAX_PORTS).chain(guessed);
         let numbers: Vec<_> = numbers.filter(|number| wanted.iter().all(|port| port.inner != **number)).collect();
         wanted.extend(numbers.into_iter().map(|inner| PortMapping { node: None, inner: *inner, is_udp: false }));
         for (index, port) in wanted.into_iter().enumerate() {
             let fixed = PortMapping { node: Some(port.inner), ..port };
             let is_published = index < self.published_ports;
-            let rival = self.ports.iter().find(|other| (other.node, other.is_udp) == (fixed.node, fixed.is_udp));
-            if rival == Some(&fixed) || (named.is_none() && is_published) {
+            let conflicting = self.ports.iter().find(|other| (other.node, other.is_udp) == (fixed.node, fixed.is_udp));
+            if conflicting == Some(&fixed) || (named.is_none() && is_published) {
                 continue;
             }
-            if rival.is_some() || (named.is_none() && port.inner < FIRST_UNPRIVILEGED) {
+            if conflicting.is_some() || (named.is_none() && port.inner < FIRST_UNPRIVILEGED) {
                 self.notes.push(format!("other services cannot reach its port {} by that number", port.inner));
             } else {
                 self.ports.push(fixed);

@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::ports::{nodes_needed, references};
-use super::service::{ServiceDraft, ServiceReader, left_out};
+use super::service::{ServiceDraft, ServiceReader, unsupported_note};
 use super::settings::DEFAULT_MEMORY;
 use super::variables::ComposeVariables;
-use super::{ComposeConversion, ComposeError, ComposeNote, LARGEST_FILE, ProjectFiles};
+use super::{ComposeConversion, ComposeError, ComposeNote, MAX_FILE_SIZE, ProjectFiles};
 use crate::starlark::{comment, enclose, indented, one_line, quote, unique_name, valid_name};
 use crate::yaml::Yaml;
 
-const MOST_SERVICES: usize = 200;
+const MAX_SERVICES: usize = 200;
 
 /// Converts the text of a Compose file. The cluster is named `cluster`, or else by the file's `name`, or else `project`.
 ///
@@ -21,7 +21,7 @@ pub fn convert(
     cluster: Option<&str>,
     files: &dyn ProjectFiles,
 ) -> Result<ComposeConversion, ComposeError> {
-    if text.len() > LARGEST_FILE {
+    if text.len() > MAX_FILE_SIZE {
         return Err(ComposeError::TooLarge);
     }
     let mut root = Yaml::parse(text).map_err(|error| ComposeError::Syntax(error.0))?;
@@ -29,7 +29,7 @@ pub fn convert(
     variables.load(&files.read(".env").unwrap_or_default())?;
     variables.mark_tree(&mut root)?;
     let Yaml::Map(mut services) = root.take("services") else { return Err(ComposeError::NoServices) };
-    if services.len() > MOST_SERVICES {
+    if services.len() > MAX_SERVICES {
         return Err(ComposeError::TooLarge);
     }
     share_builds(&mut services, &mut variables)?;
@@ -59,7 +59,7 @@ pub fn convert(
     if files.read("compose.override.yaml").or_else(|| files.read("docker-compose.override.yml")).is_some() {
         notes.push("the override file is not read; import the output of `docker compose config` instead".to_owned());
     }
-    let jobs = relate(&mut drafts, &mut notes);
+    let jobs = resolve_dependencies(&mut drafts, &mut notes);
     let variables = variables.declarations(&mut notes);
     let machines = machines(&drafts, &mut notes);
     let mut starlark = "# Imported from a Compose file. Paths are relative to its directory.\n".to_owned();
@@ -105,14 +105,14 @@ fn report_top_level(mut root: Yaml, notes: &mut Vec<String>) {
         let Yaml::Map(definitions) = root.take(section) else { continue };
         for (name, definition) in definitions {
             let unread = definition.unread("").into_iter().filter(|key| !read.contains(&key.as_str()));
-            notes.extend(unread.map(|key| left_out(&format!("{section}.{}.{key}", one_line(&name)))));
+            notes.extend(unread.map(|key| unsupported_note(&format!("{section}.{}.{key}", one_line(&name)))));
         }
     }
-    notes.extend(root.unread("").iter().map(|key| left_out(key)));
+    notes.extend(root.unread("").iter().map(|key| unsupported_note(key)));
 }
 
 /// Settles everything that depends on other services: ports, order and shared volumes. Returns the names of the jobs.
-fn relate(drafts: &mut [ServiceDraft], notes: &mut Vec<String>) -> BTreeSet<String> {
+fn resolve_dependencies(drafts: &mut [ServiceDraft], notes: &mut Vec<String>) -> BTreeSet<String> {
     let names: BTreeMap<_, _> = drafts.iter().map(|draft| (draft.compose_name.clone(), draft.name.clone())).collect();
     let awaited = |wanted: &str| -> BTreeSet<String> {
         let all = drafts.iter().flat_map(|draft| &draft.dependencies);

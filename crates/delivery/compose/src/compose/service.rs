@@ -9,7 +9,7 @@ use crate::starlark::{SourceList, enclose, one_line, quote};
 use crate::yaml::Yaml;
 
 /// The most items of one list or map of a service.
-const MOST_ITEMS: usize = 500;
+const MAX_ITEMS: usize = 500;
 
 /// A service on its way into the declaration. Lists hold Starlark source.
 #[derive(Default)]
@@ -82,7 +82,7 @@ impl ServiceReader<'_> {
 
     pub(crate) fn report_unread(&mut self, rest: &Yaml, prefix: &str) {
         for key in rest.unread("") {
-            self.note(left_out(format!("{prefix}{key}").trim_end_matches('.')));
+            self.note(unsupported_note(format!("{prefix}{key}").trim_end_matches('.')));
         }
     }
 
@@ -107,7 +107,7 @@ impl ServiceReader<'_> {
         let text = self.text(value, key)?;
         let parsed = parse(&text);
         if parsed.is_none() {
-            self.note(left_out(&format!("{key}: {text}")));
+            self.note(unsupported_note(&format!("{key}: {text}")));
         }
         parsed
     }
@@ -117,9 +117,9 @@ impl ServiceReader<'_> {
     }
 
     fn limited<T>(&mut self, mut items: Vec<T>, key: &str) -> Vec<T> {
-        if items.len() > MOST_ITEMS {
-            self.note(format!("{key} is cut to its first {MOST_ITEMS} items"));
-            items.truncate(MOST_ITEMS);
+        if items.len() > MAX_ITEMS {
+            self.note(format!("{key} is cut to its first {MAX_ITEMS} items"));
+            items.truncate(MAX_ITEMS);
         }
         items
     }
@@ -284,7 +284,7 @@ fn copies_context(instructions: &str) -> bool {
 }
 
 /// Returns the note for a key that has no counterpart, with the consequence if there is a common one.
-pub(crate) fn left_out(key: &str) -> String {
+pub(crate) fn unsupported_note(key: &str) -> String {
     let consequence = match key {
         "networks" => "; all services can reach each other's declared ports",
         "container_name" | "hostname" | "links" => "; others reach a service only by its own name",

@@ -6,14 +6,14 @@ use crate::yaml::Yaml;
 
 /// The memory of a service for which the file gives none, in MiB.
 pub(crate) const DEFAULT_MEMORY: u64 = 512;
-const MOST_REPLICAS: u64 = 1_000;
+const MAX_REPLICAS: u64 = 1_000;
 const SIGNALS: [&str; 7] = ["TERM", "INT", "QUIT", "HUP", "USR1", "USR2", "WINCH"];
 const LIMITS: [&str; 10] =
     ["core", "cpu", "fsize", "memlock", "msgqueue", "nofile", "nproc", "rtprio", "sigpending", "stack"];
 
 impl ServiceReader<'_> {
     pub(crate) fn scale(&mut self) {
-        let count = |text: &str| text.parse().ok().filter(|count| *count <= MOST_REPLICAS);
+        let count = |text: &str| text.parse().ok().filter(|count| *count <= MAX_REPLICAS);
         let replicas = self.setting("deploy.replicas", count).or_else(|| self.setting("scale", count));
         self.draft.replicas = replicas.unwrap_or(1);
         let is_global = |mode: &str| ["replicated", "global"].contains(&mode).then_some(mode == "global");

@@ -10,9 +10,9 @@ use crate::starlark::{one_line, quote};
 use crate::yaml::Yaml;
 
 /// The most bytes of text that a conversion handles, counting each use of a variable and each read of a file.
-const MOST_BYTES: usize = 8 << 20;
-const MOST_VARIABLES: usize = 1_000;
-const DEEPEST_DEFAULT: usize = 8;
+const MAX_BYTES: usize = 8 << 20;
+const MAX_VARIABLES: usize = 1_000;
+const MAX_DEFAULT_DEPTH: usize = 8;
 
 struct ComposeVariable {
     name: String,
@@ -47,7 +47,7 @@ impl ComposeVariables {
     /// Counts handled text against the limit.
     pub(crate) fn spend(&mut self, bytes: usize) -> Result<(), ComposeError> {
         self.spent_bytes = self.spent_bytes.saturating_add(bytes);
-        if self.spent_bytes > MOST_BYTES { Err(ComposeError::TooLarge) } else { Ok(()) }
+        if self.spent_bytes > MAX_BYTES { Err(ComposeError::TooLarge) } else { Ok(()) }
     }
 
     /// Marks the references in all values of a tree.
@@ -66,7 +66,7 @@ impl ComposeVariables {
     /// Marks the references in a text. `depth` is the number of defaults that enclose it.
     pub(crate) fn mark(&mut self, text: &str, depth: usize) -> Result<String, ComposeError> {
         let malformed = || ComposeError::Interpolation(one_line(text));
-        if text.contains('\0') || depth > DEEPEST_DEFAULT {
+        if text.contains('\0') || depth > MAX_DEFAULT_DEPTH {
             return Err(malformed());
         }
         self.spend(text.len())?;
@@ -109,7 +109,7 @@ impl ComposeVariables {
         self.spend(name.len() + value.as_ref().map_or(0, String::len))?;
         let known = self.all.iter().position(|variable| variable.name == name && variable.value == value);
         let index = known.unwrap_or(self.all.len());
-        if index == MOST_VARIABLES {
+        if index == MAX_VARIABLES {
             return Err(ComposeError::TooLarge);
         }
         if known.is_none() {

@@ -6,7 +6,7 @@ use super::routes::content_type;
 use super::{Delivery, EnvoyGateway, client_rules, seconds, socket, typed, xds_source};
 
 /// The headers that services believe, and that clients must not set.
-const FORGEABLE: [&str; 12] = [
+const SPOOFABLE_HEADERS: [&str; 12] = [
     "forwarded",
     "proxy",
     "x-real-ip",
@@ -102,7 +102,7 @@ impl EnvoyGateway<'_> {
         let compression = json!({"compressor_library": gzip, "response_direction_config": {"common_config": {"min_content_length": 1_024}}});
         let login = json!({"users": {"inline_string": "# The routes have the users."}, "forward_username_header": "x-forwarded-user"});
         let mut filters = vec![
-            filter("forgeries", "filters.http.header_mutation.v3.HeaderMutation", removal(FORGEABLE)),
+            filter("forgeries", "filters.http.header_mutation.v3.HeaderMutation", removal(SPOOFABLE_HEADERS)),
             optional("clients", "rbac.v3.RBAC", json!({})),
             optional("rate", "local_ratelimit.v3.LocalRateLimit", json!({"stat_prefix": "rate"})),
             optional("basic", "basic_auth.v3.BasicAuth", login),

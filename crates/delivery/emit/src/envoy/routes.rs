@@ -8,7 +8,7 @@ use super::{EnvoyGateway, client_rules, seconds, secret_file, typed};
 
 /// The paths that servers read in different ways. Icefield's own proxy refuses those of them whose route is in doubt; Envoy cannot
 /// tell, so it refuses all. Each expression is short, because Envoy limits their size.
-const AMBIGUOUS: [&str; 2] =
+const AMBIGUOUS_PATHS: [&str; 2] =
     [r".*(;|\\|//|/\.\.?(/|$)).*", r"(?i).*%(00|2[d-f]|3[0-9b]|[46][1-9a-f]|5[0-9acf]|7[0-9ae]).*"];
 /// A name or an address with at most a port. Any other would miss the routes of its host, though a service may read it as that host.
 const PLAIN_HOST: &str = r"([\w-]+(\.[\w-]+)*|\[[0-9A-Fa-f:.]+\])(:\d+)?";
@@ -34,7 +34,7 @@ impl EnvoyGateway<'_> {
             let hosts = [Some(*host), wildcard.as_deref(), (!host.is_empty()).then_some("")];
             let refusal =
                 |regex| json!({"match": {"safe_regex": {"regex": regex}}, "direct_response": {"status": 400}});
-            let mut routes = Vec::from(AMBIGUOUS.map(refusal));
+            let mut routes = Vec::from(AMBIGUOUS_PATHS.map(refusal));
             let odd_host = json!({"name": ":authority", "invert_match": true, "string_match": {"safe_regex": {"regex": PLAIN_HOST}}});
             routes.push(json!({"match": {"prefix": "", "headers": [odd_host]}, "direct_response": {"status": 400}}));
             for route in hosts.into_iter().filter_map(|host| by_host.get(host?)).flatten() {

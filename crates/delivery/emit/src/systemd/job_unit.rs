@@ -8,7 +8,7 @@ use icefield_spec::{Job, Revision, ServiceName};
 use crate::calendar::calendar;
 
 /// The directory below `/var/lib` in which successful revisions of jobs are recorded.
-const DONE: &str = "icefield/jobs";
+const COMPLETED_JOBS_DIR: &str = "icefield/jobs";
 
 /// Writes the section `[Unit]`.
 pub(super) fn head(out: &mut String, name: &ServiceName, revision: Revision, job: &Job) {
@@ -21,17 +21,17 @@ pub(super) fn head(out: &mut String, name: &ServiceName, revision: Revision, job
     let _ = writeln!(out, "StartLimitIntervalSec={}", job.deadline);
     let _ = writeln!(out, "StartLimitBurst={}", job.retries + 1);
     if job.schedule.is_none() {
-        let _ = writeln!(out, "ConditionPathExists=!/var/lib/{DONE}/{}.{}", name.file_name(), revision.short());
+        let _ = writeln!(out, "ConditionPathExists=!/var/lib/{COMPLETED_JOBS_DIR}/{}.{}", name.file_name(), revision.short());
     }
 }
 
 /// Writes the settings for what happens after the job has ended.
 pub(super) fn restart(out: &mut String, name: &ServiceName, revision: Revision, job: &Job) {
     if job.schedule.is_none() {
-        let _ = writeln!(out, "StateDirectory={DONE}");
+        let _ = writeln!(out, "StateDirectory={COMPLETED_JOBS_DIR}");
         let _ = writeln!(
             out,
-            "ExecStartPost=+/usr/bin/env touch /var/lib/{DONE}/{}.{}",
+            "ExecStartPost=+/usr/bin/env touch /var/lib/{COMPLETED_JOBS_DIR}/{}.{}",
             name.file_name(),
             revision.short()
         );

@@ -20,11 +20,11 @@ pub(super) fn limit(out: &mut String, policy: &RestartPolicy) {
 /// Writes the pause, for the section `[Service]`. systemd 240 cannot make it longer with each failure.
 pub(super) fn pause(out: &mut String, policy: &RestartPolicy) {
     /// A constant pause of a tenth of a second would make a program that keeps failing too busy.
-    const SHORTEST: Millis = Millis::new(1_000);
+    const MIN_RESTART_DELAY: Millis = Millis::new(1_000);
     if policy.attempts == Some(0) {
         out.push_str("Restart=no\n");
         return;
     }
-    let pause = if policy.backoff == RestartPolicy::default_backoff() { SHORTEST } else { policy.backoff };
+    let pause = if policy.backoff == RestartPolicy::default_backoff() { MIN_RESTART_DELAY } else { policy.backoff };
     let _ = writeln!(out, "Restart=always\nRestartSec={pause}");
 }

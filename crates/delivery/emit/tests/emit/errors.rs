@@ -13,7 +13,7 @@ fn refused(target: Target, change: impl FnOnce(&mut Spec)) -> String {
 }
 
 /// Returns the error after a change of the service `web`.
-fn refused_of_web(change: impl FnOnce(&mut icefield_spec::Unit)) -> String {
+fn web_error(change: impl FnOnce(&mut icefield_spec::Unit)) -> String {
     let message = |target| {
         let mut spec = shop(target == Target::Nix);
         spec.services.retain(|name, _| *name == "web");
@@ -34,44 +34,44 @@ fn exec(command: &[&str]) -> Run {
 
 #[test]
 fn characters_that_no_process_can_be_given() {
-    let message = refused_of_web(|unit| unit.run = exec(&["web", "a\0b"]));
+    let message = web_error(|unit| unit.run = exec(&["web", "a\0b"]));
     assert_snapshot!(message, @r"argument 1 of service web holds the character '\0', which the environment or command line of a process cannot hold; remove it");
-    let message = refused_of_web(|unit| drop(unit.env.insert("GREETING".into(), "a\0b".into())));
+    let message = web_error(|unit| drop(unit.env.insert("GREETING".into(), "a\0b".into())));
     assert_snapshot!(message, @r"variable GREETING of service web holds the character '\0', which the environment or command line of a process cannot hold; remove it");
 }
 
 #[test]
 fn characters_that_systemd_would_ignore_the_variable_for() {
-    let message = refused_of_web(|unit| drop(unit.env.insert("GREETING".into(), "\u{1b}[1mhello".into())));
+    let message = web_error(|unit| drop(unit.env.insert("GREETING".into(), "\u{1b}[1mhello".into())));
     assert_snapshot!(message, @r"variable GREETING of service web holds the character '\u{1b}', which the environment of a systemd unit cannot hold; remove it");
 }
 
 #[test]
 fn references_to_nothing() {
-    let message = refused_of_web(|unit| unit.run = exec(&["web", "$PORT_HTPP"]));
+    let message = web_error(|unit| unit.run = exec(&["web", "$PORT_HTPP"]));
     assert_snapshot!(message, @"argument 1 of service web: unknown variable $PORT_HTPP");
-    let message = refused_of_web(|unit| drop(unit.env.insert("GREETING".into(), "$PLAIN".into())));
+    let message = web_error(|unit| drop(unit.env.insert("GREETING".into(), "$PLAIN".into())));
     assert_snapshot!(message, @"variable GREETING of service web: unknown variable $PLAIN");
 }
 
 #[test]
 fn programs_that_cannot_be_started() {
-    assert_snapshot!(refused_of_web(|unit| unit.run = exec(&[])), @"service web has no command; name the program and its arguments");
-    assert_snapshot!(refused_of_web(|unit| unit.run = exec(&[""])), @r#"service web cannot be started: its program "" is empty"#);
-    assert_snapshot!(refused_of_web(|unit| unit.run = exec(&["A=b"])), @r#"service web cannot be started: its program "A=b" holds a "="; write its whole path"#);
-    assert_snapshot!(refused_of_web(|unit| unit.run = exec(&["-x"])), @r#"service web cannot be started: its program "-x" starts with "-"; write its whole path"#);
+    assert_snapshot!(web_error(|unit| unit.run = exec(&[])), @"service web has no command; name the program and its arguments");
+    assert_snapshot!(web_error(|unit| unit.run = exec(&[""])), @r#"service web cannot be started: its program "" is empty"#);
+    assert_snapshot!(web_error(|unit| unit.run = exec(&["A=b"])), @r#"service web cannot be started: its program "A=b" holds a "="; write its whole path"#);
+    assert_snapshot!(web_error(|unit| unit.run = exec(&["-x"])), @r#"service web cannot be started: its program "-x" starts with "-"; write its whole path"#);
 }
 
 #[test]
 fn files_that_only_agents_give_to_nodes() {
     let package = Package::Directory { path: "app".into(), exclude: Vec::new() };
-    let message = refused_of_web(|unit| unit.run = Run::Package { package, command: vec!["./web".into()] });
+    let message = web_error(|unit| unit.run = Run::Package { package, command: vec!["./web".into()] });
     assert_snapshot!(message, @"service web comes with its own files, which only the agents of a cluster give to nodes; have Nix build it (run = nix(…)), or install it on the nodes and leave out package");
 }
 
 #[test]
 fn a_working_directory_that_only_agents_create() {
-    let of_web = |workdir: &str| refused_of_web(|unit| unit.process.workdir = Some(workdir.into()));
+    let of_web = |workdir: &str| web_error(|unit| unit.process.workdir = Some(workdir.into()));
     assert_snapshot!(of_web("data"), @r#"service web starts in "data", a directory that only agents create; name a volume ("$VOLUME_…") or an absolute path as its workdir"#);
     assert_snapshot!(of_web("/$NOPE"), @"the working directory of service web: unknown variable $NOPE");
 }

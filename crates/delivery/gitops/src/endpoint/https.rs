@@ -16,7 +16,7 @@ use http_body_util::{BodyExt as _, Full, Limited, StreamBody};
 use hyper::body::{Frame, Incoming};
 use icefield_api::operations::StepSync;
 use icefield_api::{GitCredential, SyncStep};
-use icefield_cache::LARGEST_PACKAGE;
+use icefield_cache::MAX_PACKAGE_SIZE;
 use icefield_client::ClientError;
 use icefield_listen::{ConnectionSlot, Host, HttpService, Limits, NewClient, Security};
 use icefield_spec::Revision;
@@ -30,7 +30,7 @@ use crate::{GitPhase, GitRequest, GitService, Task};
 type HttpResponse = Response<UnsyncBoxBody<Bytes, io::Error>>;
 
 /// The longest pause of a client that sends a body or reads a response.
-const PAUSE: Duration = Duration::from_secs(60);
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 const LIMITS: Limits = Limits {
     connections: 2_048,
@@ -39,7 +39,7 @@ const LIMITS: Limits = Limits {
     head_bytes: 16 << 10,
     headers: 64,
     buffer: 128 << 10,
-    write_timeout: PAUSE,
+    write_timeout: STALL_TIMEOUT,
     http2: None,
 };
 
@@ -72,7 +72,7 @@ async fn answer(endpoint: &Endpoint, slot: &ConnectionSlot, request: Request<Inc
         .filter(|secret| GitService::named(secret).is_none() && !secret.contains('/'));
     if let (Some(secret), &Method::POST) = (hook, &head.method) {
         // The body says what has changed, which the next fetch finds out anyway.
-        pass_body(body, None, 32 << 20).await;
+        forward_body(body, None, 32 << 20).await;
         return match endpoint.client.call(StepSync, [], &SyncStep::Wake { hook: Revision::of(secret) }).await {
             Ok(_) => text(StatusCode::ACCEPTED, "the branch will be fetched"),
             Err(ClientError::Refused(body)) if body.code.status() == 404 => text(StatusCode::NOT_FOUND, &body.message),
@@ -86,8 +86,8 @@ async fn answer(endpoint: &Endpoint, slot: &ConnectionSlot, request: Request<Inc
         Some(token) => endpoint.identify(GitCredential::Token(token.into())).await,
         None => Ok(None),
     };
-    let visitor = match identified {
-        Ok(Some(visitor)) => visitor,
+    let principal = match identified {
+        Ok(Some(principal)) => principal,
         Ok(None) => {
             let mut answer = text(StatusCode::UNAUTHORIZED, "the password is your token of this cluster");
             answer.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"icefield\""));
@@ -96,17 +96,17 @@ async fn answer(endpoint: &Endpoint, slot: &ConnectionSlot, request: Request<Inc
         Err(_) => return text(StatusCode::SERVICE_UNAVAILABLE, "the cluster does not answer; try again"),
     };
     // If all places are taken, the connection keeps that of a stranger, and ends soon.
-    let _ = slot.authenticate(Some(visitor.name().as_ref().map_or("", |name| name.as_str())));
+    let _ = slot.authenticate(Some(principal.name().as_ref().map_or("", |name| name.as_str())));
     let part = if request.phase == GitPhase::Advertise { "advertisement" } else { "result" };
     let kind = format!("application/x-{}-{part}", request.service.name());
     let mut session =
-        match endpoint.start(&visitor, Task::Git(request), [Stdio::piped(), Stdio::piped(), Stdio::null()]) {
+        match endpoint.start(&principal, Task::Git(request), [Stdio::piped(), Stdio::piped(), Stdio::null()]) {
             Ok(session) => session,
             Err(error) => return text(StatusCode::TOO_MANY_REQUESTS, &error.to_string()),
         };
     let input = session.child.stdin.take();
     let output = session.child.stdout.take();
-    let received = tokio::spawn(pass_body(body, input, 2 * LARGEST_PACKAGE as usize));
+    let received = tokio::spawn(forward_body(body, input, 2 * MAX_PACKAGE_SIZE as usize));
     tokio::spawn(session.wait());
     // The response ends only after the request, because git shows no verdict if its upload is cut off.
     let frames = futures_util::stream::unfold((output, received), |(mut output, received)| async move {
@@ -121,10 +121,10 @@ async fn answer(endpoint: &Endpoint, slot: &ConnectionSlot, request: Request<Inc
     answer.body(StreamBody::new(frames).boxed_unsync()).unwrap_or_else(|_| text(StatusCode::INTERNAL_SERVER_ERROR, ""))
 }
 
-/// Passes at most `largest` bytes of a body to a session. Those that it no longer reads are dropped.
-async fn pass_body(body: Incoming, mut input: Option<ChildStdin>, largest: usize) {
-    let mut body = Limited::new(body, largest);
-    while let Ok(Some(Ok(frame))) = tokio::time::timeout(PAUSE, body.frame()).await {
+/// Passes at most `max_size` bytes of a body to a session. Those that it no longer reads are dropped.
+async fn forward_body(body: Incoming, mut input: Option<ChildStdin>, max_size: usize) {
+    let mut body = Limited::new(body, max_size);
+    while let Ok(Some(Ok(frame))) = tokio::time::timeout(STALL_TIMEOUT, body.frame()).await {
         if let (Some(data), Some(pipe)) = (frame.data_ref(), &mut input) {
             drop(pipe.write_all(data).await);
         }
@@ -143,7 +143,7 @@ fn git_request(head: &http::request::Parts) -> Option<GitRequest> {
             let (path, service) = head.uri.path().rsplit_once('/')?;
             // A page in a browser cannot send this type to another site without asking it first.
             (header(CONTENT_TYPE.as_str()) == format!("application/x-{service}-request")).then_some(())?;
-            (path, service, GitPhase::Answer { gzip: header(CONTENT_ENCODING.as_str()).ends_with("gzip") })
+            (path, service, GitPhase::Rpc { gzip: header(CONTENT_ENCODING.as_str()).ends_with("gzip") })
         }
         _ => return None,
     };

@@ -23,14 +23,14 @@ use tokio::process::{Child, Command};
 
 pub use self::https::serve_https;
 pub use self::rounds::serve_rounds;
-pub use self::socket::{ask_socket, serve_socket};
+pub use self::socket::{call_socket, serve_socket};
 pub use self::ssh::{HostKey, serve_ssh};
 use crate::directories::remove_tree;
 use crate::{Directories, Task, Ticket, random_hex};
 
 /// The most sessions at once, and the most of one user.
-const SESSIONS: usize = 128;
-const SESSIONS_OF_USER: usize = 16;
+const MAX_SESSIONS: usize = 128;
+const MAX_SESSIONS_PER_USER: usize = 16;
 
 /// The credentials of the only user of a cluster without TLS.
 #[derive(Debug, Clone)]
@@ -60,7 +60,7 @@ pub struct Endpoint {
     /// The command that runs a session, without its last argument: the session's directory.
     command: Vec<OsString>,
     directories: Directories,
-    sessions: Shares<Option<Name>>,
+    sessions: ConcurrencyLimit<Option<Name>>,
     /// Keeps a second endpoint out of the directories.
     _lock: std::fs::File,
 }
@@ -80,13 +80,13 @@ impl Endpoint {
         let lock = std::fs::File::open(directories.sessions())?;
         lock.try_lock().map_err(|_| io::Error::other("another git endpoint uses this directory"))?;
         std::fs::read_dir(directories.sessions())?.flatten().for_each(|entry| remove_tree(&entry.path()));
-        let of_user = if developer.is_some() { SESSIONS } else { SESSIONS_OF_USER };
+        let of_user = if developer.is_some() { MAX_SESSIONS } else { MAX_SESSIONS_PER_USER };
         Ok(Arc::new(Self {
             client,
             developer,
             command,
             directories,
-            sessions: Shares::new(SESSIONS, of_user),
+            sessions: ConcurrencyLimit::new(MAX_SESSIONS, of_user),
             _lock: lock,
         }))
     }
@@ -116,14 +116,14 @@ impl Endpoint {
     }
 
     /// Starts a session with these standard input, output and error.
-    fn start(&self, visitor: &Principal, task: Task, [input, output, errors]: [Stdio; 3]) -> io::Result<Started> {
+    fn start(&self, principal: &Principal, task: Task, [input, output, errors]: [Stdio; 3]) -> io::Result<RunningSession> {
         let busy = || io::Error::other("this server has too many sessions, of yours or in all; try again in a moment");
-        let share = self.sessions.take(visitor.name()).ok_or_else(busy)?;
+        let permit = self.sessions.take(principal.name()).ok_or_else(busy)?;
         let id = random_hex()?;
-        let span = session_span(&id, visitor, &task);
+        let span = session_span(&id, principal, &task);
         let directory = SessionDirectory(self.directories.sessions().join(id));
         std::fs::create_dir(&directory.0)?;
-        std::fs::write(directory.0.join(Ticket::FILE), serde_json::to_vec(&Ticket { user: visitor.0.clone(), task })?)?;
+        std::fs::write(directory.0.join(Ticket::FILE), serde_json::to_vec(&Ticket { user: principal.0.clone(), task })?)?;
         let (program, arguments) = self.command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
         let child = Command::new(program)
             .args(arguments)
@@ -133,7 +133,7 @@ impl Endpoint {
             .stderr(errors)
             .spawn()?;
         tracing::debug!(parent: &span, pid = child.id(), "git session started");
-        Ok(Started { child, span, _directory: directory, _share: share })
+        Ok(RunningSession { child, span, _directory: directory, _permit: permit })
     }
 }
 
@@ -150,14 +150,14 @@ fn session_span(id: &str, principal: &Principal, task: &Task) -> tracing::Span {
 }
 
 /// A running session. It is never killed: one that has changed the cluster goes on to its verdict without its client.
-struct Started {
+struct RunningSession {
     child: Child,
     span: tracing::Span,
     _directory: SessionDirectory,
-    _share: Share<Option<Name>>,
+    _permit: Permit<Option<Name>>,
 }
 
-impl Started {
+impl RunningSession {
     /// Waits for its end, and returns its exit code.
     async fn wait(mut self) -> u8 {
         let code = self.child.wait().await.ok().as_ref().and_then(ExitStatus::code);
@@ -178,38 +178,38 @@ impl Drop for SessionDirectory {
 
 /// A number of places, of which each owner gets only some.
 #[derive(Debug, Clone)]
-struct Shares<K> {
+struct ConcurrencyLimit<K> {
     taken: Arc<Mutex<HashMap<K, usize>>>,
     all: usize,
-    each: usize,
+    per_owner: usize,
 }
 
-/// One of the [`Shares`], which is free again when this value is dropped.
-struct Share<K: Hash + Eq>(Shares<K>, K);
+/// One of the [`ConcurrencyLimit`], which is free again when this value is dropped.
+struct Permit<K: Hash + Eq>(ConcurrencyLimit<K>, K);
 
-impl<K: Hash + Eq> Shares<K> {
-    fn new(all: usize, each: usize) -> Self {
-        Self { taken: Arc::default(), all, each }
+impl<K: Hash + Eq> ConcurrencyLimit<K> {
+    fn new(all: usize, per_owner: usize) -> Self {
+        Self { taken: Arc::default(), all, per_owner }
     }
 
     fn taken(&self) -> parking_lot::MutexGuard<'_, HashMap<K, usize>> {
         self.taken.lock()
     }
 
-    fn take(&self, owner: K) -> Option<Share<K>>
+    fn take(&self, owner: K) -> Option<Permit<K>>
     where
         K: Clone,
     {
         let mut taken = self.taken();
-        if taken.values().sum::<usize>() >= self.all || taken.get(&owner).is_some_and(|own| *own >= self.each) {
+        if taken.values().sum::<usize>() >= self.all || taken.get(&owner).is_some_and(|own| *own >= self.per_owner) {
             return None;
         }
         *taken.entry(owner.clone()).or_default() += 1;
-        Some(Share(self.clone(), owner))
+        Some(Permit(self.clone(), owner))
     }
 }
 
-impl<K: Hash + Eq> Drop for Share<K> {
+impl<K: Hash + Eq> Drop for Permit<K> {
     fn drop(&mut self) {
         let mut taken = self.0.taken();
         match taken.get_mut(&self.1) {

@@ -9,25 +9,25 @@ use icefield_api::operations::{ListGitopsSources, StepSync};
 use icefield_api::{GitopsSources, SyncStep};
 use icefield_spec::{StackName, Name};
 
-use super::{Endpoint, Principal, Shares};
+use super::{Endpoint, Principal, ConcurrencyLimit};
 use crate::Task;
 use crate::directories::random;
 
 /// The most rounds at once, in all and of one team.
-const ROUNDS: (usize, usize) = (12, 4);
+const MAX_CONCURRENT_SYNCS: (usize, usize) = (12, 4);
 /// The interval at which caches that nobody uses are looked for.
-const CLEANING: Duration = Duration::from_secs(3600);
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Carries out rounds for as long as the future is awaited.
 pub async fn serve_rounds(endpoint: Arc<Endpoint>) {
-    let rounds: Shares<Option<Name>> = Shares::new(ROUNDS.0, ROUNDS.1);
+    let rounds: ConcurrencyLimit<Option<Name>> = ConcurrencyLimit::new(MAX_CONCURRENT_SYNCS.0, MAX_CONCURRENT_SYNCS.1);
     let mut cleaned: Option<Instant> = None;
     loop {
         match endpoint.client.call(ListGitopsSources, [], &()).await {
             Ok(sources) => start_due(&endpoint, &rounds, sources).await,
             Err(error) => tracing::debug!(%error, "the followed branches are not known"),
         }
-        if cleaned.is_none_or(|at| at.elapsed() > CLEANING) {
+        if cleaned.is_none_or(|at| at.elapsed() > CLEANUP_INTERVAL) {
             let directories = endpoint.directories.clone();
             tokio::task::spawn_blocking(move || directories.remove_unused());
             cleaned = Some(Instant::now());
@@ -36,11 +36,11 @@ pub async fn serve_rounds(endpoint: Arc<Endpoint>) {
     }
 }
 
-async fn start_due(endpoint: &Endpoint, rounds: &Shares<Option<Name>>, GitopsSources { now, mut sources, .. }: GitopsSources) {
+async fn start_due(endpoint: &Endpoint, rounds: &ConcurrencyLimit<Option<Name>>, GitopsSources { now, mut sources, .. }: GitopsSources) {
     sources.retain(|status| status.turn.map_or(status.due, |turn| turn.until) <= now);
     sources.sort_by_key(|status| status.due);
     for stack in sources.into_iter().map(|status| status.stack) {
-        let Some(share) = rounds.take(stack.as_ref().map(StackName::team).cloned()) else { continue };
+        let Some(permit) = rounds.take(stack.as_ref().map(StackName::team).cloned()) else { continue };
         let Ok(turn) = random().map(|bytes| u64::from_le_bytes(bytes) >> 11) else { return };
         // Another endpoint may have been faster.
         if endpoint
@@ -58,7 +58,7 @@ async fn start_due(endpoint: &Endpoint, rounds: &Shares<Option<Name>>, GitopsSou
         ) {
             Ok(session) => drop(tokio::spawn(async move {
                 session.wait().await;
-                drop(share);
+                drop(permit);
             })),
             Err(error) => tracing::warn!(%error, "a followed branch is not fetched"),
         }

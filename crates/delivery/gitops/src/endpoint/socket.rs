@@ -21,10 +21,10 @@ use super::Endpoint;
 use crate::Task;
 
 /// The largest question, in bytes.
-const LARGEST: u64 = 64 << 10;
+const MAX_REQUEST_SIZE: u64 = 64 << 10;
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Question {
+struct SocketRequest {
     key: SshKey,
     /// The command and the value of `GIT_PROTOCOL`; `None` only asks if the key is known.
     command: Option<(String, String)>,
@@ -35,7 +35,7 @@ struct Question {
 ///
 /// # Errors
 /// The endpoint does not answer.
-pub fn ask_socket(socket: &Path, key: SshKey, command: Option<(String, String)>) -> io::Result<u8> {
+pub fn call_socket(socket: &Path, key: SshKey, command: Option<(String, String)>) -> io::Result<u8> {
     let mut stream = std::os::unix::net::UnixStream::connect(socket)?;
     let input = io::stdin();
     let output = io::stdout();
@@ -45,7 +45,7 @@ pub fn ask_socket(socket: &Path, key: SshKey, command: Option<(String, String)>)
     let mut control = SendAncillaryBuffer::new(&mut space);
     control.push(SendAncillaryMessage::ScmRights(&files));
     rustix::net::sendmsg(&stream, &[IoSlice::new(&[0])], &mut control, SendFlags::empty())?;
-    stream.write_all(&serde_json::to_vec(&Question { key, command })?)?;
+    stream.write_all(&serde_json::to_vec(&SocketRequest { key, command })?)?;
     stream.shutdown(std::net::Shutdown::Write)?;
     let mut code = [0];
     stream.read_exact(&mut code).map(|()| code[0])
@@ -61,7 +61,7 @@ pub async fn serve_socket(endpoint: Arc<Endpoint>, listener: UnixListener) {
         };
         let endpoint = Arc::clone(&endpoint);
         tokio::spawn(async move {
-            let code = answer(&endpoint, &mut stream).await.unwrap_or_else(|error| {
+            let code = handle_request(&endpoint, &mut stream).await.unwrap_or_else(|error| {
                 tracing::warn!(%error, "a request of sshd has failed");
                 1
             });
@@ -71,17 +71,17 @@ pub async fn serve_socket(endpoint: Arc<Endpoint>, listener: UnixListener) {
     }
 }
 
-async fn answer(endpoint: &Endpoint, stream: &mut UnixStream) -> io::Result<u8> {
-    let (files, Question { key, command }) = tokio::time::timeout(Duration::from_secs(10), read(stream)).await??;
-    let Some(visitor) = endpoint.identify(GitCredential::SshKey(key)).await.map_err(io::Error::other)? else {
+async fn handle_request(endpoint: &Endpoint, stream: &mut UnixStream) -> io::Result<u8> {
+    let (files, SocketRequest { key, command }) = tokio::time::timeout(Duration::from_secs(10), read(stream)).await??;
+    let Some(principal) = endpoint.identify(GitCredential::SshKey(key)).await.map_err(io::Error::other)? else {
         return Ok(1);
     };
     let Some((line, protocol)) = command else { return Ok(0) };
     let task = Task::of_command(&line, protocol.contains("version=2"));
-    Ok(endpoint.start(&visitor, task, files.map(Stdio::from))?.wait().await)
+    Ok(endpoint.start(&principal, task, files.map(Stdio::from))?.wait().await)
 }
 
-async fn read(stream: &mut UnixStream) -> io::Result<([OwnedFd; 3], Question)> {
+async fn read(stream: &mut UnixStream) -> io::Result<([OwnedFd; 3], SocketRequest)> {
     let receive = || {
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
         let mut control = RecvAncillaryBuffer::new(&mut space);
@@ -92,7 +92,7 @@ async fn read(stream: &mut UnixStream) -> io::Result<([OwnedFd; 3], Question)> {
         })
     };
     let files: Vec<OwnedFd> = stream.async_io(Interest::READABLE, receive).await?;
-    let mut question = Vec::new();
-    stream.take(LARGEST).read_to_end(&mut question).await?;
-    Ok((files.try_into().map_err(|_| io::ErrorKind::InvalidData)?, serde_json::from_slice(&question)?))
+    let mut request = Vec::new();
+    stream.take(MAX_REQUEST_SIZE).read_to_end(&mut request).await?;
+    Ok((files.try_into().map_err(|_| io::ErrorKind::InvalidData)?, serde_json::from_slice(&request)?))
 }

@@ -20,15 +20,15 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::process::ChildStdin;
 
-use super::{Endpoint, Principal, Share, Shares};
+use super::{Endpoint, Principal, Permit, ConcurrencyLimit};
 use crate::Task;
 
 /// The time that a client has to log in, and after which a connection without a command is closed.
-const IDLE: Duration = Duration::from_secs(20);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The most connections that have not logged in, in all and from one address.
-const STRANGERS: (usize, usize) = (1_024, 64);
+const MAX_UNAUTHENTICATED: (usize, usize) = (1_024, 64);
 /// The most connections that have logged in, in all and of one user.
-const KNOWN: (usize, usize) = (1_024, 128);
+const MAX_AUTHENTICATED: (usize, usize) = (1_024, 128);
 
 /// The SSH host key of an endpoint.
 #[derive(Debug)]
@@ -67,22 +67,22 @@ pub async fn serve_ssh(endpoint: Arc<Endpoint>, listener: TcpListener, key: Host
     config.keepalive_interval = Some(Duration::from_secs(15));
     config.nodelay = true;
     let config = Arc::new(config);
-    let strangers = Shares::new(STRANGERS.0, STRANGERS.1);
-    let known = Shares::new(KNOWN.0, KNOWN.1);
+    let unauthenticated = ConcurrencyLimit::new(MAX_UNAUTHENTICATED.0, MAX_UNAUTHENTICATED.1);
+    let authenticated = ConcurrencyLimit::new(MAX_AUTHENTICATED.0, MAX_AUTHENTICATED.1);
     loop {
         let Ok((stream, from)) = listener.accept().await else {
             // The process has no file descriptor left.
             tokio::time::sleep(Duration::from_millis(100)).await;
             continue;
         };
-        let Some(place) = strangers.take(network(from.ip())) else { continue };
+        let Some(slot) = unauthenticated.take(network(from.ip())) else { continue };
         let endpoint = Arc::clone(&endpoint);
-        let known = known.clone();
+        let authenticated = authenticated.clone();
         let config = Arc::clone(&config);
         let connection =
-            Connection { endpoint, known, place: Place::Stranger { _share: place }, activity: Arc::default() };
+            Connection { endpoint, authenticated, slot: ConnectionPermit::Unauthenticated { _permit: slot }, activity: Arc::default() };
         tokio::spawn(async move {
-            if let Err(error) = converse(config, stream, connection).await {
+            if let Err(error) = serve_connection(config, stream, connection).await {
                 tracing::debug!(%from, %error, "an SSH connection has failed");
             }
         });
@@ -90,7 +90,7 @@ pub async fn serve_ssh(endpoint: Arc<Endpoint>, listener: TcpListener, key: Host
 }
 
 /// Serves one connection until it ends or is idle.
-async fn converse(config: Arc<Config>, stream: TcpStream, connection: Connection) -> Result<(), russh::Error> {
+async fn serve_connection(config: Arc<Config>, stream: TcpStream, connection: Connection) -> Result<(), russh::Error> {
     stream.set_nodelay(true)?;
     let stream = stream.into_std()?;
     // The library runs the connection in a task of its own, which only the end of the socket stops.
@@ -98,7 +98,7 @@ async fn converse(config: Arc<Config>, stream: TcpStream, connection: Connection
     let activity = Arc::clone(&connection.activity);
     let idle = async {
         loop {
-            tokio::time::sleep(IDLE).await;
+            tokio::time::sleep(IDLE_TIMEOUT).await;
             if activity.is_idle() {
                 return Ok(());
             }
@@ -134,15 +134,15 @@ impl Activity {
 }
 
 /// The place of a connection among those that the server allows.
-enum Place {
-    Stranger { _share: Share<IpAddr> },
-    Known { key: SshKey, _share: Share<Option<Name>> },
+enum ConnectionPermit {
+    Unauthenticated { _permit: Permit<IpAddr> },
+    Authenticated { key: SshKey, _permit: Permit<Option<Name>> },
 }
 
 struct Connection {
     endpoint: Arc<Endpoint>,
-    known: Shares<Option<Name>>,
-    place: Place,
+    authenticated: ConcurrencyLimit<Option<Name>>,
+    slot: ConnectionPermit,
     activity: Arc<Activity>,
 }
 
@@ -150,7 +150,7 @@ impl Connection {
     async fn owner(&self, key: &PublicKey) -> Option<(SshKey, Principal)> {
         let key: SshKey = PublicKey::from(key.key_data().clone()).to_openssh().ok()?.trim().parse().ok()?;
         match self.endpoint.identify(GitCredential::SshKey(key.clone())).await {
-            Ok(visitor) => Some((key, visitor?)),
+            Ok(principal) => Some((key, principal?)),
             Err(error) => {
                 tracing::warn!(%error, "a key is refused, because the cluster does not say whose it is");
                 None
@@ -167,9 +167,9 @@ impl Handler for Connection {
     }
 
     async fn auth_publickey(&mut self, _: &str, proven: VerifiedPublicKey<'_>) -> Result<Auth, Self::Error> {
-        let Some((key, visitor)) = self.owner(proven.public_key).await else { return Ok(Auth::reject()) };
-        let Some(share) = self.known.take(visitor.name()) else { return Ok(Auth::reject()) };
-        self.place = Place::Known { key, _share: share };
+        let Some((key, principal)) = self.owner(proven.public_key).await else { return Ok(Auth::reject()) };
+        let Some(permit) = self.authenticated.take(principal.name()) else { return Ok(Auth::reject()) };
+        self.slot = ConnectionPermit::Authenticated { key, _permit: permit };
         Ok(Auth::Accept)
     }
 
@@ -179,8 +179,8 @@ impl Handler for Connection {
         reply: ChannelOpenHandle,
         _: &mut Session,
     ) -> Result<(), Self::Error> {
-        if let Place::Known { key, .. } = &self.place {
-            tokio::spawn(answer(Arc::clone(&self.endpoint), key.clone(), channel, Arc::clone(&self.activity)));
+        if let ConnectionPermit::Authenticated { key, .. } = &self.slot {
+            tokio::spawn(handle_channel(Arc::clone(&self.endpoint), key.clone(), channel, Arc::clone(&self.activity)));
             reply.accept().await;
         }
         Ok(())
@@ -220,7 +220,7 @@ impl Handler for Connection {
 }
 
 /// Waits for the command of a channel, and runs it in a session.
-async fn answer(endpoint: Arc<Endpoint>, key: SshKey, channel: Channel<Msg>, activity: Arc<Activity>) {
+async fn handle_channel(endpoint: Arc<Endpoint>, key: SshKey, channel: Channel<Msg>, activity: Arc<Activity>) {
     let (mut from_client, to_client) = channel.split();
     let mut version_2 = false;
     let line = loop {
@@ -237,8 +237,8 @@ async fn answer(endpoint: Arc<Endpoint>, key: SshKey, channel: Channel<Msg>, act
     activity.change(1);
     // A connection can outlast its key, or the rights that the user had when it began.
     let started = match endpoint.identify(GitCredential::SshKey(key)).await {
-        Ok(Some(visitor)) => {
-            endpoint.start(&visitor, Task::of_command(&line, version_2), [(); 3].map(|()| Stdio::piped()))
+        Ok(Some(principal)) => {
+            endpoint.start(&principal, Task::of_command(&line, version_2), [(); 3].map(|()| Stdio::piped()))
         }
         Ok(None) => Err(std::io::Error::other("this key is no longer valid")),
         Err(error) => Err(std::io::Error::other(error)),
@@ -250,7 +250,7 @@ async fn answer(endpoint: Arc<Endpoint>, key: SshKey, channel: Channel<Msg>, act
                 // Either way the pipes are closed, which tells the session that its client has gone.
                 tokio::select! {
                     _ = async { tokio::try_join!(to_client.data(output), to_client.extended_data(1, errors)) } => {}
-                    () = pass_input(&mut from_client, input) => {}
+                    () = forward_input(&mut from_client, input) => {}
                 }
             }
             drop(from_client);
@@ -268,7 +268,7 @@ async fn answer(endpoint: Arc<Endpoint>, key: SshKey, channel: Channel<Msg>, act
 }
 
 /// Passes the client's bytes to a session until the channel is closed. Those that the session no longer reads are dropped.
-async fn pass_input(from_client: &mut ChannelReadHalf, mut input: Option<ChildStdin>) {
+async fn forward_input(from_client: &mut ChannelReadHalf, mut input: Option<ChildStdin>) {
     loop {
         match (from_client.wait().await, &mut input) {
             (None | Some(ChannelMsg::Close), _) => return,

@@ -8,9 +8,9 @@ use icefield_cgroup::{Groups, memory_kills};
 use icefield_spec::{Bytes, Cpu};
 
 /// The groups of one build; none if this process may create none. They are removed when this value is dropped.
-pub(super) struct BuildGroup(Vec<PathBuf>);
+pub(super) struct BuildCgroup(Vec<PathBuf>);
 
-impl BuildGroup {
+impl BuildCgroup {
     /// Limits a sandbox whose command has not begun. `first` is its first process.
     pub(super) fn around(first: i32, memory: Bytes) -> io::Result<Self> {
         // The margin lets the watchdog end most builds first, and with all their processes at once.
@@ -24,12 +24,12 @@ impl BuildGroup {
     }
 
     /// Returns true if the kernel has killed one of its processes for want of memory.
-    pub(super) fn ran_out_of_memory(&self) -> bool {
+    pub(super) fn was_oom_killed(&self) -> bool {
         memory_kills(&self.0) > 0
     }
 }
 
-impl Drop for BuildGroup {
+impl Drop for BuildCgroup {
     fn drop(&mut self) {
         Groups::remove(&self.0);
     }

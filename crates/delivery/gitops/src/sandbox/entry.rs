@@ -20,9 +20,9 @@ use rustix::thread::{
 use super::Network;
 
 /// The first of the machine's users that builds run as if the endpoint is root. systemd leaves the range from here unused.
-pub(super) const FIRST_USER: u32 = 0x7000_0000;
+pub(super) const FIRST_UID: u32 = 0x7000_0000;
 /// The number of these users. Images need more than one.
-const USERS: u32 = 65_536;
+const UID_COUNT: u32 = 65_536;
 
 /// Returns the arguments of [`enter_sandbox`] that come before the command.
 pub(super) fn arguments(policy: &PushPolicy, network: Network) -> Vec<String> {
@@ -68,7 +68,7 @@ fn prepare(has_users: bool, is_outside: bool) -> io::Result<()> {
         }
     }
     if has_users {
-        become_other_users()?;
+        enter_user_namespace()?;
     }
     // The endpoint connects the network now. Reading with a buffer would take input from the command.
     io::stdout().write_all(&[0]).and_then(|()| io::stdout().flush())?;
@@ -77,14 +77,14 @@ fn prepare(has_users: bool, is_outside: bool) -> io::Result<()> {
 }
 
 /// Makes this process the root of a new user namespace whose users own nothing on the machine.
-fn become_other_users() -> io::Result<()> {
+fn enter_user_namespace() -> io::Result<()> {
     // Only a process outside of a namespace can give it more than one user.
     let mut holder =
         Command::new("unshare").args(["--user", "cat"]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
     let (mut input, mut output) = holder.stdin.take().zip(holder.stdout.take()).ok_or(io::ErrorKind::BrokenPipe)?;
     input.write_all(&[0]).and_then(|()| output.read_exact(&mut [0]))?;
     for map in ["uid_map", "gid_map"] {
-        fs::write(format!("/proc/{}/{map}", holder.id()), format!("0 {FIRST_USER} {USERS}"))?;
+        fs::write(format!("/proc/{}/{map}", holder.id()), format!("0 {FIRST_UID} {UID_COUNT}"))?;
     }
     let namespace = File::open(format!("/proc/{}/ns/user", holder.id()))?;
     drop(input);

@@ -8,7 +8,7 @@ use std::process::Command;
 
 use rustix::process::geteuid;
 
-use super::entry::FIRST_USER;
+use super::entry::FIRST_UID;
 use super::{Network, Sandbox};
 
 /// The directories with the machine's programs. Some are links.
@@ -41,7 +41,7 @@ pub(super) fn command(sandbox: &Sandbox<'_>, network: Network) -> io::Result<Com
     for directory in [sandbox.work, sandbox.scratch] {
         fs::create_dir_all(directory)?;
         if is_root {
-            std::os::unix::fs::chown(directory, Some(FIRST_USER), Some(FIRST_USER))?;
+            std::os::unix::fs::chown(directory, Some(FIRST_UID), Some(FIRST_UID))?;
         }
     }
     let mut layout = Layout(Command::new("bwrap"));

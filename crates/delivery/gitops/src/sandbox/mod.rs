@@ -28,7 +28,7 @@ use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 pub use self::entry::enter_sandbox;
-use self::cgroup::BuildGroup;
+use self::cgroup::BuildCgroup;
 use self::watchdog::Watchdog;
 use crate::PushError;
 use crate::directories::remove_tree;
@@ -102,7 +102,7 @@ impl Sandbox<'_> {
         bubblewrap.args([Self::PROGRAM, Self::ENTRY]).args(entry::arguments(self.policy, network)).args(command);
         let spawned = bubblewrap.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
         let missing = |error| PushError::NoSandbox(format!("bwrap (Debian: apt install bubblewrap): {error}"));
-        let mut outer = Killed(spawned.map_err(missing)?);
+        let mut outer = KillOnDrop(spawned.map_err(missing)?);
         let (Some(mut stdin), Some(mut stdout), Some(mut stderr)) =
             (outer.0.stdin.take(), outer.0.stdout.take(), outer.0.stderr.take())
         else {
@@ -113,16 +113,16 @@ impl Sandbox<'_> {
             stderr.read_to_string(&mut reason)?;
             return Err(PushError::NoSandbox(reason.trim().to_owned()));
         }
-        let first = FirstProcess::below(&outer.0)?;
+        let first = InitProcess::below(&outer.0)?;
         let _network =
             (network == Network::Outside).then(|| connect(first.id, &self.settings.search_path)).transpose()?;
         // Only builds run programs of the repository. Evaluations have the limits of their own worker.
-        let group = self.is_online.then(|| BuildGroup::around(first.id, self.policy.build_memory)).transpose()?;
+        let group = self.is_online.then(|| BuildCgroup::around(first.id, self.policy.build_memory)).transpose()?;
         let watchdog = Watchdog::new(self, first.id, group.as_ref());
         let (result, watched) = std::thread::scope(|scope| {
             // If the program ends without reading, its exit status says so.
             scope.spawn(move || stdin.write_all(&[0]).and_then(|()| stdin.write_all(input)));
-            scope.spawn(move || pass_lines(stderr, on_line));
+            scope.spawn(move || forward_lines(stderr, on_line));
             let reading = scope.spawn(move || read(&mut stdout));
             let watched = watchdog.watch(scope, &first);
             first.end();
@@ -138,12 +138,12 @@ impl Sandbox<'_> {
 }
 
 /// Passes on the lines of a build, up to a limit. A build that writes more goes on unseen.
-fn pass_lines(stderr: impl Read, on_line: &(dyn Fn(&str) + Sync)) {
-    const LONGEST: u64 = 4 << 10;
-    const MOST: u64 = 16 << 20;
-    let mut reader = BufReader::new(stderr).take(MOST);
+fn forward_lines(stderr: impl Read, on_line: &(dyn Fn(&str) + Sync)) {
+    const MAX_LINE_LEN: u64 = 4 << 10;
+    const MAX_OUTPUT: u64 = 16 << 20;
+    let mut reader = BufReader::new(stderr).take(MAX_OUTPUT);
     let mut line = Vec::new();
-    while reader.by_ref().take(LONGEST).read_until(b'\n', &mut line).is_ok_and(|length| length > 0) {
+    while reader.by_ref().take(MAX_LINE_LEN).read_until(b'\n', &mut line).is_ok_and(|length| length > 0) {
         on_line(String::from_utf8_lossy(&line).trim_end());
         line.clear();
     }
@@ -152,7 +152,7 @@ fn pass_lines(stderr: impl Read, on_line: &(dyn Fn(&str) + Sync)) {
 }
 
 /// Gives the network namespace of a process its way out.
-fn connect(process: i32, search_path: &OsString) -> Result<(Killed, io::PipeWriter), PushError> {
+fn connect(process: i32, search_path: &OsString) -> Result<(KillOnDrop, io::PipeWriter), PushError> {
     let (mut ready, signals) = io::pipe()?;
     let (ends, alive) = io::pipe()?;
     let mut command = Command::new("slirp4netns");
@@ -171,15 +171,15 @@ fn connect(process: i32, search_path: &OsString) -> Result<(Killed, io::PipeWrit
     let failed = |error| {
         PushError::NoSandbox(format!("slirp4netns (Debian: apt install slirp4netns) gives it no network: {error}"))
     };
-    let child = Killed(spawned.map_err(failed)?);
+    let child = KillOnDrop(spawned.map_err(failed)?);
     ready.read_exact(&mut [0]).map_err(failed)?;
     Ok((child, alive))
 }
 
 /// A child process that is killed when this value is dropped.
-struct Killed(Child);
+struct KillOnDrop(Child);
 
-impl Drop for Killed {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         // It may have ended by itself.
         let _ = self.0.kill();
@@ -188,12 +188,12 @@ impl Drop for Killed {
 }
 
 /// The process with the number 1 inside. It ends only after all others.
-struct FirstProcess {
+struct InitProcess {
     id: i32,
     handle: OwnedFd,
 }
 
-impl FirstProcess {
+impl InitProcess {
     fn below(outer: &Child) -> io::Result<Self> {
         let children = std::fs::read_to_string(format!("/proc/{0}/task/{0}/children", outer.id()))?;
         let id: i32 = children.trim().parse().map_err(io::Error::other)?;
@@ -202,7 +202,7 @@ impl FirstProcess {
     }
 
     /// Returns true if it has ended, and waits for that for at most `milliseconds`.
-    fn has_ended(&self, milliseconds: i64) -> bool {
+    fn has_exited(&self, milliseconds: i64) -> bool {
         let limit = rustix::time::Timespec { tv_sec: 0, tv_nsec: milliseconds * 1_000_000 };
         poll(&mut [PollFd::new(&self.handle, PollFlags::IN)], Some(&limit)).is_ok_and(|ready| ready > 0)
     }
@@ -210,6 +210,6 @@ impl FirstProcess {
     fn end(&self) {
         // It may have ended by itself.
         let _ = pidfd_send_signal(&self.handle, Signal::KILL);
-        while !self.has_ended(100) {}
+        while !self.has_exited(100) {}
     }
 }

@@ -14,7 +14,7 @@ use std::time::Instant;
 use icefield_spec::Millis;
 use procfs::Current as _;
 
-use super::{BuildGroup, FirstProcess, Sandbox};
+use super::{BuildCgroup, InitProcess, Sandbox};
 use crate::PushError;
 
 /// The time between two measurements of memory and processes, in milliseconds.
@@ -28,12 +28,12 @@ pub(super) struct Watchdog<'a> {
     sandbox: &'a Sandbox<'a>,
     /// The sandbox's own `/proc`.
     processes: PathBuf,
-    group: Option<&'a BuildGroup>,
+    group: Option<&'a BuildCgroup>,
     is_disk_exceeded: AtomicBool,
 }
 
 impl<'a> Watchdog<'a> {
-    pub(super) fn new(sandbox: &'a Sandbox<'a>, first: i32, group: Option<&'a BuildGroup>) -> Self {
+    pub(super) fn new(sandbox: &'a Sandbox<'a>, first: i32, group: Option<&'a BuildCgroup>) -> Self {
         let processes = format!("/proc/{first}/root/proc").into();
         Self { sandbox, processes, group, is_disk_exceeded: AtomicBool::new(false) }
     }
@@ -43,19 +43,19 @@ impl<'a> Watchdog<'a> {
     }
 
     /// Waits until the sandbox has ended by itself. Returns an error as soon as it must be ended.
-    pub(super) fn watch<'s>(&'s self, scope: &'s Scope<'s, '_>, first: &'s FirstProcess) -> Result<(), PushError> {
+    pub(super) fn watch<'s>(&'s self, scope: &'s Scope<'s, '_>, first: &'s InitProcess) -> Result<(), PushError> {
         // Measuring a large Nix store takes seconds, which the other limits must not wait for.
         scope.spawn(|| {
-            while !first.has_ended(500) && !self.is_disk_exceeded() {
-                self.measure_disk(|| first.has_ended(0));
+            while !first.has_exited(500) && !self.is_disk_exceeded() {
+                self.measure_disk(|| first.has_exited(0));
             }
         });
         let start = Instant::now();
         let policy = self.sandbox.policy;
         loop {
-            let has_ended = first.has_ended(INTERVAL);
+            let has_exited = first.has_exited(INTERVAL);
             // Otherwise many short builds could fill the disk.
-            if has_ended {
+            if has_exited {
                 self.measure_disk(|| false);
             }
             let (memory, threads) = self.usage();
@@ -63,15 +63,15 @@ impl<'a> Watchdog<'a> {
                 return Err(PushError::Cancelled);
             } else if self.is_disk_exceeded() {
                 format!("it needs more than {} of disk space (build_disk)", policy.build_disk)
-            } else if memory > policy.build_memory.get() || self.group.is_some_and(BuildGroup::ran_out_of_memory) {
+            } else if memory > policy.build_memory.get() || self.group.is_some_and(BuildCgroup::was_oom_killed) {
                 format!("it needs more than {} of memory (build_memory)", policy.build_memory)
-            } else if has_ended {
+            } else if has_exited {
                 return Ok(());
             } else if Millis::from(start.elapsed()) > policy.build_time {
                 format!("it takes longer than {} (build_time)", policy.build_time)
             } else if threads > policy.build_processes.into() {
                 format!("it has more than {} processes and threads (build_processes)", policy.build_processes)
-            } else if let Some(resource) = self.scarce() {
+            } else if let Some(resource) = self.exhausted_resource() {
                 format!("the server is running out of {resource}")
             } else {
                 continue;
@@ -90,22 +90,22 @@ impl<'a> Watchdog<'a> {
     }
 
     /// Returns the resource that the machine has too little of.
-    fn scarce(&self) -> Option<&'static str> {
+    fn exhausted_resource(&self) -> Option<&'static str> {
         let disk = rustix::fs::statvfs(self.sandbox.work).ok().map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
         let memory = procfs::Meminfo::current().ok().and_then(|memory| memory.mem_available);
         let is_below = |free: Option<u64>, reserve| free.is_some_and(|free| free < reserve);
         is_below(disk, DISK_RESERVE).then_some("disk space").or(is_below(memory, MEMORY_RESERVE).then_some("memory"))
     }
 
-    /// Adds up the files of the sandbox, unless `gives_up` says so on the way.
-    fn measure_disk(&self, gives_up: impl Fn() -> bool) {
+    /// Adds up the files of the sandbox, unless `is_cancelled` says so on the way.
+    fn measure_disk(&self, is_cancelled: impl Fn() -> bool) {
         /// The least that an entry counts, so that the number of files is limited, too.
         const ENTRY: u64 = 4 << 10;
         let mut directories: Vec<PathBuf> = [self.sandbox.work, self.sandbox.scratch].map(Path::to_owned).into();
         let mut bytes = self.deleted_bytes();
         let exceeded = || self.is_disk_exceeded.store(true, Ordering::Relaxed);
         while let Some(directory) = directories.pop()
-            && !gives_up()
+            && !is_cancelled()
             && !self.sandbox.stop.load(Ordering::Relaxed)
         {
             let entries = match fs::read_dir(directory) {

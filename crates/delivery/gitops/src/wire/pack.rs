@@ -11,13 +11,13 @@ use icefield_spec::Bytes;
 use crate::PushError;
 
 /// The most objects in a pack. Git keeps a few hundred bytes of memory for each.
-const OBJECTS: u32 = 1_000_000;
+const MAX_OBJECTS: u32 = 1_000_000;
 /// The largest file, in bytes. Git reads it as a stream.
-const FILE: u64 = 512 << 20;
+const MAX_BLOB_SIZE: u64 = 512 << 20;
 /// The largest object that git has in memory as a whole, in bytes: a delta, its base and its result.
-const DELTA: u64 = 100 << 20;
+const MAX_DELTA_SIZE: u64 = 100 << 20;
 /// The largest commit, tree or tag, in bytes.
-const METADATA: u64 = 16 << 20;
+const MAX_METADATA_SIZE: u64 = 16 << 20;
 
 /// A limit on the bytes that the received ones may become: an allowance, a factor, and a ceiling.
 struct Budget(u64, u64, u64);
@@ -33,17 +33,17 @@ impl Budget {
     }
 }
 
-/// Copies one pack of at most `largest` bytes from `input` to `output`, and reads no further. Returns its number of objects.
-pub(crate) fn copy_pack(input: &mut dyn BufRead, output: &mut dyn Write, largest: Bytes) -> Result<u32, PushError> {
+/// Copies one pack of at most `max_size` bytes from `input` to `output`, and reads no further. Returns its number of objects.
+pub(crate) fn copy_pack(input: &mut dyn BufRead, output: &mut dyn Write, max_size: Bytes) -> Result<u32, PushError> {
     let inflater = Decompress::new(true);
     let buffer = vec![0; 64 << 10];
-    let mut reader = PackReader { input, output, largest, received: 0, inflated: 0, patched: 0, inflater, buffer };
+    let mut reader = PackReader { input, output, max_size, received: 0, inflated: 0, patched: 0, inflater, buffer };
     if reader.bytes::<8>()? != *b"PACK\0\0\0\x02" {
-        return Err(damaged());
+        return Err(corrupt());
     }
     let objects = u32::from_be_bytes(reader.bytes()?);
-    if objects > OBJECTS {
-        return Err(PushError::refused(format!("a push has at most {OBJECTS} objects, and this one has {objects}")));
+    if objects > MAX_OBJECTS {
+        return Err(PushError::refused(format!("a push has at most {MAX_OBJECTS} objects, and this one has {objects}")));
     }
     for _ in 0..objects {
         reader.entry()?;
@@ -55,7 +55,7 @@ pub(crate) fn copy_pack(input: &mut dyn BufRead, output: &mut dyn Write, largest
 struct PackReader<'a> {
     input: &'a mut dyn BufRead,
     output: &'a mut dyn Write,
-    largest: Bytes,
+    max_size: Bytes,
     /// The bytes so far: as received, after decompression, and as the results of deltas.
     received: u64,
     inflated: u64,
@@ -74,22 +74,22 @@ impl PackReader<'_> {
         let rest = if first & 0x80 == 0 { 0 } else { number(|| Ok(self.bytes::<1>()?[0]))? };
         let size = rest << 4 | u64::from(first & 15);
         match kind {
-            BLOB => check_size("a file", size, FILE)?,
-            OFFSET_DELTA => number(|| Ok(self.bytes::<1>()?[0])).and_then(|_| check_size("a delta", size, DELTA))?,
-            NAMED_DELTA => self.bytes::<20>().and_then(|_| check_size("a delta", size, DELTA))?,
-            _ => check_size("a commit or a directory", size, METADATA)?,
+            BLOB => check_size("a file", size, MAX_BLOB_SIZE)?,
+            OFFSET_DELTA => number(|| Ok(self.bytes::<1>()?[0])).and_then(|_| check_size("a delta", size, MAX_DELTA_SIZE))?,
+            NAMED_DELTA => self.bytes::<20>().and_then(|_| check_size("a delta", size, MAX_DELTA_SIZE))?,
+            _ => check_size("a commit or a directory", size, MAX_METADATA_SIZE)?,
         }
         let start = self.inflate(size)?;
         if kind >= OFFSET_DELTA {
             let mut bytes = start.into_iter();
-            let mut next = || number(|| bytes.next().ok_or_else(damaged));
+            let mut next = || number(|| bytes.next().ok_or_else(corrupt));
             let base = next()?;
             let result = next()?;
-            check_size("a file that is sent as a delta", base.max(result), DELTA)?;
+            check_size("a file that is sent as a delta", base.max(result), MAX_DELTA_SIZE)?;
             // Git may have to unpack the base again for each delta.
             self.patched += base.max(result);
             if !PATCHED.allows(self.patched, self.received) {
-                return Err(explodes("deltas", self.patched, self.received));
+                return Err(expansion_error("deltas", self.patched, self.received));
             }
         }
         Ok(())
@@ -106,7 +106,7 @@ impl PackReader<'_> {
             let written = self.inflater.total_out();
             let available = self.input.fill_buf()?;
             let status =
-                self.inflater.decompress(available, &mut self.buffer, FlushDecompress::None).map_err(|_| damaged())?;
+                self.inflater.decompress(available, &mut self.buffer, FlushDecompress::None).map_err(|_| corrupt())?;
             let read = self.inflater.total_in() - read;
             let written = self.inflater.total_out() - written;
             self.output.write_all(&available[..read as usize])?;
@@ -115,12 +115,12 @@ impl PackReader<'_> {
             start.extend(&self.buffer[..(written as usize).min(START - start.len())]);
             self.inflated += written;
             if !INFLATED.allows(self.inflated, self.received) {
-                return Err(explodes("files", self.inflated, self.received));
+                return Err(expansion_error("files", self.inflated, self.received));
             }
             match status {
                 Status::StreamEnd if self.inflater.total_out() == size => return Ok(start),
                 Status::Ok | Status::BufError if read + written > 0 && self.inflater.total_out() <= size => {}
-                _ => return Err(damaged()),
+                _ => return Err(corrupt()),
             }
         }
     }
@@ -128,7 +128,7 @@ impl PackReader<'_> {
     fn bytes<const N: usize>(&mut self) -> Result<[u8; N], PushError> {
         let mut bytes = [0; N];
         self.input.read_exact(&mut bytes).map_err(|error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => damaged(),
+            io::ErrorKind::UnexpectedEof => corrupt(),
             _ => error.into(),
         })?;
         self.output.write_all(&bytes)?;
@@ -137,9 +137,9 @@ impl PackReader<'_> {
 
     fn count(&mut self, bytes: u64) -> Result<(), PushError> {
         self.received += bytes;
-        match self.received <= self.largest.get() {
+        match self.received <= self.max_size.get() {
             true => Ok(()),
-            false => Err(PushError::refused(format!("this push has more than {}, which is your quota", self.largest))),
+            false => Err(PushError::refused(format!("this push has more than {}, which is your quota", self.max_size))),
         }
     }
 }
@@ -154,7 +154,7 @@ fn number(mut next: impl FnMut() -> Result<u8, PushError>) -> Result<u64, PushEr
             return Ok(number);
         }
     }
-    Err(damaged())
+    Err(corrupt())
 }
 
 fn check_size(what: &str, size: u64, limit: u64) -> Result<(), PushError> {
@@ -168,7 +168,7 @@ fn check_size(what: &str, size: u64, limit: u64) -> Result<(), PushError> {
     }
 }
 
-fn explodes(what: &str, expanded: u64, received: u64) -> PushError {
+fn expansion_error(what: &str, expanded: u64, received: u64) -> PushError {
     PushError::refused(format!(
         "its {what} explode: {} KiB become more than {} MiB",
         received.div_ceil(1 << 10),
@@ -176,7 +176,7 @@ fn explodes(what: &str, expanded: u64, received: u64) -> PushError {
     ))
 }
 
-fn damaged() -> PushError {
+fn corrupt() -> PushError {
     PushError::refused("the pack is damaged, or has broken off")
 }
 
@@ -212,7 +212,7 @@ mod tests {
         [&b"PACK\0\0\0\x02"[..], &(entries.len() as u32).to_be_bytes(), &entries.concat(), &[7; 20]].concat()
     }
 
-    fn refusal(pack: &[u8]) -> String {
+    fn rejection(pack: &[u8]) -> String {
         copy_pack(&mut &pack[..], &mut io::sink(), Bytes::new(10_000)).unwrap_err().to_string()
     }
 
@@ -227,15 +227,15 @@ mod tests {
             assert_eq!(copy_pack(&mut input, &mut copy, Bytes::new(10_000)).unwrap(), 4);
             assert_eq!(copy, pack);
         }
-        (0..pack.len()).for_each(|end| assert!(refusal(&pack[..end]).contains("broken off")));
+        (0..pack.len()).for_each(|end| assert!(rejection(&pack[..end]).contains("broken off")));
     }
 
     #[test]
     fn a_pack_that_explodes_is_refused() {
-        assert!(refusal(&pack(&[delta(1 << 40)])).contains("sent as a delta has 1048576 MiB"));
-        assert!(refusal(&pack(&vec![delta(DELTA); 12])).contains("deltas explode"));
-        assert!(refusal(&pack(&[entry(3, 1 << 30, &[], b"")])).contains("a file has 1024 MiB"));
-        assert!(refusal(&pack(&[entry(3, 1, &[], &[0; 500_000])])).contains("damaged"));
-        assert!(refusal(&pack(&vec![entry(3, 1, &[], b"x"); 2_000])).contains("your quota"));
+        assert!(rejection(&pack(&[delta(1 << 40)])).contains("sent as a delta has 1048576 MiB"));
+        assert!(rejection(&pack(&vec![delta(MAX_DELTA_SIZE); 12])).contains("deltas explode"));
+        assert!(rejection(&pack(&[entry(3, 1 << 30, &[], b"")])).contains("a file has 1024 MiB"));
+        assert!(rejection(&pack(&[entry(3, 1, &[], &[0; 500_000])])).contains("damaged"));
+        assert!(rejection(&pack(&vec![entry(3, 1, &[], b"x"); 2_000])).contains("your quota"));
     }
 }

@@ -8,9 +8,9 @@ use crate::PushError;
 pub(crate) const FLUSH: &[u8] = b"0000";
 
 /// The most data in a packet that is sent, in bytes. The protocol allows a little more.
-pub(super) const LARGEST: usize = 60_000;
+pub(super) const MAX_PAYLOAD: usize = 60_000;
 
-/// Returns the packet with `data`, which has at most [`LARGEST`] bytes.
+/// Returns the packet with `data`, which has at most [`MAX_PAYLOAD`] bytes.
 pub(crate) fn packet(data: impl AsRef<[u8]>) -> Vec<u8> {
     let data = data.as_ref();
     [format!("{:04x}", data.len() + 4).as_bytes(), data].concat()

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::packet::{FLUSH, LARGEST, packet};
+use super::packet::{FLUSH, MAX_PAYLOAD, packet};
 
 /// The interval of empty packets. They keep proxies from closing the connection, and fail soon after the client has gone.
 const KEEP_ALIVE: Duration = Duration::from_millis(200);
@@ -17,7 +17,7 @@ const MESSAGES: u8 = 2;
 #[derive(Debug, Clone)]
 pub struct Progress {
     /// True if the client takes lines beside the verdicts.
-    has_bands: bool,
+    has_sideband: bool,
     /// True once the verdicts are sent. Locked while something is written.
     is_finished: Arc<Mutex<bool>>,
     /// Set when the client has gone.
@@ -26,11 +26,11 @@ pub struct Progress {
 
 impl Progress {
     /// Begins the response.
-    pub(crate) fn start(has_bands: bool, stop: Arc<AtomicBool>) -> Self {
-        let progress = Self { has_bands, is_finished: Arc::default(), stop };
+    pub(crate) fn start(has_sideband: bool, stop: Arc<AtomicBool>) -> Self {
+        let progress = Self { has_sideband, is_finished: Arc::default(), stop };
         let alive = progress.clone();
         std::thread::spawn(move || {
-            while alive.has_bands && !alive.stop.load(Ordering::Relaxed) {
+            while alive.has_sideband && !alive.stop.load(Ordering::Relaxed) {
                 std::thread::sleep(KEEP_ALIVE);
                 alive.write(&packet([REPORT]), false);
             }
@@ -40,14 +40,14 @@ impl Progress {
 
     /// Shows text to the pusher. It must not contain control characters of strangers.
     pub fn say(&self, text: &str) {
-        if self.has_bands {
+        if self.has_sideband {
             self.write(&in_band(MESSAGES, format!("{}\n", text.trim_end()).as_bytes()), false);
         }
     }
 
     /// Sends the verdicts, which end the response.
     pub(crate) fn finish(&self, report: &[u8]) {
-        match self.has_bands {
+        match self.has_sideband {
             true => self.write(&[&in_band(REPORT, report), FLUSH].concat(), true),
             false => self.write(report, true),
         }
@@ -64,5 +64,5 @@ impl Progress {
 }
 
 fn in_band(band: u8, data: &[u8]) -> Vec<u8> {
-    data.chunks(LARGEST - 1).flat_map(|part| packet([&[band], part].concat())).collect()
+    data.chunks(MAX_PAYLOAD - 1).flat_map(|part| packet([&[band], part].concat())).collect()
 }

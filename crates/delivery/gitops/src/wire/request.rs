@@ -9,19 +9,19 @@ use super::packet::{FLUSH, packet, read_line};
 use crate::PushError;
 
 /// The id that stands for no commit.
-const NONE: &str = "0000000000000000000000000000000000000000";
+const ZERO_ID: &str = "0000000000000000000000000000000000000000";
 /// With `no-thin`, a pack needs no other one, so it can be stored as it has arrived.
 const CAPABILITIES: &str =
     "report-status report-status-v2 delete-refs side-band-64k quiet ofs-delta no-thin push-options object-format=sha1";
 /// The most branches, options and shallow commits of one push, each.
-const MOST: usize = 100;
+const MAX_ITEMS: usize = 100;
 
 /// Returns the first message of a server that takes a push.
 pub(crate) fn advertisement(repository: &Repository) -> Vec<u8> {
     let mut lines: Vec<String> =
         repository.branches.iter().map(|(branch, commit)| format!("{commit} refs/heads/{branch}")).collect();
     if lines.is_empty() {
-        lines.push(format!("{NONE} capabilities^{{}}"));
+        lines.push(format!("{ZERO_ID} capabilities^{{}}"));
     }
     lines[0] += &format!("\0{CAPABILITIES}");
     lines.extend(repository.shallow.iter().map(|commit| format!("shallow {commit}")));
@@ -50,10 +50,10 @@ impl RefUpdate {
 
 /// The outcome of a [`RefUpdate`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum RefStatus {
     Moved,
     /// It would have worked, and was only to be tried.
-    Tried,
+    DryRun,
     Refused(String),
 }
 
@@ -72,8 +72,8 @@ impl UpdateRequest {
     /// Reads a request. It has no updates if the client has nothing to push.
     pub(crate) fn read(input: &mut dyn Read) -> Result<Self, PushError> {
         let unreadable = || PushError::refused("this is not a push of a repository with SHA-1 hashes");
-        let too_many = |what| PushError::refused(format!("a push has at most {MOST} {what}"));
-        let commit = |id: &str| if id == NONE { Ok(None) } else { id.parse().map(Some).map_err(|_| unreadable()) };
+        let too_many = |what| PushError::refused(format!("a push has at most {MAX_ITEMS} {what}"));
+        let commit = |id: &str| if id == ZERO_ID { Ok(None) } else { id.parse().map(Some).map_err(|_| unreadable()) };
         let mut request = Self::default();
         let mut shallow = 0;
         while let Some(line) = read_line(input)? {
@@ -91,7 +91,7 @@ impl UpdateRequest {
                 }
                 request.updates.push(RefUpdate { name: name.to_owned(), from: commit(from)?, to: commit(to)? });
             }
-            if request.updates.len().max(shallow) > MOST {
+            if request.updates.len().max(shallow) > MAX_ITEMS {
                 return Err(too_many("branches, and as many shallow commits"));
             }
         }
@@ -99,7 +99,7 @@ impl UpdateRequest {
             && let Some(option) = read_line(input)?
         {
             request.options.push(option);
-            if request.options.len() > MOST {
+            if request.options.len() > MAX_ITEMS {
                 return Err(too_many("options"));
             }
         }
@@ -117,18 +117,18 @@ impl UpdateRequest {
     }
 
     /// Returns the message with a verdict for each update.
-    pub(crate) fn report(&self, verdicts: &[Verdict]) -> Vec<u8> {
+    pub(crate) fn report(&self, statuses: &[RefStatus]) -> Vec<u8> {
         let mut lines = vec!["unpack ok".to_owned()];
-        for (RefUpdate { name, .. }, verdict) in self.updates.iter().zip(verdicts) {
+        for (RefUpdate { name, .. }, verdict) in self.updates.iter().zip(statuses) {
             match verdict {
-                Verdict::Moved => lines.push(format!("ok {name}")),
+                RefStatus::Moved => lines.push(format!("ok {name}")),
                 // Under another name, git does not take it for the branch's new commit.
-                Verdict::Tried if self.has("report-status-v2") => {
+                RefStatus::DryRun if self.has("report-status-v2") => {
                     let tried = name.replacen("refs/heads/", "refs/dry-run/", 1);
                     lines.extend([format!("ok {name}"), format!("option refname {tried}")]);
                 }
-                Verdict::Tried => lines.push(format!("ng {name} it was a dry run")),
-                Verdict::Refused(reason) => {
+                RefStatus::DryRun => lines.push(format!("ng {name} it was a dry run")),
+                RefStatus::Refused(reason) => {
                     let reason = Line::from(reason.lines().next().unwrap_or_default().to_owned());
                     lines.push(format!("ng {name} {}", reason.as_str()));
                 }
@@ -152,7 +152,7 @@ mod tests {
     fn a_request_is_read_up_to_its_pack() {
         let one = "1".repeat(40);
         let lines =
-            [&format!("shallow {one}"), &format!("{NONE} {one} refs/heads/main\0 push-options"), "", "dry-run\n", ""];
+            [&format!("shallow {one}"), &format!("{ZERO_ID} {one} refs/heads/main\0 push-options"), "", "dry-run\n", ""];
         let request = read(&lines.map(str::to_owned)).unwrap();
         assert_eq!((request.options, request.shallow.len()), (vec!["dry-run".to_owned()], 1));
         assert_eq!(request.updates, [RefUpdate { name: "refs/heads/main".into(), from: None, to: one.parse().ok() }]);
@@ -162,7 +162,7 @@ mod tests {
     fn a_request_without_end_is_refused() {
         let one = "1".repeat(40);
         assert!(read(&vec![format!("shallow {one}"); 200]).unwrap_err().to_string().contains("at most 100"));
-        let branches: Vec<String> = (0..200).map(|number| format!("{NONE} {one} refs/heads/b{number}")).collect();
+        let branches: Vec<String> = (0..200).map(|number| format!("{ZERO_ID} {one} refs/heads/b{number}")).collect();
         assert!(read(&branches).unwrap_err().to_string().contains("at most 100"));
         for junk in [&b"0001"[..], b"zzzz", b"ffff", b"0005x"] {
             assert!(UpdateRequest::read(&mut &junk[..]).is_err());

@@ -33,7 +33,7 @@ pub(crate) struct Writer<'a> {
     /// The flakes of this machine that have been used in this run, by URL.
     local: BTreeMap<String, FlakeMetadata>,
     /// The expression for the program `icefield`, once that is in the store.
-    own_program: Option<String>,
+    icefield_binary: Option<String>,
     /// The files and directories of this machine that the current expression takes whole.
     pub(crate) sources: Vec<PathBuf>,
     /// The flakes that the current expression uses.
@@ -47,7 +47,7 @@ impl<'a> Writer<'a> {
             nix,
             locked: LockFile::default(),
             local: BTreeMap::new(),
-            own_program: None,
+            icefield_binary: None,
             sources: Vec::new(),
             flakes: Vec::new(),
         }

@@ -71,11 +71,11 @@ impl Writer<'_> {
     }
 
     /// Returns the files for the image of a pool.
-    pub(crate) fn image(&mut self, spec: &Spec, what: &str, order: &ImageRequest<'_>) -> Result<Files, NixError> {
-        let (files, arguments) = self.base_arguments(spec, what, order.base, Some(order.format))?;
-        let name = nix_string(&format!("image-{}", order.name));
-        let body = format!("icefield.image {arguments} {{ name = {name}; disk = {}; }}", or_null(order.disk));
-        Ok(self.with_shipped(files, what, order.system, &body))
+    pub(crate) fn image(&mut self, spec: &Spec, what: &str, request: &ImageRequest<'_>) -> Result<Files, NixError> {
+        let (files, arguments) = self.base_arguments(spec, what, request.base, Some(request.format))?;
+        let name = nix_string(&format!("image-{}", request.name));
+        let body = format!("icefield.image {arguments} {{ name = {name}; disk = {}; }}", or_null(request.disk));
+        Ok(self.with_shipped(files, what, request.system, &body))
     }
 
     fn base_arguments(
@@ -93,7 +93,7 @@ impl Writer<'_> {
         };
         let arguments = format!(
             "({nixos}) [ ./bases/{name}.nix ] {{ program = {}; format = {}; isImported = {}; fixedPorts = [ {} ]; }}",
-            self.own_program()?,
+            self.icefield_binary()?,
             or_null(format),
             base.flake.is_some(),
             fixed_ports(spec),
@@ -102,8 +102,8 @@ impl Writer<'_> {
     }
 
     /// Returns the expression for `{ path, system }` of the program `icefield`.
-    fn own_program(&mut self) -> Result<String, NixError> {
-        if let Some(known) = &self.own_program {
+    fn icefield_binary(&mut self) -> Result<String, NixError> {
+        if let Some(known) = &self.icefield_binary {
             return Ok(known.clone());
         }
         let program = &self.scope.program;
@@ -116,7 +116,7 @@ impl Writer<'_> {
             _ => None,
         };
         let expression = format!("{{ path = icefield.storePath {path}; system = {}; }}", or_null(system));
-        Ok(self.own_program.insert(expression).clone())
+        Ok(self.icefield_binary.insert(expression).clone())
     }
 
     /// Returns the expression for the function from modules to a NixOS system. `nixpkgs` is a flake, a directory, or a file like

@@ -12,12 +12,12 @@ pub(super) fn find(seed: &Seed, last: Option<IpAddr>) -> Option<IpAddr> {
     let is_own = |address: &IpAddr| UdpSocket::bind((*address, 0)).is_ok();
     match &seed.network {
         Some(network) => Some(network.address.addr()).filter(is_own),
-        None => seed.servers.iter().find_map(|server| towards(server)).or(last.filter(is_own)),
+        None => seed.servers.iter().find_map(|server| source_address(server)).or(last.filter(is_own)),
     }
 }
 
 /// Returns the address from which the kernel would send to a server.
-fn towards(server: &str) -> Option<IpAddr> {
+fn source_address(server: &str) -> Option<IpAddr> {
     Url::parse(server).ok()?.socket_addrs(|| None).ok()?.into_iter().find_map(|server| {
         let any = if server.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
         let socket = UdpSocket::bind((any, 0)).ok()?;

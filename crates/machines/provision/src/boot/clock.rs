@@ -17,7 +17,7 @@ use crate::system::{Context as _, now};
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The largest error of a clock that is left to NTP.
-const MAX_ERROR: Duration = Duration::from_secs(1_800);
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(1_800);
 
 /// A comparison of this machine's clock with those of its cluster's servers.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -36,9 +36,9 @@ impl ClockCheck {
     /// # Errors
     /// No server tells the time, or the clock cannot be set.
     pub async fn correct(&self) -> io::Result<()> {
-        let time = self.ask().await.ok_or_else(|| io::Error::other("no server tells the time"))?;
+        let time = self.server_time().await.ok_or_else(|| io::Error::other("no server tells the time"))?;
         let error = Duration::from_millis(time.millis().abs_diff(now().millis()));
-        if error > MAX_ERROR {
+        if error > MAX_CLOCK_SKEW {
             let tv_sec = i64::try_from(time.millis() / 1_000).map_err(io::Error::other)?;
             clock_settime(ClockId::Realtime, Timespec { tv_sec, tv_nsec: 0 }).context("set the clock")?;
             tracing::warn!("the clock was wrong by {} hours; it has the servers' time now", error.as_secs() / 3_600);
@@ -47,7 +47,7 @@ impl ClockCheck {
     }
 
     /// Returns the time of the first server that answers, to the second.
-    pub async fn ask(&self) -> Option<Timestamp> {
+    pub async fn server_time(&self) -> Option<Timestamp> {
         let http = Http::new(HttpOptions::default(), Some(clockless_config(self.authority, self.earliest))).client();
         for server in &self.servers {
             let answer =

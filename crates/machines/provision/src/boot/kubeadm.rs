@@ -94,7 +94,7 @@ impl KubeadmRun<'_> {
         // Otherwise kubeadm asks the internet for the newest one.
         let version = run(Command::new("kubeadm").args(["version", "--output", "short"]))?;
         let port: Option<u16> = self.endpoint().rsplit(':').next().and_then(|port| port.parse().ok());
-        let token = json!({"token": self.seed.token, "ttl": format!("{}h", BootstrapToken::HOURS)});
+        let token = json!({"token": self.seed.token, "ttl": format!("{}h", BootstrapToken::TTL_HOURS)});
         Ok(vec![
             json!({"apiVersion": API, "kind": "InitConfiguration", "bootstrapTokens": [token],
                 "localAPIEndpoint": {"advertiseAddress": self.address, "bindPort": port}, "nodeRegistration": self.registration()}),

@@ -38,7 +38,7 @@ pub struct Boot {
     /// The address for replicas; `None` for that of the seed, or else the one that leads to the servers.
     pub address: Option<IpAddr>,
     /// True if the machine's host name, network, SSH keys and clock are set.
-    pub sets_up: bool,
+    pub configures_host: bool,
     /// The directory in which the kernel shows the machine's DMI data.
     pub dmi: PathBuf,
 }
@@ -123,7 +123,7 @@ impl Boot {
         let Some((kubernetes, node)) = seed.kubernetes.as_ref().zip(seed.node.as_ref()) else {
             return self.become_node(&sources, seed).await.map(JoinedCluster::Icefield);
         };
-        if self.sets_up {
+        if self.configures_host {
             setup::before_joining(&seed)?;
         }
         let address = self.address.or(seed.network.as_ref().map(|network| network.address.addr()));
@@ -138,22 +138,22 @@ impl Boot {
         self.finish_replacing()?;
         let before = self.record();
         let mut record = BootRecord { seed: seed.instance_id(), hardware: facts::hardware(&self.dmi), address: None };
-        if self.sets_up {
+        if self.configures_host {
             setup::before_joining(&seed)?;
         }
         let address = self.address.or_else(|| address::find(&seed, before.address)).ok_or(BootError::NoNetwork)?;
         record.address = Some(address);
 
         let membership = Membership::read(&self.data, &token)?;
-        let course = BootStep::of(&seed, membership.as_ref(), (&before, &record));
+        let step = BootStep::of(&seed, membership.as_ref(), (&before, &record));
         let name = match membership {
-            Some(member) if course == BootStep::Rejoin => Some(member.node),
+            Some(member) if step == BootStep::Rejoin => Some(member.node),
             _ => seed.node.clone(),
         };
-        let is_new = match self.follow(course, &Seed { node: name, ..seed.clone() }, &token).await {
+        let is_new = match self.execute(step, &Seed { node: name, ..seed.clone() }, &token).await {
             Ok(is_new) => is_new,
             // The machine must come up without servers, so the new token waits for its next start.
-            Err(_) if course == BootStep::Rejoin => {
+            Err(_) if step == BootStep::Rejoin => {
                 record.seed.clone_from(&before.seed);
                 false
             }
@@ -170,7 +170,7 @@ impl Boot {
             write_private(&self.record_file(), &json).context("record this boot")?;
         }
         let mut clock = None;
-        if self.sets_up {
+        if self.configures_host {
             setup::set_host_name(&node)?;
             if !(chain.starts()..chain.expires()).contains(&now()) {
                 let check = ClockCheck {
@@ -185,13 +185,13 @@ impl Boot {
     }
 
     /// Carries out a course. Returns true if the machine has a new identity.
-    async fn follow(&self, course: BootStep, seed: &Seed, token: &JoinToken) -> Result<bool, BootError> {
-        let outcome = match course {
+    async fn execute(&self, step: BootStep, seed: &Seed, token: &JoinToken) -> Result<bool, BootError> {
+        let outcome = match step {
             BootStep::Stay => return Ok(false),
             BootStep::Join | BootStep::Rejoin => self.join(&self.data, seed, token).await,
             BootStep::Replace | BootStep::ReplaceIfAdmitted => self.join(&self.beside("joining"), seed, token).await,
         };
-        match (outcome, course) {
+        match (outcome, step) {
             (Ok(()), _) => self.finish_replacing().map(|()| true).map_err(Into::into),
             (Err(error), BootStep::Rejoin | BootStep::ReplaceIfAdmitted) if error.is_refusal() => {
                 tracing::info!(
@@ -204,7 +204,7 @@ impl Boot {
     }
 
     async fn join(&self, directory: &Path, seed: &Seed, token: &JoinToken) -> Result<(), BootError> {
-        if self.sets_up {
+        if self.configures_host {
             let check = ClockCheck { servers: seed.servers.clone(), authority: token.authority(), earliest: seed.made };
             // If no server answers, joining fails as well, and says why.
             let _ = check.correct().await;

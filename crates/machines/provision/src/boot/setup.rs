@@ -16,7 +16,7 @@ use crate::system::{Context as _, run};
 /// The file for systemd-networkd. Its name sorts before that of the images' file for DHCP.
 const NETWORK_FILE: &str = "/run/systemd/network/05-icefield.network";
 /// The file with the instance id of the seed whose SSH keys the machine has.
-const KEYS_OF: &str = "/etc/icefield/keys-of";
+const KEYS_MARKER_FILE: &str = "/etc/icefield/keys-of";
 /// The file with further options for the serial console's login. Images of a root file system read it.
 const CONSOLE_FILE: &str = "/run/icefield-console";
 
@@ -25,10 +25,10 @@ pub(super) fn before_joining(seed: &Seed) -> io::Result<()> {
     if let Some(node) = &seed.node {
         set_host_name(node)?;
     }
-    if !fs::read_to_string(KEYS_OF).is_ok_and(|known| known == seed.instance_id()) {
+    if !fs::read_to_string(KEYS_MARKER_FILE).is_ok_and(|known| known == seed.instance_id()) {
         seed.host_key.as_ref().map_or(Ok(()), write_host_key).context("write the host key")?;
         authorize(&seed.authorized_keys).context("let the seed's SSH keys log in")?;
-        put(KEYS_OF, &seed.instance_id()).context("note that the keys are written")?;
+        put(KEYS_MARKER_FILE, &seed.instance_id()).context("note that the keys are written")?;
     }
     if seed.console_shell {
         open_console().context("open the console")?;

@@ -86,7 +86,7 @@ async fn fetch(url: &str) -> io::Result<Seed> {
     Seed::parse(&json).map_err(io::Error::other)
 }
 
-/// Returns the URL and the id in a text with [`Seed::boot_word`]; `None` if it has no URL of a seed.
+/// Returns the URL and the id in a text with [`Seed::kernel_parameter`]; `None` if it has no URL of a seed.
 fn seed_url(text: &str) -> Option<(String, String)> {
     let word = text
         .split_whitespace()
@@ -105,7 +105,7 @@ mod tests {
     #[test]
     fn the_url_is_found_among_other_words() {
         let seed = sample(None, b"a");
-        let word = seed.boot_word("http://10.0.0.1:7780/");
+        let word = seed.kernel_parameter("http://10.0.0.1:7780/");
         let expected = Some((format!("http://10.0.0.1:7780/{}/", seed.id), seed.id.clone()));
         for text in [format!("{word}\n"), format!("ro \"{word}\" quiet")] {
             assert_eq!(seed_url(&text), expected);

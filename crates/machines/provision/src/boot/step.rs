@@ -77,7 +77,7 @@ mod tests {
             hardware: hardware.map(Into::into),
             address: None,
         };
-        let course = |node, now: BootRecord, has_used_token, knows_cluster| {
+        let step = |node, now: BootRecord, has_used_token, knows_cluster| {
             let member = Membership { node: Name::new("web-1").unwrap(), has_used_token, knows_cluster };
             BootStep::of(&sample(node, b"a"), Some(&member), (&record("first", Some("a")), &now))
         };
@@ -85,14 +85,14 @@ mod tests {
         let moved = record("first", Some("b"));
         let reseeded = record("second", Some("a"));
         assert_eq!(BootStep::of(&sample(None, b"a"), None, (&same, &same)), BootStep::Join);
-        assert_eq!(course(Some("web-1"), same.clone(), true, true), BootStep::Stay);
-        assert_eq!(course(Some("web-1"), same, false, false), BootStep::Stay, "the authority was rotated since");
-        assert_eq!(course(Some("web-1"), moved.clone(), true, true), BootStep::Stay);
-        assert_eq!(course(Some("web-1"), reseeded.clone(), false, true), BootStep::Rejoin);
-        assert_eq!(course(Some("web-1"), reseeded.clone(), false, false), BootStep::Replace);
-        assert_eq!(course(Some("web-2"), reseeded.clone(), true, true), BootStep::Replace);
-        assert_eq!(course(None, reseeded, false, true), BootStep::Rejoin);
-        assert_eq!(course(None, moved, true, true), BootStep::ReplaceIfAdmitted);
-        assert_eq!(course(None, record("first", None), true, true), BootStep::Stay);
+        assert_eq!(step(Some("web-1"), same.clone(), true, true), BootStep::Stay);
+        assert_eq!(step(Some("web-1"), same, false, false), BootStep::Stay, "the authority was rotated since");
+        assert_eq!(step(Some("web-1"), moved.clone(), true, true), BootStep::Stay);
+        assert_eq!(step(Some("web-1"), reseeded.clone(), false, true), BootStep::Rejoin);
+        assert_eq!(step(Some("web-1"), reseeded.clone(), false, false), BootStep::Replace);
+        assert_eq!(step(Some("web-2"), reseeded.clone(), true, true), BootStep::Replace);
+        assert_eq!(step(None, reseeded, false, true), BootStep::Rejoin);
+        assert_eq!(step(None, moved, true, true), BootStep::ReplaceIfAdmitted);
+        assert_eq!(step(None, record("first", None), true, true), BootStep::Stay);
     }
 }

@@ -187,9 +187,9 @@ mod tests {
     #[test]
     fn an_address_is_chosen_only_if_there_is_no_doubt() {
         let choose = |all: &[&str]| {
-            let survey =
+            let facts =
                 Survey { addresses: all.iter().map(|one| one.parse().unwrap()).collect(), ..Survey::default() };
-            survey.address().map(|address| address.to_string())
+            facts.address().map(|address| address.to_string())
         };
         assert_eq!(choose(&["203.0.113.9", "10.0.0.2", "2001:db8::1"]).as_deref(), Some("10.0.0.2"));
         assert_eq!(choose(&["203.0.113.9", "2001:db8::1"]).as_deref(), Some("203.0.113.9"));

@@ -8,7 +8,7 @@ use super::unit::{SERVER_USER, first_start_file};
 use super::{AGENT_DATA, PACKAGED, PROGRAM, Program, SERVER_DATA, Shell, Survey, Unit, nixos};
 
 /// The time that a server or an agent has to join, in seconds.
-const JOINING: u32 = 120;
+const JOIN_TIMEOUT_SECS: u32 = 120;
 
 /// The parts of Icefield that a machine is to run.
 #[derive(Debug, Clone)]
@@ -64,13 +64,13 @@ pub enum FirstStart {
 }
 
 impl Installation {
-    /// Returns the steps for a machine in the state `survey`; none if it runs all of this already.
-    pub fn steps(&self, survey: &Survey) -> Vec<Step> {
+    /// Returns the steps for a machine in the state `facts`; none if it runs all of this already.
+    pub fn steps(&self, facts: &Survey) -> Vec<Step> {
         let is_same = |hash: &Option<String>| hash.as_ref() == Some(&self.program.sha256);
         // A program of a package manager is used where it is, so that upgrades of the package reach it.
-        let path = if is_same(&survey.packaged) && survey.installed.is_none() { PACKAGED } else { PROGRAM };
+        let path = if is_same(&facts.packaged) && facts.installed.is_none() { PACKAGED } else { PROGRAM };
         let mut steps = Vec::new();
-        if path == PROGRAM && !is_same(&survey.installed) {
+        if path == PROGRAM && !is_same(&facts.installed) {
             steps.push(Step::CopyProgram);
         }
         let keeps_program = steps.is_empty();
@@ -80,16 +80,16 @@ impl Installation {
         let keeps_server = keeps_program && !self.retires_server;
         let adapt = |unit| if self.is_nixos { nixos::adapt(unit) } else { unit };
         let server = adapt(Unit::of_server(path, &self.name, self.address));
-        if self.server && !(keeps_server && survey.server.is_some() && survey.runs(&server)) {
+        if self.server && !(keeps_server && facts.server.is_some() && facts.runs(&server)) {
             steps.extend((!self.is_nixos).then_some(Step::CreateUser));
             steps.extend([Step::WriteUnit(server), Step::StartServer]);
         }
         let git = adapt(Unit::of_git(path, self.address));
-        if self.git && !(keeps_server && survey.runs(&git)) {
+        if self.git && !(keeps_server && facts.runs(&git)) {
             steps.extend([Step::WriteUnit(git), Step::StartGit]);
         }
         let agent = adapt(Unit::of_agent(path, &self.name, self.address, &self.servers));
-        if self.agent && (self.rejoins || !(keeps_program && survey.node.is_some() && survey.runs(&agent))) {
+        if self.agent && (self.rejoins || !(keeps_program && facts.node.is_some() && facts.runs(&agent))) {
             steps.extend([Step::WriteUnit(agent), Step::StartAgent]);
         }
         steps
@@ -157,7 +157,7 @@ impl Installation {
         since=$(date +%s)
         systemctl restart {unit}
         first=$(systemctl show -P MainPID {unit})
-        while [ "$first" != 0 ] && [ $(($(date +%s) - since)) -lt {JOINING} ]; do
+        while [ "$first" != 0 ] && [ $(($(date +%s) - since)) -lt {JOIN_TIMEOUT_SECS} ]; do
           [ {test} ] && found=1
           sleep 1
           [ "$(systemctl show -P MainPID {unit})" = "$first" ] || break

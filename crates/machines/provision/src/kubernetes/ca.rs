@@ -48,9 +48,9 @@ pub struct BootstrapToken {
 
 impl BootstrapToken {
     /// The hours for which a token is valid.
-    pub const HOURS: u64 = 24;
+    pub const TTL_HOURS: u64 = 24;
     /// The age up to which a token goes into new seeds.
-    const FRESH: Millis = Millis::new(Self::HOURS * 3_600_000 / 2);
+    const MAX_REUSE_AGE: Millis = Millis::new(Self::TTL_HOURS * 3_600_000 / 2);
 
     /// Returns true if a text has the form of a token.
     pub fn is_valid(text: &str) -> bool {
@@ -144,12 +144,12 @@ impl KubernetesCa {
     pub fn token(&self, running: Option<&Kubectl>) -> io::Result<BootstrapToken> {
         let path = self.directory.join("token.json");
         let known = fs::read(&path).ok().and_then(|json| serde_json::from_slice::<BootstrapToken>(&json).ok());
-        if let Some(known) = known.filter(|known| now() < known.made + BootstrapToken::FRESH) {
+        if let Some(known) = known.filter(|known| now() < known.made + BootstrapToken::MAX_REUSE_AGE) {
             return Ok(known);
         }
         let token = BootstrapToken::generate()?;
         if let Some(kubectl) = running {
-            let ends = OffsetDateTime::now_utc() + Duration::hours(BootstrapToken::HOURS.cast_signed());
+            let ends = OffsetDateTime::now_utc() + Duration::hours(BootstrapToken::TTL_HOURS.cast_signed());
             let (id, secret) = token.text.split_once('.').unwrap_or_default();
             let data = json!({
                 "token-id": id, "token-secret": secret, "auth-extra-groups": "system:bootstrappers:kubeadm:default-node-token",

@@ -27,7 +27,7 @@ struct ProcessIdentity {
 }
 
 impl ProcessIdentity {
-    fn of_living(pid: i32) -> Option<Self> {
+    fn of_running(pid: i32) -> Option<Self> {
         let stat = Process::new(pid).ok()?.stat().ok().filter(|stat| stat.state != 'Z')?;
         Some(Self { pid, started: stat.starttime, boot: procfs::sys::kernel::random::boot_id().ok()? })
     }
@@ -43,7 +43,7 @@ impl Detached {
     pub fn pid(&self) -> Option<i32> {
         let json = read_small(&self.files.with_added_extension("process"), 1 << 10).ok()??;
         let recorded: ProcessIdentity = serde_json::from_slice(&json).ok()?;
-        (ProcessIdentity::of_living(recorded.pid)? == recorded).then_some(recorded.pid)
+        (ProcessIdentity::of_running(recorded.pid)? == recorded).then_some(recorded.pid)
     }
 
     /// Starts it, unless it runs.
@@ -58,8 +58,8 @@ impl Detached {
         // In a process group of its own, it does not get the Ctrl-C and the hangup of this terminal.
         let child = command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0).spawn();
         let child = child.context(format_args!("start {}", command.get_program().display()))?;
-        let identity = ProcessIdentity::of_living(Pid::from_child(&child).as_raw_nonzero().get());
-        let identity = identity.ok_or_else(|| io::Error::other(self.last_words()))?;
+        let identity = ProcessIdentity::of_running(Pid::from_child(&child).as_raw_nonzero().get());
+        let identity = identity.ok_or_else(|| io::Error::other(self.log_tail()))?;
         icefield_fs::write_public(&self.files.with_added_extension("process"), &serde_json::to_vec(&identity)?)
     }
 
@@ -81,7 +81,7 @@ impl Detached {
     }
 
     /// Returns the end of its output.
-    pub fn last_words(&self) -> String {
+    pub fn log_tail(&self) -> String {
         File::open(self.files.with_added_extension("log")).and_then(|log| tail(&log, 2 << 10)).unwrap_or_default()
     }
 }

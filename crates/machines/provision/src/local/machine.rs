@@ -140,9 +140,9 @@ impl LocalMachine {
         fs::remove_dir_all(&self.directory).context(format_args!("delete {}", self.directory.display()))
     }
 
-    /// Returns the last `most` bytes that it has written to its serial console since it was switched on.
-    pub fn console_log(&self, most: u64) -> String {
-        File::open(self.directory.join(CONSOLE_LOG)).and_then(|log| tail(&log, most)).unwrap_or_default()
+    /// Returns the last `max_bytes` bytes that it has written to its serial console since it was switched on.
+    pub fn console_log(&self, max_bytes: u64) -> String {
+        File::open(self.directory.join(CONSOLE_LOG)).and_then(|log| tail(&log, max_bytes)).unwrap_or_default()
     }
 
     /// Connects to its serial console.

@@ -16,7 +16,7 @@ pub(super) const DISK: &str = "disk.qcow2";
 pub(super) const CONSOLE: &str = "console.sock";
 pub(super) const CONSOLE_LOG: &str = "console.log";
 /// The file with the seed in the form that QEMU hands over, so that no secret is on its command line.
-const HANDED_OVER: &str = "seed";
+const SEED_FILE_NAME: &str = "seed";
 
 /// Returns true if QEMU can run the firmware with KVM. Within other virtual machines, `/dev/kvm` may exist and hang.
 pub fn has_kvm() -> bool {
@@ -54,28 +54,28 @@ pub(super) fn command(machine: &LocalMachine, port: &str, seeds: &SeedDirectory,
         "-device",
         &format!("virtio-net-pci,netdev=cluster,romfile=,mac={}", settings.bridge.mac(settings.slot)),
     ]);
-    let hand_over = |content: &[u8]| write_private(&machine.directory.join(HANDED_OVER), content);
+    let hand_over = |content: &[u8]| write_private(&machine.directory.join(SEED_FILE_NAME), content);
     match settings.form {
         SeedForm::Volume => {
             hand_over(&fs::read(seeds.path().join(name.as_str()).join(SeedDirectory::VOLUME))?)?;
-            command.args(["-drive", &format!("if=virtio,format=raw,readonly=on,file={HANDED_OVER}")])
+            command.args(["-drive", &format!("if=virtio,format=raw,readonly=on,file={SEED_FILE_NAME}")])
         }
         SeedForm::Kernel => {
             let options = fs::read_to_string(settings.image.join("cmdline"))?;
             command.arg("-kernel").arg(settings.image.join("kernel")).arg("-initrd").arg(settings.image.join("initrd"));
-            hand_over(format!("[machine]\nappend = \"{} {}\"\n", options.trim(), seed.boot_word(url)).as_bytes())?;
-            command.args(["-readconfig", HANDED_OVER])
+            hand_over(format!("[machine]\nappend = \"{} {}\"\n", options.trim(), seed.kernel_parameter(url)).as_bytes())?;
+            command.args(["-readconfig", SEED_FILE_NAME])
         }
         // QEMU takes this only on its command line.
-        SeedForm::Serial => command.args(["-smbios", &format!("type=1,serial={}", seed.boot_word(url))]),
+        SeedForm::Serial => command.args(["-smbios", &format!("type=1,serial={}", seed.kernel_parameter(url))]),
         SeedForm::Smbios => {
             let encoded = BASE64.encode(seed.to_json().as_bytes());
             hand_over(format!("io.systemd.credential.binary:{CREDENTIAL}={encoded}").as_bytes())?;
-            command.args(["-smbios", &format!("type=11,path={HANDED_OVER}")])
+            command.args(["-smbios", &format!("type=11,path={SEED_FILE_NAME}")])
         }
         SeedForm::FwCfg => {
             hand_over(seed.to_json().as_bytes())?;
-            command.args(["-fw_cfg", &format!("name=opt/io.systemd.credentials/{CREDENTIAL},file={HANDED_OVER}")])
+            command.args(["-fw_cfg", &format!("name=opt/io.systemd.credentials/{CREDENTIAL},file={SEED_FILE_NAME}")])
         }
     };
     command.args(&settings.arguments);

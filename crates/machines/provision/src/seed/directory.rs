@@ -81,16 +81,16 @@ impl SeedDirectory {
             put("user-data", seed.cloud_user_data().as_bytes())?;
             put(Self::VOLUME, &seed.volume()?)?;
             if let Some(url) = url {
-                put("boot-word", format!("{}\n", seed.boot_word(url)).as_bytes())?;
+                put("boot-word", format!("{}\n", seed.kernel_parameter(url)).as_bytes())?;
             }
             fs::rename(draft.path(), self.path.join(name))?;
             let _ = draft.keep();
-            self.note_host_key(name, seed)
+            self.record_host_key(name, seed)
         };
         write().context(format_args!("write the seed {}", self.path.join(name).display()))
     }
 
-    fn note_host_key(&self, name: &str, seed: &Seed) -> io::Result<()> {
+    fn record_host_key(&self, name: &str, seed: &Seed) -> io::Result<()> {
         let Some(key) = &seed.host_key else { return Ok(()) };
         let address = seed.network.as_ref().map(|network| format!(",{}", network.address.addr())).unwrap_or_default();
         let mut file = File::options()

@@ -89,7 +89,7 @@ impl Seed {
     }
 
     /// Returns the word for the kernel's command line or the DMI serial number that leads to this seed on the server at `url`.
-    pub fn boot_word(&self, url: &str) -> String {
+    pub fn kernel_parameter(&self, url: &str) -> String {
         // Versions before 23.2 apply nothing with `ds=nocloud`, and those before 23.1 need the last slash.
         format!("ds=nocloud-net;s={}/{}/;i={}", url.trim_end_matches('/'), self.id, self.instance_id())
     }

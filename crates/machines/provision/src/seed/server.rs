@@ -90,7 +90,7 @@ impl SeedServer {
         seed.ends.is_none_or(|ends| now() < ends).then_some((name, seed))
     }
 
-    fn answer(&self, method: &Method, path: &str) -> Result<String, StatusCode> {
+    fn respond(&self, method: &Method, path: &str) -> Result<String, StatusCode> {
         let (id, file) = path.trim_start_matches('/').split_once('/').ok_or(StatusCode::NOT_FOUND)?;
         let (name, seed) = self.find(id).ok_or(StatusCode::NOT_FOUND)?;
         if matches!(file, "user-data" | SeedDirectory::JSON) {
@@ -121,7 +121,7 @@ impl Host for SeedHost {
     fn accept(&self, _: NewClient) -> Option<impl HttpService<Self::Body> + use<>> {
         let server = Arc::clone(&self.0);
         Some(service_fn(move |request: Request<Incoming>| {
-            let (status, text) = match server.answer(request.method(), request.uri().path()) {
+            let (status, text) = match server.respond(request.method(), request.uri().path()) {
                 Ok(text) => (StatusCode::OK, text),
                 Err(status) => (status, String::new()),
             };
@@ -152,19 +152,19 @@ mod tests {
         let start = || SeedServer { directory: directory.clone(), index: Mutex::default() };
         let server = start();
         for file in FILES.into_iter().chain(FILES) {
-            server.answer(&Method::GET, &format!("/{}/{file}", own.id)).unwrap();
+            server.respond(&Method::GET, &format!("/{}/{file}", own.id)).unwrap();
         }
         for path in
             ["/", "/web-1/seed.json", &format!("/{}/../web/seed.json", own.id), &format!("/{}/cidata.img", own.id)]
         {
-            assert_eq!(server.answer(&Method::GET, path), Err(StatusCode::NOT_FOUND), "{path}");
+            assert_eq!(server.respond(&Method::GET, path), Err(StatusCode::NOT_FOUND), "{path}");
         }
         for seed in [&own, &shared] {
-            server.answer(&Method::DELETE, &format!("/{}/", seed.id)).unwrap();
+            server.respond(&Method::DELETE, &format!("/{}/", seed.id)).unwrap();
         }
         for server in [server, start()] {
             assert!(server.find(&expired.id).is_none());
-            let get = |seed: &Seed| server.answer(&Method::GET, &format!("/{}/seed.json", seed.id));
+            let get = |seed: &Seed| server.respond(&Method::GET, &format!("/{}/seed.json", seed.id));
             assert_eq!((get(&own), get(&shared)), (Err(StatusCode::NOT_FOUND), Ok(shared.to_json())));
         }
     }

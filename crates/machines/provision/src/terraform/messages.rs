@@ -36,9 +36,9 @@ struct RepeatedError {
 
 impl Messages {
     const KINDS: usize = 5;
-    const LONGEST: usize = 1_500;
+    const MAX_LEN: usize = 1_500;
 
-    pub(super) const fn hiding(secrets: Vec<String>) -> Self {
+    pub(super) const fn redacting(secrets: Vec<String>) -> Self {
         Self { secrets, errors: Vec::new(), dropped: 0 }
     }
 
@@ -48,7 +48,7 @@ impl Messages {
         let hidden =
             |text: &str| self.secrets.iter().fold(text.to_owned(), |text, secret| text.replace(secret, "(secret)"));
         let text = |value: &Value| {
-            value.as_str().map(|text| hidden(text).trim().chars().take(Self::LONGEST).collect::<String>())
+            value.as_str().map(|text| hidden(text).trim().chars().take(Self::MAX_LEN).collect::<String>())
         };
         if message["type"] == "apply_complete" {
             let resource = &message["hook"]["resource"];

@@ -129,7 +129,7 @@ impl Terraform {
         let mut arguments = vec!["plan", "-json", "-input=false", "-out", PLAN];
         arguments.extend(replace.iter().map(String::as_str));
         self.run(state, &arguments, &mut |_| {})?;
-        Ok(Plan::of(self.ask(state, &["show", "-json", PLAN])?))
+        Ok(Plan::of(self.query(state, &["show", "-json", PLAN])?))
     }
 
     /// Carries out the last plan of a state, and tells `completed` of each step.
@@ -152,10 +152,10 @@ impl Terraform {
     /// # Errors
     /// The state was never applied.
     pub fn output<T: DeserializeOwned>(&self, name: &str) -> Result<T, TerraformError> {
-        self.ask(State::MAIN, &["output", "-json", name])
+        self.query(State::MAIN, &["output", "-json", name])
     }
 
-    fn ask<T: DeserializeOwned>(&self, state: &str, arguments: &[&str]) -> Result<T, TerraformError> {
+    fn query<T: DeserializeOwned>(&self, state: &str, arguments: &[&str]) -> Result<T, TerraformError> {
         let path = self.run(state, arguments, &mut |_| {})?;
         let answer = fs::read(&path)?;
         fs::remove_file(path)?;
@@ -186,7 +186,7 @@ impl Terraform {
         let mut child = command.spawn().context(format_args!("start {}", self.program.display()))?;
         let secrets =
             self.variables.iter().filter(|(name, value)| name.starts_with("TF_VAR_secret_") && !value.is_empty());
-        let mut messages = Messages::hiding(secrets.map(|(_, value)| value.clone()).collect());
+        let mut messages = Messages::redacting(secrets.map(|(_, value)| value.clone()).collect());
         let status = if subcommand == "apply" {
             let mut reader = BufReader::new(File::open(&log)?);
             let mut line = Vec::new();

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// The arguments that providers change in place by switching a machine off. Terraform would do that to a whole pool at once.
-const NEED_A_STOP: [&str; 6] = ["instance_type", "server_type", "machine_type", "size", "cpu", "memory"];
+const DISRUPTIVE_ARGUMENTS: [&str; 6] = ["instance_type", "server_type", "machine_type", "size", "cpu", "memory"];
 
 /// The change of one resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -148,7 +148,7 @@ impl Change {
             Action::Keep | Action::Create | Action::Destroy => BTreeSet::new(),
         };
         if machine.as_ref().is_some_and(|machine| machine.is_machine)
-            && NEED_A_STOP.iter().any(|key| arguments.contains(*key))
+            && DISRUPTIVE_ARGUMENTS.iter().any(|key| arguments.contains(*key))
         {
             action = Action::Replace;
         }

@@ -163,7 +163,7 @@ impl AgentLoop {
         if released.packages {
             let packages = self.launcher.home.packages();
             // A package may have many files. The agent need not wait, and whatever stays is deleted at the next start.
-            spawn_blocking(move || packages.delete_taken_out());
+            spawn_blocking(move || packages.empty_trash());
             self.requirements.preparations.tidy(&self.launcher.drivers);
         }
     }

@@ -107,7 +107,7 @@ impl Closures {
             self.forget(&name);
         }
         for name in self.packages.names().into_iter().filter(|name| !is_needed(name)) {
-            match self.packages.take_out(&name) {
+            match self.packages.move_to_trash(&name) {
                 Ok(()) => released.packages = true,
                 Err(error) => tracing::warn!(name, %error, "a package that nothing needs stays"),
             }

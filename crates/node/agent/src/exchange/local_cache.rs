@@ -35,7 +35,7 @@ impl LocalCache {
         // without this cache.
         let others = sources.substituters.iter().filter(|url| without_nix(url).is_none()).cloned();
         let substituters = std::iter::once(url).chain(others).collect();
-        let sources = Sources { substituters, ignore_answer_cache: true, ..sources.clone() };
+        let sources = Sources { substituters, ignore_narinfo_cache: true, ..sources.clone() };
         Ok(Self { fetcher, sources, serving })
     }
 
@@ -47,7 +47,7 @@ impl LocalCache {
 
     /// Returns reports of invalid data that other nodes have sent.
     pub(crate) fn peer_problems(&self) -> Vec<String> {
-        self.fetcher.complaints()
+        self.fetcher.source_errors()
     }
 }
 

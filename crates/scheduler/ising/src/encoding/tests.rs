@@ -11,7 +11,7 @@ const NONE: Penalties = Penalties { one_hot: 0.0, load: 0.0 };
 fn fleet(needs: &[i64], start: &[Option<u32>]) -> Problem {
     Problem {
         resources: vec![Resource { transient: false, load_weight: 0, fills: true }],
-        nodes: vec![Node { capacity: [10].into(), comfort: [10].into(), size: 1_000_000 }; 3],
+        nodes: vec![Node { capacity: [10].into(), soft_capacity: [10].into(), size: 1_000_000 }; 3],
         labels: vec![Label { domain_of: vec![0, 1, 2], domains: 3 }],
         kinds: needs.iter().map(|need| Kind { need: [*need].into(), move_cost: 1, ..Kind::default() }).collect(),
         services: vec![Service::default()],

@@ -1,8 +1,8 @@
-use crate::model::{Model, NOWHERE};
+use crate::model::{Model, NO_NODE};
 use crate::random::Random;
 
 /// The most pairs of a kind and a node that are checked. That takes a few hundredths of a second.
-const MOST: usize = 1 << 22;
+const MAX_PAIRS: usize = 1 << 22;
 
 /// The nodes that could hold a replica of each kind that did not start there, whatever else moves away. Replicas that
 /// started on a node keep the transient resources there.
@@ -24,16 +24,16 @@ impl PossibleNodes {
         let all = model.nodes;
         let mut possible = Self { nodes: Vec::new(), bounds: Vec::new(), holds: Vec::new(), all };
         let kinds = model.problem.kinds.len();
-        if kinds * all > MOST.min(worth) {
+        if kinds * all > MAX_PAIRS.min(worth) {
             return possible;
         }
-        let room = room(model);
+        let available = available(model);
         possible.bounds.push(0);
         for kind in 0..kinds {
             let need = model.need(kind);
             for node in 0..all as u32 {
-                let room = &room[node as usize * model.resources..][..model.resources];
-                let holds = room.iter().zip(need).all(|(room, need)| room >= need || *need == 0);
+                let available = &available[node as usize * model.resources..][..model.resources];
+                let holds = available.iter().zip(need).all(|(available, need)| available >= need || *need == 0);
                 let holds = holds && model.allows(kind, node);
                 possible.holds.push(holds);
                 if holds {
@@ -63,22 +63,22 @@ impl PossibleNodes {
 }
 
 /// Returns the most that can be free on a node for replicas that did not start there, by node and resource.
-fn room(model: &Model<'_>) -> Vec<i64> {
+fn available(model: &Model<'_>) -> Vec<i64> {
     let problem = model.problem;
-    let mut room: Vec<i64> = problem.nodes.iter().flat_map(|node| node.capacity.iter().copied()).collect();
+    let mut available: Vec<i64> = problem.nodes.iter().flat_map(|node| node.capacity.iter().copied()).collect();
     for (replica, start) in (0..).zip(&model.start) {
-        if *start == NOWHERE {
+        if *start == NO_NODE {
             continue;
         }
-        let room = &mut room[*start as usize * model.resources..][..model.resources];
+        let available = &mut available[*start as usize * model.resources..][..model.resources];
         let need = model.need(model.kind(replica));
-        for ((room, need), resource) in room.iter_mut().zip(need).zip(&problem.resources) {
+        for ((available, need), resource) in available.iter_mut().zip(need).zip(&problem.resources) {
             if resource.transient {
-                *room -= need;
+                *available -= need;
             }
         }
     }
-    room
+    available
 }
 
 #[cfg(test)]
@@ -88,7 +88,7 @@ mod tests {
 
     /// Creates two nodes with 10 units of a transient resource. A replica that started on the first one holds 6 of them there.
     fn problem() -> Problem {
-        let node = || Node { capacity: [10].into(), comfort: [10].into(), size: 1_000_000 };
+        let node = || Node { capacity: [10].into(), soft_capacity: [10].into(), size: 1_000_000 };
         let kind = |need| Kind { need: [need].into(), ..Kind::default() };
         Problem {
             resources: vec![Resource { transient: true, load_weight: 0, fills: false }],

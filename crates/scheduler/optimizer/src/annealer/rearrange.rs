@@ -1,14 +1,14 @@
 use std::cmp::Ordering;
 
 use super::Annealer;
-use crate::model::NOWHERE;
+use crate::model::NO_NODE;
 use crate::state::Quality;
 
 /// The most replicas that are removed to make room.
-const MOST: usize = 7;
+const MAX_EVICTIONS: usize = 7;
 
 /// The number of nodes that are tried for each of them.
-const LOOKS: usize = 64;
+const CANDIDATE_NODES: usize = 64;
 
 /// The conditions for keeping a rearrangement.
 struct Goal {
@@ -61,7 +61,7 @@ impl Annealer<'_, '_> {
             max_rise: self.temperature.now() * self.noise.next(&mut self.random),
             is_new: self.state.node_of(replica).is_none(),
         };
-        let is_better = self.make_room(replica, node) && {
+        let is_better = self.evict_for(replica, node) && {
             self.state.put(replica, node);
             self.find_places(replica, &goal)
         };
@@ -79,27 +79,27 @@ impl Annealer<'_, '_> {
     }
 
     /// Removes the replica from its node, and others from `node` until that admits the replica. Returns false if that fails.
-    fn make_room(&mut self, replica: u32, node: u32) -> bool {
+    fn evict_for(&mut self, replica: u32, node: u32) -> bool {
         self.take(replica);
         let left = self.taken[0].1;
-        if left != NOWHERE && !self.take_stranded(left) {
+        if left != NO_NODE && !self.take_stranded(left) {
             return false;
         }
         let mut more = self.random.below(3);
         loop {
-            let fits = self.state.has_room(replica, node);
+            let fits = self.state.fits(replica, node);
             if fits && more == 0 {
                 return self.bring_needed(replica, left, node) && self.state.admits(replica, node);
             }
             more -= usize::from(fits);
             let members = self.state.members(node);
-            if members.is_empty() || self.taken.len() > MOST {
+            if members.is_empty() || self.taken.len() > MAX_EVICTIONS {
                 return false;
             }
             let mut other = members[self.random.below(members.len())];
             // Prefer one that helps. A large replica would hardly find another place, and one that uses nothing scarce makes no room.
             for _ in 0..3 {
-                if self.state.is_help(other, replica, node) {
+                if self.state.eviction_helps(other, replica, node) {
                     break;
                 }
                 other = members[self.random.below(members.len())];
@@ -117,7 +117,7 @@ impl Annealer<'_, '_> {
         while let Some((taken, _)) = self.taken.get(index).copied() {
             while let Some(service) = self.state.stranded_service(self.state.model().service(taken), node) {
                 match self.member(service, node) {
-                    Some(member) if self.taken.len() <= MOST => self.take(member),
+                    Some(member) if self.taken.len() <= MAX_EVICTIONS => self.take(member),
                     _ => return false,
                 }
             }
@@ -128,8 +128,8 @@ impl Annealer<'_, '_> {
 
     /// Moves the replicas that this one needs near it from its old node to the new one.
     fn bring_needed(&mut self, replica: u32, left: u32, node: u32) -> bool {
-        while let Some(service) = self.state.missing_neighbour(self.state.model().service(replica), node) {
-            let Some(member) = (left != NOWHERE).then(|| self.member(service, left)).flatten() else { return false };
+        while let Some(service) = self.state.unmet_affinity(self.state.model().service(replica), node) {
+            let Some(member) = (left != NO_NODE).then(|| self.member(service, left)).flatten() else { return false };
             self.take(member);
             if !self.state.admits(member, node) {
                 return false;
@@ -161,10 +161,10 @@ impl Annealer<'_, '_> {
             }
             let home = self.state.model().start[other as usize];
             let offset = self.random.below(nodes);
-            let looks = (0..nodes.min(LOOKS)).map(|look| ((offset + look) % nodes) as u32);
+            let looks = (0..nodes.min(CANDIDATE_NODES)).map(|look| ((offset + look) % nodes) as u32);
             let mut best = None;
             let mut least = f64::INFINITY;
-            for to in looks.chain([home, left]).filter(|to| *to != NOWHERE) {
+            for to in looks.chain([home, left]).filter(|to| *to != NO_NODE) {
                 let Some(cost) = self.state.placing(other, to) else { continue };
                 let cost = cost as f64 + temperature * self.noise.next(&mut self.random);
                 if cost < least {
@@ -175,7 +175,7 @@ impl Annealer<'_, '_> {
             match best {
                 Some(to) => self.state.put(other, to),
                 // A replica may be left unplaced only for one that is more important.
-                None if left == NOWHERE && self.state.importance(other) < self.state.importance(replica) => {}
+                None if left == NO_NODE && self.state.importance(other) < self.state.importance(replica) => {}
                 None => return false,
             }
         }
@@ -183,7 +183,7 @@ impl Annealer<'_, '_> {
     }
 
     fn take(&mut self, replica: u32) {
-        let from = self.state.take(replica).unwrap_or(NOWHERE);
+        let from = self.state.take(replica).unwrap_or(NO_NODE);
         self.taken.push((replica, from));
     }
 
@@ -193,7 +193,7 @@ impl Annealer<'_, '_> {
             self.state.take(*replica);
         }
         for (replica, from) in self.taken.drain(..) {
-            if from != NOWHERE {
+            if from != NO_NODE {
                 self.state.put(replica, from);
             }
         }

@@ -2,11 +2,11 @@ use crate::State;
 use crate::model::Model;
 
 /// The number of movable replicas for each node from which replicas count as small.
-const CROWDED: usize = 100;
+const SMALL_REPLICA_DENSITY: usize = 100;
 
 /// The widths at the start and at the end of the smoothing, as shares of a node's capacity.
-const WIDEST: f64 = 0.4;
-const NARROWEST: f64 = 0.005;
+const INITIAL_WIDTH: f64 = 0.4;
+const FINAL_WIDTH: f64 = 0.005;
 
 /// The share of the search after which only the true cost counts.
 const END: f64 = 0.9;
@@ -38,7 +38,7 @@ pub(super) struct Smoothing {
 impl Smoothing {
     /// Returns the smoothing for a problem with `movable` replicas; `None` if they are not small, or if the cost has no kinks.
     pub(super) fn new(model: &Model<'_>, movable: usize) -> Option<Self> {
-        if movable < CROWDED * model.nodes || model.weight.iter().all(|weight| *weight == 0) {
+        if movable < SMALL_REPLICA_DENSITY * model.nodes || model.weight.iter().all(|weight| *weight == 0) {
             return None;
         }
         let capacity = |r: usize| model.problem.nodes.iter().map(|node| node.capacity[r] as f32).sum::<f32>().max(1.0);
@@ -58,7 +58,7 @@ impl Smoothing {
         let model = state.model();
         let capacities = || model.problem.nodes.iter().flat_map(|node| node.capacity.iter().zip(&model.weight));
         let whole: f64 = capacities().map(|(capacity, weight)| *capacity as f64 * *weight as f64).sum();
-        let share = (WIDEST * (NARROWEST / WIDEST).powf(spent / END)).min(REACH * state.load_cost() as f64 / whole);
+        let share = (INITIAL_WIDTH * (FINAL_WIDTH / INITIAL_WIDTH).powf(spent / END)).min(REACH * state.load_cost() as f64 / whole);
         if spent < END && share > 0.0 {
             let parabola = |(capacity, weight): (&i64, &i64)| {
                 let width = (*capacity as f64 * share).max(1.0) as f32;
@@ -93,9 +93,9 @@ impl Smoothing {
         let (over, free) = state.margins(node);
         let change = |(r, (width, factor)): (usize, &(f32, f32))| {
             let height = |distance: i64| (width - (distance as f32).abs()).max(0.0).powi(2);
-            let at_comfort = height(over[r] + needs[r] - needed[r]) - height(over[r]);
+            let at_soft_capacity = height(over[r] + needs[r] - needed[r]) - height(over[r]);
             let at_capacity = height(free[r] - holds[r] + held[r]) - height(free[r]);
-            factor * (at_comfort + BARRIER * at_capacity)
+            factor * (at_soft_capacity + BARRIER * at_capacity)
         };
         parabolas.iter().enumerate().map(change).sum()
     }
@@ -125,9 +125,9 @@ mod tests {
             problem.replicas.push(Replica { kind, start: Some(kind % 20), movable: true });
         }
         for node in 0..20 {
-            let comfort: Vec<i64> =
+            let soft_capacity: Vec<i64> =
                 (0..6).map(|r| total[r] / 20 * if (node >> (r % 2) ^ r >> 1) % 2 == 0 { 5 } else { 15 } / 10).collect();
-            problem.nodes.push(Node { capacity: total.to_vec().into(), comfort: comfort.into(), size: 1_000_000 });
+            problem.nodes.push(Node { capacity: total.to_vec().into(), soft_capacity: soft_capacity.into(), size: 1_000_000 });
         }
         problem
     }

@@ -1,6 +1,6 @@
 use super::Annealer;
 use super::smoothing::Smoothing;
-use crate::model::NOWHERE;
+use crate::model::NO_NODE;
 
 /// Each step draws a number below 1024. Below this one, the step considers a chain of two replicas.
 const CHAIN: usize = 512;
@@ -86,7 +86,7 @@ impl Annealer<'_, '_> {
         let kind = model.kind(replica);
         // The smoothing causes moves that turn out to be needless.
         let may_return = self.has_transient || self.smoothing.is_some() && self.state.node_of(replica) != Some(home);
-        if may_return && home != NOWHERE && self.random.below(8) == 0 {
+        if may_return && home != NO_NODE && self.random.below(8) == 0 {
             return Some(home);
         }
         self.possible_nodes.draw(kind, &mut self.random)
@@ -143,7 +143,7 @@ impl Annealer<'_, '_> {
         let Some(node) = self.target(replica) else { return };
         let Some(other) = self.partner(replica, node) else { return };
         let home = self.state.model().start[other as usize];
-        let goes_home = self.has_transient && home != NOWHERE && home != node && self.random.below(8) > 0;
+        let goes_home = self.has_transient && home != NO_NODE && home != node && self.random.below(8) > 0;
         let to = if goes_home { Some(home) } else { self.target(other) };
         if let Some(to) = to
             && let Some(cost) = self.state.chain_if::<STRICT>(replica, other, to)

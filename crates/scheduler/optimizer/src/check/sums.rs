@@ -1,7 +1,7 @@
 use crate::{InvalidProblem, Problem};
 
 /// The limit for sums: a quarter of the range of `i64`, so that two sums and a change still fit.
-const MOST: i128 = 1 << 61;
+const MAX_SUM: i128 = 1 << 61;
 
 /// An upper bound for a sum. It saturates instead of overflowing.
 #[derive(Debug, Clone, Copy)]
@@ -17,7 +17,7 @@ impl SumBound {
     }
 
     fn check(self, what: &str) -> Result<Self, InvalidProblem> {
-        if self.0 <= MOST {
+        if self.0 <= MAX_SUM {
             return Ok(self);
         }
         Err(InvalidProblem::new(format!("{what} can exceed 64 bits; use larger units or smaller weights")))
@@ -32,18 +32,18 @@ impl Problem {
     /// Checks that no sum can exceed 64 bits, whatever the layout.
     pub(super) fn check_sums(&self) -> Result<(), InvalidProblem> {
         let mut cost = SumBound(0);
-        let uses: Vec<SumBound> = (0..self.resources.len()).map(|resource| self.most_used(resource)).collect();
+        let uses: Vec<SumBound> = (0..self.resources.len()).map(|resource| self.max_usage(resource)).collect();
         let mut capacities = Vec::new();
         for (index, (resource, used)) in self.resources.iter().zip(&uses).enumerate() {
             let capacity = sum(self.nodes.iter().map(|node| node.capacity[index]));
-            let comfort = sum(self.nodes.iter().map(|node| node.comfort[index]));
-            let all = used.plus(capacity).plus(comfort).check(&format!("the sums of resource {index}"))?;
+            let soft_capacity = sum(self.nodes.iter().map(|node| node.soft_capacity[index]));
+            let all = used.plus(capacity).plus(soft_capacity).check(&format!("the sums of resource {index}"))?;
             cost = cost.plus(all.times(resource.load_weight));
             capacities.push(all);
         }
         for balance in &self.balances {
-            let wanted = capacities[balance.of as usize].times(balance.target).check("a balance")?;
-            cost = cost.plus(wanted.plus(capacities[balance.against as usize]).times(balance.weight));
+            let expected = capacities[balance.of as usize].times(balance.target).check("a balance")?;
+            cost = cost.plus(expected.plus(capacities[balance.against as usize]).times(balance.weight));
         }
         let kinds = || self.replicas.iter().map(|replica| &self.kinds[replica.kind as usize]);
         sum(kinds().map(|kind| kind.importance)).check("the importance of all replicas")?;
@@ -75,7 +75,7 @@ impl Problem {
     }
 
     /// Returns the most of a resource that could be used on one node.
-    fn most_used(&self, resource: usize) -> SumBound {
+    fn max_usage(&self, resource: usize) -> SumBound {
         sum(self.replicas.iter().map(|replica| self.kinds[replica.kind as usize].need[resource]))
     }
 

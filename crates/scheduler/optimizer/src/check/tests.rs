@@ -4,7 +4,7 @@ use crate::{
 };
 
 fn small() -> Problem {
-    let node = || Node { capacity: [10].into(), comfort: [8].into(), size: 1_000_000 };
+    let node = || Node { capacity: [10].into(), soft_capacity: [8].into(), size: 1_000_000 };
     Problem {
         resources: vec![Resource { transient: false, load_weight: 1, fills: true }],
         nodes: vec![node(), node()],
@@ -16,7 +16,7 @@ fn small() -> Problem {
     }
 }
 
-fn refusal(change: impl FnOnce(&mut Problem)) -> String {
+fn rejection(change: impl FnOnce(&mut Problem)) -> String {
     let mut problem = small();
     change(&mut problem);
     problem.check().unwrap_err().to_string()
@@ -26,32 +26,32 @@ fn refusal(change: impl FnOnce(&mut Problem)) -> String {
 fn says_what_is_wrong_and_where() {
     assert_eq!(small().check(), Ok(()));
     let cases = [
-        refusal(|problem| problem.nodes[1].capacity = [1, 2].into()),
-        refusal(|problem| problem.nodes[1].comfort = [-1].into()),
-        refusal(|problem| problem.kinds[0].need = [-3].into()),
-        refusal(|problem| problem.kinds[0].service = 1),
-        refusal(|problem| problem.kinds[0].fill = 2),
-        refusal(|problem| problem.kinds[0].exclusive = [4, 1, 4].into()),
-        refusal(|problem| problem.kinds[0].allowed = Some([0, 2].into_iter().collect())),
-        refusal(|problem| problem.kinds[0].gains.push(Gain { label: 1, domain: 0, points: 1 })),
-        refusal(|problem| problem.labels[0].domain_of = vec![0]),
-        refusal(|problem| problem.labels[0].domain_of[1] = 2),
-        refusal(|problem| problem.services[0].limits.push(Limit { label: 3, max: 1 })),
-        refusal(|problem| problem.services[0].near.push(Link { service: 1, label: 0 })),
-        refusal(|problem| problem.services[0].even.push(Even { label: 0, step: -1 })),
-        refusal(|problem| problem.services[0].max_skew.push(Skew { label: 0, skew: 1, domains: [1, 1].into() })),
-        refusal(|problem| problem.replicas[0].start = Some(2)),
-        refusal(|problem| problem.replicas[0].kind = 1),
-        refusal(|problem| problem.balances.push(Balance { of: 0, against: 1, target: 1, weight: 1 })),
-        refusal(|problem| problem.moves = Moves { distance: Some([0; 3].into()), ..Moves::default() }),
-        refusal(|problem| problem.resources[0].load_weight = i64::MAX),
-        refusal(|problem| problem.nodes.iter_mut().for_each(|node| node.capacity = [i64::MAX].into())),
-        refusal(|problem| {
+        rejection(|problem| problem.nodes[1].capacity = [1, 2].into()),
+        rejection(|problem| problem.nodes[1].soft_capacity = [-1].into()),
+        rejection(|problem| problem.kinds[0].need = [-3].into()),
+        rejection(|problem| problem.kinds[0].service = 1),
+        rejection(|problem| problem.kinds[0].fill = 2),
+        rejection(|problem| problem.kinds[0].exclusive = [4, 1, 4].into()),
+        rejection(|problem| problem.kinds[0].allowed = Some([0, 2].into_iter().collect())),
+        rejection(|problem| problem.kinds[0].gains.push(Gain { label: 1, domain: 0, points: 1 })),
+        rejection(|problem| problem.labels[0].domain_of = vec![0]),
+        rejection(|problem| problem.labels[0].domain_of[1] = 2),
+        rejection(|problem| problem.services[0].limits.push(Limit { label: 3, max: 1 })),
+        rejection(|problem| problem.services[0].near.push(Link { service: 1, label: 0 })),
+        rejection(|problem| problem.services[0].even.push(Even { label: 0, step: -1 })),
+        rejection(|problem| problem.services[0].max_skew.push(Skew { label: 0, skew: 1, domains: [1, 1].into() })),
+        rejection(|problem| problem.replicas[0].start = Some(2)),
+        rejection(|problem| problem.replicas[0].kind = 1),
+        rejection(|problem| problem.balances.push(Balance { of: 0, against: 1, target: 1, weight: 1 })),
+        rejection(|problem| problem.moves = Moves { distance: Some([0; 3].into()), ..Moves::default() }),
+        rejection(|problem| problem.resources[0].load_weight = i64::MAX),
+        rejection(|problem| problem.nodes.iter_mut().for_each(|node| node.capacity = [i64::MAX].into())),
+        rejection(|problem| {
             problem.kinds[0] = Kind { need: [10].into(), fill: 1, ..Kind::default() };
             problem.fill_scale = i64::MAX;
         }),
     ];
-    let wanted = [
+    let expected = [
         "node 1 has 2 capacities; it must have 1",
         "node 1 has comfort -1; it must not be less than 0",
         "kind 0 has need -3; it must not be less than 0",
@@ -74,15 +74,15 @@ fn says_what_is_wrong_and_where() {
         "the sums of resource 0 can exceed 64 bits; use larger units or smaller weights",
         "the cost of fill can exceed 64 bits; use larger units or smaller weights",
     ];
-    assert_eq!(cases, wanted);
+    assert_eq!(cases, expected);
 }
 
 #[test]
 fn a_layout_must_fit_the_problem() {
     let problem = small();
-    let refusal = |layout: &[Option<u32>]| State::new(&problem, layout).unwrap_err().to_string();
-    assert_eq!(refusal(&[]), "the layout has 0 places; it must have 1");
-    assert_eq!(refusal(&[Some(2)]), "the layout names node 2, but there are only 2 (counted from 0)");
+    let rejection = |layout: &[Option<u32>]| State::new(&problem, layout).unwrap_err().to_string();
+    assert_eq!(rejection(&[]), "the layout has 0 places; it must have 1");
+    assert_eq!(rejection(&[Some(2)]), "the layout names node 2, but there are only 2 (counted from 0)");
 }
 
 proptest::proptest! {

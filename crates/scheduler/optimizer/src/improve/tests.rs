@@ -24,7 +24,7 @@ fn quality(problem: &Problem, assignment: &[Option<u32>]) -> ((i64, i64), Cost) 
 
 /// Creates two nodes with room for 5 each, and replicas with the given needs.
 fn tight(replicas: [i64; 4]) -> Problem {
-    let node = || Node { capacity: [5].into(), comfort: [5].into(), size: 1_000_000 };
+    let node = || Node { capacity: [5].into(), soft_capacity: [5].into(), size: 1_000_000 };
     let kind = |need| Kind { need: [need].into(), importance: need * need, ..Kind::default() };
     Problem {
         resources: vec![Resource { transient: false, load_weight: 1, fills: true }],

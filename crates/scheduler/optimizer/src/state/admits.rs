@@ -11,7 +11,7 @@ impl State<'_> {
         let service = model.service(replica);
         let keys = &model.problem.kinds[kind].exclusive;
         model.allows(kind, node)
-            && self.has_room(replica, node)
+            && self.fits(replica, node)
             && self.service_admits(&model.rules[service], service, node)
             && !keys.iter().any(|key| self.keys[node as usize].contains(key))
     }

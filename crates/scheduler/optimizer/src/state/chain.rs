@@ -16,7 +16,7 @@ impl State<'_> {
         if one as usize >= model.nodes || two as usize >= model.nodes || one == two || to == one || to == two {
             return None;
         }
-        if STRICT && !(self.has_room_instead(first, second, two) && self.has_room(second, to)) {
+        if STRICT && !(self.fits_replacing(first, second, two) && self.fits(second, to)) {
             return None;
         }
         let kind = model.kind(first);

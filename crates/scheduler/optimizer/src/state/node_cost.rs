@@ -31,9 +31,9 @@ impl State<'_> {
         if fill == 0 {
             return 0;
         }
-        let comfort = &model.problem.nodes[node as usize].comfort;
+        let soft_capacity = &model.problem.nodes[node as usize].soft_capacity;
         let over = &self.over[node as usize * model.resources..];
-        let share = model.share(node, |r| over[r] + comfort[r] + change(r));
+        let share = model.share(node, |r| over[r] + soft_capacity[r] + change(r));
         let whole = i128::from(model.problem.fill_scale) * i128::from(share) * fill / 1_000_000_000_000;
         (whole * i128::from(model.problem.nodes[node as usize].size) / 1_000_000) as i64
     }
@@ -83,7 +83,7 @@ impl State<'_> {
 
     /// True if the node has room for a replica that is elsewhere.
     #[inline]
-    pub(crate) fn has_room(&self, replica: u32, node: u32) -> bool {
+    pub(crate) fn fits(&self, replica: u32, node: u32) -> bool {
         let model = &*self.model;
         let free = &self.free[node as usize * model.resources..][..model.resources];
         free.iter().zip(model.hold(replica, node)).all(|(free, hold)| free >= hold || *hold == 0)
@@ -91,7 +91,7 @@ impl State<'_> {
 
     /// True if the node has room for the replica `joins` once `leaves` has left.
     #[inline]
-    pub(super) fn has_room_instead(&self, joins: u32, leaves: u32, node: u32) -> bool {
+    pub(super) fn fits_replacing(&self, joins: u32, leaves: u32, node: u32) -> bool {
         let model = &*self.model;
         let free = &self.free[node as usize * model.resources..][..model.resources];
         let holds = model.hold(joins, node).iter().zip(model.hold(leaves, node));
@@ -108,7 +108,7 @@ impl State<'_> {
 
     /// True if there is a resource that the node has too little of for `replica`, and of which `member` uses some, but
     /// less than `replica` does.
-    pub(crate) fn is_help(&self, member: u32, replica: u32, node: u32) -> bool {
+    pub(crate) fn eviction_helps(&self, member: u32, replica: u32, node: u32) -> bool {
         let model = &*self.model;
         let free = &self.free[node as usize * model.resources..][..model.resources];
         let holds = model.hold(replica, node).iter().zip(model.hold(member, node));

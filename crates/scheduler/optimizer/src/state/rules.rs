@@ -92,7 +92,7 @@ impl State<'_> {
     }
 
     /// Returns a service that a replica of this one needs near it and would not find near the node, if there is one.
-    pub(crate) fn missing_neighbour(&self, service: usize, node: u32) -> Option<usize> {
+    pub(crate) fn unmet_affinity(&self, service: usize, node: u32) -> Option<usize> {
         let mut near = self.model.rules[service].near.iter();
         Some(near.find(|near| self.within(near.theirs, near.label, node) == Some(0))?.service)
     }

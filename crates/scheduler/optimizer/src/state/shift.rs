@@ -29,7 +29,7 @@ impl State<'_> {
     pub(crate) fn shift_if<const STRICT: bool>(&self, replica: u32, to: u32) -> Option<i64> {
         let model = &*self.model;
         let from = self.place[replica as usize];
-        if from as usize >= model.nodes || from == to || STRICT && !self.has_room(replica, to) {
+        if from as usize >= model.nodes || from == to || STRICT && !self.fits(replica, to) {
             return None;
         }
         let kind = model.kind(replica);

@@ -16,8 +16,8 @@ impl State<'_> {
         if one as usize >= model.nodes || two as usize >= model.nodes || one == two {
             return None;
         }
-        let has_room = || self.has_room_instead(first, second, two) && self.has_room_instead(second, first, one);
-        if STRICT && !has_room() {
+        let fits = || self.fits_replacing(first, second, two) && self.fits_replacing(second, first, one);
+        if STRICT && !fits() {
             return None;
         }
         let kind = model.kind(first);

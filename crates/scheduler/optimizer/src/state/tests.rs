@@ -13,7 +13,7 @@ fn truth(problem: &Problem, state: &State<'_>) -> (crate::Cost, (i64, i64)) {
     (cost, (sum(capacity), sum(others)))
 }
 
-fn faults(state: &State<'_>) -> (i64, i64) {
+fn violations_of(state: &State<'_>) -> (i64, i64) {
     (state.excess, state.broken)
 }
 
@@ -41,12 +41,12 @@ fn check_lenient(before: &State<'_>, after: &State<'_>, predicted: Option<i64>, 
 /// Checks that a predicted change in cost is right and that the change breaks nothing. If nothing was predicted, the
 /// change must break something.
 fn check_prediction(before: &State<'_>, after: &State<'_>, predicted: Option<i64>, may_refuse: bool) {
-    let (excess, broken) = faults(before);
-    let (more_excess, more_broken) = faults(after);
+    let (excess, broken) = violations_of(before);
+    let (more_excess, more_broken) = violations_of(after);
     match predicted {
         Some(change) => {
             assert_eq!(after.cost().amount - before.cost().amount, change);
-            assert!(more_excess <= excess && more_broken <= broken, "{:?} became {:?}", faults(before), faults(after));
+            assert!(more_excess <= excess && more_broken <= broken, "{:?} became {:?}", violations_of(before), violations_of(after));
         }
         None => assert!(may_refuse || !before.is_valid() || !after.is_valid(), "refused what is valid"),
     }
@@ -69,7 +69,7 @@ proptest! {
         let problem = problem(&mut draw);
         let mut state = start(&mut draw, &problem);
         for _ in 0..12 {
-            prop_assert_eq!((state.cost(), faults(&state)), truth(&problem, &state));
+            prop_assert_eq!((state.cost(), violations_of(&state)), truth(&problem, &state));
             let replica = draw.below(problem.replicas.len()) as u32;
             state.take(replica);
             if let Some(node) = draw.place(&problem) {

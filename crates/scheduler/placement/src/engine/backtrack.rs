@@ -3,11 +3,11 @@ use std::cmp::Reverse;
 use super::group::Group;
 use super::id::{NodeId, ReplicaKey};
 use super::improve::breaks_no_rule;
-use super::service::Spot;
+use super::service::Binding;
 use super::state::State;
 
 /// The most replicas for which all combinations are tried. With more, the search would practically never end.
-const MOST_REPLICAS: usize = 40;
+const MAX_REPLICAS: usize = 40;
 
 /// The most placements that are tried in one search.
 const STEPS: usize = 5_000;
@@ -15,21 +15,21 @@ const STEPS: usize = 5_000;
 /// Places all of `missing` by trying every way to place them together with `may_move`. Returns false and leaves the state
 /// unchanged if it finds none within the limits. Where resources are scarce, there are few ways, so this ends soon.
 pub(super) fn place_all(state: &mut State, missing: &[ReplicaKey], may_move: &[ReplicaKey]) -> bool {
-    if missing.len() + may_move.len() > MOST_REPLICAS {
+    if missing.len() + may_move.len() > MAX_REPLICAS {
         return false;
     }
     let mark = state.mark();
     let mut trials: Vec<Trial> = Vec::new();
     for key in missing.iter().chain(may_move) {
-        let previous = state.take_away(*key);
-        let node = previous.as_ref().map(|spot| spot.node);
-        let held_on = node.filter(|node| state.hold_transient_if_home(*key, *node));
+        let previous = state.unbind(*key);
+        let node = previous.as_ref().map(|binding| binding.node);
+        let held_on = node.filter(|node| state.hold_transient_if_current(*key, *node));
         trials.push(Trial { key: *key, previous, held_on, choice: 0, size: 0 });
     }
     for trial in &mut trials {
         let Some(group) = state.world.group_of(trial.key) else { continue };
-        let tied = group.demand.ties.contains_key(&trial.key.index);
-        trial.choice = if tied { 1 } else { group.candidates(state, false).len() };
+        let pinned = group.demand.pins.contains_key(&trial.key.index);
+        trial.choice = if pinned { 1 } else { group.candidates(state, false).len() };
         trial.size = state.world.typical_share(&group.need);
     }
     // Replicas with the fewest possible nodes come first. Identical replicas follow one another.
@@ -49,7 +49,7 @@ pub(super) fn place_all(state: &mut State, missing: &[ReplicaKey], may_move: &[R
 struct Trial {
     key: ReplicaKey,
     /// The replica's previous place, if it had one.
-    previous: Option<Spot>,
+    previous: Option<Binding>,
     /// The node that the replica leaves unless it returns there. Until then it needs its transient resources on that node.
     held_on: Option<NodeId>,
     /// The number of nodes that could take the replica.
@@ -63,13 +63,13 @@ fn place_from(state: &mut State, trials: &[Trial], at: usize, before: Option<Nod
     let Some(trial) = trials.get(at) else { return true };
     let Some(group) = state.world.group_of(trial.key).cloned() else { return false };
     let mut nodes = candidates(state, &group, trial);
-    if let Some(tie) = group.tied_to(state, trial.key.index) {
-        nodes.retain(|node| *node == tie);
+    if let Some(pin) = group.pinned_node(state, trial.key.index) {
+        nodes.retain(|node| *node == pin);
     }
     // Identical new replicas are interchangeable, so only one order of them is tried.
     let alike = |other: &Trial| {
         let same = state.world.group_of(other.key).is_some_and(|of| std::sync::Arc::ptr_eq(of, &group));
-        let free = |key: ReplicaKey| !group.demand.ties.contains_key(&key.index);
+        let free = |key: ReplicaKey| !group.demand.pins.contains_key(&key.index);
         same && other.previous.is_none() && trial.previous.is_none() && free(trial.key) && free(other.key)
     };
     if at > 0 && alike(&trials[at - 1]) {
@@ -143,7 +143,7 @@ mod tests {
         let goes = key("goes");
         let comes = key("comes");
         assert!(place_all(&mut state, &[comes], &[stays, goes]));
-        let node = |key| state.spot(key).map(|spot| state.world.name(spot.node).as_str());
+        let node = |key| state.binding(key).map(|binding| state.world.name(binding.node).as_str());
         assert_eq!([node(stays), node(goes), node(comes)], [Some("n1"), Some("n1"), Some("n2")]);
     }
 }

@@ -86,7 +86,7 @@ impl Branch {
                         parked.push(ranked.1);
                         PeekMut::pop(top);
                     }
-                    Verdict::Refused => {
+                    Verdict::Rejected => {
                         PeekMut::pop(top);
                     }
                 }
@@ -108,7 +108,7 @@ impl Branch {
                     match rules.judge(state, node) {
                         Verdict::Admitted => heap.push(rules.rank(state, node)),
                         Verdict::Parked => parked.push(node),
-                        Verdict::Refused => {}
+                        Verdict::Rejected => {}
                     }
                 }
             }

@@ -5,7 +5,7 @@ use super::node::Node;
 
 /// The values of one label on all nodes. All nodes with the same value form a domain.
 #[derive(Debug, Clone)]
-pub(crate) struct Column {
+pub(crate) struct LabelColumn {
     pub(crate) label: String,
     domains: Vec<Option<DomainId>>,
     values: Vec<String>,
@@ -16,7 +16,7 @@ pub(crate) struct Column {
     sharing: usize,
 }
 
-impl Column {
+impl LabelColumn {
     fn new(label: &str, nodes: &[Node]) -> Self {
         let mut column = Self {
             label: label.to_owned(),
@@ -86,7 +86,7 @@ impl Column {
     }
 
     /// Returns the domains with at least one node.
-    pub(crate) fn inhabited(&self) -> impl Iterator<Item = DomainId> {
+    pub(crate) fn non_empty(&self) -> impl Iterator<Item = DomainId> {
         let all = self.members.iter().enumerate().filter(|(_, members)| **members > 0);
         all.map(|(domain, _)| DomainId::new(domain))
     }
@@ -121,19 +121,19 @@ impl Column {
 
 /// The columns of all labels that a rule mentions.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Columns {
-    columns: Vec<Column>,
+pub(crate) struct LabelColumns {
+    columns: Vec<LabelColumn>,
     by_label: HashMap<String, LabelId>,
 }
 
-impl Columns {
+impl LabelColumns {
     /// Returns the id of the column of `label`, and creates the column on first use.
     pub(crate) fn intern(&mut self, label: &str, nodes: &[Node]) -> LabelId {
         if let Some(known) = self.by_label.get(label) {
             return *known;
         }
         let id = LabelId::new(self.columns.len());
-        self.columns.push(Column::new(label, nodes));
+        self.columns.push(LabelColumn::new(label, nodes));
         self.by_label.insert(label.to_owned(), id);
         id
     }
@@ -142,7 +142,7 @@ impl Columns {
         self.by_label.get(label).copied()
     }
 
-    pub(crate) fn get(&self, label: LabelId) -> &Column {
+    pub(crate) fn get(&self, label: LabelId) -> &LabelColumn {
         &self.columns[label.at()]
     }
 

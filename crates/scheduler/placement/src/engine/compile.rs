@@ -19,7 +19,7 @@ pub(crate) fn compile(state: &mut State, service: ServiceId) {
         }
         // `anti_affinity` and `talks_to` apply to both services, so the other service's rules change too.
         groups(state, other);
-        state.agenda.services.insert(other);
+        state.work_queue.services.insert(other);
     }
 }
 
@@ -30,7 +30,7 @@ fn groups(state: &mut State, service: ServiceId) {
         let need = state.world.resources.amounts(demand.cpu, demand.memory, &demand.resources);
         let quota = demand.namespace.as_ref().and_then(|namespace| state.world.find_quota(namespace));
         let mut group = Group::new(service, demand, need, quota);
-        group.kept_apart = rules.kept_apart();
+        group.anti_affine_services = rules.anti_affine_services();
         rules::compile(state, &mut group, &rules);
         Arc::new(group)
     });

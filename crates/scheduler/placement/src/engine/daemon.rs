@@ -3,7 +3,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use icefield_spec::{Name, Privilege, ReplicaIndex, Rules, ServiceName};
 
 use super::Engine;
-use crate::{Acceptance, Host};
+use crate::{Schedulability, Host};
 
 impl Engine {
     /// Assigns the replicas of a daemon to nodes, by index. Every node gets one that `rules` admit, however full it is,
@@ -11,7 +11,7 @@ impl Engine {
     ///
     /// Replicas keep the nodes they are on, even lost ones. The other nodes, if they take replicas, get the lowest free
     /// indexes in the order of their names.
-    pub fn daemon_ties(
+    pub fn daemon_pins(
         &self,
         service: &ServiceName,
         rules: &Rules,
@@ -23,25 +23,25 @@ impl Engine {
                 && driver.is_none_or(|driver| host.has_driver(driver))
                 && privileges.iter().all(|privilege| host.allows(privilege))
         };
-        let keeps = |host: &Host| host.acceptance != Acceptance::Evicting && matches(host);
-        let takes = |host: &Host| host.acceptance == Acceptance::Ready && matches(host);
-        let mut ties = BTreeMap::new();
+        let keeps = |host: &Host| host.acceptance != Schedulability::Evicting && matches(host);
+        let takes = |host: &Host| host.acceptance == Schedulability::Ready && matches(host);
+        let mut pins = BTreeMap::new();
         let mut served = BTreeSet::new();
         for (index, assignment) in self.current.service(service.as_str()) {
             let host = self.hosts.get(&assignment.node);
             if host.is_some_and(|host| keeps(host)) && served.insert(&assignment.node) {
-                ties.insert(index, assignment.node.clone());
+                pins.insert(index, assignment.node.clone());
             }
         }
         let further = self.hosts.values().filter(|host| takes(host) && !served.contains(&host.name));
         let mut index = 0;
         for host in further {
-            while ties.contains_key(&ReplicaIndex::new(index)) {
+            while pins.contains_key(&ReplicaIndex::new(index)) {
                 index += 1;
             }
-            ties.insert(ReplicaIndex::new(index), host.name.clone());
+            pins.insert(ReplicaIndex::new(index), host.name.clone());
         }
-        ties
+        pins
     }
 }
 
@@ -55,36 +55,36 @@ fn matches(host: &Host, rules: &Rules) -> bool {
 mod tests {
     use icefield_spec::{Condition, Rules};
 
-    use crate::Acceptance;
+    use crate::Schedulability;
     use crate::examples::three;
     use crate::fleet::{Fleet, name};
 
-    fn ties(fleet: &Fleet, rules: &Rules) -> String {
-        let ties = fleet.engine().daemon_ties(&name("log"), rules, None, &[]);
-        ties.iter().map(|(index, node)| format!("{index} on {node}")).collect::<Vec<_>>().join(", ")
+    fn pins(fleet: &Fleet, rules: &Rules) -> String {
+        let pins = fleet.engine().daemon_pins(&name("log"), rules, None, &[]);
+        pins.iter().map(|(index, node)| format!("{index} on {node}")).collect::<Vec<_>>().join(", ")
     }
 
     #[test]
     fn every_node_that_the_rules_admit_has_one() {
         let mut fleet = three();
         let mut rules = Rules::default();
-        assert_eq!(ties(&fleet, &rules), "0 on n1, 1 on n2, 2 on n3");
+        assert_eq!(pins(&fleet, &rules), "0 on n1, 1 on n2, 2 on n3");
         rules.require.insert("zone".into(), Condition::one_of(["a"]));
-        assert_eq!(ties(&fleet, &rules), "0 on n1, 1 on n2");
+        assert_eq!(pins(&fleet, &rules), "0 on n1, 1 on n2");
         fleet.host("n1").taints.insert("old".into());
-        assert_eq!(ties(&fleet, &rules), "0 on n2");
+        assert_eq!(pins(&fleet, &rules), "0 on n2");
         rules.tolerate.push("old".into());
-        assert_eq!(ties(&fleet, &rules), "0 on n1, 1 on n2");
+        assert_eq!(pins(&fleet, &rules), "0 on n1, 1 on n2");
     }
 
     #[test]
     fn replicas_keep_their_nodes() {
         let mut fleet = three();
         fleet.put("log/5", "n2", "one", &[]).put("log/7", "n2", "one", &[]).put("log/1", "n3", "one", &[]);
-        assert_eq!(ties(&fleet, &Rules::default()), "0 on n1, 1 on n3, 5 on n2");
-        fleet.host("n3").acceptance = Acceptance::Evicting;
-        fleet.host("n2").acceptance = Acceptance::Cordoned;
-        fleet.host("n1").acceptance = Acceptance::Cordoned;
-        assert_eq!(ties(&fleet, &Rules::default()), "5 on n2");
+        assert_eq!(pins(&fleet, &Rules::default()), "0 on n1, 1 on n3, 5 on n2");
+        fleet.host("n3").acceptance = Schedulability::Evicting;
+        fleet.host("n2").acceptance = Schedulability::Cordoned;
+        fleet.host("n1").acceptance = Schedulability::Cordoned;
+        assert_eq!(pins(&fleet, &Rules::default()), "5 on n2");
     }
 }

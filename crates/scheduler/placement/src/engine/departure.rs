@@ -5,28 +5,28 @@ use super::world::World;
 
 /// The reason why a wanted replica must leave its node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Departure {
+pub(crate) enum EvictionReason {
     /// The replica breaks a hard rule there. The text says which one and how.
-    BreaksRule(String),
+    ViolatesRule(String),
     /// A replica of this service takes the room, since its priority is higher.
     Preempted(ServiceId),
     /// The replica was moved so that others find room.
-    MakesRoom,
+    Repacked,
     /// The replica was moved because the whole placement is better with it elsewhere.
-    Improves,
+    Rebalanced,
 }
 
 /// The reasons why wanted replicas must leave their nodes.
-pub(crate) type Departures = BTreeMap<ReplicaKey, Departure>;
+pub(crate) type Evictions = BTreeMap<ReplicaKey, EvictionReason>;
 
-impl Departure {
+impl EvictionReason {
     /// Describes the reason for people.
     pub(crate) fn describe(&self, world: &World) -> String {
         match self {
-            Self::BreaksRule(reason) => reason.clone(),
+            Self::ViolatesRule(reason) => reason.clone(),
             Self::Preempted(by) => format!("gives way to {}, which has a higher priority", world.service(*by).name),
-            Self::MakesRoom => "makes room for other replicas".into(),
-            Self::Improves => "its new node has a better score".into(),
+            Self::Repacked => "makes room for other replicas".into(),
+            Self::Rebalanced => "its new node has a better score".into(),
         }
     }
 }

@@ -4,7 +4,7 @@ use super::group::Group;
 use super::id::NodeId;
 use super::state::State;
 use crate::Exclusion;
-use crate::rules::{ExcludedNode, Hard, NewNodeValue, Pin, Remedy, SimilarNode};
+use crate::rules::{ExcludedNode, HardRule, NewNodeValue, Pin, Remedy, SimilarNode};
 
 /// The number of nodes that are named as examples.
 pub(super) const EXAMPLES: usize = 3;
@@ -14,13 +14,13 @@ pub(super) const EXAMPLES: usize = 3;
 ///
 /// A node counts for the first rule that excludes it. The change is for the node that is nearest to taking the replica:
 /// preferably one that only this rule excludes. Otherwise the text also names what else must change there.
-pub(crate) fn exclusions(state: &State, group: &Group, tie: Option<&Pin>, except: Option<NodeId>) -> Vec<Exclusion> {
+pub(crate) fn exclusions(state: &State, group: &Group, pin: Option<&Pin>, except: Option<NodeId>) -> Vec<Exclusion> {
     let world = &state.world;
     if world.order().is_empty() {
         let fix = "declare a node or pool".into();
         return vec![Exclusion { rule: "fleet".into(), nodes: 0, examples: vec![], fix }];
     }
-    let rules = Rules { state, group, all: all(group, tie) };
+    let rules = Rules { state, group, all: all(group, pin) };
     let mut tallies: Vec<Option<ExcludedNodes>> = vec![None; rules.all.len()];
     let waits_for_gang = group.demand.rules.gang && except.is_none();
     let mut admitting = Vec::new();
@@ -53,9 +53,9 @@ pub(crate) fn exclusions(state: &State, group: &Group, tie: Option<&Pin>, except
     reasons
 }
 
-fn all<'a>(group: &'a Group, tie: Option<&'a Pin>) -> Vec<&'a dyn Hard> {
-    let tie = tie.into_iter().map(|tie| tie as &dyn Hard);
-    tie.chain(group.hard.iter().map(|rule| &**rule as &dyn Hard)).collect()
+fn all<'a>(group: &'a Group, pin: Option<&'a Pin>) -> Vec<&'a dyn HardRule> {
+    let pin = pin.into_iter().map(|pin| pin as &dyn HardRule);
+    pin.chain(group.hard.iter().map(|rule| &**rule as &dyn HardRule)).collect()
 }
 
 /// The nodes for which one rule is the first to exclude them.
@@ -71,7 +71,7 @@ struct ExcludedNodes {
 struct Rules<'a> {
     state: &'a State,
     group: &'a Group,
-    all: Vec<&'a dyn Hard>,
+    all: Vec<&'a dyn HardRule>,
 }
 
 impl Rules<'_> {
@@ -80,7 +80,7 @@ impl Rules<'_> {
         let state = self.state;
         let group = self.group;
         let broken: Vec<_> = self.all.iter().filter(|rule| !rule.admits(state, node)).collect();
-        let relabelled = |rule: &&dyn Hard| {
+        let relabelled = |rule: &&dyn HardRule| {
             let before = broken.iter().take_while(|other| !std::ptr::addr_eq(**other, rule));
             rule.label().is_some_and(|label| before.into_iter().any(|other| other.label() == Some(label)))
         };
@@ -110,7 +110,7 @@ impl Rules<'_> {
             match rule.similar_node(self.state, node) {
                 SimilarNode::Admitted => {}
                 SimilarNode::WithMore(amount) => more.push(amount),
-                SimilarNode::Refused => return None,
+                SimilarNode::Rejected => return None,
             }
         }
         let name = self.state.world.name(node);
@@ -126,15 +126,15 @@ mod tests {
     use icefield_spec::Cpu;
     use insta::assert_snapshot;
 
-    use crate::Acceptance;
+    use crate::Schedulability;
     use crate::examples::{solved, three, with};
 
     #[test]
     fn several_rules_at_once() {
         let mut fleet = three();
-        fleet.host("n1").acceptance = Acceptance::Lost;
-        fleet.host("n2").acceptance = Acceptance::Evicting;
-        fleet.host("n3").acceptance = Acceptance::Cordoned;
+        fleet.host("n1").acceptance = Schedulability::Lost;
+        fleet.host("n2").acceptance = Schedulability::Evicting;
+        fleet.host("n3").acceptance = Schedulability::Cordoned;
         fleet.add_service("web", [with(|web| web.cpu = Cpu::from_millis(6000))]);
         fleet.add_service("node-wide", [with(|single| single.one_per_node = true)]);
         assert_snapshot!(solved(&fleet), @"

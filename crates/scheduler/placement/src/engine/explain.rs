@@ -7,7 +7,7 @@ use super::group::Group;
 use super::id::{NodeId, ReplicaKey};
 use super::exclusions::exclusions;
 use super::state::State;
-use crate::rules::{Hard, POINT, Pin, Soft};
+use crate::rules::{HardRule, POINT, Pin, SoftRule};
 use crate::{Alternative, Explanation, ScorePart};
 
 /// The number of alternative nodes that are shown.
@@ -21,15 +21,15 @@ pub(crate) fn explain(state: &mut State, key: ReplicaKey) -> Option<Explanation>
         rule.prepare(state);
     }
     let mark = state.mark();
-    let spot = state.take_away(key);
-    let here = spot.as_ref().map(|spot| spot.node);
-    let tie = group.demand.ties.get(&key.index).map(|node| Pin::new(node, &state.world));
-    let mut ranked = others(state, &group, tie.as_ref(), here);
+    let binding = state.unbind(key);
+    let here = binding.as_ref().map(|binding| binding.node);
+    let pin = group.demand.pins.get(&key.index).map(|node| Pin::new(node, &state.world));
+    let mut ranked = others(state, &group, pin.as_ref(), here);
     // The sort is stable, so the first by name wins among nodes with equal points.
     ranked.sort_by_key(|(points, _)| Reverse(*points));
     ranked.truncate(ALTERNATIVES);
     let parts = |node: NodeId| -> Vec<ScorePart> {
-        let part = |rule: &dyn Soft| ScorePart {
+        let part = |rule: &dyn SoftRule| ScorePart {
             rule: rule.name(&state.world),
             points: rule.points(state, node) as f64 / POINT as f64,
             fact: rule.fact(state, node),
@@ -39,10 +39,10 @@ pub(crate) fn explain(state: &mut State, key: ReplicaKey) -> Option<Explanation>
     let alternative = |(_, node): (_, NodeId)| Alternative { node: state.world.name(node).clone(), score: parts(node) };
     let explanation = Explanation {
         replica: state.world.replica_id(key),
-        assignment: spot.as_ref().and_then(|spot| state.assignment(key, spot)),
+        assignment: binding.as_ref().and_then(|binding| state.assignment(key, binding)),
         score: here.map(parts).unwrap_or_default(),
         alternatives: ranked.into_iter().map(alternative).collect(),
-        excluded: exclusions(state, &group, tie.as_ref(), here),
+        excluded: exclusions(state, &group, pin.as_ref(), here),
     };
     state.undo_to(mark);
     Some(explanation)
@@ -55,19 +55,19 @@ pub(crate) fn equally_good(state: &mut State, key: ReplicaKey) -> Option<Vec<Nam
         rule.prepare(state);
     }
     let mark = state.mark();
-    let here = state.take_away(key)?.node;
-    let tie = group.demand.ties.get(&key.index).map(|node| Pin::new(node, &state.world));
+    let here = state.unbind(key)?.node;
+    let pin = group.demand.pins.get(&key.index).map(|node| Pin::new(node, &state.world));
     let least = group.soft.iter().map(|rule| rule.points(state, here)).fold(-POINT, i64::saturating_add);
-    let good = others(state, &group, tie.as_ref(), Some(here)).into_iter().filter(|(points, _)| *points > least);
+    let good = others(state, &group, pin.as_ref(), Some(here)).into_iter().filter(|(points, _)| *points > least);
     let names = good.map(|(_, node)| state.world.name(node).clone()).collect();
     state.undo_to(mark);
     Some(names)
 }
 
 /// Returns the nodes besides `here` that would take one more replica of `group`, with their points, sorted by name.
-fn others(state: &State, group: &Group, tie: Option<&Pin>, here: Option<NodeId>) -> Vec<(i64, NodeId)> {
+fn others(state: &State, group: &Group, pin: Option<&Pin>, here: Option<NodeId>) -> Vec<(i64, NodeId)> {
     let mut nodes = group.candidates(state, true);
-    nodes.retain(|node| Some(*node) != here && tie.is_none_or(|tie| tie.admits(state, *node)));
+    nodes.retain(|node| Some(*node) != here && pin.is_none_or(|pin| pin.admits(state, *node)));
     let mut points = vec![0; nodes.len()];
     for rule in &group.soft {
         rule.add(state, &nodes, &mut points);

@@ -2,7 +2,7 @@ use icefield_spec::Rules;
 
 use super::id::{LabelId, NodeId, ServiceId};
 use super::state::State;
-use crate::Acceptance;
+use crate::Schedulability;
 
 impl State {
     /// Returns the smallest number of replicas that `service` has in a domain of `label`, among the domains that `rules` allow.
@@ -35,7 +35,7 @@ impl State {
     pub(crate) fn is_eligible(&self, node: NodeId, rules: &Rules) -> bool {
         let Some(host) = &self.world.node(node).host else { return false };
         let value = |label: &String| host.labels.get(label).map(String::as_str);
-        host.acceptance <= Acceptance::Draining
+        host.acceptance <= Schedulability::Draining
             && rules.require.iter().all(|(label, condition)| condition.admits(value(label)))
             && host.taints.iter().all(|taint| rules.tolerate.contains(taint))
     }

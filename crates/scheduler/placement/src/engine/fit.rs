@@ -3,9 +3,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use icefield_optimizer as search;
 
 use super::backtrack;
-use super::departure::{Departure, Departures};
+use super::eviction_reason::{EvictionReason, Evictions};
 use super::id::{ReplicaKey, ServiceId};
-use super::improve::carry_out;
+use super::improve::apply;
 use super::lower::{Purpose, lower};
 use super::state::State;
 
@@ -14,22 +14,22 @@ const STEPS: u64 = 100;
 
 /// The largest fleet in which room is looked for in this way. In larger ones, replicas without room have to wait, since
 /// a search would take longer than a decision may.
-const MOST_REPLICAS: usize = 5_000;
-const MOST_NODES: usize = 500;
+const MAX_REPLICAS: usize = 5_000;
+const MAX_NODES: usize = 500;
 
 /// Places replicas that are unplaced only because of where others are, by moving those. Moves as few running replicas
 /// as possible. Returns true if the placement was changed.
-pub(super) fn fit(state: &mut State, departures: &mut Departures) -> bool {
+pub(super) fn fit(state: &mut State, evictions: &mut Evictions) -> bool {
     let services = state.world.services.iter();
     let replicas: usize = services.map(|service| service.replicas.len()).sum();
-    if replicas > MOST_REPLICAS || state.world.order().len() > MOST_NODES {
+    if replicas > MAX_REPLICAS || state.world.order().len() > MAX_NODES {
         return false;
     }
-    let missing = blocked_by_others(state, departures);
-    !missing.is_empty() && (search_for_room(state, departures) || try_all(state, &missing, departures))
+    let missing = blocked_by_others(state, evictions);
+    !missing.is_empty() && (search_repacking(state, evictions) || try_all(state, &missing, evictions))
 }
 
-fn search_for_room(state: &mut State, departures: &mut Departures) -> bool {
+fn search_repacking(state: &mut State, evictions: &mut Evictions) -> bool {
     let Some(lowered) = lower(state, Purpose::Fit) else { return false };
     let Ok(start) = search::State::new(&lowered.problem, &lowered.layout).map(|start| start.cost()) else {
         return false;
@@ -41,19 +41,19 @@ fn search_for_room(state: &mut State, departures: &mut Departures) -> bool {
         return false;
     }
     let layout = first_come(&lowered.problem, found.assignment);
-    carry_out(state, &lowered, &layout, departures, &Departure::MakesRoom)
+    apply(state, &lowered, &layout, evictions, &EvictionReason::Repacked)
 }
 
 /// Tries to move only the replicas that were placed in this decision; if that fails, moves running ones too.
-fn try_all(state: &mut State, missing: &[ReplicaKey], departures: &mut Departures) -> bool {
+fn try_all(state: &mut State, missing: &[ReplicaKey], evictions: &mut Evictions) -> bool {
     let mut new = Vec::new();
     let mut running = Vec::new();
     for service in (0..state.world.services.len()).map(ServiceId::new) {
-        for replica in state.world.service(service).replicas.iter().filter(|replica| replica.spot.is_some()) {
+        for replica in state.world.service(service).replicas.iter().filter(|replica| replica.binding.is_some()) {
             let key = ReplicaKey { service, index: replica.index };
-            let tied = state.world.group_of(key).is_none_or(|group| group.demand.ties.contains_key(&key.index));
-            match replica.home {
-                _ if tied => {}
+            let pinned = state.world.group_of(key).is_none_or(|group| group.demand.pins.contains_key(&key.index));
+            match replica.current_node {
+                _ if pinned => {}
                 None => new.push(key),
                 Some(_) => running.push(key),
             }
@@ -65,14 +65,14 @@ fn try_all(state: &mut State, missing: &[ReplicaKey], departures: &mut Departure
     if running.is_empty() {
         return false;
     }
-    let before: Vec<_> = running.iter().map(|key| (*key, state.spot(*key).map(|spot| spot.node))).collect();
+    let before: Vec<_> = running.iter().map(|key| (*key, state.binding(*key).map(|binding| binding.node))).collect();
     new.extend(running);
     if !backtrack::place_all(state, missing, &new) {
         return false;
     }
     for (key, node) in before {
-        if state.spot(key).map(|spot| spot.node) != node {
-            departures.entry(key).or_insert(Departure::MakesRoom);
+        if state.binding(key).map(|binding| binding.node) != node {
+            evictions.entry(key).or_insert(EvictionReason::Repacked);
         }
     }
     true
@@ -96,8 +96,8 @@ fn first_come(problem: &search::Problem, mut layout: Vec<Option<u32>>) -> Vec<Op
 }
 
 /// Returns the replicas that are unplaced only because of where others are.
-fn blocked_by_others(state: &State, departures: &Departures) -> Vec<ReplicaKey> {
-    let unplaced = state.agenda.unplaced.iter().chain(departures.keys()).filter(|key| state.spot(**key).is_none());
+fn blocked_by_others(state: &State, evictions: &Evictions) -> Vec<ReplicaKey> {
+    let unplaced = state.work_queue.unplaced.iter().chain(evictions.keys()).filter(|key| state.binding(**key).is_none());
     let mut unplaced: BTreeSet<ReplicaKey> = unplaced.copied().collect();
     unplaced.retain(|key| {
         let group = state.world.group_of(*key);

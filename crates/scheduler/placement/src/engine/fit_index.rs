@@ -3,7 +3,7 @@ use std::collections::{BTreeSet, HashMap};
 use super::change_log::ChangeLog;
 use super::id::NodeId;
 use super::state::State;
-use crate::rules::{Fill, Soft};
+use crate::rules::{Fill, SoftRule};
 
 /// The most ladders that are cached. Beyond that, the least recently used one is dropped.
 const CACHED: usize = 64;
@@ -13,8 +13,8 @@ const CACHED: usize = 64;
 ///
 /// A ladder is updated when it is asked for, from the nodes that have changed since.
 #[derive(Debug, Default)]
-pub(crate) struct Ladders {
-    orders: HashMap<Fill, Ladder>,
+pub(crate) struct FitIndexes {
+    orders: HashMap<Fill, FitIndex>,
     log: ChangeLog,
     /// The [generation](crate::engine::World::generation) of the world that the ranks belong to.
     generation: u64,
@@ -22,7 +22,7 @@ pub(crate) struct Ladders {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Ladder {
+pub(crate) struct FitIndex {
     /// For each node with room for a replica: what the replica costs there, and the node's rank.
     order: BTreeSet<(i64, u32)>,
     /// Each node's entry in `order`.
@@ -32,7 +32,7 @@ pub(crate) struct Ladder {
     asked: u64,
 }
 
-impl Ladders {
+impl FitIndexes {
     /// Records that `node` has changed.
     pub(crate) fn changed(&mut self, node: NodeId) {
         if !self.orders.is_empty() {
@@ -41,7 +41,7 @@ impl Ladders {
     }
 
     /// Returns the up-to-date ladder for replicas of this size.
-    pub(crate) fn order(&mut self, state: &State, size: &Fill) -> &Ladder {
+    pub(crate) fn order(&mut self, state: &State, size: &Fill) -> &FitIndex {
         if self.generation != state.world.generation() {
             self.generation = state.world.generation();
             self.orders.clear();
@@ -58,7 +58,7 @@ impl Ladders {
                     self.orders.remove(&oldest);
                 }
             }
-            self.orders.insert(size.clone(), Ladder::default());
+            self.orders.insert(size.clone(), FitIndex::default());
         }
         let order = self.orders.entry(size.clone()).or_default();
         // If many entries have changed, sorting all of them is faster than moving each one.
@@ -75,7 +75,7 @@ impl Ladders {
     }
 }
 
-impl Ladder {
+impl FitIndex {
     fn rebuild(&mut self, state: &State, size: &Fill) {
         self.entries = vec![None; state.world.nodes.len()];
         let mut order = Vec::new();

@@ -25,12 +25,12 @@ pub(super) fn place(state: &mut State, group: &Arc<Group>, indexes: &[ReplicaInd
 }
 
 /// Places all of `indexes` by evicting replicas of lower priority, and returns those. Evicts none unless all find room.
-pub(super) fn make_room(state: &mut State, group: &Arc<Group>, indexes: &[ReplicaIndex]) -> Vec<ReplicaKey> {
+pub(super) fn place_with_preemption(state: &mut State, group: &Arc<Group>, indexes: &[ReplicaIndex]) -> Vec<ReplicaKey> {
     let evict = |state: &mut State, rest: Vec<ReplicaIndex>| {
         let left = place_each(state, group, rest);
-        let evicted = preempt::make_room(state, group, left.clone());
+        let evicted = preempt::place_with_preemption(state, group, left.clone());
         left.into_iter()
-            .all(|index| state.spot(ReplicaKey { service: group.service, index }).is_some())
+            .all(|index| state.binding(ReplicaKey { service: group.service, index }).is_some())
             .then_some(evicted)
     };
     try_domains(state, group, indexes, 1, evict).unwrap_or_default()
@@ -53,7 +53,7 @@ fn try_domains<T>(
         return Some(done);
     }
     state.undo_to(mark);
-    for node in roomiest_domains(state, group, least) {
+    for node in domains_by_capacity(state, group, least) {
         state.put(ReplicaKey { service: group.service, index: *first }, node, &[]);
         if let Some(done) = complete(state, rest.to_vec()) {
             return Some(done);
@@ -70,18 +70,18 @@ fn shared_labels<'a>(state: &'a State, group: &'a Group) -> impl Iterator<Item =
 }
 
 /// Returns a node that admits a replica from each of the domains with the most room, the roomiest first.
-fn roomiest_domains(state: &mut State, group: &Group, least: u64) -> Vec<NodeId> {
-    if shared_labels(state, group).next().is_none() || !group.demand.ties.is_empty() {
+fn domains_by_capacity(state: &mut State, group: &Group, least: u64) -> Vec<NodeId> {
+    if shared_labels(state, group).next().is_none() || !group.demand.pins.is_empty() {
         return Vec::new();
     }
     group.hard.iter().for_each(|rule| rule.prepare(state));
-    let domains = rooms(state, group, group.candidates(state, true));
+    let domains = domain_capacities(state, group, group.candidates(state, true));
     domains.into_iter().filter(|(room, _)| *room >= least).take(DOMAINS).map(|(_, node)| node).collect()
 }
 
 /// Returns the number of replicas that the free resources of `nodes` suffice for in each domain, with its first node. The roomiest
 /// domain comes first.
-fn rooms(state: &State, group: &Group, nodes: Vec<NodeId>) -> Vec<(u64, NodeId)> {
+fn domain_capacities(state: &State, group: &Group, nodes: Vec<NodeId>) -> Vec<(u64, NodeId)> {
     let world = &state.world;
     let columns: Vec<_> = shared_labels(state, group).filter_map(|label| world.columns.find(label)).collect();
     let mut domains: BTreeMap<Vec<Option<&str>>, (u64, NodeId)> = BTreeMap::new();
@@ -92,15 +92,15 @@ fn rooms(state: &State, group: &Group, nodes: Vec<NodeId>) -> Vec<(u64, NodeId)>
         let (room, _) = domains.entry(domain).or_insert((0, node));
         *room = room.saturating_add(times.min().map_or(u64::MAX, |times| times.max(0).unsigned_abs()));
     }
-    let mut rooms: Vec<(u64, NodeId)> = domains.into_values().collect();
-    rooms.sort_by_key(|(room, _)| Reverse(*room));
-    rooms
+    let mut domain_capacities: Vec<(u64, NodeId)> = domains.into_values().collect();
+    domain_capacities.sort_by_key(|(room, _)| Reverse(*room));
+    domain_capacities
 }
 
 /// Completes the reasons why a replica of a gang is unplaced. `admitting` are the nodes that would take it alone.
 pub(super) fn explain(state: &State, group: &Group, admitting: Vec<NodeId>, reasons: &mut Vec<Exclusion>) {
     let missing =
-        state.world.service(group.service).replicas.iter().filter(|replica| replica.spot.is_none()).count() as u64;
+        state.world.service(group.service).replicas.iter().filter(|replica| replica.binding.is_none()).count() as u64;
     if admitting.is_empty() {
         if missing > 1 {
             for reason in reasons.iter_mut() {
@@ -113,7 +113,7 @@ pub(super) fn explain(state: &State, group: &Group, admitting: Vec<NodeId>, reas
     let nodes = admitting.len() as u64;
     let examples = admitting.iter().take(EXAMPLES).map(|node| state.world.name(*node).clone()).collect();
     let within: String = shared_labels(state, group).map(|label| format!(" in one {label}")).collect();
-    let fix = match (group.quota_left(state), rooms(state, group, admitting).first()) {
+    let fix = match (group.quota_left(state), domain_capacities(state, group, admitting).first()) {
         (left, _) if left < missing => format!("raise the namespace's quota, which has room for {left} of them"),
         (_, Some((room, _))) if *room < missing => {
             format!("make room for {missing}{within}, where there is room for {room}, or drop gang")

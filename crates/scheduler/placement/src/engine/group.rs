@@ -8,7 +8,7 @@ use super::resource::Amounts;
 use super::state::State;
 use super::world::World;
 use crate::Demand;
-use crate::rules::{AppliesTo, Hard, Soft};
+use crate::rules::{AppliesTo, HardRule, SoftRule};
 
 /// Identical replicas: one demand of one service, with its compiled rules.
 pub(crate) struct Group {
@@ -24,11 +24,11 @@ pub(crate) struct Group {
     /// The quota that the replicas count towards.
     pub(crate) quota: Option<QuotaId>,
     /// The services that must be kept apart from this one.
-    pub(crate) kept_apart: Vec<ServiceId>,
+    pub(crate) anti_affine_services: Vec<ServiceId>,
     /// The hard rules, in the order in which reasons are reported.
-    pub(crate) hard: Vec<Box<dyn Hard>>,
+    pub(crate) hard: Vec<Box<dyn HardRule>>,
     /// The soft rules.
-    pub(crate) soft: Vec<Box<dyn Soft>>,
+    pub(crate) soft: Vec<Box<dyn SoftRule>>,
 }
 
 impl fmt::Debug for Group {
@@ -51,7 +51,7 @@ impl Group {
             fixed,
             dynamic,
             quota,
-            kept_apart: Vec::new(),
+            anti_affine_services: Vec::new(),
             hard: Vec::new(),
             soft: Vec::new(),
         }
@@ -71,16 +71,16 @@ impl Group {
     /// False for a gang, because the search for room places replicas one by one.
     pub(crate) fn is_blocked_by_others(&self, state: &State, index: ReplicaIndex) -> bool {
         let within = |node: &NodeId| self.need.iter().zip(state.world.limits(*node)).all(|(need, limit)| need <= limit);
-        let may_be = |node: &NodeId| self.tied_to(state, index).is_none_or(|tie| tie == *node) && within(node);
+        let may_be = |node: &NodeId| self.pinned_node(state, index).is_none_or(|pin| pin == *node) && within(node);
         !self.demand.rules.gang
             && self.quota_left(state) > 0
             && state.world.open().iter().any(|node| may_be(node) && self.passes_static_rules(state, *node))
     }
 
     /// Returns the node that a replica is tied to, if there is one. The id matches no node if the node is unknown.
-    pub(crate) fn tied_to(&self, state: &State, index: ReplicaIndex) -> Option<NodeId> {
-        let tie = self.demand.ties.get(&index)?;
-        Some(state.world.find_node(tie).unwrap_or(NodeId(u32::MAX)))
+    pub(crate) fn pinned_node(&self, state: &State, index: ReplicaIndex) -> Option<NodeId> {
+        let pin = self.demand.pins.get(&index)?;
+        Some(state.world.find_node(pin).unwrap_or(NodeId(u32::MAX)))
     }
 
     /// Returns the number of further replicas that the quota allows.
@@ -120,9 +120,9 @@ impl Group {
     }
 
     /// Returns the first rule that a replica would break by staying on `node`. The replica must not be counted there now.
-    pub(crate) fn broken_by_staying(&self, state: &State, node: NodeId) -> Option<&dyn Hard> {
+    pub(crate) fn broken_by_staying(&self, state: &State, node: NodeId) -> Option<&dyn HardRule> {
         let broken = self.hard.iter().find(|rule| rule.applies_to() == AppliesTo::All && !rule.admits(state, node));
-        broken.map(|rule| &**rule as &dyn Hard)
+        broken.map(|rule| &**rule as &dyn HardRule)
     }
 
     /// True if a replica that stays on `node` breaks a rule together with replicas on other nodes.
@@ -137,7 +137,7 @@ impl Group {
     }
 
     /// True if a replica that stays on `node` lacks another service that it must be near.
-    pub(crate) fn lacks_neighbour(&self, state: &State, node: NodeId) -> bool {
+    pub(crate) fn violates_affinity(&self, state: &State, node: NodeId) -> bool {
         self.hard.iter().any(|rule| rule.applies_to() == AppliesTo::AllOncePlaced && !rule.admits(state, node))
     }
 

@@ -1,4 +1,4 @@
-mod contest;
+mod portfolio;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -6,11 +6,11 @@ use std::fmt;
 
 use icefield_optimizer::{self as search, Solver};
 
-use self::contest::Contest;
-use super::departure::{Departure, Departures};
+use self::portfolio::Portfolio;
+use super::eviction_reason::{EvictionReason, Evictions};
 use super::id::{NodeId, ReplicaKey, ServiceId};
 use super::lower::{Lowered, Purpose, lower};
-use super::service::Spot;
+use super::service::Binding;
 use super::state::State;
 use crate::rules::POINT;
 use crate::{Change, Unplaced};
@@ -105,12 +105,12 @@ pub(super) struct Gain {
 }
 
 /// Moves placed replicas to the best valid layout that a solver finds within the limits of `effort`, and adds the reasons
-/// to `departures`. Only the first solver reports to `progress`.
+/// to `evictions`. Only the first solver reports to `progress`.
 pub(super) fn improve(
     state: &mut State,
     solvers: &[&dyn Solver],
     effort: &Effort<'_>,
-    departures: &mut Departures,
+    evictions: &mut Evictions,
     progress: &mut dyn FnMut(&Progress),
 ) -> Gain {
     let refused = |solver: &&dyn Solver| SolverResult { solver: solver.name(), cost: None, moves: 0 };
@@ -118,11 +118,11 @@ pub(super) fn improve(
     let Some(lowered) = lower(state, Purpose::Improve) else { return gain };
     let Lowered { problem, layout, unit, .. } = &lowered;
     let cost = |cost: search::Cost| Cost(cost.amount.saturating_mul(*unit));
-    let Some(contest) = Contest::new(problem, layout) else { return gain };
-    gain.before = cost(contest.start_cost());
+    let Some(portfolio) = Portfolio::new(problem, layout) else { return gain };
+    gain.before = cost(portfolio.start_cost());
     gain.after = gain.before;
     let mut on_progress = |seen: &search::Progress| progress(&Progress { cost: cost(seen.cost), steps: seen.steps });
-    let entries = contest.run(solvers, effort, &mut on_progress);
+    let entries = portfolio.run(solvers, effort, &mut on_progress);
     gain.steps = entries.iter().map(|entry| entry.steps).fold(0, u64::saturating_add);
     let mut better = Vec::new();
     for (at, entry) in entries.into_iter().enumerate() {
@@ -137,14 +137,14 @@ pub(super) fn improve(
     // Losers are tried too, so that no result shows the cost of a layout that the engine would refuse.
     let mut candidates = Vec::new();
     for (rank, (after, at, found)) in better.into_iter().enumerate() {
-        if rank == 0 || would_carry_out(state, &lowered, &found) {
+        if rank == 0 || can_apply(state, &lowered, &found) {
             candidates.push((after, at, found));
         } else {
             gain.results[at] = refused(&solvers[at]);
         }
     }
     for (after, at, found) in candidates {
-        if carry_out(state, &lowered, &found, departures, &Departure::Improves) {
+        if apply(state, &lowered, &found, evictions, &EvictionReason::Rebalanced) {
             gain.after = after;
             gain.winner = Some(solvers[at].name());
             break;
@@ -154,10 +154,10 @@ pub(super) fn improve(
     gain
 }
 
-/// True if [`carry_out`] accepts the layout. The state is the same afterwards.
-fn would_carry_out(state: &mut State, lowered: &Lowered, layout: &[Option<u32>]) -> bool {
+/// True if [`apply`] accepts the layout. The state is the same afterwards.
+fn can_apply(state: &mut State, lowered: &Lowered, layout: &[Option<u32>]) -> bool {
     let mark = state.mark();
-    let is_accepted = carry_out(state, lowered, layout, &mut Departures::new(), &Departure::Improves);
+    let is_accepted = apply(state, lowered, layout, &mut Evictions::new(), &EvictionReason::Rebalanced);
     state.undo_to(mark);
     is_accepted
 }
@@ -176,19 +176,19 @@ fn pruned(
     let mut moves = homes.len();
     // Reverting one move can make it possible or cheaper to revert another, so repeat this until nothing changes.
     loop {
-        let priced = homes.iter().filter_map(|(at, home)| Some(Reverse((state.shift(*at, *home)?, *at))));
+        let priced = homes.iter().filter_map(|(at, current_node)| Some(Reverse((state.shift(*at, *current_node)?, *at))));
         let mut back: BinaryHeap<Reverse<(i64, u32)>> = priced.collect();
         let before = moves;
         while let Some(Reverse((price, at))) = back.pop() {
             if price > 0 && moves <= most {
                 break;
             }
-            let home = homes[&at];
-            match state.shift(at, home) {
+            let current_node = homes[&at];
+            match state.shift(at, current_node) {
                 Some(now) if now > price => back.push(Reverse((now, at))),
                 Some(_) => {
                     state.take(at);
-                    state.put(at, home);
+                    state.put(at, current_node);
                     homes.remove(&at);
                     moves -= 1;
                 }
@@ -203,45 +203,45 @@ fn pruned(
 }
 
 /// Changes the state to `layout` if that breaks no rule, and else leaves it unchanged. Returns true if it was changed.
-pub(super) fn carry_out(
+pub(super) fn apply(
     state: &mut State,
     lowered: &Lowered,
     layout: &[Option<u32>],
-    departures: &mut Departures,
-    reason: &Departure,
+    evictions: &mut Evictions,
+    reason: &EvictionReason,
 ) -> bool {
     let mark = state.mark();
     let node = |at: u32| lowered.nodes[at as usize];
     let moved = lowered.replicas.iter().zip(lowered.layout.iter().zip(layout));
     let moved: Vec<(ReplicaKey, Option<NodeId>)> =
         moved.filter(|(_, (before, after))| before != after).map(|(key, (_, after))| (*key, after.map(node))).collect();
-    let mut spots: BTreeMap<ReplicaKey, Spot> = BTreeMap::new();
+    let mut bindings: BTreeMap<ReplicaKey, Binding> = BTreeMap::new();
     for (key, _) in &moved {
-        if let Some(spot) = state.take_away(*key) {
-            state.hold_transient_if_home(*key, spot.node);
-            spots.insert(*key, spot);
+        if let Some(binding) = state.unbind(*key) {
+            state.hold_transient_if_current(*key, binding.node);
+            bindings.insert(*key, binding);
         }
     }
     let placed = moved.iter().all(|(key, to)| to.is_none_or(|to| put_if_ports_are_free(state, *key, to)));
-    if !placed || !moved.iter().all(|(key, _)| breaks_no_rule(state, *key)) || !keeps_neighbours(state, &moved) {
+    if !placed || !moved.iter().all(|(key, _)| breaks_no_rule(state, *key)) || !preserves_affinity(state, &moved) {
         state.undo_to(mark);
         return false;
     }
-    for key in spots.keys() {
-        departures.entry(*key).or_insert_with(|| reason.clone());
+    for key in bindings.keys() {
+        evictions.entry(*key).or_insert_with(|| reason.clone());
     }
     true
 }
 
 /// True if all replicas that must be near a moved service still are.
-fn keeps_neighbours(state: &State, moved: &[(ReplicaKey, Option<NodeId>)]) -> bool {
+fn preserves_affinity(state: &State, moved: &[(ReplicaKey, Option<NodeId>)]) -> bool {
     let services: BTreeSet<ServiceId> = moved.iter().map(|(key, _)| key.service).collect();
     let dependents = services.iter().flat_map(|service| &state.world.service(*service).mentioned_by);
     dependents.collect::<BTreeSet<_>>().into_iter().all(|dependent| {
         let service = state.world.service(*dependent);
         service.replicas.iter().all(|replica| {
             let group = &service.groups[replica.group as usize];
-            replica.spot.as_ref().is_none_or(|spot| !group.lacks_neighbour(state, spot.node))
+            replica.binding.as_ref().is_none_or(|binding| !group.violates_affinity(state, binding.node))
         })
     })
 }
@@ -261,8 +261,8 @@ fn put_if_ports_are_free(state: &mut State, key: ReplicaKey, node: NodeId) -> bo
 pub(super) fn breaks_no_rule(state: &mut State, key: ReplicaKey) -> bool {
     let Some(group) = state.world.group_of(key).cloned() else { return false };
     let mark = state.mark();
-    let Some(spot) = state.take_away(key) else { return true };
-    let content = group.admitted(state, spot.node);
+    let Some(binding) = state.unbind(key) else { return true };
+    let content = group.admitted(state, binding.node);
     state.undo_to(mark);
     content
 }

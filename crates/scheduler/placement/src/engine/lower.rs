@@ -37,7 +37,7 @@ pub(crate) enum Purpose {
 const UNITS: [i64; 4] = [1, 1_000, 1_000_000, POINT];
 
 /// The cost of moving a running replica to make room.
-const DISTURBANCE: i64 = 1_000 * POINT;
+const DISRUPTION_COST: i64 = 1_000 * POINT;
 
 /// Translates the state into numbers, in an order that depends only on names. Returns `None` if the costs do not fit in
 /// 64 bits even in the coarsest unit.
@@ -198,16 +198,16 @@ impl<'a> Lowering<'a> {
         let range = self.state.ports(node).count();
         let mut capacity: Vec<i64> = self.kept.iter().map(|at| limits[*at]).collect();
         let comfortable = |at: &usize| limits[*at].min((whole[*at] - reserve[*at]).max(0));
-        let mut comfort: Vec<i64> = self.kept.iter().map(comfortable).collect();
+        let mut soft_capacity: Vec<i64> = self.kept.iter().map(comfortable).collect();
         if self.ports {
             capacity.push(range.into());
-            comfort.push(range.into());
+            soft_capacity.push(range.into());
         }
         for scaled in &self.scaled {
             capacity.push(scaled.have(whole[scaled.of]));
-            comfort.push(scaled.have((whole[scaled.of] - reserve[scaled.of]).max(0)));
+            soft_capacity.push(scaled.have((whole[scaled.of] - reserve[scaled.of]).max(0)));
         }
-        search::Node { capacity: capacity.into(), comfort: comfort.into(), size: world.size(node) }
+        search::Node { capacity: capacity.into(), soft_capacity: soft_capacity.into(), size: world.size(node) }
     }
 
     fn label(&mut self, label: LabelId) -> u32 {
@@ -292,23 +292,23 @@ impl<'a> Lowering<'a> {
         let world = &self.state.world;
         for replica in &own.replicas {
             let group = Arc::clone(&own.groups[replica.group as usize]);
-            let on = replica.spot.as_ref().map(|spot| spot.node);
+            let on = replica.binding.as_ref().map(|binding| binding.node);
             if on.is_none()
                 && (self.purpose == Purpose::Improve || !group.is_blocked_by_others(self.state, replica.index))
             {
                 continue;
             }
-            let tie = group.tied_to(self.state, replica.index);
-            let movable = on.is_none_or(|node| tie.is_none() && group.passes_static_rules(self.state, node));
-            let tie = if movable { tie } else { None };
-            let runs = replica.home.is_some() && on.is_some();
-            let kind = *kinds.entry((replica.group, movable, runs, tie)).or_insert_with(|| {
-                let kind = self.kind(service, &group, movable, runs, tie);
+            let pin = group.pinned_node(self.state, replica.index);
+            let movable = on.is_none_or(|node| pin.is_none() && group.passes_static_rules(self.state, node));
+            let pin = if movable { pin } else { None };
+            let runs = replica.current_node.is_some() && on.is_some();
+            let kind = *kinds.entry((replica.group, movable, runs, pin)).or_insert_with(|| {
+                let kind = self.kind(service, &group, movable, runs, pin);
                 self.problem.kinds.push(kind);
                 self.problem.kinds.len() as u32 - 1
             });
             let rank = |node: NodeId| Some(world.rank(node)).filter(|rank| *rank != u32::MAX);
-            self.problem.replicas.push(search::Replica { kind, start: replica.home.and_then(rank), movable });
+            self.problem.replicas.push(search::Replica { kind, start: replica.current_node.and_then(rank), movable });
             layout.push(on.and_then(rank));
             keys.push(ReplicaKey { service, index: replica.index });
         }
@@ -320,7 +320,7 @@ impl<'a> Lowering<'a> {
         group: &Group,
         movable: bool,
         runs: bool,
-        tie: Option<NodeId>,
+        pin: Option<NodeId>,
     ) -> search::Kind {
         let world = &self.state.world;
         let mut need: Vec<i64> = self.kept.iter().map(|at| group.need[*at]).collect();
@@ -329,7 +329,7 @@ impl<'a> Lowering<'a> {
         }
         need.extend(self.scaled.iter().map(|scaled| scaled.need(group.need[scaled.of])));
         let allowed = movable.then(|| {
-            let nodes = world.open().iter().filter(|node| tie.is_none_or(|tie| tie == **node));
+            let nodes = world.open().iter().filter(|node| pin.is_none_or(|pin| pin == **node));
             let nodes = nodes.filter(|node| group.passes_static_rules(self.state, **node));
             nodes.map(|node| world.rank(*node)).collect::<BitSet>()
         });
@@ -347,7 +347,7 @@ impl<'a> Lowering<'a> {
         let own_cost = rules.move_cost.map_or(moves / 100, |cost| moves.saturating_mul(cost.into()));
         let move_cost = self.cost(match self.purpose {
             Purpose::Improve => own_cost,
-            Purpose::Fit => own_cost.saturating_add(DISTURBANCE),
+            Purpose::Fit => own_cost.saturating_add(DISRUPTION_COST),
         });
         let mut exclusive: Vec<u32> = group.fixed.iter().flat_map(|claim| sockets(*claim)).collect();
         exclusive.sort_unstable();

@@ -3,48 +3,48 @@ use std::sync::Arc;
 
 use icefield_spec::ReplicaIndex;
 
-use super::departure::{Departure, Departures};
+use super::eviction_reason::{EvictionReason, Evictions};
 use super::group::Group;
 use super::id::{NodeId, ReplicaKey, ServiceId};
 use super::queue::{Queue, best_of};
-use super::settle::evict_without_neighbours;
+use super::settle::evict_affinity_violations;
 use super::state::State;
-use super::placement_order::{Choices, Urgency};
+use super::placement_order::{Choices, PlacementOrder};
 use super::{gang, preempt};
 use crate::rules::AppliesTo;
 
 /// Up to this many identical replicas, finding the best node for each one separately is cheaper than building a queue.
-const FEW: usize = 2;
+const QUEUE_THRESHOLD: usize = 2;
 
 /// The most times that replicas which depend on other services are placed again because those have moved.
-const ROUNDS: usize = 4;
+const MAX_ROUNDS: usize = 4;
 
-/// Places the unplaced replicas, group by group. Replicas in the way of higher priorities leave; the reasons are added to `departures`.
-pub(crate) fn place(state: &mut State, departures: &mut Departures) {
-    let mut dependents: BTreeSet<ServiceId> = state.agenda.services.clone();
-    for _ in 0..ROUNDS {
-        let missing = state.agenda.unplaced.iter().chain(departures.keys()).copied();
-        let pending = missing.filter(|key| state.spot(*key).is_none()).collect();
-        place_all(state, pending, departures);
-        for key in departures.keys() {
+/// Places the unplaced replicas, group by group. Replicas in the way of higher priorities leave; the reasons are added to `evictions`.
+pub(crate) fn place(state: &mut State, evictions: &mut Evictions) {
+    let mut dependents: BTreeSet<ServiceId> = state.work_queue.services.clone();
+    for _ in 0..MAX_ROUNDS {
+        let missing = state.work_queue.unplaced.iter().chain(evictions.keys()).copied();
+        let pending = missing.filter(|key| state.binding(*key).is_none()).collect();
+        place_all(state, pending, evictions);
+        for key in evictions.keys() {
             dependents.extend(&state.world.service(key.service).mentioned_by);
         }
-        if !evict_without_neighbours(state, &dependents, departures) {
+        if !evict_affinity_violations(state, &dependents, evictions) {
             break;
         }
     }
 }
 
-fn place_all(state: &mut State, pending: BTreeSet<ReplicaKey>, departures: &mut Departures) {
+fn place_all(state: &mut State, pending: BTreeSet<ReplicaKey>, evictions: &mut Evictions) {
     let mut groups: BTreeMap<(ServiceId, u32), Vec<ReplicaIndex>> = BTreeMap::new();
-    let mut order: BTreeSet<(Urgency, ServiceId, u32)> = BTreeSet::new();
+    let mut order: BTreeSet<(PlacementOrder, ServiceId, u32)> = BTreeSet::new();
     let mut choices = Choices::default();
     let mut add =
         |state: &State, order: &mut BTreeSet<_>, groups: &mut BTreeMap<_, Vec<ReplicaIndex>>, key: ReplicaKey| {
             let service = state.world.service(key.service);
             let Some(group) = service.replica(key.index).map(|replica| replica.group) else { return };
             let indexes = groups.entry((key.service, group)).or_insert_with(|| {
-                order.insert((Urgency::new(state, &service.groups[group as usize], &mut choices), key.service, group));
+                order.insert((PlacementOrder::new(state, &service.groups[group as usize], &mut choices), key.service, group));
                 Vec::new()
             });
             indexes.push(key.index);
@@ -67,12 +67,12 @@ fn place_all(state: &mut State, pending: BTreeSet<ReplicaKey>, departures: &mut 
             continue;
         }
         let victims = match group.demand.rules.gang {
-            true => gang::make_room(state, &group, &left),
-            false => preempt::make_room(state, &group, left),
+            true => gang::place_with_preemption(state, &group, &left),
+            false => preempt::place_with_preemption(state, &group, left),
         };
         for victim in victims {
             any_evicted = true;
-            departures.entry(victim).or_insert(Departure::Preempted(service));
+            evictions.entry(victim).or_insert(EvictionReason::Preempted(service));
             add(state, &mut order, &mut groups, victim);
         }
     }
@@ -90,7 +90,7 @@ fn place_again(state: &mut State, mut groups: Vec<(Arc<Group>, Vec<ReplicaIndex>
     let mut any = true;
     while std::mem::take(&mut any) {
         for (group, indexes) in &mut groups {
-            indexes.retain(|index| state.spot(ReplicaKey { service: group.service, index: *index }).is_none());
+            indexes.retain(|index| state.binding(ReplicaKey { service: group.service, index: *index }).is_none());
             let before = indexes.len();
             if before > 0 {
                 *indexes = place_group(state, group, std::mem::take(indexes));
@@ -115,17 +115,17 @@ pub(super) fn place_each(state: &mut State, group: &Arc<Group>, indexes: Vec<Rep
         rule.prepare(state);
     }
     let key = |index: ReplicaIndex| ReplicaKey { service: group.service, index };
-    let (tied, free): (Vec<ReplicaIndex>, Vec<ReplicaIndex>) =
-        indexes.into_iter().partition(|index| group.demand.ties.contains_key(index));
+    let (pinned, free): (Vec<ReplicaIndex>, Vec<ReplicaIndex>) =
+        indexes.into_iter().partition(|index| group.demand.pins.contains_key(index));
     let mut left = Vec::new();
-    for index in tied {
-        match tie_of(state, group, index).filter(|node| group.admitted(state, *node)) {
+    for index in pinned {
+        match pin_of(state, group, index).filter(|node| group.admitted(state, *node)) {
             Some(node) => state.put(key(index), node, &[]),
             None => left.push(index),
         }
     }
     let mut free = free.into_iter();
-    if free.len() <= FEW {
+    if free.len() <= QUEUE_THRESHOLD {
         while let Some(node) = (free.len() > 0).then(|| best_of(state, group)).flatten() {
             state.put(key(free.next().unwrap_or_default()), node, &[]);
         }
@@ -142,6 +142,6 @@ pub(super) fn place_each(state: &mut State, group: &Arc<Group>, indexes: Vec<Rep
 }
 
 /// Returns the node that a replica is tied to, if that node is known.
-pub(super) fn tie_of(state: &State, group: &Group, index: ReplicaIndex) -> Option<NodeId> {
-    state.world.find_node(group.demand.ties.get(&index)?)
+pub(super) fn pin_of(state: &State, group: &Group, index: ReplicaIndex) -> Option<NodeId> {
+    state.world.find_node(group.demand.pins.get(&index)?)
 }

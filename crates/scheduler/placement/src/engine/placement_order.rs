@@ -12,7 +12,7 @@ use crate::Demand;
 /// The order in which groups are placed; the fields are compared in order. Higher priorities come first, then services that
 /// others are kept with. Large replicas come before small ones, which can still fill the gaps that the large ones leave.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Urgency {
+pub(super) struct PlacementOrder {
     priority: Reverse<i32>,
     depth: usize,
     had_reservation: Reverse<bool>,
@@ -25,7 +25,7 @@ pub(super) struct Urgency {
     name: ServiceName,
 }
 
-impl Urgency {
+impl PlacementOrder {
     pub(super) fn new(state: &State, group: &Group, choices: &mut Choices) -> Self {
         let world = &state.world;
         let choice = choices.of(state, group);
@@ -81,7 +81,7 @@ fn dependents_priority(state: &State, service: ServiceId) -> i32 {
     let mut priority = i32::MIN;
     while let Some(next) = open.pop() {
         for dependent in &state.world.service(next).mentioned_by {
-            if keeps_with(state, *dependent, next) && seen.insert(*dependent) {
+            if affinity_targets(state, *dependent, next) && seen.insert(*dependent) {
                 let own = state.world.service(*dependent).demands.iter().map(|demand| demand.priority).max();
                 priority = priority.max(own.unwrap_or(i32::MIN));
                 open.push(*dependent);
@@ -99,7 +99,7 @@ fn depth(state: &State, service: ServiceId, known: &mut BTreeMap<ServiceId, usiz
     known.insert(service, 0);
     let mut deepest = 0;
     for other in &state.world.service(service).mentioned {
-        if *other != service && keeps_with(state, service, *other) {
+        if *other != service && affinity_targets(state, service, *other) {
             deepest = deepest.max(depth(state, *other, known) + 1);
         }
     }
@@ -107,7 +107,7 @@ fn depth(state: &State, service: ServiceId, known: &mut BTreeMap<ServiceId, usiz
     deepest
 }
 
-fn keeps_with(state: &State, service: ServiceId, other: ServiceId) -> bool {
+fn affinity_targets(state: &State, service: ServiceId, other: ServiceId) -> bool {
     let name = &state.world.service(other).name;
     let mut company = state.world.service(service).demands.iter().flat_map(|demand| &demand.rules.affinity);
     company.any(|company| company.service == *name)

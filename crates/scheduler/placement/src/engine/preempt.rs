@@ -5,7 +5,7 @@ use icefield_spec::ReplicaIndex;
 
 use super::group::Group;
 use super::id::{NodeId, ReplicaKey};
-use super::place::tie_of;
+use super::place::pin_of;
 use super::state::State;
 
 /// The cost of evicting replicas from a node. Less is better; the fields are compared in order.
@@ -20,13 +20,13 @@ struct EvictionCost {
 
 /// Places the replicas `indexes` of `group` by evicting others of lower priority, at the least cost. Returns the evicted
 /// replicas.
-pub(super) fn make_room(state: &mut State, group: &Group, indexes: Vec<ReplicaIndex>) -> Vec<ReplicaKey> {
+pub(super) fn place_with_preemption(state: &mut State, group: &Group, indexes: Vec<ReplicaIndex>) -> Vec<ReplicaKey> {
     let mut evicted = Vec::new();
     let mut free = Vec::new();
     for index in indexes {
-        match tie_of(state, group, index) {
+        match pin_of(state, group, index) {
             Some(node) => evicted.extend(evict_and_place(state, group, index, node).unwrap_or_default()),
-            None if group.demand.ties.contains_key(&index) => {}
+            None if group.demand.pins.contains_key(&index) => {}
             None => free.push(index),
         }
     }
@@ -120,18 +120,18 @@ fn evict_lower(state: &mut State, group: &Group, node: NodeId) -> Option<Vec<Rep
         if group.admitted(state, node) {
             break;
         }
-        taken.extend(state.take_away(key).map(|spot| (key, spot)));
+        taken.extend(state.unbind(key).map(|binding| (key, binding)));
     }
     if !group.admitted(state, node) {
         return None;
     }
     // Some evictions may have been unnecessary. Undo those, starting with the most important replicas.
     let mut victims = Vec::new();
-    for (key, spot) in taken.into_iter().rev() {
-        state.put_as_is(key, spot.clone());
+    for (key, binding) in taken.into_iter().rev() {
+        state.put_as_is(key, binding.clone());
         if !group.admitted(state, node) {
-            state.take_away(key);
-            state.hold_transient_if_home(key, node);
+            state.unbind(key);
+            state.hold_transient_if_current(key, node);
             victims.push(key);
         }
     }

@@ -5,7 +5,7 @@ use super::branch::Branch;
 use super::group::Group;
 use super::id::{LabelId, NodeId};
 use super::state::State;
-use crate::rules::{ByDomain, Fill, Soft};
+use crate::rules::{ByDomain, Fill, SoftRule};
 
 /// The most labels with a level of their own in the tree. If a service is spread over more labels, the heaps of single
 /// nodes handle the others.
@@ -59,9 +59,9 @@ pub(super) fn best_of(state: &mut State, group: &Group) -> Option<NodeId> {
     let (Some(size), Some(others)) = (Fill::new(group), OtherScores::new(state, group)) else {
         return best_of_all(state, group);
     };
-    state.with_ladder(&size, |state, ladder| {
+    state.with_fit_index(&size, |state, fit_index| {
         let mut best: Option<(i64, Reverse<u32>)> = None;
-        for (cost, rank) in ladder.iter() {
+        for (cost, rank) in fit_index.iter() {
             let could_be = (others.upper_bound.saturating_sub(cost), Reverse(rank));
             if best.is_some_and(|best| could_be <= best) {
                 break;
@@ -80,7 +80,7 @@ pub(super) fn best_of(state: &mut State, group: &Group) -> Option<NodeId> {
 struct OtherScores<'a> {
     /// The points by domain, summed up for each label.
     by_domain: Vec<ByDomain>,
-    rest: Vec<&'a dyn Soft>,
+    rest: Vec<&'a dyn SoftRule>,
     /// An upper bound for the points of any node.
     upper_bound: i64,
 }
@@ -99,7 +99,7 @@ impl<'a> OtherScores<'a> {
             }
         }
         for given in &others.by_domain {
-            let inside = state.world.column(given.label).inhabited().map(|domain| given.inside[domain.at()]).max();
+            let inside = state.world.column(given.label).non_empty().map(|domain| given.inside[domain.at()]).max();
             let highest = inside.unwrap_or(given.outside).max(given.outside);
             others.upper_bound = others.upper_bound.saturating_add(highest);
         }
@@ -165,7 +165,7 @@ pub(super) enum Verdict {
     Admitted,
     /// Refused now, but possibly admitted later.
     Parked,
-    Refused,
+    Rejected,
 }
 
 impl RulesByLevel {
@@ -225,7 +225,7 @@ impl RulesByLevel {
         let node = node_at(state, node);
         let admits = |at: &usize| self.group.hard[*at].admits(state, node);
         if !self.final_rules.iter().all(admits) {
-            Verdict::Refused
+            Verdict::Rejected
         } else if !self.retryable.iter().all(admits) {
             Verdict::Parked
         } else {

@@ -1,34 +1,34 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::departure::{Departure, Departures};
+use super::eviction_reason::{EvictionReason, Evictions};
 use super::id::{NodeId, ReplicaKey, ServiceId};
 use super::exclusions::exclusions;
 use super::state::State;
 use crate::rules::Pin;
-use crate::{Acceptance, Assignment, Change, ChangeKind, Exclusion, Host, Placement, ReplicaId, Solution, Unplaced};
+use crate::{Schedulability, Assignment, Change, ChangeKind, Exclusion, Host, Placement, ReplicaId, Solution, Unplaced};
 
-/// Returns the difference between `current` and `state`, with reasons. `unwanted` are the replicas of `current` that no demand asks for.
+/// Returns the difference between `current` and `state`, with reasons. `obsolete` are the replicas of `current` that no demand asks for.
 pub(crate) fn report(
     state: &State,
     current: &Placement,
-    unwanted: &BTreeSet<ReplicaId>,
-    departures: &Departures,
+    obsolete: &BTreeSet<ReplicaId>,
+    evictions: &Evictions,
 ) -> Solution {
-    let mut report = Report { state, departures, reasons: BTreeMap::new(), solution: Solution::default() };
-    for id in unwanted {
-        report.unwanted(id, current);
+    let mut report = Report { state, evictions, reasons: BTreeMap::new(), solution: Solution::default() };
+    for id in obsolete {
+        report.obsolete(id, current);
     }
     let mut touched: Vec<ReplicaKey> = state.touched().collect();
-    touched.extend(&state.agenda.outdated);
-    touched.extend(&state.agenda.unplaced);
+    touched.extend(&state.work_queue.outdated);
+    touched.extend(&state.work_queue.unplaced);
     // This sort merges the long runs that are in order already.
     touched.sort();
     touched.dedup();
     for key in touched {
         let service = state.world.service(key.service);
         if service.replica(key.index).is_some() {
-            report.wanted(key, current.at(&service.name, key.index));
+            report.desired(key, current.at(&service.name, key.index));
         }
     }
     let Solution { changes, unplaced } = &mut report.solution;
@@ -39,7 +39,7 @@ pub(crate) fn report(
 
 struct Report<'a> {
     state: &'a State,
-    departures: &'a Departures,
+    evictions: &'a Evictions,
     /// The reasons why the replicas of a group fit nowhere, by service and position of the group.
     reasons: BTreeMap<(ServiceId, u32), Arc<Vec<Exclusion>>>,
     solution: Solution,
@@ -51,10 +51,10 @@ impl Report<'_> {
     }
 
     /// Reports the removal of a replica that is not wanted.
-    fn unwanted(&mut self, id: &ReplicaId, current: &Placement) {
+    fn obsolete(&mut self, id: &ReplicaId, current: &Placement) {
         let Some(before) = current.get(id) else { return };
         let service = self.state.world.find_service(&id.service).map(|service| self.state.world.service(service));
-        let reason = match service.filter(|service| service.is_wanted()) {
+        let reason = match service.filter(|service| service.is_desired()) {
             None => "the service was removed".into(),
             Some(service) => {
                 let unavailable = if service.is_pinned() { self.unavailable(before) } else { None };
@@ -78,37 +78,37 @@ impl Report<'_> {
             return Some(format!("node {name} no longer exists"));
         };
         match world.acceptance(node) {
-            Acceptance::Lost => Some(format!("node {name} is lost")),
-            Acceptance::Evicting => Some(format!("{name} is draining")),
-            Acceptance::Ready
-            | Acceptance::Suspect
-            | Acceptance::Full
-            | Acceptance::Cordoned
-            | Acceptance::Draining => None,
+            Schedulability::Lost => Some(format!("node {name} is lost")),
+            Schedulability::Evicting => Some(format!("{name} is draining")),
+            Schedulability::Ready
+            | Schedulability::Suspect
+            | Schedulability::Full
+            | Schedulability::Cordoned
+            | Schedulability::Draining => None,
         }
     }
 
     /// Reports the change to a wanted replica, if there is any.
-    fn wanted(&mut self, key: ReplicaKey, before: Option<&Assignment>) {
+    fn desired(&mut self, key: ReplicaKey, before: Option<&Assignment>) {
         let id = self.state.world.replica_id(key);
-        let Some(spot) = self.state.spot(key) else {
+        let Some(binding) = self.state.binding(key) else {
             let reasons = self.reasons_of(key);
             self.solution.unplaced.push(Unplaced { replica: id.clone(), reasons });
             if let Some(before) = before {
-                let reason = format!("{}, and no other node can take it", self.departure(key, before));
+                let reason = format!("{}, and no other node can take it", self.eviction_reason(key, before));
                 self.change(id, ChangeKind::Remove { from: before.node.clone() }, reason);
             }
             return;
         };
-        let Some(to) = self.state.assignment(key, spot) else { return };
+        let Some(to) = self.state.assignment(key, binding) else { return };
         match before {
             None => self.change(id, ChangeKind::Place { to }, "new replica".into()),
             Some(before) if before.node != to.node => {
-                let reason = self.departure(key, before);
+                let reason = self.eviction_reason(key, before);
                 self.change(id, ChangeKind::Move { from: before.node.clone(), to }, reason);
             }
             Some(before) if *before != to => {
-                let host = self.state.world.node(spot.node).host.as_deref();
+                let host = self.state.world.node(binding.node).host.as_deref();
                 let reason = replacement(before, &to, host);
                 self.change(id, ChangeKind::Replace { to }, reason);
             }
@@ -116,18 +116,18 @@ impl Report<'_> {
         }
     }
 
-    fn departure(&self, key: ReplicaKey, before: &Assignment) -> String {
+    fn eviction_reason(&self, key: ReplicaKey, before: &Assignment) -> String {
         let world = &self.state.world;
         let node = world.find_node(&before.node);
         // If the node no longer exists, the recorded reason is about another node, which the replica was put on and had to
         // leave in this decision.
         let exists = node.is_some_and(|node| world.node(node).host.is_some());
-        match self.departures.get(&key) {
+        match self.evictions.get(&key) {
             // The replica that took the room may have been moved since, so that others find room.
-            Some(Departure::Preempted(by)) if !self.has_arrived(*by, node) && exists => {
-                Departure::MakesRoom.describe(world)
+            Some(EvictionReason::Preempted(by)) if !self.has_arrived(*by, node) && exists => {
+                EvictionReason::Repacked.describe(world)
             }
-            Some(departure) if exists => departure.describe(world),
+            Some(eviction_reason) if exists => eviction_reason.describe(world),
             _ => self.unavailable(before).unwrap_or_else(|| format!("{} can no longer run it", before.node)),
         }
     }
@@ -135,16 +135,16 @@ impl Report<'_> {
     /// True if a replica of `service` is new on `node`.
     fn has_arrived(&self, service: ServiceId, node: Option<NodeId>) -> bool {
         let mut replicas = self.state.world.service(service).replicas.iter();
-        replicas.any(|replica| replica.spot.as_ref().map(|spot| spot.node) == node && replica.home != node)
+        replicas.any(|replica| replica.binding.as_ref().map(|binding| binding.node) == node && replica.current_node != node)
     }
 
     fn reasons_of(&mut self, key: ReplicaKey) -> Arc<Vec<Exclusion>> {
         let service = self.state.world.service(key.service);
         let Some(replica) = service.replica(key.index) else { return Arc::default() };
         let group = &service.groups[replica.group as usize];
-        if let Some(node) = group.demand.ties.get(&key.index) {
-            let tie = Pin::new(node, &self.state.world);
-            return Arc::new(exclusions(self.state, group, Some(&tie), None));
+        if let Some(node) = group.demand.pins.get(&key.index) {
+            let pin = Pin::new(node, &self.state.world);
+            return Arc::new(exclusions(self.state, group, Some(&pin), None));
         }
         let reasons = self.reasons.entry((key.service, replica.group));
         reasons.or_insert_with(|| Arc::new(exclusions(self.state, group, None, None))).clone()

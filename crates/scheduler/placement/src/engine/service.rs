@@ -30,15 +30,15 @@ pub(crate) struct Replica {
     /// The position of the replica's group among those of its service.
     pub(crate) group: u32,
     /// The replica's node in the real placement, which the working copy may differ from during a decision.
-    pub(crate) home: Option<NodeId>,
-    pub(crate) spot: Option<Spot>,
+    pub(crate) current_node: Option<NodeId>,
+    pub(crate) binding: Option<Binding>,
     /// The replica's position in the list of replicas on its node.
     pub(super) slot: u32,
 }
 
 /// The place of a replica in the working copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Spot {
+pub(crate) struct Binding {
     pub(crate) node: NodeId,
     /// The replica's ports, in the order of their names; 0 for a port that is not assigned yet.
     pub(crate) ports: Box<[u16]>,
@@ -57,13 +57,13 @@ impl Service {
     }
 
     /// True if the service is declared.
-    pub(crate) fn is_wanted(&self) -> bool {
+    pub(crate) fn is_desired(&self) -> bool {
         !self.demands.is_empty()
     }
 
     /// True if any of its replicas is tied to a node.
     pub(crate) fn is_pinned(&self) -> bool {
-        self.demands.iter().any(|demand| !demand.ties.is_empty())
+        self.demands.iter().any(|demand| !demand.pins.is_empty())
     }
 
     /// Returns the number of wanted replicas of a side.
@@ -94,13 +94,13 @@ impl Service {
     }
 
     /// Returns the replicas that `demands` ask for, sorted by index. If two demands ask for the same index, the first one gets it.
-    pub(crate) fn wanted(demands: &[Arc<Demand>]) -> Vec<Replica> {
+    pub(crate) fn desired(demands: &[Arc<Demand>]) -> Vec<Replica> {
         let all = demands.iter().enumerate().flat_map(|(group, demand)| {
             let replica = move |index: &ReplicaIndex| Replica {
                 index: *index,
                 group: group as u32,
-                home: None,
-                spot: None,
+                current_node: None,
+                binding: None,
                 slot: 0,
             };
             demand.indexes.iter().map(replica)

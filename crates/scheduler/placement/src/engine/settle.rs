@@ -3,21 +3,21 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_spec::{ReplicaIndex, ServiceName};
 
-use super::departure::{Departure, Departures};
+use super::eviction_reason::{EvictionReason, Evictions};
 use super::id::{NodeId, ReplicaKey, ServiceId};
-use super::service::Spot;
+use super::service::Binding;
 use super::state::State;
-use crate::rules::{AppliesTo, Hard, Pin};
-use crate::{Acceptance, Placement};
+use crate::rules::{AppliesTo, HardRule, Pin};
+use crate::{Schedulability, Placement};
 
-/// Removes every replica that breaks a hard rule on its node, and adds the reason to `departures`.
+/// Removes every replica that breaks a hard rule on its node, and adds the reason to `evictions`.
 ///
 /// If not all replicas of a node or domain can stay, those with higher priority stay first, then those that need no
 /// restart, then those with the lowest indexes.
-pub(crate) fn settle(state: &mut State, current: &Placement, departures: &mut Departures) {
-    for node in std::mem::take(&mut state.agenda.clashes) {
+pub(crate) fn settle(state: &mut State, current: &Placement, evictions: &mut Evictions) {
+    for node in std::mem::take(&mut state.work_queue.port_conflicts) {
         reassign_ports(state, node, current);
-        state.agenda.clashes.insert(node);
+        state.work_queue.port_conflicts.insert(node);
     }
     let mut suspects = suspects(state);
     // The least important first: removing them makes room for the more important ones.
@@ -25,29 +25,29 @@ pub(crate) fn settle(state: &mut State, current: &Placement, departures: &mut De
     let mut leaving = Vec::new();
     for suspect in suspects {
         let key = suspect.key;
-        let Some(spot) = state.spot(key).cloned() else { continue };
-        if reason_to_leave(state, key, spot.node, true).is_none() {
+        let Some(binding) = state.binding(key).cloned() else { continue };
+        if reason_to_leave(state, key, binding.node, true).is_none() {
             continue;
         }
-        state.take_away(key);
-        match reason_to_leave(state, key, spot.node, false) {
-            Some(reason) => leaving.push((suspect, spot, reason)),
+        state.unbind(key);
+        match reason_to_leave(state, key, binding.node, false) {
+            Some(reason) => leaving.push((suspect, binding, reason)),
             None => {
-                state.put_as_is(key, spot);
+                state.put_as_is(key, binding);
             }
         }
     }
     // Later removals may have made room for replicas that were removed earlier.
-    for (suspect, spot, reason) in leaving.into_iter().rev() {
+    for (suspect, binding, reason) in leaving.into_iter().rev() {
         let key = suspect.key;
-        if reason_to_leave(state, key, spot.node, false).is_none() {
-            state.put_as_is(key, spot);
+        if reason_to_leave(state, key, binding.node, false).is_none() {
+            state.put_as_is(key, binding);
         } else {
-            state.hold_transient(key, spot.node);
-            departures.insert(key, Departure::BreaksRule(with_revision_change(state, key, current, reason)));
+            state.hold_transient(key, binding.node);
+            evictions.insert(key, EvictionReason::ViolatesRule(with_revision_change(state, key, current, reason)));
         }
     }
-    assign_missing_ports(state, current, departures);
+    assign_missing_ports(state, current, evictions);
 }
 
 /// A replica that may have to leave. If not all can stay, those that sort first do.
@@ -64,7 +64,7 @@ impl EvictionCandidate {
     fn new(state: &State, key: ReplicaKey) -> Self {
         Self {
             priority: Reverse(state.world.group_of(key).map_or(0, |group| group.demand.priority)),
-            outdated: state.agenda.outdated.contains(&key),
+            outdated: state.work_queue.outdated.contains(&key),
             index: key.index,
             service: state.world.service(key.service).name.clone(),
             key,
@@ -75,14 +75,14 @@ impl EvictionCandidate {
 /// Returns all replicas that may break a rule.
 fn suspects(state: &State) -> Vec<EvictionCandidate> {
     let mut keys: BTreeSet<ReplicaKey> = BTreeSet::new();
-    for node in &state.agenda.nodes {
+    for node in &state.work_queue.nodes {
         keys.extend(state.on_node(*node));
     }
-    for service in &state.agenda.services {
-        let placed = state.world.service(*service).replicas.iter().filter(|replica| replica.spot.is_some());
+    for service in &state.work_queue.services {
+        let placed = state.world.service(*service).replicas.iter().filter(|replica| replica.binding.is_some());
         keys.extend(placed.map(|replica| ReplicaKey { service: *service, index: replica.index }));
     }
-    keys.extend(state.agenda.outdated.iter().filter(|key| state.spot(**key).is_some()));
+    keys.extend(state.work_queue.outdated.iter().filter(|key| state.binding(**key).is_some()));
     keys.into_iter().map(|key| EvictionCandidate::new(state, key)).collect()
 }
 
@@ -90,16 +90,16 @@ fn suspects(state: &State) -> Vec<EvictionCandidate> {
 /// counted there now; the reason may then be empty.
 fn reason_to_leave(state: &State, key: ReplicaKey, node: NodeId, counted: bool) -> Option<String> {
     let group = state.world.group_of(key)?;
-    if let Some(tied) = group.demand.ties.get(&key.index) {
-        let tie = Pin::new(tied, &state.world);
-        if !tie.admits(state, node) {
-            return Some(tie.departure(state, node));
+    if let Some(pinned) = group.demand.pins.get(&key.index) {
+        let pin = Pin::new(pinned, &state.world);
+        if !pin.admits(state, node) {
+            return Some(pin.eviction_reason(state, node));
         }
     }
     // A counted replica is in its own way, so that all rules that count replicas look broken. The true reason is found
     // once the replica is no longer counted.
     let broken = group.broken_by_staying(state, node)?;
-    Some(if counted { String::new() } else { broken.departure(state, node) })
+    Some(if counted { String::new() } else { broken.eviction_reason(state, node) })
 }
 
 /// Returns `reason`, preceded by the change of revision if that is the cause.
@@ -109,7 +109,7 @@ fn with_revision_change(state: &State, key: ReplicaKey, current: &Placement, rea
         return reason;
     };
     let leaves =
-        state.world.find_node(&before.node).is_none_or(|node| state.world.acceptance(node) > Acceptance::Draining);
+        state.world.find_node(&before.node).is_none_or(|node| state.world.acceptance(node) > Schedulability::Draining);
     match group.demand.revision {
         after if after != before.revision && !leaves => {
             format!("revision {} → {}: {reason}", before.revision.short(), after.short())
@@ -122,14 +122,14 @@ fn with_revision_change(state: &State, key: ReplicaKey, current: &Placement, rea
 fn reassign_ports(state: &mut State, node: NodeId, current: &Placement) {
     let keys = state.on_node(node).to_vec();
     for key in &keys {
-        state.take_away(*key);
+        state.unbind(*key);
     }
     // Rate each replica while it is alone on the node: whether it needs a restart must not depend on the order in which
     // the replicas became known.
     let alone = |key: ReplicaKey| {
         state.place_as_current(key, current);
         let suspect = EvictionCandidate::new(state, key);
-        state.take_away(key);
+        state.unbind(key);
         suspect
     };
     let mut there: Vec<EvictionCandidate> = keys.into_iter().map(alone).collect();
@@ -141,19 +141,19 @@ fn reassign_ports(state: &mut State, node: NodeId, current: &Placement) {
 
 /// Gives the remaining replicas the ports that they lack. This is the last step, so that no newly chosen port is one
 /// that another replica keeps.
-fn assign_missing_ports(state: &mut State, current: &Placement, departures: &mut Departures) {
+fn assign_missing_ports(state: &mut State, current: &Placement, evictions: &mut Evictions) {
     let incomplete =
-        state.agenda.outdated.iter().filter(|key| state.spot(**key).is_some_and(|spot| spot.ports.contains(&0)));
+        state.work_queue.outdated.iter().filter(|key| state.binding(**key).is_some_and(|binding| binding.ports.contains(&0)));
     let mut incomplete: Vec<EvictionCandidate> = incomplete.map(|key| EvictionCandidate::new(state, *key)).collect();
     incomplete.sort_unstable();
     for suspect in incomplete {
         let key = suspect.key;
-        let Some(Spot { node, ports }) = state.take_away(key) else { continue };
+        let Some(Binding { node, ports }) = state.unbind(key) else { continue };
         match reason_to_leave(state, key, node, false) {
             None => state.put(key, node, &ports),
             Some(reason) => {
                 state.hold_transient(key, node);
-                departures.insert(key, Departure::BreaksRule(with_revision_change(state, key, current, reason)));
+                evictions.insert(key, EvictionReason::ViolatesRule(with_revision_change(state, key, current, reason)));
             }
         }
     }
@@ -163,12 +163,12 @@ fn assign_missing_ports(state: &mut State, current: &Placement, departures: &mut
 /// tried elsewhere, and would restart for nothing if their ports changed.
 pub(crate) fn keep_ports(state: &mut State, current: &Placement) {
     let touched: BTreeSet<ReplicaKey> = state.touched().collect();
-    let mut returned: BTreeMap<NodeId, Vec<(ReplicaKey, Spot)>> = BTreeMap::new();
+    let mut returned: BTreeMap<NodeId, Vec<(ReplicaKey, Binding)>> = BTreeMap::new();
     for key in &touched {
-        if let (Some(spot), Some(ports)) = (state.spot(*key), state.current_ports(*key, current))
-            && spot.ports != ports
+        if let (Some(binding), Some(ports)) = (state.binding(*key), state.current_ports(*key, current))
+            && binding.ports != ports
         {
-            returned.entry(spot.node).or_default().push((*key, Spot { node: spot.node, ports }));
+            returned.entry(binding.node).or_default().push((*key, Binding { node: binding.node, ports }));
         }
     }
     for (node, returned) in returned {
@@ -178,9 +178,9 @@ pub(crate) fn keep_ports(state: &mut State, current: &Placement) {
             touched.contains(key) && has_only_dynamic_ports && state.current_ports(*key, current).is_none()
         };
         let new: Vec<ReplicaKey> = state.on_node(node).iter().copied().filter(is_new).collect();
-        let new: Vec<_> = new.into_iter().filter_map(|key| Some((key, state.take_away(key)?))).collect();
+        let new: Vec<_> = new.into_iter().filter_map(|key| Some((key, state.unbind(key)?))).collect();
         for (key, _) in &returned {
-            state.take_away(*key);
+            state.unbind(*key);
         }
         for (key, before) in returned.into_iter().chain(new) {
             state.put(key, node, &before.ports);
@@ -189,27 +189,27 @@ pub(crate) fn keep_ports(state: &mut State, current: &Placement) {
 }
 
 /// Removes replicas that have lost a service that they must be near, once everything else is placed. Returns true if there were any.
-pub(crate) fn evict_without_neighbours(
+pub(crate) fn evict_affinity_violations(
     state: &mut State,
     services: &BTreeSet<ServiceId>,
-    departures: &mut Departures,
+    evictions: &mut Evictions,
 ) -> bool {
     let mut any = false;
     for service in services {
         if !state.world.service(*service).groups.iter().any(|group| group.depends_on_others()) {
             continue;
         }
-        let placed = state.world.service(*service).replicas.iter().filter(|replica| replica.spot.is_some());
+        let placed = state.world.service(*service).replicas.iter().filter(|replica| replica.binding.is_some());
         for index in placed.map(|replica| replica.index).collect::<Vec<_>>() {
             let key = ReplicaKey { service: *service, index };
             let Some(group) = state.world.group_of(key).cloned() else { continue };
-            let Some(node) = state.spot(key).map(|spot| spot.node) else { continue };
+            let Some(node) = state.binding(key).map(|binding| binding.node) else { continue };
             let neighbours = || group.hard.iter().filter(|rule| rule.applies_to() == AppliesTo::AllOncePlaced);
             if let Some(broken) = neighbours().find(|rule| !rule.admits(state, node)) {
-                let reason = broken.departure(state, node);
-                state.take_away(key);
+                let reason = broken.eviction_reason(state, node);
+                state.unbind(key);
                 state.hold_transient(key, node);
-                departures.entry(key).or_insert(Departure::BreaksRule(reason));
+                evictions.entry(key).or_insert(EvictionReason::ViolatesRule(reason));
                 any = true;
             }
         }

@@ -16,9 +16,9 @@ pub(crate) enum Side {
 }
 
 impl Side {
-    /// Returns the side that the rules of `demand` count. `is_accompanied` is true while the service has replicas beside its own.
-    pub(crate) fn of(demand: &Demand, is_accompanied: bool) -> Self {
-        match (is_accompanied, demand.beside) {
+    /// Returns the side that the rules of `demand` count. `has_parallel_set` is true while the service has replicas beside its own.
+    pub(crate) fn of(demand: &Demand, has_parallel_set: bool) -> Self {
+        match (has_parallel_set, demand.beside) {
             (false, _) => Self::All,
             (true, false) => Self::Own,
             (true, true) => Self::Beside,

@@ -6,9 +6,9 @@ use icefield_spec::PortRange;
 use super::work_queue::WorkQueue;
 use super::group::Group;
 use super::id::{LabelId, NodeId, QuotaId, ReplicaKey, ServiceId};
-use super::fit_index::{Ladder, Ladders};
+use super::fit_index::{FitIndex, FitIndexes};
 use super::port_set::PortSet;
-use super::service::Spot;
+use super::service::Binding;
 use super::side::Side;
 use super::tally::Tally;
 use super::quota_usage::QuotaUsage;
@@ -35,9 +35,9 @@ pub(crate) struct State {
     /// The number of placed replicas of each priority.
     priorities: BTreeMap<i32, u32>,
     /// The nodes and replicas to check before anything is placed.
-    pub(crate) agenda: WorkQueue,
+    pub(crate) work_queue: WorkQueue,
     steps: Option<Vec<Step>>,
-    ladders: Ladders,
+    fit_indexes: FitIndexes,
     /// The services for which [`Self::fewest`] is cached.
     pub(super) cached_fewest: Vec<ServiceId>,
 }
@@ -46,7 +46,7 @@ pub(crate) struct State {
 #[derive(Debug)]
 enum Step {
     Put(ReplicaKey),
-    Taken(ReplicaKey, Spot),
+    Taken(ReplicaKey, Binding),
     /// The replica's transient resources were charged to the node, this many times.
     Charged(ReplicaKey, NodeId, i64),
 }
@@ -65,9 +65,9 @@ impl State {
             fills: Vec::new(),
             full: Vec::new(),
             priorities: BTreeMap::new(),
-            agenda: WorkQueue::default(),
+            work_queue: WorkQueue::default(),
             steps: None,
-            ladders: Ladders::default(),
+            fit_indexes: FitIndexes::default(),
             cached_fewest: Vec::new(),
         }
     }
@@ -140,10 +140,10 @@ impl State {
     }
 
     /// Calls `look` with the nodes ordered by what a replica of this size costs there.
-    pub(crate) fn with_ladder<T>(&mut self, size: &Fill, look: impl FnOnce(&Self, &Ladder) -> T) -> T {
-        let mut ladders = std::mem::take(&mut self.ladders);
-        let seen = look(self, ladders.order(self, size));
-        self.ladders = ladders;
+    pub(crate) fn with_fit_index<T>(&mut self, size: &Fill, look: impl FnOnce(&Self, &FitIndex) -> T) -> T {
+        let mut fit_indexes = std::mem::take(&mut self.fit_indexes);
+        let seen = look(self, fit_indexes.order(self, size));
+        self.fit_indexes = fit_indexes;
         seen
     }
 
@@ -152,7 +152,7 @@ impl State {
         let used = self.free(node).iter().zip(self.world.limits(node)).zip(self.world.scales(node));
         let shares = used.map(|((free, limit), scale)| limit.saturating_sub(*free) as f64 * scale);
         self.full[node.at()] = shares.fold(0.0, f64::max) as i64;
-        self.ladders.changed(node);
+        self.fit_indexes.changed(node);
     }
 
     pub(crate) fn used(&self, quota: QuotaId) -> &QuotaUsage {
@@ -164,8 +164,8 @@ impl State {
         self.priorities.first_key_value().is_some_and(|(lowest, _)| *lowest < priority)
     }
 
-    pub(crate) fn spot(&self, key: ReplicaKey) -> Option<&Spot> {
-        self.world.service(key.service).replica(key.index)?.spot.as_ref()
+    pub(crate) fn binding(&self, key: ReplicaKey) -> Option<&Binding> {
+        self.world.service(key.service).replica(key.index)?.binding.as_ref()
     }
 
     /// True if the free amounts of `node` do not overflow when a replica of `group` is added.
@@ -208,23 +208,23 @@ impl State {
         for step in steps.drain(mark.min(steps.len())..).rev() {
             match step {
                 Step::Put(key) => {
-                    self.take_away(key);
+                    self.unbind(key);
                 }
-                Step::Taken(key, spot) => self.put_exactly(key, spot),
+                Step::Taken(key, binding) => self.put_exactly(key, binding),
                 Step::Charged(key, node, times) => self.charge(key, node, -times),
             }
         }
         self.steps = Some(steps);
     }
 
-    /// Places a replica on `node`, which must admit it. Each dynamic port is the one in `wishes` (in the order of the
+    /// Places a replica on `node`, which must admit it. Each dynamic port is the one in `preferred_ports` (in the order of the
     /// ports' names) if that is free, else the lowest free one.
-    pub(crate) fn put(&mut self, key: ReplicaKey, node: NodeId, wishes: &[u16]) {
+    pub(crate) fn put(&mut self, key: ReplicaKey, node: NodeId, preferred_ports: &[u16]) {
         let Some(group) = self.world.group_of(key).cloned() else { return };
         let set = &mut self.ports[node.at()];
         let mut ports: Box<[u16]> = vec![0; group.ports.len()].into();
         for (at, port) in group.ports.iter().enumerate() {
-            let wish = || wishes.get(at).copied().filter(|wish| set.owner(port.claim(*wish)).is_none());
+            let wish = || preferred_ports.get(at).copied().filter(|wish| set.owner(port.claim(*wish)).is_none());
             let granted = port.number().or_else(wish).unwrap_or(0);
             if granted != 0 {
                 set.take(port.claim(granted), key);
@@ -234,15 +234,15 @@ impl State {
         for port in ports.iter_mut().filter(|port| **port == 0) {
             *port = set.take_lowest(key).expect("the rule for dynamic ports admits no node with too few of them");
         }
-        self.count(key, &group, Spot { node, ports });
+        self.count(key, &group, Binding { node, ports });
     }
 
-    /// Places a replica at `spot`, without the ports that another replica has. Returns true if there were any.
-    pub(crate) fn put_as_is(&mut self, key: ReplicaKey, mut spot: Spot) -> bool {
+    /// Places a replica at `binding`, without the ports that another replica has. Returns true if there were any.
+    pub(crate) fn put_as_is(&mut self, key: ReplicaKey, mut binding: Binding) -> bool {
         let Some(group) = self.world.group_of(key).cloned() else { return false };
         let mut clash = false;
-        let set = &mut self.ports[spot.node.at()];
-        for (port, kind) in spot.ports.iter_mut().zip(&group.ports).filter(|(port, _)| **port != 0) {
+        let set = &mut self.ports[binding.node.at()];
+        for (port, kind) in binding.ports.iter_mut().zip(&group.ports).filter(|(port, _)| **port != 0) {
             let claim = kind.claim(*port);
             if set.owner(claim).is_some() {
                 clash = true;
@@ -251,23 +251,23 @@ impl State {
                 set.take(claim, key);
             }
         }
-        self.count(key, &group, spot);
+        self.count(key, &group, binding);
         clash
     }
 
-    fn put_exactly(&mut self, key: ReplicaKey, spot: Spot) {
-        self.put_as_is(key, spot);
+    fn put_exactly(&mut self, key: ReplicaKey, binding: Binding) {
+        self.put_as_is(key, binding);
     }
 
-    fn count(&mut self, key: ReplicaKey, group: &Arc<Group>, spot: Spot) {
-        let node = spot.node;
+    fn count(&mut self, key: ReplicaKey, group: &Arc<Group>, binding: Binding) {
+        let node = binding.node;
         self.add_need(group, node, 1);
         let slot = self.on_node[node.at()].len() as u32;
         self.on_node[node.at()].push(key);
         self.tallies[key.service.at()].add(node, group.demand.beside, &self.world.columns);
         *self.priorities.entry(group.demand.priority).or_default() += 1;
         if let Some(replica) = self.world.services[key.service.at()].replica_mut(key.index) {
-            replica.spot = Some(spot);
+            replica.binding = Some(binding);
             replica.slot = slot;
         }
         if let Some(steps) = &mut self.steps {
@@ -276,14 +276,14 @@ impl State {
     }
 
     /// Removes a replica from its node and returns its previous place.
-    pub(crate) fn take_away(&mut self, key: ReplicaKey) -> Option<Spot> {
+    pub(crate) fn unbind(&mut self, key: ReplicaKey) -> Option<Binding> {
         let group = Arc::clone(self.world.group_of(key)?);
         let replica = self.world.services[key.service.at()].replica_mut(key.index)?;
-        let spot = replica.spot.take()?;
-        let node = spot.node;
+        let binding = replica.binding.take()?;
+        let node = binding.node;
         let slot = replica.slot;
         self.add_need(&group, node, -1);
-        for (port, kind) in spot.ports.iter().zip(&group.ports).filter(|(port, _)| **port != 0) {
+        for (port, kind) in binding.ports.iter().zip(&group.ports).filter(|(port, _)| **port != 0) {
             self.ports[node.at()].release(kind.claim(*port));
         }
         let on_node = &mut self.on_node[node.at()];
@@ -301,9 +301,9 @@ impl State {
             }
         }
         if let Some(steps) = &mut self.steps {
-            steps.push(Step::Taken(key, spot.clone()));
+            steps.push(Step::Taken(key, binding.clone()));
         }
-        Some(spot)
+        Some(binding)
     }
 
     fn add_need(&mut self, group: &Group, node: NodeId, times: i64) {
@@ -328,13 +328,13 @@ impl State {
     }
 
     /// Does the same as [`Self::hold_transient`], but only if the replica is on `node` in the real placement. Returns true if it is.
-    pub(crate) fn hold_transient_if_home(&mut self, key: ReplicaKey, node: NodeId) -> bool {
+    pub(crate) fn hold_transient_if_current(&mut self, key: ReplicaKey, node: NodeId) -> bool {
         let replica = self.world.service(key.service).replica(key.index);
-        let is_home = replica.is_some_and(|replica| replica.home == Some(node));
-        if is_home {
+        let is_current = replica.is_some_and(|replica| replica.current_node == Some(node));
+        if is_current {
             self.hold_transient(key, node);
         }
-        is_home
+        is_current
     }
 
     /// Reverts [`Self::hold_transient`], because the replica has not left `node` after all, or may not.
@@ -352,16 +352,16 @@ impl State {
     }
 
     /// True if a placed replica of `service` lacks another service that it must be near.
-    pub(crate) fn any_lacks_neighbour(&self, service: ServiceId) -> bool {
+    pub(crate) fn any_violates_affinity(&self, service: ServiceId) -> bool {
         let service = self.world.service(service);
         service.replicas.iter().any(|replica| {
             let group = &service.groups[replica.group as usize];
-            replica.spot.as_ref().is_some_and(|spot| group.lacks_neighbour(self, spot.node))
+            replica.binding.as_ref().is_some_and(|binding| group.violates_affinity(self, binding.node))
         })
     }
 
     /// True if a demand asks for the replica.
-    pub(crate) fn is_wanted(&self, id: &ReplicaId) -> bool {
+    pub(crate) fn is_desired(&self, id: &ReplicaId) -> bool {
         let service = self.world.find_service(&id.service);
         service.is_some_and(|service| self.world.service(service).replica(id.index).is_some())
     }
@@ -376,13 +376,13 @@ impl State {
         self.measure(node);
     }
 
-    /// Converts the `spot` of a replica into its public form.
-    pub(crate) fn assignment(&self, key: ReplicaKey, spot: &Spot) -> Option<Assignment> {
+    /// Converts the `binding` of a replica into its public form.
+    pub(crate) fn assignment(&self, key: ReplicaKey, binding: &Binding) -> Option<Assignment> {
         let demand = &self.world.group_of(key)?.demand;
         Some(Assignment {
-            node: self.world.name(spot.node).clone(),
+            node: self.world.name(binding.node).clone(),
             revision: demand.revision,
-            ports: demand.ports.keys().cloned().zip(spot.ports.iter().copied()).collect(),
+            ports: demand.ports.keys().cloned().zip(binding.ports.iter().copied()).collect(),
         })
     }
 }

@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use super::column::Columns;
+use super::column::LabelColumns;
 use super::id::{DomainId, LabelId, NodeId};
 use super::id_map::CountMap;
 use super::side::Side;
@@ -137,7 +137,7 @@ impl Tally {
     }
 
     /// Returns the slot that counts this side by `label`, and creates it on first use.
-    pub(crate) fn count_by(&mut self, label: LabelId, side: Side, columns: &Columns) -> usize {
+    pub(crate) fn count_by(&mut self, label: LabelId, side: Side, columns: &LabelColumns) -> usize {
         if let Some(known) = self.slot(label, side) {
             return known;
         }
@@ -153,7 +153,7 @@ impl Tally {
         self.by_label.len() - 1
     }
 
-    pub(crate) fn add(&mut self, node: NodeId, beside: bool, columns: &Columns) {
+    pub(crate) fn add(&mut self, node: NodeId, beside: bool, columns: &LabelColumns) {
         self.total += 1;
         self.by_node.add(node.0);
         if beside {
@@ -170,7 +170,7 @@ impl Tally {
         }
     }
 
-    pub(crate) fn subtract(&mut self, node: NodeId, beside: bool, columns: &Columns) {
+    pub(crate) fn subtract(&mut self, node: NodeId, beside: bool, columns: &LabelColumns) {
         self.total -= 1;
         self.by_node.subtract(node.0);
         if beside {

@@ -5,9 +5,9 @@ use icefield_spec::{Name, PortClaim, ReplicaIndex, ServiceName};
 use super::compile::compile;
 use super::id::{NodeId, ReplicaKey};
 use super::port_set::PortSet;
-use super::service::{Service, Spot};
+use super::service::{Service, Binding};
 use super::state::State;
-use crate::{Acceptance, Assignment, Demand, Host, Placement};
+use crate::{Schedulability, Assignment, Demand, Host, Placement};
 
 /// Updates from outside. Each of them leaves the state as if it had been built from scratch with all current facts.
 impl State {
@@ -31,7 +31,7 @@ impl State {
         let returns = self.world.node(node).host.is_none() && present;
         self.world.set_node(node, host);
         self.reset_node(node);
-        self.agenda.nodes.insert(node);
+        self.work_queue.nodes.insert(node);
         if returns {
             self.place_waiting(node, current);
             return;
@@ -43,10 +43,10 @@ impl State {
 
     /// Adds the replicas that were assigned to a node before the node was known.
     fn place_waiting(&mut self, node: NodeId, current: &Placement) {
-        let waiting: Vec<ReplicaKey> = self.agenda.unplaced.iter().copied().collect();
+        let waiting: Vec<ReplicaKey> = self.work_queue.unplaced.iter().copied().collect();
         for key in waiting {
-            let home = self.world.service(key.service).replica(key.index).and_then(|replica| replica.home);
-            if home == Some(node) {
+            let current_node = self.world.service(key.service).replica(key.index).and_then(|replica| replica.current_node);
+            if current_node == Some(node) {
                 self.place_as_current(key, current);
             }
         }
@@ -59,19 +59,19 @@ impl State {
         for index in self.world.service(id).replicas.iter().map(|replica| replica.index).collect::<Vec<_>>() {
             let key = ReplicaKey { service: id, index };
             self.remove_and_recheck(key);
-            self.agenda.unplaced.remove(&key);
-            self.agenda.outdated.remove(&key);
+            self.work_queue.unplaced.remove(&key);
+            self.work_queue.outdated.remove(&key);
         }
-        self.agenda.services.extend(&self.world.services[id.at()].mentioned_by);
+        self.work_queue.services.extend(&self.world.services[id.at()].mentioned_by);
         let service = &mut self.world.services[id.at()];
-        service.replicas = Service::wanted(&demands);
+        service.replicas = Service::desired(&demands);
         service.demands = demands;
         compile(self, id);
         for index in self.world.service(id).replicas.iter().map(|replica| replica.index).collect::<Vec<_>>() {
             self.place_as_current(ReplicaKey { service: id, index }, current);
         }
         if self.world.service(id).groups.iter().any(|group| group.depends_on_others()) {
-            self.agenda.services.insert(id);
+            self.work_queue.services.insert(id);
         }
     }
 
@@ -87,15 +87,15 @@ impl State {
 
     /// Removes a replica. Services that must be near it are put on the agenda, since they may have lost it.
     fn remove_and_recheck(&mut self, key: ReplicaKey) {
-        self.take_away(key);
-        let Self { world, agenda, .. } = self;
-        agenda.services.extend(&world.service(key.service).mentioned_by);
+        self.unbind(key);
+        let Self { world, work_queue, .. } = self;
+        work_queue.services.extend(&world.service(key.service).mentioned_by);
     }
 
     /// Returns the ports that a replica has in `current` and may keep, in the order of their names; 0 for the others.
     /// Returns `None` if it is on another node now.
     pub(super) fn current_ports(&self, key: ReplicaKey, current: &Placement) -> Option<Box<[u16]>> {
-        let node = self.spot(key)?.node;
+        let node = self.binding(key)?.node;
         let assignment = current.at(&self.world.service(key.service).name, key.index)?;
         if assignment.node != *self.world.name(node) {
             return None;
@@ -106,50 +106,50 @@ impl State {
 
     /// Places a wanted replica where `current` has it.
     pub(super) fn place_as_current(&mut self, key: ReplicaKey, current: &Placement) {
-        self.agenda.unplaced.remove(&key);
-        self.agenda.outdated.remove(&key);
+        self.work_queue.unplaced.remove(&key);
+        self.work_queue.outdated.remove(&key);
         let assignment = current.at(&self.world.service(key.service).name, key.index);
-        let home = assignment.map(|assignment| self.world.intern_node(&assignment.node));
+        let current_node = assignment.map(|assignment| self.world.intern_node(&assignment.node));
         self.grow();
         if let Some(replica) = self.world.services[key.service.at()].replica_mut(key.index) {
-            replica.home = home;
+            replica.current_node = current_node;
         }
-        let (Some(assignment), Some(node)) = (assignment, home) else {
-            self.agenda.unplaced.insert(key);
+        let (Some(assignment), Some(node)) = (assignment, current_node) else {
+            self.work_queue.unplaced.insert(key);
             return;
         };
         let Some(group) = self.world.group_of(key).cloned() else { return };
         if self.world.node(node).host.is_none() || !self.can_count(&group, node) {
-            self.agenda.unplaced.insert(key);
+            self.work_queue.unplaced.insert(key);
             return;
         }
-        if group.lacks_neighbour(self, node) {
-            self.agenda.services.insert(key.service);
+        if group.violates_affinity(self, node) {
+            self.work_queue.services.insert(key.service);
         }
-        let tie = group.demand.ties.get(&key.index);
-        if tie.is_some_and(|tie| *tie != assignment.node) || group.broken_by_staying(self, node).is_some() {
-            self.agenda.nodes.insert(node);
+        let pin = group.demand.pins.get(&key.index);
+        if pin.is_some_and(|pin| *pin != assignment.node) || group.broken_by_staying(self, node).is_some() {
+            self.work_queue.nodes.insert(node);
             if group.breaks_across_nodes(self, node) {
-                self.agenda.services.insert(key.service);
-                self.agenda.services.extend(group.kept_apart.iter().copied());
+                self.work_queue.services.insert(key.service);
+                self.work_queue.services.extend(group.anti_affine_services.iter().copied());
             }
         }
         let ports = ports_kept(&group.demand, &group.fixed, self.ports(node), assignment);
         let revised = assignment.revision != group.demand.revision;
         let whole = assignment.ports.len() == ports.len() && fits(&group.demand, &ports, assignment);
-        if self.put_as_is(key, Spot { node, ports }) {
-            self.agenda.clashes.insert(node);
-            self.agenda.outdated.insert(key);
+        if self.put_as_is(key, Binding { node, ports }) {
+            self.work_queue.port_conflicts.insert(node);
+            self.work_queue.outdated.insert(key);
         }
         if revised || !whole {
-            self.agenda.outdated.insert(key);
+            self.work_queue.outdated.insert(key);
         }
     }
 }
 
 /// True if two versions of a node keep their replicas, and differ at most in whether they take new ones.
 fn differ_only_for_arrivals(before: &Host, after: &Host) -> bool {
-    before.acceptance.max(after.acceptance) <= Acceptance::Draining
+    before.acceptance.max(after.acceptance) <= Schedulability::Draining
         && *before == Host { acceptance: before.acceptance, ..after.clone() }
 }
 
@@ -161,10 +161,10 @@ fn ports_kept(demand: &Demand, fixed: &[PortClaim], ports: &PortSet, assignment:
         let claim = port.claim(current);
         let keeps = match port.number() {
             Some(number) => number == current,
-            None => ports.is_dynamic(current) && !fixed.iter().any(|fixed| fixed.clashes(claim)),
+            None => ports.is_dynamic(current) && !fixed.iter().any(|fixed| fixed.port_conflicts(claim)),
         };
         let mut earlier = demand.ports.values().zip(&kept).filter(|(_, number)| **number != 0);
-        let keeps = keeps && !earlier.any(|(port, number)| port.claim(*number).clashes(claim));
+        let keeps = keeps && !earlier.any(|(port, number)| port.claim(*number).port_conflicts(claim));
         kept.push(if keeps { current } else { 0 });
     }
     kept.into()

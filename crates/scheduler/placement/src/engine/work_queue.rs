@@ -12,7 +12,7 @@ pub(crate) struct WorkQueue {
     /// Placed replicas with another revision or other ports than they should have.
     pub(crate) outdated: BTreeSet<ReplicaKey>,
     /// Nodes on which two replicas were assigned the same port.
-    pub(crate) clashes: BTreeSet<NodeId>,
+    pub(crate) port_conflicts: BTreeSet<NodeId>,
     /// Wanted replicas that are unplaced.
     pub(crate) unplaced: BTreeSet<ReplicaKey>,
 }

@@ -3,20 +3,20 @@ use std::sync::Arc;
 
 use icefield_spec::{Name, Quota, ServiceName};
 
-use super::column::{Column, Columns};
+use super::column::{LabelColumn, LabelColumns};
 use super::group::Group;
 use super::id::{LabelId, NodeId, QuotaId, ReplicaKey, ResourceId, ServiceId};
 use super::node::Node;
 use super::resource::{Amounts, Resources};
 use super::service::Service;
-use crate::{Acceptance, Host, Objective, ReplicaId};
+use crate::{Schedulability, Host, Objective, ReplicaId};
 
 /// The nodes, services and quotas, with numbers instead of names. It does not change while an engine decides.
 #[derive(Debug)]
 pub(crate) struct World {
     pub(crate) resources: Resources,
     pub(crate) nodes: Vec<Node>,
-    acceptances: Vec<Acceptance>,
+    acceptances: Vec<Schedulability>,
     tainted: Vec<bool>,
     /// The amounts that replicas may use, by node and then by resource.
     limits: Vec<i64>,
@@ -43,7 +43,7 @@ pub(crate) struct World {
     /// A number that rises whenever a node appears or disappears, or `largest` changes.
     generation: u64,
     node_by_name: HashMap<Name, NodeId>,
-    pub(crate) columns: Columns,
+    pub(crate) columns: LabelColumns,
     pub(crate) services: Vec<Service>,
     service_by_name: BTreeMap<ServiceName, ServiceId>,
     pub(crate) quotas: Vec<Limits>,
@@ -81,7 +81,7 @@ impl Limits {
 impl World {
     /// Creates a world without nodes and services.
     pub(crate) fn new(resources: Resources, objective: Objective, quotas: &BTreeMap<Name, Quota>) -> Self {
-        let mut columns = Columns::default();
+        let mut columns = LabelColumns::default();
         // The rule "one replica per node" uses this label even if no service mentions it.
         columns.intern("node", &[]);
         let named = |test: &dyn Fn(&str) -> bool| resources.ids().map(|id| test(resources.name(id))).collect();
@@ -125,7 +125,7 @@ impl World {
         }
         self.scales.resize(self.limits.len(), 0.0);
         self.ranks.push(u32::MAX);
-        self.acceptances.push(Acceptance::Lost);
+        self.acceptances.push(Schedulability::Lost);
         self.tainted.push(false);
         self.columns.set(id, &self.nodes[id.at()]);
         self.node_by_name.insert(name.clone(), id);
@@ -156,7 +156,7 @@ impl World {
             self.stale |= scale != self.scales[to];
             self.scales[to] = scale;
         }
-        let acceptance = host.as_ref().map_or(Acceptance::Lost, |host| host.acceptance);
+        let acceptance = host.as_ref().map_or(Schedulability::Lost, |host| host.acceptance);
         let presence = self.nodes[id.at()].host.is_some() != host.is_some();
         self.generation += u64::from(presence);
         self.unordered |= presence;
@@ -180,7 +180,7 @@ impl World {
         let largest: Vec<i64> = (0..size).map(most).collect();
         self.generation += u64::from(largest != self.largest);
         self.largest = largest;
-        let open = self.order.iter().copied().filter(|id| self.acceptances[id.at()] == Acceptance::Ready);
+        let open = self.order.iter().copied().filter(|id| self.acceptances[id.at()] == Schedulability::Ready);
         self.open = open.collect();
     }
 
@@ -240,7 +240,7 @@ impl World {
     }
 
     /// Returns the node's readiness to take and keep replicas. A node that does not exist is lost.
-    pub(crate) fn acceptance(&self, node: NodeId) -> Acceptance {
+    pub(crate) fn acceptance(&self, node: NodeId) -> Schedulability {
         self.acceptances[node.at()]
     }
 
@@ -282,7 +282,7 @@ impl World {
         &numbers[node.at() * size..][..size]
     }
 
-    pub(crate) fn column(&self, label: LabelId) -> &Column {
+    pub(crate) fn column(&self, label: LabelId) -> &LabelColumn {
         self.columns.get(label)
     }
 
@@ -304,7 +304,7 @@ impl World {
 
     /// True if `node` takes replicas.
     pub(crate) fn is_open(&self, node: NodeId) -> bool {
-        self.acceptances[node.at()] == Acceptance::Ready
+        self.acceptances[node.at()] == Schedulability::Ready
     }
 
     /// Returns the size of `node` in millionths of the largest node: the smaller of its relative CPU and its relative memory.

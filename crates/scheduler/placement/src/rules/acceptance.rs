@@ -1,40 +1,40 @@
-use super::{AppliesTo, ExcludedNode, Hard, NewNodeValue, Remedy, SimilarNode};
-use crate::Acceptance;
+use super::{AppliesTo, ExcludedNode, HardRule, NewNodeValue, Remedy, SimilarNode};
+use crate::Schedulability;
 use crate::engine::{NodeId, State, World};
 
 /// Hard rule: a node that is lost, draining, cordoned or suspect or has a full disk takes no new replicas. Replicas on
 /// a cordoned or suspect node or one with a full disk stay. On a node that is drained step by step, each stays until it
 /// is asked to leave. On a lost node, only those with [`crate::Demand::survives_loss`] stay.
-pub(super) struct AcceptanceRule {
-    refusal: Acceptance,
+pub(super) struct SchedulabilityRule {
+    rejection: Schedulability,
     applies_to: AppliesTo,
 }
 
 /// Makes one rule for each state in which a node refuses replicas. `survives_loss` is that of the [demand](crate::Demand).
-pub(super) fn compile(survives_loss: bool) -> impl Iterator<Item = AcceptanceRule> {
-    use Acceptance::{Cordoned, Draining, Evicting, Full, Lost, Suspect};
+pub(super) fn compile(survives_loss: bool) -> impl Iterator<Item = SchedulabilityRule> {
+    use Schedulability::{Cordoned, Draining, Evicting, Full, Lost, Suspect};
     let kinds = [Lost, Evicting, Draining, Cordoned, Full, Suspect];
-    kinds.into_iter().map(move |refusal| {
-        let keeps = refusal <= Draining || refusal == Lost && survives_loss;
-        AcceptanceRule { refusal, applies_to: if keeps { AppliesTo::Arriving } else { AppliesTo::All } }
+    kinds.into_iter().map(move |rejection| {
+        let keeps = rejection <= Draining || rejection == Lost && survives_loss;
+        SchedulabilityRule { rejection, applies_to: if keeps { AppliesTo::Arriving } else { AppliesTo::All } }
     })
 }
 
-impl Hard for AcceptanceRule {
+impl HardRule for SchedulabilityRule {
     fn name(&self, _world: &World) -> String {
-        match self.refusal {
-            Acceptance::Lost => "lost",
-            Acceptance::Evicting | Acceptance::Draining => "draining",
-            Acceptance::Cordoned => "cordoned",
-            Acceptance::Full => "full disk",
-            Acceptance::Suspect => "suspect",
-            Acceptance::Ready => "ready",
+        match self.rejection {
+            Schedulability::Lost => "lost",
+            Schedulability::Evicting | Schedulability::Draining => "draining",
+            Schedulability::Cordoned => "cordoned",
+            Schedulability::Full => "full disk",
+            Schedulability::Suspect => "suspect",
+            Schedulability::Ready => "ready",
         }
         .into()
     }
 
     fn admits(&self, state: &State, node: NodeId) -> bool {
-        state.world.acceptance(node) != self.refusal
+        state.world.acceptance(node) != self.rejection
     }
 
     /// Removes nothing, since `nodes` has only nodes that take replicas.
@@ -44,18 +44,18 @@ impl Hard for AcceptanceRule {
         self.applies_to
     }
 
-    fn departure(&self, state: &State, node: NodeId) -> String {
+    fn eviction_reason(&self, state: &State, node: NodeId) -> String {
         let name = state.world.name(node);
-        match self.refusal {
-            Acceptance::Lost => format!("node {name} is lost"),
+        match self.rejection {
+            Schedulability::Lost => format!("node {name} is lost"),
             _ => format!("{name} is draining"),
         }
     }
 
     fn remedy(&self, excluded: &ExcludedNode<'_>) -> Remedy {
-        let text = match self.refusal {
-            Acceptance::Lost | Acceptance::Suspect => format!("bring {} back online", excluded.node_name()),
-            Acceptance::Full => format!("free space on the disk of {}", excluded.node_name()),
+        let text = match self.rejection {
+            Schedulability::Lost | Schedulability::Suspect => format!("bring {} back online", excluded.node_name()),
+            Schedulability::Full => format!("free space on the disk of {}", excluded.node_name()),
             _ => format!("uncordon {}", excluded.node_name()),
         };
         Remedy::new(text, NewNodeValue::Excessive)
@@ -71,15 +71,15 @@ mod tests {
     use icefield_spec::ReplicaIndex;
     use insta::assert_snapshot;
 
-    use crate::Acceptance;
+    use crate::Schedulability;
     use crate::examples::{solved, three, with};
     use crate::fleet::{demand, name};
 
     #[test]
     fn nodes_that_go_away() {
         let mut fleet = three();
-        fleet.host("n1").acceptance = Acceptance::Lost;
-        fleet.host("n2").acceptance = Acceptance::Evicting;
+        fleet.host("n1").acceptance = Schedulability::Lost;
+        fleet.host("n2").acceptance = Schedulability::Evicting;
         fleet.add_service("web", [demand(5)]);
         fleet.put("web/0", "n1", "one", &[]).put("web/1", "n2", "one", &[]).put("web/2", "n3", "one", &[]);
         fleet.put("web/3", "n4", "one", &[]);
@@ -89,7 +89,7 @@ mod tests {
         web/3 n4 → n3: node n4 no longer exists
         web/4 → n3: new replica
         ");
-        fleet.host("n3").acceptance = Acceptance::Cordoned;
+        fleet.host("n3").acceptance = Schedulability::Cordoned;
         assert_snapshot!(solved(&fleet), @"
         web/0 leaves n1: node n1 is lost, and no other node can take it
         web/1 leaves n2: n2 is draining, and no other node can take it
@@ -116,9 +116,9 @@ mod tests {
     #[test]
     fn tied_replicas_keep_their_place_on_a_lost_node() {
         let mut fleet = three();
-        let tied = |db: &mut crate::Demand| {
+        let pinned = |db: &mut crate::Demand| {
             db.indexes = [0, 1, 2].map(ReplicaIndex::new).into();
-            db.ties = [
+            db.pins = [
                 (ReplicaIndex::new(0), name("n1")),
                 (ReplicaIndex::new(1), name("n1")),
                 (ReplicaIndex::new(2), name("n2")),
@@ -126,10 +126,10 @@ mod tests {
             .into();
             db.survives_loss = true;
         };
-        fleet.add_service("db", [with(tied)]).add_service("web", [demand(1)]);
+        fleet.add_service("db", [with(pinned)]).add_service("web", [demand(1)]);
         fleet.put("db/0", "n1", "one", &[]).put("db/2", "n2", "one", &[]).put("web/0", "n1", "one", &[]);
-        fleet.host("n1").acceptance = Acceptance::Lost;
-        fleet.host("n2").acceptance = Acceptance::Evicting;
+        fleet.host("n1").acceptance = Schedulability::Lost;
+        fleet.host("n2").acceptance = Schedulability::Evicting;
         assert_snapshot!(solved(&fleet), @"
         db/2 leaves n2: n2 is draining, and no other node can take it
         web/0 n1 → n3: node n1 is lost
@@ -145,9 +145,9 @@ mod tests {
     #[test]
     fn a_node_with_a_full_disk_keeps_what_it_has() {
         let mut fleet = three();
-        fleet.host("n1").acceptance = Acceptance::Lost;
-        fleet.host("n2").acceptance = Acceptance::Evicting;
-        fleet.host("n3").acceptance = Acceptance::Full;
+        fleet.host("n1").acceptance = Schedulability::Lost;
+        fleet.host("n2").acceptance = Schedulability::Evicting;
+        fleet.host("n3").acceptance = Schedulability::Full;
         fleet.add_service("web", [demand(2)]);
         fleet.put("web/0", "n3", "one", &[]);
         assert_snapshot!(solved(&fleet), @"

@@ -1,4 +1,4 @@
-use super::{AppliesTo, ExcludedNode, Hard, NewNodeValue, Remedy, SimilarNode};
+use super::{AppliesTo, ExcludedNode, HardRule, NewNodeValue, Remedy, SimilarNode};
 use crate::engine::{LabelId, NodeId, ServiceId, State, World};
 
 /// Hard rule: a replica of another service is near, that is, on a node with the same value of a label.
@@ -18,7 +18,7 @@ impl AffinityRule {
     }
 }
 
-impl Hard for AffinityRule {
+impl HardRule for AffinityRule {
     fn name(&self, world: &World) -> String {
         format!("affinity {} {}", world.service(self.other).name, world.column(self.label).same_domain())
     }
@@ -35,7 +35,7 @@ impl Hard for AffinityRule {
         AppliesTo::AllOncePlaced
     }
 
-    fn departure(&self, state: &State, node: NodeId) -> String {
+    fn eviction_reason(&self, state: &State, node: NodeId) -> String {
         let other = &state.world.service(self.other).name;
         let column = state.world.column(self.label);
         match column.value(node) {
@@ -51,7 +51,7 @@ impl Hard for AffinityRule {
 
     fn similar_node(&self, state: &State, node: NodeId) -> SimilarNode {
         let own_domain = state.world.column(self.label).label == "node";
-        if !own_domain && self.admits(state, node) { SimilarNode::Admitted } else { SimilarNode::Refused }
+        if !own_domain && self.admits(state, node) { SimilarNode::Admitted } else { SimilarNode::Rejected }
     }
 }
 
@@ -60,7 +60,7 @@ mod tests {
     use icefield_spec::{Affinity, ReplicaIndex};
     use insta::assert_snapshot;
 
-    use crate::Acceptance;
+    use crate::Schedulability;
     use crate::examples::{solved, three, with};
     use crate::fleet::name;
 
@@ -91,7 +91,7 @@ mod tests {
         cache/0 → n3: new replica
         ");
         fleet.put("api/0", "n3", "one", &[]).put("api/1", "n3", "one", &[]).put("cache/0", "n3", "one", &[]);
-        fleet.host("n3").acceptance = Acceptance::Cordoned;
+        fleet.host("n3").acceptance = Schedulability::Cordoned;
         assert_snapshot!(solved(&fleet), @"");
         fleet.add_service(
             "store",

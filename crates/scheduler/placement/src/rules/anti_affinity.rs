@@ -1,4 +1,4 @@
-use super::{ExcludedNode, Hard, NewNodeValue, Remedy, SimilarNode};
+use super::{ExcludedNode, HardRule, NewNodeValue, Remedy, SimilarNode};
 use crate::engine::{LabelId, NodeId, ServiceId, State, World};
 
 /// Hard rule: no replica of another service is near, that is, on a node with the same value of a label. It applies to
@@ -27,8 +27,8 @@ impl AntiAffinityRule {
         let own = &state.world.service(self.service).name;
         let label = &state.world.column(self.label).label;
         let demands = state.world.service(self.other).demands.iter().filter(|demand| !demand.indexes.is_empty());
-        let mut companies = demands.flat_map(|demand| &demand.rules.anti_affinity);
-        self.other != self.service && companies.any(|company| company.service == *own && company.label == *label)
+        let mut affinities = demands.flat_map(|demand| &demand.rules.anti_affinity);
+        self.other != self.service && affinities.any(|company| company.service == *own && company.label == *label)
     }
 
     /// True if the two rules admit the same nodes.
@@ -37,7 +37,7 @@ impl AntiAffinityRule {
     }
 }
 
-impl Hard for AntiAffinityRule {
+impl HardRule for AntiAffinityRule {
     fn name(&self, world: &World) -> String {
         let own = &world.service(self.service).name;
         let other = &world.service(self.other).name;
@@ -65,7 +65,7 @@ impl Hard for AntiAffinityRule {
         true
     }
 
-    fn departure(&self, state: &State, node: NodeId) -> String {
+    fn eviction_reason(&self, state: &State, node: NodeId) -> String {
         let other = &state.world.service(self.other).name;
         let column = state.world.column(self.label);
         format!("{other} also has a replica {}", column.location(node))
@@ -87,7 +87,7 @@ impl Hard for AntiAffinityRule {
 
     fn similar_node(&self, state: &State, node: NodeId) -> SimilarNode {
         let own_domain = state.world.column(self.label).label == "node";
-        if own_domain || self.admits(state, node) { SimilarNode::Admitted } else { SimilarNode::Refused }
+        if own_domain || self.admits(state, node) { SimilarNode::Admitted } else { SimilarNode::Rejected }
     }
 }
 

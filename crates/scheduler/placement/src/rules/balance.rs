@@ -1,4 +1,4 @@
-use super::Soft;
+use super::SoftRule;
 use crate::engine::{Group, NodeId, ResourceId, State, World};
 
 /// Soft rule: free amounts of one resource are of little use unless enough of another resource is free on the same node.
@@ -39,7 +39,7 @@ impl BalanceRule {
     }
 }
 
-impl Soft for BalanceRule {
+impl SoftRule for BalanceRule {
     fn name(&self, world: &World) -> String {
         format!("balance of {} and {}", world.resources.name(self.of), world.resources.name(self.with))
     }

@@ -1,4 +1,4 @@
-use super::{ExcludedNode, Hard, NewNodeValue, Remedy, SimilarNode};
+use super::{ExcludedNode, HardRule, NewNodeValue, Remedy, SimilarNode};
 use crate::engine::{Group, NodeId, ResourceId, State, World};
 
 /// Hard rule: the replicas of a node together need no more of a resource than the node has, beyond what it keeps in reserve.
@@ -28,7 +28,7 @@ impl Capacity {
     }
 }
 
-impl Hard for Capacity {
+impl HardRule for Capacity {
     fn name(&self, world: &World) -> String {
         world.resources.name(self.resource).to_owned()
     }
@@ -47,7 +47,7 @@ impl Hard for Capacity {
         true
     }
 
-    fn departure(&self, state: &State, node: NodeId) -> String {
+    fn eviction_reason(&self, state: &State, node: NodeId) -> String {
         format!("{} has too little {}", state.world.name(node), self.name(&state.world))
     }
 

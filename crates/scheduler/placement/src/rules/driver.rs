@@ -1,6 +1,6 @@
 use icefield_spec::Run;
 
-use super::{ExcludedNode, Hard, NewNodeValue, Remedy, SimilarNode};
+use super::{ExcludedNode, HardRule, NewNodeValue, Remedy, SimilarNode};
 use crate::engine::{NodeId, State, World};
 
 /// Hard rule: the node's agent has the driver that starts the replica, or its drivers are unknown.
@@ -14,7 +14,7 @@ impl Driver {
     }
 }
 
-impl Hard for Driver {
+impl HardRule for Driver {
     fn name(&self, _world: &World) -> String {
         format!("driver {}", self.kind)
     }
@@ -27,7 +27,7 @@ impl Hard for Driver {
         true
     }
 
-    fn departure(&self, state: &State, node: NodeId) -> String {
+    fn eviction_reason(&self, state: &State, node: NodeId) -> String {
         format!("the agent of {} has no driver for {}", state.world.name(node), self.kind)
     }
 
@@ -41,7 +41,7 @@ impl Hard for Driver {
     }
 
     fn similar_node(&self, state: &State, node: NodeId) -> SimilarNode {
-        if self.admits(state, node) { SimilarNode::Admitted } else { SimilarNode::Refused }
+        if self.admits(state, node) { SimilarNode::Admitted } else { SimilarNode::Rejected }
     }
 }
 

@@ -1,6 +1,6 @@
 use icefield_spec::PortClaim;
 
-use super::{ExcludedNode, Hard, NewNodeValue, Remedy, SimilarNode};
+use super::{ExcludedNode, HardRule, NewNodeValue, Remedy, SimilarNode};
 use crate::engine::{NodeId, State, World};
 
 /// Hard rule: the node's port range has enough free ports, besides those that the replica takes from it as fixed ports.
@@ -22,7 +22,7 @@ impl DynamicPorts {
     }
 }
 
-impl Hard for DynamicPorts {
+impl HardRule for DynamicPorts {
     fn name(&self, _world: &World) -> String {
         "dynamic ports".into()
     }
@@ -35,7 +35,7 @@ impl Hard for DynamicPorts {
         true
     }
 
-    fn departure(&self, state: &State, node: NodeId) -> String {
+    fn eviction_reason(&self, state: &State, node: NodeId) -> String {
         format!("{} has too few dynamic ports", state.world.name(node))
     }
 
@@ -57,7 +57,7 @@ impl Hard for DynamicPorts {
         if u64::from(ports.count()) >= u64::from(self.count) + fixed as u64 {
             SimilarNode::Admitted
         } else {
-            SimilarNode::Refused
+            SimilarNode::Rejected
         }
     }
 }

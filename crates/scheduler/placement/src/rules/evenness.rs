@@ -1,6 +1,6 @@
 use icefield_spec::Spread;
 
-use super::{ByDomain, POINT, Soft};
+use super::{ByDomain, POINT, SoftRule};
 use crate::engine::{LabelId, NodeId, ServiceId, Side, State, World};
 
 /// The cost in points of each replica in the same domain, under the first spread of a service. Each further spread
@@ -38,7 +38,7 @@ impl Evenness {
     }
 }
 
-impl Soft for Evenness {
+impl SoftRule for Evenness {
     fn name(&self, world: &World) -> String {
         format!("spread over {}", world.column(self.label).label)
     }

@@ -1,6 +1,6 @@
 use icefield_spec::PortClaim;
 
-use super::{ExcludedNode, Hard, NewNodeValue, Remedy, SimilarNode};
+use super::{ExcludedNode, HardRule, NewNodeValue, Remedy, SimilarNode};
 use crate::engine::{NodeId, State, World};
 
 /// Hard rule: a fixed port is free on the node.
@@ -16,11 +16,11 @@ pub(super) struct FixedPort {
 pub(super) fn compile(fixed: &[PortClaim]) -> impl Iterator<Item = FixedPort> {
     let mut fixed = fixed.to_vec();
     fixed.sort_unstable();
-    let is_first = |at: usize| !fixed[..at].iter().any(|earlier| earlier.clashes(fixed[at]));
+    let is_first = |at: usize| !fixed[..at].iter().any(|earlier| earlier.port_conflicts(fixed[at]));
     let rule = |port: PortClaim| FixedPort {
         port,
-        twice: fixed.iter().filter(|other| other.clashes(port)).count() > 1,
-        others: fixed.iter().copied().filter(|other| !other.clashes(port)).collect(),
+        twice: fixed.iter().filter(|other| other.port_conflicts(port)).count() > 1,
+        others: fixed.iter().copied().filter(|other| !other.port_conflicts(port)).collect(),
     };
     let rules: Vec<FixedPort> = (0..fixed.len()).filter(|at| is_first(*at)).map(|at| rule(fixed[at])).collect();
     rules.into_iter()
@@ -36,7 +36,7 @@ impl FixedPort {
     }
 }
 
-impl Hard for FixedPort {
+impl HardRule for FixedPort {
     fn name(&self, _world: &World) -> String {
         format!("port {}", self.port)
     }
@@ -49,7 +49,7 @@ impl Hard for FixedPort {
         true
     }
 
-    fn departure(&self, state: &State, node: NodeId) -> String {
+    fn eviction_reason(&self, state: &State, node: NodeId) -> String {
         let port = self.port;
         let name = state.world.name(node);
         match self.owner(state, node) {
@@ -85,7 +85,7 @@ impl Hard for FixedPort {
     }
 
     fn similar_node(&self, _state: &State, _node: NodeId) -> SimilarNode {
-        if self.twice { SimilarNode::Refused } else { SimilarNode::Admitted }
+        if self.twice { SimilarNode::Rejected } else { SimilarNode::Admitted }
     }
 }
 

@@ -1,6 +1,6 @@
 use icefield_spec::Layout;
 
-use super::Soft;
+use super::SoftRule;
 use crate::engine::{Group, NodeId, State, World};
 
 /// Soft rule: the emptier a node is, the better it is; for packed services, the fuller.
@@ -42,7 +42,7 @@ impl Fill {
     }
 }
 
-impl Soft for Fill {
+impl SoftRule for Fill {
     fn name(&self, _world: &World) -> String {
         match self.layout {
             Layout::Packed => "packed".into(),
@@ -73,12 +73,12 @@ impl Soft for Fill {
 }
 
 /// The limit for the shares in [`cost`], so that an overcommitted node does not overflow 64 bits.
-const MOST: i64 = 1 << 26;
+const MAX_SHARE: i64 = 1 << 26;
 
 /// Returns the cost of a node in billionths of a point. `full` is its fullness, `fill` the sum of its replicas' weights
 /// and `size` its relative size, all in millionths.
 fn cost(full: i64, fill: i64, size: i64) -> i64 {
-    full.min(MOST) * fill.clamp(-MOST, MOST) / 1000 * size / 1_000_000
+    full.min(MAX_SHARE) * fill.clamp(-MAX_SHARE, MAX_SHARE) / 1000 * size / 1_000_000
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 use icefield_spec::{Condition, Rules};
 
-use super::{AppliesTo, ExcludedNode, Hard, NewNodeValue, Remedy, SimilarNode};
+use super::{AppliesTo, ExcludedNode, HardRule, NewNodeValue, Remedy, SimilarNode};
 use crate::engine::{LabelId, NodeId, ServiceId, Side, State, World};
 
 /// Hard rule for arriving replicas: no domain gets more than `most` replicas of the service above the domain with the
@@ -77,7 +77,7 @@ impl MaxSkew {
     }
 }
 
-impl Hard for MaxSkew {
+impl HardRule for MaxSkew {
     fn name(&self, world: &World) -> String {
         format!("spread {} max_skew {}", world.column(self.label).label, self.most)
     }
@@ -116,7 +116,7 @@ impl Hard for MaxSkew {
         Some(self.label)
     }
 
-    fn departure(&self, state: &State, node: NodeId) -> String {
+    fn eviction_reason(&self, state: &State, node: NodeId) -> String {
         format!("too many replicas are {}", state.world.column(self.label).location(node))
     }
 
@@ -144,7 +144,7 @@ impl Hard for MaxSkew {
     }
 
     fn similar_node(&self, _state: &State, _node: NodeId) -> SimilarNode {
-        SimilarNode::Refused
+        SimilarNode::Rejected
     }
 }
 

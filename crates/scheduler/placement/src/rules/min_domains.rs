@@ -1,4 +1,4 @@
-use super::{ExcludedNode, Hard, NewNodeValue, Remedy, SimilarNode};
+use super::{ExcludedNode, HardRule, NewNodeValue, Remedy, SimilarNode};
 use crate::engine::{LabelId, NodeId, ServiceId, Side, State, World};
 
 /// Hard rule: the service's replicas are in at least `least` domains once all are placed. A node without the label is in no domain.
@@ -41,7 +41,7 @@ impl MinDomains {
     }
 }
 
-impl Hard for MinDomains {
+impl HardRule for MinDomains {
     fn name(&self, world: &World) -> String {
         format!("spread {} min_domains {}", world.column(self.label).label, self.least)
     }
@@ -71,7 +71,7 @@ impl Hard for MinDomains {
         true
     }
 
-    fn departure(&self, state: &State, node: NodeId) -> String {
+    fn eviction_reason(&self, state: &State, node: NodeId) -> String {
         format!("too many replicas are {}", state.world.column(self.label).location(node))
     }
 
@@ -89,7 +89,7 @@ impl Hard for MinDomains {
     }
 
     fn similar_node(&self, state: &State, node: NodeId) -> SimilarNode {
-        if self.admits(state, node) { SimilarNode::Admitted } else { SimilarNode::Refused }
+        if self.admits(state, node) { SimilarNode::Admitted } else { SimilarNode::Rejected }
     }
 }
 

@@ -1,4 +1,4 @@
-use super::{ExcludedNode, Hard, NewNodeValue, Remedy, SimilarNode};
+use super::{ExcludedNode, HardRule, NewNodeValue, Remedy, SimilarNode};
 use crate::ReplicaId;
 use crate::engine::{NodeId, ServiceId, State, World};
 
@@ -19,7 +19,7 @@ impl OnePerNode {
     }
 }
 
-impl Hard for OnePerNode {
+impl HardRule for OnePerNode {
     fn name(&self, _world: &World) -> String {
         "one per node".into()
     }
@@ -28,7 +28,7 @@ impl Hard for OnePerNode {
         state.tally(self.service).on(node) == 0
     }
 
-    fn departure(&self, state: &State, node: NodeId) -> String {
+    fn eviction_reason(&self, state: &State, node: NodeId) -> String {
         let existing = self.existing(state, node).map(|replica| replica.to_string()).unwrap_or_default();
         format!("{} already runs {existing}", state.world.name(node))
     }

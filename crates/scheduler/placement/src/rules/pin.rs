@@ -1,4 +1,4 @@
-use super::{ExcludedNode, Hard, NewNodeValue, Remedy, SimilarNode};
+use super::{ExcludedNode, HardRule, NewNodeValue, Remedy, SimilarNode};
 use crate::engine::{NodeId, State, World};
 
 /// Hard rule: a replica that is tied to a node, for instance by its data there, is on no other node.
@@ -14,7 +14,7 @@ impl Pin {
     }
 }
 
-impl Hard for Pin {
+impl HardRule for Pin {
     fn name(&self, _world: &World) -> String {
         format!("tied to {}", self.name)
     }
@@ -23,7 +23,7 @@ impl Hard for Pin {
         self.node == Some(node)
     }
 
-    fn departure(&self, _state: &State, _node: NodeId) -> String {
+    fn eviction_reason(&self, _state: &State, _node: NodeId) -> String {
         format!("it can only run on {}", self.name)
     }
 
@@ -32,7 +32,7 @@ impl Hard for Pin {
     }
 
     fn similar_node(&self, _state: &State, _node: NodeId) -> SimilarNode {
-        SimilarNode::Refused
+        SimilarNode::Rejected
     }
 }
 
@@ -41,7 +41,7 @@ mod tests {
     use icefield_spec::ReplicaIndex;
     use insta::assert_snapshot;
 
-    use crate::Acceptance;
+    use crate::Schedulability;
     use crate::examples::{solved, three, with};
     use crate::fleet::name;
 
@@ -52,7 +52,7 @@ mod tests {
             "db",
             [with(|db| {
                 db.indexes = [0, 1, 2].map(ReplicaIndex::new).into();
-                db.ties = [(ReplicaIndex::new(0), name("n3")), (ReplicaIndex::new(1), name("n9"))].into();
+                db.pins = [(ReplicaIndex::new(0), name("n3")), (ReplicaIndex::new(1), name("n9"))].into();
             })],
         );
         fleet.put("db/0", "n1", "one", &[]);
@@ -62,7 +62,7 @@ mod tests {
         db/1 nowhere:
           tied to n9 excludes 3 (n1 n2 n3): give up its data on n9
         ");
-        fleet.host("n3").acceptance = Acceptance::Lost;
+        fleet.host("n3").acceptance = Schedulability::Lost;
         assert_snapshot!(solved(&fleet), @"
         db/0 leaves n1: it can only run on n3, and no other node can take it
         db/2 → n1: new replica

@@ -1,4 +1,4 @@
-use super::{ByDomain, POINT, Soft};
+use super::{ByDomain, POINT, SoftRule};
 use crate::engine::{LabelId, NodeId, State, World};
 
 /// Soft rule: a node whose label has a certain value gains the rule's weight, or loses points if the weight is negative.
@@ -13,7 +13,7 @@ impl Prefer {
     }
 }
 
-impl Soft for Prefer {
+impl SoftRule for Prefer {
     fn name(&self, _world: &World) -> String {
         format!("prefer {}={}", self.rule.label, self.rule.value)
     }

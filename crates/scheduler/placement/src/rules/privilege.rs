@@ -1,4 +1,4 @@
-use super::{ExcludedNode, Hard, NewNodeValue, Remedy};
+use super::{ExcludedNode, HardRule, NewNodeValue, Remedy};
 use crate::engine::{NodeId, State, World};
 
 /// Hard rule: the node's agent allows a user, group or capability that the service asks for, or what it allows is unknown.
@@ -10,7 +10,7 @@ impl Privilege {
     }
 }
 
-impl Hard for Privilege {
+impl HardRule for Privilege {
     fn name(&self, _world: &World) -> String {
         self.0.to_string()
     }
@@ -23,7 +23,7 @@ impl Hard for Privilege {
         true
     }
 
-    fn departure(&self, state: &State, node: NodeId) -> String {
+    fn eviction_reason(&self, state: &State, node: NodeId) -> String {
         let agent = format!("the agent of {} does not let services", state.world.name(node));
         match &self.0 {
             icefield_spec::Privilege::User(user) => format!("{agent} run as {user}"),

@@ -1,4 +1,4 @@
-use super::{AppliesTo, ExcludedNode, Hard, NewNodeValue, Remedy, SimilarNode};
+use super::{AppliesTo, ExcludedNode, HardRule, NewNodeValue, Remedy, SimilarNode};
 use crate::engine::{Group, NodeId, QuotaId, ResourceId, State, World};
 
 /// Hard rule for arriving replicas: the placed replicas of a namespace together need no more than its quota. Replicas
@@ -32,7 +32,7 @@ impl Quota {
     }
 }
 
-impl Hard for Quota {
+impl HardRule for Quota {
     fn name(&self, world: &World) -> String {
         format!("quota of {}", world.quotas[self.quota.at()].namespace)
     }
@@ -51,7 +51,7 @@ impl Hard for Quota {
         AppliesTo::Arriving
     }
 
-    fn departure(&self, state: &State, _node: NodeId) -> String {
+    fn eviction_reason(&self, state: &State, _node: NodeId) -> String {
         format!("the {} is used up", self.name(&state.world))
     }
 
@@ -70,7 +70,7 @@ impl Hard for Quota {
     }
 
     fn similar_node(&self, state: &State, node: NodeId) -> SimilarNode {
-        if self.admits(state, node) { SimilarNode::Admitted } else { SimilarNode::Refused }
+        if self.admits(state, node) { SimilarNode::Admitted } else { SimilarNode::Rejected }
     }
 }
 

@@ -1,8 +1,8 @@
 use icefield_spec::{CLOCK_LABEL, Condition, IMPLIED_LABELS, Nanos};
 
 use super::spread_max::SpreadMax;
-use super::{ExcludedNode, Hard, NewNodeValue, Remedy, SimilarNode};
-use crate::engine::{Column, LabelId, NodeId, State, World};
+use super::{ExcludedNode, HardRule, NewNodeValue, Remedy, SimilarNode};
+use crate::engine::{LabelColumn, LabelId, NodeId, State, World};
 
 /// Hard rule: a label of the node meets a condition.
 pub(super) struct Require {
@@ -20,7 +20,7 @@ impl Require {
         label: &str,
         condition: &Condition,
         id: LabelId,
-        column: &Column,
+        column: &LabelColumn,
         limit: Option<SpreadMax>,
     ) -> Self {
         let allowed = column.values().map(|value| condition.admits(Some(value))).collect();
@@ -121,7 +121,7 @@ impl Require {
     }
 }
 
-impl Hard for Require {
+impl HardRule for Require {
     fn name(&self, _world: &World) -> String {
         format!("require {}", self.wanted())
     }
@@ -146,7 +146,7 @@ impl Hard for Require {
         true
     }
 
-    fn departure(&self, state: &State, node: NodeId) -> String {
+    fn eviction_reason(&self, state: &State, node: NodeId) -> String {
         let name = state.world.name(node);
         let wanted = self.wanted();
         match self.is_plain() || self.label == CLOCK_LABEL {
@@ -191,7 +191,7 @@ impl Hard for Require {
 
     fn similar_node(&self, state: &State, node: NodeId) -> SimilarNode {
         // Another node would have another name.
-        if self.admits(state, node) && self.label != "node" { SimilarNode::Admitted } else { SimilarNode::Refused }
+        if self.admits(state, node) && self.label != "node" { SimilarNode::Admitted } else { SimilarNode::Rejected }
     }
 }
 

@@ -1,4 +1,4 @@
-use super::Soft;
+use super::SoftRule;
 use crate::Weight;
 use crate::engine::{Group, NodeId, ResourceId, State, World};
 
@@ -27,7 +27,7 @@ impl ReserveUse {
     }
 }
 
-impl Soft for ReserveUse {
+impl SoftRule for ReserveUse {
     fn name(&self, world: &World) -> String {
         format!("reserve of {}", world.resources.name(self.resource))
     }

@@ -18,7 +18,7 @@ use crate::engine::{LabelId, ServiceId, Side, State};
 #[derive(Default)]
 pub(crate) struct ServiceRules {
     spreads: [Spreads; 2],
-    pub(super) is_accompanied: bool,
+    pub(super) has_parallel_set: bool,
     pub(super) near: Vec<AffinityRule>,
     pub(super) apart: Vec<AntiAffinityRule>,
     pub(super) traffic: Vec<Traffic>,
@@ -66,11 +66,11 @@ impl Spreads {
 
 impl ServiceRules {
     pub(crate) fn new(state: &mut State, service: ServiceId, demands: &[Arc<Demand>]) -> Self {
-        let is_accompanied = demands.iter().any(|demand| demand.beside && !demand.indexes.is_empty());
-        let mut rules = Self { is_accompanied, ..Self::default() };
+        let has_parallel_set = demands.iter().any(|demand| demand.beside && !demand.indexes.is_empty());
+        let mut rules = Self { has_parallel_set, ..Self::default() };
         for demand in demands.iter().filter(|demand| !demand.indexes.is_empty()) {
             rules.one_per_node |= demand.one_per_node;
-            let side = Side::of(demand, is_accompanied);
+            let side = Side::of(demand, has_parallel_set);
             rules.spreads[usize::from(demand.beside)].add(state, service, side, demand);
             for other in &demand.rules.affinity {
                 let (id, label, slot) = rules.company(state, &other.service, &other.label);
@@ -81,7 +81,7 @@ impl ServiceRules {
             }
             for other in &demand.rules.anti_affinity {
                 let (id, label, slot) = rules.company(state, &other.service, &other.label);
-                rules.keep_apart(AntiAffinityRule::new(service, id, label, slot, false));
+                rules.add_anti_affinity(AntiAffinityRule::new(service, id, label, slot, false));
             }
             for other in demand.rules.talks_to.keys() {
                 rules.mention(state, other);
@@ -130,13 +130,13 @@ impl ServiceRules {
                 for rule in demand.rules.anti_affinity.iter().filter(|rule| rule.service == name) {
                     let label = state.world.columns.intern(&rule.label, &state.world.nodes);
                     let slot = state.count_by(other, Side::All, label);
-                    self.keep_apart(AntiAffinityRule::new(service, other, label, slot, true));
+                    self.add_anti_affinity(AntiAffinityRule::new(service, other, label, slot, true));
                 }
             }
         }
     }
 
-    fn keep_apart(&mut self, rule: AntiAffinityRule) {
+    fn add_anti_affinity(&mut self, rule: AntiAffinityRule) {
         if !self.apart.iter().any(|known| known.is_like(&rule)) {
             self.apart.push(rule);
         }
@@ -148,7 +148,7 @@ impl ServiceRules {
     }
 
     /// Returns the services that must be kept apart from it, by a rule of either service.
-    pub(crate) fn kept_apart(&self) -> Vec<ServiceId> {
+    pub(crate) fn anti_affine_services(&self) -> Vec<ServiceId> {
         self.apart.iter().map(|rule| rule.other()).collect()
     }
 }

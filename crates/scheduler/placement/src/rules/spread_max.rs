@@ -1,4 +1,4 @@
-use super::{AppliesTo, ExcludedNode, Hard, NewNodeValue, Remedy, SimilarNode};
+use super::{AppliesTo, ExcludedNode, HardRule, NewNodeValue, Remedy, SimilarNode};
 use crate::engine::{DomainId, LabelId, NodeId, ServiceId, State, World};
 
 /// Hard rule: each domain has at most `max` replicas of the service, of all revisions. A node without the label takes none.
@@ -39,7 +39,7 @@ impl SpreadMax {
     }
 }
 
-impl Hard for SpreadMax {
+impl HardRule for SpreadMax {
     fn name(&self, world: &World) -> String {
         format!("spread {} max {}", world.column(self.label).label, self.max)
     }
@@ -57,7 +57,7 @@ impl Hard for SpreadMax {
         true
     }
 
-    fn departure(&self, state: &State, node: NodeId) -> String {
+    fn eviction_reason(&self, state: &State, node: NodeId) -> String {
         let column = state.world.column(self.label);
         match column.value(node) {
             Some(_) if self.max == 1 => format!("at most 1 replica may be {}", column.location(node)),
@@ -82,7 +82,7 @@ impl Hard for SpreadMax {
         if column.value(excluded.node).is_some() {
             let raise = raise(needed.unwrap_or(self.max));
             let group = excluded.group;
-            let required = group.requires(label) || group.requires("node") || !group.demand.ties.is_empty();
+            let required = group.requires(label) || group.requires("node") || !group.demand.pins.is_empty();
             // Rules about other services, or about the replicas in other domains, may refuse a node in another domain.
             let others =
                 group.hard.iter().any(|rule| rule.applies_to() == AppliesTo::AllOncePlaced || rule.may_admit_later());
@@ -106,7 +106,7 @@ impl Hard for SpreadMax {
 
     fn similar_node(&self, state: &State, node: NodeId) -> SimilarNode {
         let own_domain = state.world.column(self.label).label == "node" && self.max > 0;
-        if own_domain || self.admits(state, node) { SimilarNode::Admitted } else { SimilarNode::Refused }
+        if own_domain || self.admits(state, node) { SimilarNode::Admitted } else { SimilarNode::Rejected }
     }
 }
 

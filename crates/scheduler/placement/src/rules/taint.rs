@@ -1,4 +1,4 @@
-use super::{ExcludedNode, Hard, NewNodeValue, Remedy, SimilarNode};
+use super::{ExcludedNode, HardRule, NewNodeValue, Remedy, SimilarNode};
 use crate::engine::{NodeId, State, World};
 
 /// Hard rule: the service tolerates every taint of the node.
@@ -12,7 +12,7 @@ impl Taint {
     }
 
     /// Returns the taints of `node` that the service does not tolerate.
-    fn obstacles<'a>(&'a self, state: &'a State, node: NodeId) -> impl Iterator<Item = &'a str> {
+    fn untolerated<'a>(&'a self, state: &'a State, node: NodeId) -> impl Iterator<Item = &'a str> {
         let host = state.world.node(node).host.iter();
         let taints = host.flat_map(|host| &host.taints);
         taints.filter(|taint| !self.tolerated.contains(taint)).map(String::as_str)
@@ -20,31 +20,31 @@ impl Taint {
 
     /// Names the taints of `node` that the service does not tolerate: `"the taint gpu"`, `"the taints gpu and old"`.
     fn list(&self, state: &State, node: NodeId) -> String {
-        let taints: Vec<&str> = self.obstacles(state, node).collect();
+        let taints: Vec<&str> = self.untolerated(state, node).collect();
         let noun = if taints.len() == 1 { "taint" } else { "taints" };
         format!("the {noun} {}", taints.join(" and "))
     }
 }
 
-impl Hard for Taint {
+impl HardRule for Taint {
     fn name(&self, _world: &World) -> String {
         "taint".into()
     }
 
     fn admits(&self, state: &State, node: NodeId) -> bool {
-        !state.world.is_tainted(node) || self.obstacles(state, node).next().is_none()
+        !state.world.is_tainted(node) || self.untolerated(state, node).next().is_none()
     }
 
     fn is_static(&self) -> bool {
         true
     }
 
-    fn departure(&self, state: &State, node: NodeId) -> String {
+    fn eviction_reason(&self, state: &State, node: NodeId) -> String {
         format!("the service does not tolerate {} of {}", self.list(state, node), state.world.name(node))
     }
 
     fn distance(&self, state: &State, node: NodeId) -> u64 {
-        self.obstacles(state, node).count() as u64
+        self.untolerated(state, node).count() as u64
     }
 
     fn remedy(&self, excluded: &ExcludedNode<'_>) -> Remedy {
@@ -52,7 +52,7 @@ impl Hard for Taint {
     }
 
     fn similar_node(&self, state: &State, node: NodeId) -> SimilarNode {
-        if self.admits(state, node) { SimilarNode::Admitted } else { SimilarNode::Refused }
+        if self.admits(state, node) { SimilarNode::Admitted } else { SimilarNode::Rejected }
     }
 }
 

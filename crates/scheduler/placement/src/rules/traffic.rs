@@ -1,6 +1,6 @@
 use icefield_spec::{Bytes, Rules};
 
-use super::{POINT, Soft};
+use super::{POINT, SoftRule};
 use crate::engine::{NodeId, ServiceId, State, World};
 
 /// The bytes per second between nodes that cost one point.
@@ -48,7 +48,7 @@ fn declared(world: &World, service: ServiceId, other: ServiceId) -> u64 {
     most.map_or(0, |bytes| Rules::MAX_TRAFFIC.min(*bytes).get())
 }
 
-impl Soft for Traffic {
+impl SoftRule for Traffic {
     fn name(&self, world: &World) -> String {
         format!("traffic with {}", world.service(self.other).name)
     }

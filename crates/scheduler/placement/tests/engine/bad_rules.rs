@@ -195,7 +195,7 @@ fn ties_to_nodes_that_are_not_there() {
     let mut fleet = three();
     fleet.add_service(
         "db",
-        [with(|db| db.ties = [(ReplicaIndex::new(0), name("n9")), (ReplicaIndex::new(77), name("n1"))].into())],
+        [with(|db| db.pins = [(ReplicaIndex::new(0), name("n9")), (ReplicaIndex::new(77), name("n1"))].into())],
     );
     fleet.put("db/0", "n8", "one", &[]);
     assert_eq!(outcome(&fleet), (2, vec!["give up its data on n9".into()]));

@@ -7,12 +7,12 @@ mod node;
 
 use std::collections::BTreeMap;
 
-use icefield_placement::{Acceptance, Assignment, Change, ChangeKind, Demand, Host, ReplicaId, Solution};
+use icefield_placement::{Schedulability, Assignment, Change, ChangeKind, Demand, Host, ReplicaId, Solution};
 use icefield_spec::{Amount, Bytes, Cpu, Name, Port, PortClaim, ReplicaIndex, ServiceName};
 
 use crate::fleet::Fleet;
 pub(crate) use amounts::{has, kept, limit, need, resources};
-pub(crate) use arrival::breaches as arrivals;
+pub(crate) use arrival::violated_rules as arrivals;
 
 /// Returns the demand that asks for `replica`; the first one if there are two.
 pub(crate) fn demand_of<'a>(fleet: &'a Fleet, replica: &ReplicaId) -> Option<&'a Demand> {
@@ -20,12 +20,12 @@ pub(crate) fn demand_of<'a>(fleet: &'a Fleet, replica: &ReplicaId) -> Option<&'a
 }
 
 /// True if a replica leaves for others of higher priority.
-pub(crate) fn gives_way(change: &Change) -> bool {
+pub(crate) fn is_preempted(change: &Change) -> bool {
     change.reason.starts_with("gives way to ")
 }
 
 /// True if a replica that could stay is moved to make room for another one.
-pub(crate) fn makes_room(change: &Change) -> bool {
+pub(crate) fn is_repacked(change: &Change) -> bool {
     change.reason == "makes room for other replicas"
 }
 
@@ -51,19 +51,19 @@ pub(crate) fn violations(fleet: &Fleet) -> Vec<String> {
             (None, _) => found.push(format!("{id} is not wanted")),
             (_, None) => found.push(format!("{id}: there is no node {}", at.node)),
             (Some(demand), Some(host)) => {
-                found.extend(node::breaches(demand, &id, at, host));
-                found.extend(topology::breaches(fleet, &id, at));
+                found.extend(node::violated_rules(demand, &id, at, host));
+                found.extend(topology::violated_rules(fleet, &id, at));
             }
         }
     }
-    found.extend(node::clashes(fleet));
+    found.extend(node::port_conflicts(fleet));
     found.extend(node::overloads(fleet));
     found
 }
 
 /// True if `node` could take `replica` as a new one without a breach that is not there already.
 pub(crate) fn takes(fleet: &Fleet, replica: &ReplicaId, node: &Name) -> bool {
-    let ready = fleet.hosts.get(node).is_some_and(|host| host.acceptance == Acceptance::Ready);
+    let ready = fleet.hosts.get(node).is_some_and(|host| host.acceptance == Schedulability::Ready);
     let with = if ready { fits(fleet, replica, node) } else { None };
     with.is_some_and(|with| arrivals(fleet, &with).is_empty())
 }
@@ -79,7 +79,7 @@ fn fits(fleet: &Fleet, replica: &ReplicaId, node: &Name) -> Option<Fleet> {
     let demand = demand_of(fleet, replica)?;
     let ports = free_ports(fleet, demand, host)?;
     let at = Assignment { node: node.clone(), revision: demand.revision, ports };
-    if !node::breaches(demand, replica, &at, host).is_empty() {
+    if !node::violated_rules(demand, replica, &at, host).is_empty() {
         return None;
     }
     let mut with = fleet.clone();
@@ -99,7 +99,7 @@ pub(crate) fn free_ports(fleet: &Fleet, demand: &Demand, host: &Host) -> Option<
     let mut ports = BTreeMap::new();
     for (name, kind) in &demand.ports {
         if let Some(fixed) = kind.fixed_claim() {
-            if used.iter().any(|used| used.clashes(fixed)) {
+            if used.iter().any(|used| used.port_conflicts(fixed)) {
                 return None;
             }
             used.push(fixed);

@@ -104,7 +104,7 @@ pub(crate) fn demand(replicas: u32) -> Demand {
         privileges: Vec::new(),
         priority: 0,
         namespace: None,
-        ties: BTreeMap::new(),
+        pins: BTreeMap::new(),
         survives_loss: false,
         beside: false,
         optional: false,

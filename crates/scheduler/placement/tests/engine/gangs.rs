@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use icefield_placement::{Acceptance, ChangeKind, Demand};
+use icefield_placement::{Schedulability, ChangeKind, Demand};
 use icefield_spec::{Affinity, Cpu};
 use proptest::prelude::*;
 
@@ -83,7 +83,7 @@ fn the_survivors_of_a_gang_stay_while_the_lost_replicas_wait_together() {
     let mut fleet = racks(&["a", "a"]);
     fleet.add_service("sim", [gang(4, 2, None)]);
     let mut fleet = solved(&fleet);
-    fleet.host("n0").acceptance = Acceptance::Lost;
+    fleet.host("n0").acceptance = Schedulability::Lost;
     assert!(
         fleet.solve().unplaced[0]
             .reasons

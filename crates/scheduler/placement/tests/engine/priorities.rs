@@ -4,7 +4,7 @@ use icefield_spec::ServiceName;
 use proptest::prelude::*;
 
 use crate::cases::{fleet, still_fleet};
-use crate::checker::{demand_of, gives_way, takes};
+use crate::checker::{demand_of, is_preempted, takes};
 use crate::config;
 use crate::fleet::name;
 
@@ -15,7 +15,7 @@ proptest! {
     fn only_lower_priorities_give_way_and_to_what_is_there_then(fleet in fleet()) {
         let solution = fleet.solve();
         let after = fleet.after(&solution);
-        for change in solution.changes.iter().filter(|change| gives_way(change)) {
+        for change in solution.changes.iter().filter(|change| is_preempted(change)) {
             let words = change.reason.trim_start_matches("gives way to ");
             let winner: ServiceName = name(words.split(',').next().unwrap());
             let priority = demand_of(&fleet, &change.replica).unwrap().priority;

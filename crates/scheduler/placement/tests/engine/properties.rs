@@ -1,14 +1,14 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use icefield_placement::{Acceptance, Assignment, ChangeKind, ReplicaId, ScorePart};
+use icefield_placement::{Schedulability, Assignment, ChangeKind, ReplicaId, ScorePart};
 use proptest::prelude::*;
 
 use crate::cases::{fleet, other_node, simple_fleet, still_fleet};
-use crate::checker::{arrivals, demand_of, gives_way, in_transit, keeps, makes_room, takes, violations};
+use crate::checker::{arrivals, demand_of, is_preempted, in_transit, keeps, is_repacked, takes, violations};
 use crate::config;
 use crate::fleet::{Fleet, host};
-use crate::remedy::carry_out;
+use crate::remedy::apply;
 
 /// Returns all replicas that `fleet` wants.
 fn wanted(fleet: &Fleet) -> BTreeSet<ReplicaId> {
@@ -34,9 +34,9 @@ fn follows(fleet: &Fleet) -> bool {
 fn brings_together(fleet: &Fleet, fix: &str) -> bool {
     let rules = fleet.services.values().flatten().map(|demand| &demand.rules);
     let mut labels = rules.flat_map(|rules| {
-        let companies = rules.affinity.iter().chain(&rules.anti_affinity).map(|company| &company.label);
+        let affinities = rules.affinity.iter().chain(&rules.anti_affinity).map(|company| &company.label);
         let spreads = rules.spread.iter().filter(|spread| spread.min_domains.is_some()).map(|spread| &spread.label);
-        companies.chain(spreads)
+        affinities.chain(spreads)
     });
     labels.any(|label| {
         let changes =
@@ -71,7 +71,7 @@ proptest! {
     fn changes_say_what_is_so(fleet in fleet()) {
         for change in fleet.solve().changes {
             let before = fleet.placement.get(&change.replica);
-            let ready = |to: &Assignment| fleet.hosts[&to.node].acceptance == Acceptance::Ready;
+            let ready = |to: &Assignment| fleet.hosts[&to.node].acceptance == Schedulability::Ready;
             let node = before.map(|at| &at.node);
             let holds = match &change.kind {
                 ChangeKind::Place { to } => before.is_none() && ready(to),
@@ -103,7 +103,7 @@ proptest! {
             settled.add_host(host(other_node().as_str(), &[("zone", "c"), ("disk", "ssd")]));
         }
         for change in settled.solve().changes {
-            let holds = matches!(change.kind, ChangeKind::Place { .. }) || gives_way(&change) || makes_room(&change);
+            let holds = matches!(change.kind, ChangeKind::Place { .. }) || is_preempted(&change) || is_repacked(&change);
             prop_assert!(holds, "{change:?}");
         }
     }
@@ -135,7 +135,7 @@ proptest! {
         // With all other replicas at their final places, a replica that had to leave could not be back on its old node.
         let solution = fleet.solve();
         let after = fleet.after(&solution);
-        if solution.changes.iter().any(|change| gives_way(change) || makes_room(change)) || follows(&fleet) {
+        if solution.changes.iter().any(|change| is_preempted(change) || is_repacked(change)) || follows(&fleet) {
             // A replica may have had to leave for another one that then had to leave itself.
             return Ok(());
         }
@@ -185,7 +185,7 @@ proptest! {
                 continue;
             }
             for reason in reasons {
-                for fixed in carry_out(&after, &unplaced.replica, &reason.fix) {
+                for fixed in apply(&after, &unplaced.replica, &reason.fix) {
                     let taken = fixed.hosts.keys().any(|node| takes(&fixed, &unplaced.replica, node));
                     prop_assert!(taken, "{}: {reason:?}", unplaced.replica);
                 }

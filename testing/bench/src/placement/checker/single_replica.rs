@@ -1,4 +1,4 @@
-use icefield_placement::{Acceptance, Host};
+use icefield_placement::{Schedulability, Host};
 
 use super::placed::PlacedReplicas;
 use super::{Case, Violations};
@@ -15,13 +15,13 @@ pub(super) fn check(case: &Case<'_>, placed: &PlacedReplicas<'_>, violations: &m
             report(format!("is of revision {:?} instead of {:?}", replica.at.revision, demand.revision));
         }
         let refused = match host.acceptance {
-            Acceptance::Ready => None,
-            Acceptance::Suspect => case.cold.then_some("the node is suspect"),
-            Acceptance::Full => case.cold.then_some("the node has a full disk"),
-            Acceptance::Cordoned => case.cold.then_some("the node is cordoned"),
-            Acceptance::Draining => case.cold.then_some("the node is draining"),
-            Acceptance::Evicting => Some("the node is draining"),
-            Acceptance::Lost => (!demand.survives_loss).then_some("the node is lost"),
+            Schedulability::Ready => None,
+            Schedulability::Suspect => case.cold.then_some("the node is suspect"),
+            Schedulability::Full => case.cold.then_some("the node has a full disk"),
+            Schedulability::Cordoned => case.cold.then_some("the node is cordoned"),
+            Schedulability::Draining => case.cold.then_some("the node is draining"),
+            Schedulability::Evicting => Some("the node is draining"),
+            Schedulability::Lost => (!demand.survives_loss).then_some("the node is lost"),
         };
         if let Some(refused) = refused {
             report(refused.to_owned());
@@ -34,7 +34,7 @@ pub(super) fn check(case: &Case<'_>, placed: &PlacedReplicas<'_>, violations: &m
         if let Some(taint) = untolerated(host, &demand.rules.tolerate) {
             report(format!("does not tolerate {taint}"));
         }
-        if let Some(tie) = demand.ties.get(&replica.index).filter(|tie| *tie != node) {
+        if let Some(tie) = demand.pins.get(&replica.index).filter(|tie| *tie != node) {
             report(format!("is tied to {tie}"));
         }
     }

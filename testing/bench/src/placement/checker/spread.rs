@@ -1,6 +1,6 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use icefield_placement::{Acceptance, Demand, Host};
+use icefield_placement::{Schedulability, Demand, Host};
 use icefield_spec::Spread;
 
 use super::domains::{Domain, Domains};
@@ -107,7 +107,7 @@ impl Limits<'_> {
 
 fn admits(host: &Host, demand: &Demand) -> bool {
     let value = |label: &String| host.labels.get(label).map(String::as_str);
-    host.acceptance == Acceptance::Ready
+    host.acceptance == Schedulability::Ready
         && demand.rules.require.iter().all(|(label, condition)| condition.admits(value(label)))
         && single_replica::untolerated(host, &demand.rules.tolerate).is_none()
 }

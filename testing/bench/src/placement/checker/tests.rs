@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use icefield_placement::{Acceptance, Assignment, Demand, Exclusion, Host, Placement, ReplicaId, Unplaced};
+use icefield_placement::{Schedulability, Assignment, Demand, Exclusion, Host, Placement, ReplicaId, Unplaced};
 use icefield_spec::{
     Affinity, Amount, Bytes, Condition, Cpu, Name, Port, Quota, ReplicaIndex, Reserve, Revision, ServiceName, Spread,
 };
@@ -39,7 +39,7 @@ fn demand(revision: &str, replicas: u32) -> Demand {
         privileges: Vec::new(),
         priority: 0,
         namespace: None,
-        ties: BTreeMap::new(),
+        pins: BTreeMap::new(),
         survives_loss: false,
         beside: false,
         optional: false,
@@ -168,11 +168,11 @@ fn the_first_demand_has_an_index() {
 #[test]
 fn acceptance() {
     let with = |acceptance| after(|scenario| scenario.host("n1").acceptance = acceptance);
-    assert_eq!(with(Acceptance::Lost), ["a/0 on n1: the node is lost"]);
-    assert_eq!(with(Acceptance::Evicting), ["a/0 on n1: the node is draining"]);
-    assert_eq!(with(Acceptance::Cordoned), ["a/0 on n1: the node is cordoned"]);
+    assert_eq!(with(Schedulability::Lost), ["a/0 on n1: the node is lost"]);
+    assert_eq!(with(Schedulability::Evicting), ["a/0 on n1: the node is draining"]);
+    assert_eq!(with(Schedulability::Cordoned), ["a/0 on n1: the node is cordoned"]);
     let kept = after(|scenario| {
-        scenario.host("n1").acceptance = Acceptance::Cordoned;
+        scenario.host("n1").acceptance = Schedulability::Cordoned;
         scenario.cold = false;
     });
     assert_eq!(kept, [""; 0]);
@@ -186,9 +186,9 @@ fn labels_and_taints_and_ties() {
     let taint = |scenario: &mut Scenario| scenario.host("n1").taints = BTreeSet::from(["old".into()]);
     assert_eq!(after(taint), ["a/0 on n1: does not tolerate old"]);
     assert_eq!(after(|scenario| (taint(scenario), scenario.a().rules.tolerate.push("old".into())).1), [""; 0]);
-    assert_eq!(after(|scenario| drop(scenario.a().ties.insert(ReplicaIndex::new(0), name("n1")))), [""; 0]);
+    assert_eq!(after(|scenario| drop(scenario.a().pins.insert(ReplicaIndex::new(0), name("n1")))), [""; 0]);
     assert_eq!(
-        after(|scenario| drop(scenario.a().ties.insert(ReplicaIndex::new(0), name("n2")))),
+        after(|scenario| drop(scenario.a().pins.insert(ReplicaIndex::new(0), name("n2")))),
         ["a/0 on n1: is tied to n2"]
     );
 }
@@ -275,7 +275,7 @@ fn skew_of_a_spread() {
     assert_eq!(after(|scenario| (skewed(scenario), scenario.put("a/1", "n3")).1), [""; 0]);
     // A zone without a node that admits the service does not count, and the skew is only checked if all was placed at
     // once.
-    assert_eq!(after(|scenario| (skewed(scenario), scenario.host("n3").acceptance = Acceptance::Lost).1), [""; 0]);
+    assert_eq!(after(|scenario| (skewed(scenario), scenario.host("n3").acceptance = Schedulability::Lost).1), [""; 0]);
     assert_eq!(
         after(|scenario| (skewed(scenario), scenario.host("n3").taints = BTreeSet::from(["old".into()])).1),
         [""; 0]

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use icefield_placement::Acceptance;
+use icefield_placement::Schedulability;
 
 use super::basic;
 use super::batches::{Batches, asked};
@@ -63,7 +63,7 @@ impl Churn {
         }
         if let Some(lost) = engine.fleet.hosts.get::<icefield_spec::Name>(&name("node", self.oldest)).cloned() {
             engine.set_host(host(self.next, lost.cpu.millis(), lost.memory.get()));
-            engine.set_host(icefield_placement::Host { acceptance: Acceptance::Lost, ..lost });
+            engine.set_host(icefield_placement::Host { acceptance: Schedulability::Lost, ..lost });
             self.oldest += 1;
             self.next += 1;
         }

@@ -143,7 +143,7 @@ fn cache(arguments: ServeArgs, keyring: Option<&Keyring>) -> Result<(Cache, Opti
         return Err(CommandError::new("there is no token in the file of --tokens").hint("write one a line"));
     }
     let keys = arguments.key.iter().map(|path| secret_key(path)).collect::<Result<_, _>>()?;
-    let limits = Limits { largest_nar: arguments.max_nar_size.get(), ..Limits::default() };
+    let limits = Limits { max_nar_size: arguments.max_nar_size.get(), ..Limits::default() };
     let trusted = arguments.trusted_key;
     let tokens = tokens.unwrap_or_default();
     Ok((Cache { info, directory, store, fetcher, closures: None, keys, trusted, tokens, limits }, alone))

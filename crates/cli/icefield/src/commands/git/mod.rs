@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use icefield_api::SshKey;
 use icefield_api::operations::ListRepositories;
-use icefield_gitops::ask_socket;
+use icefield_gitops::call_socket;
 
 use self::options::EndpointArgs;
 use self::serve::GitServeArgs;
@@ -71,7 +71,7 @@ impl SshdKeyArgs {
     fn ask(&self, command: Option<(String, String)>) -> Result<(SshKey, u8), CommandError> {
         let key: SshKey =
             format!("{} {}", self.kind, self.key).parse().map_err(|error| CommandError::new(format!("{error}")))?;
-        let code = ask_socket(&self.socket, key.clone(), command);
+        let code = call_socket(&self.socket, key.clone(), command);
         Ok((key, code.map_err(|error| CommandError::caused_by("the git endpoint does not answer", &error))?))
     }
 }

@@ -298,7 +298,7 @@ async fn wait(
             let name = &machine.name;
             if machine.process().pid().is_none() {
                 return Err(CommandError::new(format!("{name} is off"))
-                    .cause(machine.process().last_words())
+                    .cause(machine.process().log_tail())
                     .hint(format!("`icefield machine destroy {name}` deletes it")));
             }
             let log = machine.console_log(8 << 10);

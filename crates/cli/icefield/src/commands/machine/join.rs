@@ -61,7 +61,7 @@ pub(super) fn run(arguments: JoinArgs) -> Result<u8, CommandError> {
     log_to_stderr();
     let JoinArgs { seed, data, address, port, no_setup, dmi, agent } = arguments;
     icefield_agent::check_format(&data).map_err(|error| CommandError::caused_by("the agent cannot start", &error))?;
-    let boot = Boot { seed, data, address, sets_up: !no_setup, dmi };
+    let boot = Boot { seed, data, address, configures_host: !no_setup, dmi };
     let Booted { node, address, servers, is_new, clock } = match connect::runtime()?.block_on(until_booted(&boot)) {
         JoinedCluster::Icefield(booted) => booted,
         JoinedCluster::Kubernetes(node) => {
@@ -86,7 +86,7 @@ pub(super) fn run(arguments: JoinArgs) -> Result<u8, CommandError> {
     }
     let mut command = Command::new(crate::own_binary());
     command.args(["agent", "--node", node.as_str(), "--address", &address.to_string(), "--server", &servers.join(",")]);
-    if boot.sets_up {
+    if boot.configures_host {
         command.arg("--manage-host");
     }
     if port != 0 {
@@ -133,7 +133,7 @@ fn reason(error: &BootError) -> String {
 fn announce(boot: &Boot, line: &str) {
     let line = one_line(line.to_owned());
     tracing::info!("{line}");
-    if boot.sets_up {
+    if boot.configures_host {
         let flags = (OFlags::NOCTTY | OFlags::NONBLOCK).bits().cast_signed();
         let console = std::fs::File::options().write(true).custom_flags(flags).open("/dev/console");
         let _ = console.and_then(|mut console| console.write_all(format!("\r\n{CONSOLE_PREFIX}{line}\r\n").as_bytes()));

@@ -147,7 +147,7 @@ impl Site {
         // A new server writes the token a moment before it accepts it.
         while !self.client().is_ok_and(|client| runtime.block_on(client.members()).is_ok()) {
             if server.pid().is_none() || began.elapsed() > SERVER_START {
-                return Err(CommandError::new("the machines' server has not come up").cause(server.last_words()));
+                return Err(CommandError::new("the machines' server has not come up").cause(server.log_tail()));
             }
             std::thread::sleep(Duration::from_millis(50));
         }

@@ -8,7 +8,7 @@ use axum::http::Uri;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use icefield_api::{ErrorBody, ErrorCode, PackageProgress, SCHEMA};
-use icefield_cache::{LARGEST_PACKAGE, PathHash, ReceiveError, StoreDir, StorePath};
+use icefield_cache::{MAX_PACKAGE_SIZE, PathHash, ReceiveError, StoreDir, StorePath};
 use icefield_cluster::State as Agreed;
 use icefield_cluster::state::{package_uses, packages_of};
 use icefield_spec::{Name, Problem, Problems, Quota, Revision, Run, Spec};
@@ -74,7 +74,7 @@ fn store_part(
     let now = app.clock.now();
     let charged = app.packages.uploads().charge(
         &tenant,
-        (&name, size.min(LARGEST_PACKAGE)),
+        (&name, size.min(MAX_PACKAGE_SIZE)),
         &used,
         quota_of(state, &tenant),
         now,

@@ -72,7 +72,7 @@ pub(crate) async fn forecast(app: &App, name: ServiceName, service: Service) -> 
             need: autoscaler.need,
             hindrance: autoscaler.hindrance.map(|(hindrance, _)| hindrance),
             scale_down_delay: millis(lessons.scale_down_delay(auto)),
-            follows_trend: lessons.is_brisk,
+            follows_trend: lessons.follows_trend,
             start: millis(lessons.start),
             forecasts: autoscaler.scaler.forecasts(auto, lessons, step),
             judged: autoscaler.scaler.trust.judged,

@@ -139,17 +139,17 @@ impl Builder {
     }
 }
 
-fn read(bytes: &[u8], piece: usize) -> io::Result<Tree> {
+fn read(bytes: &[u8], chunk: usize) -> io::Result<Tree> {
     let mut parser = Parser::default();
     let mut builder = Builder::default();
-    for piece in bytes.chunks(piece) {
-        parser.read(piece, &mut |event| {
+    for chunk in bytes.chunks(chunk) {
+        parser.read(chunk, &mut |event| {
             builder.entry_named(event);
             builder.record(event);
             Ok(())
         })?;
     }
-    if parser.is_whole() { Ok(builder.whole.unwrap()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
+    if parser.is_complete() { Ok(builder.whole.unwrap()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
 }
 
 struct All(Vec<u8>);
@@ -165,14 +165,14 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(100))]
 
     #[test]
-    fn a_tree_is_packed_by_the_grammar_and_read_again(tree in tree(), piece in 1..100_usize) {
+    fn a_tree_is_packed_by_the_grammar_and_read_again(tree in tree(), chunk in 1..100_usize) {
         let home = tempfile::tempdir().unwrap();
         let path = home.path().join("tree");
         build(&tree, &path);
         let mut packed = All(Vec::new());
         pack(&path, &mut packed).unwrap();
         prop_assert_eq!(&packed.0, &nar(&tree));
-        prop_assert_eq!(read(&packed.0, piece).unwrap(), tree);
+        prop_assert_eq!(read(&packed.0, chunk).unwrap(), tree);
     }
 
     #[test]
@@ -229,7 +229,7 @@ fn names_that_lead_elsewhere_are_refused() {
 #[test]
 fn directories_may_not_be_too_deep() {
     let mut tree = Tree::Directory(BTreeMap::new());
-    for _ in 0..DEEPEST {
+    for _ in 0..MAX_DEPTH {
         tree = Tree::Directory([(b"d".to_vec(), tree)].into());
     }
     assert!(read(&nar(&tree), 64).unwrap_err().to_string().contains("too deep"));

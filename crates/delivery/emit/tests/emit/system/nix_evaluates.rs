@@ -133,7 +133,7 @@ fn jobs_run_to_their_end_and_volumes_are_mounted() {
     assert_eq!((&mount["type"], &mount["options"]), (&json!("nfs"), &json!("vers=4.2,hard,nosuid,nodev")));
     let ledger = &config["systemd"]["services"]["icefield-ledger@0"];
     assert_eq!(ledger["unitConfig"]["RequiresMountsFor"], json!([directory]));
-    let surroundings = [
+    let exec_context = [
         ("Group", "books"),
         ("SupplementaryGroups", "ssl-cert"),
         ("UMask", "0077"),
@@ -146,7 +146,7 @@ fn jobs_run_to_their_end_and_volumes_are_mounted() {
         ("AmbientCapabilities", "CAP_NET_ADMIN"),
         ("WorkingDirectory", "/var/lib/icefield/volumes/ledger-0/log/100%%"),
     ];
-    for (setting, value) in surroundings {
+    for (setting, value) in exec_context {
         assert_eq!(ledger["serviceConfig"][setting], value, "{setting}");
     }
     assert_eq!(ledger["serviceConfig"]["ReadWritePaths"], json!([directory]));

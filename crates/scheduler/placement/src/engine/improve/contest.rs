@@ -3,7 +3,7 @@ use icefield_optimizer::{self as search, Improved, Problem, Quality, Rule, Solve
 use super::{Effort, pruned};
 
 /// A problem that several solvers work on side by side. None of them is trusted.
-pub(super) struct Contest<'a> {
+pub(super) struct Portfolio<'a> {
     problem: &'a Problem,
     start: &'a [Option<u32>],
     start_quality: Quality,
@@ -17,7 +17,7 @@ pub(super) struct Entry {
     pub(super) steps: u64,
 }
 
-impl<'a> Contest<'a> {
+impl<'a> Portfolio<'a> {
     /// Creates the contest. Returns `None` if the problem or the start is not valid input.
     pub(super) fn new(problem: &'a Problem, start: &'a [Option<u32>]) -> Option<Self> {
         Some(Self { problem, start, start_quality: judge(problem, start)? })

@@ -19,11 +19,11 @@ pub(super) fn demand() -> impl Strategy<Value = Demand> {
         3 => btree_map(select(&["http", "admin", "rpc"][..]).prop_map(name), port(), 1..=3),
     ];
     let priority = prop_oneof![3 => Just(0), 1 => select(&[-1, 5, 9][..])];
-    let ties = prop_oneof![6 => Just(BTreeMap::new()).boxed(), 1 => btree_map(0..6u32, node(), 1..=3).boxed()];
+    let pins = prop_oneof![6 => Just(BTreeMap::new()).boxed(), 1 => btree_map(0..6u32, node(), 1..=3).boxed()];
     let count = (select(&[0u32, 1, 2, 3, 6][..]), 0..3u32);
-    let other = (prop::bool::weighted(0.1), priority, option::weighted(0.3, namespace()), ties);
+    let other = (prop::bool::weighted(0.1), priority, option::weighted(0.3, namespace()), pins);
     (count, size, resources, ports, rules(), other).prop_map(
-        |((count, first), (cpu, memory), resources, ports, rules, (one_per_node, priority, namespace, ties))| Demand {
+        |((count, first), (cpu, memory), resources, ports, rules, (one_per_node, priority, namespace, pins))| Demand {
             indexes: (first..first + count).map(ReplicaIndex::new).collect(),
             cpu: Cpu::from_millis(cpu),
             memory: Bytes::new(memory << 20),
@@ -33,8 +33,8 @@ pub(super) fn demand() -> impl Strategy<Value = Demand> {
             one_per_node,
             priority,
             namespace,
-            survives_loss: !ties.is_empty(),
-            ties: ties.into_iter().map(|(index, node)| (ReplicaIndex::new(index), node)).collect(),
+            survives_loss: !pins.is_empty(),
+            pins: pins.into_iter().map(|(index, node)| (ReplicaIndex::new(index), node)).collect(),
             ..crate::fleet::demand(0)
         },
     )

@@ -1,6 +1,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
-use icefield_placement::{Acceptance, Host};
+use icefield_placement::{Schedulability, Host};
 use icefield_spec::{Bytes, Cpu, Name, PortRange, Reserve};
 use proptest::collection::btree_set;
 use proptest::prelude::*;
@@ -10,14 +10,14 @@ use super::demand::resources;
 use crate::fleet::name;
 
 /// Generates the acceptance of a node; most nodes are ready.
-pub(super) fn acceptance() -> impl Strategy<Value = Acceptance> {
+pub(super) fn acceptance() -> impl Strategy<Value = Schedulability> {
     prop_oneof![
-        8 => Just(Acceptance::Ready),
-        1 => Just(Acceptance::Cordoned),
-        1 => Just(Acceptance::Suspect),
-        1 => Just(Acceptance::Full),
-        1 => Just(Acceptance::Evicting),
-        1 => Just(Acceptance::Lost),
+        8 => Just(Schedulability::Ready),
+        1 => Just(Schedulability::Cordoned),
+        1 => Just(Schedulability::Suspect),
+        1 => Just(Schedulability::Full),
+        1 => Just(Schedulability::Evicting),
+        1 => Just(Schedulability::Lost),
     ]
 }
 

@@ -15,7 +15,7 @@ pub(super) fn rules() -> impl Strategy<Value = Rules> {
     let spreads = prop_oneof![2 => Just(vec![]).boxed(), 3 => vec(spread(), 1..=3).boxed()];
     let tolerate = vec(select(&["gpu", "old", "none"][..]).prop_map(str::to_owned), 0..=2);
     let layout = select(&[Layout::Balanced, Layout::Packed, Layout::Balanced, Layout::Any][..]);
-    (require(), vec(prefer, 0..=2), spreads, companies(), companies(), traffic(), tolerate, layout).prop_map(
+    (require(), vec(prefer, 0..=2), spreads, affinities(), affinities(), traffic(), tolerate, layout).prop_map(
         |(require, prefer, spread, affinity, anti_affinity, talks_to, tolerate, layout)| Rules {
             require,
             prefer,
@@ -65,7 +65,7 @@ fn spread() -> impl Strategy<Value = Spread> {
 }
 
 /// Generates rules about other services; mostly none.
-fn companies() -> impl Strategy<Value = Vec<Affinity>> {
+fn affinities() -> impl Strategy<Value = Vec<Affinity>> {
     let label = select(&["node", "zone", "zone", "disk", "gone"][..]);
     let company = (0..7u8, label)
         .prop_map(|(service, label)| Affinity { service: name(&format!("s{service}")), label: label.to_owned() });

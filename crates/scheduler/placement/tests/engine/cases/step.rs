@@ -1,4 +1,4 @@
-use icefield_placement::{Acceptance, Assignment, Demand, Engine, Host, Objective, ReplicaId, Solution};
+use icefield_placement::{Schedulability, Assignment, Demand, Engine, Host, Objective, ReplicaId, Solution};
 use icefield_spec::{Name, Quota, ServiceName};
 use proptest::collection::vec;
 use proptest::option;
@@ -12,7 +12,7 @@ use crate::fleet::{Fleet, name};
 pub(crate) enum Step {
     SetHost(Host),
     /// Only the acceptance of a node changes. An unknown node is ignored.
-    SetAcceptance(Name, Acceptance),
+    SetSchedulability(Name, Schedulability),
     RemoveHost(Name),
     SetService(ServiceName, Vec<Demand>),
     SetReplica(ReplicaId, Option<Assignment>),
@@ -30,7 +30,7 @@ impl Step {
                 fleet.add_host(host.clone());
                 engine.set_host(host);
             }
-            Self::SetAcceptance(node, acceptance) => {
+            Self::SetSchedulability(node, acceptance) => {
                 if let Some(host) = fleet.hosts.get(&node) {
                     Self::SetHost(Host { acceptance, ..host.clone() }).take(engine, fleet, solution);
                 }
@@ -77,10 +77,10 @@ pub(crate) fn steps() -> impl Strategy<Value = Vec<Step>> {
     let host = (node(), host::host()).prop_map(|(node, host)| host::called(node, host));
     let service = (0..7u8).prop_map(|service| name(&format!("s{service}")));
     let demands = prop_oneof![4 => demands().boxed(), 1 => Just(vec![]).boxed()];
-    let acceptance = prop_oneof![6 => host::acceptance(), 1 => Just(Acceptance::Draining)];
+    let acceptance = prop_oneof![6 => host::acceptance(), 1 => Just(Schedulability::Draining)];
     let step = prop_oneof![
         4 => host.prop_map(Step::SetHost),
-        4 => (node(), acceptance).prop_map(|(node, acceptance)| Step::SetAcceptance(node, acceptance)),
+        4 => (node(), acceptance).prop_map(|(node, acceptance)| Step::SetSchedulability(node, acceptance)),
         3 => node().prop_map(Step::RemoveHost),
         4 => (service, demands).prop_map(|(service, demands)| Step::SetService(service, demands)),
         4 => (replica(), option::weighted(0.7, assignment())).prop_map(|(id, at)| Step::SetReplica(id, at)),

@@ -1,13 +1,13 @@
 //! The rules that apply only to replicas that arrive on a node.
 
-use icefield_placement::{Acceptance, Demand, Host, ReplicaId};
+use icefield_placement::{Schedulability, Demand, Host, ReplicaId};
 use icefield_spec::{Name, Rules};
 
 use super::{demand_of, label_of, need, placed, resources};
 use crate::fleet::Fleet;
 
 /// Returns the breaches by replicas that are on another node in `after` than in `before`.
-pub(crate) fn breaches(before: &Fleet, after: &Fleet) -> Vec<String> {
+pub(crate) fn violated_rules(before: &Fleet, after: &Fleet) -> Vec<String> {
     let mut found = Vec::new();
     for (id, at) in after.placement.iter() {
         let stayed = before.placement.get(&id).is_some_and(|old| old.node == at.node);
@@ -93,7 +93,7 @@ fn astray(fleet: &Fleet, id: &ReplicaId, node: &Name) -> Vec<String> {
 
 fn may_hold(rules: &Rules, host: &Host) -> bool {
     let value = |label: &String| host.labels.get(label).map(String::as_str);
-    host.acceptance <= Acceptance::Cordoned
+    host.acceptance <= Schedulability::Cordoned
         && rules.require.iter().all(|(label, condition)| condition.admits(value(label)))
         && host.taints.iter().all(|taint| rules.tolerate.contains(taint))
 }

@@ -2,27 +2,27 @@
 
 use std::collections::BTreeSet;
 
-use icefield_placement::{Acceptance, Assignment, Demand, Host, ReplicaId};
+use icefield_placement::{Schedulability, Assignment, Demand, Host, ReplicaId};
 use icefield_spec::Port;
 
 use super::{demand_of, limit, need, resources};
 use crate::fleet::Fleet;
 
 /// Returns the rules that a replica at `at` breaks, whatever else is on the node. `host` is that node.
-pub(super) fn breaches(demand: &Demand, id: &ReplicaId, at: &Assignment, host: &Host) -> Vec<String> {
+pub(super) fn violated_rules(demand: &Demand, id: &ReplicaId, at: &Assignment, host: &Host) -> Vec<String> {
     let mut found = Vec::new();
     let mut report = |what: String| found.push(format!("{id} on {}: {what}", at.node));
     if at.revision != demand.revision {
         report("has another revision".into());
     }
     let lets_go = match host.acceptance {
-        Acceptance::Lost => !demand.survives_loss,
-        acceptance => acceptance == Acceptance::Evicting,
+        Schedulability::Lost => !demand.survives_loss,
+        acceptance => acceptance == Schedulability::Evicting,
     };
     if lets_go {
         report("the node lets nothing stay".into());
     }
-    if demand.ties.get(&id.index).is_some_and(|node| *node != at.node) {
+    if demand.pins.get(&id.index).is_some_and(|node| *node != at.node) {
         report("is tied elsewhere".into());
     }
     for taint in host.taints.iter().filter(|taint| !demand.rules.tolerate.contains(taint)) {
@@ -56,7 +56,7 @@ pub(super) fn breaches(demand: &Demand, id: &ReplicaId, at: &Assignment, host: &
 }
 
 /// Returns the ports that two replicas of the same node have.
-pub(super) fn clashes(fleet: &Fleet) -> Vec<String> {
+pub(super) fn port_conflicts(fleet: &Fleet) -> Vec<String> {
     let mut taken = BTreeSet::new();
     let mut found = Vec::new();
     for (id, at) in fleet.placement.iter() {

@@ -9,7 +9,7 @@ use super::{label_of, placed};
 use crate::fleet::Fleet;
 
 /// Returns the rules that the replica `id` breaks at `at`.
-pub(super) fn breaches(fleet: &Fleet, id: &ReplicaId, at: &Assignment) -> Vec<String> {
+pub(super) fn violated_rules(fleet: &Fleet, id: &ReplicaId, at: &Assignment) -> Vec<String> {
     let mut found = Vec::new();
     let demands = || fleet.services[&id.service].iter().filter(|demand| !demand.indexes.is_empty());
     for demand in demands() {
@@ -36,7 +36,7 @@ pub(super) fn breaches(fleet: &Fleet, id: &ReplicaId, at: &Assignment) -> Vec<St
             }
         }
     }
-    for (other, company) in enemies(fleet, &id.service) {
+    for (other, company) in anti_affinities(fleet, &id.service) {
         let own = usize::from(other == id.service);
         if near(fleet, &other, &at.node, &company.label).is_some_and(|count| count > own) {
             found.push(format!("{id}: {other} is near by {}", company.label));
@@ -59,11 +59,11 @@ fn reach(fleet: &Fleet, service: &ServiceName, label: &str) -> usize {
 }
 
 /// Returns the services that must be kept apart from `service`, with the rule that says so. Either service may declare it.
-fn enemies<'a>(fleet: &'a Fleet, service: &'a ServiceName) -> impl Iterator<Item = (ServiceName, &'a Affinity)> {
+fn anti_affinities<'a>(fleet: &'a Fleet, service: &'a ServiceName) -> impl Iterator<Item = (ServiceName, &'a Affinity)> {
     let says = |demand: &&Demand| !demand.indexes.is_empty();
     fleet.services.iter().flat_map(move |(name, demands)| {
-        let companies = demands.iter().filter(says).flat_map(|demand| &demand.rules.anti_affinity);
-        companies.filter_map(move |company| {
+        let affinities = demands.iter().filter(says).flat_map(|demand| &demand.rules.anti_affinity);
+        affinities.filter_map(move |company| {
             if name == service {
                 Some((company.service.clone(), company))
             } else {

@@ -1,6 +1,6 @@
 //! Changes to nodes and to the replicas on them.
 
-use icefield_placement::{Acceptance, Host};
+use icefield_placement::{Schedulability, Host};
 use icefield_spec::PortRange;
 
 use super::amount;
@@ -29,7 +29,7 @@ pub(super) fn change(fleet: &mut Fleet, words: &[&str]) -> bool {
         ["add", "a", "node", "like", node, ref but @ ..] => {
             let mut host = fleet.host(node).clone();
             host.name = other_node();
-            host.acceptance = Acceptance::Ready;
+            host.acceptance = Schedulability::Ready;
             host.labels.insert("node".into(), host.name.to_string());
             match but {
                 ["in", "another", label] => {
@@ -47,7 +47,7 @@ pub(super) fn change(fleet: &mut Fleet, words: &[&str]) -> bool {
             fleet.add_host(host);
         }
         ["uncordon", node] | ["bring", node, "back", "online"] | ["free", "space", "on", "the", "disk", "of", node] => {
-            fleet.host(node).acceptance = Acceptance::Ready
+            fleet.host(node).acceptance = Schedulability::Ready
         }
         _ => return false,
     }

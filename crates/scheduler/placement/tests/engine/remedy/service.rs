@@ -36,7 +36,7 @@ pub(super) fn change(fleet: &mut Fleet, replica: &ReplicaId, words: &[&str]) -> 
             of(fleet, replica).rules.tolerate.extend(taints);
         }
         ["give", "up", "its", "data", "on", node] => {
-            assert_eq!(of(fleet, replica).ties.remove(&replica.index), Some(name(node)));
+            assert_eq!(of(fleet, replica).pins.remove(&replica.index), Some(name(node)));
         }
         ["drop", "affinity", other] => {
             let own = fleet.services.get_mut(&replica.service).unwrap().iter_mut();
@@ -70,8 +70,8 @@ pub(super) fn change(fleet: &mut Fleet, replica: &ReplicaId, words: &[&str]) -> 
             let claim = port.fixed_claim().unwrap();
             let mut seen = false;
             of(fleet, replica).ports.retain(|_, own| {
-                let clashes = own.fixed_claim().is_some_and(|own| own.clashes(claim));
-                !clashes || *own == port && !std::mem::replace(&mut seen, true)
+                let port_conflicts = own.fixed_claim().is_some_and(|own| own.port_conflicts(claim));
+                !port_conflicts || *own == port && !std::mem::replace(&mut seen, true)
             });
         }
         _ => return false,
