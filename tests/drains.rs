@@ -51,7 +51,7 @@ fn a_database_is_taken_down_only_if_somebody_agrees() {
     let preview = environment.json(["node", "drain", home, "--dry-run", "--json"]);
     let rows = preview["replicas"].as_array().unwrap();
     let db = rows.iter().find(|row| row["replica"] == "db/0").unwrap();
-    assert_eq!((&db["fate"], &db["because"]), (&json!("stops"), &json!("volumes")), "{preview:#}");
+    assert_eq!((&db["outcome"], &db["because"]), (&json!("stops"), &json!("volumes")), "{preview:#}");
     let after = cluster.status();
     assert_eq!(state(&after, home), "ready");
     assert_eq!(service(&after, "db"), service(&before, "db"), "nobody has agreed, so it runs on");

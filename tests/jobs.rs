@@ -66,7 +66,7 @@ fn a_job_runs_once_and_a_service_waits_for_it() {
     assert!(printed.ends_with("run 2 succeeded\n"), "{printed}");
     assert_eq!(starts(&starts_file), 2);
     let history = environment.ok(["job", "history", "move"]);
-    assert!(history.contains("asked") && history.contains("declared"), "{history}");
+    assert!(history.contains("manual") && history.contains("declared"), "{history}");
     assert!(environment.ok(["job", "list"]).contains("succeeded"));
     let unknown = environment.run(["job", "run", "mov"]);
     assert!(unknown.code == Some(1) && unknown.stderr.contains("did you mean move?"), "{unknown:?}");

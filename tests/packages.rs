@@ -51,7 +51,7 @@ fn add_server(cluster: &mut SecureCluster, name: &str) {
     cluster.server(name, &["--join", &url, "--token", &token]);
     cluster.until("it votes", &["cluster", "member", "list", "--json"], |answer| {
         let servers = answer["servers"].as_array().into_iter().flatten();
-        servers.into_iter().any(|one| one["name"] == name && one["voter"] == true && one["answers"] == true)
+        servers.into_iter().any(|one| one["name"] == name && one["voter"] == true && one["reachable"] == true)
     });
 }
 

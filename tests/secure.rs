@@ -284,7 +284,7 @@ fn servers_join_and_are_shut_out_when_they_are_removed() {
     cluster.server("s2", &["--join", &url, "--token", "@gone"]);
     cluster.until("all answer again", &["cluster", "member", "list", "--json"], |answer| {
         let servers = answer["servers"].as_array();
-        servers.is_some_and(|servers| servers.len() == 3 && servers.iter().all(|server| server["answers"] == true))
+        servers.is_some_and(|servers| servers.len() == 3 && servers.iter().all(|server| server["reachable"] == true))
     });
     cluster.environment.ok(["cluster", "member", "remove", "s3"]);
     let (status, body) = get_as(&cluster.data("s3"), &format!("{url}/v1/nodes/n1/config"));

@@ -85,7 +85,7 @@ fn the_connection_of_a_removed_machine_gets_nothing_more() {
 fn the_connection_of_a_machine_that_a_rotation_left_out_gets_nothing_more() {
     let refusal = refusal_after(|cluster| {
         cluster.environment.ok(["auth", "ca", "rotate", "--spread", "0s"]);
-        for phase in ["spreading", "renewing"] {
+        for phase in ["distributing", "renewing"] {
             cluster.until("it waits only for n1", &["auth", "ca", "status", "--json"], |answer| {
                 answer["phase"] == phase && answer["waits_for"] == serde_json::json!(["node/n1"])
             });

@@ -81,7 +81,7 @@ fn enrol(cluster: &SecureCluster, requests: &[EnrollRequest]) -> Vec<String> {
             Client::over(Http::new(HttpOptions::default(), Some(joining_config(authority))), [cluster.url("s1")]);
         match client.enrol(request).await {
             Ok(answer) => answer.identity.name().to_string(),
-            Err(ClientError::Refused(body)) if body.code != ErrorCode::Internal => body.message,
+            Err(ClientError::Rejected(body)) if body.code != ErrorCode::Internal => body.message,
             Err(error) => panic!("{error}"),
         }
     })))

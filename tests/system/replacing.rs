@@ -22,7 +22,7 @@ fn join(cluster: &mut SecureCluster, by: &str, server: &str, replaces: Option<&s
 
 fn until_it_votes(cluster: &SecureCluster, server: &str) {
     cluster.until(&format!("{server} votes"), &["cluster", "member", "list", "--json"], |answer| {
-        servers(answer).any(|one| one["name"] == server && one["voter"] == true && one["answers"] == true)
+        servers(answer).any(|one| one["name"] == server && one["voter"] == true && one["reachable"] == true)
     });
 }
 

@@ -79,7 +79,7 @@ fn a_silent_server_and_one_with_a_full_disk_are_named() {
         cluster.server(server, &["--join", &url, "--token", &token]);
         cluster.until("it votes", &["cluster", "member", "list", "--json"], |answer| {
             let mut servers = answer["servers"].as_array().into_iter().flatten();
-            servers.any(|one| one["name"] == server && one["voter"] == true && one["answers"] == true)
+            servers.any(|one| one["name"] == server && one["voter"] == true && one["reachable"] == true)
         });
     }
 

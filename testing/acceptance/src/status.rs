@@ -102,7 +102,7 @@ pub(crate) struct Members {
 pub(crate) struct Member {
     pub(crate) api: String,
     pub(crate) voter: bool,
-    #[serde(rename = "answers")]
+    #[serde(rename = "reachable")]
     pub(crate) reachable: bool,
 }
 

@@ -94,7 +94,7 @@ async fn send(servers: &ServerGroup, packages: &Packages, path: &StorePath) -> R
     let (file, size) = packages.open_nar(path)?.ok_or("the package is not there")?;
     let mut at = 0;
     loop {
-        let mut part = vec![0; usize::try_from(size - at)?.min(FilePart::LARGEST)];
+        let mut part = vec![0; usize::try_from(size - at)?.min(FilePart::MAX_BYTES)];
         std::os::unix::fs::FileExt::read_exact_at(&file, &mut part, at)?;
         let progress = servers.client.send_package(path.as_str(), size, at, part.into()).await?;
         if progress.stored {

@@ -272,7 +272,7 @@ fn machines_join_by_credentials_and_are_installed_and_upgraded_by_ssh() {
     install(2, &["--as-server", "--yes"]);
     until("both servers vote", || {
         let answer: Value = serde_json::from_str(&operator(&["cluster", "member", "list", "--json"]).stdout).unwrap_or_default();
-        answer["servers"][1]["voter"] == true && answer["servers"][1]["answers"] == true
+        answer["servers"][1]["voter"] == true && answer["servers"][1]["reachable"] == true
     });
     computer.version("no-server", r#"[ "$1" = server ] && exit 1 # no-server"#);
     let outcome = upgrade("no-server");

@@ -123,10 +123,10 @@ fn logs_and_deadlines_say_what_the_clocks_leave_open() {
     cluster.environment.ok(["apply", "--yes"]);
     wait_for("the three answers", || {
         let slos = slos(&cluster.environment, "web");
-        let [met, unknowable] = ["in_time", "unknowable"].map(|share| slos[share].as_f64().unwrap_or(0.0));
-        met > 0.5 && unknowable > 0.09 && met + unknowable > 0.999
+        let [met, indeterminate] = ["in_time", "indeterminate"].map(|share| slos[share].as_f64().unwrap_or(0.0));
+        met > 0.5 && indeterminate > 0.09 && met + indeterminate > 0.999
     });
-    assert!(cluster.environment.ok(["service", "slo", "web"]).contains("% unknowable"));
+    assert!(cluster.environment.ok(["service", "slo", "web"]).contains("% indeterminate"));
     let logs = cluster.environment.ok(["logs", "tick"]);
     assert!(logs.starts_with("  tick/") && logs.contains("\n~ tick/"), "{logs}");
     assert_eq!(cluster.environment.json(["logs", "tick", "-n", "1", "--json"])["error"], "100ms");

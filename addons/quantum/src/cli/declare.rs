@@ -85,7 +85,7 @@ impl Draft {
 
         // Runs whose task fits in a secret all have the same package, so the program is uploaded and stored only once.
         let json = serde_json::to_vec(task).map_err(std::io::Error::from)?;
-        let (package, small_task) = if json.len() <= SecretValue::LARGEST {
+        let (package, small_task) = if json.len() <= SecretValue::MAX_BYTES {
             (package::pack(None)?, Some(json))
         } else {
             (package::pack(Some(&json))?, None)

@@ -127,8 +127,8 @@ async fn states(client: &Client, run: &ServiceName, display: &RefCell<Display>) 
         pause = Duration::from_millis(500);
         let session = match client.session(run, ReplicaIndex::new(0), &request).await {
             Ok(session) => session,
-            Err(ClientError::Refused(body)) if is_permission_error(body.code) => {
-                return Err(ClientError::Refused(body).into());
+            Err(ClientError::Rejected(body)) if is_permission_error(body.code) => {
+                return Err(ClientError::Rejected(body).into());
             }
             Err(_) => continue,
         };

@@ -98,7 +98,7 @@ impl CommandError {
 impl From<ClientError> for CommandError {
     fn from(error: ClientError) -> Self {
         match &error {
-            ClientError::Refused(body) => {
+            ClientError::Rejected(body) => {
                 let mut refused = Self::new(body.message.clone());
                 refused.causes.clone_from(&body.details);
                 match body.code {
@@ -122,8 +122,8 @@ impl From<ClientError> for CommandError {
             }
             ClientError::Unreachable { source, .. } => Self::caused_by(error.to_string(), source)
                 .hint("is the cluster running? `icefield dev` starts one, --server names another"),
-            ClientError::Unwritable(_) => Self::new(error.to_string()),
-            ClientError::Foreign { .. } => {
+            ClientError::Serialize(_) => Self::new(error.to_string()),
+            ClientError::InvalidResponse { .. } => {
                 Self::new(error.to_string()).hint("is that the address of an Icefield server?")
             }
         }

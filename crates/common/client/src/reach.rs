@@ -25,7 +25,7 @@ pub async fn reach(address: &str, patience: Duration) -> Reach {
             reach = second => reach,
         }
     };
-    timeout(patience, either).await.unwrap_or(Reach::Silent)
+    timeout(patience, either).await.unwrap_or(Reach::Unreachable)
 }
 
 async fn handshake(address: SocketAddr) -> Reach {
@@ -33,11 +33,11 @@ async fn handshake(address: SocketAddr) -> Reach {
         Ok(stream) => {
             // A reset leaves no socket waiting on either side. Without it, the sockets only stay for a minute.
             let _ = stream.set_zero_linger();
-            Reach::Answers
+            Reach::Reachable
         }
         Err(error) => match error.kind() {
-            ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset => Reach::Answers,
-            ErrorKind::HostUnreachable | ErrorKind::TimedOut => Reach::Silent,
+            ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset => Reach::Reachable,
+            ErrorKind::HostUnreachable | ErrorKind::TimedOut => Reach::Unreachable,
             _ => Reach::Unknown,
         },
     }

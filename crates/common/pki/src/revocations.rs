@@ -17,7 +17,7 @@ pub struct Revocations(Arc<BTreeMap<Identity, Timestamp>>);
 
 impl Revocations {
     /// The largest number of entries: every machine of a cluster keeps the list and fetches it again when it changes.
-    pub const MOST: usize = 1_000;
+    pub const MAX_ENTRIES: usize = 1_000;
 
     /// Returns true if nothing is revoked.
     pub fn is_empty(&self) -> bool {
@@ -42,7 +42,7 @@ impl Revocations {
         let entries = Arc::make_mut(&mut self.0);
         let entry = entries.entry(identity).or_default();
         *entry = last.max(*entry);
-        while entries.len() > Self::MOST {
+        while entries.len() > Self::MAX_ENTRIES {
             let key = |(identity, last): &(&Identity, &Timestamp)| (matches!(identity, Identity::Server(_)), **last);
             let Some(first) = entries.iter().min_by_key(key).map(|(identity, _)| identity.clone()) else { return };
             entries.remove(&first);
@@ -110,7 +110,7 @@ mod tests {
         let mut revoked = Revocations::default();
         let server = Identity::Server(Name::new("s1").unwrap());
         revoked.revoke(server.clone(), at(1));
-        for number in 0..Revocations::MOST as u64 {
+        for number in 0..Revocations::MAX_ENTRIES as u64 {
             revoked.revoke(node(&format!("n{number}")), at(10 + number));
         }
         assert!(

@@ -37,7 +37,7 @@ impl JsonSchema for Revocations {
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
         json_schema!({
             "type": "object",
-            "maxProperties": Revocations::MOST,
+            "maxProperties": Revocations::MAX_ENTRIES,
             "additionalProperties": { "type": "integer", "minimum": 0 },
             "description": "Revoked certificates: for each identity (node/n1), those that start at this time or earlier \
                             (milliseconds since 1970, UTC).",

@@ -11,12 +11,12 @@ const known = (value, write) => (value == null ? "–" : write(value));
 export function objectiveTable(services) {
   const all = services.flatMap(({ service, objectives }) => objectives.map((objective) => ({ service, ...objective })));
   all.sort((one, other) => !one.alert - !other.alert || one.budget_left - other.budget_left);
-  const rows = all.slice(0, ROWS).map(({ service, name, declared, good, budget_left: left, burn_rate: rate, lasts, alert }) => [
+  const rows = all.slice(0, ROWS).map(({ service, name, declared, good, budget_left: left, burn_rate: rate, exhausted_in: exhaustedIn, alert }) => [
     [h("b", name), " of ", serviceLink(service)],
     `${declared.objective}%${declared.latency ? ` within ${declared.latency}` : ""}, over ${format.seconds(format.duration(declared.window))}`,
     known(good, format.percent),
     [left > 0 ? format.percent(left) : h("span.bad", "used up"), bar(left, left < 0.25 ? "warn" : "good")],
-    `${format.number(rate)}×${lasts ? `, lasts ${format.seconds(format.duration(lasts))}` : ""}`,
+    `${format.number(rate)}×${exhaustedIn ? `, lasts ${format.seconds(format.duration(exhaustedIn))}` : ""}`,
     alert ? alertPill(alert) : pill("healthy", "none"),
   ]);
   return table("Objectives", ["Objective", "~Goal", "~Good", "Budget left", "~Burn rate", "Alert"], rows);

@@ -1,5 +1,5 @@
 //! Deadlines between two clocks. A message is stamped by the sender's clock and measured by the receiver's, so the measured time
-//! is wrong by up to the errors of both. There are three answers: met, missed, and unknowable.
+//! is wrong by up to the errors of both. There are three answers: met, missed, and indeterminate.
 
 use icefield_api::{ServiceSample, ServiceStatus, Status};
 use icefield_openmetrics::summary::within;
@@ -7,7 +7,7 @@ use icefield_spec::{Millis, Timestamp};
 
 /// Returns the names of the columns with the messages that have met a deadline for certain, and with those that may have.
 pub(crate) fn columns(deadline: Millis) -> [String; 2] {
-    ["met", "unknowable"].map(|answer| format!("{answer}_{}ms_total", deadline.get()))
+    ["met", "indeterminate"].map(|answer| format!("{answer}_{}ms_total", deadline.get()))
 }
 
 /// Returns the seconds by which the clocks of a service's nodes were wrong at most from `since` on; `None` if nothing limits that.
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_errors_of_the_clocks_widen_what_is_unknowable() {
+    fn the_errors_of_the_clocks_widen_what_is_indeterminate() {
         let buckets = vec![(0.007, 50.0), (0.009, 80.0), (0.010, 85.0), (0.011, 90.0), (0.013, 95.0)];
         let sample = ServiceSample { requests: 100.0, errors: 1.0, buckets, ..ServiceSample::default() };
         let answers =

@@ -138,7 +138,7 @@ impl ServiceHistory {
         } else {
             None
         };
-        let [in_time, unknowable] = match service.deadline {
+        let [in_time, indeterminate] = match service.deadline {
             Some(deadline) if service.deadline_from.is_some() => {
                 crate::deadline::columns(deadline).map(|column| self.share_of_requests(&column, None, seconds))
             }
@@ -162,7 +162,7 @@ impl ServiceHistory {
                 .reduce(f64::max),
             deadline: service.deadline,
             in_time,
-            unknowable,
+            indeterminate,
             jitter_seconds: self.over("jitter", seconds),
             problem,
             objectives: service.objectives.iter().map(|(name, objective)| self.judge(name, objective)).collect(),

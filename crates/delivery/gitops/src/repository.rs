@@ -148,7 +148,7 @@ impl<'a> LockedRepository<'a> {
     ) -> Result<(), PushError> {
         if !objects.has_lost_packs && self.record.packs.len() < REPACK_THRESHOLD && shallow.len() < MAX_SHALLOW_COMMITS {
             match self.store_pack(staged, shallow.clone(), false, send) {
-                Err(PushError::Cluster(ClientError::Refused(body))) if body.code == ErrorCode::TooLarge => {}
+                Err(PushError::Cluster(ClientError::Rejected(body))) if body.code == ErrorCode::TooLarge => {}
                 stored => return stored,
             }
         }

@@ -97,7 +97,7 @@ operations! {
     Apply(ApplyRequest) -> ApplyResponse = post("apply", "/v1/apply", Deployer, Compute).body(Large).works_for(300);
     /// Searches for a better layout and proposes it; changes nothing.
     ProposeRebalance(RebalanceRequest) -> RebalanceProposal = post("rebalance", "/v1/rebalance", DeployerOfAll, Compute)
-        .works_for(RebalanceRequest::LONGEST)
+        .works_for(RebalanceRequest::MAX_SECONDS)
         .changes_nothing();
     /// Returns the placement problem for an external solver; changes nothing.
     GetRebalanceProblem(RebalanceProblemRequest) -> RebalanceProblem =

@@ -63,7 +63,7 @@ impl Scaler {
             _ if !auto.learn => ForecastUse::Off,
             None => ForecastUse::NoPattern,
             Some(_) if policy.start < step => ForecastUse::QuickStart,
-            Some(_) if self.trust.is_lost => ForecastUse::Distrusted,
+            Some(_) if self.trust.is_lost => ForecastUse::Inaccurate,
             Some(_) => ForecastUse::Used,
         }
     }

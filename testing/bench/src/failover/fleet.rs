@@ -57,7 +57,7 @@ impl Fleet {
             fleet.until("the server to vote", |fleet| {
                 let Servers { servers, .. } =
                     fleet.read(&["cluster", "member", "list", "--json"]).map_err(|error| error.to_string())?;
-                let votes = servers.iter().any(|server| server.name == name && server.voter && server.answers);
+                let votes = servers.iter().any(|server| server.name == name && server.voter && server.reachable);
                 if votes { Ok(()) } else { Err(format!("{servers:?}")) }
             })?;
         }

@@ -57,7 +57,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ExplainArgs) -> Result<u8, 
 
 async fn fetch_explanation(client: &Client, service: &ServiceName) -> Result<ServiceExplanation, CommandError> {
     match client.explain(service).await {
-        Err(ClientError::Refused(body)) if body.code == ErrorCode::NotFound => {
+        Err(ClientError::Rejected(body)) if body.code == ErrorCode::NotFound => {
             let status = client.status(None, connect::NO_WAIT).await?;
             Err(unknown_service(service.as_str(), status.services.iter().map(|known| known.name.as_str())))
         }

@@ -88,7 +88,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &GitopsArgs) -> Result<u8, C
         let secret = icefield_gitops::random_hex()?;
         let request = GitopsSourceRequest { stack, source: Some(arguments.source(url, &secret)?) };
         client.call(SetGitopsSource, [], &request).await.map_err(|error| match &error {
-            ClientError::Refused(body) if body.code == ErrorCode::Forbidden && request.stack.is_none() => {
+            ClientError::Rejected(body) if body.code == ErrorCode::Forbidden && request.stack.is_none() => {
                 CommandError::new(body.message.clone()).hint("a team follows a branch with -s NAMESPACE")
             }
             _ => error.into(),

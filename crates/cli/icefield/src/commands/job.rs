@@ -155,7 +155,7 @@ async fn ended(client: &Client, job: &ServiceName, run: u64) -> Result<u8, Comma
 /// Returns the response. The error for an unknown job suggests one that exists.
 async fn known<T>(client: &Client, answer: Result<T, ClientError>, job: &ServiceName) -> Result<T, CommandError> {
     match answer {
-        Err(ClientError::Refused(body)) if body.code == ErrorCode::NotFound => {
+        Err(ClientError::Rejected(body)) if body.code == ErrorCode::NotFound => {
             let jobs = client.jobs().await?.jobs;
             let error = CommandError::new(body.message);
             Err(match icefield_spec::nearest(job.as_str(), jobs.iter().map(|known| known.name.as_str())) {

@@ -34,7 +34,7 @@ pub(crate) async fn full_name(client: &Client, written: &ServiceName) -> Result<
         return Ok(written.clone());
     }
     let is_unknown =
-        |error: &ClientError| matches!(error, ClientError::Refused(body) if body.code == ErrorCode::NotFound);
+        |error: &ClientError| matches!(error, ClientError::Rejected(body) if body.code == ErrorCode::NotFound);
     match client.rollouts(written).await {
         Ok(history) => return Ok(history.service),
         Err(error) if is_unknown(&error) => {}

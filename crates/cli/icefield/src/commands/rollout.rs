@@ -287,7 +287,7 @@ fn base_history(cluster: &ClusterArgs, base: &Name, json: JsonArgs, stale: Stale
 
 /// Converts an error. The one for an unknown service suggests one that exists.
 pub(crate) async fn with_hint(client: &Client, service: &ServiceName, error: ClientError) -> CommandError {
-    if let ClientError::Refused(body) = &error
+    if let ClientError::Rejected(body) = &error
         && body.code == ErrorCode::NotFound
         && let Ok(status) = client.status(None, connect::NO_WAIT).await
     {

@@ -120,7 +120,7 @@ fn value(file: Option<&PathBuf>) -> Result<SecretValue, CommandError> {
         }
         None => {
             let mut bytes = Vec::new();
-            std::io::stdin().lock().take(SecretValue::LARGEST as u64 + 2).read_to_end(&mut bytes)?;
+            std::io::stdin().lock().take(SecretValue::MAX_BYTES as u64 + 2).read_to_end(&mut bytes)?;
             bytes
         }
     };
@@ -130,8 +130,8 @@ fn value(file: Option<&PathBuf>) -> Result<SecretValue, CommandError> {
     let value = SecretValue::from(bytes);
     match value.reveal().len() {
         0 => Err(CommandError::new("the value is empty")),
-        length if length > SecretValue::LARGEST => {
-            Err(CommandError::new(format!("the value is larger than {} KiB", SecretValue::LARGEST >> 10)))
+        length if length > SecretValue::MAX_BYTES => {
+            Err(CommandError::new(format!("the value is larger than {} KiB", SecretValue::MAX_BYTES >> 10)))
         }
         _ => Ok(value),
     }

@@ -66,7 +66,7 @@ pub(super) async fn apply(
             Ok(response) => return Ok(response),
             Err(error) => error,
         };
-        if let ClientError::Refused(body) = &error
+        if let ClientError::Rejected(body) = &error
             && body.code == ErrorCode::UnknownSecret
         {
             let names = secrets.generate_missing(client, &request.spec).await?;

@@ -100,7 +100,7 @@ async fn send_one(
 
 /// Reads the next part of a package.
 fn read(file: &File, at: u64, size: u64) -> io::Result<Bytes> {
-    let length = usize::try_from(size.saturating_sub(at)).unwrap_or(usize::MAX).min(FilePart::LARGEST);
+    let length = usize::try_from(size.saturating_sub(at)).unwrap_or(usize::MAX).min(FilePart::MAX_BYTES);
     let mut part = vec![0; length];
     file.read_exact_at(&mut part, at)?;
     Ok(part.into())

@@ -22,7 +22,7 @@ pub enum Task<'a> {
         /// True for `--json`.
         json: bool,
     },
-    /// `rollout undo`, `retry` or `confirm`.
+    /// `rollout undo`, `retry` or `promote`.
     Steer {
         /// The cluster.
         on: &'a OnArgs,

@@ -186,11 +186,11 @@ fn receive(output: &mut dyn Read, packages: &Packages, most: u64) -> io::Result<
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
     let answer: BuildResponse = serde_json::from_str(&line).map_err(io::Error::other)?;
-    let mut part = vec![0; FilePart::LARGEST];
+    let mut part = vec![0; FilePart::MAX_BYTES];
     for (path, size) in answer.packages.iter().flatten() {
         let name = path.base_name().parse().map_err(io::Error::other)?;
         for at in (0..*size).step_by(part.len()) {
-            let part = &mut part[..(size - at).min(FilePart::LARGEST as u64) as usize];
+            let part = &mut part[..(size - at).min(FilePart::MAX_BYTES as u64) as usize];
             output.read_exact(part)?;
             packages.receive(&name, *size, at, part).map_err(io::Error::other)?;
         }

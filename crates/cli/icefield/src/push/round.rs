@@ -45,7 +45,7 @@ pub(super) fn run(
     let say = |text: &str| {
         let mut output = output.lock();
         output.extend(text.lines().map(str::to_owned));
-        let surplus = output.len().saturating_sub(SyncReport::DETAILS - 10);
+        let surplus = output.len().saturating_sub(SyncReport::MAX_DETAILS - 10);
         output.drain(..surplus);
     };
     let client = session.connections.client(status.user.as_ref());
@@ -271,7 +271,7 @@ fn drift(plan: &PlanReport, is_new: bool) -> Vec<String> {
             scaled.scale.by.as_ref().filter(|by| *by != "local").map_or_else(String::new, |by| format!(" by {by}"));
         format!("{} was scaled to {}{by}; the branch has {}", scaled.service, scaled.scale.replicas, scaled.file)
     });
-    changes.chain(scales).take(SyncReport::DETAILS - 1).collect()
+    changes.chain(scales).take(SyncReport::MAX_DETAILS - 1).collect()
 }
 
 /// Returns the digests that the build has chosen for images that the file names by a tag.

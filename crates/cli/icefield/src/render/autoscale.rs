@@ -32,7 +32,7 @@ pub(crate) fn forecast(forecast: &Forecast) -> String {
         ForecastUse::Off => "none, because of learn = False".into(),
         ForecastUse::NoPattern => "none, until two days were alike".into(),
         ForecastUse::QuickStart => "not needed: replicas start faster than the load is measured".into(),
-        ForecastUse::Distrusted => "not used, until they are right again".into(),
+        ForecastUse::Inaccurate => "not used, until they are right again".into(),
     };
     let errors = if *judged > 0 { format!("; {too_high} of {judged} were too high") } else { String::new() };
     text += &format!(

@@ -14,7 +14,7 @@ pub(crate) fn servers(answer: &Servers) -> String {
             (false, false) => style("learner").yellow().to_string(),
         };
         let full = conditions::find(&answer.conditions, ConditionKind::DiskPressure, "server", &server.name);
-        let state = match server.answers {
+        let state = match server.reachable {
             true if full.is_some() => style("disk full".to_owned()).red(),
             true => style("answers".to_owned()).green(),
             false => style(silent(answer, server)).red(),

@@ -33,16 +33,16 @@ fn service_row(slos: &ServiceSlos) -> [String; 7] {
         slos.errors.map(percent).unwrap_or_default(),
         slos.in_time
             .zip(slos.deadline)
-            .map(|(met, deadline)| in_time(met, slos.unknowable, deadline))
+            .map(|(met, deadline)| in_time(met, slos.indeterminate, deadline))
             .unwrap_or_default(),
         start.map(|(mean, most)| format!("{}, at most {}", seconds(mean), seconds(most.max(mean)))).unwrap_or_default(),
         slos.jitter_seconds.map(seconds).unwrap_or_default(),
     ]
 }
 
-fn in_time(met: f64, unknowable: Option<f64>, deadline: Millis) -> String {
-    let others = unknowable.map(|unknowable| {
-        format!(", {} missed, {} unknowable", percent((1.0 - met - unknowable).max(0.0)), percent(unknowable))
+fn in_time(met: f64, indeterminate: Option<f64>, deadline: Millis) -> String {
+    let others = indeterminate.map(|indeterminate| {
+        format!(", {} missed, {} indeterminate", percent((1.0 - met - indeterminate).max(0.0)), percent(indeterminate))
     });
     format!("{} within {deadline}{}", percent(met), others.unwrap_or_default())
 }

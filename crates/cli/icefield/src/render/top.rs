@@ -73,7 +73,7 @@ impl Top {
             }
         }
         replicas.sort_by(|one, other| (&one.service, &one.replica).cmp(&(&other.service, &other.replica)));
-        Self { schema: SCHEMA, replicas, silent: now.silent.clone() }
+        Self { schema: SCHEMA, replicas, silent: now.unreachable.clone() }
     }
 
     /// Returns a line for each replica.
@@ -154,7 +154,7 @@ mod tests {
             memory_limit: Bytes::new(64 << 20),
         });
         let node = NodeUsage { node: "n1".parse().unwrap(), at: Millis::new(at), replicas: replicas.collect() };
-        Usage { schema: SCHEMA, nodes: vec![node], silent: vec!["n2".parse().unwrap()] }
+        Usage { schema: SCHEMA, nodes: vec![node], unreachable: vec!["n2".parse().unwrap()] }
     }
 
     #[test]

@@ -17,7 +17,7 @@ pub(crate) fn authorities(status: &CaStatus) -> String {
     let mut text = table.render();
     if let Some(phase) = status.phase {
         let phase = match phase {
-            RotationPhase::Spreading => "the new authority is being made known",
+            RotationPhase::Distributing => "the new authority is being made known",
             RotationPhase::Renewing => "the new authority issues every machine a certificate",
         };
         text.push_str(&format!("\nrotation: {phase}\n"));
@@ -60,7 +60,7 @@ pub(crate) fn join_tokens(tokens: &[JoinTokenStatus]) -> String {
 pub(crate) fn user_tokens(tokens: &[UserTokenStatus], now: Timestamp) -> String {
     let mut table = Table::new(["NAME", "ROLE", "NAMESPACES", "MADE", "BY", "SECRETS"]);
     let secret = |(id, ends): &(TokenId, Option<Timestamp>)| match ends {
-        Some(ends) if *ends - now <= UserTokenStatus::SOON => {
+        Some(ends) if *ends - now <= UserTokenStatus::EXPIRY_WARNING => {
             format!("{id} {}", style(format!("until {} ({})", time(*ends, TIME), expires_in(*ends, now))).yellow())
         }
         Some(ends) => format!("{id} until {}", time(*ends, TIME)),

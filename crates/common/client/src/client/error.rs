@@ -14,13 +14,13 @@ pub enum ClientError {
     },
     /// A server refused the request.
     #[error("{0}")]
-    Refused(ErrorBody),
+    Rejected(ErrorBody),
     /// The request cannot be written as JSON.
     #[error("the request cannot be written as JSON: {0}")]
-    Unwritable(String),
+    Serialize(String),
     /// A server's response does not follow the API.
     #[error("{server} gave an answer that does not follow Icefield's API: {reason}")]
-    Foreign {
+    InvalidResponse {
         /// The server.
         server: String,
         /// The problem of the response.
@@ -41,8 +41,8 @@ impl ClientError {
     pub fn is_busy(&self) -> bool {
         match self {
             Self::Unreachable { source, .. } => !is_absent(source),
-            Self::Refused(body) => body.code == ErrorCode::Overloaded,
-            Self::Unwritable(_) | Self::Foreign { .. } => false,
+            Self::Rejected(body) => body.code == ErrorCode::Overloaded,
+            Self::Serialize(_) | Self::InvalidResponse { .. } => false,
         }
     }
 
@@ -50,8 +50,8 @@ impl ClientError {
     pub fn is_passing(&self) -> bool {
         match self {
             Self::Unreachable { .. } => true,
-            Self::Refused(body) => matches!(body.code, ErrorCode::Unavailable | ErrorCode::Overloaded),
-            Self::Unwritable(_) | Self::Foreign { .. } => false,
+            Self::Rejected(body) => matches!(body.code, ErrorCode::Unavailable | ErrorCode::Overloaded),
+            Self::Serialize(_) | Self::InvalidResponse { .. } => false,
         }
     }
 }

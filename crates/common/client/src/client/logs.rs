@@ -97,7 +97,7 @@ impl LogStream {
                 end => {
                     self.unfinished.extend_from_slice(end.unwrap_or(part));
                     // A faulty agent must not fill the memory with one endless line.
-                    if end.is_some() || self.unfinished.len() > 2 * LogEntry::LONGEST {
+                    if end.is_some() || self.unfinished.len() > 2 * LogEntry::MAX_BYTES {
                         lines.add(&std::mem::take(&mut self.unfinished));
                     }
                 }

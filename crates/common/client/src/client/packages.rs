@@ -6,7 +6,7 @@ use super::{Client, ClientError};
 
 /// Requests about packages.
 impl Client {
-    /// Sends the part of the package `name` that begins at byte `at` of `size`, with at most [`FilePart::LARGEST`] bytes. The response
+    /// Sends the part of the package `name` that begins at byte `at` of `size`, with at most [`FilePart::MAX_BYTES`] bytes. The response
     /// says where the next part begins. An empty part asks for that.
     pub async fn send_package(
         &self,

@@ -50,7 +50,7 @@ impl<O: TypedOperation<Request: Serialize>> Call<O> {
     pub(super) fn new<const N: usize>(_: O, path: [PathValue<'_>; N], body: &O::Request) -> Result<Self, ClientError> {
         const { assert!(O::OPERATION.parameters() == N, "the path has another number of parameters") };
         let operation = O::OPERATION;
-        let unwritable = |error: serde_json::Error| ClientError::Unwritable(error.to_string());
+        let unwritable = |error: serde_json::Error| ClientError::Serialize(error.to_string());
         let body = match operation.request {
             Some(_) => Some(serde_json::to_vec(body).map_err(unwritable)?.into()),
             None => None,

@@ -52,7 +52,7 @@ impl Client {
         O: TypedOperation<Response: DeserializeOwned>,
     {
         let (body, server) = self.repeat(&call.request, Self::whole).await?;
-        serde_json::from_slice(&body).map_err(|error| ClientError::Foreign { server, reason: error.to_string() })
+        serde_json::from_slice(&body).map_err(|error| ClientError::InvalidResponse { server, reason: error.to_string() })
     }
 
     /// Sends a request until it is answered or its time for retries is over. Returns the response as `read` reads it, and the
@@ -87,7 +87,7 @@ impl Client {
         self.survey().await.map_err(|unanswered| unanswered.error)?;
         let servers = self.servers();
         let first = self.preferred.load(Ordering::Relaxed);
-        let mut last = ClientError::Foreign { server: String::new(), reason: "no server is known".into() };
+        let mut last = ClientError::InvalidResponse { server: String::new(), reason: "no server is known".into() };
         for at in (0..servers.len()).map(|turn| (first + turn) % servers.len()) {
             let request =
                 self.http.client().request(method.clone(), format!("{}{path}", servers[at])).body(body.clone());
@@ -186,13 +186,13 @@ impl Client {
                     // A refusal is kept as the error: it may explain that the other servers are gone.
                     // So is the failure of a server that is there.
                     let says_less = super::error::is_absent(&source) && last.as_ref().is_some_and(ClientError::is_busy);
-                    if !says_less && !matches!(last, Some(ClientError::Refused(_))) {
+                    if !says_less && !matches!(last, Some(ClientError::Rejected(_))) {
                         last = Some(lost(source));
                     }
                 }
             }
         }
-        let nobody = || ClientError::Foreign { server: String::new(), reason: "no server is known".into() };
+        let nobody = || ClientError::InvalidResponse { server: String::new(), reason: "no server is known".into() };
         Err(Unanswered {
             error: last.unwrap_or_else(nobody),
             policy: if request.may_repeat() { policy } else { RetryPolicy::Never },
@@ -258,15 +258,15 @@ async fn refusal(response: Response, server: &str) -> ClientError {
     let status = response.status();
     let body = read_body(response, REFUSAL).await.unwrap_or_default();
     match serde_json::from_slice(&body) {
-        Ok(body) => ClientError::Refused(body),
-        Err(_) => ClientError::Foreign { server: server.to_owned(), reason: format!("status {status}") },
+        Ok(body) => ClientError::Rejected(body),
+        Err(_) => ClientError::InvalidResponse { server: server.to_owned(), reason: format!("status {status}") },
     }
 }
 
 pub(super) fn absent_is_none<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
     match result {
         Ok(value) => Ok(Some(value)),
-        Err(ClientError::Refused(body)) if body.code == ErrorCode::NotFound => Ok(None),
+        Err(ClientError::Rejected(body)) if body.code == ErrorCode::NotFound => Ok(None),
         Err(error) => Err(error),
     }
 }

@@ -47,7 +47,7 @@ impl Client {
         let call = self.prepare(OpenSession, [service, &index], request)?.timeout(None).with_stream();
         let opened = self.try_each_server(&call.request, |response| async { Ok(response) }).await;
         let (response, server) = opened.map_err(|unanswered| unanswered.error)?;
-        let foreign = |reason: String| ClientError::Foreign { server, reason };
+        let foreign = |reason: String| ClientError::InvalidResponse { server, reason };
         let Some(writer) = call.request.take_stream() else { return Err(foreign("it sent no request".into())) };
         let reader = StreamReader::new(response.bytes_stream().map_err(std::io::Error::other));
         Session::over(TokioIo::new(tokio::io::join(reader, writer))).await.map_err(|error| foreign(error.to_string()))

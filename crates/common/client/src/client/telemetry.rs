@@ -105,7 +105,7 @@ impl Client {
                 return Ok(None);
             }
             let generation = serde_json::from_slice(&body)
-                .map_err(|error| ClientError::Foreign { server, reason: error.to_string() })?;
+                .map_err(|error| ClientError::InvalidResponse { server, reason: error.to_string() })?;
             Ok(Some((generation, spans)))
         });
         absent_is_none(answered).map(Option::flatten)

@@ -174,7 +174,7 @@ fn majority(servers: &[KnownServer]) -> usize {
 
 /// Limits a server's list to the longest plausible length, because a false server may send any.
 fn usable(servers: &[KnownServer]) -> &[KnownServer] {
-    &servers[..servers.len().min(KnownServer::MOST)]
+    &servers[..servers.len().min(KnownServer::MAX_COUNT)]
 }
 
 /// Returns the servers that at least `most` of `lists` contain, by name.
@@ -194,7 +194,7 @@ fn joined(known: &[KnownServer], reported: &[KnownServer]) -> Vec<KnownServer> {
         known.iter().any(|known| (&known.name, &known.url) == (&reported.name, &reported.url))
     };
     let new = reported.iter().filter(|reported| !is_known(reported));
-    let mut joined: Vec<KnownServer> = known.iter().chain(new).take(KnownServer::MOST).cloned().collect();
+    let mut joined: Vec<KnownServer> = known.iter().chain(new).take(KnownServer::MAX_COUNT).cloned().collect();
     joined.sort();
     joined
 }
@@ -322,7 +322,7 @@ mod tests {
             known = result.remembered(&known);
             assert!(!result.by_majority);
         }
-        assert_eq!(known.len(), KnownServer::MOST);
+        assert_eq!(known.len(), KnownServer::MAX_COUNT);
 
         let removed = list(&[("server/s3", 5)]);
         let honest = |name| ServerList { revoked: removed.clone(), ..answer(name, &servers(&["s1", "s2"]), 9) };
@@ -340,7 +340,7 @@ mod tests {
         let many: Vec<String> = (0..100).map(|number| format!("t{number}")).collect();
         let many = servers(&many.iter().map(String::as_str).collect::<Vec<_>>());
         let learned = joined(&known, usable(&many));
-        assert_eq!(learned.len(), KnownServer::MOST);
+        assert_eq!(learned.len(), KnownServer::MAX_COUNT);
         assert!(known.iter().all(|server| learned.contains(server)), "{learned:?}");
     }
 

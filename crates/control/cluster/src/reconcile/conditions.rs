@@ -15,7 +15,7 @@ const EXPIRY_WARNING: Millis = Millis::new(7 * 24 * 3_600_000);
 pub(super) fn evaluate(state: &State, seen: &mut Observations, now: Timestamp) {
     let mut found: Vec<(Identity, Timestamp, NodeConditionKind)> = Vec::new();
     for (server, observed) in seen.servers() {
-        let silent = observed.unreachable_since().map(|since| (since, NodeConditionKind::Silent));
+        let silent = observed.unreachable_since().map(|since| (since, NodeConditionKind::Unreachable));
         let full = observed.disk.clone().map(|disk| (now, NodeConditionKind::FullDisk(disk)));
         found.extend(
             silent.into_iter().chain(full).map(|(since, kind)| (Identity::Server(server.clone()), since, kind)),
@@ -32,7 +32,7 @@ pub(super) fn evaluate(state: &State, seen: &mut Observations, now: Timestamp) {
     for (machine, enrollment) in &state.trust.enrolled {
         let ends = enrollment.ends();
         if ends - now < EXPIRY_WARNING && !is_renewed(state, seen, machine, ends, now) {
-            found.push((machine.clone(), ends - EXPIRY_WARNING, NodeConditionKind::OldCertificate { ends }));
+            found.push((machine.clone(), ends - EXPIRY_WARNING, NodeConditionKind::CertificateExpiring { ends }));
         }
     }
     let node_conditions = found.into_iter().map(|(machine, since, kind)| {
@@ -79,7 +79,7 @@ fn over(state: &State, seen: &Observations, node_condition: &NodeCondition) -> O
     if seen.node_conditions().find(&node_condition.machine, &node_condition.kind).is_some() {
         return None;
     }
-    if let NodeConditionKind::OldCertificate { ends } = node_condition.kind {
+    if let NodeConditionKind::CertificateExpiring { ends } = node_condition.kind {
         let newest = state.trust.enrolled.get(&node_condition.machine).map_or(Timestamp::EPOCH, Enrollment::ends);
         return Some(if newest > ends { NodeConditionStep::End } else { NodeConditionStep::Forget });
     }

@@ -82,7 +82,7 @@ pub fn machine_condition(NodeCondition { machine, since, kind }: &NodeCondition,
         Condition::new(kind, severity, machine.to_string(), format!("{role} {name} {what}")).since(*since)
     };
     match kind {
-        NodeConditionKind::Silent => new(ConditionKind::ServerLost, Ticket, "does not respond".into())
+        NodeConditionKind::Unreachable => new(ConditionKind::ServerLost, Ticket, "does not respond".into())
             .hint(format!("bring it back, or `icefield cluster member remove {name}` if it is gone for good")),
         NodeConditionKind::FullDisk(disk) => {
             new(ConditionKind::DiskPressure, Page, format!("has a full disk ({disk}) and {effect}"))
@@ -93,7 +93,7 @@ pub fn machine_condition(NodeCondition { machine, since, kind }: &NodeCondition,
             new(ConditionKind::ClockSkew, Ticket, what)
                 .hint("check its time daemon and hypervisor, or the leader's if many nodes report this")
         }
-        NodeConditionKind::OldCertificate { ends } => {
+        NodeConditionKind::CertificateExpiring { ends } => {
             let what = format!("has not renewed its certificate, which {}", expiry(*ends, now));
             let has_expired = *ends <= now;
             let hint = match machine {

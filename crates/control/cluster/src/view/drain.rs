@@ -134,7 +134,7 @@ mod tests {
         declared.jobs.insert(name("move"), Job::new(unit));
         let mut sample = Sample::with(&NODES, &declared);
         let revision = sample.state.jobs["move"].revision;
-        for step in [JobStep::Start { cause: RunCause::Asked, revision, next: None }, JobStep::Attempt { run: 1 }] {
+        for step in [JobStep::Start { cause: RunCause::Manual, revision, next: None }, JobStep::Attempt { run: 1 }] {
             sample.done(Command::Job { at: time(5), job: name("move"), step });
         }
         let to = Assignment { node: name("n1"), revision, ports: Default::default() };

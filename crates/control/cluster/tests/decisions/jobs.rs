@@ -190,13 +190,13 @@ fn someone_may_ask_for_a_run_but_not_for_two_at_once() {
     let mut world = world(&declared(job("v1")));
     until_over(&mut world, 1);
     let revision = world.state.jobs["move"].revision;
-    let step = JobStep::Start { cause: RunCause::Asked, revision, next: None };
+    let step = JobStep::Start { cause: RunCause::Manual, revision, next: None };
     let ask = Command::Job { at: world.time(), job: name("move"), step };
     assert!(matches!(world.propose(ask.clone()), Applied::Done(_)));
     let refused = Applied::Rejected(JobRejection::InProgress { job: name("move"), run: 2 }.into());
     assert_eq!(world.propose(ask), refused);
     let runs = until_over(&mut world, 2);
-    assert_eq!((runs[1].outcome, runs[1].cause), (Some(RunOutcome::Succeeded), RunCause::Asked));
+    assert_eq!((runs[1].outcome, runs[1].cause), (Some(RunOutcome::Succeeded), RunCause::Manual));
 }
 
 /// Returns a spec whose job runs every minute. The model begins at 1970-01-01 00:16:40.

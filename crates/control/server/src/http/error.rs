@@ -94,9 +94,9 @@ impl ApiError {
 fn reason(trouble: &NodeCondition) -> Option<String> {
     let server = trouble.machine.name();
     match &trouble.kind {
-        NodeConditionKind::Silent => Some(format!("server {server} does not answer")),
+        NodeConditionKind::Unreachable => Some(format!("server {server} does not answer")),
         NodeConditionKind::FullDisk(disk) => Some(format!("the disk of server {server} is nearly full ({disk})")),
-        NodeConditionKind::OldCertificate { .. } | NodeConditionKind::RunawayClock { .. } => None,
+        NodeConditionKind::CertificateExpiring { .. } | NodeConditionKind::RunawayClock { .. } => None,
     }
 }
 

@@ -33,7 +33,7 @@ pub(crate) const fn body_limit(size: BodySize) -> usize {
     match size {
         BodySize::Small => 64 << 10,
         BodySize::Heartbeat => 8 << 20,
-        BodySize::Part => FilePart::LARGEST,
+        BodySize::Part => FilePart::MAX_BYTES,
         BodySize::Large => 64 << 20,
     }
 }

@@ -50,7 +50,7 @@ pub(super) async fn watch_nodes(app: &App) {
         let targets: BTreeMap<Name, String> = nodes.filter_map(|node| Some((node.clone(), address(node)?))).collect();
         let outcomes = join_all(targets.values().map(|address| reach(address, HANDSHAKE_TIMEOUT))).await;
         for (node, outcome) in targets.into_keys().zip(outcomes) {
-            if outcome == Reach::Answers {
+            if outcome == Reach::Reachable {
                 failures.remove(&node);
             } else {
                 *failures.entry(node).or_default() += 1;

@@ -41,7 +41,7 @@ pub(crate) async fn answer(app: &Arc<App>, batch: RelayBatch) -> Result<RelayRes
     let (continues, taken) = if is_small { take() } else { blocking(take).await? }.ok_or_else(ApiError::not_leader)?;
     let answers = taken.into_iter().map(|(taken, node)| async move {
         let answer = async { complete(app, &node, taken?).await };
-        answer.await.unwrap_or_else(|failure| NodeResponse::Refused(failure.into_body()))
+        answer.await.unwrap_or_else(|failure| NodeResponse::Rejected(failure.into_body()))
     });
     Ok(RelayResponse { answers: join_all(answers).await, continues })
 }
@@ -62,7 +62,7 @@ pub(crate) async fn leaders_reply(app: &App, node: &Name, alive: Alive) -> Optio
     let taken = intake.take(seen, node, NodeMessage::Alive(alive));
     app.leading.publish(seen);
     match taken {
-        Ok(Remainder::Nothing(NodeResponse::Heard(reply))) => Some(*reply),
+        Ok(Remainder::Nothing(NodeResponse::Accepted(reply))) => Some(*reply),
         _ => None,
     }
 }
@@ -128,9 +128,9 @@ impl BatchContext {
         Ok(Remainder::Nothing(match self.session {
             Some(session) if is_large && is_calm && seen.is_settled(node) => {
                 seen.record_liveness(node, session);
-                NodeResponse::Vouched(reply)
+                NodeResponse::Delegated(reply)
             }
-            _ => NodeResponse::Heard(reply),
+            _ => NodeResponse::Accepted(reply),
         }))
     }
 
@@ -164,5 +164,5 @@ async fn complete(app: &App, node: &Name, remainder: Remainder) -> Result<NodeRe
     // A promise counts only for the generation that is the newest after it.
     reply.generation =
         app.group.state().await.nodes.get(node).map_or(GenerationNumber::NONE, |record| record.generation);
-    Ok(NodeResponse::Heard(reply))
+    Ok(NodeResponse::Accepted(reply))
 }

@@ -81,7 +81,7 @@ impl Relay {
             None => answer.await,
         };
         match answer.map_err(|_| ApiError::ending())?? {
-            NodeResponse::Refused(refusal) => Err(refusal.into()),
+            NodeResponse::Rejected(refusal) => Err(refusal.into()),
             answer => Ok(answer),
         }
     }

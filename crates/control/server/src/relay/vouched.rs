@@ -104,7 +104,7 @@ impl DelegatedNodes {
         self.accepted = Some((leader, now));
         for (((node, message), heard), answer) in sent.into_iter().zip(&answer.answers) {
             match (message, answer) {
-                (NodeMessage::Alive(alive), NodeResponse::Vouched(reply)) => {
+                (NodeMessage::Alive(alive), NodeResponse::Delegated(reply)) => {
                     self.every = self.every.max(reply.every);
                     self.lease = reply.lease;
                     let until = now + jitter(Self::REFRESH);
@@ -129,7 +129,7 @@ mod tests {
         let alive = Alive::new(Timestamp::from_millis(1), 3);
         let reply = r#"{"generation":4,"every":"10s","lease":"21s","endpoints":{}}"#;
         let answer = RelayResponse {
-            answers: vec![NodeResponse::Vouched(serde_json::from_str(reply).unwrap())],
+            answers: vec![NodeResponse::Delegated(serde_json::from_str(reply).unwrap())],
             continues: true,
         };
         let mut vouched = DelegatedNodes::default();

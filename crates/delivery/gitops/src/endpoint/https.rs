@@ -75,7 +75,7 @@ async fn answer(endpoint: &Endpoint, slot: &ConnectionSlot, request: Request<Inc
         forward_body(body, None, 32 << 20).await;
         return match endpoint.client.call(StepSync, [], &SyncStep::Wake { hook: Revision::of(secret) }).await {
             Ok(_) => text(StatusCode::ACCEPTED, "the branch will be fetched"),
-            Err(ClientError::Refused(body)) if body.code.status() == 404 => text(StatusCode::NOT_FOUND, &body.message),
+            Err(ClientError::Rejected(body)) if body.code.status() == 404 => text(StatusCode::NOT_FOUND, &body.message),
             Err(_) => text(StatusCode::SERVICE_UNAVAILABLE, "the cluster does not answer; try again"),
         };
     }

@@ -110,7 +110,7 @@ impl Endpoint {
         }
         match self.client.call(IdentifyGitUser, [], &credential).await {
             Ok(user) => Ok(Some(Principal(Some(user)))),
-            Err(ClientError::Refused(body)) if body.code == ErrorCode::NotFound => Ok(None),
+            Err(ClientError::Rejected(body)) if body.code == ErrorCode::NotFound => Ok(None),
             Err(error) => Err(error),
         }
     }

@@ -28,11 +28,11 @@ pub struct ServiceCertificate {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DeniedCalls {
-    /// The calls. Those beyond [`Self::MOST`] are ignored.
+    /// The calls. Those beyond [`Self::MAX_CALLS`] are ignored.
     pub calls: Vec<DeniedCall>,
 }
 
 impl DeniedCalls {
     /// The most calls in one request.
-    pub const MOST: usize = 20;
+    pub const MAX_CALLS: usize = 20;
 }

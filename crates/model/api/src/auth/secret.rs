@@ -15,7 +15,7 @@ pub struct SecretValue(Arc<Zeroizing<Vec<u8>>>);
 
 impl SecretValue {
     /// The longest value, in bytes.
-    pub const LARGEST: usize = 32 << 10;
+    pub const MAX_BYTES: usize = 32 << 10;
 
     /// Returns the value itself.
     pub fn reveal(&self) -> &[u8] {

@@ -49,7 +49,7 @@ pub struct TrustResponse {
 #[serde(rename_all = "kebab-case")]
 pub enum RotationPhase {
     /// All machines and users learn of the new CA. The old one still issues certificates.
-    Spreading,
+    Distributing,
     /// The new CA issues certificates, and all machines renew theirs.
     Renewing,
 }

@@ -99,7 +99,7 @@ impl UserTokenStatus {
     pub const ENDS_HEADER: &'static str = "icefield-token-ends";
 
     /// The time before a token's expiry at which the warnings begin: 14 days.
-    pub const SOON: Millis = Millis::new(14 * 24 * 3_600_000);
+    pub const EXPIRY_WARNING: Millis = Millis::new(14 * 24 * 3_600_000);
 }
 
 /// The tokens of users and programs.

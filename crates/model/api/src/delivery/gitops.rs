@@ -94,7 +94,7 @@ pub struct SyncReport {
 
 impl SyncReport {
     /// The most lines of [`Self::details`].
-    pub const DETAILS: usize = 30;
+    pub const MAX_DETAILS: usize = 30;
 }
 
 /// The relation between a stack and the branch that it follows.

@@ -7,7 +7,7 @@ pub struct FilePart;
 
 impl FilePart {
     /// The most bytes of a part.
-    pub const LARGEST: usize = 4 << 20;
+    pub const MAX_BYTES: usize = 4 << 20;
 }
 
 /// The progress of sending a package to the cluster.

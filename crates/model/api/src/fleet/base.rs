@@ -82,7 +82,7 @@ pub struct SystemReport {
     #[serde(
         default,
         skip_serializing_if = "Vec::is_empty",
-        deserialize_with = "bounded::first::<_, _, { Heartbeat::DRIFT }>"
+        deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_DRIFT }>"
     )]
     pub drift: Vec<Line>,
 }

@@ -47,7 +47,7 @@ pub struct DrainedReplica {
 
 /// The fate of a replica whose node is drained.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(tag = "fate", rename_all = "kebab-case")]
+#[serde(tag = "outcome", rename_all = "kebab-case")]
 pub enum DrainOutcome {
     /// It goes to another node.
     Moves {

@@ -16,7 +16,7 @@ use crate::{
 ///
 /// Much of it is shown to other nodes and to users, so a node that lies must not get more across than this type allows:
 /// each text has a type that parses it, and each list has a limit. Longer lists are refused, except that
-/// [`Heartbeat::DRIFT`] entries of drift are kept.
+/// [`Heartbeat::MAX_DRIFT`] entries of drift are kept.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Heartbeat {
     /// The time when the agent was started, in milliseconds since 1970. It distinguishes the agent's reports from those
@@ -35,15 +35,15 @@ pub struct Heartbeat {
     /// The machine's resources. Values that the spec declares for the node take precedence, except for the ports.
     pub capacity: Capacity,
     /// The kinds of programs that the agent can run, and the users that they may run as.
-    #[serde(deserialize_with = "bounded::list::<_, _, { Heartbeat::DRIVERS }>")]
+    #[serde(deserialize_with = "bounded::list::<_, _, { Heartbeat::MAX_DRIVERS }>")]
     pub drivers: Vec<Driver>,
     /// The number of the generation that the agent has begun to apply; 0 for none.
     pub generation: GenerationNumber,
     /// All replicas on the node, including those that are being stopped.
-    #[serde(deserialize_with = "bounded::list::<_, _, { Heartbeat::REPLICAS }>")]
+    #[serde(deserialize_with = "bounded::list::<_, _, { Heartbeat::MAX_REPLICAS }>")]
     pub replicas: Vec<ReplicaReport>,
     /// The services whose endpoints the node's replicas use, each with the revision of the endpoints that the agent knows, if any.
-    #[serde(deserialize_with = "bounded::map::<_, _, _, { Heartbeat::REPLICAS }>")]
+    #[serde(deserialize_with = "bounded::map::<_, _, _, { Heartbeat::MAX_REPLICAS }>")]
     pub endpoints: BTreeMap<ServiceName, Option<Revision>>,
     /// A message about the node itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -52,7 +52,7 @@ pub struct Heartbeat {
     #[serde(
         default,
         skip_serializing_if = "Vec::is_empty",
-        deserialize_with = "bounded::first::<_, _, { Heartbeat::DRIFT }>"
+        deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_DRIFT }>"
     )]
     pub drift: Vec<Line>,
     /// The report about the node's NixOS system; absent if the agent activates none.
@@ -65,14 +65,14 @@ pub struct Heartbeat {
     #[serde(
         default,
         skip_serializing_if = "Vec::is_empty",
-        deserialize_with = "bounded::first::<_, _, { Heartbeat::FOREIGN_PORTS }>"
+        deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_FOREIGN_PORTS }>"
     )]
     pub foreign_ports: Vec<u16>,
     /// The replicas with `memory = auto()` that were just killed for want of memory, each with its limit.
     #[serde(
         default,
         skip_serializing_if = "Vec::is_empty",
-        deserialize_with = "bounded::first::<_, _, { Heartbeat::KILLED }>"
+        deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_KILLED }>"
     )]
     #[schemars(with = "Vec<(String, icefield_spec::Bytes)>")]
     pub killed: Vec<(ReplicaId, icefield_spec::Bytes)>,
@@ -80,7 +80,7 @@ pub struct Heartbeat {
     #[serde(
         default,
         skip_serializing_if = "Vec::is_empty",
-        deserialize_with = "bounded::first::<_, _, { Heartbeat::ENDED_LOGS }>"
+        deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_ARCHIVED_LOGS }>"
     )]
     pub ended_logs: Vec<ReplicaId>,
     /// The id that the machine's kernel chose when it booted. It tells whether two agents run on the same machine.
@@ -96,14 +96,14 @@ pub struct Heartbeat {
     #[serde(
         default,
         skip_serializing_if = "Vec::is_empty",
-        deserialize_with = "bounded::first::<_, _, { Heartbeat::COPIES }>"
+        deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_COPIES }>"
     )]
     pub copies: Vec<VolumeCopy>,
     /// The log sinks that do not get all output of the node.
     #[serde(
         default,
         skip_serializing_if = "Vec::is_empty",
-        deserialize_with = "bounded::first::<_, _, { Heartbeat::LOG_SINKS }>"
+        deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_LOG_SINKS }>"
     )]
     pub log_sinks: Vec<LogSinkFailure>,
     /// The time by the machine's clock, with its error; absent if the machine has neither chrony nor a receiver.
@@ -122,21 +122,21 @@ pub struct Heartbeat {
 
 impl Heartbeat {
     /// The most drivers that a node may report.
-    pub const DRIVERS: usize = 256;
+    pub const MAX_DRIVERS: usize = 256;
     /// The most replicas that a node may report, and the most services whose endpoints they use.
-    pub const REPLICAS: usize = 10_000;
+    pub const MAX_REPLICAS: usize = 10_000;
     /// The most entries of drift that are kept.
-    pub const DRIFT: usize = 50;
+    pub const MAX_DRIFT: usize = 50;
     /// The most foreign ports that are kept.
-    pub const FOREIGN_PORTS: usize = 256;
+    pub const MAX_FOREIGN_PORTS: usize = 256;
     /// The most entries of [`Self::killed`].
-    pub const KILLED: usize = 64;
+    pub const MAX_KILLED: usize = 64;
     /// The most replicas with logs that are kept.
-    pub const ENDED_LOGS: usize = 256;
+    pub const MAX_ARCHIVED_LOGS: usize = 256;
     /// The most copies of volumes that are kept.
-    pub const COPIES: usize = 256;
+    pub const MAX_COPIES: usize = 256;
     /// The most log sinks with troubles that are kept.
-    pub const LOG_SINKS: usize = 64;
+    pub const MAX_LOG_SINKS: usize = 64;
 
     /// Creates the first report of an agent that was `started` at this time and runs nothing.
     pub fn new(started: Timestamp, address: Host, capacity: Capacity) -> Self {

@@ -24,11 +24,11 @@ pub struct NodeCondition {
 #[serde(tag = "kind", rename_all = "kebab-case")]
 pub enum NodeConditionKind {
     /// The server does not answer. For nodes, [`crate::NodeState`] shows this.
-    Silent,
+    Unreachable,
     /// The disk is nearly full. A server then takes no changes, and a node gets no new replicas.
     FullDisk(FullDisk),
     /// The certificate expires soon. The machine should have renewed it by itself, and has not.
-    OldCertificate {
+    CertificateExpiring {
         /// The time when the certificate expires, in milliseconds since 1970 (UTC).
         ends: Timestamp,
     },

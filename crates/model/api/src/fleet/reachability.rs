@@ -29,9 +29,9 @@ pub struct Unreachable {
 #[serde(rename_all = "kebab-case")]
 pub enum Reach {
     /// The machine's kernel has accepted or refused the connection.
-    Answers,
+    Reachable,
     /// There was no response in time, or there is no way to the machine.
-    Silent,
+    Unreachable,
     /// No handshake could be tried, for example because the machine's name is not known.
     Unknown,
 }

@@ -54,11 +54,11 @@ pub struct RelayResponse {
 #[serde(rename_all = "kebab-case")]
 pub enum NodeResponse {
     /// The response to a heartbeat.
-    Heard(Box<HeartbeatReply>),
+    Accepted(Box<HeartbeatReply>),
     /// The same, for a node that the server vouches for from now on. It may give this response again.
-    Vouched(Box<HeartbeatReply>),
+    Delegated(Box<HeartbeatReply>),
     /// The response to measurements.
     Sampled(SampleResponse),
     /// A refusal.
-    Refused(ErrorBody),
+    Rejected(ErrorBody),
 }

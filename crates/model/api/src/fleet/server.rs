@@ -28,7 +28,7 @@ pub struct ServerEntry {
     /// True if it has a vote. A server without one is still catching up.
     pub voter: bool,
     /// True if it answers the leader.
-    pub answers: bool,
+    pub reachable: bool,
 }
 
 /// A server's response when the leader asks for its condition.
@@ -87,7 +87,7 @@ pub struct KnownServer {
 
 impl KnownServer {
     /// The most servers that are remembered. This is more than a cluster can have, even while servers are replaced.
-    pub const MOST: usize = 32;
+    pub const MAX_COUNT: usize = 32;
 
     /// Returns the URLs of `servers`, followed by those of `named` that are not among them.
     pub fn urls(servers: &[Self], named: &[String]) -> Vec<String> {

@@ -14,7 +14,7 @@ use crate::{Heartbeat, Line};
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeCounters {
     /// The replicas that the node has.
-    #[serde(deserialize_with = "bounded::first::<_, _, { Heartbeat::REPLICAS }>")]
+    #[serde(deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_REPLICAS }>")]
     pub replicas: Vec<ReplicaCounters>,
     /// The traffic of the node's own network.
     pub network: NetworkCounters,

@@ -104,13 +104,13 @@ impl EventKind {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NoteRequest {
-    /// The note: one line of at least one byte and at most [`Self::LONGEST`].
+    /// The note: one line of at least one byte and at most [`Self::MAX_BYTES`].
     pub text: String,
 }
 
 impl NoteRequest {
     /// The longest note, in bytes.
-    pub const LONGEST: usize = 1_024;
+    pub const MAX_BYTES: usize = 1_024;
 }
 
 /// The response to a note.

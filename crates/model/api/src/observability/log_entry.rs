@@ -20,7 +20,7 @@ pub enum LogEntry<'a> {
 
 impl<'a> LogEntry<'a> {
     /// The maximum length of a line in bytes. Longer ones are sent as several lines.
-    pub const LONGEST: usize = 1 << 20;
+    pub const MAX_BYTES: usize = 1 << 20;
 
     /// Appends the entry to `log`.
     pub fn write(&self, log: &mut Vec<u8>) {

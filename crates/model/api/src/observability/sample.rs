@@ -14,21 +14,21 @@ use crate::{Heartbeat, Line};
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeSample {
     /// The running replicas, each with the cores and the bytes of memory that it uses. The cores are absent at first.
-    #[serde(deserialize_with = "bounded::first::<_, _, { Heartbeat::REPLICAS }>")]
+    #[serde(deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_REPLICAS }>")]
     #[schemars(with = "Vec<(String, Option<f32>, u64)>")]
     pub replicas: Vec<(ReplicaId, Option<f32>, u64)>,
     /// The own metrics of services, added up over their replicas on the node.
-    #[serde(default, deserialize_with = "bounded::map::<_, _, _, { Heartbeat::REPLICAS }>")]
+    #[serde(default, deserialize_with = "bounded::map::<_, _, _, { Heartbeat::MAX_REPLICAS }>")]
     pub services: BTreeMap<ServiceName, ServiceSample>,
     /// The requests that the node's gateways have routed to each service.
     #[serde(
         default,
         skip_serializing_if = "BTreeMap::is_empty",
-        deserialize_with = "bounded::map::<_, _, _, { Heartbeat::REPLICAS }>"
+        deserialize_with = "bounded::map::<_, _, _, { Heartbeat::MAX_REPLICAS }>"
     )]
     pub routed: BTreeMap<ServiceName, RoutedRequests>,
     /// The replicas that have become healthy for the first time, each with the time since the node was told of it.
-    #[serde(default, deserialize_with = "bounded::first::<_, _, { Heartbeat::REPLICAS }>")]
+    #[serde(default, deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_REPLICAS }>")]
     #[schemars(with = "Vec<(String, Millis)>")]
     pub starts: Vec<(ReplicaId, Millis)>,
     /// The used share of the disk with the agent's directory, from 0 to 1.

@@ -43,7 +43,7 @@ pub struct ServiceSlos {
     /// The share of requests that may have been in time or late, within the errors of the clocks. The others have missed the
     /// deadline. Absent unless the service declares `deadline_from`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub unknowable: Option<f64>,
+    pub indeterminate: Option<f64>,
     /// The mean jitter between its nodes and others, in seconds.
     pub jitter_seconds: Option<f64>,
     /// The reason why its own metrics could not be read lately.

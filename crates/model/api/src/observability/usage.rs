@@ -15,7 +15,7 @@ pub struct Usage {
     pub nodes: Vec<NodeUsage>,
     /// The nodes whose agents have not answered in time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub silent: Vec<Name>,
+    pub unreachable: Vec<Name>,
 }
 
 /// The resources that the replicas of a node use.
@@ -26,7 +26,7 @@ pub struct NodeUsage {
     /// The time of this measurement, in milliseconds since the node's start.
     pub at: Millis,
     /// Its running replicas.
-    #[serde(deserialize_with = "bounded::first::<_, _, { Heartbeat::REPLICAS }>")]
+    #[serde(deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_REPLICAS }>")]
     pub replicas: Vec<ReplicaUsage>,
 }
 

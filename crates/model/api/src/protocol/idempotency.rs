@@ -10,7 +10,7 @@ impl IdempotencyKey {
     /// The header that carries it.
     pub const HEADER: &str = "idempotency-key";
     /// The longest key, in bytes.
-    pub const LONGEST: usize = 128;
+    pub const MAX_BYTES: usize = 128;
 
     /// Generates a key that no other request has.
     pub fn fresh() -> Self {
@@ -35,7 +35,7 @@ impl fmt::Display for IdempotencyKey {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "invalid idempotency key: must be 1 to {} visible ASCII characters without spaces, such as a random UUID",
-    IdempotencyKey::LONGEST
+    IdempotencyKey::MAX_BYTES
 )]
 pub struct InvalidIdempotencyKey;
 
@@ -43,7 +43,7 @@ impl FromStr for IdempotencyKey {
     type Err = InvalidIdempotencyKey;
 
     fn from_str(text: &str) -> Result<Self, InvalidIdempotencyKey> {
-        let fits = (1..=Self::LONGEST).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic());
+        let fits = (1..=Self::MAX_BYTES).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic());
         if fits {
             return Ok(Self(text.to_owned()));
         }

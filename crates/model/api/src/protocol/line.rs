@@ -14,7 +14,7 @@ pub struct Line(String);
 
 impl Line {
     /// The longest line, in bytes.
-    pub const LONGEST: usize = 1_000;
+    pub const MAX_BYTES: usize = 1_000;
 
     /// Returns true if a terminal shows the character as it is, in its place.
     pub fn is_plain(character: char) -> bool {
@@ -36,7 +36,7 @@ impl Line {
         };
         let mut line = String::new();
         for character in text.trim_end().chars().map(plain) {
-            if line.len() + character.len_utf8() > Self::LONGEST - CUT.len_utf8() {
+            if line.len() + character.len_utf8() > Self::MAX_BYTES - CUT.len_utf8() {
                 line.push(CUT);
                 break;
             }
@@ -49,7 +49,7 @@ impl Line {
 impl From<String> for Line {
     fn from(text: String) -> Self {
         // Most lines need no cleaning.
-        match text.len() <= Self::LONGEST && text.chars().all(Self::is_plain) {
+        match text.len() <= Self::MAX_BYTES && text.chars().all(Self::is_plain) {
             true => Self(text),
             false => Self(Self::clean(&text)),
         }

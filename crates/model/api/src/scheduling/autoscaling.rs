@@ -28,7 +28,7 @@ pub enum ScaleReason {
         lead: Millis,
     },
     /// Replicas that were added fit on no node, or exceed a quota.
-    NoRoom,
+    NoCapacity,
 }
 
 impl fmt::Display for ScaleReason {
@@ -37,7 +37,7 @@ impl fmt::Display for ScaleReason {
             Self::Load { signal, percent } => write!(f, "the load is at {percent}% of the target for {signal}"),
             Self::Rising { lead } => write!(f, "the load is rising, and will need them within {lead}"),
             Self::Expected { lead } => write!(f, "earlier days say that the load will need them within {lead}"),
-            Self::NoRoom => f.write_str("no node or quota has room for more"),
+            Self::NoCapacity => f.write_str("no node or quota has room for more"),
         }
     }
 }
@@ -51,7 +51,7 @@ pub enum ScalingBlocker {
     /// Its `max` is too low.
     AtMax,
     /// Further replicas have found no room lately.
-    NoRoom,
+    NoCapacity,
     /// A person has set the number.
     Pinned,
 }
@@ -61,7 +61,7 @@ impl fmt::Display for ScalingBlocker {
         f.write_str(match self {
             Self::Unmeasured => "there are no measurements for its target, so no replica is taken away",
             Self::AtMax => "its load needs more replicas than its max",
-            Self::NoRoom => "its load needs more replicas than there is room for",
+            Self::NoCapacity => "its load needs more replicas than there is room for",
             Self::Pinned => "`icefield service scale` has set its number, which stays until `--reset`",
         })
     }
@@ -106,7 +106,7 @@ pub enum ForecastUse {
     /// Its replicas start faster than its load is measured.
     QuickStart,
     /// The last ones were too high.
-    Distrusted,
+    Inaccurate,
 }
 
 /// The load that a service has had and is expected to have, and what the cluster does about it.

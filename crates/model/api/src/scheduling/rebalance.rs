@@ -11,7 +11,7 @@ use crate::StateVersion;
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct RebalanceRequest {
-    /// The time to search, in seconds: from 1 to [`Self::LONGEST`]; 5 by default.
+    /// The time to search, in seconds: from 1 to [`Self::MAX_SECONDS`]; 5 by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub seconds: Option<u64>,
     /// The most replicas that may move; by default a tenth of the placed ones, but at least 10.
@@ -20,16 +20,16 @@ pub struct RebalanceRequest {
     /// The solvers; `search` by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub solver: Option<SolverChoice>,
-    /// The time within which expected replicas get room reserved: at most [`Self::FURTHEST`]; none by default.
+    /// The time within which expected replicas get room reserved: at most [`Self::MAX_AHEAD`]; none by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ahead: Option<Millis>,
 }
 
 impl RebalanceRequest {
     /// The longest search, in seconds.
-    pub const LONGEST: u64 = 60;
+    pub const MAX_SECONDS: u64 = 60;
     /// The longest time for which room is reserved: a day.
-    pub const FURTHEST: Millis = Millis::new(24 * 3_600_000);
+    pub const MAX_AHEAD: Millis = Millis::new(24 * 3_600_000);
 }
 
 /// Asks for the placement problem, to solve it outside the servers.

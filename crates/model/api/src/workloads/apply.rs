@@ -93,7 +93,7 @@ pub struct HistoryEntry {
     pub revision: Revision,
     /// The time of the apply, in milliseconds since 1970 (UTC).
     pub at: Timestamp,
-    /// The names of the services that it added, changed or removed; at most the first [`Self::NAMED`].
+    /// The names of the services that it added, changed or removed; at most the first [`Self::MAX_NAMED`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changed: Vec<ServiceName>,
     /// The number of further services that it added, changed or removed.
@@ -112,7 +112,7 @@ pub struct HistoryEntry {
 
 impl HistoryEntry {
     /// The most services that an entry names.
-    pub const NAMED: usize = 20;
+    pub const MAX_NAMED: usize = 20;
 
     /// Returns true if all specs after the one with `revision` have changed other stacks than `part`. `entries` has the
     /// newest one first. Returns false if that spec is not among them.

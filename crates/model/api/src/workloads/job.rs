@@ -103,7 +103,7 @@ pub enum RunCause {
     /// The schedule started it.
     Schedule,
     /// A user asked for it.
-    Asked,
+    Manual,
 }
 
 /// The outcome of a run.
@@ -184,7 +184,7 @@ impl fmt::Display for RunCause {
         f.pad(match self {
             Self::Declared => "declared",
             Self::Schedule => "schedule",
-            Self::Asked => "asked",
+            Self::Manual => "manual",
         })
     }
 }

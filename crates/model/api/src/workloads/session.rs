@@ -80,7 +80,7 @@ pub struct SessionEnd {
 
 impl SessionRequest {
     /// The longest request, in bytes. The kernel accepts no longer argument.
-    pub const LONGEST: usize = 128 << 10;
+    pub const MAX_BYTES: usize = 128 << 10;
 }
 
 /// Formats the request as the audit log shows it, with the command as one would type it.
@@ -124,6 +124,6 @@ mod tests {
         assert_eq!(exec(&["ls", "-l", "/tmp"]), "exec ls -l /tmp");
         assert_eq!(exec(&["sh", "-c", "echo it's $HOME", ""]), r"exec sh -c 'echo it'\''s $HOME' ''");
         assert_eq!(exec(&["printf", "\u{1b}[2J\nx"]), "exec printf '\u{fffd}[2J x'");
-        assert!(exec(&["x".repeat(100_000).as_str()]).len() <= Line::LONGEST);
+        assert!(exec(&["x".repeat(100_000).as_str()]).len() <= Line::MAX_BYTES);
     }
 }

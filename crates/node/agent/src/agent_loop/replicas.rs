@@ -56,7 +56,7 @@ impl AgentLoop {
         if let Some(port) = used_port.filter(|port| self.is_foreign(id, *port)) {
             // The servers would choose the next port. If that is in use as well, the replica would fail once for each.
             let used = used_ports_from(port).into_iter().filter(|used| !self.runs.use_port(*used));
-            for port in std::iter::once(port).chain(used).take(Heartbeat::FOREIGN_PORTS / 2) {
+            for port in std::iter::once(port).chain(used).take(Heartbeat::MAX_FOREIGN_PORTS / 2) {
                 self.foreign_ports.add(port, self.now());
             }
         }

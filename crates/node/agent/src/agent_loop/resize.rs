@@ -40,7 +40,7 @@ impl Sizes {
     /// Returns the recent kills.
     pub(super) fn killed(&mut self, now: Moment) -> Vec<(ReplicaId, Bytes)> {
         self.killed.retain(|_, (_, at)| now < *at + REPORTED_FOR);
-        self.killed.iter().take(Heartbeat::KILLED).map(|(id, (limit, _))| (id.clone(), *limit)).collect()
+        self.killed.iter().take(Heartbeat::MAX_KILLED).map(|(id, (limit, _))| (id.clone(), *limit)).collect()
     }
 
     /// Asks for a look at the sizes of all runs.

@@ -234,7 +234,7 @@ impl AgentLoop {
             AgentUrl::new(self.config.security.keyring().is_some(), host, at.port())
         };
         let drivers = [self.launcher.drivers.names(), self.launcher.accounts.drivers()].concat();
-        let drivers = drivers.iter().filter_map(|driver| driver.parse().ok()).take(Heartbeat::DRIVERS).collect();
+        let drivers = drivers.iter().filter_map(|driver| driver.parse().ok()).take(Heartbeat::MAX_DRIVERS).collect();
         Heartbeats {
             servers: servers.clone(),
             node: self.config.node.clone(),

@@ -37,7 +37,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         defer_accept(&listener).unwrap();
         let address = listener.local_addr().unwrap();
-        assert_eq!(icefield_client::reach(&address.to_string(), Duration::from_secs(30)).await, Reach::Answers);
+        assert_eq!(icefield_client::reach(&address.to_string(), Duration::from_secs(30)).await, Reach::Reachable);
         let mut client = TcpStream::connect(address).await.unwrap();
         client.write_all(b"GET").await.unwrap();
         assert_eq!(listener.accept().await.unwrap().1, client.local_addr().unwrap());

@@ -219,7 +219,7 @@ impl LogLines {
                 (None, None) => self.unfinished = Some(PartialLine { begin, bytes: part.to_vec() }),
                 (end, Some(unfinished)) => {
                     unfinished.bytes.extend_from_slice(end.unwrap_or(part));
-                    if end.is_some() || unfinished.bytes.len() >= LogEntry::LONGEST {
+                    if end.is_some() || unfinished.bytes.len() >= LogEntry::MAX_BYTES {
                         self.end_line(&mut found);
                     }
                 }
@@ -360,7 +360,7 @@ mod tests {
     fn endless_lines_are_divided() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("log");
-        fs::write(&path, vec![b'x'; LogEntry::LONGEST * 5 / 2]).unwrap();
+        fs::write(&path, vec![b'x'; LogEntry::MAX_BYTES * 5 / 2]).unwrap();
         let text = all(&mut LogLines::open([path], LineFilter::default()).unwrap(), false);
         assert_eq!(text.lines().map(str::len).collect::<Vec<_>>(), [1 << 20, 1 << 20, 1 << 19]);
     }

@@ -234,7 +234,7 @@ impl MeshCertManager {
     async fn report(&self, denied: Vec<DeniedCall>, progress: &mut MeshProgress) {
         progress.reported.retain(|call| denied.contains(call));
         let new = denied.into_iter().filter(|call| !progress.reported.contains(call));
-        let request = DeniedCalls { calls: new.take(DeniedCalls::MOST).collect() };
+        let request = DeniedCalls { calls: new.take(DeniedCalls::MAX_CALLS).collect() };
         let client = self.servers.client();
         if !request.calls.is_empty()
             && let Ok(Ok(_)) = timeout(ANSWER, client.call(ReportDeniedCalls, [&self.node], &request)).await

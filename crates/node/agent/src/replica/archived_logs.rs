@@ -118,7 +118,7 @@ impl ArchivedLogs {
         self.next = (!logs.is_empty()).then_some(at + Self::CHECK);
         let mut seen = BTreeSet::new();
         let new = logs.into_iter().map(|log| log.replica).filter(|replica| seen.insert(replica.clone()));
-        self.replicas = new.take(Heartbeat::ENDED_LOGS).collect();
+        self.replicas = new.take(Heartbeat::MAX_ARCHIVED_LOGS).collect();
     }
 }
 

@@ -60,17 +60,17 @@ impl NodeWatcher {
         loop {
             let began = Instant::now();
             match reach(address, patience).await {
-                Reach::Answers => {
+                Reach::Reachable => {
                     patience = (began.elapsed() * 4).clamp(Self::PROBE_TIMEOUT.0, Self::PROBE_TIMEOUT.1);
                     reports = Self::REPORTS.0;
                     sleep_until(began + Self::EVERY).await;
                 }
-                Reach::Silent if reports > 0 => {
+                Reach::Unreachable if reports > 0 => {
                     reports -= 1;
                     self.report(Unreachable { node: target.node.clone(), waited: patience.into() }).await;
                     sleep(Self::REPORTS.1).await;
                 }
-                Reach::Silent | Reach::Unknown => {
+                Reach::Unreachable | Reach::Unknown => {
                     patience = Self::PROBE_TIMEOUT.1;
                     // Once the node is lost, the leader names another one.
                     if asked.elapsed() > self.servers.paced(Self::WHILE_SILENT) {

@@ -171,7 +171,7 @@ fn begin(sessions: &Sessions, id: ReplicaId, request: SessionRequest) -> Result<
 
 async fn first_line(body: &mut (impl AsyncBufRead + Unpin)) -> io::Result<SessionRequest> {
     let mut line = Vec::new();
-    body.take(SessionRequest::LONGEST as u64).read_until(b'\n', &mut line).await?;
+    body.take(SessionRequest::MAX_BYTES as u64).read_until(b'\n', &mut line).await?;
     Ok(serde_json::from_slice(&line)?)
 }
 

@@ -363,7 +363,7 @@ async fn security(arguments: &AgentArgs) -> Result<Security, CommandError> {
     let content =
         icefield_client::join(&directory, &servers, &token, own.into()).await.map_err(|error| match error {
             JoinError::Refused { source, .. } => match *source {
-                ClientError::Refused(body) if body.code == ErrorCode::Unauthenticated => {
+                ClientError::Rejected(body) if body.code == ErrorCode::Unauthenticated => {
                     CommandError::new(body.message)
                         .hint(format!("`icefield auth join-token create --node {}` makes a new token", arguments.node))
                 }

@@ -28,7 +28,7 @@ use crate::{addon, connect, output, render};
 #[derive(Debug, Args)]
 pub(crate) struct RebalanceArgs {
     /// The time to search for a better layout, in seconds; at most 60
-    #[arg(long, value_name = "S", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=RebalanceRequest::LONGEST))]
+    #[arg(long, value_name = "S", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=RebalanceRequest::MAX_SECONDS))]
     seconds: u64,
     /// The largest number of replicas to move [default: a tenth of them, and at least 10]
     #[arg(long, value_name = "N")]

@@ -131,7 +131,7 @@ fn read_id_token() -> Result<String, CommandError> {
 /// Omits the usual hints, which recommend logging in.
 fn login_error(error: ClientError) -> CommandError {
     match error {
-        ClientError::Refused(body) => CommandError::new(body.message),
+        ClientError::Rejected(body) => CommandError::new(body.message),
         error => error.into(),
     }
 }

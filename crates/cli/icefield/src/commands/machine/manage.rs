@@ -142,7 +142,7 @@ pub(super) fn destroy(arguments: &DestroyArgs) -> Result<(), CommandError> {
         let removed =
             site.client().and_then(|client| match runtime.block_on(client.node(name, NodeAction::ForceRemove)) {
                 // It has never joined.
-                Err(ClientError::Refused(body)) if body.code == ErrorCode::NotFound => Ok(()),
+                Err(ClientError::Rejected(body)) if body.code == ErrorCode::NotFound => Ok(()),
                 answer => Ok(answer.map(drop)?),
             });
         if let Err(error) = removed {

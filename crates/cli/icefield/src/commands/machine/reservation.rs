@@ -16,7 +16,7 @@ pub(super) fn expected_replicas(forecast: &Forecast, now: Timestamp, lead: Milli
     let planned = forecast
         .changes
         .iter()
-        .filter(|(at, _)| forecast.forecasts != ForecastUse::Distrusted && *at <= now + lead + forecast.start)
+        .filter(|(at, _)| forecast.forecasts != ForecastUse::Inaccurate && *at <= now + lead + forecast.start)
         .map(|(_, replicas)| *replicas);
     planned.chain(unmet).map(|replicas| forecast.autoscale.clamp(replicas)).fold(forecast.replicas, u32::max)
 }

@@ -183,7 +183,7 @@ pub(super) async fn with_hint<T>(
     answer: Result<T, ClientError>,
 ) -> Result<T, CommandError> {
     match answer {
-        Err(ClientError::Refused(body)) if body.code == ErrorCode::NotFound => {
+        Err(ClientError::Rejected(body)) if body.code == ErrorCode::NotFound => {
             let status = client.status(None, connect::NO_WAIT).await?;
             let error = CommandError::new(body.message);
             Err(match icefield_spec::nearest(node.as_str(), status.nodes.iter().map(|node| node.name.as_str())) {

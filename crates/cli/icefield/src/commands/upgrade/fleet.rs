@@ -105,7 +105,7 @@ impl Fleet {
         let (servers, status) = runtime.block_on(async {
             Ok::<_, CommandError>((client.members().await?.servers, client.status(None, connect::NO_WAIT).await?))
         })?;
-        if let Some(silent) = servers.iter().find(|server| !server.answers) {
+        if let Some(silent) = servers.iter().find(|server| !server.reachable) {
             return Err(CommandError::new(format!(
                 "server {} does not answer, so the cluster cannot spare another one",
                 silent.name

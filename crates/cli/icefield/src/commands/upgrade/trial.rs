@@ -184,7 +184,7 @@ impl ClusterView {
     /// Returns the reason why a machine does not do well; `None` if it does.
     fn health_problem(&self, machine: &Candidate, NodeBaseline { started, healthy }: &NodeBaseline) -> Option<&'static str> {
         if let Some(name) = &machine.server
-            && !self.servers.servers.iter().any(|server| server.name == *name && server.answers)
+            && !self.servers.servers.iter().any(|server| server.name == *name && server.reachable)
         {
             return Some("its server does not answer");
         }

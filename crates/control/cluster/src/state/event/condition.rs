@@ -43,7 +43,7 @@ impl NodeConditionEvent {
     /// Describes a trouble that is recorded at `at`.
     pub(in crate::state) fn begun(node_condition: &NodeCondition, at: Timestamp) -> Self {
         match &node_condition.kind {
-            NodeConditionKind::Silent => Self::Unreachable,
+            NodeConditionKind::Unreachable => Self::Unreachable,
             NodeConditionKind::FullDisk(disk) => Self::FullDisk(disk.clone()),
             NodeConditionKind::CertificateExpiring { ends } => Self::CertificateExpiring { left: *ends - at },
             NodeConditionKind::RunawayClock { ppm } => Self::RunawayClock { ppm: *ppm },
@@ -53,7 +53,7 @@ impl NodeConditionEvent {
     /// Describes the end of a trouble at `at`.
     pub(in crate::state) fn ended(node_condition: &NodeCondition, at: Timestamp) -> Self {
         match node_condition.kind {
-            NodeConditionKind::Silent => Self::Reachable { after: at - node_condition.since },
+            NodeConditionKind::Unreachable => Self::Reachable { after: at - node_condition.since },
             NodeConditionKind::FullDisk(_) => Self::FreeDisk,
             NodeConditionKind::CertificateExpiring { .. } => Self::Renewed,
             NodeConditionKind::RunawayClock { .. } => Self::SteadyClock,

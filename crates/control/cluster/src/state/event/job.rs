@@ -49,7 +49,7 @@ impl JobEvent {
                 let cause = match cause {
                     RunCause::Declared => format!("revision {} was declared", revision.short()),
                     RunCause::Schedule => "it is due by the schedule".into(),
-                    RunCause::Asked => "someone asked for it".into(),
+                    RunCause::Manual => "someone asked for it".into(),
                 };
                 format!("run {run} begins: {cause}")
             }

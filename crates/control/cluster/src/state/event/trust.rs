@@ -111,7 +111,7 @@ impl TrustEvent {
             Self::RotationStarted => "a new one is made known to every machine".into(),
             Self::RotationAdvanced { phase, without } => {
                 let done = match phase {
-                    RotationPhase::Spreading => "the new one issues certificates; every machine renews its own",
+                    RotationPhase::Distributing => "the new one issues certificates; every machine renews its own",
                     RotationPhase::Renewing => "the old one is no longer trusted",
                 };
                 match without.is_empty() {

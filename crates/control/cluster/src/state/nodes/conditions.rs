@@ -103,7 +103,7 @@ mod tests {
         let mut sample = Sample::with(&["n1"], &spec(&["n1"], &[]));
         let full = NodeConditionKind::FullDisk(FullDisk::new(5 << 20, "/data".as_ref()));
         let step = |at, node_condition: &NodeCondition, step| Command::Condition { at, node_condition: node_condition.clone(), step };
-        let silent = node_condition("server/s2", NodeConditionKind::Silent, time(1_000));
+        let silent = node_condition("server/s2", NodeConditionKind::Unreachable, time(1_000));
         let disk = node_condition("node/n1", full, time(2_000));
         sample.done(step(time(6_000), &disk, NodeConditionStep::Begin));
         assert_eq!(
@@ -114,7 +114,7 @@ mod tests {
         sample.done(step(time(6_000), &silent, NodeConditionStep::Begin));
         assert!(matches!(sample.command(step(time(7_000), &silent, NodeConditionStep::Begin)), Applied::Unchanged(_)));
         assert!(sample.state.node_conditions.has_full_disk(&name("n1")) && !sample.state.node_conditions.has_full_disk(&name("s2")));
-        assert_eq!(sample.state.node_conditions.find(&silent.machine, &NodeConditionKind::Silent), Some(&silent));
+        assert_eq!(sample.state.node_conditions.find(&silent.machine, &NodeConditionKind::Unreachable), Some(&silent));
         sample.done(step(time(91_000), &silent, NodeConditionStep::End));
         assert_eq!(sample.last_message(), "answers again, after 90 s");
         sample.done(step(time(92_000), &disk, NodeConditionStep::Forget));

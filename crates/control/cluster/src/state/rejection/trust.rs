@@ -193,7 +193,7 @@ impl TrustRejection {
 
 fn phase(phase: RotationPhase) -> &'static str {
     match phase {
-        RotationPhase::Spreading => "the new authority is being made known",
+        RotationPhase::Distributing => "the new authority is being made known",
         RotationPhase::Renewing => "certificates are being renewed",
     }
 }

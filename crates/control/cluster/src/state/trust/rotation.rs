@@ -29,7 +29,7 @@ impl Trust {
             return Err(TrustRejection::UnknownKeys(unknown.into()));
         }
         self.authorities.push(next);
-        self.phase = Some(RotationPhase::Spreading);
+        self.phase = Some(RotationPhase::Distributing);
         self.spread_until = Some(until);
         self.trust_now(mark.signer);
         Ok(())
@@ -43,7 +43,7 @@ impl Trust {
         let next = self.next_signer().ok_or(TrustRejection::NotRotating)?;
         self.spread_until = None;
         match phase {
-            RotationPhase::Spreading => self.phase = Some(RotationPhase::Renewing),
+            RotationPhase::Distributing => self.phase = Some(RotationPhase::Renewing),
             RotationPhase::Renewing => {
                 self.phase = None;
                 self.authorities.retain(|authority| authority.fingerprint() == next);
@@ -57,7 +57,7 @@ impl Trust {
     pub fn waits_for(&self) -> Vec<&Identity> {
         let (Some(phase), Some(mark)) = (self.phase, self.mark) else { return Vec::new() };
         let waits = self.enrolled.iter().filter(|(_, enrolment)| match phase {
-            RotationPhase::Spreading => enrolment.bundle != Some(mark.bundle),
+            RotationPhase::Distributing => enrolment.bundle != Some(mark.bundle),
             RotationPhase::Renewing => enrolment.authority != mark.signer,
         });
         waits.map(|(identity, _)| identity).collect()

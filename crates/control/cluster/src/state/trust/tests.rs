@@ -340,7 +340,7 @@ fn a_rotation_waits_for_everyone_in_both_phases() {
         let step = cluster.renewal(chain, None);
         cluster.done(step);
     }
-    assert_eq!(cluster.trust().phase, Some(RotationPhase::Spreading), "people are given time to hear of it");
+    assert_eq!(cluster.trust().phase, Some(RotationPhase::Distributing), "people are given time to hear of it");
     cluster.now += Millis::new(HOUR);
     cluster.reconcile();
     assert_eq!(cluster.trust().phase, Some(RotationPhase::Renewing));

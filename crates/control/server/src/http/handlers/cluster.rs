@@ -83,7 +83,7 @@ pub(crate) async fn note(
 enum InvalidNote {
     #[error("invalid note: must not be empty")]
     Empty,
-    #[error("invalid note: must be at most {limit} bytes, got {0}", limit = NoteRequest::LONGEST)]
+    #[error("invalid note: must be at most {limit} bytes, got {0}", limit = NoteRequest::MAX_BYTES)]
     TooLong(usize),
     #[error("invalid note: must be one line of plain text, but contains {0:?}")]
     Character(char),
@@ -93,7 +93,7 @@ enum InvalidNote {
 fn check_note(text: &str) -> Result<(), InvalidNote> {
     match text.chars().find(|character| !Line::is_plain(*character)) {
         _ if text.trim().is_empty() => Err(InvalidNote::Empty),
-        _ if text.len() > NoteRequest::LONGEST => Err(InvalidNote::TooLong(text.len())),
+        _ if text.len() > NoteRequest::MAX_BYTES => Err(InvalidNote::TooLong(text.len())),
         Some(character) => Err(InvalidNote::Character(character)),
         None => Ok(()),
     }

@@ -187,7 +187,7 @@ pub(crate) async fn step_sync(
         },
         SyncStep::Claim { .. } => {}
         SyncStep::Report { stack, report, .. } => {
-            report.details.truncate(SyncReport::DETAILS);
+            report.details.truncate(SyncReport::MAX_DETAILS);
             report.at = at;
             notes.extend(before.gitops_source(stack.as_ref()).and_then(|status| news(status, report)));
         }

@@ -144,7 +144,7 @@ async fn confirm(app: &App, node: &Name, alive: Alive, bytes: usize) -> Result<H
 
 async fn pass_on(app: &App, node: Name, message: NodeMessage, bytes: usize) -> Result<HeartbeatReply, ApiError> {
     match app.relay.pass_on(app, node, message, bytes).await? {
-        NodeResponse::Heard(reply) | NodeResponse::Vouched(reply) => Ok(*reply),
+        NodeResponse::Accepted(reply) | NodeResponse::Delegated(reply) => Ok(*reply),
         _ => Err(ApiError::new(ErrorCode::Internal, "the leader has not answered the heartbeat")),
     }
 }

@@ -53,7 +53,7 @@ pub(crate) async fn run(
     let absent = || ApiError::not_found(format!("there is no job {job}"));
     let prepare = async |state: Arc<icefield_cluster::State>| {
         let revision = state.jobs.get(&job).ok_or_else(absent)?.revision;
-        let step = JobStep::Start { cause: RunCause::Asked, revision, next: None };
+        let step = JobStep::Start { cause: RunCause::Manual, revision, next: None };
         Ok(Command::Job { at: app.clock.now(), job: job.clone(), step })
     };
     app.prepare_change(&write, prepare).await?;

@@ -76,7 +76,7 @@ pub(crate) async fn denied(
     let DeniedCalls { calls } = body.parse().await?;
     let state = app.state().await?;
     let mesh = state.spec.as_ref().and_then(|spec| spec.mesh.as_ref());
-    for call in calls.iter().take(DeniedCalls::MOST).filter(|call| runs(&state, &node, &call.service)) {
+    for call in calls.iter().take(DeniedCalls::MAX_CALLS).filter(|call| runs(&state, &node, &call.service)) {
         let Some(advice) = mesh.map(|mesh| call.advice(mesh.report_only)).filter(|advice| advice.len() < 1_000) else {
             continue;
         };

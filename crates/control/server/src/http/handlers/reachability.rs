@@ -53,8 +53,8 @@ pub(crate) async fn report(
     };
     let (own, others) = tokio::join!(reach(address, patience.duration()), join_all(witnesses.iter().map(ask)));
     let results: Vec<Reach> = others.into_iter().flatten().chain([own]).collect();
-    let verdict = [Reach::Answers, Reach::Silent].into_iter().find(|result| results.contains(result));
-    if verdict == Some(Reach::Silent) {
+    let verdict = [Reach::Reachable, Reach::Unreachable].into_iter().find(|result| results.contains(result));
+    if verdict == Some(Reach::Unreachable) {
         app.leading.observe(|seen, now| seen.set_unreachable(&node, since, now)).await?;
     }
     Ok(Json(verdict.unwrap_or(Reach::Unknown)))

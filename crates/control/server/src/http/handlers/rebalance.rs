@@ -39,8 +39,8 @@ pub(crate) async fn search(
     let RebalanceRequest { seconds, moves, solver, ahead } = request;
     let seconds = seconds.unwrap_or(DEFAULT);
     let ahead = ahead.unwrap_or_default();
-    if !(1..=RebalanceRequest::LONGEST).contains(&seconds) {
-        let longest = RebalanceRequest::LONGEST;
+    if !(1..=RebalanceRequest::MAX_SECONDS).contains(&seconds) {
+        let longest = RebalanceRequest::MAX_SECONDS;
         return Err(ApiError::invalid(format!("seconds is {seconds}; it may be from 1 to {longest}")));
     }
     check_ahead(ahead)?;
@@ -74,8 +74,8 @@ fn solvers(choice: SolverChoice) -> &'static [&'static dyn Solver] {
 }
 
 fn check_ahead(ahead: Millis) -> Result<(), ApiError> {
-    if ahead > RebalanceRequest::FURTHEST {
-        return Err(ApiError::invalid(format!("ahead is {ahead}; it may be at most {}", RebalanceRequest::FURTHEST)));
+    if ahead > RebalanceRequest::MAX_AHEAD {
+        return Err(ApiError::invalid(format!("ahead is {ahead}; it may be at most {}", RebalanceRequest::MAX_AHEAD)));
     }
     Ok(())
 }
@@ -134,11 +134,11 @@ pub(crate) async fn start_command(
     let is_possible = |own: &Reservation| {
         let is_declared =
             |spec: &Spec| spec.services.contains_key(&own.service) && spec.fleet_node(own.node.as_str()).is_some();
-        own.until <= at + RebalanceRequest::FURTHEST && state.spec.as_deref().is_some_and(is_declared)
+        own.until <= at + RebalanceRequest::MAX_AHEAD && state.spec.as_deref().is_some_and(is_declared)
     };
     if reservations.len() > Reservation::MAX || !reservations.iter().all(is_possible) {
         let most = Reservation::MAX;
-        let furthest = RebalanceRequest::FURTHEST;
+        let furthest = RebalanceRequest::MAX_AHEAD;
         let message =
             format!("there may be {most} reservations, for declared services and nodes, and for at most {furthest}");
         return Err(ApiError::invalid(message));

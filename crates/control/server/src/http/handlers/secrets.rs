@@ -61,8 +61,8 @@ pub(crate) async fn set(
     JsonWrite(write, body): JsonWrite<SecretRequest>,
 ) -> Result<Json<SecretResponse>, ApiError> {
     let SecretRequest { name, namespace, value } = body.parse().await?;
-    if value.reveal().len() > SecretValue::LARGEST {
-        let message = format!("a secret has at most {} KiB", SecretValue::LARGEST >> 10);
+    if value.reveal().len() > SecretValue::MAX_BYTES {
+        let message = format!("a secret has at most {} KiB", SecretValue::MAX_BYTES >> 10);
         return Err(ApiError::new(ErrorCode::TooLarge, message));
     }
     let id = SecretId { namespace, name };

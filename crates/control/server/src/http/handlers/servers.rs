@@ -161,7 +161,7 @@ async fn servers(app: &App) -> Servers {
     let entry = |seat: MemberInfo| ServerEntry {
         leader: seat.member.name == app.group.name(),
         voter: seat.votes,
-        answers: alive.contains(&seat.member.name),
+        reachable: alive.contains(&seat.member.name),
         name: seat.member.name,
         api: seat.member.api,
     };

@@ -49,7 +49,7 @@ pub(crate) async fn open(
     let agent = AgentClient::of(&app, &state, &node)?;
 
     let mut body = RequestLines::new(body);
-    let line = body.next(SessionRequest::LONGEST).await?;
+    let line = body.next(SessionRequest::MAX_BYTES).await?;
     let request: SessionRequest = serde_json::from_slice(&line).map_err(|error| {
         ApiError::invalid(format!("the first line of the body does not describe a session: {error}"))
     })?;

@@ -54,11 +54,11 @@ pub(crate) async fn usage(State(app): State<Arc<App>>, sender: Sender, uri: Uri)
         };
         (node, answer)
     };
-    let mut usage = Usage { schema: SCHEMA, nodes: Vec::new(), silent: Vec::new() };
+    let mut usage = Usage { schema: SCHEMA, nodes: Vec::new(), unreachable: Vec::new() };
     let mut answers = iter(nodes).map(ask).buffer_unordered(AT_ONCE);
     while let Some((node, answer)) = answers.next().await {
         let Some(mut answer) = answer else {
-            usage.silent.push(node);
+            usage.unreachable.push(node);
             continue;
         };
         // A node may only speak for its own replicas, and once for each.
@@ -70,6 +70,6 @@ pub(crate) async fn usage(State(app): State<Arc<App>>, sender: Sender, uri: Uri)
         usage.nodes.push(answer);
     }
     usage.nodes.sort_by(|one, other| one.node.cmp(&other.node));
-    usage.silent.sort();
+    usage.unreachable.sort();
     Ok(Json(usage))
 }

@@ -109,14 +109,14 @@ impl Autoscaler {
         self.proposed = (!acts).then_some(to);
         let hindrance = match self.need {
             _ if is_pinned && !self.auto.recommend => Some(ScalingBlocker::Pinned),
-            _ if to < wanted => Some(ScalingBlocker::NoRoom),
+            _ if to < wanted => Some(ScalingBlocker::NoCapacity),
             Some(need) if to == self.auto.max && need > to as f32 * 1.1 => Some(ScalingBlocker::AtMax),
             _ => (!is_complete).then_some(ScalingBlocker::Unmeasured),
         };
         let lasted = self.hindrance.filter(|(last, _)| Some(*last) == hindrance).map_or(0, |(_, steps)| steps);
         self.hindrance = hindrance.map(|hindrance| (hindrance, lasted.saturating_add(1)));
         let reason = match to < wanted.min(from) {
-            true => Some(ScaleReason::NoRoom),
+            true => Some(ScaleReason::NoCapacity),
             false => need.map(|need| self.reason(cause, need, service.replicas, step)),
         };
         let change = if to != service.replicas {
@@ -159,7 +159,7 @@ impl Autoscaler {
             ScalingBlocker::Pinned => false,
             // Every new service is without measurements until it has started.
             ScalingBlocker::Unmeasured => *steps >= 4 * BLOCKED_STEPS,
-            ScalingBlocker::AtMax | ScalingBlocker::NoRoom => *steps >= BLOCKED_STEPS,
+            ScalingBlocker::AtMax | ScalingBlocker::NoCapacity => *steps >= BLOCKED_STEPS,
         });
         let hindrance = lasting.map(|(hindrance, _)| hindrance);
         if self.hindrance.is_none() {

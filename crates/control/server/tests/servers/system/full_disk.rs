@@ -10,7 +10,7 @@ use icefield_raft::Timings;
 use crate::harness::{Group, request, wait_until};
 
 fn is_read_only(error: &ClientError) -> bool {
-    matches!(error, ClientError::Refused(body) if body.code == ErrorCode::ReadOnly)
+    matches!(error, ClientError::Rejected(body) if body.code == ErrorCode::ReadOnly)
 }
 
 #[test]
