@@ -49,7 +49,7 @@ fn the_command_line_logs_in_by_browser_device_code_and_id_token() {
 fn people_log_in_get_their_roles_and_run_no_script_of_a_tenant() {
     let mut cluster = cluster_for_sso();
     cluster.join(&["n1"]);
-    run_script("people.mjs", &cluster.environment, &[&cluster.url("s1")]);
+    run_script("users.mjs", &cluster.environment, &[&cluster.url("s1")]);
 }
 
 mod platforms {

@@ -14,7 +14,7 @@ use crate::exchange::exchange;
 use crate::handshake::{Secured, Security, secure};
 use crate::limits::SlotLimits;
 use crate::pool::Pool;
-use crate::turns::HandshakeLimiter;
+use crate::handshake_limiter::HandshakeLimiter;
 use crate::{ConnectionSlot, Host, Limits, NewClient};
 
 /// The pause after a connection could not be accepted.

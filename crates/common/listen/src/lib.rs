@@ -20,7 +20,7 @@ mod handshake;
 mod host;
 mod limits;
 mod pool;
-mod turns;
+mod handshake_limiter;
 mod write_timeout;
 
 pub use accept::serve;

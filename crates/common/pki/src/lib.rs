@@ -68,7 +68,7 @@
 //! ```
 
 mod authority;
-mod authority_certificate;
+mod ca_certificate;
 mod bundle;
 mod chain;
 mod credential;
@@ -88,7 +88,7 @@ mod tls;
 mod token;
 
 pub use authority::Authority;
-pub use authority_certificate::CaCertificate;
+pub use ca_certificate::CaCertificate;
 pub use bundle::Bundle;
 pub use chain::Chain;
 pub use credential::Credential;

@@ -21,12 +21,12 @@
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types, clippy::iter_over_hash_type))]
 
 mod authority;
-mod authority_record;
+mod ca_record;
 mod cluster_key;
 mod recovery;
 mod server_key;
 
-pub use authority_record::CaRecord;
+pub use ca_record::CaRecord;
 pub use cluster_key::{ClusterKey, KeyId, Sealed};
 pub use recovery::{RecoveryError, RecoveryKey};
 pub use server_key::{PublicKey, SealedClusterKey, ServerKey};

@@ -10,7 +10,7 @@
 //! - `monitoring` records and copies the history, and decides alerts, numbers of replicas, sizes and risks.
 //! - `acme` orders and renews the certificates of gateways.
 //! - `packages` keeps the files that programs come with.
-//! - [`roster`] is the list of the servers, for everyone who must find them.
+//! - [`members`] is the list of the servers, for everyone who must find them.
 //! - `security` gives a server its identity, and writes and sends the audit log.
 //! - `secrets` gives a server access to the sealed secrets, and keeps the cluster key with the right servers.
 //! - [`restore`] makes a new cluster from a backup.
@@ -21,8 +21,8 @@
 //! - **vouching**: a server's statement to the leader that the nodes whose heartbeats it answers itself are alive.
 
 mod acme;
-mod begin;
-mod cataloguer;
+mod start_mode;
+mod catalog_updater;
 mod clock;
 mod extras;
 mod http;
@@ -32,13 +32,13 @@ mod oidc;
 mod packages;
 mod relay;
 mod restore;
-pub mod roster;
+pub mod members;
 mod runtimes;
 mod secrets;
 mod security;
 mod server;
 
-pub use begin::Begin;
+pub use start_mode::Begin;
 pub use clock::Clock;
 pub use extras::{Evaluator, Extras};
 pub use leader_state::LeaderState;

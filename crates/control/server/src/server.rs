@@ -20,8 +20,8 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tracing::{Instrument, info_span};
 
-use crate::begin::Begin;
-use crate::cataloguer::CatalogUpdater;
+use crate::start_mode::Begin;
+use crate::catalog_updater::CatalogUpdater;
 use crate::clock::Clock;
 use crate::extras::Extras;
 use crate::http::{self, Admission, App, ComputeLimit, HttpTransport, ParseMemory};
@@ -29,7 +29,7 @@ use crate::leader_state::LeaderState;
 use crate::monitoring::{self, Monitoring};
 use crate::packages::PackageReplicator;
 use crate::relay::Relay;
-use crate::roster::{self, PeerReports, Search, stay_known};
+use crate::members::{self, PeerReports, Search, stay_known};
 use crate::runtimes::Runtimes;
 use crate::secrets::{self, SecretStore};
 use crate::security::{
@@ -284,7 +284,7 @@ impl Server {
         if let Some(PreparedIdentity { keyring, directory, unwritten }) = prepared {
             let (mark_sender, mark) = watch::channel(None);
             tasks.spawn(follow_trust(Arc::clone(&group), keyring.clone(), mark_sender));
-            tasks.spawn(roster::keep(Arc::clone(&group), roster_sender));
+            tasks.spawn(members::keep(Arc::clone(&group), roster_sender));
             tasks.spawn(Search { group: Arc::clone(&group), others: keyring.clone(), named, peer_reports }.run());
             let client = Client::over(http, [app.api.clone()]);
             if let Some(credential) = keyring.content().credential {

@@ -4,8 +4,8 @@ mod directory;
 mod due;
 mod join;
 mod renewer;
-mod survey;
-mod survey_result;
+mod discovery;
+mod discovery_result;
 
 use std::fmt;
 use std::sync::Arc;
@@ -21,8 +21,8 @@ use parking_lot::{Mutex, RwLock};
 pub use self::directory::{IdentityDirectory, IdentityError};
 pub use self::join::{JoinError, JoiningMachine, join};
 pub use self::renewer::CertRenewer;
-pub(crate) use self::survey::without_removed;
-pub use self::survey_result::{ServerDiscovery, ServerList, SurveyResult};
+pub(crate) use self::discovery::without_removed;
+pub use self::discovery_result::{ServerDiscovery, ServerList, SurveyResult};
 use crate::{Http, HttpOptions};
 
 /// The trust settings and the certificate of this process. Both can be replaced while it runs. Clones share them.

@@ -25,13 +25,13 @@ use super::handlers::login::Logins;
 use super::request_clock::RequestClock;
 use super::write::Write;
 use crate::Extras;
-use crate::cataloguer::CatalogUpdater;
+use crate::catalog_updater::CatalogUpdater;
 use crate::clock::Clock;
 use crate::leader_state::LeaderState;
 use crate::monitoring::Monitoring;
 use crate::packages::PackageReplicator;
 use crate::relay::Relay;
-use crate::roster::{Members, PeerReports};
+use crate::members::{Members, PeerReports};
 use crate::secrets::SecretStore;
 
 /// The data that all request handlers share.

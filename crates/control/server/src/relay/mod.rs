@@ -8,7 +8,7 @@
 mod endpoints;
 mod leader;
 mod queue;
-mod vouched;
+mod delegated;
 mod waiters;
 
 use std::sync::Arc;
@@ -28,7 +28,7 @@ use tokio::time::{Instant, sleep, timeout};
 pub(crate) use self::endpoints::EndpointFeed;
 pub(crate) use self::leader::{answer, leaders_reply};
 use self::queue::{MessageQueue, Pending};
-use self::vouched::DelegatedNodes;
+use self::delegated::DelegatedNodes;
 use self::waiters::Waiters;
 use crate::http::{ApiError, App};
 

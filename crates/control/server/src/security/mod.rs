@@ -3,10 +3,10 @@
 mod audit_feed;
 mod audit_file;
 mod audit_sink;
-mod founding;
-mod own_authority;
+mod bootstrap;
+mod local_ca;
 mod prepare;
-mod show_key;
+mod pin_key;
 
 use std::io;
 use std::path::PathBuf;
@@ -22,9 +22,9 @@ use tokio::sync::watch;
 pub(crate) use self::audit_feed::AuditFeed;
 pub(crate) use self::audit_file::write_audit;
 pub use self::audit_sink::AuditSink;
-pub(crate) use self::founding::{Bootstrap, PendingIdentity, write_down};
+pub(crate) use self::bootstrap::{Bootstrap, PendingIdentity, write_down};
 pub(crate) use self::prepare::{PreparedIdentity, prepare};
-pub(crate) use self::show_key::show_key;
+pub(crate) use self::pin_key::show_key;
 use crate::secrets::member_infos;
 
 /// A server's kind of transport security.

@@ -5,9 +5,9 @@ use icefield_pki::{Credential, Identity, JoinToken, KeyPair};
 use icefield_raft::DirectoryDisk;
 use icefield_spec::{Name, Timestamp};
 
-use super::own_authority::{LocalCa, known};
+use super::local_ca::{LocalCa, known};
 use super::{Bootstrap, PendingIdentity, SecurityError};
-use crate::begin::Begin;
+use crate::start_mode::Begin;
 
 /// A server's identity, ready to use.
 pub(crate) struct PreparedIdentity {

@@ -1,7 +1,7 @@
 //! Tests with real servers, used as agents and users do.
 
 mod api;
-mod damage;
+mod corruption;
 mod group;
 mod harness;
 mod heartbeats;
@@ -10,4 +10,4 @@ mod membership;
 mod relay;
 mod start;
 mod system;
-mod truth;
+mod consistency;

@@ -10,7 +10,7 @@ use reqwest::Response;
 use reqwest::tls::TlsInfo;
 
 use super::Keyring;
-use super::survey_result::{ServerDiscovery, ServerList, SurveyResult, member_urls};
+use super::discovery_result::{ServerDiscovery, ServerList, SurveyResult, member_urls};
 use crate::body::{TRUST, read_body};
 use crate::{Http, HttpOptions};
 

@@ -2,7 +2,7 @@
 //!
 //! The functions that contact other servers are passed in, so that a simulation can use its own network.
 
-mod moved;
+mod announce;
 mod search;
 
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use icefield_spec::{Name, Revision, Timestamp};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
-pub use self::moved::stay_known;
+pub use self::announce::stay_known;
 pub use self::search::Search;
 
 /// The cluster's servers, as this server knows them.
