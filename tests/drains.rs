@@ -41,9 +41,9 @@ fn a_database_is_taken_down_only_if_somebody_agrees() {
     assert_eq!(unasked.code, Some(1), "{unasked:#?}");
     assert!(unasked.stderr.contains("--yes"), "{unasked:#?}");
     let down = format!("will be down until `icefield node uncordon {home}`: its volumes are on {home}");
-    let reported = |what: &str, fate: &str| {
+    let reported = |what: &str, outcome: &str| {
         let mut lines = unasked.stdout.lines();
-        assert!(lines.any(|line| line.contains(what) && line.contains(fate)), "{what} {fate}: {unasked:#?}");
+        assert!(lines.any(|line| line.contains(what) && line.contains(outcome)), "{what} {outcome}: {unasked:#?}");
     };
     reported("db/0", &down);
     reported("log/", "a daemon's replica");

@@ -10,7 +10,7 @@ use std::process::{Child, Stdio};
 
 use icefield_client::{Http, HttpOptions, IdentityDirectory, Keyring};
 use icefield_lab::{SmallDisk, require};
-use icefield_pki::{ExpectedPeer, untrusting_config};
+use icefield_pki::{ExpectedPeer, no_roots_config};
 use icefield_spec::Name;
 use serde_json::Value;
 
@@ -170,7 +170,7 @@ fn nodes_get_closures_from_each_other_when_the_cache_is_gone() {
 
     // Only nodes and servers of the cluster can connect.
     let asked = format!("https://{cache}/nix-cache-info");
-    let stranger = fetch(&Http::new(HttpOptions::default(), Some(untrusting_config())), &asked, None);
+    let stranger = fetch(&Http::new(HttpOptions::default(), Some(no_roots_config())), &asked, None);
     assert_eq!(stranger.0, 0, "{stranger:?}");
     let held = IdentityDirectory::new(shop.cluster.data("n2")).load().unwrap().unwrap();
     let keyring = Keyring::new(held.clone());

@@ -74,12 +74,12 @@ fn block_on<T>(work: impl Future<Output = T>) -> T {
 }
 
 /// Sends all requests at once. Returns the name that each gets, or the refusal.
-fn enrol(cluster: &SecureCluster, requests: &[EnrollRequest]) -> Vec<String> {
+fn enroll(cluster: &SecureCluster, requests: &[EnrollRequest]) -> Vec<String> {
     block_on(futures_util::future::join_all(requests.iter().map(|request| async {
         let authority = request.token.parse::<JoinToken>().unwrap().authority();
         let client =
             Client::over(Http::new(HttpOptions::default(), Some(joining_config(authority))), [cluster.url("s1")]);
-        match client.enrol(request).await {
+        match client.enroll(request).await {
             Ok(answer) => answer.identity.name().to_string(),
             Err(ClientError::Rejected(body)) if body.code != ErrorCode::Internal => body.message,
             Err(error) => panic!("{error}"),
@@ -96,7 +96,7 @@ fn machines_that_join_at_once_get_the_next_names_up_to_the_limit() {
     let cluster = start();
     let token = pool_token(&cluster, "web", "30", "1h");
     let requests: Vec<EnrollRequest> = (0..33).map(|_| request(&token, None, "a")).collect();
-    let answers = enrol(&cluster, &requests);
+    let answers = enroll(&cluster, &requests);
     let names: BTreeSet<&String> = answers.iter().filter(|answer| answer.starts_with("web-")).collect();
     assert_eq!(names.len(), 30, "{answers:?}");
     assert_eq!(answers.iter().filter(|answer| answer.contains("is spent")).count(), 3, "{answers:?}");
@@ -106,19 +106,19 @@ fn machines_that_join_at_once_get_the_next_names_up_to_the_limit() {
     let first = answers.iter().position(|answer| answer.starts_with("web-")).unwrap();
     let name = answers[first].as_str();
     let repeated = &requests[first..=first];
-    assert_eq!(enrol(&cluster, repeated), [name]);
+    assert_eq!(enroll(&cluster, repeated), [name]);
     cluster.environment.ok(["node", "remove", name, "--force"]);
-    assert!(enrol(&cluster, repeated)[0].contains("no longer belongs"));
+    assert!(enroll(&cluster, repeated)[0].contains("no longer belongs"));
     let next = pool_token(&cluster, "web", "5", "1h");
-    assert_eq!(enrol(&cluster, &[request(&next, Some(name), "a")]), [name]);
-    assert!(enrol(&cluster, repeated)[0].contains("another machine has become"));
+    assert_eq!(enroll(&cluster, &[request(&next, Some(name), "a")]), [name]);
+    assert!(enroll(&cluster, repeated)[0].contains("another machine has become"));
 }
 
 #[test]
 fn a_token_of_a_pool_opens_nothing_else() {
     let cluster = start();
     let token = pool_token(&cluster, "db", "9", "1h");
-    let answer = |request: EnrollRequest| enrol(&cluster, &[request]).remove(0);
+    let answer = |request: EnrollRequest| enroll(&cluster, &[request]).remove(0);
     assert_eq!(answer(request(&token, None, "claimed")), "db-1");
     assert_eq!(node(&cluster, "db-1")["labels"]["zone"], "declared");
     assert_eq!(node(&cluster, "db-1")["labels"]["memory-mib"], "8192");

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use icefield_client::{Http, HttpOptions, IdentityDirectory};
-use icefield_pki::{Authority, Credential, ExpectedPeer, Identity, KeyPair, client_config};
+use icefield_pki::{CertificateAuthority, Credential, ExpectedPeer, Identity, KeyPair, client_config};
 use icefield_spec::{Millis, Name, Timestamp};
 
 use crate::common::secure::{SecureCluster, fetch};
@@ -30,13 +30,13 @@ fn bad_handshakes_harm_nobody() {
     let now = Timestamp::EPOCH + SystemTime::now().duration_since(UNIX_EPOCH).unwrap().into();
     let name = |text| Name::new(text).unwrap();
     // Certificates of other CAs with the same name, one of which has expired.
-    let issue = |authority: &Authority, identity, at| {
+    let issue = |authority: &CertificateAuthority, identity, at| {
         let key = KeyPair::generate().unwrap();
         let chain = authority.issue(&key.request().unwrap(), &identity, Duration::from_secs(60), at).unwrap();
         Credential::new(chain, key).unwrap()
     };
-    let foreign = Authority::create(&name("s1"), now).unwrap();
-    let old = Authority::create(&name("s1"), now - Millis::new(10_000_000)).unwrap();
+    let foreign = CertificateAuthority::create(&name("s1"), now).unwrap();
+    let old = CertificateAuthority::create(&name("s1"), now - Millis::new(10_000_000)).unwrap();
     let credentials = [
         issue(&foreign, Identity::Server(name("s1")), now),
         issue(&foreign, Identity::Node(name("n1")), now),

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use icefield_api::{BackupKeyRequest, RenewRequest, ServerMove};
 use icefield_client::{Client, Http, HttpOptions, IdentityDirectory, Keyring, KeyringContent, join};
-use icefield_pki::{Authority, Bundle, Credential, ExpectedPeer, Identity, KeyPair};
+use icefield_pki::{CertificateAuthority, Bundle, Credential, ExpectedPeer, Identity, KeyPair};
 use icefield_secrets::{CaRecord, ClusterKey, SealedClusterKey, ServerKey};
 use icefield_spec::{Name, Timestamp};
 use serde_json::Value;
@@ -46,7 +46,7 @@ fn wait_for_node(cluster: &SecureCluster, node: &str, url: &str) {
 
 /// Decrypts the certificate authority. An admin who creates a backup with its key can do that, and so can a thief who
 /// has both.
-fn stolen_authority(cluster: &SecureCluster) -> Authority {
+fn stolen_authority(cluster: &SecureCluster) -> CertificateAuthority {
     let backup = cluster.environment.path("stolen");
     cluster.environment.ok(["cluster", "backup", backup.to_str().unwrap()]);
     let text = fs::read_to_string(&backup).unwrap();
@@ -60,7 +60,7 @@ fn stolen_authority(cluster: &SecureCluster) -> Authority {
     let request = BackupKeyRequest { public: own.public().to_string() };
     let answer = run(admin.with_token(login["token"].as_str().unwrap()).backup_key(&request)).unwrap();
     let key = ClusterKey::granted(&own, &SealedClusterKey::from_text(&answer.sealed.unwrap())).unwrap();
-    key.open_authority(&record).unwrap()
+    key.unseal_ca(&record).unwrap()
 }
 
 #[test]

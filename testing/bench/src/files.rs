@@ -57,8 +57,8 @@ pub(crate) async fn measure(common: &Common, nodes: usize, mib: usize, directory
         proxies.push(counted(address.clone()).await?);
     }
     let urls: Vec<&str> = proxies.iter().map(|(url, _)| url.as_str()).collect();
-    let request = ApplyRequest::whatever_is_there(spec(nodes, &path)?);
-    servers.client.apply(&ApplyRequest::whatever_is_there(without_service(&request.spec))).await?;
+    let request = ApplyRequest::unconditional(spec(nodes, &path)?);
+    servers.client.apply(&ApplyRequest::unconditional(without_service(&request.spec))).await?;
     let agents = agents(common, nodes, &urls, (home.path(), &servers.token_file()))?;
     until(&servers, |status| status.nodes.iter().all(|node| node.state == icefield_api::NodeState::Ready)).await?;
     let sent = || proxies.iter().map(|(_, sent)| sent.load(Ordering::SeqCst)).sum::<u64>();
@@ -70,7 +70,7 @@ pub(crate) async fn measure(common: &Common, nodes: usize, mib: usize, directory
     let sent_bytes = sent() - before;
     let seconds = began.elapsed().as_secs_f64();
     // Replicas outlive their agents, so they must end first.
-    servers.client.apply(&ApplyRequest::whatever_is_there(without_service(&request.spec))).await?;
+    servers.client.apply(&ApplyRequest::unconditional(without_service(&request.spec))).await?;
     until(&servers, |status| status.services.is_empty()).await?;
     drop(agents);
     let times = sent_bytes as f64 / package_bytes as f64;

@@ -84,7 +84,7 @@ impl LabelWriter {
         for node in self.spec.nodes.values_mut() {
             node.machine.labels.insert("write".into(), self.number.to_string());
         }
-        let request = ApplyRequest::whatever_is_there(self.spec.clone());
+        let request = ApplyRequest::unconditional(self.spec.clone());
         let began = Instant::now();
         loop {
             match self.client.apply(&request).await {

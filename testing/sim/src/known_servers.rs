@@ -1,7 +1,7 @@
 use std::convert::Infallible;
 
 use icefield_api::KnownServer;
-use icefield_client::SurveyResult;
+use icefield_client::DiscoveryResult;
 use icefield_spec::Revision;
 
 use crate::requester::Requester;
@@ -40,7 +40,7 @@ impl KnownServers {
 
     /// Asks all known servers for the list of servers. Returns those to remember.
     pub(crate) async fn ask(self, requester: &Requester) -> Vec<KnownServer> {
-        let Ok::<_, Infallible>(findings) = SurveyResult::of_all(requester, &self.known, &self.named).await;
+        let Ok::<_, Infallible>(findings) = DiscoveryResult::of_all(requester, &self.known, &self.named).await;
         findings.remembered(&self.known)
     }
 

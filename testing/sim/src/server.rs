@@ -11,7 +11,7 @@ use icefield_cluster::{Applied, Command, State, view};
 use icefield_plan::{Generation, GenerationNumber};
 use icefield_raft::{Disk, Group, GroupConfig, Leader, Member, MembershipError, Message, ProposeError, Start, Timings};
 use icefield_secrets::SealedClusterKey;
-use icefield_server::members::{Members, PeerReports, Search, stay_known};
+use icefield_server::members::{Members, PeerReports, Search, announce_address};
 use icefield_server::{Clock, LeaderState};
 use icefield_spec::{Name, Revision, SecretVersion, Timestamp};
 use parking_lot::Mutex;
@@ -113,7 +113,7 @@ impl Server {
         });
         let requester = Requester { hub: Arc::clone(hub), site: number };
         let api = hub.address(number);
-        tasks.spawn(stay_known(Arc::clone(&group), api.clone(), {
+        tasks.spawn(announce_address(Arc::clone(&group), api.clone(), {
             let requester = requester.clone();
             move |others| {
                 let requester = requester.clone();

@@ -254,7 +254,7 @@ mod tests {
     use super::*;
 
     /// Returns the final state of a system with this name, the changes of power on the way, and the time that it took.
-    fn fate(version: &str, reboot: bool) -> (SystemState, Vec<Power>, u64) {
+    fn outcome(version: &str, reboot: bool) -> (SystemState, Vec<Power>, u64) {
         let mut system = System::new(true);
         let mut powers = Vec::new();
         let wanted = PlannedSystem {
@@ -299,11 +299,11 @@ mod tests {
 
     #[test]
     fn what_becomes_of_a_system_follows_from_its_name() {
-        assert_eq!(fate("v1", false), (SystemState::Active, vec![], 850));
-        assert_eq!(fate("v1", true).0, SystemState::Active);
-        assert_eq!(fate("v1", true).1, [Power::GoesDown, Power::ComesBack]);
-        assert_eq!(fate("v1bad", false).0, SystemState::RolledBack);
-        assert_eq!(fate("v1gone", false).0, SystemState::Failed);
-        assert_eq!(fate("v1stuck", false).0, SystemState::Fetching);
+        assert_eq!(outcome("v1", false), (SystemState::Active, vec![], 850));
+        assert_eq!(outcome("v1", true).0, SystemState::Active);
+        assert_eq!(outcome("v1", true).1, [Power::GoesDown, Power::ComesBack]);
+        assert_eq!(outcome("v1bad", false).0, SystemState::RolledBack);
+        assert_eq!(outcome("v1gone", false).0, SystemState::Failed);
+        assert_eq!(outcome("v1stuck", false).0, SystemState::Fetching);
     }
 }

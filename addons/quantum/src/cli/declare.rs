@@ -132,7 +132,7 @@ impl Draft {
             }
         }
         let stack = Some(Stack::new(self.stack.clone()));
-        Ok(ApplyRequest { stack, ..ApplyRequest::whatever_is_there(spec) })
+        Ok(ApplyRequest { stack, ..ApplyRequest::unconditional(spec) })
     }
 
     /// Uploads the package, unless the cluster has it.
@@ -203,7 +203,7 @@ pub(super) async fn remove(client: &Client, run: &ServiceName) -> Result<(), Com
     let removal = async {
         let spec = in_force(client).await?;
         if is_run(&spec, run) {
-            let empty = ApplyRequest::whatever_is_there(Spec::empty(spec.cluster));
+            let empty = ApplyRequest::unconditional(Spec::empty(spec.cluster));
             client.apply(&ApplyRequest { stack: Some(Stack::new(stack.clone())), ..empty }).await?;
         }
         let namespace = Some(stack.team());

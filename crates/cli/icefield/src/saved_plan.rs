@@ -37,7 +37,7 @@ impl SavedPlan {
     /// Returns the request that was planned, and its changes.
     pub(crate) fn into_request(self) -> (ApplyRequest, PlanReport) {
         let Self { spec, stack, take_over, report, .. } = self;
-        (ApplyRequest { stack, take_over, ..ApplyRequest::whatever_is_there(spec) }, report)
+        (ApplyRequest { stack, take_over, ..ApplyRequest::unconditional(spec) }, report)
     }
 
     /// Writes the plan to a file.
@@ -95,7 +95,7 @@ mod tests {
             sizes: Default::default(),
             basis: None,
         };
-        SavedPlan::new(ApplyRequest::whatever_is_there(spec), report)
+        SavedPlan::new(ApplyRequest::unconditional(spec), report)
     }
 
     #[test]

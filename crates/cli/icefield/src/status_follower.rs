@@ -40,7 +40,7 @@ impl<'a> StatusFollower<'a> {
                 self.unreachable_since = None;
                 Ok(Some(status))
             }
-            Err(error) if error.is_passing() => {
+            Err(error) if error.is_transient() => {
                 let since = *self.unreachable_since.get_or_insert_with(Instant::now);
                 if since.elapsed() > RECONNECT_TIMEOUT {
                     let message = format!("the cluster has not answered for {} s", RECONNECT_TIMEOUT.as_secs());

@@ -102,7 +102,7 @@ impl DesiredSpecArgs {
             )?;
             if name.is_some() { spec.into_workloads() } else { spec }
         };
-        let request = ApplyRequest { stack, take_over: self.take_over, ..ApplyRequest::whatever_is_there(spec) };
+        let request = ApplyRequest { stack, take_over: self.take_over, ..ApplyRequest::unconditional(spec) };
         Ok(DesiredSpec { request, selection, infrastructure })
     }
 }

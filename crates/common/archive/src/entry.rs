@@ -3,7 +3,7 @@ use std::io::{self, Read};
 use tar::{Archive, Entries, Entry, EntryType};
 
 /// The longest path, in bytes. Linux accepts no longer one.
-const LONGEST_PATH: u64 = 4096;
+const MAX_PATH_BYTES: u64 = 4096;
 
 /// The entries of an archive, with their long paths.
 pub(crate) struct EntryReader<'a, R: Read> {
@@ -46,8 +46,8 @@ impl<'a, R: Read> EntryReader<'a, R> {
 
 fn read_path(entry: &mut impl Read) -> io::Result<Vec<u8>> {
     let mut path = Vec::new();
-    entry.take(LONGEST_PATH + 1).read_to_end(&mut path)?;
-    if path.len() as u64 > LONGEST_PATH {
+    entry.take(MAX_PATH_BYTES + 1).read_to_end(&mut path)?;
+    if path.len() as u64 > MAX_PATH_BYTES {
         return Err(io::Error::other("the archive has a path that is too long"));
     }
     path.truncate(path.iter().position(|byte| *byte == 0).unwrap_or(path.len()));

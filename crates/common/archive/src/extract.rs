@@ -9,17 +9,17 @@ use tar::{Archive, EntryType};
 use crate::entry::EntryReader;
 
 /// The position of the mark in the header of a tar archive, and the mark.
-const MARK: usize = 257;
+const MAGIC_BYTES: usize = 257;
 const USTAR: &[u8] = b"ustar";
 
 /// Extracts a tar archive of any origin into the directory `to`. It may be compressed with gzip, xz or Zstandard. Returns false, and
 /// writes nothing, if the file is no such archive.
 ///
 /// # Errors
-/// The archive is damaged or has more than `most` bytes when it is decompressed, leads out of the directory, or is a ZIP archive, which
+/// The archive is damaged or has more than `limit` bytes when it is decompressed, leads out of the directory, or is a ZIP archive, which
 /// is not supported.
-pub fn extract(file: File, to: &Path, most: u64) -> io::Result<bool> {
-    open(file, most)?.map(|mut archive| archive.unpack(to)).transpose().map(|unpacked| unpacked.is_some())
+pub fn extract(file: File, to: &Path, limit: u64) -> io::Result<bool> {
+    open(file, limit)?.map(|mut archive| archive.unpack(to)).transpose().map(|unpacked| unpacked.is_some())
 }
 
 /// Extracts a tar archive like [`extract`], but creates only plain files and directories. A link to another of its files becomes that
@@ -27,19 +27,19 @@ pub fn extract(file: File, to: &Path, most: u64) -> io::Result<bool> {
 ///
 /// # Errors
 /// As for [`extract`]. Also if it is no archive, or has anything else, such as a device or a path with `..`.
-pub fn extract_files(file: File, to: &Path, most: u64) -> io::Result<()> {
+pub fn extract_files(file: File, to: &Path, limit: u64) -> io::Result<()> {
     /// The most files in such an archive.
-    const MOST_FILES: usize = 10_000;
-    let mut archive = open(file, most)?.ok_or_else(|| io::Error::other("it is no tar archive"))?;
+    const MAX_FILES: usize = 10_000;
+    let mut archive = open(file, limit)?.ok_or_else(|| io::Error::other("it is no tar archive"))?;
     let mut entries = EntryReader::new(&mut archive)?;
     let mut links = Vec::new();
-    for _ in 0..MOST_FILES {
+    for _ in 0..MAX_FILES {
         let Some(mut item) = entries.next()? else {
             return links.into_iter().try_for_each(|(target, link)| fs::hard_link(target, link));
         };
         let name = Path::new(OsStr::from_bytes(&item.path)).to_owned();
-        let refuse = |what: &str| io::Error::other(format!("it has {name:?}, which {what}"));
-        let within = |path: &Path| below(to, path).ok_or_else(|| refuse("leads out of it"));
+        let reject = |what: &str| io::Error::other(format!("it has {name:?}, which {what}"));
+        let within = |path: &Path| below(to, path).ok_or_else(|| reject("leads out of it"));
         let path = within(&name)?;
         let target = Path::new(OsStr::from_bytes(&item.link));
         let directory = if path == to { to } else { path.parent().unwrap_or(to) };
@@ -49,10 +49,10 @@ pub fn extract_files(file: File, to: &Path, most: u64) -> io::Result<()> {
             EntryType::Symlink => links.push((within(&name.with_file_name(target))?, path)),
             EntryType::Link => links.push((within(target)?, path)),
             EntryType::Directory | EntryType::XHeader | EntryType::XGlobalHeader => {}
-            _ => return Err(refuse("is neither a file nor a directory")),
+            _ => return Err(reject("is neither a file nor a directory")),
         }
     }
-    Err(io::Error::other(format!("it has more than {MOST_FILES} files")))
+    Err(io::Error::other(format!("it has more than {MAX_FILES} files")))
 }
 
 /// Returns `path` below `top`, or `None` if it leads out of that. There are no links below `top`.
@@ -72,7 +72,7 @@ fn below(top: &Path, path: &Path) -> Option<PathBuf> {
 }
 
 /// Opens a tar archive that may be compressed. Returns `None` if the file is none.
-fn open(mut file: File, most: u64) -> io::Result<Option<Archive<impl Read>>> {
+fn open(mut file: File, limit: u64) -> io::Result<Option<Archive<impl Read>>> {
     let mut start = Vec::new();
     Read::by_ref(&mut file).take(6).read_to_end(&mut start)?;
     file.rewind()?;
@@ -87,35 +87,35 @@ fn open(mut file: File, most: u64) -> io::Result<Option<Archive<impl Read>>> {
         }
         _ => Box::new(file),
     };
-    let mut limited = Limited::new(decompressed, most);
+    let mut limited = LimitedReader::new(decompressed, limit);
     let mut head = Vec::new();
     // What cannot be decompressed is no archive, but may be a program that begins in the same way.
-    let is_archive = Read::by_ref(&mut limited).take(512).read_to_end(&mut head).is_ok() && has_mark(&head);
+    let is_archive = Read::by_ref(&mut limited).take(512).read_to_end(&mut head).is_ok() && has_magic(&head);
     Ok(is_archive.then(|| Archive::new(Cursor::new(head).chain(limited))))
 }
 
-fn has_mark(head: &[u8]) -> bool {
-    head.get(MARK..).is_some_and(|rest| rest.starts_with(USTAR))
+fn has_magic(head: &[u8]) -> bool {
+    head.get(MAGIC_BYTES..).is_some_and(|rest| rest.starts_with(USTAR))
 }
 
 /// Refuses to read more than a number of bytes, since a small file can be decompressed to any size.
-pub(crate) struct Limited<R> {
+pub(crate) struct LimitedReader<R> {
     from: R,
     left: u64,
-    most: u64,
+    limit: u64,
 }
 
-impl<R> Limited<R> {
-    pub(crate) const fn new(from: R, most: u64) -> Self {
-        Self { from, left: most, most }
+impl<R> LimitedReader<R> {
+    pub(crate) const fn new(from: R, limit: u64) -> Self {
+        Self { from, left: limit, limit }
     }
 }
 
-impl<R: Read> Read for Limited<R> {
+impl<R: Read> Read for LimitedReader<R> {
     fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
         let read = self.from.read(to)?;
         self.left = self.left.checked_sub(read as u64).ok_or_else(|| {
-            io::Error::other(format!("the files of the archive have more than {} MiB", self.most >> 20))
+            io::Error::other(format!("the files of the archive have more than {} MiB", self.limit >> 20))
         })?;
         Ok(read)
     }

@@ -7,12 +7,12 @@ use tar::{Archive, Builder, EntryType, Header};
 
 use crate::entry::{EntryReader, Item};
 use crate::exact::records;
-use crate::extract::Limited;
+use crate::extract::LimitedReader;
 
 /// The most files in a layer.
-const MOST_FILES: usize = 2_000_000;
+const MAX_FILES: usize = 2_000_000;
 /// The most bytes in the PAX records of one file.
-const LARGEST_RECORDS: u64 = 256 << 10;
+const MAX_RECORDS_BYTES: u64 = 256 << 10;
 /// The PAX record with a file's capabilities. Other extended attributes could steer the overlay file system.
 const CAPABILITIES: &str = "SCHILY.xattr.security.capability";
 
@@ -25,18 +25,18 @@ type RecordsByKey = BTreeMap<String, Vec<u8>>;
 /// All headers are written again, so that a reader with other rules cannot find further files in the copy.
 ///
 /// # Errors
-/// The layer is damaged, has more than `most` bytes when it is decompressed, or has a sparse file or a path with `..`.
-pub fn clean_layer(mut from: impl BufRead, to: impl Write, most: u64) -> io::Result<()> {
+/// The layer is damaged, has more than `limit` bytes when it is decompressed, or has a sparse file or a path with `..`.
+pub fn clean_layer(mut from: impl BufRead, to: impl Write, limit: u64) -> io::Result<()> {
     let decompressed: Box<dyn Read> = match from.fill_buf()? {
         [0x1f, 0x8b, ..] => Box::new(flate2::bufread::MultiGzDecoder::new(from)),
         [0x28, 0xb5, 0x2f, 0xfd, ..] => Box::new(zstd::Decoder::with_buffer(from)?),
         _ => Box::new(from),
     };
-    let mut archive = Archive::new(Limited::new(decompressed, most));
+    let mut archive = Archive::new(LimitedReader::new(decompressed, limit));
     let mut entries = EntryReader::new(&mut archive)?;
     let mut copy = Builder::new(to);
     let mut records = RecordsByKey::new();
-    for _ in 0..MOST_FILES {
+    for _ in 0..MAX_FILES {
         let Some(mut item) = entries.next()? else { return copy.into_inner()?.flush() };
         match item.content.header().entry_type() {
             EntryType::XHeader => records = read_records(&mut item.content)?,
@@ -45,17 +45,17 @@ pub fn clean_layer(mut from: impl BufRead, to: impl Write, most: u64) -> io::Res
             _ => append(&mut copy, item, std::mem::take(&mut records))?,
         }
     }
-    Err(io::Error::other(format!("a layer has more than {MOST_FILES} files")))
+    Err(io::Error::other(format!("a layer has more than {MAX_FILES} files")))
 }
 
 fn append(copy: &mut Builder<impl Write>, item: Item<'_, impl Read>, mut records: RecordsByKey) -> io::Result<()> {
     let Item { path, link, mut content } = item;
     let path = records.remove("path").unwrap_or(path);
     let link = records.remove("linkpath").unwrap_or(link);
-    let refuse =
+    let reject =
         |what: &str| io::Error::other(format!("a layer has {:?}, which {what}", String::from_utf8_lossy(&path)));
     let number = |key: &str, plain: io::Result<u64>| match records.get(key) {
-        Some(text) => String::from_utf8_lossy(text).parse().map_err(|_| refuse("has a damaged header")),
+        Some(text) => String::from_utf8_lossy(text).parse().map_err(|_| reject("has a damaged header")),
         // Some programs leave these fields empty.
         None => Ok(plain.unwrap_or(0)),
     };
@@ -63,14 +63,14 @@ fn append(copy: &mut Builder<impl Write>, item: Item<'_, impl Read>, mut records
     let kind = given.entry_type();
     let goes_up = |path: &[u8]| path.split(|byte| *byte == b'/').any(|part| part == b"..");
     if goes_up(&path) || (kind == EntryType::Link && goes_up(&link)) {
-        return Err(refuse("leads out of it"));
+        return Err(reject("leads out of it"));
     }
     let is_sparse = records.keys().any(|key| key.starts_with("GNU.sparse."));
     if is_sparse || !matches!(kind, EntryType::Regular | EntryType::Directory | EntryType::Symlink | EntryType::Link) {
-        return Err(refuse("is a sparse file, or of an unknown kind"));
+        return Err(reject("is a sparse file, or of an unknown kind"));
     }
     if number("size", Ok(content.size()))? != content.size() || path.contains(&0) || link.contains(&0) {
-        return Err(refuse("has a damaged header"));
+        return Err(reject("has a damaged header"));
     }
     // For Go's reader, a name that ends with a slash is that of a directory, which has no content.
     let kind = if kind == EntryType::Regular && path.ends_with(b"/") { EntryType::Directory } else { kind };
@@ -94,12 +94,12 @@ fn append(copy: &mut Builder<impl Write>, item: Item<'_, impl Read>, mut records
     copy.append_pax_extensions(kept)?;
     let mut content = content.by_ref().take(size);
     copy.append(&header, &mut content)?;
-    if content.limit() == 0 { Ok(()) } else { Err(refuse("is cut off")) }
+    if content.limit() == 0 { Ok(()) } else { Err(reject("is cut off")) }
 }
 
 fn read_records(content: impl Read) -> io::Result<RecordsByKey> {
     let mut text = Vec::new();
-    if content.take(LARGEST_RECORDS + 1).read_to_end(&mut text)? as u64 > LARGEST_RECORDS {
+    if content.take(MAX_RECORDS_BYTES + 1).read_to_end(&mut text)? as u64 > MAX_RECORDS_BYTES {
         return Err(io::Error::other("a layer has a header that is too long"));
     }
     let records = records::parse(&text).into_iter();

@@ -15,7 +15,7 @@ use tar::{Archive, EntryType};
 use crate::entry::{EntryReader, Item};
 
 /// The deepest nesting of directories. Each level needs a file descriptor.
-const DEEPEST: usize = 256;
+const MAX_DEPTH: usize = 256;
 
 /// The largest number of attempts to find an unused name.
 const ATTEMPTS: u32 = 1_000;
@@ -90,7 +90,7 @@ pub fn unpack(from: impl Read, destination: &Path, mut skipped: impl FnMut(&str)
                 let directory = tree.enter(directories).map_err(failed)?;
                 let link = |temporary: &str| symlinkat(OsStr::from_bytes(&item.link), directory, temporary);
                 let ((), temporary) = with_new_name(link).map_err(failed)?;
-                put_in_place(directory, &temporary, name).map_err(failed)?;
+                rename_into_place(directory, &temporary, name).map_err(failed)?;
                 done.files += 1;
             }
             _ => skipped(&shown),
@@ -168,7 +168,7 @@ impl Tree {
     fn enter(&mut self, path: &[Vec<u8>]) -> io::Result<&OwnedFd> {
         let common = self.levels.iter().zip(path).take_while(|(level, name)| level.name == **name).count();
         self.leave(common);
-        if path.len() > DEEPEST {
+        if path.len() > MAX_DEPTH {
             return Err(io::Error::other("the directories are nested too deeply"));
         }
         for name in &path[common..] {
@@ -213,7 +213,7 @@ fn write_file<R: Read>(
         false => Err(io::ErrorKind::UnexpectedEof.into()),
     });
     match written {
-        Ok(()) => put_in_place(directory, &temporary, name)?,
+        Ok(()) => rename_into_place(directory, &temporary, name)?,
         Err(error) => {
             let _ = unlinkat(directory, &temporary, AtFlags::empty());
             return match error.kind() {
@@ -238,7 +238,7 @@ fn with_new_name<T>(create: impl Fn(&str) -> rustix::io::Result<T>) -> io::Resul
     Err(io::ErrorKind::AlreadyExists.into())
 }
 
-fn put_in_place(directory: &OwnedFd, temporary: &str, name: &[u8]) -> io::Result<()> {
+fn rename_into_place(directory: &OwnedFd, temporary: &str, name: &[u8]) -> io::Result<()> {
     renameat(directory, temporary, directory, OsStr::from_bytes(name)).map_err(|error| {
         let _ = unlinkat(directory, temporary, AtFlags::empty());
         error.into()

@@ -2,20 +2,20 @@ use bytes::{Bytes, BytesMut};
 use reqwest::Response;
 
 /// The most bytes of a response about whom the cluster trusts. That is enough for 100,000 revoked certificates.
-pub(crate) const TRUST: usize = 16 << 20;
+pub(crate) const MAX_TRUST_BYTES: usize = 16 << 20;
 /// The most bytes of a refusal.
-pub(crate) const REFUSAL: usize = 64 << 10;
+pub(crate) const MAX_ERROR_BYTES: usize = 64 << 10;
 
-/// Reads the body of a response up to `most` bytes. A longer one is cut off, and then fails to parse.
+/// Reads the body of a response up to `max_servers` bytes. A longer one is cut off, and then fails to parse.
 ///
 /// The other end may be anyone who has got hold of a certificate, so use this for every body that is read as a whole.
 ///
 /// # Errors
 /// The connection was lost.
-pub async fn read_body(mut response: Response, most: usize) -> Result<Bytes, reqwest::Error> {
+pub async fn read_body(mut response: Response, max_servers: usize) -> Result<Bytes, reqwest::Error> {
     let mut body = BytesMut::new();
     while let Some(chunk) = response.chunk().await?
-        && body.len() + chunk.len() <= most
+        && body.len() + chunk.len() <= max_servers
     {
         body.extend_from_slice(&chunk);
     }

@@ -21,17 +21,17 @@ pub struct HeartbeatBackoff {
 
 impl HeartbeatBackoff {
     /// The shortest and the longest timeout of a response.
-    const ANSWER: (Duration, Duration) = (Duration::from_millis(300), Duration::from_secs(8));
+    const RESPONSE_TIMEOUT: (Duration, Duration) = (Duration::from_millis(300), Duration::from_secs(8));
     /// The longest pause, unless the fleet is known to be small.
-    const LONGEST: Duration = Duration::from_secs(15);
+    const MAX_BACKOFF: Duration = Duration::from_secs(15);
     /// The timeout while the lease is not known. It allows for a handshake and a registration that both have to queue.
-    const FIRST_ANSWER: Duration = Duration::from_secs(3);
+    const INITIAL_TIMEOUT: Duration = Duration::from_secs(3);
     /// The pause after the first failure.
-    const FIRST: Duration = Duration::from_millis(500);
+    const MIN_BACKOFF: Duration = Duration::from_millis(500);
 
     /// Returns true if heartbeats that are `every` apart are those of a small fleet.
     pub fn is_frequent(every: Duration) -> bool {
-        every <= Self::FIRST
+        every <= Self::MIN_BACKOFF
     }
 
     /// Notes a response.
@@ -48,14 +48,14 @@ impl HeartbeatBackoff {
     /// Returns the timeout of the next heartbeat: a quarter of the lease, so that every server can be tried before that expires.
     /// In a large fleet it grows with each failure, because then the servers are more likely slow than gone.
     pub fn patience(&self) -> Duration {
-        let first = self.lease.map_or(Self::FIRST_ANSWER, |lease| lease / 4);
-        (first * if self.is_small { 1 } else { self.busy + 1 }).clamp(Self::ANSWER.0, Self::ANSWER.1)
+        let first = self.lease.map_or(Self::INITIAL_TIMEOUT, |lease| lease / 4);
+        (first * if self.is_small { 1 } else { self.busy + 1 }).clamp(Self::RESPONSE_TIMEOUT.0, Self::RESPONSE_TIMEOUT.1)
     }
 
     /// Returns true if the agent should leave its server after the timeout of the present attempt. If the lease has time for it,
     /// each server gets two attempts: in a storm all servers are slow, and new connections only add to their load.
-    pub fn leaves_silent_server(&self) -> bool {
-        self.slack < Self::ANSWER.1 * 5 / 2 || self.busy % 2 == 1
+    pub fn should_fail_over(&self) -> bool {
+        self.slack < Self::RESPONSE_TIMEOUT.1 * 5 / 2 || self.busy % 2 == 1
     }
 
     /// Returns the time from the start of a failed attempt to the next one. `is_busy` is false if no server listens at all, because
@@ -64,16 +64,16 @@ impl HeartbeatBackoff {
         self.busy = if is_busy { (self.busy + 1).min(16) } else { 0 };
         let longest = match self.lease {
             Some(lease) if self.is_small => lease / 4,
-            _ => Self::LONGEST,
+            _ => Self::MAX_BACKOFF,
         };
-        let first = Self::FIRST.max(self.lease.unwrap_or_default() / 8);
+        let first = Self::MIN_BACKOFF.max(self.lease.unwrap_or_default() / 8);
         jitter((first * (1 << self.busy.saturating_sub(1))).min(longest))
     }
 
     /// Returns the random time by which a new agent puts off its first sample, if heartbeats are `every` apart. It is zero in a small
     /// fleet, and up to two minutes in the largest. After a power cut, the servers then get to the registrations first.
     pub fn sample_delay(every: Duration) -> Duration {
-        up_to(every.saturating_sub(Self::FIRST) * 4)
+        up_to(every.saturating_sub(Self::MIN_BACKOFF) * 4)
     }
 
     /// Does the same for the report that its certificate and its bundle are still the current ones: up to ten minutes.
@@ -107,8 +107,8 @@ mod tests {
 
     /// Returns the pace after a response with these times, in milliseconds.
     fn answered(every: u64, lease: u64) -> HeartbeatBackoff {
-        let mut pace = HeartbeatBackoff::default();
-        pace.answered(&HeartbeatReply {
+        let mut backoff = HeartbeatBackoff::default();
+        backoff.answered(&HeartbeatReply {
             generation: GenerationNumber::NONE,
             every: Millis::new(every),
             lease: Millis::new(lease),
@@ -121,17 +121,17 @@ mod tests {
             time: None,
             leader: None,
         });
-        pace
+        backoff
     }
 
     /// Returns the longest time from a due heartbeat until the agent asks another server, and the attempts until then.
-    fn until_it_leaves(mut pace: HeartbeatBackoff) -> (Duration, u32) {
+    fn until_it_leaves(mut backoff: HeartbeatBackoff) -> (Duration, u32) {
         let mut spent = Duration::ZERO;
         let mut attempts = 0;
         loop {
-            let patience = pace.patience();
-            let leaves = pace.leaves_silent_server();
-            spent += patience.max(pace.failed(true));
+            let patience = backoff.patience();
+            let leaves = backoff.should_fail_over();
+            spent += patience.max(backoff.failed(true));
             attempts += 1;
             if leaves {
                 return (spent, attempts);
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_server_is_left_while_the_lease_lasts() {
+    fn failover_happens_before_the_lease_expires() {
         for (every, lease, attempts) in [(500, 2_000, 1), (10_000, 21_000, 1), (20_000, 41_000, 2), (30_000, 61_000, 2)]
         {
             for _ in 0..100 {

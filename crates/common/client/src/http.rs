@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use icefield_pki::rustls::ClientConfig;
-use icefield_pki::{LocalToken, untrusting_config};
+use icefield_pki::{LocalToken, no_roots_config};
 use parking_lot::RwLock;
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use reqwest::redirect::Policy;
@@ -107,7 +107,7 @@ fn build(options: HttpOptions, tls: Option<ClientConfig>) -> reqwest::Client {
 }
 
 fn builder(options: HttpOptions, tls: Option<ClientConfig>) -> reqwest::ClientBuilder {
-    let mut tls = tls.unwrap_or_else(untrusting_config);
+    let mut tls = tls.unwrap_or_else(no_roots_config);
     if options.separate_connections {
         tls.alpn_protocols = vec![b"http/1.1".to_vec()];
     }

@@ -51,14 +51,14 @@ mod tests {
     use crate::{Http, HttpOptions};
 
     #[tokio::test]
-    async fn endless_provisional_answers_cost_the_callers_thread_nothing() {
+    async fn endless_1xx_responses_do_not_block_the_caller() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let server = thread::spawn(move || {
             let (mut connection, _) = listener.accept().unwrap();
             assert!(connection.read(&mut [0; 1024]).unwrap() > 0);
-            let answers = b"HTTP/1.1 100 Continue\r\n\r\n".repeat(1_000);
-            while connection.write_all(&answers).is_ok() {
+            let responses = b"HTTP/1.1 100 Continue\r\n\r\n".repeat(1_000);
+            while connection.write_all(&responses).is_ok() {
                 thread::sleep(Duration::from_millis(5));
             }
         });

@@ -29,7 +29,7 @@ struct Listening<H> {
     security: Security,
     limits: Limits,
     host: Arc<H>,
-    turns: HandshakeLimiter,
+    handshakes: HandshakeLimiter,
     /// The listener's own runtime.
     runtime: Handle,
 }
@@ -47,10 +47,10 @@ pub async fn serve<H: Host>(
     if let Err(error) = rustix::net::listen(&listener, BACKLOG) {
         tracing::debug!(%error, "the listener keeps its backlog");
     }
-    let (ending, ends) = watch::channel(false);
+    let (ending, shutdown) = watch::channel(false);
     let pool = Pool::new(SlotLimits::new(limits.connections, matches!(security, Security::Plain)));
     let listening =
-        Arc::new(Listening { security, limits, host, turns: HandshakeLimiter::new(), runtime: Handle::current() });
+        Arc::new(Listening { security, limits, host, handshakes: HandshakeLimiter::new(), runtime: Handle::current() });
     let mut connections = JoinSet::new();
     let mut end = std::pin::pin!(end);
     loop {
@@ -60,10 +60,10 @@ pub async fn serve<H: Host>(
                     let slot = pool.admit(from.ip());
                     let own = Arc::clone(&slot);
                     let shared = Arc::clone(&listening);
-                    let ends = ends.clone();
-                    slot.serve_by(match listening.host.crowd_runtime(from.ip()) {
-                        Some(runtime) => connections.spawn_on(of_crowd(stream, from.ip(), own, shared, ends), runtime),
-                        None => connections.spawn(connection(stream, from.ip(), own, shared, ends)),
+                    let shutdown = shutdown.clone();
+                    slot.serve_by(match listening.host.bulk_runtime(from.ip()) {
+                        Some(runtime) => connections.spawn_on(bulk_connection(stream, from.ip(), own, shared, shutdown), runtime),
+                        None => connections.spawn(connection(stream, from.ip(), own, shared, shutdown)),
                     });
                 }
                 Err(error) => recover(&error, &pool).await,
@@ -82,18 +82,18 @@ pub async fn serve<H: Host>(
 }
 
 /// Serves a connection on the runtime that polls this future, once its handshake has its turn.
-async fn of_crowd<H: Host>(
+async fn bulk_connection<H: Host>(
     stream: TcpStream,
     address: IpAddr,
     slot: Arc<ConnectionSlot>,
     listening: Arc<Listening<H>>,
-    ends: watch::Receiver<bool>,
+    shutdown: watch::Receiver<bool>,
 ) {
-    if listening.turns.wait().await
+    if listening.handshakes.wait().await
         // The socket must leave the listener's runtime, which would otherwise be woken for each packet.
         && let Ok(stream) = stream.into_std().and_then(TcpStream::from_std)
     {
-        connection(stream, address, slot, listening, ends).await;
+        connection(stream, address, slot, listening, shutdown).await;
     }
 }
 
@@ -102,7 +102,7 @@ async fn connection<H: Host>(
     address: IpAddr,
     slot: Arc<ConnectionSlot>,
     listening: Arc<Listening<H>>,
-    mut ends: watch::Receiver<bool>,
+    mut shutdown: watch::Receiver<bool>,
 ) {
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%error, "a connection may be slow");
@@ -113,23 +113,23 @@ async fn connection<H: Host>(
     // room for all kinds.
     if matches!(security, Security::Plain) {
         let Some(service) = host.accept(NewClient { address, chain: None, slot: Arc::clone(&slot) }) else { return };
-        return Box::pin(exchange(stream, false, service, limits, slot, until, ends)).await;
+        return Box::pin(exchange(stream, false, service, limits, slot, until, shutdown)).await;
     }
     let secured = tokio::select! {
         secured = tokio::time::timeout_at(until, Box::pin(secure(stream, security, limits.http2.is_some()))) => secured,
-        () = ended(&mut ends) => return,
+        () = ended(&mut shutdown) => return,
     };
     let Ok(Some(Secured { mut stream, chain, http2 })) = secured else { return };
     let Some(service) = host.accept(NewClient { address, chain, slot: Arc::clone(&slot) }) else { return };
-    if Handle::current().id() == listening.runtime.id() || host.crowd_runtime(address).is_some() {
-        return Box::pin(exchange(stream, http2, service, limits, slot, until, ends)).await;
+    if Handle::current().id() == listening.runtime.id() || host.bulk_runtime(address).is_some() {
+        return Box::pin(exchange(stream, http2, service, limits, slot, until, shutdown)).await;
     }
     // The handshake has shown that the client is not one of the crowd. Dropping the set ends the connection.
     let runtime = listening.runtime.clone();
     let mut moved = JoinSet::new();
     let serve = Box::pin(async move {
         if register_here(stream.get_mut().0).is_ok() {
-            exchange(stream, http2, service, &listening.limits, slot, until, ends).await;
+            exchange(stream, http2, service, &listening.limits, slot, until, shutdown).await;
         }
     });
     moved.spawn_on(serve, &runtime);
@@ -143,9 +143,9 @@ fn register_here(socket: &mut TcpStream) -> io::Result<()> {
 }
 
 /// Completes when the listener ends.
-pub(crate) async fn ended(ends: &mut watch::Receiver<bool>) {
+pub(crate) async fn ended(shutdown: &mut watch::Receiver<bool>) {
     // A dropped sender means that the listener has ended, too.
-    drop(ends.wait_for(|ends| *ends).await);
+    drop(shutdown.wait_for(|shutdown| *shutdown).await);
 }
 
 /// Frees resources after a connection could not be accepted. If the process has run out of file descriptors, the next

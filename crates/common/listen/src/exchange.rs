@@ -15,7 +15,7 @@ use crate::write_timeout::WriteTimeout;
 use crate::{ConnectionSlot, HttpService, Limits};
 
 /// The time that an unauthenticated client has to finish its open requests after its time for proving its identity is over.
-const CLOSING_TIME: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Answers the requests of a connection, whose client must prove its identity by the time `until`.
 pub(crate) async fn exchange<S, B>(
@@ -25,7 +25,7 @@ pub(crate) async fn exchange<S, B>(
     limits: &Limits,
     slot: Arc<ConnectionSlot>,
     until: Instant,
-    mut ends: watch::Receiver<bool>,
+    mut shutdown: watch::Receiver<bool>,
 ) where
     S: HttpService<B>,
     B: Body<Data: Send, Error: Into<Box<dyn Error + Send + Sync>>> + Send + 'static,
@@ -44,10 +44,10 @@ pub(crate) async fn exchange<S, B>(
                         authentication = None;
                         if !slot.is_authenticated() {
                             connection.as_mut().graceful_shutdown();
-                            break timeout(CLOSING_TIME, connection).await.unwrap_or(Ok(()));
+                            break timeout(SHUTDOWN_TIMEOUT, connection).await.unwrap_or(Ok(()));
                         }
                     }
-                    () = ended(&mut ends) => {
+                    () = ended(&mut shutdown) => {
                         connection.as_mut().graceful_shutdown();
                         break connection.await;
                     }

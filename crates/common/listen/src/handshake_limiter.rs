@@ -10,7 +10,7 @@ use tokio::time::Instant;
 /// refused here has cost no cryptography, and tries again later.
 #[derive(Debug)]
 pub(crate) struct HandshakeLimiter {
-    turns: Semaphore,
+    permits: Semaphore,
     waiting: AtomicUsize,
 }
 
@@ -19,29 +19,29 @@ struct Waiting<'a>(&'a AtomicUsize);
 
 impl HandshakeLimiter {
     /// The handshakes that begin in one round of the runtime's tasks.
-    const AT_ONCE: usize = 2;
+    const MAX_CONCURRENT: usize = 2;
     /// The most connections that wait, and the longest wait. Clients give a connection two seconds.
-    const WAITING: usize = 1_024;
-    const LONGEST: Duration = Duration::from_millis(500);
+    const MAX_QUEUED: usize = 1_024;
+    const MAX_WAIT: Duration = Duration::from_millis(500);
 
     pub(crate) const fn new() -> Self {
-        Self { turns: Semaphore::const_new(Self::AT_ONCE), waiting: AtomicUsize::new(0) }
+        Self { permits: Semaphore::const_new(Self::MAX_CONCURRENT), waiting: AtomicUsize::new(0) }
     }
 
     /// Waits for the turn of a handshake. Returns false if it is refused.
     pub(crate) async fn wait(&self) -> bool {
-        let is_full = self.waiting.fetch_add(1, Ordering::Relaxed) >= Self::WAITING;
+        let is_full = self.waiting.fetch_add(1, Ordering::Relaxed) >= Self::MAX_QUEUED;
         let _waiting = Waiting(&self.waiting);
         if is_full {
             return false;
         }
         let began = Instant::now();
-        let turn = self.turns.acquire().await;
-        if began.elapsed() > Self::LONGEST {
+        let permit = self.permits.acquire().await;
+        if began.elapsed() > Self::MAX_WAIT {
             return false;
         }
         tokio::task::yield_now().await;
-        turn.is_ok()
+        permit.is_ok()
     }
 }
 

@@ -24,7 +24,7 @@ pub trait Host: Send + Sync + 'static {
     /// Returns another runtime for the connections from `address`, so that a crowd of such clients cannot delay the listener's own.
     /// Their handshakes take turns, and those that would wait for long are refused. The listener asks again after
     /// [`Self::accept`]. If the response is `None` then, the connection moves to the listener's own runtime.
-    fn crowd_runtime(&self, _address: IpAddr) -> Option<&tokio::runtime::Handle> {
+    fn bulk_runtime(&self, _address: IpAddr) -> Option<&tokio::runtime::Handle> {
         None
     }
 

@@ -8,7 +8,7 @@
 //! | file | purpose |
 //! |---|---|
 //! | `accept.rs` | accepts connections, and closes them when the server ends |
-//! | `handshake.rs`, `turns.rs` | TLS handshakes, and their rate |
+//! | `handshake.rs`, `permits.rs` | TLS handshakes, and their rate |
 //! | `exchange.rs` | HTTP/1.1 and HTTP/2 on a connection |
 //! | `pool.rs`, `connection_groups.rs` | allocation of slots, and the choice of the connection that loses its slot |
 //! | `write_timeout.rs` | closes connections whose client stops reading |

@@ -3,7 +3,7 @@ use std::time::Duration;
 use rustix::process::{Resource, getrlimit};
 
 /// The number of file descriptors that are reserved for the rest of the process: logs, snapshots, outgoing connections.
-const FILES_KEPT: usize = 256;
+const RESERVED_FDS: usize = 256;
 
 /// The largest number of unauthenticated connections with TLS. An idle connection needs about 30 KiB.
 const MAX_UNAUTHENTICATED: usize = 2_048;
@@ -59,7 +59,7 @@ impl SlotLimits {
     pub(crate) fn new(connections: usize, plain: bool) -> Self {
         let files = getrlimit(Resource::Nofile).current;
         let files = files.map_or(usize::MAX, |files| usize::try_from(files).unwrap_or(usize::MAX));
-        Self::within(connections.min(files.saturating_sub(FILES_KEPT).max(files / 2)), plain)
+        Self::within(connections.min(files.saturating_sub(RESERVED_FDS).max(files / 2)), plain)
     }
 
     /// Computes the limits for this number of connections. Without TLS an idle connection needs hardly any memory, so

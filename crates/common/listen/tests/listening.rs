@@ -12,7 +12,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use icefield_listen::{Host, Http2, HttpService, Limits, NewClient, Security, serve};
 use icefield_pki::rustls::pki_types::ServerName;
-use icefield_pki::{Authority, Credential, ExpectedPeer, Identity, KeyPair, client_config};
+use icefield_pki::{CertificateAuthority, Credential, ExpectedPeer, Identity, KeyPair, client_config};
 use icefield_spec::Timestamp;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -30,9 +30,9 @@ const NEVER: Duration = Duration::from_secs(3_600);
 static SLOW_REQUEST: Notify = Notify::const_new();
 
 /// A host that accepts a request for `/known` as proof of identity, and answers `/slow` after a delay.
-struct Doorman;
+struct TestHost;
 
-impl Host for Doorman {
+impl Host for TestHost {
     type Body = Full<Bytes>;
 
     fn accept(&self, NewClient { chain, slot, .. }: NewClient) -> Option<impl HttpService<Self::Body> + use<>> {
@@ -80,7 +80,7 @@ impl Listening {
             http2: Some(http2),
         };
         let (end, ended) = oneshot::channel();
-        let served = tokio::spawn(serve(listener, security, limits, Arc::new(Doorman), async {
+        let served = tokio::spawn(serve(listener, security, limits, Arc::new(TestHost), async {
             drop(ended.await);
         }));
         Self { address, end, served }
@@ -122,7 +122,7 @@ async fn the_kernel_answers_hundreds_of_handshakes_for_a_stalled_process() {
 }
 
 #[tokio::test]
-async fn idle_strangers_keep_nobody_out_and_known_clients_stay() {
+async fn idle_unauthenticated_clients_lock_nobody_out() {
     // Two of the slots are reserved for unauthenticated clients.
     let listening = Listening::start(Security::Plain, 8, NEVER).await;
     let mut known = listening.connect().await;
@@ -141,7 +141,7 @@ async fn idle_strangers_keep_nobody_out_and_known_clients_stay() {
 }
 
 #[tokio::test]
-async fn only_strangers_are_closed_after_the_authentication_timeout() {
+async fn only_unauthenticated_connections_time_out() {
     let listening = Listening::start(Security::Plain, 8, AUTHENTICATION_TIMEOUT).await;
     let mut known = listening.connect().await;
     assert_eq!(ask(&mut known, "/known").await, "HTTP/1.1 200 OK");
@@ -167,7 +167,7 @@ async fn known_clients_are_bounded_too() {
 }
 
 #[tokio::test]
-async fn what_is_under_way_is_answered_at_the_end() {
+async fn in_flight_requests_complete_at_shutdown() {
     let Listening { address, end, served } = Listening::start(Security::Plain, 8, NEVER).await;
     let mut stream = TcpStream::connect(address).await.unwrap();
     assert_eq!(ask(&mut stream, "/known").await, "HTTP/1.1 200 OK");
@@ -180,10 +180,10 @@ async fn what_is_under_way_is_answered_at_the_end() {
 }
 
 #[tokio::test]
-async fn pings_prove_nothing_and_certificates_do() {
+async fn certificates_authenticate_a_connection_and_pings_do_not() {
     let now = Timestamp::EPOCH + SystemTime::now().duration_since(UNIX_EPOCH).unwrap().into();
     let name = |text| icefield_spec::Name::new(text).unwrap();
-    let authority = Authority::create(&name("shop"), now).unwrap();
+    let authority = CertificateAuthority::create(&name("shop"), now).unwrap();
     let issue = |identity| {
         let key = KeyPair::generate().unwrap();
         let chain = authority.issue(&key.request().unwrap(), &identity, Duration::from_secs(600), now).unwrap();

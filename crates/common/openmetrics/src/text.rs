@@ -62,31 +62,31 @@ pub struct TextReader {
     line: Vec<u8>,
     lines: usize,
     series: usize,
-    most_series: usize,
+    max_series: usize,
     /// The last `# TYPE`. It applies to the lines that follow.
     family: (String, MetricKind),
 }
 
 impl TextReader {
     /// The longest line, in bytes.
-    const LINE: usize = 16 << 10;
+    const MAX_LINE_BYTES: usize = 16 << 10;
     /// The most series that are read of one replica.
-    pub const SERIES_OF_REPLICA: usize = 20_000;
+    pub const MAX_REPLICA_SERIES: usize = 20_000;
     /// The most bytes that are read of one replica.
-    pub const BYTES_OF_REPLICA: usize = 4 << 20;
+    pub const MAX_REPLICA_BYTES: usize = 4 << 20;
 
-    /// Creates a reader that refuses more than `most_series`.
-    pub const fn new(most_series: usize) -> Self {
-        Self { line: Vec::new(), lines: 0, series: 0, most_series, family: (String::new(), MetricKind::Gauge) }
+    /// Creates a reader that refuses more than `max_series`.
+    pub const fn new(max_series: usize) -> Self {
+        Self { line: Vec::new(), lines: 0, series: 0, max_series, family: (String::new(), MetricKind::Gauge) }
     }
 
     /// Reads the next piece, and calls `visit` for each value in a line that is now complete.
     ///
     /// # Errors
     /// The text is malformed, or has too many series.
-    pub fn feed(&mut self, piece: &[u8], visit: &mut impl FnMut(&Reading<'_>)) -> Result<(), TextError> {
-        for part in piece.split_inclusive(|byte| *byte == b'\n') {
-            if self.line.len() + part.len() > Self::LINE {
+    pub fn feed(&mut self, chunk: &[u8], visit: &mut impl FnMut(&Reading<'_>)) -> Result<(), TextError> {
+        for part in chunk.split_inclusive(|byte| *byte == b'\n') {
+            if self.line.len() + part.len() > Self::MAX_LINE_BYTES {
                 return Err(TextError::Malformed(self.lines + 1));
             }
             self.line.extend_from_slice(part);
@@ -118,8 +118,8 @@ impl TextReader {
             }
         } else if !line.is_empty() {
             self.series += 1;
-            if self.series > self.most_series {
-                return Err(TextError::TooManySeries(self.most_series));
+            if self.series > self.max_series {
+                return Err(TextError::TooManySeries(self.max_series));
             }
             visit(&reading(line, &self.family).ok_or(malformed)?);
         }
@@ -184,13 +184,13 @@ mod tests {
     use super::*;
     use crate::exposition::write;
 
-    fn read(text: &[u8], piece: usize) -> Result<Vec<String>, TextError> {
+    fn read(text: &[u8], chunk: usize) -> Result<Vec<String>, TextError> {
         let mut reader = TextReader::new(100);
         let mut found = Vec::new();
         let mut visit = |one: &Reading<'_>| {
             found.push(format!("{:?} {}|{} {:?} {}", one.kind, one.family, one.suffix(), one.labels, one.value))
         };
-        text.chunks(piece).try_for_each(|piece| reader.feed(piece, &mut visit))?;
+        text.chunks(chunk).try_for_each(|chunk| reader.feed(chunk, &mut visit))?;
         reader.finish(&mut visit)?;
         Ok(found)
     }
@@ -203,8 +203,8 @@ mod tests {
             r#"Histogram b|_bucket [("le", "+Inf")] 20"#,
             "Gauge bc| [] -inf",
         ];
-        for piece in [1, 7, 1_000] {
-            assert_eq!(read(text, piece).unwrap(), expected);
+        for chunk in [1, 7, 1_000] {
+            assert_eq!(read(text, chunk).unwrap(), expected);
         }
     }
 

@@ -19,7 +19,7 @@ use crate::{CaCertificate, Chain, Fingerprint, Identity, KeyPair, PkiError, Sign
 /// `Debug` does not show the key; only serde and [`key`](Self::key) return it. Seal it before it is stored.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Record", into = "Record")]
-pub struct Authority {
+pub struct CertificateAuthority {
     certificate: CaCertificate,
     /// PEM text.
     key: String,
@@ -32,7 +32,7 @@ struct Record {
     key: String,
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// The validity of a CA: ten years.
     pub const LIFETIME: Duration = Duration::from_secs(3652 * 24 * 3600);
     /// The time by which a certificate starts before its issue, so that clocks may differ by that much. A hardware clock in local
@@ -97,7 +97,7 @@ impl Authority {
         let at = seconds(now)?;
         let [starts, ends] = self.certificate.validity;
         if at < starts || ends <= at {
-            return Err(PkiError::AuthorityExpired);
+            return Err(PkiError::CaExpired);
         }
         let mut params = params(now, at.saturating_add(whole(validity)).min(ends))?;
         (params.distinguished_name, params.subject_alt_names) = holder;
@@ -126,7 +126,7 @@ impl Authority {
     }
 }
 
-impl TryFrom<Record> for Authority {
+impl TryFrom<Record> for CertificateAuthority {
     type Error = PkiError;
 
     fn try_from(Record { certificate, key }: Record) -> Result<Self, PkiError> {
@@ -134,13 +134,13 @@ impl TryFrom<Record> for Authority {
     }
 }
 
-impl From<Authority> for Record {
-    fn from(Authority { certificate, key }: Authority) -> Self {
+impl From<CertificateAuthority> for Record {
+    fn from(CertificateAuthority { certificate, key }: CertificateAuthority) -> Self {
         Self { certificate, key }
     }
 }
 
-impl fmt::Debug for Authority {
+impl fmt::Debug for CertificateAuthority {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Authority").field("fingerprint", &self.fingerprint()).finish_non_exhaustive()
     }
@@ -155,7 +155,7 @@ fn params(now: Timestamp, ends: i64) -> Result<CertificateParams, PkiError> {
     serial[0] = serial[0] & 0x7f | 0x40;
     let mut params = CertificateParams::default();
     params.serial_number = Some(SerialNumber::from_slice(&serial));
-    params.not_before = time(seconds(now)? - whole(Authority::BACKDATE))?;
+    params.not_before = time(seconds(now)? - whole(CertificateAuthority::BACKDATE))?;
     params.not_after = time(ends)?;
     Ok(params)
 }

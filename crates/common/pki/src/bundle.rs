@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 
-use crate::{Authority, CaCertificate, Fingerprint, PkiError};
+use crate::{CertificateAuthority, CaCertificate, Fingerprint, PkiError};
 
 /// The certificates of the trusted CAs: one, or two while one replaces the other. They are serialised as PEM text.
 ///
@@ -93,8 +93,8 @@ impl From<&CaCertificate> for Bundle {
     }
 }
 
-impl From<&Authority> for Bundle {
-    fn from(authority: &Authority) -> Self {
+impl From<&CertificateAuthority> for Bundle {
+    fn from(authority: &CertificateAuthority) -> Self {
         authority.certificate().into()
     }
 }

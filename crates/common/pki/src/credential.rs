@@ -5,7 +5,7 @@ use icefield_spec::{Millis, Timestamp};
 use rustls::sign::CertifiedKey;
 
 use crate::tls::provider;
-use crate::{Authority, Chain, Identity, KeyPair, PkiError, SigningRequest};
+use crate::{CertificateAuthority, Chain, Identity, KeyPair, PkiError, SigningRequest};
 
 /// The credential of a process: a [`Chain`], and the private key of its first certificate. Cloning is cheap.
 #[derive(Clone)]
@@ -82,7 +82,7 @@ impl Credential {
     /// the validity after the issue. `jitter`, from 0 to 1, spreads that from 45 % to 55 %, so that machines whose
     /// certificates were issued together do not renew them together.
     pub fn renew_at(&self, jitter: f64) -> Timestamp {
-        let issued = (self.chain.starts() + Authority::BACKDATE.into()).min(self.expires());
+        let issued = (self.chain.starts() + CertificateAuthority::BACKDATE.into()).min(self.expires());
         let life = (self.expires() - issued).get() as f64;
         issued + Millis::new((life * (0.45 + 0.1 * jitter.clamp(0.0, 1.0))) as u64)
     }

@@ -19,10 +19,10 @@ pub enum PkiError {
     ForeignKey,
     /// A signing request is not acceptable.
     #[error("the signing request is refused: {0}")]
-    RefusedRequest(&'static str),
+    RejectedRequest(&'static str),
     /// The CA has expired, or the clock is wrong.
     #[error("the certificate authority is not valid at this time; check the clock, or rotate the authority")]
-    AuthorityExpired,
+    CaExpired,
     /// A time is outside the range of a certificate's times.
     #[error("{} ms since 1970 is outside the range of a certificate's times; check the clock", .0.millis())]
     InvalidTime(Timestamp),

@@ -1,6 +1,6 @@
 //! Identities in a cluster: certificates, TLS configurations and tokens.
 //!
-//! A cluster has an [`Authority`]. It issues each server and each node a certificate that names its [`Identity`]. All
+//! A cluster has an [`CertificateAuthority`]. It issues each server and each node a certificate that names its [`Identity`]. All
 //! of them trust the [`Bundle`] of the cluster's CAs: one, or two while one replaces the other.
 //!
 //! | who | has | uses |
@@ -87,7 +87,7 @@ mod site;
 mod tls;
 mod token;
 
-pub use authority::Authority;
+pub use authority::CertificateAuthority;
 pub use ca_certificate::CaCertificate;
 pub use bundle::Bundle;
 pub use chain::Chain;
@@ -97,7 +97,7 @@ pub use fingerprint::{Fingerprint, InvalidFingerprint};
 pub use identity::{Identity, InvalidIdentity};
 pub use key_pair::KeyPair;
 pub use key_pin::{InvalidKeyPin, KeyPin};
-pub use peer_policy::{PeerPolicy, PeerRefused, SharedPolicy};
+pub use peer_policy::{PeerPolicy, PeerRejected, SharedPolicy};
 pub use request::SigningRequest;
 pub use revocations::Revocations;
 pub use rustls;
@@ -105,6 +105,6 @@ pub use service::{ServiceCredential, parse_port_name, port_name, service_of};
 pub use site::{SiteCertificate, SiteCertificateError};
 pub use tls::{
     ExpectedPeer, client_config, client_config_with, clockless_config, explain, joining_config, server_config,
-    untrusting_config,
+    no_roots_config,
 };
 pub use token::{InvalidToken, Join, JoinToken, LocalToken, Token, TokenHash, TokenId, TokenKind, User, UserToken};

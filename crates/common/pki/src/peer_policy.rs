@@ -39,7 +39,7 @@ impl SharedPolicy {
 
 /// The reason why a valid certificate is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum PeerRefused {
+pub enum PeerRejected {
     /// The certificate names no identity.
     #[error(transparent)]
     Identity(#[from] InvalidIdentity),
@@ -59,18 +59,18 @@ impl PeerPolicy {
     ///
     /// # Errors
     /// The certificate is refused.
-    pub fn check(&self, certificate: &CertificateDer<'_>) -> Result<Identity, PeerRefused> {
+    pub fn check(&self, certificate: &CertificateDer<'_>) -> Result<Identity, PeerRejected> {
         let identity = Identity::of(certificate)?;
         let (_, parsed) = X509Certificate::from_der(certificate).map_err(|_| InvalidIdentity::NOT_A_CERTIFICATE)?;
         if self.revoked.contains(&identity, crate::chain::starts(&parsed)) {
-            return Err(PeerRefused::Revoked(identity));
+            return Err(PeerRejected::Revoked(identity));
         }
         match self.keys.get(&identity) {
             Some(known) if !known.is_empty() && !known.contains(&KeyPin::of(&parsed)) => {
-                Err(PeerRefused::OtherKey(identity))
+                Err(PeerRejected::OtherKey(identity))
             }
             None if self.has_all_servers && matches!(identity, Identity::Server(_)) => {
-                Err(PeerRefused::Unknown(identity))
+                Err(PeerRejected::Unknown(identity))
             }
             _ => Ok(identity),
         }

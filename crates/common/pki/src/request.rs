@@ -28,7 +28,7 @@ impl SigningRequest {
 
     /// Returns the key, after checking that the requester has it. Nothing else of the request is used.
     pub(crate) fn public_key(&self) -> Result<PublicKey, PkiError> {
-        let refused = PkiError::RefusedRequest;
+        let refused = PkiError::RejectedRequest;
         if self.0.len() > Self::MAX_LEN {
             return Err(refused("it is longer than 8 KiB"));
         }

@@ -33,6 +33,6 @@ fn refused(reason: impl std::error::Error + Send + Sync + 'static) -> Error {
 }
 
 /// Returns a configuration that trusts no server, for a client that uses only plain HTTP.
-pub fn untrusting_config() -> rustls::ClientConfig {
+pub fn no_roots_config() -> rustls::ClientConfig {
     joining_config(crate::Fingerprint::of(&rustls::pki_types::CertificateDer::from(Vec::new())))
 }

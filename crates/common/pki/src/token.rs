@@ -36,7 +36,7 @@ pub struct Token<K> {
 /// The purpose of a token: [`Join`] or [`User`].
 pub trait TokenKind: private::Sealed {
     /// The word in the token's text.
-    const WORD: &'static str;
+    const PREFIX: &'static str;
     /// The context for deriving the hashes of secrets, so that tokens of different kinds have different hashes.
     const HASH_CONTEXT: &'static str;
 }
@@ -55,12 +55,12 @@ mod private {
 }
 
 impl TokenKind for Join {
-    const WORD: &'static str = "join";
+    const PREFIX: &'static str = "join";
     const HASH_CONTEXT: &'static str = "icefield 2026 join token secret";
 }
 
 impl TokenKind for User {
-    const WORD: &'static str = "user";
+    const PREFIX: &'static str = "user";
     const HASH_CONTEXT: &'static str = "icefield 2026 user token secret";
 }
 
@@ -125,7 +125,7 @@ impl<K: TokenKind> Token<K> {
 
     /// Returns the whole token as text. It is a secret, to be shown only once and only to its owner.
     pub fn reveal(&self) -> String {
-        text::write(K::WORD, self.id.as_bytes(), &self.secret, self.authority.as_bytes())
+        text::write(K::PREFIX, self.id.as_bytes(), &self.secret, self.authority.as_bytes())
     }
 }
 
@@ -133,7 +133,7 @@ impl<K: TokenKind> FromStr for Token<K> {
     type Err = InvalidToken;
 
     fn from_str(text: &str) -> Result<Self, InvalidToken> {
-        let (id, secret, authority) = text::read(K::WORD, text.trim())?;
+        let (id, secret, authority) = text::read(K::PREFIX, text.trim())?;
         Ok(Self::new(TokenId::from_bytes(id), secret, Fingerprint::from_bytes(authority)))
     }
 }
@@ -146,7 +146,7 @@ impl<K> Clone for Token<K> {
 
 impl<K: TokenKind> fmt::Display for Token<K> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "icefield-{}.{}.…", K::WORD, self.id)
+        write!(f, "icefield-{}.{}.…", K::PREFIX, self.id)
     }
 }
 

@@ -36,20 +36,20 @@ impl Pipes {
     /// `most` bytes. Returns false if the worker was still busy at `deadline`.
     pub(crate) fn exchange<Q: Serialize>(
         &mut self,
-        mut questions: impl Iterator<Item = Q>,
+        mut requests: impl Iterator<Item = Q>,
         most: usize,
         deadline: Instant,
     ) -> io::Result<bool> {
-        let mut question = Zeroizing::new(Vec::new());
+        let mut request = Zeroizing::new(Vec::new());
         let mut written = 0;
         while self.output.is_some() && self.answer.len() <= most {
-            if written == question.len() && self.input.is_some() {
-                question.clear();
+            if written == request.len() && self.input.is_some() {
+                request.clear();
                 written = 0;
-                match questions.next() {
+                match requests.next() {
                     Some(next) => {
-                        serde_json::to_writer(&mut *question, &next)?;
-                        question.push(b'\n');
+                        serde_json::to_writer(&mut *request, &next)?;
+                        request.push(b'\n');
                     }
                     None => self.input = None,
                 }
@@ -63,9 +63,9 @@ impl Pipes {
                 tv_nsec: left.subsec_nanos().into(),
             })?;
             if let Some(input) = &mut self.input {
-                match input.write(&question[written..]) {
+                match input.write(&request[written..]) {
                     Ok(bytes) => written += bytes,
-                    Err(error) if is_for_now(&error) => {}
+                    Err(error) if is_transient(&error) => {}
                     // A worker that ends early does not read all questions. The responses that it has given until then still count.
                     Err(_) => self.input = None,
                 }
@@ -111,13 +111,13 @@ fn read(pipe: &mut Option<impl Read>, into: &mut Vec<u8>, most: usize) -> io::Re
                     return Ok(());
                 }
             }
-            Err(error) if is_for_now(&error) => return Ok(()),
+            Err(error) if is_transient(&error) => return Ok(()),
             Err(error) => return Err(error),
         }
     }
     Ok(())
 }
 
-fn is_for_now(error: &io::Error) -> bool {
+fn is_transient(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted)
 }

@@ -32,11 +32,11 @@ pub struct WorkerOutput {
     pub result: Result<(), Failure>,
 }
 
-/// Starts `worker`, writes each of `questions` as a line of JSON to its standard input, and reads its standard output until the
+/// Starts `worker`, writes each of `requests` as a line of JSON to its standard input, and reads its standard output until the
 /// end. Returns soon after [`Limits::time`] at the latest, whatever the worker does. The process leaves no core dump.
 pub fn run_worker<Q: Serialize>(
     mut worker: Command,
-    questions: impl Iterator<Item = Q>,
+    requests: impl Iterator<Item = Q>,
     limits: &Limits,
 ) -> WorkerOutput {
     // Memory is limited by address space. By default, the worker's allocator would reserve a gigabyte of it in advance.
@@ -48,7 +48,7 @@ pub fn run_worker<Q: Serialize>(
         Ok(child) => child,
         Err(error) => return not_started(error),
     };
-    let answer = restrict(&child, limits).and_then(|()| exchange(&mut child, questions, limits));
+    let answer = restrict(&child, limits).and_then(|()| exchange(&mut child, requests, limits));
     // A worker that is still running has failed. Killing one that has already ended does nothing.
     let _ = child.kill();
     let _ = child.wait();
@@ -80,12 +80,12 @@ fn restrict(child: &Child, limits: &Limits) -> io::Result<()> {
 
 fn exchange<Q: Serialize>(
     child: &mut Child,
-    questions: impl Iterator<Item = Q>,
+    requests: impl Iterator<Item = Q>,
     limits: &Limits,
 ) -> io::Result<WorkerOutput> {
     let deadline = Instant::now() + limits.time;
     let mut pipes = Pipes::of(child)?;
-    let in_time = pipes.exchange(questions, limits.answer, deadline)?;
+    let in_time = pipes.exchange(requests, limits.answer, deadline)?;
     let (output, stderr) = pipes.close();
     let result = if !in_time {
         Err(Failure::OutOfTime)

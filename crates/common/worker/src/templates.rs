@@ -57,8 +57,8 @@ impl TemplateWorker {
             return Ok(Vec::new());
         }
         let render = templates.iter().map(|template| TemplateRequest::Render(Cow::Borrowed(template)));
-        let questions = iter::once(TemplateRequest::Data(Cow::Borrowed(data))).chain(render);
-        let (mut replies, result) = self.exchange(questions, &RENDER);
+        let requests = iter::once(TemplateRequest::Data(Cow::Borrowed(data))).chain(render);
+        let (mut replies, result) = self.exchange(requests, &RENDER);
         let text = |at| replies.next().unwrap_or_else(|| Err(stopped(&result, &RENDER))).map_err(|error| (at, error));
         (0..templates.len()).map(text).collect()
     }
@@ -87,13 +87,13 @@ impl TemplateWorker {
     /// Returns the replies in the order of the templates, up to the point that the worker reached.
     fn exchange<'a, T: DeserializeOwned>(
         &self,
-        questions: impl Iterator<Item = TemplateRequest<'a>>,
+        requests: impl Iterator<Item = TemplateRequest<'a>>,
         limits: &Limits,
     ) -> (std::vec::IntoIter<Result<T, TemplateError>>, Result<(), Failure>) {
         let mut words = self.command.iter();
         let mut command = Command::new(words.next().cloned().unwrap_or_default());
         command.args(words).env_clear();
-        let WorkerOutput { output, result } = run_worker(command, questions, limits);
+        let WorkerOutput { output, result } = run_worker(command, requests, limits);
         let output = Zeroizing::new(output);
         // The last line may be incomplete.
         let replies = output.split(|byte| *byte == b'\n').map_while(|line| serde_json::from_slice(line).ok());

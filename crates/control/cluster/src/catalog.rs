@@ -1,14 +1,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use icefield_api::{EndpointChanges, EndpointMark, Endpoints, SCHEMA, ServiceEndpoints};
+use icefield_api::{EndpointChanges, EndpointCursor, Endpoints, SCHEMA, ServiceEndpoints};
 use icefield_plan::Endpoint;
 use icefield_spec::{Name, ServiceName, Timestamp};
 
 /// The endpoints of every service, and the index of each one's last change, so that watching clients are sent only what has changed.
 #[derive(Debug, Clone)]
 pub struct EndpointCatalog {
-    mark: EndpointMark,
+    mark: EndpointCursor,
     cluster: Option<Name>,
     services: BTreeMap<ServiceName, Entry>,
     /// The services by the index of their last change, deleted ones included.
@@ -31,7 +31,7 @@ impl EndpointCatalog {
     /// Creates an empty catalog for a leader whose term is `epoch`.
     pub fn new(epoch: u64) -> Self {
         Self {
-            mark: EndpointMark { epoch, index: 0 },
+            mark: EndpointCursor { epoch, index: 0 },
             cluster: None,
             services: BTreeMap::new(),
             by_index: BTreeMap::new(),
@@ -98,12 +98,12 @@ impl EndpointCatalog {
     }
 
     /// Returns true if there are changes for a client that knows everything up to `known`.
-    pub fn has_news(&self, known: Option<EndpointMark>) -> bool {
+    pub fn has_news(&self, known: Option<EndpointCursor>) -> bool {
         known != Some(self.mark)
     }
 
     /// Returns the changes for a client that knows everything up to `known`; the whole list if that mark is unknown or too old.
-    pub fn since(&self, known: Option<EndpointMark>) -> EndpointChanges {
+    pub fn since(&self, known: Option<EndpointCursor>) -> EndpointChanges {
         let known = known.filter(|known| {
             known.epoch == self.mark.epoch && (self.forgotten..=self.mark.index).contains(&known.index)
         });
@@ -171,7 +171,7 @@ mod tests {
         let mut catalog = EndpointCatalog::new(3);
         assert!(catalog.update(Some(&shop), list(&[("api", 2), ("web", 1)]), time(100)));
         let all = catalog.since(None);
-        assert!(all.whole && all.mark == EndpointMark { epoch: 3, index: 100 });
+        assert!(all.whole && all.mark == EndpointCursor { epoch: 3, index: 100 });
         assert_eq!(endpoint_counts(&all), [("api", 2), ("web", 1)]);
         assert!(!catalog.has_news(Some(all.mark)));
         assert!(!catalog.update(Some(&shop), list(&[("api", 2), ("web", 1)]), time(200)), "nothing has changed");
@@ -190,7 +190,7 @@ mod tests {
     fn the_count_of_another_leader_means_nothing() {
         let mut catalog = EndpointCatalog::new(4);
         catalog.update(None, list(&[("web", 1)]), time(100));
-        for mark in [EndpointMark { epoch: 3, index: 100 }, EndpointMark { epoch: 4, index: 101 }] {
+        for mark in [EndpointCursor { epoch: 3, index: 100 }, EndpointCursor { epoch: 4, index: 101 }] {
             assert!(catalog.has_news(Some(mark)) && catalog.since(Some(mark)).whole, "{mark:?}");
         }
     }

@@ -32,7 +32,7 @@ const LIMITS: Limits = Limits {
     http2: None,
 };
 /// The largest body of a request, in bytes.
-const LARGEST: usize = 64 << 20;
+const MAX_BODY_BYTES: usize = 64 << 20;
 
 /// Serves the dashboard of the cluster of `client` to those who have `token`, until it is cancelled.
 pub async fn serve_relay(listener: TcpListener, client: Client, token: LocalToken) {
@@ -64,7 +64,7 @@ async fn relay(
         slot.authenticate(None).map_err(|_| ErrorBody::new(ErrorCode::Overloaded, "there are too many connections"))?;
         let (head, body) = request.into_parts();
         let body =
-            to_bytes(body, LARGEST).await.map_err(|error| ErrorBody::new(ErrorCode::TooLarge, error.to_string()))?;
+            to_bytes(body, MAX_BODY_BYTES).await.map_err(|error| ErrorBody::new(ErrorCode::TooLarge, error.to_string()))?;
         let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
         client
             .pass_on(head.method.clone(), path, body)

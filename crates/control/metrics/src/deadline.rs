@@ -20,7 +20,7 @@ pub(crate) fn clock_error(status: &Status, service: &ServiceStatus, since: Times
 }
 
 /// Returns the values of the two [`columns`]. `error` is the most by which the measured seconds are wrong.
-pub(crate) fn judge(sample: &ServiceSample, deadline: Millis, error: Option<f64>) -> [f64; 2] {
+pub(crate) fn evaluate(sample: &ServiceSample, deadline: Millis, error: Option<f64>) -> [f64; 2] {
     /// Keeps a bucket at exactly the limit on the right side of it, despite the rounding of floating-point numbers.
     const EXACT: f64 = 1e-12;
     let deadline = deadline.duration().as_secs_f64();
@@ -40,7 +40,7 @@ mod tests {
         let buckets = vec![(0.007, 50.0), (0.009, 80.0), (0.010, 85.0), (0.011, 90.0), (0.013, 95.0)];
         let sample = ServiceSample { requests: 100.0, errors: 1.0, buckets, ..ServiceSample::default() };
         let answers =
-            [Some(0.0), Some(0.001), Some(0.002), Some(0.02), None].map(|error| judge(&sample, Millis::new(10), error));
+            [Some(0.0), Some(0.001), Some(0.002), Some(0.02), None].map(|error| evaluate(&sample, Millis::new(10), error));
         assert_eq!(answers, [[85.0, 0.0], [80.0, 10.0], [50.0, 45.0], [0.0, 99.0], [0.0, 99.0]]);
     }
 }

@@ -80,7 +80,7 @@ impl ServiceHistory {
 
     /// Returns the bad share of a window: by the service's own account or by the gateways', whichever is worse. A service that is
     /// down counts no requests, so its outages are added by their time.
-    fn bad_share(&self, objective: &Objective, seconds: u32) -> Option<f64> {
+    fn error_ratio(&self, objective: &Objective, seconds: u32) -> Option<f64> {
         let down = self.over("down_total", seconds).map(|down| (down / f64::from(seconds)).min(1.0));
         let requests = self.bad_requests(objective.latency, seconds);
         let own = down.or(requests).map(|_| 1.0 - (1.0 - down.unwrap_or(0.0)) * (1.0 - requests.unwrap_or(0.0)));
@@ -88,23 +88,23 @@ impl ServiceHistory {
     }
 
     /// Returns the state of an objective.
-    pub fn judge(&self, name: &Name, objective: &Objective) -> ObjectiveStatus {
-        let rate = |seconds| self.bad_share(objective, seconds).unwrap_or(0.0) / objective.budget();
+    pub fn evaluate(&self, name: &Name, objective: &Objective) -> ObjectiveStatus {
+        let rate = |seconds| self.error_ratio(objective, seconds).unwrap_or(0.0) / objective.budget();
         let window = (objective.window.get() / 1_000) as u32;
         let rules = burn_rules(objective);
         let raised = rules.iter().find(|rule| rule.windows.iter().all(|seconds| rate(*seconds) > rule.rate));
         let budget_left = 1.0 - rate(window);
         let burn_rate = rate(raised.unwrap_or(&rules[0]).windows[0]);
-        let lasts = (budget_left > 0.0 && burn_rate > 1.0)
+        let exhausted_in = (budget_left > 0.0 && burn_rate > 1.0)
             .then(|| Millis::new((objective.window.get() as f64 * budget_left / burn_rate) as u64));
-        let good = self.bad_share(objective, window).map(|bad| 1.0 - bad);
+        let good = self.error_ratio(objective, window).map(|bad| 1.0 - bad);
         ObjectiveStatus {
             name: name.clone(),
             declared: *objective,
             good,
             budget_left,
             burn_rate,
-            lasts,
+            exhausted_in,
             alert: raised.map(|rule| rule.severity),
         }
     }
@@ -165,7 +165,7 @@ impl ServiceHistory {
             indeterminate,
             jitter_seconds: self.over("jitter", seconds),
             problem,
-            objectives: service.objectives.iter().map(|(name, objective)| self.judge(name, objective)).collect(),
+            objectives: service.objectives.iter().map(|(name, objective)| self.evaluate(name, objective)).collect(),
         }
     }
 
@@ -217,7 +217,7 @@ mod tests {
     }
 
     fn alert(minute: impl Fn(u32) -> [f32; 3]) -> Option<Severity> {
-        history(minute).judge(&"checkout".parse().unwrap(), &checkout()).alert
+        history(minute).evaluate(&"checkout".parse().unwrap(), &checkout()).alert
     }
 
     #[test]
@@ -243,8 +243,8 @@ mod tests {
 
     #[test]
     fn half_the_allowed_errors_leave_half_the_budget() {
-        let status = history(|_| [0.5, 0.0, 0.0]).judge(&"checkout".parse().unwrap(), &checkout());
+        let status = history(|_| [0.5, 0.0, 0.0]).evaluate(&"checkout".parse().unwrap(), &checkout());
         assert!((status.budget_left - 0.5).abs() < 1e-6 && (status.burn_rate - 0.5).abs() < 1e-6, "{status:?}");
-        assert_eq!(ServiceHistory::default().judge(&status.name, &checkout()).good, None);
+        assert_eq!(ServiceHistory::default().evaluate(&status.name, &checkout()).good, None);
     }
 }

@@ -50,7 +50,7 @@ pub(crate) const ROUTED_ERRORS: &str = "gateway_errors_total";
 /// The values that the history takes each second. This bounds its size, because the step gets longer as the fleet grows.
 const VALUES_PER_SECOND: usize = 3_000;
 /// The most values of one step. Beyond that, single replicas and the own values of services are left out.
-const MOST_VALUES: usize = 200_000;
+const MAX_VALUES: usize = 200_000;
 
 /// Returns the seconds between two measurements: at least `every`, and more if a step has many `values`.
 pub fn step_seconds(every: Millis, values: usize) -> u32 {
@@ -168,7 +168,7 @@ impl Recorder {
     pub fn close(mut self, time: Interval, spec: &Spec, status: &Status) -> Frame {
         let mut rows: BTreeMap<String, Row> = BTreeMap::new();
         let mut problems = BTreeMap::new();
-        let mut room = MOST_VALUES.saturating_sub(5 * status.nodes.len() + 9 * status.services.len());
+        let mut room = MAX_VALUES.saturating_sub(5 * status.nodes.len() + 9 * status.services.len());
         let mut fits = |values: usize| room.checked_sub(values).map(|left| room = left).is_some();
         let mut index = None;
         for service in &status.services {
@@ -187,7 +187,7 @@ impl Recorder {
                     let error =
                         |own| deadline::clock_error(status, own, Timestamp::from_millis(u64::from(time.0) * 1_000));
                     let error = sender.and_then(error).zip(error(service)).map(|(there, here)| there + here);
-                    let answers = deadline::judge(&sample, limit, error).map(|count| count as f32);
+                    let answers = deadline::evaluate(&sample, limit, error).map(|count| count as f32);
                     own.extend(deadline::columns(limit).into_iter().zip(answers));
                 }
                 if fits(sample.values.len()) {

@@ -1,4 +1,4 @@
-use icefield_pki::{Authority, Fingerprint};
+use icefield_pki::{CertificateAuthority, Fingerprint};
 
 use super::{CaRecord, ClusterKey, Sealed, VaultError};
 
@@ -13,7 +13,7 @@ impl ClusterKey {
     ///
     /// # Errors
     /// The system gives no random numbers.
-    pub fn seal_authority(&self, authority: &Authority) -> Result<CaRecord, VaultError> {
+    pub fn seal_ca(&self, authority: &CertificateAuthority) -> Result<CaRecord, VaultError> {
         let key = authority.key().as_bytes().to_vec().into();
         let sealed = self.seal(&name(authority.fingerprint()), &key)?;
         Ok(CaRecord { certificate: authority.certificate().clone(), key: sealed })
@@ -23,17 +23,17 @@ impl ClusterKey {
     ///
     /// # Errors
     /// The key was sealed with another cluster key, or is damaged.
-    pub fn open_authority(&self, record: &CaRecord) -> Result<Authority, VaultError> {
+    pub fn unseal_ca(&self, record: &CaRecord) -> Result<CertificateAuthority, VaultError> {
         let opened = self.open(&name(record.fingerprint()), &record.key)?;
         let key = opened.text().ok_or(VaultError::Damaged)?.to_owned();
-        Authority::new(record.certificate.clone(), key).map_err(|_| VaultError::Damaged)
+        CertificateAuthority::new(record.certificate.clone(), key).map_err(|_| VaultError::Damaged)
     }
 
     /// Wraps the data key of a CA's private key with `next` instead.
     ///
     /// # Errors
     /// The same as for [`Self::open`].
-    pub fn rewrap_authority(&self, record: &CaRecord, next: &Self) -> Result<Sealed, VaultError> {
+    pub fn rewrap_ca(&self, record: &CaRecord, next: &Self) -> Result<Sealed, VaultError> {
         self.rewrap(&name(record.fingerprint()), &record.key, next)
     }
 }

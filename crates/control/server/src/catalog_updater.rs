@@ -13,34 +13,34 @@ use crate::leader_state::LeaderState;
 /// Keeps the catalog of endpoints up to date while this server leads and clients watch it.
 pub(crate) struct CatalogUpdater {
     group: Arc<Group>,
-    leading: Arc<LeaderState>,
+    leader_state: Arc<LeaderState>,
     config: Config,
     clock: Clock,
     /// `None` while another server leads, and until a client asks for it.
     catalog: watch::Sender<Option<Arc<EndpointCatalog>>>,
     /// The time when a client last asked for the catalog.
-    asked: watch::Sender<Option<Instant>>,
+    last_requested: watch::Sender<Option<Instant>>,
 }
 
 impl CatalogUpdater {
     /// The shortest time between two updates. Changes within it are sent together.
-    const APART: Duration = Duration::from_millis(10);
+    const MIN_INTERVAL: Duration = Duration::from_millis(10);
     /// The share of the time that updates may take, as a divisor.
-    const SHARE: u32 = 4;
+    const DUTY_CYCLE_DIVISOR: u32 = 4;
     /// The most answers a second that changes of endpoints may cause. The more clients watch, the less often changes are sent.
-    const ANSWERS: u32 = 20_000;
+    const MAX_RESPONSES_PER_SECOND: u32 = 20_000;
     /// The time for which the catalog is kept up to date after a client last asked for it.
-    const WANTED: Duration = Duration::from_secs(120);
+    const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
-    pub(crate) fn new(group: Arc<Group>, leading: Arc<LeaderState>, config: Config, clock: Clock) -> Self {
+    pub(crate) fn new(group: Arc<Group>, leader_state: Arc<LeaderState>, config: Config, clock: Clock) -> Self {
         let catalog = watch::Sender::new(None);
-        let asked = watch::Sender::new(None);
-        Self { group, leading, config, clock, catalog, asked }
+        let last_requested = watch::Sender::new(None);
+        Self { group, leader_state, config, clock, catalog, last_requested }
     }
 
     /// Returns the catalog and its changes, and keeps the catalog up to date from now on.
     pub(crate) fn subscribe(&self) -> watch::Receiver<Option<Arc<EndpointCatalog>>> {
-        self.asked.send_replace(Some(Instant::now()));
+        self.last_requested.send_replace(Some(Instant::now()));
         self.catalog.subscribe()
     }
 
@@ -57,23 +57,23 @@ impl CatalogUpdater {
             let mut while_leading = self.group.leader();
             tokio::select! {
                 _ = while_leading.wait_for(|leader| *leader != now) => {}
-                () = self.keep(term) => {}
+                () = self.maintain(term) => {}
             }
             self.catalog.send_replace(None);
         }
     }
 
-    async fn keep(&self, term: u64) {
+    async fn maintain(&self, term: u64) {
         let mut catalog = EndpointCatalog::new(term);
-        let mut asked = self.asked.subscribe();
+        let mut last_requested = self.last_requested.subscribe();
         let mut changes = self.group.changes();
-        let mut observation_changes = self.leading.observation_changes();
+        let mut observation_changes = self.leader_state.observation_changes();
         self.hear().await;
         loop {
-            let is_wanted = |asked: &Option<Instant>| asked.is_some_and(|asked| asked.elapsed() < Self::WANTED);
-            if !is_wanted(&asked.borrow_and_update()) {
+            let is_wanted = |last_requested: &Option<Instant>| last_requested.is_some_and(|last_requested| last_requested.elapsed() < Self::IDLE_TIMEOUT);
+            if !is_wanted(&last_requested.borrow_and_update()) {
                 self.catalog.send_replace(None);
-                if asked.wait_for(is_wanted).await.is_err() {
+                if last_requested.wait_for(is_wanted).await.is_err() {
                     return;
                 }
             }
@@ -86,12 +86,12 @@ impl CatalogUpdater {
                 self.catalog.send_replace(Some(Arc::new(catalog.clone())));
             }
             let watching = u32::try_from(self.catalog.receiver_count()).unwrap_or(u32::MAX);
-            let answers = Duration::from_secs(1).saturating_mul(watching) / Self::ANSWERS;
-            tokio::time::sleep((began.elapsed() * Self::SHARE).max(answers).max(Self::APART)).await;
+            let answers = Duration::from_secs(1).saturating_mul(watching) / Self::MAX_RESPONSES_PER_SECOND;
+            tokio::time::sleep((began.elapsed() * Self::DUTY_CYCLE_DIVISOR).max(answers).max(Self::MIN_INTERVAL)).await;
             tokio::select! {
                 _ = changes.changed() => {}
                 _ = observation_changes.changed() => {}
-                () = tokio::time::sleep(Self::WANTED) => {}
+                () = tokio::time::sleep(Self::IDLE_TIMEOUT) => {}
             }
         }
     }
@@ -100,12 +100,12 @@ impl CatalogUpdater {
     /// leader assumes that replicas of nodes that it has not heard of serve, and clients would be sent that at once.
     pub(crate) async fn hear(&self) {
         let until = Instant::now() + self.config.heartbeat.duration() * 2;
-        let mut observation_changes = self.leading.observation_changes();
+        let mut observation_changes = self.leader_state.observation_changes();
         loop {
             observation_changes.borrow_and_update();
             let agreed = self.group.current_state().await;
             if let Ok(state) = agreed
-                && self.leading.look(|seen| view::has_reported(&state, seen)).await.unwrap_or(false)
+                && self.leader_state.look(|seen| view::has_reported(&state, seen)).await.unwrap_or(false)
             {
                 return;
             }
@@ -119,7 +119,7 @@ impl CatalogUpdater {
     /// Brings the catalog up to date. Returns true with it if that changed anything.
     async fn look(&self, catalog: EndpointCatalog) -> (EndpointCatalog, bool) {
         let state = self.group.state().await;
-        let seen = self.leading.hold().await;
+        let seen = self.leader_state.hold().await;
         let before = catalog.clone();
         let now = self.clock.now();
         let update = move || {

@@ -42,9 +42,9 @@ impl LeaderState {
     /// The interval at which the leader checks if anything has become due by time alone.
     const TICK: Duration = Duration::from_millis(100);
     /// The longest pause between two decisions.
-    const SLOWEST: Duration = Duration::from_secs(3);
+    const MAX_INTERVAL: Duration = Duration::from_secs(3);
     /// The interval at which the leader asks all servers for their condition.
-    const SURVEY: Duration = Duration::from_secs(1);
+    const SERVER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
     /// Creates the leader's part of a server of `group`. It is idle until [`Self::run`] is awaited.
     pub fn new(group: Arc<Group>, config: Config, clock: Clock) -> Self {
@@ -139,7 +139,7 @@ impl LeaderState {
                 // The order is fixed, so that a simulation gives the same result each time.
                 biased;
                 _ = while_leading.wait_for(|leader| *leader != now) => {}
-                () = self.lead() => {}
+                () = self.reconcile_loop() => {}
                 () = self.survey() => {}
             }
             *self.seen.lock().await = None;
@@ -148,7 +148,7 @@ impl LeaderState {
 
     /// Decides and proposes during one term. It does not return: the caller drops it when the term ends.
     #[tracing::instrument(name = "leader", skip_all)]
-    async fn lead(&self) {
+    async fn reconcile_loop(&self) {
         // The leader must know everything that was agreed on under earlier leaders before it decides anything.
         while let Err(error) = self.group.current_state().await {
             tracing::debug!(%error, "not yet leading");
@@ -166,15 +166,15 @@ impl LeaderState {
             let (commands, took);
             (reconciler, commands, took) = self.decide(reconciler).await;
             // After a refusal, deciding again at once would give the same commands.
-            if !commands.is_empty() && self.carry_out(&mut reconciler, commands).await {
-                self.rest(took).await;
+            if !commands.is_empty() && self.propose_all(&mut reconciler, commands).await {
+                self.throttle(took).await;
                 continue;
             }
             // In a large fleet a decision takes long, so they are made less often.
-            self.rest(took * 4).await;
+            self.throttle(took * 4).await;
             let idle = async {
                 ticks.tick().await;
-                self.rest((took * 20).min(Self::TICK * 10).saturating_sub(Self::TICK)).await;
+                self.throttle((took * 20).min(Self::TICK * 10).saturating_sub(Self::TICK)).await;
             };
             tokio::select! {
                 biased;
@@ -185,9 +185,9 @@ impl LeaderState {
         }
     }
 
-    /// Waits for `time`, at most [`Self::SLOWEST`]. Heartbeats are taken meanwhile, so the time counts for the nodes' silence.
-    async fn rest(&self, time: Duration) {
-        let until = Instant::now() + time.min(Self::SLOWEST);
+    /// Waits for `time`, at most [`Self::MAX_INTERVAL`]. Heartbeats are taken meanwhile, so the time counts for the nodes' silence.
+    async fn throttle(&self, time: Duration) {
+        let until = Instant::now() + time.min(Self::MAX_INTERVAL);
         while until > Instant::now() + Duration::from_millis(2) {
             tokio::time::sleep_until(until.min(Instant::now() + Self::TICK)).await;
             // The loop ends by itself if this server no longer leads.
@@ -205,7 +205,7 @@ impl LeaderState {
             if let Some(seen) = self.seen.lock().await.as_mut() {
                 seen.survey(answers, self.clock.now());
             }
-            tokio::time::sleep(Self::SURVEY).await;
+            tokio::time::sleep(Self::SERVER_POLL_INTERVAL).await;
         }
     }
 
@@ -245,7 +245,7 @@ impl LeaderState {
     }
 
     /// Proposes the commands in order, without waiting for each. Returns true if all were applied.
-    async fn carry_out(&self, reconciler: &mut Reconciler, commands: Vec<Command>) -> bool {
+    async fn propose_all(&self, reconciler: &mut Reconciler, commands: Vec<Command>) -> bool {
         let is_placement = matches!(commands.first(), Some(Command::Place { .. }));
         let proposals = commands.into_iter().map(|command| self.group.propose(command));
         let mut outcomes = stream::iter(proposals).buffered(256).enumerate();

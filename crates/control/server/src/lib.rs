@@ -4,7 +4,7 @@
 //! with clients, agents and files. It knows no type of the Raft library, and decides nothing about replicas itself.
 //!
 //! - [`LeaderState`] does the leader's work: it receives heartbeats, and proposes what must happen next.
-//! - `cataloguer` keeps the list of all endpoints up to date on the leader, for clients that watch them.
+//! - `catalog_updater` keeps the list of all endpoints up to date on the leader, for clients that watch them.
 //! - `http` is the API, which every server serves.
 //! - `relay` stands between a server's agents and the leader: batches, vouching, waits for plans and endpoints.
 //! - `monitoring` records and copies the history, and decides alerts, numbers of replicas, sizes and risks.

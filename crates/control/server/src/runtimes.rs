@@ -10,7 +10,7 @@ pub(crate) struct Runtimes {
     /// Runs the leader's loop, the batches of agents' messages, and the requests of other servers.
     pub(crate) control: Handle,
     /// Serves agents and users.
-    pub(crate) crowd: Handle,
+    pub(crate) bulk: Handle,
     owned: Vec<Runtime>,
 }
 
@@ -23,21 +23,21 @@ impl Runtimes {
         let control = start("control", (cores / 4).clamp(1, 2))?;
         // From here on `Drop` ends it, also if the second one cannot start.
         let mut runtimes =
-            Self { control: control.handle().clone(), crowd: control.handle().clone(), owned: vec![control] };
-        let crowd = start("crowd", (cores / 2).clamp(1, 8))?;
-        runtimes.crowd = crowd.handle().clone();
-        runtimes.owned.push(crowd);
+            Self { control: control.handle().clone(), bulk: control.handle().clone(), owned: vec![control] };
+        let bulk = start("crowd", (cores / 2).clamp(1, 8))?;
+        runtimes.bulk = bulk.handle().clone();
+        runtimes.owned.push(bulk);
         Ok(runtimes)
     }
 
     /// Leaves all work on the present runtime. That is enough for a cluster on one machine.
     pub(crate) fn shared() -> Self {
-        Self { control: Handle::current(), crowd: Handle::current(), owned: Vec::new() }
+        Self { control: Handle::current(), bulk: Handle::current(), owned: Vec::new() }
     }
 
     /// Returns the runtimes for control and for the crowd, unless they are the present one.
     pub(crate) fn separate(&self) -> Option<[Handle; 2]> {
-        (!self.owned.is_empty()).then(|| [self.control.clone(), self.crowd.clone()])
+        (!self.owned.is_empty()).then(|| [self.control.clone(), self.bulk.clone()])
     }
 }
 

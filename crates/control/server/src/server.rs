@@ -29,12 +29,12 @@ use crate::leader_state::LeaderState;
 use crate::monitoring::{self, Monitoring};
 use crate::packages::PackageReplicator;
 use crate::relay::Relay;
-use crate::members::{self, PeerReports, Search, stay_known};
+use crate::members::{self, PeerReports, Search, announce_address};
 use crate::runtimes::Runtimes;
 use crate::secrets::{self, SecretStore};
 use crate::security::{
-    AuditFeed, AuditSink, Bootstrap, PendingIdentity, PreparedIdentity, Security, SecurityError, follow_trust, prepare,
-    show_key, write_audit, write_down,
+    AuditFeed, AuditSink, Bootstrap, PendingIdentity, PreparedIdentity, Security, SecurityError, sync_trust, prepare,
+    pin_key, write_audit, commit_identity,
 };
 
 /// The configuration of a server.
@@ -129,7 +129,7 @@ pub struct Server {
     address: SocketAddr,
     group: Arc<Group>,
     disk: Arc<dyn Disk>,
-    ending: watch::Sender<bool>,
+    shutting_down: watch::Sender<bool>,
     tasks: JoinSet<()>,
     admin_token: Option<PathBuf>,
     _runtimes: Runtimes,
@@ -137,7 +137,7 @@ pub struct Server {
 
 impl Server {
     /// The time that open requests have to finish when the server ends.
-    const FINISH: Duration = Duration::from_millis(500);
+    const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
 
     /// Starts a server.
     pub async fn start(config: ServerConfig) -> Result<Self, StartError> {
@@ -195,28 +195,28 @@ impl Server {
         let packages =
             PackageReplicator::open(&data, Arc::clone(&group), http.clone()).map_err(StartError::Packages)?;
         let packages = Arc::new(packages);
-        let leading = Arc::new(LeaderState::new(Arc::clone(&group), cluster, clock));
-        let (ending, ends) = watch::channel(false);
+        let leader_state = Arc::new(LeaderState::new(Arc::clone(&group), cluster, clock));
+        let (shutting_down, ends) = watch::channel(false);
         let mut tasks = JoinSet::new();
-        let cataloguer = Arc::new(CatalogUpdater::new(Arc::clone(&group), Arc::clone(&leading), cluster, clock));
-        let catalogs = Arc::clone(&cataloguer);
+        let catalog_updater = Arc::new(CatalogUpdater::new(Arc::clone(&group), Arc::clone(&leader_state), cluster, clock));
+        let catalogs = Arc::clone(&catalog_updater);
         let search_lock = Arc::default();
-        let leads = Arc::clone(&leading);
-        let (roster_sender, roster) = watch::channel(None);
+        let leads = Arc::clone(&leader_state);
+        let (members_sender, membership) = watch::channel(None);
         let peer_reports = Arc::new(PeerReports::default());
         let app = App {
             group: Arc::clone(&group),
-            leading: leads,
-            cataloguer: catalogs,
+            leader_state: leads,
+            catalog_updater: catalogs,
             relay: Relay::default(),
             unreachable_limits: RateLimits::new(http::UNREACHABLE_REPORTS).into(),
-            forward_turns: Semaphore::new(64),
+            forward_permits: Semaphore::new(64),
             clock,
             timings,
             api,
             keyring: keyring.clone(),
             local,
-            roster,
+            membership,
             peer_reports: Arc::clone(&peer_reports),
             vault: Arc::clone(&vault),
             packages: Arc::clone(&packages),
@@ -229,11 +229,11 @@ impl Server {
             secret_reads: Default::default(),
             request_clock: Default::default(),
             search_lock,
-            apply_turn: Default::default(),
-            status_turn: Default::default(),
-            look_turn: Default::default(),
-            copy_turn: Default::default(),
-            lineups: Default::default(),
+            apply_lock: Default::default(),
+            status_lock: Default::default(),
+            observation_lock: Default::default(),
+            snapshot_lock: Default::default(),
+            distribution_orders: Default::default(),
             admission: Admission::new(),
             parse_memory: ParseMemory::new(),
             compute_limit: ComputeLimit::new(),
@@ -242,10 +242,10 @@ impl Server {
             live: Default::default(),
             logins: Default::default(),
             discovery: Default::default(),
-            evaluation_turn: Default::default(),
+            evaluation_lock: Default::default(),
             extras,
             templates,
-            leader_heard: Default::default(),
+            last_leader_contact: Default::default(),
             ends,
         };
         let app = Arc::new(app);
@@ -253,16 +253,16 @@ impl Server {
         let runtimes = runtimes.map_err(|source| StartError::Listen { address, source })?;
         Relay::start(&app, own_http(), &mut tasks, &runtimes);
         let served = (http::router(Arc::clone(&app)), runtimes.separate());
-        tasks.spawn(http::serve(listener, keyring, app.local.clone(), served, ending.subscribe()));
-        tasks.spawn_on(async move { leading.run().await }, &runtimes.control);
-        tasks.spawn_on(async move { cataloguer.run().await }, &runtimes.control);
+        tasks.spawn(http::serve(listener, keyring, app.local.clone(), served, shutting_down.subscribe()));
+        tasks.spawn_on(async move { leader_state.run().await }, &runtimes.control);
+        tasks.spawn_on(async move { catalog_updater.run().await }, &runtimes.control);
         tasks.spawn_on(async move { packages.run().await }, &runtimes.control);
         tasks.spawn_on(monitoring::run(Arc::clone(&app)), &runtimes.control);
         if let Some(chrony) = app.extras.chrony {
             tasks.spawn_on(clock.report_error(chrony, Arc::clone(&group)), &runtimes.control);
         }
         tasks.spawn_on(crate::acme::run(Arc::clone(&app)), &runtimes.control);
-        tasks.spawn(stay_known(Arc::clone(&group), app.api.clone(), {
+        tasks.spawn(announce_address(Arc::clone(&group), app.api.clone(), {
             let http = http.clone();
             let server = group.name().to_owned();
             let to = ServerMove { api: app.api.clone() };
@@ -283,20 +283,20 @@ impl Server {
         let mut admin_token = None;
         if let Some(PreparedIdentity { keyring, directory, unwritten }) = prepared {
             let (mark_sender, mark) = watch::channel(None);
-            tasks.spawn(follow_trust(Arc::clone(&group), keyring.clone(), mark_sender));
-            tasks.spawn(members::keep(Arc::clone(&group), roster_sender));
+            tasks.spawn(sync_trust(Arc::clone(&group), keyring.clone(), mark_sender));
+            tasks.spawn(members::keep(Arc::clone(&group), members_sender));
             tasks.spawn(Search { group: Arc::clone(&group), others: keyring.clone(), named, peer_reports }.run());
             let client = Client::over(http, [app.api.clone()]);
             if let Some(credential) = keyring.content().credential {
-                tasks.spawn(show_key(Arc::clone(&group), credential.identity().clone(), client.clone()));
+                tasks.spawn(pin_key(Arc::clone(&group), credential.identity().clone(), client.clone()));
             }
             tasks.spawn(CertRenewer { keyring, directory, client, mark }.run().instrument(info_span!("certificate_renewal")));
             if let Some(unwritten) = unwritten {
-                admin_token = matches!(unwritten, PendingIdentity::Founding(_)).then(|| Bootstrap::admin_token(&data));
-                tasks.spawn(write_down(Arc::clone(&group), vault, clock, data, unwritten));
+                admin_token = matches!(unwritten, PendingIdentity::Bootstrap(_)).then(|| Bootstrap::admin_token(&data));
+                tasks.spawn(commit_identity(Arc::clone(&group), vault, clock, data, unwritten));
             }
         }
-        Ok(Self { address, group, disk, ending, tasks, admin_token, _runtimes: runtimes })
+        Ok(Self { address, group, disk, shutting_down, tasks, admin_token, _runtimes: runtimes })
     }
 
     /// Returns the path of the file with the first admin's token, if this start has created the cluster.
@@ -332,9 +332,9 @@ impl Server {
 
     /// Shuts the server down in order. When this returns, its port and its directory are free.
     pub async fn end(mut self) {
-        self.ending.send_replace(true);
+        self.shutting_down.send_replace(true);
         // The first task to end by itself is the one that serves requests.
-        let served = tokio::time::timeout(Self::FINISH, self.tasks.join_next()).await;
+        let served = tokio::time::timeout(Self::SHUTDOWN_GRACE, self.tasks.join_next()).await;
         if served.is_err() {
             tracing::debug!("some requests were not finished");
         }
@@ -375,7 +375,7 @@ fn url(api: &str, scheme: &str) -> String {
 /// Returns the way in which the server gets into its group. If it is to join one, this asks the group.
 async fn start(begin: Begin, name: &str, api: &str, disk: &dyn Disk, http: &Http) -> Result<Start, StartError> {
     match begin {
-        Begin::Form(peers) => founders(peers, name, api).map(Start::Form),
+        Begin::Form(peers) => initial_members(peers, name, api).map(Start::Form),
         Begin::Resume => Ok(Start::Resume),
         Begin::Join { .. } if icefield_raft::is_used(disk) => Ok(Start::Resume),
         Begin::Join { servers, replaces } => {
@@ -389,20 +389,20 @@ async fn start(begin: Begin, name: &str, api: &str, disk: &dyn Disk, http: &Http
 /// Asks the group to accept this server. It repeats this while the group cannot decide, because it is electing a leader
 /// or adding another server.
 async fn join(http: &Http, servers: Vec<String>, request: &JoinRequest) -> Result<JoinResponse, StartError> {
-    const PAUSE: Duration = Duration::from_millis(200);
+    const RETRY_DELAY: Duration = Duration::from_millis(200);
     const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
     let client = Client::over(http.clone(), servers.clone());
     let until = Instant::now() + WAIT_TIMEOUT;
     loop {
         match client.join(request).await {
-            Err(error) if error.is_passing() && Instant::now() < until => tokio::time::sleep(PAUSE).await,
+            Err(error) if error.is_transient() && Instant::now() < until => tokio::time::sleep(RETRY_DELAY).await,
             answer => return answer.map_err(|error| StartError::Join { servers, source: Box::new(error) }),
         }
     }
 }
 
 /// Returns the servers that form the group.
-fn founders(peers: Vec<(String, String)>, name: &str, api: &str) -> Result<InitialMembers, StartError> {
+fn initial_members(peers: Vec<(String, String)>, name: &str, api: &str) -> Result<InitialMembers, StartError> {
     if peers.is_empty() {
         return Ok(InitialMembers::new(vec![Member::new(name, api)]));
     }

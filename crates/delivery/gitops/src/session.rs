@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use icefield_api::{GitUser, Turn};
+use icefield_api::{GitUser, GitLease};
 use icefield_client::{Client, ClientError, Http};
 use icefield_spec::{StackName, Name, RepositoryName};
 use rustix::event::{PollFd, PollFlags, poll};
@@ -230,14 +230,14 @@ impl Session {
         let is_lost = Arc::new(AtomicBool::new(false));
         let lost = Arc::clone(&is_lost);
         let task = self.runtime.spawn(async move {
-            let length = Turn::LEASE.duration();
+            let length = GitLease::LEASE.duration();
             let mut renewed = Instant::now();
             while renewed.elapsed() < length {
                 tokio::time::sleep(Duration::from_secs(3)).await;
                 let asked = Instant::now();
                 match tokio::time::timeout(length.saturating_sub(renewed.elapsed()), renew()).await {
                     Ok(Ok(())) => renewed = asked,
-                    Ok(Err(error)) if error.is_passing() => {}
+                    Ok(Err(error)) if error.is_transient() => {}
                     _ => break,
                 }
             }

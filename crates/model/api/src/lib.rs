@@ -28,11 +28,11 @@ pub use auth::secret::{
     SecretValue, ServerKeyRequest,
 };
 pub use auth::sso::{InvalidSsoConfig,
-    CiProvider, Rights, RoleBinding, SSO_USER_PREFIX, SsoConfig, TrustedIssuer, UserProvider, is_secure_url,
+    CiProvider, GrantedRole, RoleBinding, SSO_USER_PREFIX, SsoConfig, TrustedIssuer, UserProvider, is_secure_url,
 };
 pub use auth::trust::{CaCertificateStatus, CaStatus, RotateRequest, RotationPhase, TrustResponse, TrustRevisions};
 pub use auth::user_token::{
-    AdminTokenRequest, SshKeys, TokenProof, UserTokenRequest, UserTokenRotation, UserTokenStatus, UserTokens,
+    AdminTokenRequest, SshKeys, TokenVerifier, UserTokenRequest, UserTokenRotation, UserTokenStatus, UserTokens,
 };
 pub use auth::validity::Validity;
 pub use delivery::closure_manifest::{ClosureManifest, ClosureProgress, ManifestPath};
@@ -43,7 +43,7 @@ pub use delivery::gitops::{
 pub use delivery::package::{FilePart, PackageProgress};
 pub use delivery::repository::{
     BranchTrial, GitCredential, GitUser, HostKeySeed, Repositories, Repository, RepositoryChange, RepositoryStep,
-    StoredPack, Turn,
+    StoredPack, GitLease,
 };
 pub use fleet::agent_url::{AgentUrl, InvalidAgentUrl};
 pub use fleet::base::{
@@ -55,7 +55,7 @@ pub use fleet::driver::{Driver, InvalidDriver};
 pub use fleet::heartbeat::{Alive, Capacity, Endpoints, Exit, Heartbeat, HeartbeatReply, ReplicaReport};
 pub use fleet::heartbeat_lines::HeartbeatLines;
 pub use fleet::node::{NodeAction, NodeAddresses, NodeState};
-pub use fleet::node_condition::{FullDisk, NodeCondition, NodeConditionKind, runaway_words};
+pub use fleet::node_condition::{FullDisk, NodeCondition, NodeConditionKind, describe_runaway};
 pub use fleet::past_generation::PastGeneration;
 pub use fleet::reachability::{Reach, Unreachable, WatchedNode};
 pub use fleet::relay::{LivenessReport, NodeMessage, NodeResponse, RelayBatch, RelayResponse};
@@ -113,7 +113,7 @@ pub use storage::volume_inventory::{StatefulReplica, StoredVolume, VolumeFault, 
 pub use workloads::apply::{ApplyRequest, ApplyResponse, History, HistoryEntry, PlanBasis};
 pub use workloads::stack::{Stack, Release, Releases};
 pub use workloads::endpoints::{
-    EndpointChanges, EndpointDifference, EndpointMark, EndpointUpdate, EndpointWatch, NameChanges, ServiceEndpoints,
+    EndpointChanges, EndpointDifference, EndpointCursor, EndpointUpdate, EndpointWatch, NameChanges, ServiceEndpoints,
 };
 pub use workloads::job::{
     AttemptOutcome, JobAttempt, JobHistory, JobRun, JobRunRequest, JobRunResponse, JobStatus, Jobs, RunCause,

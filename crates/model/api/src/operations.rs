@@ -140,7 +140,7 @@ operations! {
     /// Lists the last rollouts, newest first.
     ListRollouts() -> RolloutHistory = get("rollouts", "/v1/services/{service}/rollouts", Viewer, Read).query(READ);
     /// Pauses, resumes, confirms, undoes or retries a rollout, or restarts replicas.
-    SteerRollout(RolloutAction) -> RolloutResponse =
+    ControlRollout(RolloutAction) -> RolloutResponse =
         post("rollout", "/v1/services/{service}/rollout", Deployer, Write);
     /// Sets the number of replicas without changing the file.
     ScaleService(ScaleRequest) -> ScaleResponse = post("scale", "/v1/services/{service}/scale", Deployer, Compute);
@@ -168,7 +168,7 @@ operations! {
         STALE,
     ]);
     /// Lists the nodes that still have logs of a service's replicas which no longer run there.
-    ListEndedLogs() -> ArchivedLogs = get("archived-logs", "/v1/services/{service}/logs", Viewer, Read);
+    ListArchivedLogs() -> ArchivedLogs = get("archived-logs", "/v1/services/{service}/logs", Viewer, Read);
 
     /// Opens a session with a running replica, which shows its secrets. The body's first line is JSON; see docs/debugging.md.
     OpenSession(SessionRequest) -> Text =
@@ -191,7 +191,7 @@ operations! {
     GetBackup() -> Text = get("backup", "/v1/backup", Admin, Read);
 
     /// Cordons, drains, uncordons, rolls back or removes a node.
-    SteerNode(NodeAction) -> NodeStatus = post("node", "/v1/nodes/{node}", Admin, Write);
+    ControlNode(NodeAction) -> NodeStatus = post("node", "/v1/nodes/{node}", Admin, Write);
     /// Shows what draining a node would do, or what is left to do if it is draining; changes nothing.
     GetDrainReport() -> DrainReport = get("node-drain", "/v1/nodes/{node}/drain", ViewerOfAll, Compute);
     /// Lists the NixOS systems that a node was told to run, newest first.
@@ -202,7 +202,7 @@ operations! {
     /// Lists a base's last rollouts, newest first.
     ListBaseRollouts() -> BaseHistory = get("base-rollouts", "/v1/bases/{base}/rollouts", ViewerOfAll, Read).query(READ);
     /// Pauses, resumes, confirms or undoes the rollout of a base.
-    SteerBaseRollout(RolloutAction) -> BaseRolloutResponse =
+    ControlBaseRollout(RolloutAction) -> BaseRolloutResponse =
         post("base-rollout", "/v1/bases/{base}/rollout", DeployerOfAll, Write);
 
     /// Returns a node's generation; 404 if it has none. Units in `icefield-known-units` are left out; then 204 means no change.
@@ -238,7 +238,7 @@ operations! {
     /// Returns the trusted CAs, and the servers.
     GetTrust() -> TrustResponse = get("trust", "/v1/trust", Anyone, Read).query(READ);
     /// Issues a machine's first certificate, for a join token.
-    Enrol(EnrollRequest) -> EnrollResponse = post("enroll", "/v1/join", Anyone, Write);
+    Enroll(EnrollRequest) -> EnrollResponse = post("enroll", "/v1/join", Anyone, Write);
     /// Issues a machine's next certificate.
     RenewCertificate(RenewRequest) -> RenewResponse = post("renew", "/v1/renew", Machine, Write);
     /// Returns the certificate authorities, and the progress of a rotation.
@@ -317,7 +317,7 @@ operations! {
         STALE,
     ]);
     /// Confirms an agent's last report.
-    ConfirmHeartbeat(Alive) -> HeartbeatReply =
+    SendKeepalive(Alive) -> HeartbeatReply =
         post("alive", "/v1/nodes/{node}/alive", Node, Report).changes_nothing().relayed();
 
     /// Lists the repositories of the user's namespaces.

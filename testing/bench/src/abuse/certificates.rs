@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use icefield_client::{Http, HttpOptions};
-use icefield_pki::{Authority, Bundle, Credential, ExpectedPeer, Identity, KeyPair, client_config};
+use icefield_pki::{CertificateAuthority, Bundle, Credential, ExpectedPeer, Identity, KeyPair, client_config};
 use icefield_spec::{Millis, Name, Timestamp};
 use serde::Serialize;
 use tokio::io::AsyncWriteExt;
@@ -144,7 +144,7 @@ fn credentials() -> Result<Vec<(&'static str, Credential)>, Failure> {
     let now = Timestamp::EPOCH + SystemTime::now().duration_since(UNIX_EPOCH)?.into();
     let name = Name::new("s0")?;
     let issue = |identity, at: Timestamp| -> Result<Credential, Failure> {
-        let authority = Authority::create(&name, at)?;
+        let authority = CertificateAuthority::create(&name, at)?;
         let key = KeyPair::generate()?;
         let chain = authority.issue(&key.request()?, &identity, MINUTE.duration(), at)?;
         Ok(Credential::new(chain, key)?)

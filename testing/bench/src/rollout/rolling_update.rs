@@ -69,7 +69,7 @@ async fn done(client: &Client, spec: Spec) -> Result<RolloutEntry, Failure> {
     const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
     let web: ServiceName = "web".parse()?;
     let to = spec.services[&web].revision();
-    client.apply(&ApplyRequest::whatever_is_there(spec)).await?;
+    client.apply(&ApplyRequest::unconditional(spec)).await?;
     let began = Instant::now();
     while began.elapsed() < WAIT_TIMEOUT {
         let newest = client.rollouts(&web).await?.rollouts.into_iter().next().ok_or("there is no rollout")?;

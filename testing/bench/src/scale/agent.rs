@@ -200,7 +200,7 @@ impl Agent {
                 }
             };
             let answer = match timeout(patience, Box::pin(send)).await {
-                Err(_) if !self.memory.lock().pace.leaves_silent_server() => {
+                Err(_) if !self.memory.lock().pace.should_fail_over() => {
                     self.fleet.failed(&format_args!("n-{}: its server is slow", self.number));
                     None
                 }

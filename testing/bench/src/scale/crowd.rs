@@ -103,7 +103,7 @@ pub(super) async fn serve() -> Result<(), Failure> {
         match serde_json::from_str(&order)? {
             CrowdOrder::Join { addresses, token, nodes } => {
                 let bundle;
-                (bundle, credentials) = enrol(&addresses, &token.parse()?, nodes).await?;
+                (bundle, credentials) = enroll(&addresses, &token.parse()?, nodes).await?;
                 fleet = Arc::new(SimulatedFleet::new(addresses, bundle));
             }
             CrowdOrder::Start => {
@@ -120,7 +120,7 @@ pub(super) async fn serve() -> Result<(), Failure> {
 }
 
 /// Gets a certificate for each node, over one connection.
-async fn enrol(
+async fn enroll(
     addresses: &[String],
     token: &JoinToken,
     mut nodes: RangeInclusive<u32>,
@@ -138,7 +138,7 @@ async fn enrol(
             let client = client.clone();
             let identity = Some(Identity::Node(Name::new(&format!("n-{number}"))?));
             let request = EnrollRequest { token: token.reveal(), request: key.request()?, identity, facts: None };
-            requests.spawn(async move { (number, key, client.enrol(&request).await) });
+            requests.spawn(async move { (number, key, client.enroll(&request).await) });
         }
         let Some(joined) = requests.join_next().await else { return Ok((bundle, credentials)) };
         let (number, key, answer) = joined?;

@@ -148,7 +148,7 @@ pub(crate) async fn measure(common: &Common, arguments: ScaleArguments) -> Resul
 }
 
 async fn apply(client: &Client, spec: Spec) -> Result<(), Failure> {
-    Ok(client.apply(&ApplyRequest::whatever_is_there(spec)).await.map(drop)?)
+    Ok(client.apply(&ApplyRequest::unconditional(spec)).await.map(drop)?)
 }
 
 impl ScaleRun {

@@ -90,7 +90,7 @@ impl SecureGroup {
         let at =
             self.addresses.iter().position(|address| leader.api.ends_with(address)).ok_or("an unknown server leads")?;
         // The metrics of a follower are short.
-        let text = client.beginning_with(at + 1).metrics(MetricsOf::Server).await?;
+        let text = client.starting_with(at + 1).metrics(MetricsOf::Server).await?;
         let text = String::from_utf8_lossy(&text);
         let term =
             text.lines().find(|line| line.starts_with("icefield_raft_term")).and_then(|line| line.rsplit(' ').next());

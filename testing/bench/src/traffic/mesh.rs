@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use icefield_lab::Hosts;
-use icefield_pki::{Authority, Bundle, KeyPair};
+use icefield_pki::{CertificateAuthority, Bundle, KeyPair};
 use icefield_spec::{
     Gateway, LocalService, Mesh, MeshAddresses, MeshConfig, Name, ProxyConfig, ServiceName, Timestamp,
 };
@@ -143,7 +143,7 @@ fn memory_of(proxies: &[u32]) -> Vec<f64> {
 fn start(stand: &mut Stand) -> Result<[[u32; 2]; 2], Failure> {
     let cluster = Name::new("bench")?;
     let now = Timestamp::from_millis(UNIX_EPOCH.elapsed()?.as_secs() * 1_000);
-    let authority = Authority::create(&cluster, now)?;
+    let authority = CertificateAuthority::create(&cluster, now)?;
     let trusted = stand.write("authority.pem", &Bundle::from(&authority).to_pem())?;
     let mut pairs = [[0; 2]; 2];
     for (at, (host, service)) in [(CLIENT, "web"), (SERVICE, "api")].into_iter().enumerate() {

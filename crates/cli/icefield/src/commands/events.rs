@@ -84,7 +84,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &EventsArgs) -> Result<u8, C
             let mut outage = Outage::default();
             answer = loop {
                 match client.events(Some(seen), MAX_WAIT).await {
-                    Err(error) if error.is_passing() => outage.pause_and_warn().await,
+                    Err(error) if error.is_transient() => outage.pause_and_warn().await,
                     answer => break answer?,
                 }
             };

@@ -51,7 +51,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &StacksArgs) -> Result<u8, C
                 }
                 let stack = Some(Stack::new(name.clone()));
                 let mut request =
-                    ApplyRequest { stack, ..ApplyRequest::whatever_is_there(Spec::empty(spec.cluster)) };
+                    ApplyRequest { stack, ..ApplyRequest::unconditional(Spec::empty(spec.cluster)) };
                 let report = client.plan(&request).await?;
                 output::print(&render::plan(&report))?;
                 if !yes && !confirmed(&format!("Remove {name}?"))? {

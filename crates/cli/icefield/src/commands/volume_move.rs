@@ -94,7 +94,7 @@ async fn watch(client: &Client, owner: &VolumeOwner) -> Result<(), CommandError>
     let mut first = None;
     loop {
         let volumes = match client.volumes().await {
-            Err(error) if error.is_passing() => {
+            Err(error) if error.is_transient() => {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             }
@@ -135,7 +135,7 @@ async fn wait_until_healthy(client: &Client, owner: &VolumeOwner) -> Result<bool
     let begin = Instant::now();
     while begin.elapsed() < START_TIMEOUT {
         match client.status(None, connect::NO_WAIT).await {
-            Err(error) if !error.is_passing() => return Err(error.into()),
+            Err(error) if !error.is_transient() => return Err(error.into()),
             Ok(status) => {
                 let service = status.services.iter().find(|service| service.name == owner.service);
                 let replicas = service.into_iter().flat_map(|service| &service.replicas);

@@ -24,7 +24,7 @@ pub(super) fn run(cluster: &ClusterArgs, json: JsonArgs, stale: StaleArgs) -> Re
         let mut outage = Outage::default();
         loop {
             let status = match client.status(seen, MAX_WAIT).await {
-                Err(error) if seen.is_some() && error.is_passing() => {
+                Err(error) if seen.is_some() && error.is_transient() => {
                     if json.json {
                         outage.pause_and_warn().await;
                     } else if outage.pause().await {

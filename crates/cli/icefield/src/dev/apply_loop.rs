@@ -35,7 +35,7 @@ pub(super) async fn wait_for_agents(client: &Client, nodes: &[Name]) {
 pub(super) async fn set_given(client: &Client, secrets: &DevSecrets) -> Result<(), CommandError> {
     let start = Instant::now();
     while let Err(error) = secrets.set_given(client).await {
-        if !error.is_passing() || start.elapsed() > TIMEOUT {
+        if !error.is_transient() || start.elapsed() > TIMEOUT {
             return Err(error.into());
         }
         tokio::time::sleep(RETRY_DELAY).await;
@@ -53,7 +53,7 @@ pub(super) async fn apply(
     secrets: &DevSecrets,
     mut made: impl FnMut(&[String]) -> Result<(), CommandError>,
 ) -> Result<ApplyResponse, CommandError> {
-    let request = ApplyRequest::whatever_is_there(spec);
+    let request = ApplyRequest::unconditional(spec);
     let start = Instant::now();
     loop {
         let sent = packages::send(client, &request.spec, |_| {}).await;
@@ -75,7 +75,7 @@ pub(super) async fn apply(
                 continue;
             }
         }
-        if !error.is_passing() || start.elapsed() > TIMEOUT {
+        if !error.is_transient() || start.elapsed() > TIMEOUT {
             return Err(error.into());
         }
         tokio::time::sleep(RETRY_DELAY).await;

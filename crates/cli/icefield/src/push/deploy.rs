@@ -71,7 +71,7 @@ impl Pipeline<'_> {
         };
         let commit = source.map(|(commit, _)| commit.clone());
         let stack = Some(Stack { name: name.clone(), commit, variables, withdraws: false });
-        let request = ApplyRequest { stack, ..ApplyRequest::whatever_is_there(spec) };
+        let request = ApplyRequest { stack, ..ApplyRequest::unconditional(spec) };
         let plan = self.plan(&request)?;
         let leaves_data = plan.changes.iter().any(|change| change.kind == "volume" && change.action == "orphan");
         let ends = !releases.is_empty() && request.spec.workloads().is_empty();

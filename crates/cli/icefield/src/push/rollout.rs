@@ -41,7 +41,7 @@ pub(super) fn withdrawal(stack: &Stack, to: Option<&Release>, cluster: &Spec) ->
     let (commit, variables) = to.map(|release| (release.commit.clone(), release.variables.clone())).unwrap_or_default();
     let spec = to.map_or_else(|| Spec::empty(cluster.cluster.clone()), |release| Spec::clone(&release.spec));
     let stack = Stack { name: stack.name.clone(), commit, variables, withdraws: true };
-    ApplyRequest { stack: Some(stack), ..ApplyRequest::whatever_is_there(spec) }
+    ApplyRequest { stack: Some(stack), ..ApplyRequest::unconditional(spec) }
 }
 
 impl Pipeline<'_> {

@@ -162,7 +162,7 @@ impl Round<'_> {
         let stack =
             stack.map(|new| Stack { commit: Some(commit.clone()), variables: variables.clone(), ..new });
         let mut edits = pinned_digests(&mut spec);
-        let request = ApplyRequest { stack, ..ApplyRequest::whatever_is_there(spec) };
+        let request = ApplyRequest { stack, ..ApplyRequest::unconditional(spec) };
         let mut plan = pipeline.plan(&request)?;
         let is_new = self.report.applied.as_ref() != Some(&commit);
         if is_new {

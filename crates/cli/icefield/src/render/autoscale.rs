@@ -24,7 +24,7 @@ pub(crate) fn forecast(forecast: &Forecast) -> String {
     let need = forecast.need.map(|need| format!("; its load needs {need:.1}")).unwrap_or_default();
     let proposed = forecast.proposed.map(|proposed| format!("; proposed: {proposed}")).unwrap_or_default();
     let mut text = format!("{service} has {} ({min} to {max}){need}{proposed}\n", count((*replicas).into(), "replica"));
-    text.extend(forecast.hindrance.map(|hindrance| format!("{} {hindrance}\n", style("!").yellow())));
+    text.extend(forecast.blocker.map(|blocker| format!("{} {blocker}\n", style("!").yellow())));
     let rule =
         if forecast.follows_trend { "brisk: adds replicas while the load rises, and keeps" } else { "plain: keeps" };
     let forecasts = match forecast.forecasts {

@@ -17,13 +17,13 @@ pub(crate) fn drain(report: &DrainReport) -> String {
     }
     let mut table = Table::new(["", "REPLICA", "WHAT HAPPENS"]);
     for row in report.replicas.iter().take(MAX_LISTED) {
-        let sign = match &row.fate {
+        let sign = match &row.outcome {
             DrainOutcome::Moves { .. } => style("~").yellow(),
             DrainOutcome::Stops { .. } => style("-").red(),
             DrainOutcome::Stays { .. } => style("✗").red(),
             DrainOutcome::Ends => style("…").yellow(),
         };
-        table.row([sign.to_string(), row.replica.to_string(), fate(&report.node, row)]);
+        table.row([sign.to_string(), row.replica.to_string(), outcome(&report.node, row)]);
     }
     for moved in report.others.iter().take(MAX_LISTED) {
         let text = format!("moves from {} to {}, to make room", moved.from, moved.to);
@@ -34,7 +34,7 @@ pub(crate) fn drain(report: &DrainReport) -> String {
     if more > 0 {
         text.push_str(&format!("  … and {more} more\n"));
     }
-    if report.replicas.iter().any(|row| matches!(row.fate, DrainOutcome::Stays { .. })) {
+    if report.replicas.iter().any(|row| matches!(row.outcome, DrainOutcome::Stays { .. })) {
         let node = &report.node;
         text.push_str(&format!("{node} will not be empty until all can leave; those to be stopped run until then.\n"));
     }
@@ -51,20 +51,20 @@ pub(crate) fn drain_remaining(report: &DrainReport) -> Vec<String> {
     if replicas.len() > MAX_NAMED {
         names.push(format!("… {} more", replicas.len() - MAX_NAMED));
     }
-    let kept = replicas.iter().filter(|row| match &row.fate {
+    let kept = replicas.iter().filter(|row| match &row.outcome {
         DrainOutcome::Moves { waits_for, .. } => waits_for.is_some(),
         DrainOutcome::Stops { .. } => false,
         DrainOutcome::Stays { .. } | DrainOutcome::Ends => true,
     });
     let mut lines = vec![format!("{} left: {}", count(replicas.len() as u64, "replica"), names.join(", "))];
-    lines.extend(kept.take(MAX_NAMED).map(|row| format!("{} {}", row.replica, fate(&report.node, row))));
+    lines.extend(kept.take(MAX_NAMED).map(|row| format!("{} {}", row.replica, outcome(&report.node, row))));
     lines
 }
 
 /// Returns what will happen to a replica on `node`.
-fn fate(node: &Name, row: &DrainedReplica) -> String {
+fn outcome(node: &Name, row: &DrainedReplica) -> String {
     let service = &row.replica.service;
-    match &row.fate {
+    match &row.outcome {
         DrainOutcome::Moves { to, stops_first, waits_for } => {
             let first = if *stops_first { "; it is stopped first, because it must not run twice" } else { "" };
             let wait = match waits_for {
@@ -110,7 +110,7 @@ mod tests {
     }
 
     fn report(replicas: Vec<(&str, DrainOutcome)>) -> DrainReport {
-        let row = |(replica, fate): (&str, DrainOutcome)| DrainedReplica { replica: replica.parse().unwrap(), fate };
+        let row = |(replica, outcome): (&str, DrainOutcome)| DrainedReplica { replica: replica.parse().unwrap(), outcome };
         DrainReport {
             schema: 1,
             node: name("n1"),
@@ -154,7 +154,7 @@ mod tests {
         assert_snapshot!(drain_remaining(&report(Vec::new())).join("\n"), @"nothing left, but the node is still stopping what it had");
         let many = (0..50).map(|index| (format!("web/{index}"), DrainOutcome::Stays { obstacles: Vec::new() }));
         let many: Vec<_> = many.collect();
-        let lines = drain_remaining(&report(many.iter().map(|(name, fate)| (name.as_str(), fate.clone())).collect()));
+        let lines = drain_remaining(&report(many.iter().map(|(name, outcome)| (name.as_str(), outcome.clone())).collect()));
         assert_eq!(lines.len(), 1 + MAX_NAMED);
         assert!(lines[0].starts_with("50 replicas left: web/0, ") && lines[0].ends_with(", … 38 more"), "{}", lines[0]);
     }

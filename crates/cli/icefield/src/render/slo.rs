@@ -48,9 +48,9 @@ fn in_time(met: f64, indeterminate: Option<f64>, deadline: Millis) -> String {
 }
 
 fn objective_row(service: &ServiceSlos, status: &ObjectiveStatus) -> [String; 7] {
-    let ObjectiveStatus { name, declared, good, budget_left, burn_rate, lasts, alert } = status;
+    let ObjectiveStatus { name, declared, good, budget_left, burn_rate, exhausted_in, alert } = status;
     let within = declared.latency.map(|latency| format!(" within {latency}")).unwrap_or_default();
-    let lasts = lasts.map(|lasts| format!(", lasts {}", seconds(lasts.duration().as_secs_f64()))).unwrap_or_default();
+    let exhausted_in = exhausted_in.map(|exhausted_in| format!(", lasts {}", seconds(exhausted_in.duration().as_secs_f64()))).unwrap_or_default();
     [
         name.to_string(),
         service.service.to_string(),
@@ -61,7 +61,7 @@ fn objective_row(service: &ServiceSlos, status: &ObjectiveStatus) -> [String; 7]
         } else {
             style("used up").red().to_string()
         },
-        format!("{burn_rate:.1}{lasts}"),
+        format!("{burn_rate:.1}{exhausted_in}"),
         match alert {
             Some(Severity::Page) => style("page").red().to_string(),
             Some(Severity::Ticket) => style("ticket").yellow().to_string(),

@@ -3,7 +3,7 @@ use icefield_spec::{Millis, Timestamp};
 
 /// Returns a line that warns of a response that may be out of date, with its version.
 pub(crate) fn stale(stale: &Stale, now: Timestamp) -> String {
-    let heard = match stale.leader_heard {
+    let heard = match stale.last_leader_contact {
         Some(heard) => {
             let seconds = (now - heard).get() / 1_000;
             format!("that server last heard of a leader {} ago", Millis::new(seconds * 1_000))
@@ -20,8 +20,8 @@ mod tests {
 
     #[test]
     fn shows_the_age() {
-        let heard = |leader_heard| {
-            stale(&Stale { version: StateVersion::new(7), leader_heard }, Timestamp::from_millis(65_400))
+        let heard = |last_leader_contact| {
+            stale(&Stale { version: StateVersion::new(7), last_leader_contact }, Timestamp::from_millis(65_400))
         };
         let known = heard(Some(Timestamp::from_millis(1_000)));
         assert!(known.contains("version 7; that server last heard of a leader 64s ago"), "{known}");

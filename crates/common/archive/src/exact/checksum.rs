@@ -14,18 +14,18 @@ const COMMENT: &str = "icefield blake3 ";
 const HEADERS: usize = 4 << 20;
 
 /// Writes bytes and computes their checksum.
-pub(super) struct SummedWriter<W> {
+pub(super) struct ChecksumWriter<W> {
     to: W,
     hasher: Hasher,
 }
 
-impl<W: Write> SummedWriter<W> {
+impl<W: Write> ChecksumWriter<W> {
     pub(super) fn new(to: W) -> Self {
         Self { to, hasher: Hasher::new() }
     }
 }
 
-impl<W: Write> Write for SummedWriter<W> {
+impl<W: Write> Write for ChecksumWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.to.write(bytes)?;
         self.hasher.update(&bytes[..written]);
@@ -38,7 +38,7 @@ impl<W: Write> Write for SummedWriter<W> {
 }
 
 /// Adds the checksum of everything so far, including the header of its own entry.
-pub(super) fn append_checksum(archive: &mut Builder<SummedWriter<impl Write>>) -> io::Result<()> {
+pub(super) fn append_checksum(archive: &mut Builder<ChecksumWriter<impl Write>>) -> io::Result<()> {
     let record = |hash: Hash| {
         let text = format!(" comment={COMMENT}{hash}\n");
         // The length counts itself, which takes two digits here.
@@ -56,12 +56,12 @@ pub(super) fn append_checksum(archive: &mut Builder<SummedWriter<impl Write>>) -
 }
 
 /// Reads an archive, computes its checksum, and keeps the headers of the present entry.
-pub(super) struct SummedReader<R> {
+pub(super) struct ChecksumReader<R> {
     from: R,
     state: Rc<RefCell<ReadState>>,
 }
 
-/// The state of a [`SummedReader`], for the one who reads the entries.
+/// The state of a [`ChecksumReader`], for the one who reads the entries.
 #[derive(Default)]
 pub(super) struct ReadState {
     hasher: Hasher,
@@ -77,14 +77,14 @@ pub(super) struct ReadState {
     failed: bool,
 }
 
-impl<R: Read> SummedReader<R> {
+impl<R: Read> ChecksumReader<R> {
     pub(super) fn new(from: R) -> (Self, Rc<RefCell<ReadState>>) {
         let state = Rc::new(RefCell::new(ReadState::default()));
         (Self { from, state: Rc::clone(&state) }, state)
     }
 }
 
-impl<R: Read> Read for SummedReader<R> {
+impl<R: Read> Read for ChecksumReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let mut state = self.state.borrow_mut();
         let read = self.from.read(buffer).inspect_err(|_| state.failed = true)?;

@@ -11,7 +11,7 @@ use icefield_fs::untrusted::Handle;
 use tar::{Builder, EntryType, Header};
 
 use super::attributes;
-use super::checksum::{SummedWriter, append_checksum};
+use super::checksum::{ChecksumWriter, append_checksum};
 
 /// Writes an archive of `directories`, which nothing may change meanwhile. Each is given by its name in the archive and its path.
 /// Sockets and devices are left out.
@@ -19,7 +19,7 @@ use super::checksum::{SummedWriter, append_checksum};
 /// # Errors
 /// A file cannot be read, or `to` cannot be written.
 pub fn pack_exactly(directories: &[(&str, &Path)], to: impl Write) -> io::Result<()> {
-    let mut packer = Packer { archive: Builder::new(SummedWriter::new(to)), linked: HashMap::new() };
+    let mut packer = Packer { archive: Builder::new(ChecksumWriter::new(to)), linked: HashMap::new() };
     for (name, directory) in directories {
         let added = packer.add_tree(directory, Path::new(name));
         added.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", directory.display())))?;
@@ -29,7 +29,7 @@ pub fn pack_exactly(directories: &[(&str, &Path)], to: impl Write) -> io::Result
 }
 
 struct Packer<W: Write> {
-    archive: Builder<SummedWriter<W>>,
+    archive: Builder<ChecksumWriter<W>>,
     /// The names of the files with several links that are in the archive, by device and inode.
     linked: HashMap<(u64, u64), PathBuf>,
 }

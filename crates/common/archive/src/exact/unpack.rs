@@ -12,7 +12,7 @@ use rustix::process::geteuid;
 use tar::{Archive, Entry, EntryType};
 
 use super::attributes;
-use super::checksum::{ReadState, SummedReader, read_checksum};
+use super::checksum::{ReadState, ChecksumReader, read_checksum};
 use super::records::Records;
 
 /// The most bytes that the paths of all directories may have together. Their modes and times are set at the end.
@@ -67,7 +67,7 @@ pub fn unpack_exactly(
     to: &Path,
     names: Option<&[String]>,
 ) -> Result<UnpackedExactly, ExactUnpackError> {
-    let (reader, state) = SummedReader::new(from);
+    let (reader, state) = ChecksumReader::new(from);
     let mut archive = Archive::new(reader);
     archive.set_preserve_permissions(true);
     archive.set_preserve_ownerships(geteuid().is_root());
@@ -138,10 +138,10 @@ impl Unpacker<'_> {
         self.check_parents(&path).map_err(|source| ExactUnpackError::Write { path: shown.clone(), source })?;
         let target = self.to.join(&path);
         let done = match entry.header().entry_type() {
-            EntryType::Directory => self.make_directory(entry, records, &target),
-            EntryType::Fifo => self.make_pipe(entry, records, &target),
+            EntryType::Directory => self.create_directory(entry, records, &target),
+            EntryType::Fifo => self.create_fifo(entry, records, &target),
             EntryType::Block | EntryType::Char => return Ok(0),
-            _ => self.make_file(entry, records, &target),
+            _ => self.create_file(entry, records, &target),
         };
         done.map_err(|source| match self.state.borrow().has_failed() {
             true => ExactUnpackError::Read(source),
@@ -149,7 +149,7 @@ impl Unpacker<'_> {
         })
     }
 
-    fn make_file(&self, entry: &mut Entry<'_, impl Read>, records: &Records, target: &Path) -> io::Result<u64> {
+    fn create_file(&self, entry: &mut Entry<'_, impl Read>, records: &Records, target: &Path) -> io::Result<u64> {
         let kind = entry.header().entry_type();
         let size = entry.size();
         let changed = changed(entry, records)?;
@@ -165,7 +165,7 @@ impl Unpacker<'_> {
         Ok(if kind == EntryType::Symlink { 0 } else { size })
     }
 
-    fn make_directory(&mut self, entry: &Entry<'_, impl Read>, records: &Records, target: &Path) -> io::Result<u64> {
+    fn create_directory(&mut self, entry: &Entry<'_, impl Read>, records: &Records, target: &Path) -> io::Result<u64> {
         // `tar -c a/b/c` writes no entries for `a` and `a/b`.
         DirBuilder::new().recursive(true).mode(0o755).create(target.parent().unwrap_or(self.to))?;
         match DirBuilder::new().mode(0o700).create(target) {
@@ -184,7 +184,7 @@ impl Unpacker<'_> {
         Ok(0)
     }
 
-    fn make_pipe(&self, entry: &Entry<'_, impl Read>, records: &Records, target: &Path) -> io::Result<u64> {
+    fn create_fifo(&self, entry: &Entry<'_, impl Read>, records: &Records, target: &Path) -> io::Result<u64> {
         mknodat(CWD, target, FileType::Fifo, Mode::from_raw_mode(0o600), 0)?;
         set_owner(entry, target)?;
         fs::set_permissions(target, Permissions::from_mode(entry.header().mode()? & 0o777))?;

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use icefield_api::StateVersion;
 use icefield_api::operations::{
-    AddNote, AddServer, Apply, CancelVolumeMove, ConfirmHeartbeat, ExplainService, GetAllEndpoints, GetBackup,
+    AddNote, AddServer, Apply, CancelVolumeMove, SendKeepalive, ExplainService, GetAllEndpoints, GetBackup,
     GetDrainReport, GetEndpoints, GetHistory, GetJob, GetNodeGeneration, GetNodeHistory, GetNodeConfig, GetPastSpec,
     GetSpec, GetStatus, GetUsage, ListBaseRollouts, ListEvents, ListJobs, ListRollouts, ListServers, ListVolumes,
     MoveServer, MoveVolumes, Plan, PreviewVolumeMove, ProposeRebalance, ReleaseVolumes, RemoveServer, RemoveVolumes,
-    RunJob, ScaleService, SendHeartbeat, StartRebalance, SteerBaseRollout, SteerNode, SteerRollout, StopRebalance,
+    RunJob, ScaleService, SendHeartbeat, StartRebalance, ControlBaseRollout, ControlNode, ControlRollout, StopRebalance,
     UseVolumes,
 };
 use icefield_api::{
-    Alive, ApplyRequest, ApplyResponse, BaseHistory, BaseRolloutResponse, DrainReport, EndpointChanges, EndpointMark,
+    Alive, ApplyRequest, ApplyResponse, BaseHistory, BaseRolloutResponse, DrainReport, EndpointChanges, EndpointCursor,
     Endpoints, Events, Heartbeat, HeartbeatReply, History, JobHistory, JobRunRequest, JobRunResponse, Jobs,
     JoinRequest, JoinResponse, NodeAction, NodeHistory, NodeStatus, NoteRequest, NoteResponse, PastGeneration,
     PlanReport, RebalanceProposal, RebalanceRequest, RebalanceResponse, RebalanceStart, RebalanceStop, RolloutAction,
@@ -23,7 +23,7 @@ use icefield_api::{
 use icefield_plan::{Generation, GenerationNumber};
 use icefield_spec::{Name, ServiceName, Spec};
 
-use super::sending::absent_is_none;
+use super::sending::not_found_as_none;
 use super::{Client, ClientError};
 
 impl Client {
@@ -34,7 +34,7 @@ impl Client {
 
     /// Returns the applied spec; `None` before the first apply.
     pub async fn spec(&self) -> Result<Option<Spec>, ClientError> {
-        absent_is_none(self.call(GetSpec, [], &()).await)
+        not_found_as_none(self.call(GetSpec, [], &()).await)
     }
 
     /// Returns what an apply would change.
@@ -109,7 +109,7 @@ impl Client {
 
     /// Carries out an action on the rollout of `service`.
     pub async fn rollout(&self, service: &ServiceName, action: RolloutAction) -> Result<RolloutResponse, ClientError> {
-        self.call(SteerRollout, [service], &action).await
+        self.call(ControlRollout, [service], &action).await
     }
 
     /// Sets the number of replicas of `service` without changing the file.
@@ -124,7 +124,7 @@ impl Client {
 
     /// Carries out an action on the rollout of `base`.
     pub async fn base_rollout(&self, base: &Name, action: RolloutAction) -> Result<BaseRolloutResponse, ClientError> {
-        self.call(SteerBaseRollout, [base], &action).await
+        self.call(ControlBaseRollout, [base], &action).await
     }
 
     /// Returns the volumes on nodes' own disks, including orphaned ones.
@@ -195,7 +195,7 @@ impl Client {
     /// `known`, it returns all endpoints at once.
     pub async fn changed_endpoints(
         &self,
-        known: Option<EndpointMark>,
+        known: Option<EndpointCursor>,
         wait: Duration,
     ) -> Result<EndpointChanges, ClientError> {
         let call = self.prepare(GetAllEndpoints, [], &())?.wait(known.map(|known| known.index), wait);
@@ -230,14 +230,14 @@ impl Client {
 
     /// Returns the whole state, for a restore.
     pub async fn backup(&self) -> Result<Vec<u8>, ClientError> {
-        let call = self.prepare(GetBackup, [], &())?.timeout(Some(Self::LONG));
+        let call = self.prepare(GetBackup, [], &())?.timeout(Some(Self::LONG_TIMEOUT));
         let whole = self.try_each_server(&call.request, Self::whole).await;
-        whole.map(|(content, _)| content.to_vec()).map_err(|unanswered| unanswered.error)
+        whole.map(|(content, _)| content.to_vec()).map_err(|attempt| attempt.error)
     }
 
     /// Cordons, drains, uncordons or removes a node.
     pub async fn node(&self, node: &Name, action: NodeAction) -> Result<NodeStatus, ClientError> {
-        self.call(SteerNode, [node], &action).await
+        self.call(ControlNode, [node], &action).await
     }
 
     /// Returns a preview of draining `node`, or what is left to do if it is draining.
@@ -253,7 +253,7 @@ impl Client {
         after: Option<GenerationNumber>,
         wait: Duration,
     ) -> Result<Option<Generation>, ClientError> {
-        absent_is_none(self.answer(self.prepare(GetNodeConfig, [node], &())?.wait(after, wait)).await)
+        not_found_as_none(self.answer(self.prepare(GetNodeConfig, [node], &())?.wait(after, wait)).await)
     }
 
     /// Reports an agent's state. It is sent at most once to each server, because the next heartbeat replaces it.
@@ -264,6 +264,6 @@ impl Client {
     /// Confirms that an agent's last report is still true. This has no timeout, because the agent's lease decides how long it
     /// can wait.
     pub async fn alive(&self, node: &Name, alive: &Alive) -> Result<HeartbeatReply, ClientError> {
-        self.answer(self.prepare(ConfirmHeartbeat, [node], alive)?.timeout(None)).await
+        self.answer(self.prepare(SendKeepalive, [node], alive)?.timeout(None)).await
     }
 }

@@ -47,7 +47,7 @@ impl ClientError {
     }
 
     /// Returns true if the same request may succeed in a moment, because a server is restarting or a leader is being elected.
-    pub fn is_passing(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         match self {
             Self::Unreachable { .. } => true,
             Self::Rejected(body) => matches!(body.code, ErrorCode::Unavailable | ErrorCode::Overloaded),

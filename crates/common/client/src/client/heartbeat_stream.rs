@@ -25,13 +25,13 @@ struct OpenStream {
     /// The state of the certificates that its connection was made with; see [`crate::Http::replacements`].
     certificates: u64,
     heartbeats: DuplexStream,
-    answers: Response,
+    responses: Response,
     lines: HeartbeatLines,
 }
 
 impl HeartbeatStream {
     /// The time after the end of a stream in which no other is opened.
-    const PAUSE: Duration = Duration::from_secs(5);
+    const REOPEN_DELAY: Duration = Duration::from_secs(5);
 
     /// Does the same as [`Client::alive`]. If the future is dropped, the stream ends, so no response is taken for that of a later heartbeat.
     ///
@@ -54,7 +54,7 @@ impl HeartbeatStream {
         let certificates = client.http.replacements();
         let server = servers.get(client.preferred())?;
         let open = self.open.take().filter(|open| open.server == *server && open.certificates == certificates);
-        if open.is_none() && self.used.is_some_and(|used| used.elapsed() < Self::PAUSE) {
+        if open.is_none() && self.used.is_some_and(|used| used.elapsed() < Self::REOPEN_DELAY) {
             return None;
         }
         self.used = Some(Instant::now());
@@ -65,14 +65,14 @@ impl HeartbeatStream {
             }
             None => {
                 let call = client.prepare(StreamHeartbeats, [node], alive).ok()?.timeout(None).with_stream();
-                let answers = call.request.send(&client.http.client(), server, client.token.as_deref()).await.ok();
-                let answers = answers.filter(|answers| answers.status().is_success())?;
+                let responses = call.request.send(&client.http.client(), server, client.token.as_deref()).await.ok();
+                let responses = responses.filter(|responses| responses.status().is_success())?;
                 let heartbeats = call.request.take_stream()?;
                 let lines = HeartbeatLines::default();
-                OpenStream { server: server.clone(), certificates, heartbeats, answers, lines }
+                OpenStream { server: server.clone(), certificates, heartbeats, responses, lines }
             }
         };
-        let reply = open.read_answer().await?;
+        let reply = open.read_response().await?;
         self.open = Some(open);
         Some(reply)
     }
@@ -80,14 +80,14 @@ impl HeartbeatStream {
 
 impl OpenStream {
     /// The most bytes of a response. Those in a stream have no endpoints.
-    const LONGEST: usize = 16 << 10;
+    const MAX_RESPONSE_BYTES: usize = 16 << 10;
 
     /// Reads the response to the last heartbeat; `None` if the stream has ended, or has anything else.
-    async fn read_answer(&mut self) -> Option<HeartbeatReply> {
+    async fn read_response(&mut self) -> Option<HeartbeatReply> {
         let mut line = Vec::new();
         while !line.ends_with(b"\n") {
-            let chunk = self.answers.chunk().await.ok()?;
-            line.extend_from_slice(&chunk.filter(|chunk| line.len() + chunk.len() <= Self::LONGEST)?);
+            let chunk = self.responses.chunk().await.ok()?;
+            line.extend_from_slice(&chunk.filter(|chunk| line.len() + chunk.len() <= Self::MAX_RESPONSE_BYTES)?);
         }
         self.lines.read_reply(&line).ok()
     }

@@ -3,7 +3,7 @@ use std::pin::Pin;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
-use icefield_api::operations::{GetLogs, ListEndedLogs};
+use icefield_api::operations::{GetLogs, ListArchivedLogs};
 use icefield_api::{ArchivedLogs, LogEntry};
 use icefield_spec::{Name, ReplicaIndex, ServiceName, Timestamp};
 
@@ -66,13 +66,13 @@ impl Client {
         // The log of a busy service takes as long as its reader.
         let call = call.timeout(None);
         let answered = self.try_each_server(&call.request, |response| async { Ok(response) }).await;
-        let (response, _) = answered.map_err(|unanswered| unanswered.error)?;
+        let (response, _) = answered.map_err(|attempt| attempt.error)?;
         Ok(LogStream { body: Box::pin(response.bytes_stream()), unfinished: Vec::new() })
     }
 
     /// Returns the logs of replicas of `service` that no longer run where they were.
     pub async fn ended_logs(&self, service: &ServiceName) -> Result<ArchivedLogs, ClientError> {
-        self.call(ListEndedLogs, [service], &()).await
+        self.call(ListArchivedLogs, [service], &()).await
     }
 }
 

@@ -45,37 +45,37 @@ pub struct Client {
     /// The user's token.
     token: Option<Arc<str>>,
     /// The keyring that is kept up to date with the trust settings from answers.
-    follows: Option<Keyring>,
+    trust_keyring: Option<Keyring>,
     /// The CA that the token names, if removed servers must be recognised without a keyring.
     authority: Option<Fingerprint>,
     /// The URLs of servers that the user has named; see [`Keyring::survey`].
     named: Arc<[String]>,
     /// Set once the known servers were asked for the trust settings.
-    surveyed: Arc<OnceCell<()>>,
+    discovered: Arc<OnceCell<()>>,
     /// The URLs of the servers that requests go to.
     servers: Arc<RwLock<Arc<[String]>>>,
     /// True if `servers` is replaced by all servers that the keyring knows, and not limited to those that the user has named.
-    learns: bool,
+    discovers_servers: bool,
     /// The index of the server that answered last. The next request goes there first.
     preferred: Arc<AtomicUsize>,
     /// True if the client keeps to its server, even if that is not the leader.
-    stays: bool,
+    is_pinned: bool,
     /// True if answers to reading requests may be out of date.
     stale: bool,
     /// The time for which a request is repeated while servers are reachable but none answers it.
     retry_for: Duration,
     /// Called with the time when the token expires, if that is soon.
-    token_ends: Option<fn(Timestamp)>,
-    /// True once `token_ends` was called.
+    token_expiry: Option<fn(Timestamp)>,
+    /// True once `token_expiry` was called.
     expiry_reported: Arc<AtomicBool>,
 }
 
 impl Client {
     /// The timeout of a response, beyond the time that it was asked to wait. Also the default time for which an
     /// unanswered request is repeated.
-    const ANSWER: Duration = Duration::from_secs(10);
+    const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
     /// The timeout of a large response.
-    const LONG: Duration = Duration::from_secs(600);
+    const LONG_TIMEOUT: Duration = Duration::from_secs(600);
 
     /// Creates a client of the servers with these URLs (`http://127.0.0.1:7700`). There must be at least one.
     pub fn new(servers: impl IntoIterator<Item = String>) -> Self {
@@ -93,17 +93,17 @@ impl Client {
         Self {
             http,
             token: None,
-            follows: None,
+            trust_keyring: None,
             authority: None,
             named: Arc::default(),
-            surveyed: Arc::default(),
+            discovered: Arc::default(),
             servers: Arc::new(servers.into()),
-            learns: false,
+            discovers_servers: false,
             preferred: Arc::default(),
-            stays: false,
+            is_pinned: false,
             stale: false,
-            retry_for: Self::ANSWER,
-            token_ends: None,
+            retry_for: Self::RESPONSE_TIMEOUT,
+            token_expiry: None,
             expiry_reported: Arc::default(),
         }
     }
@@ -117,7 +117,7 @@ impl Client {
     /// asked which servers were removed, so that none of those gets the token. `named` are the URLs of servers that the
     /// user has ever named.
     pub fn with_keyring(self, keyring: Keyring, named: Vec<String>) -> Self {
-        Self { follows: Some(keyring), named: named.into(), ..self }
+        Self { trust_keyring: Some(keyring), named: named.into(), ..self }
     }
 
     /// Asks the servers before the first request which of them were removed, so that none of those gets the token. This is for
@@ -128,17 +128,17 @@ impl Client {
 
     /// Sends requests to any known server, once all of them were asked for the list of servers.
     pub fn using_known_servers(self) -> Self {
-        Self { learns: true, ..self }
+        Self { discovers_servers: true, ..self }
     }
 
     /// Sends the first request to server `first`, counted modulo the number of servers. Clones that exist already are not affected.
-    pub fn beginning_with(self, first: usize) -> Self {
+    pub fn starting_with(self, first: usize) -> Self {
         Self { preferred: Arc::new(first.into()), ..self }
     }
 
     /// Keeps to the server that answers, and does not move to the leader. So agents spread over all servers.
     pub fn staying(self) -> Self {
-        Self { stays: true, ..self }
+        Self { is_pinned: true, ..self }
     }
 
     /// Accepts answers to reading requests that a server gives from its own state. They may be out of date, but come
@@ -154,7 +154,7 @@ impl Client {
 
     /// Calls `on_expiry` once if the token expires soon, with the time of that.
     pub fn on_token_expiry(self, on_expiry: fn(Timestamp)) -> Self {
-        Self { token_ends: Some(on_expiry), ..self }
+        Self { token_expiry: Some(on_expiry), ..self }
     }
 
     /// Returns the index of the server that the next request goes to first.

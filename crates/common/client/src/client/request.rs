@@ -61,7 +61,7 @@ impl<O: TypedOperation<Request: Serialize>> Call<O> {
             body,
             content_type: "application/json",
             key: operation.is_write.then(IdempotencyKey::fresh),
-            timeout: Some(Client::ANSWER + operation.work),
+            timeout: Some(Client::RESPONSE_TIMEOUT + operation.work),
             parent: None,
             header: None,
             stream: None,
@@ -89,7 +89,7 @@ impl<O> Call<O> {
 
     /// Waits up to `wait` for an index greater than `after`. Without `after`, the response comes at once.
     pub(super) fn wait(self, after: Option<impl Display>, wait: Duration) -> Self {
-        let call = self.timeout(Some(Client::ANSWER + wait));
+        let call = self.timeout(Some(Client::RESPONSE_TIMEOUT + wait));
         match after {
             Some(after) => call.query("after", after).query("wait", wait.as_millis()),
             None => call,
@@ -106,7 +106,7 @@ impl<O> Call<O> {
     /// stands still must not hold up a small spec for so long.
     pub(super) fn placing(self, spec: &icefield_spec::Spec) -> Self {
         let work = Duration::from_micros(spec.replica_count().saturating_mul(300)).min(self.request.operation.work);
-        self.timeout(Some(Client::ANSWER + work))
+        self.timeout(Some(Client::RESPONSE_TIMEOUT + work))
     }
 
     /// Adds a header. Unlike a query parameter, it is ignored by servers that do not know it.
@@ -138,7 +138,7 @@ impl<O> Call<O> {
 impl Request {
     /// Returns true if the request is sent again when no server has answered it. The next heartbeat replaces the last
     /// one, so that each is sent at most once to each server.
-    pub(super) fn may_repeat(&self) -> bool {
+    pub(super) fn may_retry(&self) -> bool {
         self.operation.kind != RequestKind::Heartbeat
     }
 

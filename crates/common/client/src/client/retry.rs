@@ -9,13 +9,13 @@ pub(super) struct Retry {
 
 impl Retry {
     /// The first pause.
-    const FIRST: Duration = Duration::from_millis(50);
+    const MIN_BACKOFF: Duration = Duration::from_millis(50);
     /// The longest pause, unless a server asks for a longer one.
-    const LONGEST: Duration = Duration::from_secs(1);
+    const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
     /// Creates the pauses of a request that may be sent again until `until`.
     pub(super) fn new(until: Instant) -> Self {
-        Self { until, pause: Self::FIRST }
+        Self { until, pause: Self::MIN_BACKOFF }
     }
 
     /// Returns the pause before the next attempt, or `None` if the time for retries is over. `asked` is the pause that
@@ -26,7 +26,7 @@ impl Retry {
             Some(asked) => asked.mul_f64(1.0 + random / 2.0),
             None => self.pause.mul_f64(0.5 + random / 2.0),
         };
-        self.pause = (self.pause * 2).min(Self::LONGEST);
+        self.pause = (self.pause * 2).min(Self::MAX_BACKOFF);
         (now + pause < self.until).then_some(pause)
     }
 }
@@ -36,22 +36,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_grow_until_the_time_is_over() {
+    fn backoff_grows_until_the_deadline() {
         let mut now = Instant::now();
         let end = now + Duration::from_secs(10);
         let mut retry = Retry::new(end);
-        let mut pauses = Vec::new();
+        let mut delays = Vec::new();
         while let Some(pause) = retry.pause(now, None, 1.0) {
             now += pause;
-            pauses.push(pause.as_millis());
+            delays.push(pause.as_millis());
         }
-        assert_eq!(pauses[..6], [50, 100, 200, 400, 800, 1_000]);
-        assert!(now <= end && pauses.len() < 20);
+        assert_eq!(delays[..6], [50, 100, 200, 400, 800, 1_000]);
+        assert!(now <= end && delays.len() < 20);
         assert_eq!(Retry::new(now).pause(now, None, 0.0), None);
     }
 
     #[test]
-    fn a_pause_that_is_asked_for_is_kept() {
+    fn retry_after_is_honoured() {
         let now = Instant::now();
         let asked = Some(Duration::from_secs(1));
         let mut retry = Retry::new(now + Duration::from_secs(10));

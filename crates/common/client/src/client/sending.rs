@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use super::request::{Call, Request};
 use super::retry::Retry;
 use super::{Client, ClientError};
-use crate::body::{REFUSAL, read_body};
+use crate::body::{MAX_ERROR_BYTES, read_body};
 use crate::keyring::without_removed;
 
 impl Client {
@@ -67,14 +67,14 @@ impl Client {
     {
         let mut retry = Retry::new(Instant::now() + self.retry_for);
         loop {
-            let unanswered = match self.try_each_server(request, &read).await {
+            let attempt = match self.try_each_server(request, &read).await {
                 Ok(answer) => return Ok(answer),
-                Err(unanswered) => unanswered,
+                Err(attempt) => attempt,
             };
-            let RetryPolicy::After(asked) = unanswered.policy else { return Err(unanswered.error) };
+            let RetryPolicy::After(asked) = attempt.policy else { return Err(attempt.error) };
             match retry.pause(Instant::now(), asked, random()) {
                 Some(pause) => tokio::time::sleep(pause).await,
-                None => return Err(unanswered.error),
+                None => return Err(attempt.error),
             }
         }
     }
@@ -84,7 +84,7 @@ impl Client {
     /// # Errors
     /// No server answers.
     pub async fn pass_on(&self, method: reqwest::Method, path: &str, body: Bytes) -> Result<Response, ClientError> {
-        self.survey().await.map_err(|unanswered| unanswered.error)?;
+        self.survey().await.map_err(|attempt| attempt.error)?;
         let servers = self.servers();
         let first = self.preferred.load(Ordering::Relaxed);
         let mut last = ClientError::InvalidResponse { server: String::new(), reason: "no server is known".into() };
@@ -101,9 +101,9 @@ impl Client {
                 }
                 Err(source) => {
                     // The request has no idempotency key, so it is not repeated if it may have arrived.
-                    let may_repeat = source.is_connect() || method.is_safe();
+                    let may_retry = source.is_connect() || method.is_safe();
                     last = ClientError::Unreachable { servers: servers.to_vec(), source };
-                    if !may_repeat {
+                    if !may_retry {
                         break;
                     }
                 }
@@ -115,8 +115,8 @@ impl Client {
     /// Reads the body of a response.
     pub(super) async fn whole(response: Response) -> Result<Bytes, reqwest::Error> {
         /// The most bytes of a response: several times the size of the largest fleet's status.
-        const LARGEST: usize = 512 << 20;
-        read_body(response, LARGEST).await
+        const MAX_RESPONSE_BYTES: usize = 512 << 20;
+        read_body(response, MAX_RESPONSE_BYTES).await
     }
 
     /// Sends the request to one server after the other until one accepts it. `read` reads the response.
@@ -126,7 +126,7 @@ impl Client {
         &self,
         request: &Request,
         read: impl Fn(Response) -> F,
-    ) -> Result<(T, String), Unanswered>
+    ) -> Result<(T, String), FailedAttempt>
     where
         F: Future<Output = Result<T, reqwest::Error>>,
     {
@@ -144,7 +144,7 @@ impl Client {
                 Ok(response) if response.status().is_success() => {
                     let outdated = self.is_outdated(&response);
                     self.report_token_expiry(&response);
-                    let next = if self.stays { at } else { leader(&response, &servers).unwrap_or(at) };
+                    let next = if self.is_pinned { at } else { leader(&response, &servers).unwrap_or(at) };
                     match read(response).await {
                         Ok(answer) => {
                             if outdated {
@@ -162,18 +162,18 @@ impl Client {
                 Ok(response) => {
                     let status = response.status();
                     let asked = retry_after(&response);
-                    let error = refusal(response, server).await;
+                    let error = rejection(response, server).await;
                     match status {
                         StatusCode::SERVICE_UNAVAILABLE => {
                             policy = RetryPolicy::After(None);
                             last = Some(error);
                         }
                         StatusCode::TOO_MANY_REQUESTS => {
-                            return Err(Unanswered { error, policy: RetryPolicy::After(Some(asked)) });
+                            return Err(FailedAttempt { error, policy: RetryPolicy::After(Some(asked)) });
                         }
                         _ => {
                             self.preferred.store(at, Ordering::Relaxed);
-                            return Err(Unanswered { error, policy: RetryPolicy::Never });
+                            return Err(FailedAttempt { error, policy: RetryPolicy::Never });
                         }
                     }
                 }
@@ -193,30 +193,30 @@ impl Client {
             }
         }
         let nobody = || ClientError::InvalidResponse { server: String::new(), reason: "no server is known".into() };
-        Err(Unanswered {
+        Err(FailedAttempt {
             error: last.unwrap_or_else(nobody),
-            policy: if request.may_repeat() { policy } else { RetryPolicy::Never },
+            policy: if request.may_retry() { policy } else { RetryPolicy::Never },
         })
     }
 
     /// Asks the known servers for the trust settings, once, if this client keeps a keyring up to date or avoids removed servers.
-    async fn survey(&self) -> Result<(), Unanswered> {
+    async fn survey(&self) -> Result<(), FailedAttempt> {
         // A single server would not report its own removal.
         if let Some(authority) = self.authority
             && self.servers().len() > 1
         {
             let survey = async || self.set_servers(without_removed(authority, &self.servers()).await);
-            self.surveyed.get_or_init(survey).await;
+            self.discovered.get_or_init(survey).await;
         }
-        let Some(keyring) = &self.follows else { return Ok(()) };
+        let Some(keyring) = &self.trust_keyring else { return Ok(()) };
         let survey = async || {
             let urls = keyring.survey(&self.named).await?;
-            if self.learns {
+            if self.discovers_servers {
                 *self.servers.write() = urls.into();
             }
             Ok(())
         };
-        self.surveyed.get_or_try_init(survey).await.map(drop).map_err(|source| Unanswered {
+        self.discovered.get_or_try_init(survey).await.map(drop).map_err(|source| FailedAttempt {
             error: ClientError::Unreachable { servers: keyring.content().urls(&self.named), source },
             policy: RetryPolicy::Never,
         })
@@ -230,7 +230,7 @@ fn leader(response: &Response, servers: &[String]) -> Option<usize> {
 }
 
 /// The error of a request that no server has answered.
-pub(super) struct Unanswered {
+pub(super) struct FailedAttempt {
     pub(super) error: ClientError,
     policy: RetryPolicy,
 }
@@ -254,16 +254,16 @@ fn random() -> f64 {
     RandomState::new().hash_one(0) as f64 / u64::MAX as f64
 }
 
-async fn refusal(response: Response, server: &str) -> ClientError {
+async fn rejection(response: Response, server: &str) -> ClientError {
     let status = response.status();
-    let body = read_body(response, REFUSAL).await.unwrap_or_default();
+    let body = read_body(response, MAX_ERROR_BYTES).await.unwrap_or_default();
     match serde_json::from_slice(&body) {
         Ok(body) => ClientError::Rejected(body),
         Err(_) => ClientError::InvalidResponse { server: server.to_owned(), reason: format!("status {status}") },
     }
 }
 
-pub(super) fn absent_is_none<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
+pub(super) fn not_found_as_none<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
     match result {
         Ok(value) => Ok(Some(value)),
         Err(ClientError::Rejected(body)) if body.code == ErrorCode::NotFound => Ok(None),

@@ -46,7 +46,7 @@ impl Client {
     ) -> Result<Session, ClientError> {
         let call = self.prepare(OpenSession, [service, &index], request)?.timeout(None).with_stream();
         let opened = self.try_each_server(&call.request, |response| async { Ok(response) }).await;
-        let (response, server) = opened.map_err(|unanswered| unanswered.error)?;
+        let (response, server) = opened.map_err(|attempt| attempt.error)?;
         let foreign = |reason: String| ClientError::InvalidResponse { server, reason };
         let Some(writer) = call.request.take_stream() else { return Err(foreign("it sent no request".into())) };
         let reader = StreamReader::new(response.bytes_stream().map_err(std::io::Error::other));
@@ -56,7 +56,7 @@ impl Client {
 
 impl Session {
     /// The time without any traffic after which the agent is asked for a sign of life, and the time that it has to answer.
-    const PING: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(20));
+    const PING_INTERVAL: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(20));
     /// The bytes of each stream that may be on their way.
     const WINDOW: u32 = 1 << 20;
     /// The bytes of a forwarded connection that may wait to be sent.
@@ -70,8 +70,8 @@ impl Session {
             .timer(TokioTimer::new())
             .initial_stream_window_size(Self::WINDOW)
             .initial_connection_window_size(4 * Self::WINDOW)
-            .keep_alive_interval(Self::PING.0)
-            .keep_alive_timeout(Self::PING.1)
+            .keep_alive_interval(Self::PING_INTERVAL.0)
+            .keep_alive_timeout(Self::PING_INTERVAL.1)
             .keep_alive_while_idle(true);
         let (requests, connection) = builder.handshake(connection).await?;
         // An error of the connection is also that of each request.
@@ -140,14 +140,14 @@ impl Drop for Session {
 
 /// Reads a short answer. The agent may be anyone who has taken over the node, so a longer one is cut off.
 async fn read_short(body: Incoming) -> Result<Vec<u8>, SessionError> {
-    const LONGEST: usize = 16 << 10;
+    const MAX_RESPONSE_BYTES: usize = 16 << 10;
     let mut chunks = body.into_data_stream();
     let mut whole = Vec::new();
     while let Some(chunk) = chunks.next().await
-        && whole.len() < LONGEST
+        && whole.len() < MAX_RESPONSE_BYTES
     {
         whole.extend_from_slice(&chunk?);
     }
-    whole.truncate(LONGEST);
+    whole.truncate(MAX_RESPONSE_BYTES);
     Ok(whole)
 }

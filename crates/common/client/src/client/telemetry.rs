@@ -15,7 +15,7 @@ use icefield_plan::{Generation, GenerationNumber, ReplicaId};
 use icefield_spec::{Millis, Name, ServiceName};
 use reqwest::Response;
 
-use super::sending::absent_is_none;
+use super::sending::not_found_as_none;
 use super::{Client, ClientError};
 
 /// The source of metrics.
@@ -108,6 +108,6 @@ impl Client {
                 .map_err(|error| ClientError::InvalidResponse { server, reason: error.to_string() })?;
             Ok(Some((generation, spans)))
         });
-        absent_is_none(answered).map(Option::flatten)
+        not_found_as_none(answered).map(Option::flatten)
     }
 }

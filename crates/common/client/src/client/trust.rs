@@ -1,7 +1,7 @@
 use std::sync::atomic::Ordering;
 
 use icefield_api::operations::{
-    CreateJoinToken, CreateToken, Enrol, GetAuditLog, GetCa, GetTrust, ListJoinTokens, ListTokens, RecoverAdmin,
+    CreateJoinToken, CreateToken, Enroll, GetAuditLog, GetCa, GetTrust, ListJoinTokens, ListTokens, RecoverAdmin,
     RenewCertificate, RevokeJoinToken, RevokeTokens, RotateCa, RotateToken,
 };
 use icefield_api::{
@@ -13,7 +13,7 @@ use icefield_pki::TokenId;
 use icefield_spec::{Name, Revision, Timestamp};
 
 use super::{Client, ClientError};
-use crate::body::{TRUST, read_body};
+use crate::body::{MAX_TRUST_BYTES, read_body};
 
 /// Requests for certificates, tokens and the audit log.
 impl Client {
@@ -23,8 +23,8 @@ impl Client {
     }
 
     /// Asks for this machine's first certificate.
-    pub async fn enrol(&self, request: &EnrollRequest) -> Result<EnrollResponse, ClientError> {
-        self.call(Enrol, [], request).await
+    pub async fn enroll(&self, request: &EnrollRequest) -> Result<EnrollResponse, ClientError> {
+        self.call(Enroll, [], request).await
     }
 
     /// Reports which CAs this machine trusts, and asks for its next certificate.
@@ -89,8 +89,8 @@ impl Client {
 
     /// Reports once that this client's token expires soon, if a response says so.
     pub(super) fn report_token_expiry(&self, response: &reqwest::Response) {
-        let Some(on_expiry) = self.token_ends else { return };
-        let ends = response.headers().get(UserTokenStatus::ENDS_HEADER);
+        let Some(on_expiry) = self.token_expiry else { return };
+        let ends = response.headers().get(UserTokenStatus::EXPIRY_HEADER);
         let ends = ends.and_then(|value| value.to_str().ok()?.parse().ok()).map(Timestamp::from_millis);
         if let Some(ends) = ends
             && !self.expiry_reported.swap(true, Ordering::Relaxed)
@@ -102,7 +102,7 @@ impl Client {
     /// Returns true if a response shows that the cluster's trust settings differ from this client's: another bundle, or
     /// other revoked certificates.
     pub(super) fn is_outdated(&self, response: &reqwest::Response) -> bool {
-        let Some(keyring) = &self.follows else { return false };
+        let Some(keyring) = &self.trust_keyring else { return false };
         let value_of = |header| response.headers().get(header).and_then(|value| value.to_str().ok()?.parse().ok());
         let content = keyring.content();
         value_of(TrustRevisions::HEADER).is_some_and(|value_of: Revision| value_of != content.bundle.revision())
@@ -112,11 +112,11 @@ impl Client {
 
     /// Fetches the cluster's current trust settings from `server`, and stores them in the keyring.
     pub(super) async fn follow(&self, server: &str) {
-        let Some(keyring) = &self.follows else { return };
+        let Some(keyring) = &self.trust_keyring else { return };
         let answer =
-            self.http.client().get(format!("{server}{}", GetTrust::OPERATION.path)).timeout(Self::ANSWER).send().await;
+            self.http.client().get(format!("{server}{}", GetTrust::OPERATION.path)).timeout(Self::RESPONSE_TIMEOUT).send().await;
         let body = match answer {
-            Ok(answer) => read_body(answer, TRUST).await,
+            Ok(answer) => read_body(answer, MAX_TRUST_BYTES).await,
             Err(error) => Err(error),
         };
         let answer: Option<TrustResponse> = body.ok().and_then(|body| serde_json::from_slice(&body).ok());

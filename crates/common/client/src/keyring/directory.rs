@@ -169,7 +169,7 @@ mod tests {
     use std::time::Duration;
 
     use icefield_api::KnownServer;
-    use icefield_pki::{Authority, Identity, KeyPair};
+    use icefield_pki::{CertificateAuthority, Identity, KeyPair};
     use icefield_spec::{Name, Timestamp};
 
     use super::*;
@@ -180,7 +180,7 @@ mod tests {
         let directory = IdentityDirectory::new(home.path().join("new"));
         assert!(directory.load().unwrap().is_none());
         let name = |text| Name::new(text).unwrap();
-        let authority = Authority::create(&name("shop"), Timestamp::from_millis(1_800_000_000_000)).unwrap();
+        let authority = CertificateAuthority::create(&name("shop"), Timestamp::from_millis(1_800_000_000_000)).unwrap();
         let key = KeyPair::generate().unwrap();
         let identity = Identity::Node(name("n1"));
         let validity = Duration::from_secs(3600);

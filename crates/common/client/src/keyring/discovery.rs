@@ -10,18 +10,18 @@ use reqwest::Response;
 use reqwest::tls::TlsInfo;
 
 use super::Keyring;
-use super::discovery_result::{ServerDiscovery, ServerList, SurveyResult, member_urls};
-use crate::body::{TRUST, read_body};
+use super::discovery_result::{ServerDiscovery, ServerList, DiscoveryResult, member_urls};
+use crate::body::{MAX_TRUST_BYTES, read_body};
 use crate::{Http, HttpOptions};
 
 /// The timeout for servers to answer a survey.
-const SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Keyring {
     /// Asks all known servers which servers the cluster has and which were removed. Remembers the former, and refuses
     /// the latter from then on. A removed server would not report its own removal, and it could be the first to get the next request.
     ///
-    /// `named` are the URLs that the user gave. [`SurveyResult`] describes how the responses are combined.
+    /// `named` are the URLs that the user gave. [`DiscoveryResult`] describes how the responses are combined.
     ///
     /// Returns the URLs of all servers that may be asked now, beginning with those that have answered.
     ///
@@ -29,7 +29,7 @@ impl Keyring {
     /// A majority have certificates that are not trusted here, because the cluster has another CA by now.
     pub async fn survey(&self, named: &[String]) -> Result<Vec<String>, reqwest::Error> {
         let content = self.content();
-        let result = SurveyResult::of_all(self, &content.servers, named).await?;
+        let result = DiscoveryResult::of_all(self, &content.servers, named).await?;
         let servers = result.remembered(&content.servers);
         let revoked = result.refused(&content.policy.revoked);
         if servers != content.servers || revoked != content.policy.revoked {
@@ -49,43 +49,43 @@ impl ServerDiscovery for Keyring {
     /// The error if most servers have certificates that are not trusted here.
     type Error = reqwest::Error;
 
-    async fn ask(&self, servers: &[String], most: usize) -> Result<Vec<ServerList>, reqwest::Error> {
+    async fn ask(&self, servers: &[String], max_servers: usize) -> Result<Vec<ServerList>, reqwest::Error> {
         let content = self.content();
         // Servers that are refused are asked, too, because a false server may have reported their removal.
         let everyone = SharedPolicy::default();
         let tls = client_config_with(&content.bundle, content.credential.as_ref(), ExpectedPeer::Server, everyone);
         let is_known =
             |answer: &ServerList| answer.revoked == content.policy.revoked && answer.servers == content.servers;
-        ask_all(tls, servers, most, |answers| answers.iter().all(is_known)).await
+        query_all(tls, servers, max_servers, |responses| responses.iter().all(is_known)).await
     }
 }
 
 /// Returns the URLs of `named` that belong to the cluster's servers, as most of them say. This is for a client that has only a
 /// token, which names the `authority`. If there is no such majority, all URLs are returned.
 pub(crate) async fn without_removed(authority: Fingerprint, named: &[String]) -> Vec<String> {
-    let most = named.len() / 2 + 1;
-    let agree = |answers: &[ServerList]| answers.iter().all(|answer| answer.servers == answers[0].servers);
+    let max_servers = named.len() / 2 + 1;
+    let agree = |responses: &[ServerList]| responses.iter().all(|answer| answer.servers == responses[0].servers);
     // The request that follows reports an error better.
-    let answers = ask_all(joining_config(authority), named, most, agree).await.unwrap_or_default();
-    let members = member_urls(answers, named, most);
+    let responses = query_all(joining_config(authority), named, max_servers, agree).await.unwrap_or_default();
+    let members = member_urls(responses, named, max_servers);
     if members.is_empty() { named.to_vec() } else { members }
 }
 
-/// Asks `servers` (URLs) without a token, until all have answered or failed, or `most` have answered and `is_settled` accepts that.
-async fn ask_all(
+/// Asks `servers` (URLs) without a token, until all have answered or failed, or `max_servers` have answered and `is_settled` accepts that.
+async fn query_all(
     tls: ClientConfig,
     servers: &[String],
-    most: usize,
+    max_servers: usize,
     is_settled: impl Fn(&[ServerList]) -> bool,
 ) -> Result<Vec<ServerList>, reqwest::Error> {
-    let options = HttpOptions { connect: SURVEY_TIMEOUT, certificates: true, ..HttpOptions::default() };
+    let options = HttpOptions { connect: DISCOVERY_TIMEOUT, certificates: true, ..HttpOptions::default() };
     let http = Http::new(options, Some(tls)).client();
     let ask = async |server: &String| {
         // Each server answers from its own state. Otherwise all would forward the question to the leader.
-        let request = http.get(format!("{server}{}?stale=true", GetTrust::OPERATION.path)).timeout(SURVEY_TIMEOUT);
+        let request = http.get(format!("{server}{}?stale=true", GetTrust::OPERATION.path)).timeout(DISCOVERY_TIMEOUT);
         let answer = request.send().await?.error_for_status()?;
         let name = sender(&answer);
-        let body = read_body(answer, TRUST).await?;
+        let body = read_body(answer, MAX_TRUST_BYTES).await?;
         let list = |TrustResponse { servers, servers_as_of: as_of, revoked, .. }| ServerList {
             from: server.clone(),
             name,
@@ -96,22 +96,22 @@ async fn ask_all(
         Ok(serde_json::from_slice(&body).map(list))
     };
     let mut asked: FuturesUnordered<_> = servers.iter().map(ask).collect();
-    let mut answers = Vec::new();
-    let mut strangers = Vec::new();
+    let mut responses = Vec::new();
+    let mut untrusted = Vec::new();
     while let Some(answer) = asked.next().await {
         match answer {
-            Ok(Ok(answer)) => answers.push(answer),
+            Ok(Ok(answer)) => responses.push(answer),
             Ok(Err(error)) => tracing::debug!(%error, "a server's answer about whom the cluster trusts is no JSON"),
-            Err(error) if explain(&error).is_some() => strangers.push(error),
+            Err(error) if explain(&error).is_some() => untrusted.push(error),
             Err(error) => tracing::debug!(%error, "a server does not say whom the cluster trusts"),
         }
-        if answers.len() >= most && is_settled(&answers) {
+        if responses.len() >= max_servers && is_settled(&responses) {
             break;
         }
     }
-    match strangers.len() >= most.max(1) {
-        true => Err(strangers.swap_remove(0)),
-        false => Ok(answers),
+    match untrusted.len() >= max_servers.max(1) {
+        true => Err(untrusted.swap_remove(0)),
+        false => Ok(responses),
     }
 }
 

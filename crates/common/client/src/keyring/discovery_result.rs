@@ -26,20 +26,20 @@ pub trait ServerDiscovery: Sync {
     /// The error if no response can be trusted.
     type Error: Display;
 
-    /// Returns the responses of all `servers` (URLs) that answer in time, the fastest first. Once `most` have answered,
+    /// Returns the responses of all `servers` (URLs) that answer in time, the fastest first. Once `max_servers` have answered,
     /// it need not wait for the others if the responses contain nothing new.
-    fn ask(&self, servers: &[String], most: usize)
+    fn ask(&self, servers: &[String], max_servers: usize)
     -> impl Future<Output = Result<Vec<ServerList>, Self::Error>> + Send;
 }
 
 /// The combined answers of a cluster's servers about who the servers are.
 #[derive(Debug)]
-pub struct SurveyResult {
+pub struct DiscoveryResult {
     /// The URLs of the servers that have answered, the fastest first.
     pub answered: Vec<String>,
     /// True if enough servers have answered: a majority of the known ones, or a majority of the servers on one list that
     /// all answer with this list.
-    pub by_majority: bool,
+    pub has_quorum: bool,
     /// The servers that this majority names. If fewer have answered, the servers that all responses name.
     pub servers: Vec<KnownServer>,
     /// The log index of the last change of servers that `servers` includes.
@@ -47,12 +47,12 @@ pub struct SurveyResult {
     /// The URLs of the servers that any answer names. A false server may have made them up.
     pub mentioned: BTreeSet<String>,
     /// The number of responses that is enough.
-    most: usize,
+    max_servers: usize,
     /// The revoked certificates, from each response.
     revoked: Vec<Revocations>,
 }
 
-impl SurveyResult {
+impl DiscoveryResult {
     /// Asks all servers that a machine knows. `named` are the URLs that its user gave. They are asked if no servers are
     /// `known`, or if none of the known ones answers.
     ///
@@ -88,35 +88,35 @@ impl SurveyResult {
         count: usize,
         others: &[String],
     ) -> Result<Self, A::Error> {
-        let most = count / 2 + 1;
-        let answers = first_per_server(asked.ask(known, most).await?);
-        if answers.is_empty() {
+        let max_servers = count / 2 + 1;
+        let responses = first_per_server(asked.ask(known, max_servers).await?);
+        if responses.is_empty() {
             let others: Vec<String> = others.iter().filter(|url| !known.contains(url)).cloned().collect();
-            return Ok(Self::count(first_per_server(asked.ask(&others, others.len()).await?), most));
+            return Ok(Self::count(first_per_server(asked.ask(&others, others.len()).await?), max_servers));
         }
         // Most of the known servers may have been replaced since, or never have existed: a false server may have named
         // them. They never answer, so a majority of the current servers is enough.
-        match confirmed(&answers) {
-            Some((servers, own_majority)) if answers.len() < most => {
-                let answered = answers.iter().map(|answer| answer.from.clone()).collect();
-                let agreeing = answers.into_iter().filter(|answer| answer.servers == servers).collect();
+        match confirmed(&responses) {
+            Some((servers, own_majority)) if responses.len() < max_servers => {
+                let answered = responses.iter().map(|answer| answer.from.clone()).collect();
+                let agreeing = responses.into_iter().filter(|answer| answer.servers == servers).collect();
                 Ok(Self { answered, ..Self::count(agreeing, own_majority) })
             }
-            _ => Ok(Self::count(answers, most)),
+            _ => Ok(Self::count(responses, max_servers)),
         }
     }
 
-    fn count(answers: Vec<ServerList>, most: usize) -> Self {
-        let by_majority = answers.len() >= most;
-        let needed = if by_majority { most } else { answers.len().max(1) };
-        let lists: Vec<&[KnownServer]> = answers.iter().map(|answer| usable(&answer.servers)).collect();
+    fn count(responses: Vec<ServerList>, max_servers: usize) -> Self {
+        let has_quorum = responses.len() >= max_servers;
+        let needed = if has_quorum { max_servers } else { responses.len().max(1) };
+        let lists: Vec<&[KnownServer]> = responses.iter().map(|answer| usable(&answer.servers)).collect();
         let servers = elected(&lists, needed);
         let mentioned = lists.iter().copied().flatten().map(|server| server.url.clone()).collect();
-        let mut changes: Vec<LogIndex> = answers.iter().map(|answer| answer.as_of).collect();
+        let mut changes: Vec<LogIndex> = responses.iter().map(|answer| answer.as_of).collect();
         changes.sort_by_key(|change| Reverse(*change));
         let as_of = changes.get(needed - 1).copied().unwrap_or_default();
-        let (answered, revoked) = answers.into_iter().map(|answer| (answer.from, answer.revoked)).unzip();
-        Self { answered, by_majority, servers, as_of, mentioned, most, revoked }
+        let (answered, revoked) = responses.into_iter().map(|answer| (answer.from, answer.revoked)).unzip();
+        Self { answered, has_quorum, servers, as_of, mentioned, max_servers, revoked }
     }
 
     /// Returns the servers to remember from now on. `known` are those remembered so far.
@@ -124,7 +124,7 @@ impl SurveyResult {
     /// If fewer than a majority have answered, no server is forgotten. But servers that all responses name are added, so
     /// that a machine that was away while most servers were replaced still finds the cluster.
     pub fn remembered(&self, known: &[KnownServer]) -> Vec<KnownServer> {
-        let servers = if self.by_majority { self.servers.clone() } else { joined(known, &self.servers) };
+        let servers = if self.has_quorum { self.servers.clone() } else { joined(known, &self.servers) };
         // An empty list would leave no server to ask.
         if servers.is_empty() { known.to_vec() } else { servers }
     }
@@ -132,38 +132,38 @@ impl SurveyResult {
     /// Returns the revoked certificates to refuse from now on. `known` are those refused so far. They change only if
     /// enough servers have answered.
     pub(super) fn refused(&self, known: &Revocations) -> Revocations {
-        if self.by_majority { agreed(known, &self.revoked, self.most) } else { known.clone() }
+        if self.has_quorum { agreed(known, &self.revoked, self.max_servers) } else { known.clone() }
     }
 }
 
-/// Returns the URLs of `named` that at least `most` of the `answers` list, or at which a listed server has answered.
-pub(super) fn member_urls(answers: Vec<ServerList>, named: &[String], most: usize) -> Vec<String> {
-    let answers = first_per_server(answers);
-    let lists: Vec<&[KnownServer]> = answers.iter().map(|answer| usable(&answer.servers)).collect();
-    let members = elected(&lists, most);
+/// Returns the URLs of `named` that at least `max_servers` of the `responses` list, or at which a listed server has answered.
+pub(super) fn member_urls(responses: Vec<ServerList>, named: &[String], max_servers: usize) -> Vec<String> {
+    let responses = first_per_server(responses);
+    let lists: Vec<&[KnownServer]> = responses.iter().map(|answer| usable(&answer.servers)).collect();
+    let members = elected(&lists, max_servers);
     let is_member = |url: &&String| {
-        let name = answers.iter().find(|answer| answer.from == **url).map(|answer| &answer.name);
+        let name = responses.iter().find(|answer| answer.from == **url).map(|answer| &answer.name);
         members.iter().any(|member| member.url == **url || Some(&member.name) == name)
     };
     named.iter().filter(is_member).cloned().collect()
 }
 
 /// Keeps only the first response of each server. A false server could name many URLs and answer at all of them.
-fn first_per_server(mut answers: Vec<ServerList>) -> Vec<ServerList> {
+fn first_per_server(mut responses: Vec<ServerList>) -> Vec<ServerList> {
     let mut names = BTreeSet::new();
-    answers.retain(|answer| names.insert(answer.name.clone()));
-    answers
+    responses.retain(|answer| names.insert(answer.name.clone()));
+    responses
 }
 
 /// Returns the newest list that a majority of the servers on it answer with, and the size of that majority. It is at
 /// least two, because a single server could name only itself.
-fn confirmed(answers: &[ServerList]) -> Option<(Vec<KnownServer>, usize)> {
+fn confirmed(responses: &[ServerList]) -> Option<(Vec<KnownServer>, usize)> {
     let is_confirmed = |list: &&ServerList| {
         let is_member = |answer: &&ServerList| list.servers.iter().any(|server| server.name == answer.name);
-        let agreeing = answers.iter().filter(|answer| answer.servers == list.servers);
+        let agreeing = responses.iter().filter(|answer| answer.servers == list.servers);
         agreeing.filter(is_member).count() >= majority(&list.servers)
     };
-    let list = answers.iter().filter(is_confirmed).max_by_key(|list| list.as_of)?;
+    let list = responses.iter().filter(is_confirmed).max_by_key(|list| list.as_of)?;
     Some((list.servers.clone(), majority(&list.servers)))
 }
 
@@ -177,11 +177,11 @@ fn usable(servers: &[KnownServer]) -> &[KnownServer] {
     &servers[..servers.len().min(KnownServer::MAX_COUNT)]
 }
 
-/// Returns the servers that at least `most` of `lists` contain, by name.
-fn elected(lists: &[&[KnownServer]], most: usize) -> Vec<KnownServer> {
+/// Returns the servers that at least `max_servers` of `lists` contain, by name.
+fn elected(lists: &[&[KnownServer]], max_servers: usize) -> Vec<KnownServer> {
     let votes = |server: &KnownServer| lists.iter().filter(|list| list.contains(server)).count();
     let mut elected: Vec<KnownServer> =
-        lists.iter().copied().flatten().filter(|server| votes(server) >= most).cloned().collect();
+        lists.iter().copied().flatten().filter(|server| votes(server) >= max_servers).cloned().collect();
     elected.sort();
     elected.dedup();
     elected
@@ -199,14 +199,14 @@ fn joined(known: &[KnownServer], reported: &[KnownServer]) -> Vec<KnownServer> {
     joined
 }
 
-/// Returns the list `known` with its servers replaced by those that at least `most` of `lists` contain. Its nodes stay as they are.
-fn agreed(known: &Revocations, lists: &[Revocations], most: usize) -> Revocations {
+/// Returns the list `known` with its servers replaced by those that at least `max_servers` of `lists` contain. Its nodes stay as they are.
+fn agreed(known: &Revocations, lists: &[Revocations], max_servers: usize) -> Revocations {
     let mut agreed = known.without(|identity| matches!(identity, Identity::Server(_)));
     for identity in lists.iter().flat_map(|list| list.servers().map(|(identity, _)| identity)) {
         let mut times: Vec<Timestamp> = lists.iter().filter_map(|list| list.last(identity)).collect();
         times.sort_by_key(|time| Reverse(*time));
-        // This is the latest time that at least `most` of the lists reach.
-        if let Some(last) = times.get(most - 1) {
+        // This is the latest time that at least `max_servers` of the lists reach.
+        if let Some(last) = times.get(max_servers - 1) {
             agreed.revoke(identity.clone(), *last);
         }
     }
@@ -258,8 +258,8 @@ mod tests {
         let [old, new] = [servers(&["s1", "s2", "s3"]), servers(&["s3", "s4", "s5"])];
         let [s1, s2] = ["s1", "s2"].map(|name| answer(name, &old, 1));
         let [s3, s4] = ["s3", "s4"].map(|name| answer(name, &new, 2));
-        let confirmed = |answers: &[&ServerList]| {
-            super::confirmed(&answers.iter().copied().cloned().collect::<Vec<_>>()).map(|(list, _)| list)
+        let confirmed = |responses: &[&ServerList]| {
+            super::confirmed(&responses.iter().copied().cloned().collect::<Vec<_>>()).map(|(list, _)| list)
         };
         assert_eq!(confirmed(&[&s3, &s4]), Some(new.clone()));
         assert_eq!(confirmed(&[&s3]), None, "one is too few");
@@ -270,9 +270,9 @@ mod tests {
     }
 
     /// A false server that answers at every URL.
-    struct FalseServer(Vec<KnownServer>);
+    struct RogueServer(Vec<KnownServer>);
 
-    impl ServerDiscovery for FalseServer {
+    impl ServerDiscovery for RogueServer {
         type Error = Infallible;
 
         async fn ask(&self, servers: &[String], _: usize) -> Result<Vec<ServerList>, Infallible> {
@@ -288,21 +288,21 @@ mod tests {
 
     #[tokio::test]
     async fn a_server_that_answers_at_several_urls_counts_once() {
-        let false_server = FalseServer(servers(&["s3", "s8", "s9"]));
+        let rogue_server = RogueServer(servers(&["s3", "s8", "s9"]));
         let mut known = servers(&["s1", "s2", "s3"]);
         // From the second time on, it is also asked at the URLs of s8 and s9.
         for _ in 0..3 {
-            let Ok(result) = SurveyResult::of_all(&false_server, &known, &[]).await;
-            assert!(!result.by_majority);
+            let Ok(result) = DiscoveryResult::of_all(&rogue_server, &known, &[]).await;
+            assert!(!result.has_quorum);
             known = result.remembered(&known);
             assert_eq!(known, servers(&["s1", "s2", "s3", "s8", "s9"]));
         }
     }
 
     /// Servers that answer at the first address of their name. All others are down.
-    struct Answering(Vec<ServerList>);
+    struct FakeServers(Vec<ServerList>);
 
-    impl ServerDiscovery for Answering {
+    impl ServerDiscovery for FakeServers {
         type Error = Infallible;
 
         async fn ask(&self, servers: &[String], _: usize) -> Result<Vec<ServerList>, Infallible> {
@@ -318,22 +318,22 @@ mod tests {
         let many: Vec<&str> = ["s1'", "s2'"].into_iter().chain(many.iter().map(String::as_str)).collect();
         let false_one = answer("s3", &servers(&many), u64::MAX);
         for _ in 0..3 {
-            let Ok(result) = SurveyResult::of_all(&Answering(vec![false_one.clone()]), &known, &[]).await;
+            let Ok(result) = DiscoveryResult::of_all(&FakeServers(vec![false_one.clone()]), &known, &[]).await;
             known = result.remembered(&known);
-            assert!(!result.by_majority);
+            assert!(!result.has_quorum);
         }
         assert_eq!(known.len(), KnownServer::MAX_COUNT);
 
         let removed = list(&[("server/s3", 5)]);
         let honest = |name| ServerList { revoked: removed.clone(), ..answer(name, &servers(&["s1", "s2"]), 9) };
-        let all = Answering(vec![false_one, honest("s1"), honest("s2")]);
-        let Ok(result) = SurveyResult::of_all(&all, &known, &[]).await;
+        let all = FakeServers(vec![false_one, honest("s1"), honest("s2")]);
+        let Ok(result) = DiscoveryResult::of_all(&all, &known, &[]).await;
         assert_eq!(result.remembered(&known), servers(&["s1", "s2"]));
         assert_eq!(result.refused(&Revocations::default()), removed);
     }
 
     #[test]
-    fn who_hears_of_too_few_forgets_nobody_and_learns_all_the_same() {
+    fn without_a_quorum_servers_are_added_but_never_forgotten() {
         let known = servers(&["s1", "s2", "s3"]);
         assert_eq!(joined(&known, &[]), known);
         assert_eq!(joined(&known, &servers(&["s3'", "s4", "s5"])), servers(&["s1", "s2", "s3", "s3'", "s4", "s5"]));

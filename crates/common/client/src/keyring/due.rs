@@ -9,7 +9,7 @@ pub(super) enum KeyringTask {
     /// Nothing is due.
     Nothing,
     /// Report which bundle the machine has, and get the current one.
-    Tell,
+    Report,
     /// Do the same, and also ask for the next certificate.
     Renew,
 }
@@ -41,12 +41,12 @@ pub(super) fn due(
     // Before the cluster has announced anything, there is no server to report to.
     let news = mark
         .is_some_and(|mark| mark.bundle != bundle || reported != Some(LastExchange { bundle, revoked: mark.revoked }));
-    if news { KeyringTask::Tell } else { KeyringTask::Nothing }
+    if news { KeyringTask::Report } else { KeyringTask::Nothing }
 }
 
 #[cfg(test)]
 mod tests {
-    use icefield_pki::{Authority, Bundle, Credential, Identity, KeyPair};
+    use icefield_pki::{CertificateAuthority, Bundle, Credential, Identity, KeyPair};
     use icefield_spec::{Millis, Name};
 
     use super::*;
@@ -58,7 +58,7 @@ mod tests {
         Name::new(text).unwrap()
     }
 
-    fn content(authority: &Authority) -> KeyringContent {
+    fn content(authority: &CertificateAuthority) -> KeyringContent {
         let key = KeyPair::generate().unwrap();
         let validity = (DAY * 30).duration();
         let chain = authority.issue(&key.request().unwrap(), &Identity::Node(name("n1")), validity, NOW).unwrap();
@@ -67,7 +67,7 @@ mod tests {
 
     #[test]
     fn renews_at_half_life_and_when_another_authority_signs() {
-        let [old, new] = [(); 2].map(|()| Authority::create(&name("shop"), NOW).unwrap());
+        let [old, new] = [(); 2].map(|()| CertificateAuthority::create(&name("shop"), NOW).unwrap());
         let content = content(&old);
         let reported = Some(LastExchange { bundle: content.bundle.revision(), revoked: None });
         let mark = TrustRevisions { bundle: content.bundle.revision(), signer: old.fingerprint(), revoked: None };
@@ -75,15 +75,15 @@ mod tests {
         assert_eq!(due(reported, &mark, NOW), KeyringTask::Nothing);
         assert_eq!(due(reported, &mark, NOW + DAY * 14), KeyringTask::Nothing);
         assert_eq!(due(reported, &mark, NOW + DAY * 16), KeyringTask::Renew);
-        assert_eq!(due(None, &mark, NOW), KeyringTask::Tell, "nobody knows yet what it has");
+        assert_eq!(due(None, &mark, NOW), KeyringTask::Report, "nobody knows yet what it has");
         assert_eq!(super::due(&content, None, None, NOW, 0.5), KeyringTask::Nothing, "nor does it know of anybody");
         let both = content.bundle.with(&Bundle::from(&new)).revision();
         let spreading = TrustRevisions { bundle: both, ..mark };
-        assert_eq!(due(reported, &spreading, NOW), KeyringTask::Tell);
+        assert_eq!(due(reported, &spreading, NOW), KeyringTask::Report);
         let renewing = TrustRevisions { bundle: both, signer: new.fingerprint(), revoked: None };
         assert_eq!(due(reported, &renewing, NOW), KeyringTask::Renew);
         let removed = TrustRevisions { revoked: Some(both), ..mark };
-        assert_eq!(due(reported, &removed, NOW), KeyringTask::Tell, "it fetches the list once");
+        assert_eq!(due(reported, &removed, NOW), KeyringTask::Report, "it fetches the list once");
         let reported = reported.map(|reported| LastExchange { revoked: Some(both), ..reported });
         assert_eq!(due(reported, &removed, NOW), KeyringTask::Nothing);
     }

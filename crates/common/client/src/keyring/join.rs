@@ -89,7 +89,7 @@ pub async fn join(
     };
     let http = Http::new(HttpOptions::default(), Some(joining_config(token.authority())));
     let request = EnrollRequest { token: token.reveal(), request, identity, facts };
-    let answer = Client::over(http, servers.to_vec()).enrol(&request).await;
+    let answer = Client::over(http, servers.to_vec()).enroll(&request).await;
     let refused = |source| JoinError::Refused { servers: servers.to_vec(), source: Box::new(source) };
     let EnrollResponse { chain, bundle, .. } = answer.map_err(refused)?;
     if !bundle.contains(token.authority()) {

@@ -22,7 +22,7 @@ pub use self::directory::{IdentityDirectory, IdentityError};
 pub use self::join::{JoinError, JoiningMachine, join};
 pub use self::renewer::CertRenewer;
 pub(crate) use self::discovery::without_removed;
-pub use self::discovery_result::{ServerDiscovery, ServerList, SurveyResult};
+pub use self::discovery_result::{ServerDiscovery, ServerList, DiscoveryResult};
 use crate::{Http, HttpOptions};
 
 /// The trust settings and the certificate of this process. Both can be replaced while it runs. Clones share them.

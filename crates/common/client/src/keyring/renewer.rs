@@ -29,9 +29,9 @@ type RenewalError = Box<dyn std::error::Error + Send + Sync>;
 
 impl CertRenewer {
     /// The interval at which the keeper checks if a renewal is due.
-    const LOOK: Duration = Duration::from_secs(60);
+    const CHECK_INTERVAL: Duration = Duration::from_secs(60);
     /// The pause after the first failure, and the longest pause.
-    const PAUSE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));
+    const BACKOFF: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));
 
     /// Does the same as [`Self::run`], but begins only after `delay`, unless the machine needs something from the cluster earlier.
     pub async fn run_after(mut self, delay: impl Future<Output = ()>) {
@@ -54,14 +54,14 @@ impl CertRenewer {
     pub async fn run(mut self) {
         let jitter = RandomState::new().hash_one(0) as f64 / u64::MAX as f64;
         let mut reported = None;
-        let mut pause = Self::PAUSE.0;
+        let mut pause = Self::BACKOFF.0;
         loop {
             let mark = *self.mark.borrow_and_update();
             match due(&self.keyring.content(), reported, mark.as_ref(), now(), jitter) {
                 KeyringTask::Nothing => {
                     tokio::select! {
                         changed = self.mark.changed() => if changed.is_err() { return },
-                        () = tokio::time::sleep(Self::LOOK) => {}
+                        () = tokio::time::sleep(Self::CHECK_INTERVAL) => {}
                     }
                     continue;
                 }
@@ -69,7 +69,7 @@ impl CertRenewer {
                     Ok(bundle) => {
                         let revoked = mark.and_then(|mark| mark.revoked);
                         reported = bundle.map(|bundle| LastExchange { bundle, revoked });
-                        pause = Self::PAUSE.0;
+                        pause = Self::BACKOFF.0;
                         continue;
                     }
                     Err(error) => {
@@ -78,7 +78,7 @@ impl CertRenewer {
                 },
             }
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(Self::PAUSE.1);
+            pause = (pause * 2).min(Self::BACKOFF.1);
         }
     }
 

@@ -17,7 +17,7 @@ pub struct LocalToken {
 
 impl LocalToken {
     /// The word in the token's text.
-    const WORD: &'static str = "local";
+    const PREFIX: &'static str = "local";
     /// The context with which [`LocalToken::of_node`] derives secrets.
     const NODE_CONTEXT: &'static str = "icefield 2026 local token of a node";
 
@@ -41,7 +41,7 @@ impl LocalToken {
 
     /// Returns the token as text, which is a secret.
     pub fn reveal(&self) -> String {
-        format!("icefield-{}.{}", Self::WORD, text::encode(&self.secret))
+        format!("icefield-{}.{}", Self::PREFIX, text::encode(&self.secret))
     }
 }
 
@@ -49,7 +49,7 @@ impl FromStr for LocalToken {
     type Err = InvalidToken;
 
     fn from_str(text: &str) -> Result<Self, InvalidToken> {
-        let wanted = Self::WORD;
+        let wanted = Self::PREFIX;
         let (start, secret) = text.trim().split_once('.').ok_or(InvalidToken::Foreign { wanted })?;
         if start.strip_prefix("icefield-") != Some(wanted) {
             return Err(InvalidToken::Foreign { wanted });

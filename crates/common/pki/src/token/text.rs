@@ -38,7 +38,7 @@ pub(super) fn read(wanted: &'static str, text: &str) -> Result<Parts, InvalidTok
 
 fn kind(text: &str) -> Option<(&'static str, &str)> {
     let (start, rest) = text.split_once('.')?;
-    let found = [Join::WORD, User::WORD].into_iter().find(|word| {
+    let found = [Join::PREFIX, User::PREFIX].into_iter().find(|word| {
         start.split_once('-').is_some_and(|(icefield, kind)| {
             icefield.eq_ignore_ascii_case("icefield") && kind.eq_ignore_ascii_case(word)
         })

@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use icefield_pki::{Authority, Bundle, Credential, Identity, KeyPair};
+use icefield_pki::{CertificateAuthority, Bundle, Credential, Identity, KeyPair};
 use icefield_spec::{Name, Timestamp};
 
 /// The time at which the certificates of these tests are issued.
@@ -19,13 +19,13 @@ pub(crate) fn node(text: &str) -> Identity {
     Identity::Node(name(text))
 }
 
-pub(crate) fn authority() -> Authority {
-    Authority::create(&name("shop"), NOW).unwrap()
+pub(crate) fn authority() -> CertificateAuthority {
+    CertificateAuthority::create(&name("shop"), NOW).unwrap()
 }
 
 /// A cluster with one CA.
 pub(crate) struct Cluster {
-    pub(crate) authority: Authority,
+    pub(crate) authority: CertificateAuthority,
     pub(crate) bundle: Bundle,
 }
 
@@ -34,7 +34,7 @@ impl Cluster {
         Self::of(authority())
     }
 
-    pub(crate) fn of(authority: Authority) -> Self {
+    pub(crate) fn of(authority: CertificateAuthority) -> Self {
         Self { bundle: Bundle::from(&authority), authority }
     }
 

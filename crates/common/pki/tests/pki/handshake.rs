@@ -23,7 +23,7 @@ impl TimeProvider for At {
 type Client = Option<Identity>;
 
 /// Does a handshake in memory, with both clocks at `now`. The client dials an address that is in no certificate.
-fn shake_at(now: Timestamp, mut client: ClientConfig, server: Arc<ServerConfig>) -> Result<Client, String> {
+fn handshake_at(now: Timestamp, mut client: ClientConfig, server: Arc<ServerConfig>) -> Result<Client, String> {
     let mut server = Arc::unwrap_or_clone(server);
     client.time_provider = Arc::new(At(now));
     server.time_provider = Arc::new(At(now));
@@ -61,13 +61,13 @@ fn exchange(client: Arc<ClientConfig>, server: Arc<ServerConfig>) -> Result<Clie
     Ok(server.peer_certificates().map(|chain| Identity::of(&chain[0]).unwrap()))
 }
 
-fn shake(client: ClientConfig, server: Arc<ServerConfig>) -> Result<Client, String> {
-    shake_at(NOW, client, server)
+fn handshake(client: ClientConfig, server: Arc<ServerConfig>) -> Result<Client, String> {
+    handshake_at(NOW, client, server)
 }
 
 /// Asserts that a handshake failed on this side for this reason.
 #[track_caller]
-fn assert_refused(result: Result<Client, String>, side: &str, reason: &str) {
+fn assert_rejected(result: Result<Client, String>, side: &str, reason: &str) {
     let error = result.expect_err("the handshake succeeded");
     assert!(error.starts_with(side) && error.contains(reason), "{error}");
 }
@@ -90,7 +90,7 @@ fn members_know_each_other() {
     let s2 = cluster.credential(server("s2"));
     let n1 = cluster.credential(node("n1"));
     let to = |expect, from: &Credential, listening| {
-        shake(client_config(&cluster.bundle, Some(from), expect), server_config(&cluster.bundle, listening))
+        handshake(client_config(&cluster.bundle, Some(from), expect), server_config(&cluster.bundle, listening))
     };
     assert_eq!(to(ExpectedPeer::Server, &n1, &s1), Ok(Some(node("n1"))));
     assert_eq!(to(ExpectedPeer::Server, &s2, &s1), Ok(Some(server("s2"))));
@@ -103,7 +103,7 @@ fn a_client_may_have_no_certificate() {
     let cluster = Cluster::new();
     let s1 = cluster.credential(server("s1"));
     let client = client_config(&cluster.bundle, None, ExpectedPeer::Server);
-    assert_eq!(shake(client, server_config(&cluster.bundle, &s1)), Ok(None));
+    assert_eq!(handshake(client, server_config(&cluster.bundle, &s1)), Ok(None));
 }
 
 #[test]
@@ -114,14 +114,14 @@ fn a_node_is_no_server_and_one_name_not_another() {
     // This node's name would make it look like a server if DNS names were built differently.
     let sly = cluster.credential(node("server"));
     let to = |expect, listening| {
-        shake(client_config(&cluster.bundle, None, expect), server_config(&cluster.bundle, listening))
+        handshake(client_config(&cluster.bundle, None, expect), server_config(&cluster.bundle, listening))
     };
-    assert_refused(to(ExpectedPeer::Server, &n1), "client", "NotValidForName");
-    assert_refused(to(ExpectedPeer::Server, &sly), "client", "NotValidForName");
-    assert_refused(to(ExpectedPeer::ServerNamed(name("n1")), &n1), "client", "NotValidForName");
-    assert_refused(to(ExpectedPeer::ServerNamed(name("s2")), &s1), "client", "NotValidForName");
-    assert_refused(to(ExpectedPeer::Node(name("n2")), &n1), "client", "NotValidForName");
-    assert_refused(to(ExpectedPeer::Node(name("s1")), &s1), "client", "NotValidForName");
+    assert_rejected(to(ExpectedPeer::Server, &n1), "client", "NotValidForName");
+    assert_rejected(to(ExpectedPeer::Server, &sly), "client", "NotValidForName");
+    assert_rejected(to(ExpectedPeer::ServerNamed(name("n1")), &n1), "client", "NotValidForName");
+    assert_rejected(to(ExpectedPeer::ServerNamed(name("s2")), &s1), "client", "NotValidForName");
+    assert_rejected(to(ExpectedPeer::Node(name("n2")), &n1), "client", "NotValidForName");
+    assert_rejected(to(ExpectedPeer::Node(name("s1")), &s1), "client", "NotValidForName");
 }
 
 #[test]
@@ -131,37 +131,37 @@ fn another_authority_of_the_same_name_is_not_trusted() {
     let s1 = ours.credential(server("s1"));
     let fake = theirs.credential(server("s1"));
     let client = client_config(&ours.bundle, None, ExpectedPeer::Server);
-    assert_refused(shake(client, server_config(&theirs.bundle, &fake)), "client", "BadSignature");
+    assert_rejected(handshake(client, server_config(&theirs.bundle, &fake)), "client", "BadSignature");
     let client = client_config(&ours.bundle, Some(&theirs.credential(node("n1"))), ExpectedPeer::Server);
-    assert_refused(shake(client, server_config(&ours.bundle, &s1)), "server", "BadSignature");
+    assert_rejected(handshake(client, server_config(&ours.bundle, &s1)), "server", "BadSignature");
 }
 
 #[test]
 fn an_authority_of_another_name_is_not_trusted() {
     let ours = Cluster::new();
-    let theirs = Cluster::of(icefield_pki::Authority::create(&name("forge"), NOW).unwrap());
+    let theirs = Cluster::of(icefield_pki::CertificateAuthority::create(&name("forge"), NOW).unwrap());
     let client = client_config(&ours.bundle, None, ExpectedPeer::Server);
     let fake = theirs.credential(server("s1"));
-    assert_refused(shake(client, server_config(&theirs.bundle, &fake)), "client", "UnknownIssuer");
+    assert_rejected(handshake(client, server_config(&theirs.bundle, &fake)), "client", "UnknownIssuer");
     let client = client_config(&ours.bundle, Some(&theirs.credential(node("n1"))), ExpectedPeer::Server);
     let s1 = ours.credential(server("s1"));
-    assert_refused(shake(client, server_config(&ours.bundle, &s1)), "server", "UnknownIssuer");
+    assert_rejected(handshake(client, server_config(&ours.bundle, &s1)), "server", "UnknownIssuer");
 }
 
 #[test]
-fn a_certificate_counts_in_its_time_alone() {
+fn a_certificate_is_only_accepted_while_valid() {
     let cluster = Cluster::new();
     let s1 = cluster.credential(server("s1"));
     let at = |now| {
-        shake_at(now, client_config(&cluster.bundle, None, ExpectedPeer::Server), server_config(&cluster.bundle, &s1))
+        handshake_at(now, client_config(&cluster.bundle, None, ExpectedPeer::Server), server_config(&cluster.bundle, &s1))
     };
     let day = Millis::from(DAY);
     let end = s1.expires();
     assert_eq!(end, NOW + (30 * DAY).into());
     assert_eq!(at(NOW - day), Ok(None));
-    assert_refused(at(NOW - day - Millis::new(1000)), "client", "NotValidYet");
+    assert_rejected(at(NOW - day - Millis::new(1000)), "client", "NotValidYet");
     assert_eq!(at(end), Ok(None));
-    assert_refused(at(end + Millis::new(1000)), "client", "Expired");
+    assert_rejected(at(end + Millis::new(1000)), "client", "Expired");
 }
 
 #[test]
@@ -172,8 +172,8 @@ fn a_client_whose_certificate_has_expired_is_refused() {
     let chain = cluster.authority.issue(&key.request().unwrap(), &server("s1"), 60 * DAY, NOW).unwrap();
     let s1 = Credential::new(chain, key).unwrap();
     let client = client_config(&cluster.bundle, Some(&n1), ExpectedPeer::Server);
-    assert_refused(
-        shake_at(n1.expires() + Millis::new(1000), client, server_config(&cluster.bundle, &s1)),
+    assert_rejected(
+        handshake_at(n1.expires() + Millis::new(1000), client, server_config(&cluster.bundle, &s1)),
         "server",
         "Expired",
     );
@@ -190,9 +190,9 @@ fn the_authority_itself_is_not_a_server() {
     let mut listening = Arc::unwrap_or_clone(server_config(&cluster.bundle, &cluster.credential(server("s1"))));
     listening.cert_resolver = Arc::new(SingleCertAndKey::from(certified));
     let client = client_config(&cluster.bundle, None, ExpectedPeer::Server);
-    assert_refused(shake(client, Arc::new(listening.clone())), "client", "CaUsedAsEndEntity");
+    assert_rejected(handshake(client, Arc::new(listening.clone())), "client", "CaUsedAsEndEntity");
     let client = joining_config(cluster.authority.fingerprint());
-    assert_refused(shake(client, Arc::new(listening)), "client", "CaUsedAsEndEntity");
+    assert_rejected(handshake(client, Arc::new(listening)), "client", "CaUsedAsEndEntity");
 }
 
 #[test]
@@ -202,11 +202,11 @@ fn a_token_leads_to_its_own_cluster_alone() {
     let token: JoinToken = JoinToken::generate(ours.authority.fingerprint()).unwrap().reveal().parse().unwrap();
     let joining = || joining_config(token.authority());
     let listening = |cluster: &Cluster, who| server_config(&cluster.bundle, &cluster.credential(who));
-    assert_eq!(shake(joining(), listening(&ours, server("s1"))), Ok(None));
-    assert_refused(shake(joining(), listening(&theirs, server("s1"))), "client", "PinMismatch");
-    assert_refused(shake(joining(), listening(&ours, node("n1"))), "client", "NotValidForName");
-    let late = shake_at(NOW + (31 * DAY).into(), joining(), listening(&ours, server("s1")));
-    assert_refused(late, "client", "Expired");
+    assert_eq!(handshake(joining(), listening(&ours, server("s1"))), Ok(None));
+    assert_rejected(handshake(joining(), listening(&theirs, server("s1"))), "client", "PinMismatch");
+    assert_rejected(handshake(joining(), listening(&ours, node("n1"))), "client", "NotValidForName");
+    let late = handshake_at(NOW + (31 * DAY).into(), joining(), listening(&ours, server("s1")));
+    assert_rejected(late, "client", "Expired");
 }
 
 #[test]
@@ -219,19 +219,19 @@ fn the_pinned_authority_must_be_sent_and_have_issued_the_certificate() {
     let leaf = |credential: &Credential| credential.chain().certificates()[0].clone();
 
     let alone = sending(&ours, &real, vec![leaf(&real)]);
-    assert_refused(shake(joining(), alone), "client", "PinMismatch");
+    assert_rejected(handshake(joining(), alone), "client", "PinMismatch");
 
     // The real CA's certificate is public, so anyone can send it along.
     let borrowed = vec![leaf(&fake), ours.authority.certificate().der().clone()];
-    assert_refused(shake(joining(), sending(&theirs, &fake, borrowed)), "client", "BadSignature");
+    assert_rejected(handshake(joining(), sending(&theirs, &fake, borrowed)), "client", "BadSignature");
 
     // The real server's certificate is public too, but not its key.
     let stolen = real.chain().certificates().to_vec();
-    assert_refused(shake(joining(), sending(&theirs, &fake, stolen)), "client", "BadSignature");
+    assert_rejected(handshake(joining(), sending(&theirs, &fake, stolen)), "client", "BadSignature");
 }
 
 #[test]
-fn a_rotation_needs_no_pause() {
+fn a_ca_rotation_needs_no_downtime() {
     let old = Cluster::new();
     let new = Cluster::new();
     let both = old.bundle.with(&new.bundle);
@@ -243,16 +243,16 @@ fn a_rotation_needs_no_pause() {
     for server in &servers {
         for node in &nodes {
             let client = client_config(&both, Some(node), ExpectedPeer::Server);
-            assert_eq!(shake(client, server_config(&both, server)), Ok(Some(node.identity().clone())));
+            assert_eq!(handshake(client, server_config(&both, server)), Ok(Some(node.identity().clone())));
         }
     }
     // Then the old CA is removed.
     let to = |node: &Credential, server: &Credential| {
-        shake(client_config(&after, Some(node), ExpectedPeer::Server), server_config(&after, server))
+        handshake(client_config(&after, Some(node), ExpectedPeer::Server), server_config(&after, server))
     };
     assert_eq!(to(&nodes[1], &servers[1]), Ok(Some(node("n1"))));
-    assert_refused(to(&nodes[1], &servers[0]), "client", "BadSignature");
-    assert_refused(to(&nodes[0], &servers[1]), "server", "BadSignature");
+    assert_rejected(to(&nodes[1], &servers[0]), "client", "BadSignature");
+    assert_rejected(to(&nodes[0], &servers[1]), "server", "BadSignature");
 }
 
 #[test]
@@ -280,5 +280,5 @@ fn older_versions_of_tls_are_not_spoken() {
         .with_root_certificates(rustls::RootCertStore::empty())
         .with_no_client_auth();
     let listening = server_config(&cluster.bundle, &cluster.credential(server("s1")));
-    assert_refused(shake(old, listening), "server", "PeerIncompatible");
+    assert_rejected(handshake(old, listening), "server", "PeerIncompatible");
 }

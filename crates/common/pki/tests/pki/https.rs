@@ -10,7 +10,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use icefield_pki::rustls::{ClientConfig, ServerConfig};
 use icefield_pki::{
-    Authority, Bundle, Credential, ExpectedPeer, Identity, KeyPair, client_config, explain, joining_config,
+    CertificateAuthority, Bundle, Credential, ExpectedPeer, Identity, KeyPair, client_config, explain, joining_config,
     server_config,
 };
 use icefield_spec::Timestamp;
@@ -51,14 +51,14 @@ async fn get(config: ClientConfig, url: &str) -> Result<String, reqwest::Error> 
 
 struct Shop {
     bundle: Bundle,
-    authority: Authority,
+    authority: CertificateAuthority,
     now: Timestamp,
 }
 
 impl Shop {
     fn new() -> Self {
         let now = Timestamp::EPOCH + SystemTime::now().duration_since(UNIX_EPOCH).unwrap().into();
-        let authority = Authority::create(&name("shop"), now).unwrap();
+        let authority = CertificateAuthority::create(&name("shop"), now).unwrap();
         Self { bundle: Bundle::from(&authority), authority, now }
     }
 

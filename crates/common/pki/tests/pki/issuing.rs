@@ -1,17 +1,17 @@
 use std::time::Duration;
 
-use icefield_pki::{Authority, Bundle, Chain, Credential, Identity, KeyPair, PkiError, SigningRequest};
+use icefield_pki::{CertificateAuthority, Bundle, Chain, Credential, Identity, KeyPair, PkiError, SigningRequest};
 use icefield_spec::{Millis, Timestamp};
 
 use crate::cluster::{Cluster, DAY, NOW, authority, name, node, server};
 
 #[test]
-fn an_authority_survives_its_record_and_shows_no_key() {
+fn a_ca_round_trips_and_redacts_its_key() {
     let authority = authority();
     let record = serde_json::to_string(&authority).unwrap();
-    let read: Authority = serde_json::from_str(&record).unwrap();
+    let read: CertificateAuthority = serde_json::from_str(&record).unwrap();
     assert_eq!(read, authority);
-    assert_eq!(read.certificate().expires(), NOW + Authority::LIFETIME.into());
+    assert_eq!(read.certificate().expires(), NOW + CertificateAuthority::LIFETIME.into());
     let key = serde_json::to_value(&authority).unwrap()["key"].as_str().unwrap().to_owned();
     let shown = format!("{authority:?}");
     assert!(shown.contains(&authority.fingerprint().to_string()));
@@ -19,10 +19,10 @@ fn an_authority_survives_its_record_and_shows_no_key() {
 }
 
 #[test]
-fn a_record_of_two_halves_is_refused() {
+fn a_ca_with_a_mismatched_key_is_rejected() {
     let [mut one, two] = [authority(), authority()].map(|authority| serde_json::to_value(authority).unwrap());
     one["key"] = two["key"].clone();
-    let error = serde_json::from_value::<Authority>(one).unwrap_err();
+    let error = serde_json::from_value::<CertificateAuthority>(one).unwrap_err();
     assert!(error.to_string().contains("not the one that the certificate was issued for"), "{error}");
 }
 
@@ -50,7 +50,7 @@ fn a_peer_cannot_claim_another_authority_than_its_own() {
 }
 
 #[test]
-fn texts_that_are_no_identity_are_refused() {
+fn invalid_identities_are_rejected() {
     for text in ["", "node", "node/", "node/N1", "node/a/b", "user/a", "node/ö", &format!("node/{}", "n".repeat(64))] {
         assert!(text.parse::<Identity>().is_err(), "{text}");
     }
@@ -116,16 +116,16 @@ fn a_request_must_be_signed_with_a_key_on_p256() {
         SigningRequest::from_pem(request.pem().unwrap())
     };
     for algorithm in [&rcgen::PKCS_ED25519, &rcgen::PKCS_ECDSA_P384_SHA384] {
-        assert!(matches!(issue(&of(algorithm)), PkiError::RefusedRequest(_)));
+        assert!(matches!(issue(&of(algorithm)), PkiError::RejectedRequest(_)));
     }
     // A changed bit in the signature's last byte leaves base64 and DER readable.
     let request = KeyPair::generate().unwrap().request().unwrap();
     let mut der = pem::parse(request.as_pem()).unwrap().into_contents();
     *der.last_mut().unwrap() ^= 1;
     let forged = SigningRequest::from_pem(pem::encode(&pem::Pem::new("CERTIFICATE REQUEST", der)));
-    assert_eq!(issue(&forged), PkiError::RefusedRequest("its signature is wrong"));
-    assert!(matches!(issue(&SigningRequest::from_pem("")), PkiError::RefusedRequest(_)));
-    assert!(matches!(issue(&SigningRequest::from_pem("A".repeat(1 << 20))), PkiError::RefusedRequest(_)));
+    assert_eq!(issue(&forged), PkiError::RejectedRequest("its signature is wrong"));
+    assert!(matches!(issue(&SigningRequest::from_pem("")), PkiError::RejectedRequest(_)));
+    assert!(matches!(issue(&SigningRequest::from_pem("A".repeat(1 << 20))), PkiError::RejectedRequest(_)));
 }
 
 #[test]
@@ -136,16 +136,16 @@ fn no_certificate_outlives_its_authority() {
     let end = authority.certificate().expires();
     assert_eq!(issue(30 * DAY, end - Millis::new(1000)).unwrap().expires(), end);
     assert_eq!(issue(Duration::MAX, NOW).unwrap().expires(), end);
-    assert_eq!(issue(DAY, end), Err(PkiError::AuthorityExpired));
-    assert_eq!(issue(DAY, NOW - Millis::new(25 * 3_601_000)), Err(PkiError::AuthorityExpired));
+    assert_eq!(issue(DAY, end), Err(PkiError::CaExpired));
+    assert_eq!(issue(DAY, NOW - Millis::new(25 * 3_601_000)), Err(PkiError::CaExpired));
 }
 
 #[test]
 fn times_that_no_certificate_can_hold_are_errors() {
     for now in [Timestamp::from_millis(221_845_392_001_000), Timestamp::MAX] {
-        assert_eq!(Authority::create(&name("shop"), now), Err(PkiError::InvalidTime(now)));
+        assert_eq!(CertificateAuthority::create(&name("shop"), now), Err(PkiError::InvalidTime(now)));
     }
-    Authority::create(&name("shop"), Timestamp::EPOCH).unwrap();
+    CertificateAuthority::create(&name("shop"), Timestamp::EPOCH).unwrap();
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn serial_numbers_differ() {
 }
 
 #[test]
-fn a_credential_survives_its_text_and_shows_no_key() {
+fn a_credential_round_trips_and_redacts_its_key() {
     let credential = Cluster::new().credential(node("n1"));
     let text = credential.to_pem();
     let read = Credential::from_pem(&text).unwrap();

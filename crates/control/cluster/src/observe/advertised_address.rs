@@ -75,7 +75,7 @@ fn declared_for<'s>(state: &'s State, node: &Name, address: &Host) -> Option<&'s
 mod tests {
     use std::sync::Arc;
 
-    use icefield_pki::Authority;
+    use icefield_pki::CertificateAuthority;
 
     use super::*;
     use crate::observe::sample::heartbeat;
@@ -86,8 +86,8 @@ mod tests {
         let mut spec = spec(&["n1", "n3"], &[]);
         spec.nodes.get_mut("n1").unwrap().address = Some("10.0.0.1".into());
         let mut sample = Sample::with(&[], &spec);
-        let authority = Authority::create(&name("test"), time(1_700_000_000_000)).unwrap();
-        let record = icefield_secrets::ClusterKey::generate().unwrap().seal_authority(&authority).unwrap();
+        let authority = CertificateAuthority::create(&name("test"), time(1_700_000_000_000)).unwrap();
+        let record = icefield_secrets::ClusterKey::generate().unwrap().seal_ca(&authority).unwrap();
         Arc::make_mut(&mut sample.state.trust).authorities.push(record);
         let mut own_message = heartbeat(Vec::new());
         own_message.api = Some(api.parse().unwrap());

@@ -3,7 +3,7 @@
 use std::sync::{Arc, LazyLock};
 
 use icefield_api::{FullDisk, Heartbeat, LogSinkFailure, ReplicaState, SystemReport};
-use icefield_pki::Authority;
+use icefield_pki::CertificateAuthority;
 use proptest::prelude::*;
 use serde_json::Value;
 
@@ -15,8 +15,8 @@ use crate::state::sample::{Sample, name, spec, time};
 /// A cluster with certificates and the node n1.
 static STATE: LazyLock<State> = LazyLock::new(|| {
     let mut state = Sample::with(&["n1"], &spec(&["n1", "n2"], &[("web", "a", 1)])).state;
-    let authority = Authority::create(&name("test"), time(1_700_000_000_000)).unwrap();
-    let record = icefield_secrets::ClusterKey::generate().unwrap().seal_authority(&authority).unwrap();
+    let authority = CertificateAuthority::create(&name("test"), time(1_700_000_000_000)).unwrap();
+    let record = icefield_secrets::ClusterKey::generate().unwrap().seal_ca(&authority).unwrap();
     Arc::make_mut(&mut state.trust).authorities.push(record);
     state
 });

@@ -168,7 +168,7 @@ impl NodeObservation {
             && self.system == other.system
             && self.log_sinks == other.log_sinks
             && self.inventory == other.inventory
-            && ClockReport::are_alike(self.clock.as_deref(), other.clock.as_deref())
+            && ClockReport::are_equivalent(self.clock.as_deref(), other.clock.as_deref())
             && self.replicas.len() == other.replicas.len()
             && self.replicas.values().zip(other.replicas.values()).all(|(a, b)| {
                 a.replica == b.replica

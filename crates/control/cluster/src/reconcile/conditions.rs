@@ -208,7 +208,7 @@ mod tests {
         const DAY: u64 = 24 * 3_600_000;
         let mut case = Case::new();
         let fingerprint =
-            icefield_pki::Authority::create(&name("test"), time(1_700_000_000_000)).unwrap().fingerprint();
+            icefield_pki::CertificateAuthority::create(&name("test"), time(1_700_000_000_000)).unwrap().fingerprint();
         let enrollment = serde_json::json!({ "since": 0, "starts": 0, "newest": 0, "authority": fingerprint });
         let enrollment: Enrollment = serde_json::from_value(enrollment).unwrap();
         Arc::make_mut(&mut case.sample.state.trust).enrolled.insert("node/n1".parse().unwrap(), enrollment);

@@ -40,7 +40,7 @@ pub(crate) fn preview_drain(
             _ => {}
         }
     }
-    let mut fate = |replica: &ReplicaId| {
+    let mut outcome = |replica: &ReplicaId| {
         if let Some(because) = bond(state, replica) {
             return DrainOutcome::Stops { because };
         }
@@ -60,7 +60,7 @@ pub(crate) fn preview_drain(
         }
     };
     let on_it = state.placed.on_node(node.as_str()).map(|(replica, _)| replica);
-    let replicas = on_it.map(|replica| DrainedReplica { replica: replica.clone(), fate: fate(replica) }).collect();
+    let replicas = on_it.map(|replica| DrainedReplica { replica: replica.clone(), outcome: outcome(replica) }).collect();
     (replicas, others)
 }
 

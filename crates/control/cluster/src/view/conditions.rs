@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use icefield_api::Severity::{Page, Ticket};
 use icefield_api::{
     Condition, ConditionKind, JobStatus, NodeCondition, NodeConditionKind, NodeState, NodeStatus, ReplicaState,
-    ReplicaStatus, RolloutState, RunOutcome, ServiceStatus, Status, runaway_words,
+    ReplicaStatus, RolloutState, RunOutcome, ServiceStatus, Status, describe_runaway,
 };
 use icefield_pki::Identity;
 use icefield_spec::{Millis, Spec, Timestamp};
@@ -89,7 +89,7 @@ pub fn machine_condition(NodeCondition { machine, since, kind }: &NodeCondition,
                 .hint("free some space there")
         }
         NodeConditionKind::RunawayClock { ppm } => {
-            let what = format!("has a clock that {}, and leases allow for 2%", runaway_words(*ppm));
+            let what = format!("has a clock that {}, and leases allow for 2%", describe_runaway(*ppm));
             new(ConditionKind::ClockSkew, Ticket, what)
                 .hint("check its time daemon and hypervisor, or the leader's if many nodes report this")
         }

@@ -37,7 +37,7 @@ mod tests {
 
     fn fates(sample: &Sample, seen: &Observations) -> Vec<(String, DrainOutcome)> {
         let report = drain_report(&sample.state, seen, &name("n1"), time(10_000)).unwrap();
-        report.replicas.into_iter().map(|row| (row.replica.to_string(), row.fate)).collect()
+        report.replicas.into_iter().map(|row| (row.replica.to_string(), row.outcome)).collect()
     }
 
     fn unseen(sample: &Sample) -> Vec<(String, DrainOutcome)> {

@@ -11,7 +11,7 @@ pub fn stale_status(state: &State, group: Group, stale: Stale) -> Status {
     let mut status = status(state, &Observations::new(Timestamp::EPOCH), group);
     status.stale = Some(stale);
     let mut conditions =
-        recorded_conditions(state, state.node_conditions.all(), stale.leader_heard.unwrap_or_default(), &status);
+        recorded_conditions(state, state.node_conditions.all(), stale.last_leader_contact.unwrap_or_default(), &status);
     if status.leader.is_none() {
         conditions.push(quorum_lost(&format!("the server at {}", status.api)));
     }
@@ -51,7 +51,7 @@ mod tests {
         sample.place("web/1", "n2");
         sample.done(Command::Lease { at: time(0), node: name("n2"), lost: true, reason: String::new() });
         let group = Group { api: "http://127.0.0.1:7000".into(), leader: None, servers: Vec::new() };
-        let stale = Stale { version: sample.state.version, leader_heard: Some(time(9)) };
+        let stale = Stale { version: sample.state.version, last_leader_contact: Some(time(9)) };
         let status = stale_status(&sample.state, group, stale);
         assert_eq!((status.stale, status.index), (Some(stale), sample.state.version.get()));
         let web = &status.services[0];

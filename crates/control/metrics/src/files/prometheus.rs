@@ -50,7 +50,7 @@ scrape_configs:
 ",
         job("icefield-servers", "servers", true),
         job("icefield-services", "services", false),
-        TextReader::SERIES_OF_REPLICA,
-        TextReader::BYTES_OF_REPLICA >> 20,
+        TextReader::MAX_REPLICA_SERIES,
+        TextReader::MAX_REPLICA_BYTES >> 20,
     )
 }

@@ -12,16 +12,16 @@ use crate::indicators::burn_rules;
 use crate::queries::{Requests, of_service};
 
 /// An objective with what it belongs to.
-struct Declared<'a> {
+struct DeclaredSlo<'a> {
     cluster: &'a Name,
     service: (&'a ServiceName, &'a Service),
     name: &'a Name,
     objective: &'a Objective,
 }
 
-fn objectives(spec: &Spec) -> impl Iterator<Item = Declared<'_>> {
+fn objectives(spec: &Spec) -> impl Iterator<Item = DeclaredSlo<'_>> {
     spec.services.iter().flat_map(move |service| {
-        service.1.objectives.iter().map(move |(name, objective)| Declared {
+        service.1.objectives.iter().map(move |(name, objective)| DeclaredSlo {
             cluster: &spec.cluster,
             service,
             name,
@@ -40,7 +40,7 @@ fn window(seconds: u32) -> String {
     format!("{}{unit}", seconds / size)
 }
 
-impl Declared<'_> {
+impl DeclaredSlo<'_> {
     fn path(&self) -> String {
         format!("{}.{}.yaml", self.service.0.file_name(), self.name)
     }
@@ -58,7 +58,7 @@ impl Declared<'_> {
     }
 
     /// Returns the query for the bad share of a window. `down` is that for the share of its time without a healthy replica.
-    fn bad_share(&self, down: &str, window: &str) -> String {
+    fn error_ratio(&self, down: &str, window: &str) -> String {
         match self.requests() {
             None => down.to_owned(),
             Some(requests) => {
@@ -95,7 +95,7 @@ impl Declared<'_> {
         for window in windows.into_iter().map(window).chain([self.whole_window()]) {
             record(
                 &format!("slo_bad:ratio_{window}"),
-                &self.bad_share(&format!("max(avg_over_time(icefield:slo_down{own}[{window}]))"), &window),
+                &self.error_ratio(&format!("max(avg_over_time(icefield:slo_down{own}[{window}]))"), &window),
             );
         }
         record("slo_burn_rate", &format!("icefield:slo_bad:ratio_{}{own} / {budget}", window(rules[0].windows[0])));

@@ -87,7 +87,7 @@ impl<E: Into<redb::Error>> From<E> for HistoryError {
 
 impl HistoryError {
     /// Returns true if the file is damaged, and not only out of reach for now.
-    pub fn is_damage(&self) -> bool {
+    pub fn is_corruption(&self) -> bool {
         match &self.0 {
             redb::Error::Io(error) => matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof),
             error => !matches!(error, redb::Error::DatabaseAlreadyOpen | redb::Error::PreviousIo),

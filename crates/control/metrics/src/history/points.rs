@@ -105,12 +105,12 @@ impl Points {
     /// Reads a chunk; `None` if it is damaged.
     pub fn decode(chunk: &[u8]) -> Option<Self> {
         /// The largest chunk after decompression, in bytes.
-        const LARGEST: usize = 16 << 20;
+        const MAX_CHUNK_BYTES: usize = 16 << 20;
         match chunk.split_first()? {
             (&PLAIN, plain) => Self::decode_plain(plain),
             (&COMPRESSED, packed) => {
                 let size = usize::try_from(zstd::zstd_safe::get_frame_content_size(packed).ok()??).ok()?;
-                Self::decode_plain(&zstd::bulk::decompress(packed, size.min(LARGEST)).ok()?)
+                Self::decode_plain(&zstd::bulk::decompress(packed, size.min(MAX_CHUNK_BYTES)).ok()?)
             }
             _ => None,
         }

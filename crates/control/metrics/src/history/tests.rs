@@ -59,9 +59,9 @@ fn a_clock_in_the_future_removes_nothing() {
 fn a_file_of_something_else_is_damage() {
     let directory = tempfile::tempdir().unwrap();
     fs::write(directory.path().join("a"), [7; 9_000]).unwrap();
-    assert!(History::open(&directory.path().join("a")).unwrap_err().is_damage());
+    assert!(History::open(&directory.path().join("a")).unwrap_err().is_corruption());
     let _first = open(&directory, "b");
-    assert!(!History::open(&directory.path().join("b")).unwrap_err().is_damage());
+    assert!(!History::open(&directory.path().join("b")).unwrap_err().is_corruption());
 }
 
 proptest! {

@@ -17,7 +17,7 @@ use crate::http::App;
 use crate::monitoring::ExternalError;
 
 /// The largest answer of a CA, in bytes. A chain of certificates has about 4 KiB.
-const MAX_ANSWER: usize = 16 << 10;
+const MAX_RESPONSE_BYTES: usize = 16 << 10;
 
 /// Returns the account for a CA and an address, and opens it if there is none.
 pub(super) async fn of(app: &Arc<App>, acme: &Acme) -> Result<Account, AcmeError> {
@@ -57,5 +57,5 @@ async fn send(app: &App, request: Request<BodyWrapper<Bytes>>) -> Result<BytesRe
     let (mut parts, ()) = hyper::Response::new(()).into_parts();
     parts.status = answer.status();
     parts.headers = answer.headers().clone();
-    Ok(BytesResponse { parts, body: Box::new(read_body(answer, MAX_ANSWER).await?) })
+    Ok(BytesResponse { parts, body: Box::new(read_body(answer, MAX_RESPONSE_BYTES).await?) })
 }

@@ -25,8 +25,8 @@ use crate::monitoring::{ExternalError, add_event, secret, set_findings};
 
 /// The pause after the first failure for a host name. Each further one is four times as long, which stays within the five failures an
 /// hour that Let's Encrypt allows.
-const FIRST_PAUSE: Duration = Duration::from_secs(60);
-const LONGEST_PAUSE: Duration = Duration::from_secs(4 * 3_600);
+const MIN_BACKOFF: Duration = Duration::from_secs(60);
+const MAX_BACKOFF: Duration = Duration::from_secs(4 * 3_600);
 /// The most host names that are ordered together.
 const BATCH: usize = 10;
 
@@ -36,9 +36,9 @@ enum AcmeError {
     #[error("{0}")]
     Protocol(#[from] instant_acme::Error),
     #[error("{0}")]
-    Outside(#[from] ExternalError),
+    External(#[from] ExternalError),
     #[error("the authority says: {0}")]
-    Refused(String),
+    Rejected(String),
     #[error("the authority {0}")]
     Unexpected(&'static str),
     #[error("the servers could not store or read it")]
@@ -56,7 +56,7 @@ struct Backoff {
     /// The settings that have failed. Others are tried at once.
     acme: Acme,
     error: String,
-    pause: Duration,
+    delay: Duration,
     until: Instant,
 }
 
@@ -76,14 +76,14 @@ pub(crate) async fn run(app: Arc<App>) {
     while let Ok(term) = leader.wait_for(|leader| matches!(leader, Leader::Me(_))).await.map(|term| term.clone()) {
         tokio::select! {
             _ = leader.wait_for(|leader| *leader != term) => {}
-            () = lead(&app) => {}
+            () = run_as_leader(&app) => {}
         }
     }
     // The server takes the first task that ends for the one that serves requests.
     std::future::pending::<()>().await;
 }
 
-async fn lead(app: &Arc<App>) {
+async fn run_as_leader(app: &Arc<App>) {
     let mut failures: BTreeMap<ServiceName, BTreeMap<String, Backoff>> = BTreeMap::new();
     loop {
         sleep(Duration::from_secs(2)).await;
@@ -161,7 +161,7 @@ impl Round<'_> {
                     issued.certificates.insert(host.into(), certificate);
                     store(self.app, &self.secret, issued).await?;
                     self.failures.remove(host);
-                    self.tell(format!("a certificate for {host} was issued")).await;
+                    self.record_event(format!("a certificate for {host} was issued")).await;
                 }
                 Err(error) => self.fail(host, &error).await,
             }
@@ -197,16 +197,16 @@ impl Round<'_> {
     }
 
     async fn fail(&mut self, host: &str, error: &AcmeError) {
-        let pause = self.failures.get(host).map_or(FIRST_PAUSE, |failure| (failure.pause * 4).min(LONGEST_PAUSE));
+        let delay = self.failures.get(host).map_or(MIN_BACKOFF, |failure| (failure.delay * 4).min(MAX_BACKOFF));
         self.failures.insert(
             host.into(),
-            Backoff { acme: self.acme.clone(), error: error.to_string(), pause, until: Instant::now() + pause },
+            Backoff { acme: self.acme.clone(), error: error.to_string(), delay, until: Instant::now() + delay },
         );
-        self.tell(format!("no certificate for {host}; the next attempt is in {} min: {error}", pause.as_secs() / 60))
+        self.record_event(format!("no certificate for {host}; the next attempt is in {} min: {error}", delay.as_secs() / 60))
             .await;
     }
 
-    async fn tell(&self, message: String) {
+    async fn record_event(&self, message: String) {
         add_event(self.app, EventKind::Trust, format!("service {}", self.name), message).await;
     }
 }

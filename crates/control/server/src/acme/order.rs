@@ -59,7 +59,7 @@ impl HostOrder {
     /// Lets the CA check the challenge, and fetches the certificate.
     pub(super) async fn finish(mut self, app: &App, acme: &Acme) -> Result<IssuedCertificate, AcmeError> {
         self.change_record(app, acme, "present").await?;
-        let proved = self.prove(acme).await;
+        let proved = self.solve_challenges(acme).await;
         if let Err(error) = self.change_record(app, acme, "cleanup").await {
             tracing::warn!(%error, "the DNS record of a challenge stays");
         }
@@ -76,7 +76,7 @@ impl HostOrder {
         Ok(IssuedCertificate { pem: format!("{}\n{key}", chain.trim_end()), directory: acme.directory.clone(), renew })
     }
 
-    async fn prove(&mut self, acme: &Acme) -> Result<(), AcmeError> {
+    async fn solve_challenges(&mut self, acme: &Acme) -> Result<(), AcmeError> {
         if let Some(mut authorization) = self.order.authorizations().next().await.transpose()?
             && authorization.status == AuthorizationStatus::Pending
             && let Some(mut challenge) = authorization.challenge(kind(acme))
@@ -92,7 +92,7 @@ impl HostOrder {
             && let Some(reason) =
                 authorization.refresh().await?.challenges.iter().find_map(|one| one.error.as_ref()?.detail.clone())
         {
-            return Err(AcmeError::Refused(reason));
+            return Err(AcmeError::Rejected(reason));
         }
         Err(status.map_or_else(Into::into, |_| AcmeError::Unexpected("has not accepted the proof")))
     }

@@ -31,7 +31,7 @@ pub(crate) struct AgentClient {
 /// The maximum size of an error response, in bytes.
 const MAX_ERROR: usize = 16 << 10;
 /// The longest pause within a response, unless a log is followed.
-const PAUSE: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl AgentClient {
     /// Finds the agent of `node`.
@@ -52,17 +52,17 @@ impl AgentClient {
         Ok(Self { node: node.clone(), url, http: app.agent(node) })
     }
 
-    /// Returns a replica's log. The agent must start to answer within `patience`. After that, it may only make long
+    /// Returns a replica's log. The agent must start to answer within `time_limit`. After that, it may only make long
     /// pauses if the log is followed.
-    pub(crate) async fn log(&self, path: &str, patience: Duration, follow: bool) -> Result<Response, ApiError> {
-        let answer = self.get(path, patience).await?;
+    pub(crate) async fn log(&self, path: &str, time_limit: Duration, follow: bool) -> Result<Response, ApiError> {
+        let answer = self.get(path, time_limit).await?;
         let has_times = answer.headers().get(CONTENT_TYPE).is_some_and(|kind| kind == TIMED_LOG);
         let kind = if has_times { TIMED_LOG } else { "text/plain; charset=utf-8" };
         let body = unfold(Some(answer), move |answer| async move {
             let mut answer = answer?;
             let chunk = match follow {
                 true => answer.chunk().await.map_err(io::Error::other),
-                false => match tokio::time::timeout(PAUSE, answer.chunk()).await {
+                false => match tokio::time::timeout(IDLE_TIMEOUT, answer.chunk()).await {
                     Ok(chunk) => chunk.map_err(io::Error::other),
                     Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the agent does not go on")),
                 },
@@ -80,18 +80,18 @@ impl AgentClient {
         Ok(response)
     }
 
-    /// Returns another value that the agent knows. The response must start within `patience`, be complete after the same
+    /// Returns another value that the agent knows. The response must start within `time_limit`, be complete after the same
     /// time again, and have at most `most` bytes.
-    pub(crate) async fn json<T>(&self, path: &str, patience: Duration, most: usize) -> Result<T, ApiError>
+    pub(crate) async fn json<T>(&self, path: &str, time_limit: Duration, most: usize) -> Result<T, ApiError>
     where
         T: DeserializeOwned + Send + 'static,
     {
-        body::json(self.bytes(path, patience, most).await?).await.map_err(|_| self.unreadable())
+        body::json(self.bytes(path, time_limit, most).await?).await.map_err(|_| self.unreadable())
     }
 
     /// Does the same for a response that is not JSON.
-    pub(crate) async fn bytes(&self, path: &str, patience: Duration, most: usize) -> Result<Bytes, ApiError> {
-        read(self.get(path, patience).await?, most, patience).await.ok_or_else(|| self.unreadable())
+    pub(crate) async fn bytes(&self, path: &str, time_limit: Duration, most: usize) -> Result<Bytes, ApiError> {
+        read(self.get(path, time_limit).await?, most, time_limit).await.ok_or_else(|| self.unreadable())
     }
 
     fn unreadable(&self) -> ApiError {
@@ -101,9 +101,9 @@ impl AgentClient {
         )
     }
 
-    /// Makes the agent remove something. `patience` is the timeout.
-    pub(crate) async fn delete(&self, path: &str, patience: Duration) -> Result<(), ApiError> {
-        self.ask(Method::DELETE, path, patience).await.map(drop)
+    /// Makes the agent remove something. `time_limit` is the timeout.
+    pub(crate) async fn delete(&self, path: &str, time_limit: Duration) -> Result<(), ApiError> {
+        self.ask(Method::DELETE, path, time_limit).await.map(drop)
     }
 
     /// Opens a session with a replica. `body` goes on as long as the response does.
@@ -111,21 +111,21 @@ impl AgentClient {
         &self,
         path: &str,
         body: reqwest::Body,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<Response, ApiError> {
-        let answer = self.send(Method::POST, path, body, patience).await?;
+        let answer = self.send(Method::POST, path, body, time_limit).await?;
         let kind = [(CONTENT_TYPE, "application/octet-stream"), (X_CONTENT_TYPE_OPTIONS, "nosniff")];
         let mut response = (kind, Body::from_stream(answer.bytes_stream())).into_response();
         response.extensions_mut().insert(Streaming);
         Ok(response)
     }
 
-    async fn get(&self, path: &str, patience: Duration) -> Result<reqwest::Response, ApiError> {
-        self.ask(Method::GET, path, patience).await
+    async fn get(&self, path: &str, time_limit: Duration) -> Result<reqwest::Response, ApiError> {
+        self.ask(Method::GET, path, time_limit).await
     }
 
-    async fn ask(&self, method: Method, path: &str, patience: Duration) -> Result<reqwest::Response, ApiError> {
-        self.send(method, path, reqwest::Body::default(), patience).await
+    async fn ask(&self, method: Method, path: &str, time_limit: Duration) -> Result<reqwest::Response, ApiError> {
+        self.send(method, path, reqwest::Body::default(), time_limit).await
     }
 
     async fn send(
@@ -133,12 +133,12 @@ impl AgentClient {
         method: Method,
         path: &str,
         body: reqwest::Body,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<reqwest::Response, ApiError> {
         let asked = send_untrusted(self.http.request(method, format!("{}{path}", self.url)).body(body));
-        match tokio::time::timeout(patience, asked).await {
+        match tokio::time::timeout(time_limit, asked).await {
             Ok(Ok(answer)) if answer.status().is_success() => Ok(answer),
-            Ok(Ok(answer)) => Err(self.refusal(answer, patience).await),
+            Ok(Ok(answer)) => Err(self.rejection(answer, time_limit).await),
             Ok(Err(_)) | Err(_) => {
                 let message = format!("the agent of node {} does not answer", self.node);
                 Err(ApiError::new(ErrorCode::Conflict, message))
@@ -147,10 +147,10 @@ impl AgentClient {
     }
 
     /// Converts the agent's error response into this server's own.
-    async fn refusal(&self, answer: reqwest::Response, patience: Duration) -> ApiError {
+    async fn rejection(&self, answer: reqwest::Response, time_limit: Duration) -> ApiError {
         let status = answer.status();
         let node = &self.node;
-        let body = read(answer, MAX_ERROR, patience).await;
+        let body = read(answer, MAX_ERROR, time_limit).await;
         match body.and_then(|body| serde_json::from_slice::<ErrorBody>(&body).ok()) {
             Some(ErrorBody { code, message, .. }) => {
                 let code = if code == ErrorCode::NotFound { code } else { ErrorCode::Conflict };
@@ -163,7 +163,7 @@ impl AgentClient {
     }
 }
 
-/// Reads a response up to `most` bytes. Returns `None` if it takes longer than `patience`, or breaks off.
-async fn read(answer: reqwest::Response, most: usize, patience: Duration) -> Option<Bytes> {
-    tokio::time::timeout(patience, read_body(answer, most)).await.ok()?.ok()
+/// Reads a response up to `most` bytes. Returns `None` if it takes longer than `time_limit`, or breaks off.
+async fn read(answer: reqwest::Response, most: usize, time_limit: Duration) -> Option<Bytes> {
+    tokio::time::timeout(time_limit, read_body(answer, most)).await.ok()?.ok()
 }

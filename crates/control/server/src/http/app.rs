@@ -37,8 +37,8 @@ use crate::secrets::SecretStore;
 /// The data that all request handlers share.
 pub(crate) struct App {
     pub(crate) group: Arc<Group>,
-    pub(crate) leading: Arc<LeaderState>,
-    pub(crate) cataloguer: Arc<CatalogUpdater>,
+    pub(crate) leader_state: Arc<LeaderState>,
+    pub(crate) catalog_updater: Arc<CatalogUpdater>,
     pub(crate) relay: Relay,
     pub(crate) clock: Clock,
     pub(crate) timings: Timings,
@@ -49,7 +49,7 @@ pub(crate) struct App {
     /// The token that every request must have without TLS; `None` with TLS.
     pub(crate) local: Option<LocalToken>,
     /// The list of the servers; `None` without TLS, and for a moment at the start.
-    pub(crate) roster: watch::Receiver<Option<Arc<Members>>>,
+    pub(crate) membership: watch::Receiver<Option<Arc<Members>>>,
     /// The servers that this one only knows from other servers.
     pub(crate) peer_reports: Arc<PeerReports>,
     /// The vault, which opens secrets.
@@ -67,7 +67,7 @@ pub(crate) struct App {
     /// Limits the checks that each node's reports about other nodes cause.
     pub(crate) unreachable_limits: parking_lot::Mutex<RateLimits<Name>>,
     /// Limits the short requests of machines that are forwarded at once. Each needs a connection to the leader.
-    pub(crate) forward_turns: tokio::sync::Semaphore,
+    pub(crate) forward_permits: tokio::sync::Semaphore,
     /// Limits the streams of heartbeats.
     pub(crate) open_streams: OpenStreams,
     /// The names of pools that machines are joining under.
@@ -79,15 +79,15 @@ pub(crate) struct App {
     /// Locked while a search for a better layout is running.
     pub(crate) search_lock: Arc<Mutex<()>>,
     /// Locked while a spec of several declarations is checked and put in force.
-    pub(crate) apply_turn: Mutex<()>,
+    pub(crate) apply_lock: Mutex<()>,
     /// Locked while a status is made and written.
-    pub(crate) status_turn: Arc<Mutex<()>>,
+    pub(crate) status_lock: Arc<Mutex<()>>,
     /// Locked by the one request that may wait for the observations in [`App::look`].
-    pub(crate) look_turn: Mutex<()>,
-    /// Locked while [`App::look_at_copy`] has a copy of the observations.
-    pub(crate) copy_turn: Arc<Mutex<()>>,
+    pub(crate) observation_lock: Mutex<()>,
+    /// Locked while [`App::inspect_snapshot`] has a copy of the observations.
+    pub(crate) snapshot_lock: Arc<Mutex<()>>,
     /// The orders in which nodes get recently requested closures from each other.
-    pub(crate) lineups: parking_lot::Mutex<DistributionOrders>,
+    pub(crate) distribution_orders: parking_lot::Mutex<DistributionOrders>,
     /// Decides which requests are let in.
     pub(crate) admission: Admission,
     /// Limits the memory for parsed request bodies.
@@ -103,13 +103,13 @@ pub(crate) struct App {
     /// The metadata of OpenID providers.
     pub(crate) discovery: crate::oidc::Discovery,
     /// Locked while files are evaluated.
-    pub(crate) evaluation_turn: Arc<Mutex<()>>,
+    pub(crate) evaluation_lock: Arc<Mutex<()>>,
     pub(crate) extras: Extras,
     /// Tries out the templates of a spec.
     pub(crate) templates: TemplateWorker,
     /// Time when this server last heard from another server that leads, in milliseconds since 1970; 0 if it has not
     /// yet.
-    pub(crate) leader_heard: AtomicU64,
+    pub(crate) last_leader_contact: AtomicU64,
     /// True when the server is stopping. Then no request waits any longer.
     pub(crate) ends: watch::Receiver<bool>,
 }
@@ -178,28 +178,28 @@ impl App {
             // The state checks this again, because it may change in between. The check here refuses the command before
             // it is replicated. A request that was carried out before gets its first response. Looking for that is
             // expensive, so it comes last.
-            if let Err(refusal) = state.check_author(&command, author)
+            if let Err(rejection) = state.check_author(&command, author)
                 && state.requests.outcome(&request).is_none()
             {
-                return Err(Rejection::from(refusal).into());
+                return Err(Rejection::from(rejection).into());
             }
             if let Some(subject) = command.subject() {
                 author.subject = subject;
             }
         }
         match self.group.try_propose(Proposal { command, request: Some(request), author, clock_error: None }).await {
-            Err(ProposeError::Unknown) => Err(ApiError::unknown(&self.troubled_servers().await)),
+            Err(ProposeError::Unknown) => Err(ApiError::unknown(&self.server_conditions().await)),
             applied => Ok(applied?),
         }
     }
 
     /// Returns the troubles of servers; none if this one does not lead.
-    pub(crate) async fn troubled_servers(&self) -> Vec<NodeCondition> {
+    pub(crate) async fn server_conditions(&self) -> Vec<NodeCondition> {
         let of_servers = |seen: &Observations| {
             let troubles = seen.troubles().all().iter();
             troubles.filter(|trouble| matches!(trouble.machine, Identity::Server(_))).cloned().collect()
         };
-        self.leading.look(of_servers).await.unwrap_or_default()
+        self.leader_state.look(of_servers).await.unwrap_or_default()
     }
 
     /// Returns the date for a request that arrives now.
@@ -225,9 +225,9 @@ impl App {
 
     /// Returns the age of a response that this server makes from its own `state`.
     pub(crate) fn stale(&self, state: &State) -> Stale {
-        let leading = self.group.since_quorum_ack().map(|ago| self.clock.now() - Millis::from(ago));
-        let heard = || Some(self.leader_heard.load(Ordering::Relaxed)).filter(|heard| *heard > 0);
-        Stale { version: state.version, leader_heard: leading.or_else(|| heard().map(Timestamp::from_millis)) }
+        let leader_state = self.group.since_quorum_ack().map(|ago| self.clock.now() - Millis::from(ago));
+        let heard = || Some(self.last_leader_contact.load(Ordering::Relaxed)).filter(|heard| *heard > 0);
+        Stale { version: state.version, last_leader_contact: leader_state.or_else(|| heard().map(Timestamp::from_millis)) }
     }
 
     /// Returns the list of the servers for responses.
@@ -250,7 +250,7 @@ impl App {
     /// Returns the status of the cluster. Only the leader can.
     pub(crate) async fn status(&self, state: Arc<State>) -> Result<Status, ApiError> {
         let servers = self.servers();
-        self.look_at_copy(state, move |state, seen| Some(view::status(state, seen?, servers)))
+        self.inspect_snapshot(state, move |state, seen| Some(view::status(state, seen?, servers)))
             .await?
             .ok_or_else(ApiError::not_leader)
     }
@@ -263,22 +263,22 @@ impl App {
         look: impl FnOnce(&State, Option<&Observations>) -> T + Send + 'static,
     ) -> Result<T, ApiError> {
         // Heartbeats need the same lock, and get it in the order of arrival. They must not wait behind hundreds of readers.
-        let _turn = self.look_turn.lock().await;
-        let seen = self.leading.hold().await;
+        let _guard = self.observation_lock.lock().await;
+        let seen = self.leader_state.hold().await;
         super::blocking::blocking(move || look(&state, seen.as_ref())).await
     }
 
     /// Does the same with a copy of the observations, for work that takes time for each replica. Heartbeats and decisions go on
     /// meanwhile.
-    pub(crate) async fn look_at_copy<T: Send + 'static>(
+    pub(crate) async fn inspect_snapshot<T: Send + 'static>(
         &self,
         state: Arc<State>,
         look: impl FnOnce(&State, Option<&Observations>) -> T + Send + 'static,
     ) -> Result<T, ApiError> {
-        let turn = Arc::clone(&self.copy_turn).lock_owned().await;
+        let turn = Arc::clone(&self.snapshot_lock).lock_owned().await;
         let seen = self.look(Arc::clone(&state), |_, seen| seen.cloned()).await?;
         super::blocking::blocking(move || {
-            let _turn = turn;
+            let _guard = turn;
             look(&state, seen.as_ref())
         })
         .await
@@ -289,7 +289,7 @@ impl App {
 pub(crate) fn settle(applied: Applied) -> Result<StateVersion, ApiError> {
     match applied {
         Applied::Done(version) | Applied::Unchanged(version) => Ok(version),
-        Applied::Rejected(refusal) => Err(refusal.into()),
+        Applied::Rejected(rejection) => Err(rejection.into()),
         Applied::Outdated(Outdated::Spec(details)) => Err(outdated("another spec was put in force", details)),
         Applied::Outdated(Outdated::Basis) => Err(outdated("the nodes or the placement have changed", Vec::new())),
         Applied::KeyReused => Err(ApiError::new(

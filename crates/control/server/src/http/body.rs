@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::blocking::blocking;
 use super::error::ApiError;
 use super::fairness::compute_limit::ComputeLimit;
-use super::limits::{BODY_PAUSE, BODY_TIME};
+use super::limits::{BODY_IDLE_TIMEOUT, BODY_TIMEOUT};
 
 /// The size in bytes above which a body is parsed on another thread, because that would hold up other tasks.
 const LARGE: usize = 256 << 10;
@@ -29,18 +29,18 @@ pub(crate) async fn read(
     }
     let mut chunks = body.into_data_stream();
     let mut whole = BytesMut::new();
-    let end = Instant::now() + BODY_TIME;
+    let end = Instant::now() + BODY_TIMEOUT;
     loop {
-        let pause = Instant::now() + BODY_PAUSE;
+        let pause = Instant::now() + BODY_IDLE_TIMEOUT;
         let chunk = match tokio::time::timeout_at(pause.min(end), chunks.next()).await {
             Ok(Some(Ok(chunk))) => chunk,
             Ok(Some(Err(error))) => return Err(ApiError::invalid(format!("the body ended early: {error}"))),
             Ok(None) => return Ok(whole.freeze()),
             Err(_) if pause < end => {
-                return Err(ApiError::invalid(format!("the body did not go on for {} seconds", BODY_PAUSE.as_secs())));
+                return Err(ApiError::invalid(format!("the body did not go on for {} seconds", BODY_IDLE_TIMEOUT.as_secs())));
             }
             Err(_) => {
-                return Err(ApiError::invalid(format!("the body was not there after {} seconds", BODY_TIME.as_secs())));
+                return Err(ApiError::invalid(format!("the body was not there after {} seconds", BODY_TIMEOUT.as_secs())));
             }
         };
         if whole.len() + chunk.len() > limit {
@@ -85,7 +85,7 @@ impl<T: DeserializeOwned + Send + 'static> JsonBody<T> {
 
     /// Parses a body that all nodes may send at once. Large bodies need no turn, because they are parsed on other
     /// threads.
-    pub(crate) async fn parse_in_turn(self, compute_limit: &ComputeLimit) -> Result<T, ApiError> {
+    pub(crate) async fn parse_throttled(self, compute_limit: &ComputeLimit) -> Result<T, ApiError> {
         let content = self.content;
         if content.len() > LARGE { json(content).await } else { compute_limit.run(|| parse(&content)).await }
     }

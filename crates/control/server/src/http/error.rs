@@ -12,8 +12,8 @@ use super::limits;
 /// request was done. The request may be sent again, because its idempotency key ensures that it is carried out only
 /// once. The header's value says if it may have been carried out already.
 const RETRY: HeaderName = HeaderName::from_static("icefield-again");
-const NOT_DONE: HeaderValue = HeaderValue::from_static("not-done");
-const MAYBE_DONE: HeaderValue = HeaderValue::from_static("perhaps-done");
+const NOT_APPLIED: HeaderValue = HeaderValue::from_static("not-done");
+const MAYBE_APPLIED: HeaderValue = HeaderValue::from_static("perhaps-done");
 
 /// The reason why a request failed, as its sender gets it.
 #[derive(Debug)]
@@ -52,23 +52,23 @@ impl ApiError {
     }
 
     /// Refuses a request because this server is stopping. Another one may be asked.
-    pub(crate) fn ending() -> Self {
+    pub(crate) fn shutting_down() -> Self {
         Self::new(ErrorCode::Unavailable, "this server is ending; ask another one")
     }
 
     /// Refuses a request because this server does not lead. Another one may be asked.
     pub(crate) fn not_leader() -> Self {
         let body = ErrorBody::new(ErrorCode::Unavailable, "the servers have no leader at the moment; try again");
-        Self { body, retry: Some(NOT_DONE) }
+        Self { body, retry: Some(NOT_APPLIED) }
     }
 
-    /// Refuses a request because there has been no leader for a while. `silent` are the servers that did not answer
+    /// Refuses a request because there has been no leader for a while. `unreachable` are the servers that did not answer
     /// this one.
-    pub(crate) fn leaderless(silent: &[String]) -> Self {
+    pub(crate) fn leaderless(unreachable: &[String]) -> Self {
         let mut failure = Self::not_leader();
-        if !silent.is_empty() {
-            let names = silent.join(", ");
-            let verb = if silent.len() == 1 { "does" } else { "do" };
+        if !unreachable.is_empty() {
+            let names = unreachable.join(", ");
+            let verb = if unreachable.len() == 1 { "does" } else { "do" };
             failure.body.message = format!(
                 "the servers have no leader: {names} {verb} not answer, and more than half of the servers must"
             );
@@ -86,7 +86,7 @@ impl ApiError {
             "the servers could not agree in time: {why}; the change may be done or not. Look at the status before you repeat \
              it (a program can repeat it safely with the same idempotency key)"
         );
-        Self { body: ErrorBody::new(ErrorCode::Unavailable, message), retry: Some(MAYBE_DONE) }
+        Self { body: ErrorBody::new(ErrorCode::Unavailable, message), retry: Some(MAYBE_APPLIED) }
     }
 }
 
@@ -106,8 +106,8 @@ pub(crate) fn is_retryable(headers: &HeaderMap) -> bool {
 }
 
 /// Returns true if the request may be sent again, but may have been carried out already.
-pub(crate) fn is_maybe_done(headers: &HeaderMap) -> bool {
-    headers.get(RETRY) == Some(&MAYBE_DONE)
+pub(crate) fn is_maybe_applied(headers: &HeaderMap) -> bool {
+    headers.get(RETRY) == Some(&MAYBE_APPLIED)
 }
 
 impl From<ErrorBody> for ApiError {
@@ -117,8 +117,8 @@ impl From<ErrorBody> for ApiError {
 }
 
 impl From<Rejection> for ApiError {
-    fn from(refusal: Rejection) -> Self {
-        Self::new(refusal.code(), refusal.to_string())
+    fn from(rejection: Rejection) -> Self {
+        Self::new(rejection.code(), rejection.to_string())
     }
 }
 
@@ -142,7 +142,7 @@ impl From<ProposeError> for ApiError {
 }
 
 /// Copies the mark from the headers of another server's response to those of `answer`, which passes it on.
-pub(crate) fn repeat_mark(from: &HeaderMap, answer: &mut HeaderMap) {
+pub(crate) fn retry_marker(from: &HeaderMap, answer: &mut HeaderMap) {
     if let Some(mark) = from.get(RETRY) {
         answer.insert(RETRY, mark.clone());
     }

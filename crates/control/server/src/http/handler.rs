@@ -79,12 +79,12 @@ impl Returns<Text> for Bytes {}
 /// Implements [`HandlerOf`] for functions with these arguments.
 macro_rules! handler_of {
     ($($argument:ident)* ; $last:ident) => {
-        impl<O, F, Answering, Answered, $($argument,)* $last> HandlerOf<O, ($($argument,)* $last,)> for F
+        impl<O, F, Answering, RawResponse, $($argument,)* $last> HandlerOf<O, ($($argument,)* $last,)> for F
         where
             O: TypedOperation,
             F: Fn($($argument,)* $last) -> Answering,
-            Answering: Future<Output = Result<Answered, ApiError>>,
-            Answered: Returns<O::Response>,
+            Answering: Future<Output = Result<RawResponse, ApiError>>,
+            RawResponse: Returns<O::Response>,
             $last: Reads<O::Request>,
         {
         }

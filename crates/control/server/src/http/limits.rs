@@ -10,10 +10,10 @@ use icefield_api::{BodySize, FilePart, RequestKind};
 pub(crate) const CONNECTIONS: usize = 65_536;
 
 /// The timeout for a client to prove who it is: by its certificate, or by a request with a token.
-pub(crate) const PROOF: Duration = Duration::from_secs(10);
+pub(crate) const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The timeout for a client to send the head of a request. It is also the timeout for an idle connection.
-pub(crate) const HEAD: Duration = Duration::from_secs(30);
+pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The maximum size of a request's head, in bytes. A connection buffers no more than that of the data that it has
 /// received.
@@ -23,10 +23,10 @@ pub(crate) const HEAD_BYTES: usize = 32 << 10;
 pub(crate) const HEADERS: usize = 64;
 
 /// The longest pause that a sender may make within a body.
-pub(crate) const BODY_PAUSE: Duration = Duration::from_secs(10);
+pub(crate) const BODY_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The timeout for a whole body.
-pub(crate) const BODY_TIME: Duration = Duration::from_secs(120);
+pub(crate) const BODY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Returns the maximum size of a body of this class, in bytes.
 pub(crate) const fn body_limit(size: BodySize) -> usize {
@@ -42,21 +42,21 @@ pub(crate) const fn body_limit(size: BodySize) -> usize {
 pub(crate) const PEER_BODY: usize = 4 << 30;
 
 /// The timeout for a client that does not take the next part of a response.
-pub(crate) const ANSWER_PAUSE: Duration = Duration::from_secs(30);
+pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The memory for responses that wait for their clients, in bytes. When it gets full, the clients with most of them get
 /// no more.
-pub(crate) const ANSWERS: usize = 512 << 20;
+pub(crate) const RESPONSE_MEMORY: usize = 512 << 20;
 
 /// The size of the waiting answers that each client may have in any case, in bytes.
-pub(crate) const OWN_ANSWERS: usize = 8 << 20;
+pub(crate) const RESPONSE_MEMORY_PER_CLIENT: usize = 8 << 20;
 
 /// The minimum that a waiting answer is charged with, in bytes.
-pub(crate) const LEAST_ANSWER: usize = 4 << 10;
+pub(crate) const MIN_RESPONSE_CHARGE: usize = 4 << 10;
 
 /// The maximum size of a response, in bytes, that is read from another server to its end before it is passed on, so that
 /// the connection to that server is free again.
-pub(crate) const BUFFERED_ANSWER: u64 = 256 << 10;
+pub(crate) const MAX_BUFFERED_RESPONSE: u64 = 256 << 10;
 
 /// The time after which a client may repeat a refused request, in seconds.
 pub(crate) const RETRY_AFTER: u32 = 1;

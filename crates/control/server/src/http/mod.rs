@@ -26,7 +26,7 @@ mod serve;
 mod watch;
 mod write;
 
-pub(crate) use self::watch::LONGEST_OF_AGENTS;
+pub(crate) use self::watch::MAX_AGENT_WAIT;
 pub(crate) use agents::AgentClient;
 pub(crate) use app::{App, settle};
 pub(crate) use blocking::blocking;

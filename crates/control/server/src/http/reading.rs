@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_reads_and_says_so_may_be_out_of_date() {
+    fn only_reads_that_opt_in_may_be_stale() {
         let stale = |method: &str, uri: &str| asks_for_stale(&method.parse().unwrap(), &uri.parse().unwrap());
         assert!(stale("GET", "/v1/status?stale=true"));
         assert!(stale("GET", "/v1/status?after=3&stale=true&wait=5"));

@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn they_go_on_by_the_time_that_passes_and_not_by_what_clocks_say() {
+    fn request_times_follow_the_monotonic_clock() {
         let mut first = RequestClock::default();
         let mut ahead = RequestClock::default();
         let at = Timestamp::from_millis;

@@ -83,7 +83,7 @@ mod tests {
     use crate::http::fairness::shares::Shares;
 
     #[tokio::test]
-    async fn an_answer_comes_whole_in_pieces() {
+    async fn a_chunked_response_arrives_complete() {
         let shares = Shares::new(1, 1, 1);
         let whole: Vec<u8> = (0..MAX_CHUNK * 2 + 7).map(|at| at as u8).collect();
         let share = shares.take(&Arc::new(Requester::Trusted), 1).unwrap();

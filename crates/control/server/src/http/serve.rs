@@ -28,7 +28,7 @@ use tokio::task::JoinSet;
 use tracing::Instrument;
 
 use super::error::ApiError;
-use super::limits::{ANSWER_PAUSE, CONNECTIONS, HEAD, HEAD_BYTES, HEADERS, PROOF};
+use super::limits::{WRITE_TIMEOUT, CONNECTIONS, HEAD_TIMEOUT, HEAD_BYTES, HEADERS, AUTHENTICATION_TIMEOUT};
 use crate::Extras;
 
 /// The most addresses of servers that are remembered.
@@ -37,12 +37,12 @@ const SERVER_ADDRESSES: usize = 32;
 /// The limits of connections.
 const LIMITS: Limits = Limits {
     connections: CONNECTIONS,
-    authentication_timeout: PROOF,
-    head_timeout: HEAD,
+    authentication_timeout: AUTHENTICATION_TIMEOUT,
+    head_timeout: HEAD_TIMEOUT,
     head_bytes: HEAD_BYTES as u32,
     headers: HEADERS,
     buffer: HEAD_BYTES,
-    write_timeout: ANSWER_PAUSE,
+    write_timeout: WRITE_TIMEOUT,
     http2: Some(Http2 {
         streams: 256,
         window: None,
@@ -63,8 +63,8 @@ pub(crate) async fn serve(
     mut ends: watch::Receiver<bool>,
 ) {
     let security = keyring.as_ref().map_or(Security::Plain, |keyring| Security::Rotating(keyring.server_configs()));
-    let (control, crowd) = runtimes.map(|[control, crowd]| (control, crowd)).unzip();
-    let host = Arc::new(RouterService { keyring, token, router, control, crowd, servers: Mutex::default() });
+    let (control, bulk) = runtimes.map(|[control, bulk]| (control, bulk)).unzip();
+    let host = Arc::new(RouterService { keyring, token, router, control, bulk, servers: Mutex::default() });
     icefield_listen::serve(listener, security, LIMITS, host, async {
         // If the sender was dropped, the server is stopping too.
         drop(ends.wait_for(|ends| *ends).await);
@@ -80,7 +80,7 @@ struct RouterService {
     token: Option<LocalToken>,
     router: Router,
     control: Option<Handle>,
-    crowd: Option<Handle>,
+    bulk: Option<Handle>,
     /// The addresses from which servers have connected lately, the newest last.
     servers: Mutex<VecDeque<IpAddr>>,
 }
@@ -99,8 +99,8 @@ struct Requests {
 impl Host for RouterService {
     type Body = Body;
 
-    fn crowd_runtime(&self, address: IpAddr) -> Option<&Handle> {
-        if !self.servers.lock().contains(&address) { self.crowd.as_ref() } else { None }
+    fn bulk_runtime(&self, address: IpAddr) -> Option<&Handle> {
+        if !self.servers.lock().contains(&address) { self.bulk.as_ref() } else { None }
     }
 
     fn accept(&self, NewClient { address, chain, slot }: NewClient) -> Option<impl HttpService<Body> + use<>> {
@@ -121,13 +121,13 @@ impl Host for RouterService {
             }
         }
         if let Some(identity) = member
-            && let Err(full) = keep(&slot, &identity)
+            && let Err(full) = claim_slot(&slot, &identity)
         {
             tracing::warn!(%identity, slots = full.slots, "a machine is turned away: there are too many connections");
             return None;
         }
         let peer = Arc::new(Peer { from: address.to_string(), presented });
-        let control = if self.crowd_runtime(address).is_none() { self.control.clone() } else { None };
+        let control = if self.bulk_runtime(address).is_none() { self.control.clone() } else { None };
         Some(Requests {
             peer,
             slot,
@@ -140,7 +140,7 @@ impl Host for RouterService {
 
 /// Gives the connection of a machine its slot. Servers may have any number of connections, because they forward the
 /// requests of others.
-fn keep(slot: &ConnectionSlot, identity: &Identity) -> Result<(), icefield_listen::Full> {
+fn claim_slot(slot: &ConnectionSlot, identity: &Identity) -> Result<(), icefield_listen::Full> {
     match identity {
         Identity::Server(_) => slot.authenticate(None),
         Identity::Node(_) => slot.authenticate(Some(&identity.to_string())),
@@ -154,11 +154,11 @@ impl Service<Request<Incoming>> for Requests {
 
     fn call(&self, mut request: Request<Incoming>) -> Self::Future {
         if let Some(token) = &self.token
-            && let Err(refusal) = admit_local(token, request.headers())
+            && let Err(rejection) = admit_local(token, request.headers())
             // A browser has no token before it has the page.
-            && !(refusal.code == ErrorCode::Unauthenticated && Extras::is_page(request.uri().path()))
+            && !(rejection.code == ErrorCode::Unauthenticated && Extras::is_page(request.uri().path()))
         {
-            return Box::pin(std::future::ready(Ok(ApiError::from(refusal).into_response())));
+            return Box::pin(std::future::ready(Ok(ApiError::from(rejection).into_response())));
         }
         let extensions = request.extensions_mut();
         extensions.insert(Arc::clone(&self.peer));
@@ -176,7 +176,7 @@ impl Service<Request<Incoming>> for Requests {
         let mut handler = JoinSet::new();
         handler.spawn_on(answer, control);
         Box::pin(async move {
-            handler.join_next().await.and_then(Result::ok).unwrap_or_else(|| Ok(ApiError::ending().into_response()))
+            handler.join_next().await.and_then(Result::ok).unwrap_or_else(|| Ok(ApiError::shutting_down().into_response()))
         })
     }
 }
@@ -193,20 +193,20 @@ mod tests {
     use axum::routing::get;
     use icefield_api::ErrorBody;
     use icefield_client::{HttpOptions, KeyringContent};
-    use icefield_pki::{Authority, Bundle, Credential, ExpectedPeer, KeyPair};
+    use icefield_pki::{CertificateAuthority, Bundle, Credential, ExpectedPeer, KeyPair};
     use icefield_spec::Name;
 
     use super::*;
     use crate::clock::Clock;
 
     #[tokio::test]
-    async fn a_removed_server_has_a_place_among_strangers() {
-        async fn is_stranger(extensions: Extensions) -> String {
+    async fn a_removed_server_counts_as_unauthenticated() {
+        async fn is_unauthenticated(extensions: Extensions) -> String {
             extensions.get::<Arc<ConnectionSlot>>().is_some().to_string()
         }
         let name = |text| Name::new(text).unwrap();
         let now = Clock::start().now();
-        let authority = Authority::create(&name("shop"), now).unwrap();
+        let authority = CertificateAuthority::create(&name("shop"), now).unwrap();
         let [own, other, removed] = ["s1", "s2", "s3"].map(|text| {
             let key = KeyPair::generate().unwrap();
             let identity = Identity::Server(name(text));
@@ -218,7 +218,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("https://{}", listener.local_addr().unwrap());
         let (_ending, ends) = watch::channel(false);
-        let router = Router::new().route("/", get(is_stranger));
+        let router = Router::new().route("/", get(is_unauthenticated));
         let serving = tokio::spawn(serve(listener, Some(Keyring::new(content)), None, (router, None), ends));
         for (credential, expected) in [(Some(other), "false"), (Some(removed), "true"), (None, "true")] {
             let keyring = Keyring::new(KeyringContent::new(Bundle::from(&authority), credential));
@@ -237,7 +237,7 @@ mod tests {
         let router = Router::new().route("/panics", get(panics)).route("/works", get(|| async { "ok" }));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let (ending, ends) = watch::channel(false);
+        let (shutting_down, ends) = watch::channel(false);
         let serving = tokio::spawn(serve(listener, None, None, (router, None), ends));
         let http = icefield_client::Http::new(Default::default(), None).client();
         for _ in 0..3 {
@@ -246,7 +246,7 @@ mod tests {
             assert_eq!(answer.json::<ErrorBody>().await.unwrap().code, ErrorCode::Internal);
             assert_eq!(http.get(format!("{url}/works")).send().await.unwrap().text().await.unwrap(), "ok");
         }
-        ending.send_replace(true);
+        shutting_down.send_replace(true);
         serving.await.unwrap();
     }
 }

@@ -12,9 +12,9 @@ use super::app::App;
 use super::error::ApiError;
 
 /// The maximum time that a watch may wait.
-pub(crate) const LONGEST: Duration = Duration::from_secs(60);
+pub(crate) const MAX_WAIT: Duration = Duration::from_secs(60);
 /// The same for an agent's requests for its plan and for endpoints. A large fleet would otherwise ask thousands of times a second.
-pub(crate) const LONGEST_OF_AGENTS: Duration = Duration::from_secs(300);
+pub(crate) const MAX_AGENT_WAIT: Duration = Duration::from_secs(300);
 
 /// The query of a watch. It is answered once the index is greater than `after`, or after `wait` milliseconds.
 #[derive(Debug, Clone, Copy, Default, Deserialize)]
@@ -49,7 +49,7 @@ impl Watch {
     }
 
     pub(crate) fn longest(&self) -> Duration {
-        self.asked().min(LONGEST)
+        self.asked().min(MAX_WAIT)
     }
 
     /// Returns the wait that the client has asked for.
@@ -66,7 +66,7 @@ impl Watch {
         let Some(after) = self.after else { return Ok(()) };
         let until = Instant::now() + self.longest();
         let mut changes = app.group.changes();
-        let mut observation_changes = app.leading.observation_changes();
+        let mut observation_changes = app.leader_state.observation_changes();
         let mut leader = app.group.leader();
         let mut ends = app.ends.clone();
         loop {
@@ -81,7 +81,7 @@ impl Watch {
                 _ = leader.wait_for(|leader| !matches!(leader, Leader::Me(_))), if !self.stale => {
                     return Err(ApiError::not_leader());
                 }
-                _ = ends.wait_for(|ends| *ends) => return Err(ApiError::ending()),
+                _ = ends.wait_for(|ends| *ends) => return Err(ApiError::shutting_down()),
                 () = tokio::time::sleep_until(until) => return Ok(()),
             }
         }
@@ -90,10 +90,10 @@ impl Watch {
 
 /// Returns the time for which a server that forwards a request waits for the head of the response.
 pub(crate) fn forward_timeout(operation: &Operation, uri: &Uri) -> Duration {
-    const ANSWER: Duration = Duration::from_secs(10);
+    const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
     let wait = Query::<Wait>::try_from_uri(uri).ok().and_then(|query| query.0.wait).unwrap_or(0);
-    let longest = if operation.is_relayed { LONGEST_OF_AGENTS } else { LONGEST };
-    ANSWER + operation.work + Duration::from_millis(wait).min(longest)
+    let longest = if operation.is_relayed { MAX_AGENT_WAIT } else { MAX_WAIT };
+    RESPONSE_TIMEOUT + operation.work + Duration::from_millis(wait).min(longest)
 }
 
 #[derive(Debug, Deserialize)]

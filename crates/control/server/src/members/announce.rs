@@ -10,20 +10,20 @@ use icefield_raft::{Group, Leader};
 /// `announce` sends the new URL to any of the servers with the given URLs. It is needed because a server that led before it
 /// moved gets no messages at its new address, and so does not learn who leads now.
 #[tracing::instrument(name = "address_announcement", skip_all)]
-pub async fn stay_known<F, E>(group: Arc<Group>, api: String, announce: impl Fn(Vec<String>) -> F)
+pub async fn announce_address<F, E>(group: Arc<Group>, api: String, announce: impl Fn(Vec<String>) -> F)
 where
     F: Future<Output = Result<(), E>>,
     E: Display,
 {
     /// The pause between two attempts.
-    const PAUSE: Duration = Duration::from_secs(1);
+    const RETRY_DELAY: Duration = Duration::from_secs(1);
     loop {
-        let leads = matches!(*group.leader().borrow(), Leader::Me(_));
+        let is_leader = matches!(*group.leader().borrow(), Leader::Me(_));
         let announced = match group.recorded_address() {
             Some((written, true)) if written == api => return,
             // The server has just joined and learns of the group soon.
             None => Ok(()),
-            Some(_) if leads => group.relocate(group.name(), &api).await.map_err(|error| error.to_string()),
+            Some(_) if is_leader => group.relocate(group.name(), &api).await.map_err(|error| error.to_string()),
             // Needed even if this server has recorded the new URL itself, as a leader that the others did not hear: the
             // next leader looks for it at the old one.
             Some(_) => {
@@ -34,6 +34,6 @@ where
         if let Err(error) = announced {
             tracing::debug!(error, "the group does not know yet where this server is");
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }

@@ -15,7 +15,7 @@ use icefield_spec::{Name, Revision, Timestamp};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
-pub use self::announce::stay_known;
+pub use self::announce::announce_address;
 pub use self::search::Search;
 
 /// The cluster's servers, as this server knows them.
@@ -52,7 +52,7 @@ fn key(state: &State, server: &str) -> Option<KeyPin> {
 }
 
 /// Keeps the roster up to date. Returns when the group has ended.
-pub(crate) async fn keep(group: Arc<Group>, roster: watch::Sender<Option<Arc<Members>>>) {
+pub(crate) async fn keep(group: Arc<Group>, membership: watch::Sender<Option<Arc<Members>>>) {
     let mut members = group.members();
     let mut state = group.changes();
     loop {
@@ -60,7 +60,7 @@ pub(crate) async fn keep(group: Arc<Group>, roster: watch::Sender<Option<Arc<Mem
         // Servers' keys are part of the state.
         state.borrow_and_update();
         let now = Members::of(&group).await;
-        roster.send_if_modified(|before| {
+        membership.send_if_modified(|before| {
             let changed = before.as_deref() != Some(&now);
             if changed {
                 *before = Some(Arc::new(now));
@@ -88,7 +88,7 @@ struct PeerResponses {
     /// Servers that this one was told of and does not have in its own state yet, because it was away or has just joined.
     servers: Vec<KnownServer>,
     /// The names of the servers that did not answer, if fewer than a majority did.
-    silent: Vec<String>,
+    unreachable: Vec<String>,
 }
 
 impl PeerReports {
@@ -109,13 +109,13 @@ impl PeerReports {
     }
 
     /// Stores which servers did not answer.
-    fn miss(&self, silent: Vec<String>) {
-        self.heard().silent = silent;
+    fn miss(&self, unreachable: Vec<String>) {
+        self.heard().unreachable = unreachable;
     }
 
     /// Returns the names of the servers whose silence may be why there is no leader.
-    pub(crate) fn silent(&self) -> Vec<String> {
-        self.heard().silent.clone()
+    pub(crate) fn unreachable(&self) -> Vec<String> {
+        self.heard().unreachable.clone()
     }
 
     /// Returns true if `server`, whose certificate starts at `starts` and is for `key`, may send messages to this

@@ -1,7 +1,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use icefield_client::{ServerDiscovery, ServerList, SurveyResult};
+use icefield_client::{ServerDiscovery, ServerList, DiscoveryResult};
 use icefield_raft::{Group, Leader, MemberInfo};
 use tokio::time::timeout;
 
@@ -28,7 +28,7 @@ impl<A: ServerDiscovery> Search<A> {
     /// The time without a leader after which the others are asked. A normal election takes less.
     const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(1);
     /// The longest pause between two rounds of questions.
-    const LONGEST: Duration = Duration::from_secs(30);
+    const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
     /// Searches whenever it is needed, for as long as the future is awaited.
     #[tracing::instrument(name = "peer_discovery", skip_all)]
@@ -45,11 +45,11 @@ impl<A: ServerDiscovery> Search<A> {
                 }
                 Ok(Err(_)) => return,
                 Err(_) if self.is_alone() => {
-                    self.ask_known(had_seat).await;
+                    self.query_known(had_seat).await;
                     if !had_seat {
-                        self.ask_named().await;
+                        self.query_configured().await;
                     }
-                    pause = (pause * 2).min(Self::LONGEST);
+                    pause = (pause * 2).min(Self::MAX_BACKOFF);
                 }
                 Err(_) => pause = Self::LEADERLESS_TIMEOUT,
             }
@@ -67,20 +67,20 @@ impl<A: ServerDiscovery> Search<A> {
 
     /// Asks the others for the list of servers. `had_seat` distinguishes a removed server from one that has just
     /// joined: neither is in its own list.
-    async fn ask_known(&self, had_seat: bool) {
+    async fn query_known(&self, had_seat: bool) {
         let member_infos = self.group.member_infos();
         let is_member = self.group.is_member();
         let others = member_infos.iter().filter(|seat| seat.member.name != self.group.name());
         let known: Vec<String> = others.clone().map(|seat| seat.member.api.clone()).collect();
         let own_change = *self.group.members().borrow();
-        let SurveyResult { by_majority, servers, as_of, answered, .. } = match self.ask_twice(known).await {
+        let DiscoveryResult { has_quorum, servers, as_of, answered, .. } = match self.query_twice(known).await {
             Ok(result) => result,
             Err(error) => {
                 tracing::warn!(%error, "there is no leader, and most of the servers that this one knows are not trusted here");
                 return;
             }
         };
-        let is_missed = |seat: &&MemberInfo| !by_majority && !answered.contains(&seat.member.api);
+        let is_missed = |seat: &&MemberInfo| !has_quorum && !answered.contains(&seat.member.api);
         self.peer_reports.miss(others.filter(is_missed).map(|seat| seat.member.name.clone()).collect());
         if servers.is_empty() {
             return;
@@ -89,7 +89,7 @@ impl<A: ServerDiscovery> Search<A> {
         let is_member = servers.iter().any(|server| server.name == self.group.name() && server.key == own);
         let is_news = as_of > own_change;
         let was_member = if is_member { is_news } else { had_seat };
-        if by_majority && was_member && !is_member {
+        if has_quorum && was_member && !is_member {
             self.group.leave();
         } else if is_news {
             tracing::info!(servers = answered.join(" "), "the cluster has other servers than this one knew");
@@ -99,9 +99,9 @@ impl<A: ServerDiscovery> Search<A> {
 
     /// Asks the servers that the user has named. A server that joins reads the log from its beginning, so those that it
     /// knows may be long gone, and their addresses may belong to servers that know as little as it does.
-    async fn ask_named(&self) {
+    async fn query_configured(&self) {
         let own_change = *self.group.members().borrow();
-        if let Ok(SurveyResult { servers, as_of, .. }) = SurveyResult::of(self, &self.named, &[]).await
+        if let Ok(DiscoveryResult { servers, as_of, .. }) = DiscoveryResult::of(self, &self.named, &[]).await
             && as_of > own_change.max(self.peer_reports.as_of())
         {
             self.peer_reports.record(as_of, servers);
@@ -109,10 +109,10 @@ impl<A: ServerDiscovery> Search<A> {
     }
 
     /// Asks the servers with the URLs `known`, and then also the new ones that their responses name.
-    async fn ask_twice(&self, mut known: Vec<String>) -> Result<SurveyResult, A::Error> {
-        let result = SurveyResult::of(self, &known, &self.named).await?;
+    async fn query_twice(&self, mut known: Vec<String>) -> Result<DiscoveryResult, A::Error> {
+        let result = DiscoveryResult::of(self, &known, &self.named).await?;
         let count = known.len();
-        if result.by_majority {
+        if result.has_quorum {
             // Some of this majority may lag behind, too. Then only the new servers can complete a majority for the present list.
             let own = result.servers.iter().find(|server| server.name == self.group.name()).map(|server| &server.url);
             let new: Vec<&String> =
@@ -121,7 +121,7 @@ impl<A: ServerDiscovery> Search<A> {
                 return Ok(result);
             }
             known.extend(new.into_iter().cloned());
-            return SurveyResult::of_some(self, &known, count, &[]).await;
+            return DiscoveryResult::of_some(self, &known, count, &[]).await;
         }
         let others = result.servers.iter().filter(|server| server.name != self.group.name());
         let new: Vec<String> = others.map(|server| server.url.clone()).filter(|url| !known.contains(url)).collect();
@@ -129,7 +129,7 @@ impl<A: ServerDiscovery> Search<A> {
             return Ok(result);
         }
         known.extend(new);
-        SurveyResult::of(self, &known, &[]).await
+        DiscoveryResult::of(self, &known, &[]).await
     }
 }
 

@@ -11,12 +11,12 @@ use super::now;
 use crate::http::App;
 
 /// The number of rounds after which all blocks are compared, and not only the recent ones.
-const WHOLE: u32 = 30;
+const FULL_SYNC_ROUNDS: u32 = 30;
 
 /// Compacts and copies, for as long as the future is awaited.
 #[tracing::instrument(name = "history_replication", skip_all)]
 pub(super) async fn run(app: &App) {
-    let mut until_whole = 0;
+    let mut until_full_sync = 0;
     loop {
         let every = app.group.state().await.spec.as_ref().map(|spec| spec.telemetry().interval.duration());
         let step = Duration::from_secs(app.monitoring.step.load(Ordering::Relaxed).into());
@@ -27,18 +27,18 @@ pub(super) async fn run(app: &App) {
         }
         let time = now(app);
         if app.monitoring.history.with(move |history| history.compact(time)).await.is_none() {
-            until_whole = 0;
+            until_full_sync = 0;
             continue;
         }
         let mut is_complete = true;
         for seat in app.group.member_infos().into_iter().filter(|seat| seat.member.name != app.group.name()) {
             let other = Client::over(app.http.clone(), [seat.member.api]).retry_for(Duration::ZERO);
-            is_complete &= copy_from(app, &other, until_whole > 0).await.is_some();
+            is_complete &= copy_from(app, &other, until_full_sync > 0).await.is_some();
         }
-        until_whole = match until_whole {
-            0 if is_complete => WHOLE,
+        until_full_sync = match until_full_sync {
+            0 if is_complete => FULL_SYNC_ROUNDS,
             // A server that is back may have what nobody else has.
-            0 => WHOLE / 6,
+            0 => FULL_SYNC_ROUNDS / 6,
             rounds => rounds - 1,
         };
     }

@@ -22,7 +22,7 @@ use super::{ServerMetrics, add_event, node_metrics, replica_metrics};
 use crate::http::App;
 
 /// The number of nodes and replicas that are read at the same time.
-const AT_ONCE: usize = 8;
+const MAX_CONCURRENT: usize = 8;
 
 /// Exports during one term, whenever a collector is declared. A round that fails is not repeated: the next one has newer values.
 #[tracing::instrument(name = "otlp_export", skip_all)]
@@ -72,7 +72,7 @@ impl Export<'_> {
             );
         }
         sources.retain(|(node, _)| is_there(node));
-        iter(sources).map(Ok).try_for_each_concurrent(AT_ONCE, |(node, replica)| self.one(node, replica)).await
+        iter(sources).map(Ok).try_for_each_concurrent(MAX_CONCURRENT, |(node, replica)| self.one(node, replica)).await
     }
 
     /// Exports the metrics of a node, or those of one of its replicas. One that does not answer is left out.
@@ -89,7 +89,7 @@ impl Export<'_> {
                     ("service.name", replica.service.name()),
                     ("service.namespace", namespace_of(&replica.service)),
                 ]);
-                (replica_metrics(self.app, self.state, replica).await, TextReader::SERIES_OF_REPLICA)
+                (replica_metrics(self.app, self.state, replica).await, TextReader::MAX_REPLICA_SERIES)
             }
         };
         let Ok(text) = text else { return Ok(()) };

@@ -35,7 +35,7 @@ use icefield_spec::{Name, ServiceName, Timestamp};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
-pub(crate) use self::alerts::run_program;
+pub(crate) use self::alerts::run_command;
 pub(crate) use self::external::{ExternalClients, ExternalError, read_json, secret};
 pub(crate) use self::own_metrics::{ServerMetrics, node_metrics, replica_metrics};
 pub(crate) use self::prometheus::read_charts;
@@ -60,18 +60,18 @@ pub(crate) struct Monitoring {
     /// The services whose number of replicas this leader chooses.
     autoscalers: Mutex<BTreeMap<ServiceName, autoscale::Autoscaler>>,
     /// The use of the services' replicas, as this leader has last read it from the history.
-    uses: Mutex<BTreeMap<ServiceName, sizes::MeasuredUse>>,
+    uses: Mutex<BTreeMap<ServiceName, sizes::MeasuredUsage>>,
     risks: Mutex<risks::RiskWatch>,
     hardware: Mutex<risks::HardwareReports>,
     traffic: Mutex<icefield_cluster::observe::TrafficAverages>,
     /// The nodes whose last samples had a wrong time.
     clock_skews: Mutex<BTreeMap<Name, Condition>>,
-    latest: Mutex<Arc<Latest>>,
+    latest: Mutex<Arc<LatestMeasurements>>,
 }
 
 /// The results of the last step.
 #[derive(Debug, Default)]
-pub(crate) struct Latest {
+pub(crate) struct LatestMeasurements {
     pub(crate) loads: BTreeMap<Name, NodeLoad>,
     /// The services whose own metrics could not be read.
     pub(crate) problems: BTreeMap<ServiceName, Line>,
@@ -120,7 +120,7 @@ impl Monitoring {
     }
 
     /// Returns the results of the last step.
-    pub(crate) fn latest(&self) -> Arc<Latest> {
+    pub(crate) fn latest(&self) -> Arc<LatestMeasurements> {
         Arc::clone(&self.latest.lock())
     }
 }
@@ -169,7 +169,7 @@ pub(crate) fn now(app: &App) -> u32 {
 /// Replaces the conditions that one part of the leader has found.
 pub(crate) async fn set_findings(app: &App, source: FindingSource, conditions: Vec<Condition>) {
     // This fails only at the end of the term, or at its very start; every source reports again.
-    let _ = app.leading.observe(|seen, now| seen.set_findings(source, conditions, now)).await;
+    let _ = app.leader_state.observe(|seen, now| seen.set_findings(source, conditions, now)).await;
 }
 
 /// Adds an event. Returns false if the servers have not agreed on it.

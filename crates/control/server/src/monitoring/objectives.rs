@@ -28,7 +28,7 @@ impl Objectives {
     }
 
     /// Judges all objectives, and adds an event for each change. Returns the conditions of those whose budget burns too fast.
-    pub(super) async fn judge(&mut self, app: &App, spec: Arc<Spec>) -> Vec<Condition> {
+    pub(super) async fn evaluate(&mut self, app: &App, spec: Arc<Spec>) -> Vec<Condition> {
         let time = now(app);
         let judged = app.monitoring.history.with(move |history| {
             let mut judged = Vec::new();
@@ -37,7 +37,7 @@ impl Objectives {
                 let each = service
                     .objectives
                     .iter()
-                    .map(|(own, objective)| (name.clone(), past.judge(own, objective), past.last_alert(own)));
+                    .map(|(own, objective)| (name.clone(), past.evaluate(own, objective), past.last_alert(own)));
                 judged.extend(each);
             }
             Ok(judged)
@@ -72,17 +72,17 @@ impl Objectives {
 }
 
 fn describe(service: &ServiceName, status: &ObjectiveStatus) -> String {
-    let ObjectiveStatus { name, declared, budget_left, burn_rate, lasts, alert, .. } = status;
+    let ObjectiveStatus { name, declared, budget_left, burn_rate, exhausted_in, alert, .. } = status;
     let goal = format!("its objective {name} ({})", declared.objective);
     let left = match *budget_left > 0.0 {
         true => format!("{:.0}% of its error budget is left", budget_left * 100.0),
         false => "its error budget is used up".to_owned(),
     };
-    match (alert, lasts) {
+    match (alert, exhausted_in) {
         (None, _) => format!("{service} is back on course for {goal}; {left}"),
-        (Some(_), Some(lasts)) => format!(
+        (Some(_), Some(exhausted_in)) => format!(
             "{service} is about to miss {goal}; {left}, and lasts {} at {burn_rate:.1} times the allowed pace",
-            roughly(*lasts)
+            roughly(*exhausted_in)
         ),
         (Some(_), None) => format!("{service} misses {goal}, at {burn_rate:.1} times the allowed pace; {left}"),
     }

@@ -46,7 +46,7 @@ impl ServerMetrics {
             status,
             progress,
             servers,
-            decisions: app.leading.decision_times(),
+            decisions: app.leader_state.decision_times(),
             history_bytes: app.monitoring.history.size(),
         }
     }
@@ -120,5 +120,5 @@ pub(crate) async fn replica_metrics(app: &App, state: &State, replica: &ReplicaI
         endpoint.port,
         percent_encode(&endpoint.path)
     );
-    AgentClient::of(app, state, &placed.node)?.bytes(&path, SCRAPE_TIMEOUT, TextReader::BYTES_OF_REPLICA).await
+    AgentClient::of(app, state, &placed.node)?.bytes(&path, SCRAPE_TIMEOUT, TextReader::MAX_REPLICA_BYTES).await
 }

@@ -13,11 +13,11 @@ use icefield_spec::{ServiceName, Spec, Telemetry};
 
 use super::objectives::Objectives;
 use super::symptoms::ErrorRates;
-use super::{Latest, autoscale, now, set_findings, sizes};
+use super::{LatestMeasurements, autoscale, now, set_findings, sizes};
 use crate::http::App;
 
 /// The seconds that a new leader waits before it judges anything. Until it has heard of the nodes, all services seem to be down.
-const SETTLING: u32 = 3;
+const WARMUP_SECONDS: u32 = 3;
 /// The seconds over which the live view shows the share of failed requests.
 const RECENT: u32 = 120;
 
@@ -39,7 +39,7 @@ pub(super) async fn run(app: &Arc<App>) {
         // Each second is looked at, so that a shorter step begins at once.
         tokio::time::sleep(Duration::from_millis(1_001 - app.clock.now().millis() % 1_000)).await;
         let end = now(app) / step * step;
-        if end <= start || end < began + SETTLING {
+        if end <= start || end < began + WARMUP_SECONDS {
             continue;
         }
         // Nothing is known about a time in which this server did not run.
@@ -65,7 +65,7 @@ async fn record(
     let spec = Arc::clone(state.spec.as_ref()?);
     let status = app.status(Arc::clone(&state)).await.ok()?;
     app.monitoring.clock_skews.lock().retain(|node, _| state.nodes.get(node).is_some_and(|record| !record.lost));
-    let late = app.leading.look(|seen| seen.late_nodes(app.clock.now())).await.ok()?;
+    let late = app.leader_state.look(|seen| seen.late_nodes(app.clock.now())).await.ok()?;
     let declared = Arc::clone(&spec);
     let before = app.monitoring.latest();
     let own = Arc::clone(app);
@@ -87,12 +87,12 @@ async fn record(
     if app.group.full().is_none() {
         app.monitoring.history.with(move |history| history.record(time, rows)).await;
     }
-    let mut conditions = objectives.judge(app, spec).await;
+    let mut conditions = objectives.evaluate(app, spec).await;
     conditions.extend(error_rates.step(&routed, time.1));
     conditions.extend(app.monitoring.clock_skews.lock().values().cloned());
     set_findings(app, FindingSource::Metrics, conditions).await;
     let alerts = objectives.by_service();
-    *app.monitoring.latest.lock() = Arc::new(Latest { loads, problems, requests, alerts });
+    *app.monitoring.latest.lock() = Arc::new(LatestMeasurements { loads, problems, requests, alerts });
     Some(values)
 }
 
@@ -100,7 +100,7 @@ async fn record(
 fn recent_requests(
     spec: &Spec,
     rows: &BTreeMap<String, Points>,
-    before: &Latest,
+    before: &LatestMeasurements,
     seconds: u32,
 ) -> BTreeMap<ServiceName, Vec<[f32; 2]>> {
     let with_metrics = spec.services.iter().filter(|(_, service)| service.metrics.is_some());

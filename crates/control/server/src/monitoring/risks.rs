@@ -51,7 +51,7 @@ impl RiskWatch {
         now: u32,
     ) -> BTreeMap<Name, Option<Risk>> {
         let risks = if state.risk_policy().is_some() {
-            self.judge(state, nodes, reports, late, now)
+            self.evaluate(state, nodes, reports, late, now)
         } else {
             *self = Self::default();
             BTreeMap::new()
@@ -60,7 +60,7 @@ impl RiskWatch {
         changed.map(|node| (node.clone(), risks.get(node).copied())).collect()
     }
 
-    fn judge(
+    fn evaluate(
         &mut self,
         state: &State,
         nodes: &[NodeStatus],
@@ -110,12 +110,12 @@ impl RiskWatch {
         risks.note(&fleet, &signs, now);
         // A lost node must have its risk when it returns, and must not use up the places of those that can still be left.
         let (lost, present): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.state == NodeState::Lost);
-        let mut judged = risks.judge(
+        let mut judged = risks.evaluate(
             &present.into_iter().map(|node: &&NodeStatus| member(node)).collect::<Vec<_>>(),
             &state.risks,
             now,
         );
-        judged.extend(lost.into_iter().flat_map(|node| risks.judge(&[member(node)], &state.risks, now)));
+        judged.extend(lost.into_iter().flat_map(|node| risks.evaluate(&[member(node)], &state.risks, now)));
         judged
     }
 }

@@ -24,13 +24,13 @@ const INTERVALS: u32 = 288;
 /// The days whose peaks of memory count, and for which a service keeps the memory that it got after a kill.
 const MEMORY_DAYS: u32 = 7;
 /// The passes over all services in a day.
-const PASSES: u32 = 48;
+const PASSES_PER_DAY: u32 = 48;
 /// The seconds from a change of the services to the next pass.
-const SOON: u32 = 60;
+const RESCAN_DELAY_SECONDS: u32 = 60;
 
 /// The measured use of a service's replicas.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct MeasuredUse {
+pub(super) struct MeasuredUsage {
     pub(super) used: Size,
     proposed: Size,
     load: Load,
@@ -39,7 +39,7 @@ pub(super) struct MeasuredUse {
     was_killed: bool,
 }
 
-impl MeasuredUse {
+impl MeasuredUsage {
     /// True if an hour of a `day` was measured. Less may be only the work of starting.
     const fn is_proven(&self, day: u32) -> bool {
         self.measured >= day / 24
@@ -48,7 +48,7 @@ impl MeasuredUse {
 
 /// The past of one service.
 #[derive(Debug, Default)]
-struct PastUse {
+struct UsageHistory {
     /// The cores of a replica in each interval of the day before the last one, and of the last one.
     cores: [Vec<f32>; 2],
     /// The most memory of a replica on each day, oldest first.
@@ -71,7 +71,7 @@ fn was_killed(state: &State, service: &ServiceName, day: u32, now: u32) -> bool 
 }
 
 /// Returns the size to propose for replicas of `unit` that have `present`. The peak that ends in a kill is rarely measured.
-fn proposal(unit: &Unit, known: &MeasuredUse, present: Size) -> Size {
+fn proposal(unit: &Unit, known: &MeasuredUsage, present: Size) -> Size {
     let memory = match known.proposed.memory {
         _ if !shows_memory(unit) => present.memory,
         memory if known.was_killed => memory.max(present.memory),
@@ -126,7 +126,7 @@ pub(super) async fn learn(app: &Arc<App>) {
         tokio::time::sleep(Duration::from_secs(1)).await;
         let Some(spec) = app.group.state().await.spec.clone() else { continue };
         let shortest = spec.services.values().map(|service| day_of(&service.unit)).min().unwrap_or(DAY);
-        let pause = if spec.services.keys().eq(&learned) { shortest / PASSES } else { SOON.min(shortest / PASSES) };
+        let pause = if spec.services.keys().eq(&learned) { shortest / PASSES_PER_DAY } else { RESCAN_DELAY_SECONDS.min(shortest / PASSES_PER_DAY) };
         if last.elapsed().as_secs() >= u64::from(pause) {
             learned = spec.services.keys().cloned().collect();
             pass(app).await;
@@ -140,13 +140,13 @@ async fn pass(app: &App) -> Option<()> {
     let time = now(app);
     let step = app.monitoring.step.load(Ordering::Relaxed).max(1);
     // Only services with the same day have the same intervals.
-    let mut groups: BTreeMap<u32, Vec<(ServiceName, PastUse)>> = BTreeMap::new();
+    let mut groups: BTreeMap<u32, Vec<(ServiceName, UsageHistory)>> = BTreeMap::new();
     let mut owed = Duration::ZERO;
     for (name, service) in &spec.services {
         let began = Instant::now();
         let key = Subject::Service(name).key();
         let day = day_of(&service.unit);
-        let past = app.monitoring.history.with(move |history| PastUse::read(history, &key, day, (time, step))).await?;
+        let past = app.monitoring.history.with(move |history| UsageHistory::read(history, &key, day, (time, step))).await?;
         groups.entry(day).or_default().push((name.clone(), past));
         owed += began.elapsed() * 4;
         if owed > Duration::from_millis(50) {
@@ -159,7 +159,7 @@ async fn pass(app: &App) -> Option<()> {
         let mut uses = BTreeMap::new();
         let mut loads = BTreeMap::new();
         for (day, services) in groups {
-            let judged = judge(&state, (day, time), services);
+            let judged = evaluate(&state, (day, time), services);
             let proven = judged.iter().filter(|(_, known)| known.is_proven(day));
             loads.extend(proven.map(|(name, known)| (name.clone(), known.load)));
             uses.extend(judged);
@@ -169,7 +169,7 @@ async fn pass(app: &App) -> Option<()> {
     });
     let (uses, loads, changes) = judged.await.ok()?;
     *app.monitoring.uses.lock() = uses;
-    app.leading.hold().await.as_mut()?.loads.set(loads, shortest, app.clock.now());
+    app.leader_state.hold().await.as_mut()?.loads.set(loads, shortest, app.clock.now());
     if !changes.is_empty() {
         app.group.propose(Command::Resize { at: app.clock.now(), changes }).await.ok()?;
     }
@@ -177,16 +177,16 @@ async fn pass(app: &App) -> Option<()> {
 }
 
 /// Returns the use of services with the same `day`.
-fn judge(
+fn evaluate(
     state: &State,
     (day, now): (u32, u32),
-    services: Vec<(ServiceName, PastUse)>,
-) -> Vec<(ServiceName, MeasuredUse)> {
+    services: Vec<(ServiceName, UsageHistory)>,
+) -> Vec<(ServiceName, MeasuredUsage)> {
     let mut by_node: BTreeMap<&Name, Vec<usize>> = BTreeMap::new();
     let mut before = Vec::new();
     let mut last = Vec::new();
     let mut rest = Vec::new();
-    for (at, (name, PastUse { cores: [earlier, later], peaks })) in services.into_iter().enumerate() {
+    for (at, (name, UsageHistory { cores: [earlier, later], peaks })) in services.into_iter().enumerate() {
         state
             .placed
             .placement()
@@ -207,13 +207,13 @@ fn judge(
             Size { cpu: size::proposed_cpu(shares[at]?, margin, recent[at]), memory: size::proposed_memory(&peaks)? };
         let measured = day * last[at].iter().filter(|cores| !cores.is_nan()).count() as u32 / last[at].len() as u32;
         let was_killed = was_killed(state, &name, day, now);
-        Some((name, MeasuredUse { used, proposed, load: Load::after(&last[at]), measured, was_killed }))
+        Some((name, MeasuredUsage { used, proposed, load: Load::after(&last[at]), measured, was_killed }))
     };
     rest.into_iter().enumerate().filter_map(measured).collect()
 }
 
 /// Returns the change of a service's size that its use calls for. It gets less only after nine tenths of a day were measured.
-fn change(state: &State, name: &ServiceName, known: &MeasuredUse) -> Option<SizeChange> {
+fn change(state: &State, name: &ServiceName, known: &MeasuredUsage) -> Option<SizeChange> {
     let record = state.services.get(name)?;
     let unit = record.target_unit()?;
     // Without replicas the measured day only gets shorter, and its last values would decide.
@@ -226,7 +226,7 @@ fn change(state: &State, name: &ServiceName, known: &MeasuredUse) -> Option<Size
     (to != from).then(|| SizeChange { service: name.clone(), from, to, reason: SizeReason::Use(known.used) })
 }
 
-impl PastUse {
+impl UsageHistory {
     fn read(history: &History, key: &str, day: u32, (now, step): (u32, u32)) -> Result<Self, HistoryError> {
         let length = day * MEMORY_DAYS;
         let fine = history.read(key, length.min(DAY), now)?;
@@ -281,7 +281,7 @@ mod tests {
             row(990, 10, [3.0, 1.0, 6.0]),
             row(2_000, 10, [1e6; 3]),
         ];
-        let past = PastUse::of(&row(940, 20, [1.0, 1.0, 9.0]), &Points::union(&fine), 30, (1_000, 10));
+        let past = UsageHistory::of(&row(940, 20, [1.0, 1.0, 9.0]), &Points::union(&fine), 30, (1_000, 10));
         assert_eq!(
             format!("{:?} {:?}", past.cores, &past.peaks[4..]),
             "[[1.0, 1.0, NaN], [2.0, NaN, 3.0]] [NaN, 9.0, 7.0]"

@@ -28,7 +28,7 @@ impl HistoryStore {
         &self,
         work: impl FnOnce(&History) -> Result<T, HistoryError> + Send + 'static,
     ) -> Result<T, ApiError> {
-        let _turn = self.readers.acquire().await;
+        let _guard = self.readers.acquire().await;
         let failure = || ApiError::new(ErrorCode::Unavailable, "this server cannot read its history; its log says why");
         self.with(work).await.ok_or_else(failure)
     }
@@ -51,7 +51,7 @@ impl HistoryStore {
             Ok(Ok(result)) => return Some(result),
             Ok(Err(error)) => {
                 tracing::warn!("{error}");
-                error.is_damage()
+                error.is_corruption()
             }
             // The database trusts its pages, and panics over those that a disk has changed.
             Err(_) => true,

@@ -6,7 +6,7 @@ use icefield_api::{Condition, ConditionKind, Severity};
 use icefield_spec::{Millis, Name, RoutedRequests, ServiceName, Timestamp};
 
 /// The share of failed requests from which a step is bad.
-const BAD_SHARE: f64 = 0.05;
+const ERROR_RATIO_THRESHOLD: f64 = 0.05;
 /// The seconds in which half of the steps must be bad. There are at least four steps, so one failover is not enough.
 const WINDOW: u32 = 40;
 /// The offset from which a clock is wrong.
@@ -28,7 +28,7 @@ impl ErrorRates {
             recent.truncate(steps);
             recent.iter().any(|step| step.errors > 0)
         });
-        let is_bad = |step: &&RoutedRequests| step.errors > 0 && step.errors as f64 >= step.requests as f64 * BAD_SHARE;
+        let is_bad = |step: &&RoutedRequests| step.errors > 0 && step.errors as f64 >= step.requests as f64 * ERROR_RATIO_THRESHOLD;
         let failing = self.0.iter().filter(|(_, recent)| recent.iter().filter(is_bad).count() >= steps / 2);
         let condition = |(service, recent): (&ServiceName, &VecDeque<RoutedRequests>)| {
             let RoutedRequests { requests, errors } =

@@ -21,7 +21,7 @@ use crate::http::App;
 const TRACES: usize = 32;
 const SPANS_OF_NODE: usize = 64;
 /// The longest time that a rollout is followed.
-const LONGEST: Millis = Millis::new(30 * 60_000);
+const MAX_TRACE_DURATION: Millis = Millis::new(30 * 60_000);
 
 /// The traces that are under way.
 #[derive(Default)]
@@ -87,7 +87,7 @@ impl Traces {
 }
 
 /// The progress of one service's rollout.
-struct Followed {
+struct TracedService {
     revision: Revision,
     /// The time when each new replica was placed; `None` once its span has ended.
     replicas: BTreeMap<ReplicaId, Option<Timestamp>>,
@@ -112,7 +112,7 @@ impl Trace {
 
     /// Follows the rollouts of an apply that is in force, and sends the spans. `attributes` are those of the apply's own span.
     async fn follow(self: Arc<Self>, app: Arc<App>, attributes: Vec<(&'static str, String)>) {
-        let mut open: BTreeMap<ServiceName, Option<Followed>> =
+        let mut open: BTreeMap<ServiceName, Option<TracedService>> =
             self.services.iter().map(|name| (name.clone(), None)).collect();
         let mut spans = Vec::new();
         let mut error = None;
@@ -131,7 +131,7 @@ impl Trace {
             for service in services {
                 let followed = before.remove(&service.name).flatten();
                 let mut followed =
-                    followed.unwrap_or(Followed { revision: service.revision, replicas: BTreeMap::new() });
+                    followed.unwrap_or(TracedService { revision: service.revision, replicas: BTreeMap::new() });
                 match self.advance(&service, &mut followed, now, &mut spans) {
                     Some(outcome) => error = error.or(outcome.err()),
                     None => drop(open.insert(service.name, Some(followed))),
@@ -153,7 +153,7 @@ impl Trace {
     fn advance(
         &self,
         service: &ServiceStatus,
-        followed: &mut Followed,
+        followed: &mut TracedService,
         now: Timestamp,
         spans: &mut Vec<FinishedSpan>,
     ) -> Option<Result<(), String>> {
@@ -162,7 +162,7 @@ impl Trace {
                 Some(Err(message.clone()))
             }
             _ if service.revision != followed.revision => Some(Err("another revision has replaced it".into())),
-            _ if now > self.began + LONGEST => Some(Err(format!("it is not done after {LONGEST}"))),
+            _ if now > self.began + MAX_TRACE_DURATION => Some(Err(format!("it is not done after {MAX_TRACE_DURATION}"))),
             Some((RolloutState::Progressing, _)) => None,
             _ => (service.healthy >= service.desired).then_some(Ok(())),
         };

@@ -30,11 +30,11 @@ pub(crate) struct PackageReplicator {
 
 impl PackageReplicator {
     /// The shortest time between two looks at the state.
-    const APART: Duration = Duration::from_millis(500);
+    const MIN_INTERVAL: Duration = Duration::from_millis(500);
     /// The time after which a package that no server has is looked for again.
     const RETRY: Duration = Duration::from_secs(10);
     /// The interval between two removals of packages that nothing needs.
-    const REMOVAL: Duration = Duration::from_secs(600);
+    const GC_INTERVAL: Duration = Duration::from_secs(600);
     /// The time for which a package is kept that no spec names. An apply sends the packages first, and then the spec.
     const GRACE: Duration = Duration::from_secs(3600);
     /// The time for which a request waits until this server and others have a package.
@@ -68,7 +68,7 @@ impl PackageReplicator {
     pub(crate) async fn run(&self) {
         let mut changes = self.group.changes();
         let mut requests = self.requested.subscribe();
-        let mut removal = Instant::now() + Self::REMOVAL;
+        let mut removal = Instant::now() + Self::GC_INTERVAL;
         // The manifests of the closures that are here in full.
         let mut complete = BTreeSet::new();
         loop {
@@ -96,10 +96,10 @@ impl PackageReplicator {
             }
             if Instant::now() >= removal {
                 match self.parts(&manifests).await {
-                    Ok(parts) => self.remove_others(needed.into_iter().chain(parts).collect()).await,
+                    Ok(parts) => self.collect_garbage(needed.into_iter().chain(parts).collect()).await,
                     Err(error) => tracing::warn!(%error, "a manifest cannot be read, so no package is removed"),
                 }
-                removal = Instant::now() + Self::REMOVAL;
+                removal = Instant::now() + Self::GC_INTERVAL;
             }
             let pause = if failed { Self::RETRY } else { removal.saturating_duration_since(Instant::now()) };
             tokio::select! {
@@ -108,7 +108,7 @@ impl PackageReplicator {
                 () = sleep(pause) => {}
             }
             // Requests do not wait, because somebody waits for them.
-            let _ = timeout(Self::APART, requests.changed()).await;
+            let _ = timeout(Self::MIN_INTERVAL, requests.changed()).await;
         }
     }
 
@@ -174,9 +174,9 @@ impl PackageReplicator {
         }
     }
 
-    async fn remove_others(&self, needed: Vec<StorePath>) {
+    async fn collect_garbage(&self, needed: Vec<StorePath>) {
         let packages = self.packages.clone();
-        match blocking(move || packages.remove_others(needed, Self::GRACE)).await {
+        match blocking(move || packages.collect_garbage(needed, Self::GRACE)).await {
             Ok(Ok(0)) => {}
             Ok(Ok(removed)) => tracing::info!(removed, "removed packages that no spec needs any more"),
             Ok(Err(error)) => tracing::warn!(%error, "packages that no spec needs stay on the disk"),

@@ -49,7 +49,7 @@ impl Default for DelegatedNodes {
 
 impl DelegatedNodes {
     /// The delay after which a heartbeat is overdue.
-    const LATE: Duration = Duration::from_millis(300);
+    const OVERDUE_AFTER: Duration = Duration::from_millis(300);
     /// The longest time for which the leader's response is used.
     const REFRESH: Duration = Duration::from_secs(300);
 
@@ -61,10 +61,10 @@ impl DelegatedNodes {
     pub(super) fn hear(&mut self, node: &Name, alive: &Alive, leader: &Leader, now: Instant) -> Option<HeartbeatReply> {
         // The agents of a server that cannot reach the leader must learn that in time to find another one.
         self.accepted.as_ref().filter(|(by, at)| by == leader && now - *at < self.lease.duration() / 8)?;
-        let vouched = self.nodes.get_mut(node).filter(|vouched| vouched.alive == *alive && now < vouched.until)?;
-        vouched.heard = now;
+        let delegated = self.nodes.get_mut(node).filter(|delegated| delegated.alive == *alive && now < delegated.until)?;
+        delegated.heard = now;
         Some(HeartbeatReply {
-            generation: vouched.generation,
+            generation: delegated.generation,
             every: self.every,
             lease: self.lease,
             fence: None,
@@ -72,22 +72,22 @@ impl DelegatedNodes {
             endpoints: BTreeMap::new(),
             trust: None,
             servers: None,
-            watch: vouched.watch.clone(),
+            watch: delegated.watch.clone(),
             time: None,
             leader: None,
         })
     }
 
     /// Returns the statement for the next batch, and stops vouching for the nodes that it names.
-    pub(super) fn statement(&mut self, now: Instant) -> LivenessReport {
-        let allowed = self.every.duration() + Self::LATE;
+    pub(super) fn liveness_report(&mut self, now: Instant) -> LivenessReport {
+        let allowed = self.every.duration() + Self::OVERDUE_AFTER;
         let mut overdue = Vec::new();
-        if self.checked.is_none_or(|checked| now - checked >= super::VOUCH_EVERY) {
+        if self.checked.is_none_or(|checked| now - checked >= super::LIVENESS_INTERVAL) {
             self.checked = Some(now);
-            let late = self.nodes.extract_if(|_, vouched| now - vouched.heard > allowed);
-            overdue.extend(late.map(|(node, vouched)| (node, Millis::from(now - vouched.heard))));
+            let late = self.nodes.extract_if(|_, delegated| now - delegated.heard > allowed);
+            overdue.extend(late.map(|(node, delegated)| (node, Millis::from(now - delegated.heard))));
         }
-        LivenessReport { session: self.session, heard_within: (allowed + super::VOUCH_EVERY).into(), overdue }
+        LivenessReport { session: self.session, reported_within: (allowed + super::LIVENESS_INTERVAL).into(), overdue }
     }
 
     /// Takes the response of `leader` to a batch with these messages, each with the time of its arrival.
@@ -102,7 +102,7 @@ impl DelegatedNodes {
             self.nodes.clear();
         }
         self.accepted = Some((leader, now));
-        for (((node, message), heard), answer) in sent.into_iter().zip(&answer.answers) {
+        for (((node, message), heard), answer) in sent.into_iter().zip(&answer.responses) {
             match (message, answer) {
                 (NodeMessage::Alive(alive), NodeResponse::Delegated(reply)) => {
                     self.every = self.every.max(reply.every);
@@ -111,7 +111,7 @@ impl DelegatedNodes {
                     let watch = reply.watch.clone();
                     self.nodes.insert(node, DelegatedNode { alive, heard, until, generation: reply.generation, watch });
                 }
-                _ => self.nodes.get_mut(&node).into_iter().for_each(|vouched| vouched.until = now),
+                _ => self.nodes.get_mut(&node).into_iter().for_each(|delegated| delegated.until = now),
             }
         }
     }
@@ -129,19 +129,19 @@ mod tests {
         let alive = Alive::new(Timestamp::from_millis(1), 3);
         let reply = r#"{"generation":4,"every":"10s","lease":"21s","endpoints":{}}"#;
         let answer = RelayResponse {
-            answers: vec![NodeResponse::Delegated(serde_json::from_str(reply).unwrap())],
+            responses: vec![NodeResponse::Delegated(serde_json::from_str(reply).unwrap())],
             continues: true,
         };
-        let mut vouched = DelegatedNodes::default();
+        let mut delegated = DelegatedNodes::default();
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        vouched.accept(Leader::Me(1), vec![((node.clone(), NodeMessage::Alive(alive)), start)], &answer, start);
-        assert_eq!(vouched.hear(&node, &alive, &Leader::Me(1), at(1)).unwrap().generation.get(), 4);
-        assert_eq!(vouched.hear(&node, &Alive { number: 4, ..alive }, &Leader::Me(1), at(1)), None);
-        assert_eq!(vouched.hear(&node, &alive, &Leader::Me(2), at(1)), None);
-        assert_eq!(vouched.hear(&node, &alive, &Leader::Me(1), at(5)), None, "the leader has been silent");
-        assert_eq!(vouched.statement(at(11)).overdue, []);
-        assert_eq!(vouched.statement(at(12)).overdue, [(node, Millis::new(11_000))]);
-        assert!(vouched.is_empty());
+        delegated.accept(Leader::Me(1), vec![((node.clone(), NodeMessage::Alive(alive)), start)], &answer, start);
+        assert_eq!(delegated.hear(&node, &alive, &Leader::Me(1), at(1)).unwrap().generation.get(), 4);
+        assert_eq!(delegated.hear(&node, &Alive { number: 4, ..alive }, &Leader::Me(1), at(1)), None);
+        assert_eq!(delegated.hear(&node, &alive, &Leader::Me(2), at(1)), None);
+        assert_eq!(delegated.hear(&node, &alive, &Leader::Me(1), at(5)), None, "the leader has been silent");
+        assert_eq!(delegated.liveness_report(at(11)).overdue, []);
+        assert_eq!(delegated.liveness_report(at(12)).overdue, [(node, Millis::new(11_000))]);
+        assert!(delegated.is_empty());
     }
 }

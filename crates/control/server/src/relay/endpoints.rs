@@ -15,7 +15,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::waiters::Waiters;
-use crate::http::{ApiError, App, LONGEST_OF_AGENTS};
+use crate::http::{ApiError, App, MAX_AGENT_WAIT};
 
 /// The table, and the requests that wait for its changes.
 #[derive(Default)]
@@ -30,11 +30,11 @@ pub(crate) struct EndpointFeed {
 }
 
 /// The time for which the services of a request are kept after it began.
-const KEPT: Duration = LONGEST_OF_AGENTS.saturating_add(Duration::from_secs(60));
+const SUBSCRIPTION_TTL: Duration = MAX_AGENT_WAIT.saturating_add(Duration::from_secs(60));
 /// The most answers a second that changes may cause. The more agents they concern, the less often they are sent.
-const ANSWERS: f64 = 1_000.0;
+const MAX_RESPONSES_PER_SECOND: f64 = 1_000.0;
 /// The shortest time between two updates. Changes within it are sent together.
-const APART: Duration = Duration::from_millis(10);
+const MIN_INTERVAL: Duration = Duration::from_millis(10);
 
 impl EndpointFeed {
     /// Waits until the table has news for `watch`, but no longer than that says.
@@ -42,15 +42,15 @@ impl EndpointFeed {
         self.want(&*app.group.state().await, &mut watch);
         let watch = Arc::new(watch);
         let own = Arc::clone(&watch);
-        let mut waiter = self.waiters.add((), move |table| table.has_news(&own));
-        if !self.table.borrow().as_ref().is_some_and(|table| table.has_news(&watch)) {
+        let mut waiter = self.waiters.add((), move |table| table.has_changed(&own));
+        if !self.table.borrow().as_ref().is_some_and(|table| table.has_changed(&watch)) {
             let mut ends = app.ends.clone();
             tokio::select! {
-                _ = timeout(watch.wait.duration().min(LONGEST_OF_AGENTS), waiter.woken()) => {}
-                () = async { drop(ends.wait_for(|ends| *ends).await) } => return Err(ApiError::ending()),
+                _ = timeout(watch.wait.duration().min(MAX_AGENT_WAIT), waiter.woken()) => {}
+                () = async { drop(ends.wait_for(|ends| *ends).await) } => return Err(ApiError::shutting_down()),
             }
         }
-        let table = self.table.borrow().clone().ok_or_else(|| ApiError::leaderless(&app.peer_reports.silent()))?;
+        let table = self.table.borrow().clone().ok_or_else(|| ApiError::leaderless(&app.peer_reports.unreachable()))?;
         Ok(app.compute_limit.run(|| table.news(&watch)).await)
     }
 
@@ -73,7 +73,7 @@ impl EndpointFeed {
     /// Returns the services that requests have asked for lately, and drops the others from `table`.
     fn still_wanted(&self, table: &mut EndpointTable) -> BTreeSet<ServiceName> {
         let mut wanted = self.wanted.lock();
-        wanted.retain(|_, asked| asked.elapsed() < KEPT);
+        wanted.retain(|_, asked| asked.elapsed() < SUBSCRIPTION_TTL);
         if !table.is_on_demand() {
             return table.names().clone();
         }
@@ -88,7 +88,7 @@ impl EndpointFeed {
         let began = Instant::now();
         self.table.send_replace(Some(table.clone()));
         let woken = self.waiters.wake(&(), table);
-        tokio::join!(rest_after(began.elapsed()), sleep(Duration::from_secs_f64(woken as f64 / ANSWERS)));
+        tokio::join!(rest_after(began.elapsed()), sleep(Duration::from_secs_f64(woken as f64 / MAX_RESPONSES_PER_SECOND)));
     }
 }
 
@@ -108,7 +108,7 @@ pub(super) async fn keep(app: Arc<App>) {
             }
         };
         tokio::select! {
-            () = keep => sleep(APART).await,
+            () = keep => sleep(MIN_INTERVAL).await,
             changed = async { leaders.wait_for(|now| *now != leader).await.is_ok() } => if !changed { return },
         }
     }
@@ -133,7 +133,7 @@ async fn copy(app: &App, leader: &Member, mut table: EndpointTable) {
                 }
             },
             // The pause gathers the services of many agents into one request.
-            () = async { feed.lacking.notified().await; sleep(APART * 2).await } => {}
+            () = async { feed.lacking.notified().await; sleep(MIN_INTERVAL * 2).await } => {}
         }
     }
 }
@@ -141,9 +141,9 @@ async fn copy(app: &App, leader: &Member, mut table: EndpointTable) {
 /// Computes the table while this server leads. Returns if it no longer does.
 async fn compute(app: &Arc<App>, mut table: EndpointTable) {
     let feed = &app.relay.endpoints;
-    app.cataloguer.hear().await;
+    app.catalog_updater.hear().await;
     let mut changes = app.group.changes();
-    let mut observation_changes = app.leading.observation_changes();
+    let mut observation_changes = app.leader_state.observation_changes();
     let mut before: Option<Arc<State>> = None;
     loop {
         changes.borrow_and_update();
@@ -151,7 +151,7 @@ async fn compute(app: &Arc<App>, mut table: EndpointTable) {
         let state = app.group.state().await;
         let began = Instant::now();
         let changed =
-            app.leading.observe(|seen, _| seen.take_changed_services(before.as_ref().unwrap_or(&state), &state));
+            app.leader_state.observe(|seen, _| seen.take_changed_services(before.as_ref().unwrap_or(&state), &state));
         let Ok(changed) = changed.await else { return };
         let changed = if before.is_some() { changed } else { None };
         if before.as_ref().is_none_or(|before| before.basis != state.basis) {
@@ -165,7 +165,7 @@ async fn compute(app: &Arc<App>, mut table: EndpointTable) {
         for some in due.chunks(16) {
             let some = some.to_vec();
             let state = Arc::clone(&state);
-            let seen = app.leading.hold().await;
+            let seen = app.leader_state.hold().await;
             let lists = move || {
                 let seen = seen.as_ref()?;
                 Some(
@@ -180,7 +180,7 @@ async fn compute(app: &Arc<App>, mut table: EndpointTable) {
         before = Some(state);
         let took = began.elapsed();
         feed.publish(&table).await;
-        sleep(took.clamp(APART, Duration::from_secs(1))).await;
+        sleep(took.clamp(MIN_INTERVAL, Duration::from_secs(1))).await;
         tokio::select! {
             _ = changes.changed() => {}
             _ = observation_changes.changed() => {}

@@ -26,41 +26,41 @@ const SMALL: usize = 8;
 /// This server does not lead.
 pub(crate) async fn answer(app: &Arc<App>, batch: RelayBatch) -> Result<RelayResponse, ApiError> {
     let RelayBatch { vouching, messages } = batch;
-    let mut seen = app.leading.hold().await;
+    let mut seen = app.leader_state.hold().await;
     let intake = BatchContext::new(app, vouching.as_ref().map(|vouching| vouching.session)).await;
     let is_small = messages.len() <= SMALL;
-    let leading = Arc::clone(&app.leading);
+    let leader_state = Arc::clone(&app.leader_state);
     let take = move || {
         let seen = seen.as_mut()?;
         let continues = vouching.is_some_and(|vouching| seen.renew_session(&vouching, intake.now));
         let taken: Vec<_> =
             messages.into_iter().map(|(node, message)| (intake.take(seen, &node, message), node)).collect();
-        leading.publish(seen);
+        leader_state.publish(seen);
         Some((continues, taken))
     };
     let (continues, taken) = if is_small { take() } else { blocking(take).await? }.ok_or_else(ApiError::not_leader)?;
-    let answers = taken.into_iter().map(|(taken, node)| async move {
+    let responses = taken.into_iter().map(|(taken, node)| async move {
         let answer = async { complete(app, &node, taken?).await };
         answer.await.unwrap_or_else(|failure| NodeResponse::Rejected(failure.into_body()))
     });
-    Ok(RelayResponse { answers: join_all(answers).await, continues })
+    Ok(RelayResponse { responses: join_all(responses).await, continues })
 }
 
 /// Answers a confirmation without a batch, if this server leads a small fleet and has to wait for nothing.
 ///
 /// It does not queue for the observations: the leader's loop would then wait behind the threads that serve everybody.
-pub(crate) async fn leaders_reply(app: &App, node: &Name, alive: Alive) -> Option<HeartbeatReply> {
+pub(crate) async fn leader_reply(app: &App, node: &Name, alive: Alive) -> Option<HeartbeatReply> {
     if !matches!(*app.group.leader().borrow(), Leader::Me(_)) {
         return None;
     }
-    let mut seen = app.leading.try_hold()?;
+    let mut seen = app.leader_state.try_hold()?;
     let seen = seen.as_mut()?;
     let intake = BatchContext::new(app, None).await;
     if every(seen, &intake.config) > intake.config.heartbeat || intake.state.has_singletons(node.as_str()) {
         return None;
     }
     let taken = intake.take(seen, node, NodeMessage::Alive(alive));
-    app.leading.publish(seen);
+    app.leader_state.publish(seen);
     match taken {
         Ok(Remainder::Nothing(NodeResponse::Accepted(reply))) => Some(*reply),
         _ => None,
@@ -87,8 +87,8 @@ enum Remainder {
 impl BatchContext {
     async fn new(app: &App, session: Option<u64>) -> Self {
         let state = app.group.state().await;
-        let servers = app.roster.borrow().as_ref().map(|roster| roster.revision);
-        Self { config: app.leading.config(&state), state, session, servers, now: app.clock.now() }
+        let servers = app.membership.borrow().as_ref().map(|membership| membership.revision);
+        Self { config: app.leader_state.config(&state), state, session, servers, now: app.clock.now() }
     }
 
     fn take(&self, seen: &mut Observations, node: &Name, message: NodeMessage) -> Result<Remainder, ApiError> {
@@ -159,7 +159,7 @@ async fn complete(app: &App, node: &Name, remainder: Remainder) -> Result<NodeRe
         settle(app.group.propose(*command).await?)?;
     }
     if app.group.state().await.has_singletons(node.as_str()) {
-        LeaseTerms { every: reply.every, lease: reply.lease, fence: reply.fence } = app.leading.promise(node).await?;
+        LeaseTerms { every: reply.every, lease: reply.lease, fence: reply.fence } = app.leader_state.promise(node).await?;
     }
     // A promise counts only for the generation that is the newest after it.
     reply.generation =

@@ -1,7 +1,7 @@
 //! A server's part between its agents and the leader.
 //!
 //! An agent keeps one connection to any server. That server answers what it can by itself: plans from its copy of the state,
-//! endpoints from its copy of the leader's table (`endpoints`), and in a large fleet the heartbeats that bring no news (`vouched`).
+//! endpoints from its copy of the leader's table (`endpoints`), and in a large fleet the heartbeats that bring no news (`delegated`).
 //! The rest goes to the leader in batches (`queue`), which `leader` answers. The leader's own agents take the same way.
 //! In a small fleet, followers send their agents to the leader (`http::heartbeats`), which answers confirmations at once if it can.
 
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::runtimes::Runtimes;
-use icefield_api::operations::Relay as PassOn;
+use icefield_api::operations::Relay as RelayOperation;
 use icefield_api::{Alive, HeartbeatReply, NodeMessage, NodeResponse, RelayBatch, RelayResponse};
 use icefield_client::{Client, Http};
 use icefield_cluster::{State, changed_keys};
@@ -26,7 +26,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) use self::endpoints::EndpointFeed;
-pub(crate) use self::leader::{answer, leaders_reply};
+pub(crate) use self::leader::{answer, leader_reply};
 use self::queue::{MessageQueue, Pending};
 use self::delegated::DelegatedNodes;
 use self::waiters::Waiters;
@@ -39,31 +39,31 @@ pub(crate) struct Relay {
     leases: MessageQueue,
     /// The reports and the samples.
     reports: MessageQueue,
-    vouched: Mutex<DelegatedNodes>,
+    delegated: Mutex<DelegatedNodes>,
     /// The requests for plans, by node.
     pub(crate) plans: Waiters<Name, State>,
     pub(crate) endpoints: EndpointFeed,
 }
 
 /// The time between two batches while this server vouches for nodes.
-const VOUCH_EVERY: Duration = Duration::from_millis(100);
-/// The pause after a batch with at least `BUSY` messages, in which the next one gathers. Each batch has a fixed cost.
-const GATHER: Duration = Duration::from_millis(40);
-const BUSY: usize = 6;
+const LIVENESS_INTERVAL: Duration = Duration::from_millis(100);
+/// The pause after a batch with at least `BUSY_BATCH_SIZE` messages, in which the next one gathers. Each batch has a fixed cost.
+const BATCH_DELAY: Duration = Duration::from_millis(40);
+const BUSY_BATCH_SIZE: usize = 6;
 /// The pause after a batch has failed.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 impl Relay {
     /// Starts the tasks. The batches go to the leader by `http`. Work that grows with the fleet runs with the crowd.
     pub(crate) fn start(app: &Arc<App>, http: Http, tasks: &mut JoinSet<()>, runtimes: &Runtimes) {
-        tasks.spawn_on(pass_on_leases(Arc::clone(app), http.clone()), &runtimes.control);
-        tasks.spawn_on(pass_on_reports(Arc::clone(app), http), &runtimes.control);
-        tasks.spawn_on(announce_plans(Arc::clone(app)), &runtimes.crowd);
-        tasks.spawn_on(endpoints::keep(Arc::clone(app)), &runtimes.crowd);
+        tasks.spawn_on(forward_leases(Arc::clone(app), http.clone()), &runtimes.control);
+        tasks.spawn_on(forward_reports(Arc::clone(app), http), &runtimes.control);
+        tasks.spawn_on(announce_plans(Arc::clone(app)), &runtimes.bulk);
+        tasks.spawn_on(endpoints::keep(Arc::clone(app)), &runtimes.bulk);
     }
 
     /// Returns the leader's response to a message of `bytes` bytes.
-    pub(crate) async fn pass_on(
+    pub(crate) async fn forward_message(
         &self,
         app: &App,
         node: Name,
@@ -73,28 +73,28 @@ impl Relay {
         let queue = if matches!(message, NodeMessage::Alive(_)) { &self.leases } else { &self.reports };
         let answer = queue.push(node, message, bytes)?;
         // An agent without a response takes its server for dead and connects to another one, which only adds to the load.
-        let answer = match longest_wait(app).await {
+        let answer = match max_wait(app).await {
             Some(longest) => timeout(longest, answer).await.map_err(|_| match *app.group.leader().borrow() {
-                Leader::Unknown => ApiError::leaderless(&app.peer_reports.silent()),
+                Leader::Unknown => ApiError::leaderless(&app.peer_reports.unreachable()),
                 Leader::Me(_) | Leader::Other(_) => ApiError::overloaded("the leader is busy".to_owned()),
             })?,
             None => answer.await,
         };
-        match answer.map_err(|_| ApiError::ending())?? {
-            NodeResponse::Rejected(refusal) => Err(refusal.into()),
+        match answer.map_err(|_| ApiError::shutting_down())?? {
+            NodeResponse::Rejected(rejection) => Err(rejection.into()),
             answer => Ok(answer),
         }
     }
 
     /// Answers a heartbeat without the leader, if this server vouches for the node and nothing has changed.
-    pub(crate) async fn own_reply(&self, app: &App, node: &Name, alive: &Alive) -> Option<HeartbeatReply> {
+    pub(crate) async fn local_reply(&self, app: &App, node: &Name, alive: &Alive) -> Option<HeartbeatReply> {
         let state = app.group.state().await;
         let record = state.nodes.get(node).filter(|record| record.started == alive.started && !record.lost)?;
         if !alive.quiet || state.unreachable.contains_key(node) || state.has_singletons(node.as_str()) {
             return None;
         }
-        let reply = self.vouched.lock().hear(node, alive, &app.group.leader().borrow(), Instant::now())?;
-        let servers = app.roster.borrow().as_ref().map(|roster| roster.revision);
+        let reply = self.delegated.lock().hear(node, alive, &app.group.leader().borrow(), Instant::now())?;
+        let servers = app.membership.borrow().as_ref().map(|membership| membership.revision);
         Some(HeartbeatReply {
             generation: reply.generation.max(record.generation),
             trust: state.trust.mark,
@@ -106,39 +106,39 @@ impl Relay {
 
 /// Returns the time within which the agents of a large fleet need a response; `None` in a small one. They wait for a quarter of
 /// their lease, and new ones for three seconds.
-async fn longest_wait(app: &App) -> Option<Duration> {
+async fn max_wait(app: &App) -> Option<Duration> {
     let state = app.group.state().await;
-    let config = app.leading.config(&state);
+    let config = app.leader_state.config(&state);
     let every = config.pace(&state);
     (every > config.heartbeat * 2).then(|| (every.duration() / 2).min(Duration::from_millis(2_500)))
 }
 
 #[tracing::instrument(name = "lease_relay", skip_all)]
-async fn pass_on_leases(app: Arc<App>, http: Http) {
-    let Relay { leases, vouched, .. } = &app.relay;
+async fn forward_leases(app: Arc<App>, http: Http) {
+    let Relay { leases, delegated, .. } = &app.relay;
     loop {
-        if vouched.lock().is_empty() {
+        if delegated.lock().is_empty() {
             leases.filled().await;
         } else {
             // A batch without messages is due too, because it renews the leases of the vouched nodes.
-            let _ = timeout(VOUCH_EVERY, leases.filled()).await;
+            let _ = timeout(LIVENESS_INTERVAL, leases.filled()).await;
         }
         let leader = app.group.leader().borrow().clone();
         let (messages, pending) = leases.take();
         let confirmed: Vec<_> =
             messages.iter().zip(&pending).map(|(message, pending)| (message.clone(), pending.since)).collect();
-        let mut batch = RelayBatch { vouching: Some(vouched.lock().statement(Instant::now())), messages };
+        let mut batch = RelayBatch { vouching: Some(delegated.lock().liveness_report(Instant::now())), messages };
         let answer = send(&app, &http, &leader, &mut batch).await;
         match &answer {
-            Ok(answer) => vouched.lock().accept(leader, confirmed, answer, Instant::now()),
-            Err(_) => *vouched.lock() = DelegatedNodes::default(),
+            Ok(answer) => delegated.lock().accept(leader, confirmed, answer, Instant::now()),
+            Err(_) => *delegated.lock() = DelegatedNodes::default(),
         }
         finish(&app, leases, batch, pending, answer).await;
     }
 }
 
 #[tracing::instrument(name = "report_relay", skip_all)]
-async fn pass_on_reports(app: Arc<App>, http: Http) {
+async fn forward_reports(app: Arc<App>, http: Http) {
     let reports = &app.relay.reports;
     loop {
         reports.filled().await;
@@ -159,17 +159,17 @@ async fn finish(
     answer: Result<RelayResponse, ApiError>,
 ) {
     match answer {
-        Ok(RelayResponse { answers, .. }) => {
-            let is_busy = pending.len() >= BUSY;
-            pending.into_iter().zip(answers).for_each(|(one, answer)| one.answer(Ok(answer)));
-            if is_busy && !queue.has_whole_batch() {
-                sleep(GATHER).await;
+        Ok(RelayResponse { responses, .. }) => {
+            let is_busy = pending.len() >= BUSY_BATCH_SIZE;
+            pending.into_iter().zip(responses).for_each(|(one, answer)| one.answer(Ok(answer)));
+            if is_busy && !queue.has_full_batch() {
+                sleep(BATCH_DELAY).await;
             }
         }
         Err(_) => {
-            let failure = || ApiError::leaderless(&app.peer_reports.silent());
-            queue.put_back(batch.messages, pending, app.timings.leader_timeout, failure);
-            sleep(PAUSE).await;
+            let failure = || ApiError::leaderless(&app.peer_reports.unreachable());
+            queue.requeue(batch.messages, pending, app.timings.leader_timeout, failure);
+            sleep(RETRY_DELAY).await;
         }
     }
 }
@@ -182,7 +182,7 @@ async fn send(app: &Arc<App>, http: &Http, leader: &Leader, batch: &mut RelayBat
             Leader::Me(_) => answer(app, std::mem::take(batch)).await,
             Leader::Other(member) => {
                 let client = Client::over(http.clone(), [member.api.clone()]);
-                client.call(PassOn, [], batch).await.map_err(|error| {
+                client.call(RelayOperation, [], batch).await.map_err(|error| {
                     tracing::debug!(%error, "the leader has not taken the messages of agents");
                     ApiError::not_leader()
                 })

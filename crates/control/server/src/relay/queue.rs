@@ -57,10 +57,10 @@ impl QueueContent {
 
 impl MessageQueue {
     /// The most messages of one node, and the most bytes of all.
-    const OF_NODE: usize = 4;
-    const BYTES: usize = 128 << 20;
+    const MAX_PER_NODE: usize = 4;
+    const MAX_BYTES: usize = 128 << 20;
     /// The wait of the oldest message from which new ones are refused. Agents would give up before the response came.
-    const LONGEST: Duration = Duration::from_secs(1);
+    const MAX_WAIT: Duration = Duration::from_secs(1);
     /// The most messages of a batch, and its size in bytes. A larger message goes alone.
     const BATCH: (usize, usize) = (1_024, 1 << 20);
 
@@ -72,10 +72,10 @@ impl MessageQueue {
         bytes: usize,
     ) -> Result<oneshot::Receiver<Result<NodeResponse, ApiError>>, ApiError> {
         let mut content = self.content.lock();
-        let longest = if matches!(message, NodeMessage::Sample(_)) { Self::LONGEST / 4 } else { Self::LONGEST };
+        let longest = if matches!(message, NodeMessage::Sample(_)) { Self::MAX_WAIT / 4 } else { Self::MAX_WAIT };
         let is_long = content.messages.len() >= Self::BATCH.0 / 4
             && content.messages.front().is_some_and(|(_, oldest)| oldest.since.elapsed() > longest);
-        if is_long || content.bytes + bytes > Self::BYTES || content.counts.get(&node) >= Some(&Self::OF_NODE) {
+        if is_long || content.bytes + bytes > Self::MAX_BYTES || content.counts.get(&node) >= Some(&Self::MAX_PER_NODE) {
             return Err(ApiError::overloaded(format!(
                 "{} messages of agents wait for the leader",
                 content.messages.len()
@@ -90,7 +90,7 @@ impl MessageQueue {
     }
 
     /// Returns true if the next batch would be full.
-    pub(super) fn has_whole_batch(&self) -> bool {
+    pub(super) fn has_full_batch(&self) -> bool {
         let content = self.content.lock();
         content.messages.len() >= Self::BATCH.0 || content.bytes >= Self::BATCH.1
     }
@@ -121,19 +121,19 @@ impl MessageQueue {
         (messages, all)
     }
 
-    /// Returns a failed batch to the front of the queue. Requests that have waited for `patience`, or whose messages are used up, get
+    /// Returns a failed batch to the front of the queue. Requests that have waited for `time_limit`, or whose messages are used up, get
     /// the `failure`.
-    pub(super) fn put_back(
+    pub(super) fn requeue(
         &self,
         mut messages: Vec<(Name, NodeMessage)>,
         all: Vec<Pending>,
-        patience: Duration,
+        time_limit: Duration,
         failure: impl Fn() -> ApiError,
     ) {
         let mut content = self.content.lock();
         for pending in all.into_iter().rev() {
             match messages.pop() {
-                Some(message) if pending.since.elapsed() < patience => {
+                Some(message) if pending.since.elapsed() < time_limit => {
                     content.count(&message.0, &pending);
                     content.messages.push_front((message, pending));
                 }

@@ -30,19 +30,19 @@ impl<K, T> Default for Waiters<K, T> {
 
 impl<K: Ord + Clone, T> Waiters<K, T> {
     /// Adds a waiter. The caller must check the present value afterwards, because only later ones wake it.
-    pub(crate) fn add(&self, key: K, has_news: impl Fn(&T) -> bool + Send + 'static) -> Waiter<'_, K, T> {
+    pub(crate) fn add(&self, key: K, has_changed: impl Fn(&T) -> bool + Send + 'static) -> Waiter<'_, K, T> {
         let (wake, woken) = oneshot::channel();
         let mut list = self.0.lock();
         list.next += 1;
         let id = (key, list.next);
-        list.all.insert(id.clone(), (Box::new(has_news), wake));
+        list.all.insert(id.clone(), (Box::new(has_changed), wake));
         Waiter { list: self, id, woken }
     }
 
     /// Wakes the waiters of `key` for which `value` has news, and returns their number.
     pub(super) fn wake(&self, key: &K, value: &T) -> usize {
         let own = (key.clone(), 0)..=(key.clone(), u64::MAX);
-        let due: Vec<_> = self.0.lock().all.extract_if(own, |_, (has_news, _)| has_news(value)).collect();
+        let due: Vec<_> = self.0.lock().all.extract_if(own, |_, (has_changed, _)| has_changed(value)).collect();
         due.into_iter().filter_map(|(_, (_, wake))| wake.send(()).ok()).count()
     }
 }

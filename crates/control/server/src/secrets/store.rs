@@ -13,7 +13,7 @@ use icefield_secrets::{ClusterKey, PublicKey, Sealed, ServerKey, VaultError};
 use icefield_spec::SecretVersion;
 
 use super::KeyFile;
-use super::authority::rewrap_authorities;
+use super::authority::rewrap_cas;
 use crate::clock::Clock;
 
 /// This server's access to the cluster key, and by that to the secrets.
@@ -102,7 +102,7 @@ impl SecretStore {
                     }
                 }
                 let before = Some(key.id().clone());
-                let authorities = rewrap_authorities(&key, state, &next)?;
+                let authorities = rewrap_cas(&key, state, &next)?;
                 Ok(Some(SecretStep::Key { before, last: secrets.last, record, sealed, authorities }))
             }
         }
@@ -128,17 +128,17 @@ fn due(state: &State, member_infos: &BTreeSet<String>) -> Option<KeyTask> {
 #[tracing::instrument(name = "cluster_key", skip_all)]
 pub(crate) async fn keep(group: Arc<Group>, vault: Arc<SecretStore>, http: Http, clock: Clock) {
     /// The pause after each round: changes within it are handled together.
-    const APART: Duration = Duration::from_millis(200);
+    const MIN_INTERVAL: Duration = Duration::from_millis(200);
     let mut changes = group.changes();
     loop {
         changes.borrow_and_update();
-        let acted = act(&group, &vault, &http, clock).await;
+        let acted = reconcile(&group, &vault, &http, clock).await;
         if let Err(error) = &acted {
             tracing::debug!(%error, "the cluster key is not up to date yet");
         }
-        tokio::time::sleep(APART).await;
+        tokio::time::sleep(MIN_INTERVAL).await;
         // The group's members can change without a change of the state, so it also looks at them at intervals.
-        let pause = if matches!(acted, Ok(true)) { Duration::ZERO } else { APART * 5 };
+        let pause = if matches!(acted, Ok(true)) { Duration::ZERO } else { MIN_INTERVAL * 5 };
         if let Ok(Err(_)) = tokio::time::timeout(pause, changes.changed()).await {
             return;
         }
@@ -157,7 +157,7 @@ enum KeySyncError {
 }
 
 /// Does what is due now. Returns true if it did anything.
-async fn act(group: &Group, vault: &SecretStore, http: &Http, clock: Clock) -> Result<bool, KeySyncError> {
+async fn reconcile(group: &Group, vault: &SecretStore, http: &Http, clock: Clock) -> Result<bool, KeySyncError> {
     let leader = group.leader().borrow().clone();
     let (step, public) = {
         let state = group.state().await;
@@ -200,7 +200,7 @@ pub(crate) fn member_infos(group: &Group) -> BTreeSet<String> {
 mod tests {
     use icefield_api::{StateVersion, TrustRevisions};
     use icefield_cluster::state::{SecretId, Trust};
-    use icefield_pki::Authority;
+    use icefield_pki::CertificateAuthority;
     use icefield_spec::{Revision, Timestamp};
 
     use super::*;
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn who_joins_is_granted_the_key_and_who_leaves_changes_it() {
+    fn a_join_grants_the_key_and_a_removal_rotates_it() {
         let one = vault("s1");
         let two = vault("s2");
         let mut state = State::default();
@@ -298,10 +298,10 @@ mod tests {
         let mut state = State::default();
         let both = names(&["s1", "s2"]);
         let name = icefield_spec::Name::new("s1").unwrap();
-        let authority = Authority::create(&name, Timestamp::from_millis(1_800_000_000_000)).unwrap();
+        let authority = CertificateAuthority::create(&name, Timestamp::from_millis(1_800_000_000_000)).unwrap();
         let first = one.first_key(&state, &both).unwrap().unwrap();
         done(&mut state, first);
-        let record = one.cluster_key(&state).unwrap().unwrap().seal_authority(&authority).unwrap();
+        let record = one.cluster_key(&state).unwrap().unwrap().seal_ca(&authority).unwrap();
         let mark = TrustRevisions { bundle: Revision::of(""), signer: authority.fingerprint(), revoked: None };
         state.trust = Arc::new(Trust { authorities: vec![record], mark: Some(mark), ..Trust::default() });
         done(&mut state, SecretStep::Public { server: "s2".into(), public: two.key.public() });

@@ -17,7 +17,7 @@ use super::AuditSink;
 /// waits for a sink. The sink's position is stored beside the file.
 pub(crate) struct AuditFeed {
     file: PathBuf,
-    mark_file: PathBuf,
+    position_file: PathBuf,
     sink: AuditSink,
 }
 
@@ -42,7 +42,7 @@ const BATCH: u64 = 256 << 10;
 
 impl AuditFeed {
     /// The shortest and the longest pause before a failed batch is sent again.
-    const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+    const BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
     /// Creates a feed from the audit file `file` to `sink`.
     pub(crate) fn new(file: PathBuf, sink: AuditSink) -> Self {
@@ -51,25 +51,25 @@ impl AuditFeed {
             AuditSink::Syslog(_) => sink.to_string(),
             AuditSink::Http { url, .. } => url.clone(),
         };
-        let mark_file = file.with_file_name(format!("audit-sent-{}.json", Revision::of(&id).short()));
-        Self { file, mark_file, sink }
+        let position_file = file.with_file_name(format!("audit-sent-{}.json", Revision::of(&id).short()));
+        Self { file, position_file, sink }
     }
 
     /// Sends entries until the sender of `written` is dropped; `written` changes whenever the file gets entries.
     #[tracing::instrument(name = "audit_export", skip_all)]
     pub(crate) async fn run(self, mut written: watch::Receiver<u64>) {
-        let known = std::fs::read(&self.mark_file).ok().and_then(|text| serde_json::from_slice(&text).ok());
-        let mut mark: FeedPosition = known.unwrap_or_default();
-        let mut pause = Self::PAUSE.0;
+        let known = std::fs::read(&self.position_file).ok().and_then(|text| serde_json::from_slice(&text).ok());
+        let mut position: FeedPosition = known.unwrap_or_default();
+        let mut backoff = Self::BACKOFF.0;
         loop {
             written.borrow_and_update();
-            match self.step(mark).await {
+            match self.step(position).await {
                 Ok(Some(end)) => {
-                    if pause > Self::PAUSE.0 {
+                    if backoff > Self::BACKOFF.0 {
                         tracing::info!(sink = %self.sink, "sending the audit log works again");
                     }
-                    mark = end;
-                    pause = Self::PAUSE.0;
+                    position = end;
+                    backoff = Self::BACKOFF.0;
                 }
                 Ok(None) => {
                     if written.changed().await.is_err() {
@@ -77,48 +77,48 @@ impl AuditFeed {
                     }
                 }
                 Err(reason) => {
-                    if pause == Self::PAUSE.0 {
+                    if backoff == Self::BACKOFF.0 {
                         tracing::warn!(sink = %self.sink, %reason, "the audit log cannot be sent; trying again");
                     }
-                    tokio::time::sleep(pause).await;
-                    pause = (pause * 2).min(Self::PAUSE.1);
+                    tokio::time::sleep(backoff).await;
+                    backoff = (backoff * 2).min(Self::BACKOFF.1);
                 }
             }
         }
     }
 
     /// Sends the next batch and returns the position after it; `None` if there is nothing to send.
-    async fn step(&self, mark: FeedPosition) -> Result<Option<FeedPosition>, AuditExportError> {
+    async fn step(&self, position: FeedPosition) -> Result<Option<FeedPosition>, AuditExportError> {
         let file = self.file.clone();
-        let batch = tokio::task::spawn_blocking(move || next(&file, mark)).await?;
+        let batch = tokio::task::spawn_blocking(move || next(&file, position)).await?;
         let Some(Batch { lines, end }) = batch? else { return Ok(None) };
         self.sink.send(lines).await?;
         let text = serde_json::to_vec(&end).map_err(io::Error::from)?;
-        let mark_file = self.mark_file.clone();
-        let written = tokio::task::spawn_blocking(move || write_private(&mark_file, &text)).await;
+        let position_file = self.position_file.clone();
+        let written = tokio::task::spawn_blocking(move || write_private(&position_file, &text)).await;
         // If the mark is lost, the entries are sent once more.
         if let Err(error) = written.map_err(std::io::Error::other).flatten() {
-            tracing::warn!(%error, "{} cannot be written", self.mark_file.display());
+            tracing::warn!(%error, "{} cannot be written", self.position_file.display());
         }
         Ok(Some(end))
     }
 }
 
-/// Reads the entries after `mark`; `None` if there are none yet.
-fn next(path: &Path, mark: FeedPosition) -> io::Result<Option<Batch>> {
+/// Reads the entries after `position`; `None` if there are none yet.
+fn next(path: &Path, position: FeedPosition) -> io::Result<Option<Batch>> {
     let mut file = match File::open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
     };
-    let is_same = mark.offset == 0 || follows(&mut file, mark)?;
-    let mut offset = if is_same { mark.offset } else { 0 };
+    let is_same = position.offset == 0 || follows(&mut file, position)?;
+    let mut offset = if is_same { position.offset } else { 0 };
     while let Some(whole) = whole_lines(&mut file, offset)? {
         offset += whole.len() as u64;
-        let mut batch = Batch { lines: String::new(), end: FeedPosition { number: mark.number, offset } };
+        let mut batch = Batch { lines: String::new(), end: FeedPosition { number: position.number, offset } };
         for line in whole.split_inclusive(|byte| *byte == b'\n') {
             // A line that was damaged on the disk must not be sent as an entry.
-            let Some(number) = number(line).filter(|number| *number > mark.number) else { continue };
+            let Some(number) = number(line).filter(|number| *number > position.number) else { continue };
             batch.lines.push_str(&String::from_utf8_lossy(line));
             batch.end.number = number;
         }
@@ -149,15 +149,15 @@ fn whole_lines(file: &mut File, offset: u64) -> io::Result<Option<Vec<u8>>> {
 }
 
 /// Returns true if the last entry before the mark's offset has the mark's number. Otherwise the file was replaced or truncated.
-fn follows(file: &mut File, mark: FeedPosition) -> io::Result<bool> {
-    if file.metadata()?.len() < mark.offset {
+fn follows(file: &mut File, position: FeedPosition) -> io::Result<bool> {
+    if file.metadata()?.len() < position.offset {
         return Ok(false);
     }
-    let start = mark.offset.saturating_sub(BATCH);
+    let start = position.offset.saturating_sub(BATCH);
     file.seek(SeekFrom::Start(start))?;
     let mut before = Vec::new();
-    file.take(mark.offset - start).read_to_end(&mut before)?;
-    Ok(before.rsplit(|byte| *byte == b'\n').find_map(number) == Some(mark.number))
+    file.take(position.offset - start).read_to_end(&mut before)?;
+    Ok(before.rsplit(|byte| *byte == b'\n').find_map(number) == Some(position.number))
 }
 
 fn number(line: &[u8]) -> Option<u64> {
@@ -179,13 +179,13 @@ mod tests {
         numbers.map(|number| format!("{{\"number\":{number},\"who\":\"user anna\"}}\n")).collect()
     }
 
-    fn all(path: &Path, mut mark: FeedPosition) -> (String, FeedPosition) {
+    fn all(path: &Path, mut position: FeedPosition) -> (String, FeedPosition) {
         let mut sent = String::new();
-        while let Some(batch) = next(path, mark).unwrap() {
+        while let Some(batch) = next(path, position).unwrap() {
             sent += &batch.lines;
-            mark = batch.end;
+            position = batch.end;
         }
-        (sent, mark)
+        (sent, position)
     }
 
     #[test]
@@ -194,16 +194,16 @@ mod tests {
         let path = home.path().join("audit.jsonl");
         assert_eq!(next(&path, FeedPosition::default()).unwrap(), None);
         fs::write(&path, lines(1..=10_000) + "{\"number\":10001,").unwrap();
-        let (sent, mark) = all(&path, FeedPosition::default());
+        let (sent, position) = all(&path, FeedPosition::default());
         assert!(sent == lines(1..=10_000), "{} bytes", sent.len());
-        assert_eq!(all(&path, mark), (String::new(), mark), "what is half written waits");
+        assert_eq!(all(&path, position), (String::new(), position), "what is half written waits");
         // The file was rotated, and the new one, which begins with 10001, is longer than the old one.
         fs::write(&path, lines(10_001..=25_000)).unwrap();
-        let (sent, mark) = all(&path, mark);
+        let (sent, position) = all(&path, position);
         assert!(sent == lines(10_001..=25_000), "{} bytes", sent.len());
         // The old content was copied back.
         fs::write(&path, lines(1..=25_001)).unwrap();
-        assert_eq!(all(&path, FeedPosition { offset: 7, ..mark }).0, lines(25_001..=25_001));
+        assert_eq!(all(&path, FeedPosition { offset: 7, ..position }).0, lines(25_001..=25_001));
     }
 
     #[test]

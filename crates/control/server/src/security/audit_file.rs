@@ -10,7 +10,7 @@ use icefield_raft::Group;
 use tokio::sync::watch;
 
 /// The shortest time between two writes: entries that arrive within it are written together.
-const APART: Duration = Duration::from_millis(200);
+const MIN_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Appends the new entries of the state's audit log to the file `path`, one a line, for as long as the future is
 /// awaited. `progress` receives the number of the last entry in the file.
@@ -37,7 +37,7 @@ pub(crate) async fn write_audit(group: Arc<Group>, path: PathBuf, progress: watc
                 Err(error) => tracing::error!(%error, "the audit log cannot be written; this is a mistake in icefield"),
             }
         }
-        tokio::time::sleep(APART).await;
+        tokio::time::sleep(MIN_INTERVAL).await;
         if changes.changed().await.is_err() {
             return;
         }

@@ -75,7 +75,7 @@ impl AuditSink {
 
 fn to_syslog(socket: Option<&Path>, lines: &str) -> syslog::Result<()> {
     /// The timeout for a syslog daemon that does not read.
-    const STALL: Duration = Duration::from_secs(5);
+    const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
     let formatter = Formatter3164 {
         facility: Facility::LOG_AUTHPRIV,
         hostname: None,
@@ -87,8 +87,8 @@ fn to_syslog(socket: Option<&Path>, lines: &str) -> syslog::Result<()> {
         None => syslog::unix(formatter)?,
     };
     match &mut logger.backend {
-        LoggerBackend::Unix(socket) => socket.set_write_timeout(Some(STALL))?,
-        LoggerBackend::UnixStream(stream) => stream.get_ref().set_write_timeout(Some(STALL))?,
+        LoggerBackend::Unix(socket) => socket.set_write_timeout(Some(WRITE_TIMEOUT))?,
+        LoggerBackend::UnixStream(stream) => stream.get_ref().set_write_timeout(Some(WRITE_TIMEOUT))?,
         _ => {}
     }
     for line in lines.lines() {

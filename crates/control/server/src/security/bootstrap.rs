@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use icefield_api::{TokenProof, Validity};
+use icefield_api::{TokenVerifier, Validity};
 use icefield_client::{IdentityDirectory, KeyringContent};
 use icefield_cluster::state::{Secret, TrustStep, VALIDITY};
 use icefield_cluster::{Applied, Command, State};
 use icefield_fs::write_private;
-use icefield_pki::{Authority, Chain, Credential, Identity, KeyPair, UserToken};
+use icefield_pki::{CertificateAuthority, Chain, Credential, Identity, KeyPair, UserToken};
 use icefield_raft::{Group, Leader};
 use icefield_secrets::VaultError;
 use icefield_spec::{Name, Timestamp};
@@ -24,7 +24,7 @@ use crate::secrets::{SecretStore, member_infos};
 /// a file until the state has them, so that a crash in between loses nothing.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Bootstrap {
-    authority: Authority,
+    authority: CertificateAuthority,
     server: Chain,
     admin: Name,
     token: Secret,
@@ -59,21 +59,21 @@ impl Bootstrap {
         now: Timestamp,
     ) -> Result<KeyringContent, SecurityError> {
         // The cluster's name is not known before the first apply. The server's name does as well, because the subject is only informative.
-        let authority = Authority::create(name, now)?;
+        let authority = CertificateAuthority::create(name, now)?;
         let key = KeyPair::generate()?;
         let chain = authority.issue(&key.request()?, &Identity::Server(name.clone()), VALIDITY, now)?;
         let token = UserToken::generate(authority.fingerprint())?;
-        let proof = TokenProof { id: token.id(), hash: token.hash(), authority: token.authority() };
+        let proof = TokenVerifier { id: token.id(), hash: token.hash(), authority: token.authority() };
         let admin = Name::new("admin").map_err(|error| SecurityError::Name(error.to_string()))?;
-        let founding =
+        let bootstrap =
             Self { authority, server: chain.clone(), admin, token: Secret::new(proof, Validity::default().ends(now)) };
-        let bundle = (&founding.authority).into();
+        let bundle = (&bootstrap.authority).into();
         let content = KeyringContent::new(bundle, Some(Credential::new(chain, key)?));
         let write = |path: PathBuf, content: &[u8]| {
             write_private(&path, content).map_err(|source| SecurityError::Io { path, source })
         };
         write(Self::admin_token(data), format!("{}\n", token.reveal()).as_bytes())?;
-        let text = serde_json::to_vec(&founding).map_err(io::Error::from);
+        let text = serde_json::to_vec(&bootstrap).map_err(io::Error::from);
         let text = text.map_err(|source| SecurityError::Io { path: Self::path(data), source })?;
         directory.save(&content)?;
         write(Self::path(data), &text)?;
@@ -84,7 +84,7 @@ impl Bootstrap {
 /// The part of this server's identity that the state does not have yet.
 pub(crate) enum PendingIdentity {
     /// The CA and the identities that the first server has made.
-    Founding(Box<Bootstrap>),
+    Bootstrap(Box<Bootstrap>),
     /// The certificate that a restored server has issued to itself.
     Adoption(Chain),
 }
@@ -100,14 +100,14 @@ impl PendingIdentity {
     ) -> Result<Command, VaultError> {
         let step = match self {
             Self::Adoption(chain) => TrustStep::Adopt { chain: chain.clone() },
-            Self::Founding(founding) => {
+            Self::Bootstrap(bootstrap) => {
                 if let Some(step) = vault.first_key(state, member_infos)? {
                     return Ok(Command::Secret { at, step });
                 }
                 let key = vault.cluster_key(state)?.ok_or(VaultError::Closed)?;
-                let Bootstrap { authority, server, admin, token } = &**founding;
+                let Bootstrap { authority, server, admin, token } = &**bootstrap;
                 TrustStep::Bootstrap {
-                    authority: key.seal_authority(authority)?.into(),
+                    authority: key.seal_ca(authority)?.into(),
                     server: server.clone(),
                     admin: admin.clone(),
                     token: token.clone(),
@@ -120,7 +120,7 @@ impl PendingIdentity {
 
 /// Stores in the state the CA that the first server has made, or the certificate that a restored server has issued to itself.
 #[tracing::instrument(name = "bootstrap", skip_all)]
-pub(crate) async fn write_down(
+pub(crate) async fn commit_identity(
     group: Arc<Group>,
     vault: Arc<SecretStore>,
     clock: Clock,
@@ -128,7 +128,7 @@ pub(crate) async fn write_down(
     unwritten: PendingIdentity,
 ) {
     /// The pause between two attempts.
-    const PAUSE: Duration = Duration::from_millis(200);
+    const RETRY_DELAY: Duration = Duration::from_millis(200);
     loop {
         if group.leader().wait_for(|leader| matches!(leader, Leader::Me(_))).await.is_err() {
             return;
@@ -138,7 +138,7 @@ pub(crate) async fn write_down(
             Ok(command) => command,
             Err(error) => {
                 tracing::warn!(%error, "the cluster key cannot be used, and without it there is no authority");
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
         };
@@ -154,7 +154,7 @@ pub(crate) async fn write_down(
             Ok(_) => continue,
             Err(error) => tracing::debug!(%error, "the cluster has no authority yet"),
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
     if let Err(error) = fs::remove_file(Bootstrap::path(&data))
         && error.kind() != io::ErrorKind::NotFound

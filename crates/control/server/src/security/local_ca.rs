@@ -2,7 +2,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use icefield_cluster::state::VALIDITY;
-use icefield_pki::{Authority, Bundle, Chain, Identity, SigningRequest};
+use icefield_pki::{CertificateAuthority, Bundle, Chain, Identity, SigningRequest};
 use icefield_raft::{DirectoryContents, DirectoryDisk, Disk};
 use icefield_spec::{Name, Timestamp};
 
@@ -12,7 +12,7 @@ use crate::secrets::SecretStore;
 /// The cluster's certificate authority, opened from the server's own directory. The server issues its own certificate with
 /// it when no other server can or would.
 pub(super) struct LocalCa {
-    signer: Authority,
+    signer: CertificateAuthority,
     identity: Identity,
     /// The trusted CAs.
     pub(super) bundle: Bundle,

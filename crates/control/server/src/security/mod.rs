@@ -22,9 +22,9 @@ use tokio::sync::watch;
 pub(crate) use self::audit_feed::AuditFeed;
 pub(crate) use self::audit_file::write_audit;
 pub use self::audit_sink::AuditSink;
-pub(crate) use self::bootstrap::{Bootstrap, PendingIdentity, write_down};
+pub(crate) use self::bootstrap::{Bootstrap, PendingIdentity, commit_identity};
 pub(crate) use self::prepare::{PreparedIdentity, prepare};
-pub(crate) use self::pin_key::show_key;
+pub(crate) use self::pin_key::pin_key;
 use crate::secrets::member_infos;
 
 /// A server's kind of transport security.
@@ -102,7 +102,7 @@ pub enum SecurityError {
     },
     /// Several servers were told to form a new cluster together.
     #[error("a cluster is formed by one server (--new-cluster), and the others join it")]
-    ManyFounders,
+    MultipleInitialMembers,
     /// The cluster has refused the server.
     #[error(transparent)]
     Join(#[from] JoinError),
@@ -122,7 +122,7 @@ pub enum SecurityError {
 /// keeper of its identity, and updates the policy of `keyring`, so that it connects only to servers whose keys the
 /// state has. Returns when the group has ended.
 #[tracing::instrument(name = "trust_sync", skip_all)]
-pub(crate) async fn follow_trust(group: Arc<Group>, keyring: Keyring, mark: watch::Sender<Option<TrustRevisions>>) {
+pub(crate) async fn sync_trust(group: Arc<Group>, keyring: Keyring, mark: watch::Sender<Option<TrustRevisions>>) {
     let mut changes = group.changes();
     loop {
         changes.borrow_and_update();

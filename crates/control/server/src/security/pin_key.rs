@@ -9,9 +9,9 @@ use icefield_raft::Group;
 ///
 /// The state lacks the key after a restore. Nodes need nothing like this, because every heartbeat shows their certificate.
 #[tracing::instrument(name = "key_pinning", skip_all)]
-pub(crate) async fn show_key(group: Arc<Group>, identity: Identity, client: Client) {
+pub(crate) async fn pin_key(group: Arc<Group>, identity: Identity, client: Client) {
     /// The pause between two attempts.
-    const PAUSE: Duration = Duration::from_secs(1);
+    const RETRY_DELAY: Duration = Duration::from_secs(1);
     let mut changes = group.changes();
     loop {
         changes.borrow_and_update();
@@ -23,7 +23,7 @@ pub(crate) async fn show_key(group: Arc<Group>, identity: Identity, client: Clie
             if let Err(error) = client.trust().await {
                 tracing::debug!(%error, "the leader does not know this server's key yet");
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         } else if has_ca || changes.changed().await.is_err() {
             return;
         }

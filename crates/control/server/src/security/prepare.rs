@@ -48,14 +48,14 @@ pub(crate) async fn prepare(
             directory.save(&content)?;
             return Ok(PreparedIdentity { keyring: Keyring::new(content), directory, unwritten: None });
         }
-        let unwritten = Bootstrap::begun(data)?.map(|founding| PendingIdentity::Founding(founding.into()));
+        let unwritten = Bootstrap::begun(data)?.map(|bootstrap| PendingIdentity::Bootstrap(bootstrap.into()));
         return Ok(PreparedIdentity { keyring: Keyring::new(content), directory, unwritten });
     }
     let found = || {
         let content = Bootstrap::begin(data, &directory, &name, now)?;
         Ok::<_, SecurityError>((
             content,
-            Bootstrap::begun(data)?.map(|founding| PendingIdentity::Founding(founding.into())),
+            Bootstrap::begun(data)?.map(|bootstrap| PendingIdentity::Bootstrap(bootstrap.into())),
         ))
     };
     let (content, unwritten) = match begin {
@@ -73,7 +73,7 @@ pub(crate) async fn prepare(
                 return Err(SecurityError::LostIdentity { data: data.to_owned(), name: name.to_string() });
             }
         }
-        Begin::Form(peers) if peers.len() > 1 => return Err(SecurityError::ManyFounders),
+        Begin::Form(peers) if peers.len() > 1 => return Err(SecurityError::MultipleInitialMembers),
         Begin::Form(_) => found()?,
         Begin::Join { servers, .. } => {
             let token = token.ok_or(SecurityError::NoToken)?;

@@ -23,7 +23,7 @@ fn refused<T: std::fmt::Debug>(answer: Result<T, ClientError>) -> (ErrorCode, St
 }
 
 #[test]
-fn whoever_is_content_with_it_gets_what_one_server_has_also_without_a_majority() {
+fn stale_reads_work_without_a_quorum() {
     let mut group = Group::start_adjusted(3, |_, config| {
         steady(config);
         // A request that waited for a leader would time out.
@@ -43,7 +43,7 @@ fn whoever_is_content_with_it_gets_what_one_server_has_also_without_a_majority()
                 web.replicas.iter().all(|replica| replica.state == ReplicaState::Unknown && replica.node.is_some())
             );
             assert_eq!(status.api, group.url(follower), "the one that was asked has answered");
-            assert!(status.stale.unwrap().leader_heard.is_some());
+            assert!(status.stale.unwrap().last_leader_contact.is_some());
             assert_eq!(status.revision, before.revision);
             break;
         }
@@ -63,9 +63,9 @@ fn whoever_is_content_with_it_gets_what_one_server_has_also_without_a_majority()
         assert!(client.node_config(&name("n1"), None, Duration::ZERO).await.unwrap().is_some());
         let (code, words) = refused(client.endpoints(&name("web")).await);
         assert_eq!(code, ErrorCode::Conflict, "{words}");
-        let heard = status.stale.unwrap().leader_heard;
+        let heard = status.stale.unwrap().last_leader_contact;
         tokio::time::sleep(Duration::from_millis(300)).await;
-        assert_eq!(client.status(None, Duration::ZERO).await.unwrap().stale.unwrap().leader_heard, heard);
+        assert_eq!(client.status(None, Duration::ZERO).await.unwrap().stale.unwrap().last_leader_contact, heard);
         let url = format!("{}/v1/spec?stale=true", group.url(follower));
         let answered = send_with(url, "GET", "", &[]).await;
         let head = answered.head[Stale::HEADER].to_str().unwrap();
@@ -74,7 +74,7 @@ fn whoever_is_content_with_it_gets_what_one_server_has_also_without_a_majority()
 }
 
 #[test]
-fn a_watch_of_what_one_server_has_goes_on_without_the_others() {
+fn a_stale_watch_continues_without_a_quorum() {
     let mut group = Group::start(3);
     let leader = group.leader();
     group.block_on(group.client().apply(&request(1))).unwrap();
@@ -181,7 +181,7 @@ fn of_two_plans_against_the_same_state_only_one_is_carried_out() {
 fn an_idle_server_that_is_alone_has_its_quorum() {
     let group = Group::start(1);
     let client = group.client_of(group.leader()).stale(true);
-    let heard = || group.block_on(client.status(None, Duration::ZERO)).unwrap().stale.unwrap().leader_heard.unwrap();
+    let heard = || group.block_on(client.status(None, Duration::ZERO)).unwrap().stale.unwrap().last_leader_contact.unwrap();
     let first = heard();
     // Otherwise it would alert that the quorum is lost, 20 s after its last write.
     std::thread::sleep(Duration::from_secs(2));
@@ -189,7 +189,7 @@ fn an_idle_server_that_is_alone_has_its_quorum() {
 }
 
 #[test]
-fn a_request_that_is_repeated_is_done_once_and_gets_the_same_answer() {
+fn a_retried_request_is_idempotent() {
     // The frequent snapshots make the last server to answer start from a snapshot.
     let mut group = Group::start_with(3, Timings { snapshot_every: 5, keep_entries: 0, ..Timings::default() });
     let leader = group.leader();
@@ -238,7 +238,7 @@ fn a_request_that_is_repeated_is_done_once_and_gets_the_same_answer() {
 }
 
 #[test]
-fn a_removal_that_is_repeated_is_done_once() {
+fn a_retried_removal_is_idempotent() {
     let group = Group::start(3);
     group.leader();
     group.block_on(async {

@@ -87,7 +87,7 @@ fn one_server_is_a_group_too() {
 }
 
 #[test]
-fn a_server_that_was_away_too_long_is_filled_from_a_snapshot() {
+fn a_lagging_server_catches_up_from_a_snapshot() {
     let timings = Timings { snapshot_every: 20, keep_entries: 5, ..Timings::default() };
     let mut group = Group::start_with(3, timings);
     let leader = group.leader();
@@ -143,7 +143,7 @@ fn a_change_too_large_for_one_heartbeat_is_agreed_on_without_an_election() {
     }
     let revision = spec.revision();
     let follower = group.client_of((leader + 1) % 3);
-    let applied = group.block_on(follower.apply(&ApplyRequest::whatever_is_there(spec))).unwrap();
+    let applied = group.block_on(follower.apply(&ApplyRequest::unconditional(spec))).unwrap();
     assert_eq!(applied.revision, revision);
     let status = group.wait_for(|status| status.revision == Some(revision));
     assert_eq!(status.leader, Some(format!("s{leader}")));
@@ -192,7 +192,7 @@ fn large_changes_do_not_pile_up_in_the_log() {
     for number in 0..20 {
         let service = spec.services.values_mut().next().unwrap();
         service.unit.env.insert("LARGE".into(), number.to_string().repeat(30_000));
-        let request = ApplyRequest::whatever_is_there(spec.clone());
+        let request = ApplyRequest::unconditional(spec.clone());
         group.block_on(group.client().apply(&request)).unwrap();
     }
     let snapshot = group.data(0).join("snapshot");
@@ -233,7 +233,7 @@ fn a_group_may_move_to_other_addresses() {
 }
 
 #[test]
-fn without_a_majority_nothing_is_told_or_changed() {
+fn reads_and_writes_fail_without_a_quorum() {
     let mut group = Group::start(3);
     let leader = group.leader();
     for at in (0..3).filter(|at| *at != leader) {

@@ -241,7 +241,7 @@ pub(crate) fn spec(replicas: u32) -> Spec {
 }
 
 pub(crate) fn request(replicas: u32) -> ApplyRequest {
-    ApplyRequest::whatever_is_there(spec(replicas))
+    ApplyRequest::unconditional(spec(replicas))
 }
 
 /// Returns the heartbeat of an agent without replicas.
@@ -284,14 +284,14 @@ pub(crate) fn credentials() -> String {
 }
 
 /// A server's response.
-pub(crate) struct Answered {
+pub(crate) struct RawResponse {
     pub(crate) status: u16,
     pub(crate) head: reqwest::header::HeaderMap,
     pub(crate) text: String,
 }
 
 /// Sends a request with these headers.
-pub(crate) async fn send_with(url: String, method: &str, body: &str, headers: &[(&str, &str)]) -> Answered {
+pub(crate) async fn send_with(url: String, method: &str, body: &str, headers: &[(&str, &str)]) -> RawResponse {
     let mut request = http().request(method.parse().unwrap(), url).body(body.to_owned());
     for (name, value) in headers {
         request = request.header(*name, *value);
@@ -299,7 +299,7 @@ pub(crate) async fn send_with(url: String, method: &str, body: &str, headers: &[
     let answer = request.send().await.unwrap();
     let status = answer.status().as_u16();
     let head = answer.headers().clone();
-    Answered { status, head, text: answer.text().await.unwrap() }
+    RawResponse { status, head, text: answer.text().await.unwrap() }
 }
 
 /// Parses the body of an error response.

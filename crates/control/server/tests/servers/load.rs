@@ -74,7 +74,7 @@ fn too_many_watches_are_refused_at_once_and_keep_nothing_else_from_being_done() 
 }
 
 #[test]
-fn bodies_that_do_not_come_hold_nobodys_place() {
+fn stalled_bodies_hold_no_request_slots() {
     let group = Group::start(1);
     group.leader();
     let credentials = credentials();

@@ -59,7 +59,7 @@ fn a_group_grows_from_one_and_survives_the_loss_of_the_first() {
 }
 
 #[test]
-fn a_server_is_filled_by_a_snapshot_before_it_votes() {
+fn a_server_catches_up_from_a_snapshot_before_it_votes() {
     let timings = icefield_raft::Timings { snapshot_every: 20, keep_entries: 2, ..Default::default() };
     let mut group = Group::start_with(1, timings);
     for replicas in 0..60 {

@@ -6,7 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use icefield_api::TypedOperation as _;
 use icefield_api::operations::GetTrust;
 use icefield_client::{Http, HttpOptions};
-use icefield_pki::{Authority, Fingerprint, clockless_config};
+use icefield_pki::{CertificateAuthority, Fingerprint, clockless_config};
 use icefield_spec::Timestamp;
 use rustix::time::{ClockId, Timespec, clock_settime};
 use serde::{Deserialize, Serialize};
@@ -58,7 +58,7 @@ impl ClockCheck {
             let time =
                 date.and_then(|date| date.duration_since(UNIX_EPOCH).ok()).map(|since| Timestamp::EPOCH + since.into());
             // The clock of the computer that made the seed may be a little ahead.
-            if let Some(time) = time.filter(|time| *time + Authority::BACKDATE.into() >= self.earliest) {
+            if let Some(time) = time.filter(|time| *time + CertificateAuthority::BACKDATE.into() >= self.earliest) {
                 return Some(time);
             }
         }

@@ -98,7 +98,7 @@ impl BootError {
     /// Returns true if the cluster has refused the machine, so that only a person can change the outcome.
     pub fn is_refusal(&self) -> bool {
         matches!(self, Self::Join(JoinError::Refused { source, .. })
-            if matches!(**source, icefield_client::ClientError::Rejected(_)) && !source.is_passing())
+            if matches!(**source, icefield_client::ClientError::Rejected(_)) && !source.is_transient())
     }
 }
 

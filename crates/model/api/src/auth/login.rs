@@ -4,7 +4,7 @@ use icefield_spec::{Name, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Line, Rights, Role, SecretValue};
+use crate::{Line, GrantedRole, Role, SecretValue};
 
 /// The ways to log in besides a token.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -88,7 +88,7 @@ pub struct SessionToken {
     /// The user's name in the audit log.
     pub user: Name,
     /// The token's role and namespaces.
-    pub rights: Rights,
+    pub permissions: GrantedRole,
     /// The time when the token expires.
     pub expires: Timestamp,
 }

@@ -97,7 +97,7 @@ fn present<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<B
 
 /// The role and namespaces of a session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Rights {
+pub struct GrantedRole {
     /// The role.
     pub role: Role,
     /// The namespaces; all if empty.
@@ -201,7 +201,7 @@ impl TrustedIssuer<'_> {
     ///
     /// The role is `role`, or else the highest one of the matching bindings. The namespaces are those in which the identity has at
     /// least that role. Returns `None` if there are none.
-    pub fn rights(&self, claims: &Value, role: Option<Role>) -> Option<(Rights, BTreeSet<Revision>)> {
+    pub fn permissions(&self, claims: &Value, role: Option<Role>) -> Option<(GrantedRole, BTreeSet<Revision>)> {
         let mut bindings: Vec<_> = self.bindings.iter().filter(|binding| binding.matches(claims)).collect();
         let role = role.or_else(|| bindings.iter().map(|binding| binding.role).max())?;
         bindings.retain(|binding| binding.role >= role);
@@ -212,7 +212,7 @@ impl TrustedIssuer<'_> {
             bindings = vec![cluster_wide];
         }
         let namespaces = bindings.iter().flat_map(|binding| &binding.namespaces).flatten().cloned().collect();
-        Some((Rights { role, namespaces }, bindings.iter().map(|binding| self.id_of(binding)).collect()))
+        Some((GrantedRole { role, namespaces }, bindings.iter().map(|binding| self.id_of(binding)).collect()))
     }
 
     /// Returns the claims that role bindings test, each with its value in `claims`.
@@ -272,7 +272,7 @@ impl RoleBinding {
     }
 }
 
-impl fmt::Display for Rights {
+impl fmt::Display for GrantedRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.namespaces.is_empty() {
             return write!(f, "{} of the cluster", self.role);
@@ -346,8 +346,8 @@ mod tests {
             (json!({"email": "anna@example.org@evil.example", "email_verified": true}), None, None),
             (json!({}), Some(Role::Viewer), None),
         ] {
-            let rights = config.issuers().next().unwrap().rights(&claims, role);
-            assert_eq!(rights.map(|(rights, _)| rights.to_string()).as_deref(), expected, "{claims}");
+            let permissions = config.issuers().next().unwrap().permissions(&claims, role);
+            assert_eq!(permissions.map(|(permissions, _)| permissions.to_string()).as_deref(), expected, "{claims}");
         }
     }
 

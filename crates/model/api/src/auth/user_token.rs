@@ -10,7 +10,7 @@ use crate::{Role, SshKey, Validity};
 /// The data that the cluster needs to verify a token. The token's secret stays where it was generated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct TokenProof {
+pub struct TokenVerifier {
     /// The token's id.
     pub id: TokenId,
     /// The hash of its secret.
@@ -26,7 +26,7 @@ pub struct UserTokenRequest {
     /// The name of the user, as the audit log shows it.
     pub name: Name,
     /// The data that verifies the token.
-    pub token: TokenProof,
+    pub token: TokenVerifier,
     /// The token's rights.
     pub role: Role,
     /// The namespaces that the token may change; all if empty.
@@ -53,7 +53,7 @@ pub struct SshKeys {
 #[serde(deny_unknown_fields)]
 pub struct UserTokenRotation {
     /// The data that verifies the new token.
-    pub token: TokenProof,
+    pub token: TokenVerifier,
     /// The time for which the old token stays valid.
     pub overlap: Millis,
     /// The time for which the new token is valid; 90 days if absent.
@@ -69,7 +69,7 @@ pub struct AdminTokenRequest {
     /// The admin's name. Existing tokens of this user are revoked, and an unknown user is created.
     pub name: Name,
     /// The data that verifies the token.
-    pub token: TokenProof,
+    pub token: TokenVerifier,
 }
 
 /// A user's token, as the cluster knows it.
@@ -96,7 +96,7 @@ pub struct UserTokenStatus {
 impl UserTokenStatus {
     /// The header with which a server warns that the request's token expires soon. Its value is the time of that, in
     /// milliseconds since 1970.
-    pub const ENDS_HEADER: &'static str = "icefield-token-ends";
+    pub const EXPIRY_HEADER: &'static str = "icefield-token-ends";
 
     /// The time before a token's expiry at which the warnings begin: 14 days.
     pub const EXPIRY_WARNING: Millis = Millis::new(14 * 24 * 3_600_000);

@@ -4,7 +4,7 @@ use icefield_spec::{StackName, Millis, Name, Revision, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{BranchName, CommitId, GitUrl, Line, SecretValue, StateVersion, Turn};
+use crate::{BranchName, CommitId, GitUrl, Line, SecretValue, StateVersion, GitLease};
 
 /// A branch elsewhere that the cluster keeps a stack equal to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -64,7 +64,7 @@ pub struct GitopsStatus {
     /// The time of the next round, in milliseconds since 1970 (UTC).
     pub due: Timestamp,
     /// The lease of the server that is carrying out a round.
-    pub turn: Option<Turn>,
+    pub turn: Option<GitLease>,
     /// The outcome of the last round.
     pub report: Option<SyncReport>,
 }

@@ -20,7 +20,7 @@ pub struct Repository {
     pub shallow: BTreeSet<CommitId>,
     /// The pushes in their order. The first one may change the repository.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub queue: Vec<Turn>,
+    pub queue: Vec<GitLease>,
     /// The change of a branch that has begun, and has no verdict yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trial: Option<BranchTrial>,
@@ -54,14 +54,14 @@ pub struct StoredPack {
 
 /// A lease on a place in a queue. It ends unless it is renewed, so a server that dies holds up nobody for long.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Turn {
+pub struct GitLease {
     /// A random number that its holder has chosen.
     pub id: u64,
     /// The end of the lease, in milliseconds since 1970 (UTC).
     pub until: Timestamp,
 }
 
-impl Turn {
+impl GitLease {
     /// The length of a lease.
     pub const LEASE: Millis = Millis::new(20_000);
 }

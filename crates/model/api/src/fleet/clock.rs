@@ -80,7 +80,7 @@ impl ClockReport {
     }
 
     /// Returns true if both differ only in what changes with each measurement.
-    pub fn are_alike(one: Option<&Self>, other: Option<&Self>) -> bool {
+    pub fn are_equivalent(one: Option<&Self>, other: Option<&Self>) -> bool {
         let (Some(one), Some(other)) = (one, other) else { return one == other };
         let lasting = |report: &Self| (report.state, report.leap, report.bound.map(|bound| (bound.grade, bound.since)));
         lasting(one) == lasting(other) && one.source == other.source && one.receiver == other.receiver

@@ -30,7 +30,7 @@ impl DrainReport {
 
     /// Returns the replicas whose data is on the node. They are down until the node takes replicas again.
     pub fn down(&self) -> impl Iterator<Item = &ReplicaId> {
-        let down = |row: &&DrainedReplica| row.fate == DrainOutcome::Stops { because: PinReason::Volumes };
+        let down = |row: &&DrainedReplica| row.outcome == DrainOutcome::Stops { because: PinReason::Volumes };
         self.replicas.iter().filter(down).map(|row| &row.replica)
     }
 }
@@ -42,7 +42,7 @@ pub struct DrainedReplica {
     pub replica: ReplicaId,
     /// Its fate.
     #[serde(flatten)]
-    pub fate: DrainOutcome,
+    pub outcome: DrainOutcome,
 }
 
 /// The fate of a replica whose node is drained.

@@ -22,7 +22,7 @@ pub struct LivenessReport {
     /// A random number for an unbroken series of batches. After a lost one, the server begins another, and vouches for no node.
     pub session: u64,
     /// The longest time since the server has heard of any of these nodes.
-    pub heard_within: Millis,
+    pub reported_within: Millis,
     /// The nodes that it no longer vouches for, each with the time since it has heard of it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub overdue: Vec<(Name, Millis)>,
@@ -44,7 +44,7 @@ pub enum NodeMessage {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct RelayResponse {
     /// The responses, in the order of the messages.
-    pub answers: Vec<NodeResponse>,
+    pub responses: Vec<NodeResponse>,
     /// False if the leader has forgotten the nodes of the batch's session, so that the server must begin another.
     pub continues: bool,
 }

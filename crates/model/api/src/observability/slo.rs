@@ -66,7 +66,7 @@ pub struct ObjectiveStatus {
     /// The pace at which the budget is used lately; at 1 it lasts exactly for the window.
     pub burn_rate: f64,
     /// The time until the budget is gone at that pace, if that is within the window.
-    pub lasts: Option<Millis>,
+    pub exhausted_in: Option<Millis>,
     /// The alert that is raised.
     pub alert: Option<Severity>,
 }

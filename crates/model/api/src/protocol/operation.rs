@@ -199,7 +199,7 @@ mod tests {
         assert_eq!(kind(GetDrainReport, ""), RequestKind::Compute);
         assert_eq!(kind(GetLogs, ""), RequestKind::Stream);
         assert_eq!(kind(SendHeartbeat, ""), RequestKind::Heartbeat);
-        assert_eq!(kind(SteerNode, ""), RequestKind::Write);
+        assert_eq!(kind(ControlNode, ""), RequestKind::Write);
         assert_eq!(kind(Apply, ""), RequestKind::Compute);
         assert_eq!(kind(AddNote, ""), RequestKind::Write);
         assert_eq!(kind(RemoveServer, ""), RequestKind::Write);

@@ -11,7 +11,7 @@ pub struct Stale {
     pub version: StateVersion,
     /// The time when the server last heard from a leader, or was a leader that a majority answered, in milliseconds
     /// since 1970; none if that has not happened since its start.
-    pub leader_heard: Option<Timestamp>,
+    pub last_leader_contact: Option<Timestamp>,
 }
 
 impl Stale {
@@ -21,7 +21,7 @@ impl Stale {
 
     /// Returns the header's value.
     pub fn header(&self) -> String {
-        match self.leader_heard {
+        match self.last_leader_contact {
             Some(heard) => format!("version={}; leader-heard={}", self.version, heard.millis()),
             None => format!("version={}", self.version),
         }

@@ -125,7 +125,7 @@ pub struct Forecast {
     /// The replicas that its load needs now; absent if that is not measured.
     pub need: Option<f32>,
     /// The reason why it has another number.
-    pub hindrance: Option<ScalingBlocker>,
+    pub blocker: Option<ScalingBlocker>,
     /// The time for which its rule keeps replicas after they were last needed.
     pub scale_down_delay: Millis,
     /// True if its rule adds replicas while the load rises.

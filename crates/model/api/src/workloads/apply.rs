@@ -27,7 +27,7 @@ pub struct ApplyRequest {
 
 impl ApplyRequest {
     /// Creates a request that puts `spec` in force whatever is there now, even if some replicas fit on no node.
-    pub fn whatever_is_there(spec: Spec) -> Self {
+    pub fn unconditional(spec: Spec) -> Self {
         Self { spec, allow_unplaced: true, expect: None, stack: None, take_over: false }
     }
 

@@ -28,7 +28,7 @@ pub struct EndpointChanges {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<Name>,
     /// The mark to send with the next request, to get only later changes.
-    pub mark: EndpointMark,
+    pub mark: EndpointCursor,
     /// True if this is the whole list, so that services that it does not name do not exist. False if it has only changes.
     pub whole: bool,
     /// The endpoints, by service.
@@ -40,7 +40,7 @@ pub struct EndpointChanges {
 
 /// A position in the changes of endpoints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct EndpointMark {
+pub struct EndpointCursor {
     /// The leader's term. Each leader has its own index.
     pub epoch: u64,
     /// The index, which rises with every change.

@@ -75,7 +75,7 @@ pub struct SessionEnd {
     /// The exit code; 128 + N if signal N ended the command.
     pub code: u8,
     /// True if the replica has ended, and the command with it.
-    pub replica_ended: bool,
+    pub replica_exited: bool,
 }
 
 impl SessionRequest {

@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use icefield_api::KnownServer;
-use icefield_client::{Keyring, SurveyResult};
+use icefield_client::{Keyring, DiscoveryResult};
 use icefield_pki::{Chain, Identity};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -43,7 +43,7 @@ impl KnownServers {
         let (_, current) = match &mut *surveyed {
             Some(last) if last.0.elapsed() < Self::APART => last,
             outdated => {
-                let result = SurveyResult::of_all(&self.keyring, &known, &self.configured).await;
+                let result = DiscoveryResult::of_all(&self.keyring, &known, &self.configured).await;
                 outdated.insert((Instant::now(), result.map(|result| result.servers).unwrap_or_default()))
             }
         };

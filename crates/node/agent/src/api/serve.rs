@@ -168,7 +168,7 @@ mod tests {
     use futures_util::stream::unfold;
     use icefield_api::KnownServer;
     use icefield_client::{HttpOptions, KeyringContent};
-    use icefield_pki::{Authority, Bundle, Credential, ExpectedPeer, KeyPair};
+    use icefield_pki::{CertificateAuthority, Bundle, Credential, ExpectedPeer, KeyPair};
     use icefield_spec::Timestamp;
 
     use super::*;
@@ -177,7 +177,7 @@ mod tests {
     async fn a_server_that_is_removed_loses_the_connections_that_it_has() {
         let name = |text| Name::new(text).unwrap();
         let now = Timestamp::EPOCH + SystemTime::now().duration_since(UNIX_EPOCH).unwrap().into();
-        let authority = Authority::create(&name("shop"), now).unwrap();
+        let authority = CertificateAuthority::create(&name("shop"), now).unwrap();
         let issue = |identity: Identity| {
             let key = KeyPair::generate().unwrap();
             let chain = authority.issue(&key.request().unwrap(), &identity, Duration::from_secs(600), now).unwrap();
@@ -215,7 +215,7 @@ mod tests {
         assert_eq!(ask().await, (200, 2));
         // The client needs time to return the connection to its pool.
         tokio::time::sleep(Duration::from_millis(50)).await;
-        let next = Bundle::from(&Authority::create(&name("shop"), now).unwrap());
+        let next = Bundle::from(&CertificateAuthority::create(&name("shop"), now).unwrap());
         keyring.update(|content| content.bundle = next);
         assert_eq!(ask().await.0, 403, "its authority is not trusted");
         keyring.update(|content| content.bundle = Bundle::from(&authority));

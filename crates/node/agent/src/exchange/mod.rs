@@ -193,7 +193,7 @@ impl Exchange {
                     Ok(peers) => return Some(ClosurePeers { peers: Vec::new(), ..peers }),
                     Err(error) => {
                         tracing::debug!(%hash, %error, "no server says who has it");
-                        if !error.is_passing() {
+                        if !error.is_transient() {
                             return None;
                         }
                     }

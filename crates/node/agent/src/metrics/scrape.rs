@@ -30,7 +30,7 @@ pub(super) enum ScrapeError {
     Status(StatusCode),
     #[error("its metrics are not complete after {} s", SCRAPE_TIMEOUT.as_secs())]
     Slow,
-    #[error("its metrics have more than {} MiB", TextReader::BYTES_OF_REPLICA >> 20)]
+    #[error("its metrics have more than {} MiB", TextReader::MAX_REPLICA_BYTES >> 20)]
     Large,
     #[error("its metrics cannot be read: {0}")]
     Text(#[from] TextError),
@@ -50,7 +50,7 @@ pub(super) async fn scrape(
         let target = Target::new(replica, &endpoint.port).await.map_err(failed)?;
         let (reader, writer) = target.connect().await.map_err(failed)?.into_split();
         // The library reads provisional answers for as long as they come.
-        let limited = tokio::io::join(reader.take(2 * TextReader::BYTES_OF_REPLICA as u64), writer);
+        let limited = tokio::io::join(reader.take(2 * TextReader::MAX_REPLICA_BYTES as u64), writer);
         let (mut sender, connection) =
             Builder::new().max_buf_size(CHUNK_SIZE).handshake(TokioIo::new(limited)).await.map_err(failed)?;
         // A set aborts its tasks when it is dropped.
@@ -63,12 +63,12 @@ pub(super) async fn scrape(
         if !answer.status().is_success() {
             return Err(ScrapeError::Status(answer.status()));
         }
-        let mut text = TextReader::new(TextReader::SERIES_OF_REPLICA);
+        let mut text = TextReader::new(TextReader::MAX_REPLICA_SERIES);
         let mut length = 0;
         while let Some(frame) = answer.frame().await {
             let piece = frame.map_err(failed)?.into_data().unwrap_or_default();
             length += piece.len();
-            if length > TextReader::BYTES_OF_REPLICA {
+            if length > TextReader::MAX_REPLICA_BYTES {
                 return Err(ScrapeError::Large);
             }
             text.feed(&piece, &mut visit)?;

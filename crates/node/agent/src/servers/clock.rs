@@ -37,7 +37,7 @@ impl ClockReporter {
         let measured = self.measured.borrow();
         let (reported, ppm) = &self.reported;
         let has_bound = measured.as_ref().is_some_and(|measured| measured.bound.is_some());
-        !ClockReport::are_alike(measured.as_ref(), reported.as_ref())
+        !ClockReport::are_equivalent(measured.as_ref(), reported.as_ref())
             || self.rate.runaway_ppm() != *ppm
             || has_bound && self.reported_at.elapsed() >= REFRESH.max(every * REFRESH_HEARTBEATS)
     }

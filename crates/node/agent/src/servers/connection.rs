@@ -33,7 +33,7 @@ impl Servers {
     /// Begins with the servers at these URLs. The agent of `node` keeps to one of them, so that a large fleet spreads over all.
     pub(crate) fn new(urls: &[String], security: &Security, node: &Name) -> Self {
         let home = BuildHasherDefault::<DefaultHasher>::default().hash_one(node) as usize >> 1;
-        let client = Client::over(security.to_servers(), urls.iter().cloned()).staying().beginning_with(home);
+        let client = Client::over(security.to_servers(), urls.iter().cloned()).staying().starting_with(home);
         Self {
             current: watch::Sender::new(client),
             home,
@@ -96,7 +96,7 @@ impl Servers {
         if urls != *client.servers() {
             tracing::info!(servers = urls.join(" "), "the cluster has other servers now");
             client.set_servers(urls);
-            self.current.send_replace(client.beginning_with(self.home));
+            self.current.send_replace(client.starting_with(self.home));
         }
     }
 
@@ -104,7 +104,7 @@ impl Servers {
     pub(crate) fn skip_silent(&self) {
         self.current.send_modify(|client| {
             // Requests that are still under way must not lead the new client back to the silent server.
-            *client = client.clone().beginning_with(client.preferred() + 1);
+            *client = client.clone().starting_with(client.preferred() + 1);
         });
     }
 
@@ -133,7 +133,7 @@ impl Servers {
                 let urls = self.client().servers();
                 let at = urls.iter().position(|url| *url == leader)?;
                 (client.is_reachable(at, WAIT_TIMEOUT).await && client.servers() == urls).then_some(())?;
-                self.current.send_replace(client.beginning_with(at));
+                self.current.send_replace(client.starting_with(at));
                 Some(())
             };
             pause = tokio::select! {

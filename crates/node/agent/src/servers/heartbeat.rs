@@ -142,8 +142,8 @@ impl Heartbeats {
                     if known { self.next_after(sent, every) } else { sent + Self::APART }
                 }
                 Err(error) => {
-                    known &= error.as_ref().is_none_or(ClientError::is_passing);
-                    if error.is_none() && pace.leaves_silent_server() {
+                    known &= error.as_ref().is_none_or(ClientError::is_transient);
+                    if error.is_none() && pace.should_fail_over() {
                         self.servers.skip_silent();
                     }
                     let is_busy = self.failed(error, std::mem::replace(&mut answered, false));
@@ -200,7 +200,7 @@ impl Heartbeats {
             _ => {}
         }
         // A server that refuses the heartbeat for good may still have a plan for the node.
-        self.servers.set_pace(error.as_ref().filter(|error| !error.is_passing()).map(|_| self.timings.heartbeat));
+        self.servers.set_pace(error.as_ref().filter(|error| !error.is_transient()).map(|_| self.timings.heartbeat));
         error.is_none_or(|error| error.is_busy())
     }
 

@@ -85,8 +85,8 @@ impl Command {
     /// Returns when the command has ended, and everything that it has started.
     pub(super) async fn ended(&mut self) {
         let code = self.shim.wait().await.map_or(1, code);
-        let replica_ended = self.replica.pid().is_some() && !self.replica.is_alive();
-        self.streams.end.send_replace(Some(SessionEnd { code, replica_ended }));
+        let replica_exited = self.replica.pid().is_some() && !self.replica.is_alive();
+        self.streams.end.send_replace(Some(SessionEnd { code, replica_exited }));
     }
 
     /// Ends the command and everything that it has started.

@@ -265,7 +265,7 @@ async fn message(State(client): State<Arc<ClientSide>>) -> String {
 
 async fn end(State(client): State<Arc<ClientSide>>) -> Json<SessionEnd> {
     let code = if outcome(&client).await.is_ok() { 0 } else { 2 };
-    Json(SessionEnd { code, replica_ended: false })
+    Json(SessionEnd { code, replica_exited: false })
 }
 
 async fn outcome(client: &ClientSide) -> Result<String, Arc<TransferError>> {

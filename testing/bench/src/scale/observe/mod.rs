@@ -159,7 +159,7 @@ async fn run(common: &Common, arguments: ObserveArguments, history: Option<&Path
     let servers = ServerGroup::start_with(common, history.as_slice()).await?;
     allow_connections()?;
     let apply = async |replicas| {
-        Ok::<_, Failure>(servers.client.apply(&ApplyRequest::whatever_is_there(spec(nodes, replicas)?)).await?)
+        Ok::<_, Failure>(servers.client.apply(&ApplyRequest::unconditional(spec(nodes, replicas)?)).await?)
     };
     apply(0).await?;
     let fleet = Arc::new(SimulatedFleet::new(servers.addresses.clone(), None));

@@ -3,7 +3,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use icefield_api::operations::SetSshKeys;
 use icefield_api::{
-    AdminTokenRequest, Role, SshKeys, TokenProof, UserTokenRequest, UserTokenRotation, UserTokens, Validity,
+    AdminTokenRequest, Role, SshKeys, TokenVerifier, UserTokenRequest, UserTokenRotation, UserTokens, Validity,
 };
 use icefield_client::{Client, HttpOptions, IdentityDirectory, Keyring};
 use icefield_pki::{ExpectedPeer, TokenId, UserToken};
@@ -180,10 +180,10 @@ fn recover(cluster: &ClusterArgs, name: &Name, data: &Path) -> Result<u8, Comman
 }
 
 /// Returns a new token, bound to the CA that issues certificates now, and the data that verifies it.
-async fn new_token(client: &Client) -> Result<(UserToken, TokenProof), CommandError> {
+async fn new_token(client: &Client) -> Result<(UserToken, TokenVerifier), CommandError> {
     let authority = client.trust().await?.signer;
     let token =
         UserToken::generate(authority).map_err(|error| CommandError::caused_by("no token can be made", &error))?;
-    let proof = TokenProof { id: token.id(), hash: token.hash(), authority };
+    let proof = TokenVerifier { id: token.id(), hash: token.hash(), authority };
     Ok((token, proof))
 }

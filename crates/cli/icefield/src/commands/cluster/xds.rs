@@ -125,7 +125,7 @@ struct GatewayWatcher {
     address: IpAddr,
     spec: Spec,
     endpoints: BTreeMap<ServiceName, Vec<Endpoint>>,
-    mark: Option<icefield_api::EndpointMark>,
+    mark: Option<icefield_api::EndpointCursor>,
     /// The notes that were printed last.
     notes: Vec<String>,
 }

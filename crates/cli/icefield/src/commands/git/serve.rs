@@ -148,7 +148,7 @@ async fn start(
                 None => HostKey::of_cluster(client).await,
             };
             match found {
-                Err(error) if error.is_passing() => tracing::warn!(%error, "waiting for the host key"),
+                Err(error) if error.is_transient() => tracing::warn!(%error, "waiting for the host key"),
                 found => break found?,
             }
             tokio::time::sleep(Duration::from_secs(1)).await;

@@ -75,7 +75,7 @@ pub(super) fn run(
     client.set_servers(urls.clone());
     let session = runtime.block_on(open_session(&client, arguments))?;
     let until = render::time(session.expires, "%Y-%m-%d %H:%M");
-    output::print_to_stderr(&format!("you are {}, {}, until {until}\n", session.user, session.rights));
+    output::print_to_stderr(&format!("you are {}, {}, until {until}\n", session.user, session.permissions));
     let token = session.token.text().unwrap_or_default();
     if arguments.print_token {
         return output::line(token);

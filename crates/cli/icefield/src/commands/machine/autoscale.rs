@@ -249,13 +249,13 @@ impl PoolScaler<'_> {
         own.sort_by_key(|node| (node.risk.is_none(), node.replicas));
         for node in own.into_iter().take(CANDIDATES).map(|node| &node.name) {
             let report = self.client.drain_report(node).await?;
-            let is_harmless = |fate: &DrainOutcome| {
+            let is_harmless = |outcome: &DrainOutcome| {
                 matches!(
-                    fate,
+                    outcome,
                     DrainOutcome::Moves { stops_first: false, .. } | DrainOutcome::Stops { because: PinReason::Daemon }
                 )
             };
-            if report.others.is_empty() && report.replicas.iter().all(|replica| is_harmless(&replica.fate)) {
+            if report.others.is_empty() && report.replicas.iter().all(|replica| is_harmless(&replica.outcome)) {
                 self.leaving = Some(DrainingNode { node: node.clone(), since: Instant::now(), is_ending: false });
                 self.client.node(node, NodeAction::Drain).await?;
                 return self

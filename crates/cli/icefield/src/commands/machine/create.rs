@@ -183,7 +183,7 @@ async fn declare_machines(client: &Client, spec: &Spec) -> Result<bool, CommandE
         pools: spec.pools.clone(),
         ..Spec::empty(spec.cluster.clone())
     };
-    client.apply(&ApplyRequest::whatever_is_there(machines)).await?;
+    client.apply(&ApplyRequest::unconditional(machines)).await?;
     Ok(has_work(spec))
 }
 

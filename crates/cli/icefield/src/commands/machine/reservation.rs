@@ -8,7 +8,7 @@ use icefield_spec::{Millis, Name, Spec, Timestamp};
 
 /// Returns the most replicas that a service needs from `now` until a machine, which takes `lead`, and a replica on it have started.
 pub(super) fn expected_replicas(forecast: &Forecast, now: Timestamp, lead: Millis) -> u32 {
-    if forecast.autoscale.recommend || forecast.hindrance == Some(ScalingBlocker::Pinned) {
+    if forecast.autoscale.recommend || forecast.blocker == Some(ScalingBlocker::Pinned) {
         return forecast.replicas;
     }
     // Replicas without room were taken back, but are still needed.
@@ -114,7 +114,7 @@ mod tests {
             replicas: 3,
             proposed: None,
             need: Some(3.2),
-            hindrance: None,
+            blocker: None,
             scale_down_delay: Autoscale::SCALE_DOWN_DELAY,
             follows_trend: false,
             start: Millis::new(10_000),
@@ -128,6 +128,6 @@ mod tests {
         let expected = |forecast: &Forecast, lead: u64| expected_replicas(forecast, at(0), Millis::new(lead * 1_000));
         assert_eq!([60, 90, 300].map(|lead| expected(&forecast, lead)), [3, 8, 12]);
         assert_eq!(expected(&Forecast { need: Some(1e9), ..forecast.clone() }, 0), 20);
-        assert_eq!(expected(&Forecast { hindrance: Some(ScalingBlocker::Pinned), ..forecast }, 300), 3);
+        assert_eq!(expected(&Forecast { blocker: Some(ScalingBlocker::Pinned), ..forecast }, 300), 3);
     }
 }

@@ -87,7 +87,7 @@ async fn follow(client: &Client, node: &Name, limit: Option<Duration>) -> Result
                 printed = left;
             }
             // An election or the restart of a server is over in a moment.
-            Err(error) if error.is_passing() => {}
+            Err(error) if error.is_transient() => {}
             Err(error) => return Err(error.into()),
         }
         let left = limit.map_or(Duration::MAX, |limit| limit.saturating_sub(start.elapsed()));

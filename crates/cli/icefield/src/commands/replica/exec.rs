@@ -65,7 +65,7 @@ async fn execute(client: &Client, replica: &ReplicaId, arguments: &ExecArgs) -> 
         code = stopped(), if has_terminal => return Ok(code),
     };
     drop(raw);
-    let SessionEnd { code, replica_ended } = match end {
+    let SessionEnd { code, replica_exited } = match end {
         Ok(end) => end,
         Err(error) => {
             // A server also closes the session when this user may not have it any more. This request then fails with the reason.
@@ -73,7 +73,7 @@ async fn execute(client: &Client, replica: &ReplicaId, arguments: &ExecArgs) -> 
             return Err(error);
         }
     };
-    if replica_ended {
+    if replica_exited {
         output::print_to_stderr(&format!("{replica} has ended, and the command with it\n"));
     }
     Ok(code)

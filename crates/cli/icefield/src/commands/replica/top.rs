@@ -48,7 +48,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &TopArgs) -> Result<u8, Comm
         tokio::time::sleep(SAMPLE_INTERVAL).await;
         loop {
             let (now, status) = match measure(&client, service.as_ref()).await {
-                Err(error) if error.is_passing() && live.is_live() => {
+                Err(error) if error.is_transient() && live.is_live() => {
                     tokio::time::sleep(REFRESH_INTERVAL).await;
                     continue;
                 }

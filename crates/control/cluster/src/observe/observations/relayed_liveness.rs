@@ -40,7 +40,7 @@ impl Observations {
                 observed.stalled_for = self.stalled_for;
             }
         }
-        let session = Session { at: now, stalled_for: self.stalled_for, confirmed_at: now - liveness.heard_within };
+        let session = Session { at: now, stalled_for: self.stalled_for, confirmed_at: now - liveness.reported_within };
         let is_known = self.sessions.insert(id, session).is_some();
         self.forget_sessions(now);
         is_known
@@ -107,7 +107,7 @@ mod tests {
 
     fn statement(session: u64, overdue: &[(&str, u64)]) -> LivenessReport {
         let overdue = overdue.iter().map(|(node, silence)| (name(node), Millis::new(*silence))).collect();
-        LivenessReport { session, heard_within: Millis::new(10_000), overdue }
+        LivenessReport { session, reported_within: Millis::new(10_000), overdue }
     }
 
     fn relayed(sessions: &[u64]) -> Observations {

@@ -1,4 +1,4 @@
-use icefield_api::{FullDisk, NodeCondition, NodeConditionKind, runaway_words};
+use icefield_api::{FullDisk, NodeCondition, NodeConditionKind, describe_runaway};
 use icefield_pki::{Identity};
 use icefield_spec::{Millis, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -77,7 +77,7 @@ impl NodeConditionEvent {
                 days => format!("its certificate was not renewed, and ends in {}", count(days, "day")),
             },
             Self::Renewed => "its certificate is renewed".into(),
-            Self::RunawayClock { ppm } => format!("its clock {}; leases allow for 2%", runaway_words(*ppm)),
+            Self::RunawayClock { ppm } => format!("its clock {}; leases allow for 2%", describe_runaway(*ppm)),
             Self::SteadyClock => "its clock keeps pace again".into(),
         }
     }

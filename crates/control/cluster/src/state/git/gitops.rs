@@ -1,6 +1,6 @@
 //! The branches that the cluster follows. The git endpoints of the servers take turns in fetching and applying them.
 
-use icefield_api::{GitopsSource, GitopsSourceRequest, GitopsStatus, SyncStep, Turn};
+use icefield_api::{GitopsSource, GitopsSourceRequest, GitopsStatus, SyncStep, GitLease};
 use icefield_spec::{StackName, Name, Timestamp};
 
 use crate::state::{Effect, GitRejection, State};
@@ -64,7 +64,7 @@ impl State {
                     }
                     _ => return Err(GitRejection::LockLost),
                 }
-                status.turn = Some(Turn { id: turn, until: at + Turn::LEASE });
+                status.turn = Some(GitLease { id: turn, until: at + GitLease::LEASE });
             }
             SyncStep::Report { turn, report, .. } if holder == Some(turn) => {
                 status.turn = None;

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use icefield_api::{BranchName, BranchTrial, CommitId, Stack, Repository, RepositoryChange, RepositoryStep, StoredPack, Turn};
+use icefield_api::{BranchName, BranchTrial, CommitId, Stack, Repository, RepositoryChange, RepositoryStep, StoredPack, GitLease};
 use icefield_spec::{Bytes, StackName, PushPolicy, RepositoryName, Spec, Timestamp};
 
 use crate::state::{Command, Effect, GitRejection, State};
@@ -27,7 +27,7 @@ impl State {
         let mut repository = before.clone().unwrap_or_default();
         repository.queue.retain(|waiting| waiting.until > at);
         let place = repository.queue.iter().position(|waiting| waiting.id == turn);
-        let lease = Turn { id: turn, until: at + Turn::LEASE };
+        let lease = GitLease { id: turn, until: at + GitLease::LEASE };
         let policy = self.spec.as_ref().map(|spec| spec.push_policy()).unwrap_or_default();
         match (step, place) {
             (RepositoryStep::Enter | RepositoryStep::Renew, Some(place)) => repository.queue[place] = lease,

@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use icefield_pki::{Authority, Chain, Fingerprint, Identity, KeyPin};
+use icefield_pki::{CertificateAuthority, Chain, Fingerprint, Identity, KeyPin};
 use icefield_spec::{MachineFacts, Millis, Revision, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -149,7 +149,7 @@ impl Trust {
 pub const VALIDITY: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// The time by which the start of a certificate lies before its issue.
-pub(super) const BACKDATE: Millis = Millis::new(Authority::BACKDATE.as_millis() as u64);
+pub(super) const BACKDATE: Millis = Millis::new(CertificateAuthority::BACKDATE.as_millis() as u64);
 
 /// The time from the start of a certificate to its end.
 pub(super) const LIFETIME: Millis = Millis::new(VALIDITY.as_millis() as u64 + BACKDATE.get());

@@ -3,8 +3,8 @@ mod users;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use icefield_api::{JoinRole, NodeAction, Role, RotationPhase, TokenProof};
-use icefield_pki::{Authority, Chain, Identity, JoinToken, KeyPair, UserToken};
+use icefield_api::{JoinRole, NodeAction, Role, RotationPhase, TokenVerifier};
+use icefield_pki::{CertificateAuthority, Chain, Identity, JoinToken, KeyPair, UserToken};
 use icefield_secrets::{ClusterKey, KeyId, ServerKey};
 use icefield_spec::{Millis, Revision, SecretVersion, Timestamp};
 
@@ -26,8 +26,8 @@ struct Cluster {
     key: ClusterKey,
 }
 
-fn authority() -> Authority {
-    Authority::create(&name("shop"), time(NOW)).unwrap()
+fn authority() -> CertificateAuthority {
+    CertificateAuthority::create(&name("shop"), time(NOW)).unwrap()
 }
 
 fn node(text: &str) -> Identity {
@@ -35,7 +35,7 @@ fn node(text: &str) -> Identity {
 }
 
 fn secret(token: &UserToken, expires: Option<Timestamp>) -> Secret {
-    Secret::new(TokenProof { id: token.id(), hash: token.hash(), authority: token.authority() }, expires)
+    Secret::new(TokenVerifier { id: token.id(), hash: token.hash(), authority: token.authority() }, expires)
 }
 
 impl Cluster {
@@ -68,8 +68,8 @@ impl Cluster {
         });
     }
 
-    fn sealed(&self, authority: &Authority) -> Box<CaRecord> {
-        self.key.seal_authority(authority).unwrap().into()
+    fn sealed(&self, authority: &CertificateAuthority) -> Box<CaRecord> {
+        self.key.seal_ca(authority).unwrap().into()
     }
 
     fn step(&mut self, step: TrustStep) -> Applied {
@@ -103,7 +103,7 @@ impl Cluster {
     }
 
     fn chain(&self, identity: Identity) -> Chain {
-        issue(&self.key.open_authority(self.trust().signer().unwrap()).unwrap(), identity, self.now)
+        issue(&self.key.unseal_ca(self.trust().signer().unwrap()).unwrap(), identity, self.now)
     }
 
     fn admits(&self, chain: &Chain) -> bool {
@@ -113,7 +113,7 @@ impl Cluster {
     /// Enrols a node, and returns its certificate.
     fn join(&mut self, text: &str) -> Chain {
         let token = self.join_token(JoinRole::Node, Some(text));
-        let step = self.enrol(&token, text, node(text));
+        let step = self.enroll(&token, text, node(text));
         self.done(step.clone());
         let TrustStep::Join { chain, .. } = step else { panic!() };
         chain
@@ -128,7 +128,7 @@ impl Cluster {
         TrustStep::Report { identity, authority, bundle: self.trust().mark.unwrap().bundle, key, renewal }
     }
 
-    fn enrol(&self, token: &JoinToken, request: &str, identity: Identity) -> TrustStep {
+    fn enroll(&self, token: &JoinToken, request: &str, identity: Identity) -> TrustStep {
         TrustStep::Join { token: token.id(), request: Revision::of(request), chain: self.chain(identity), facts: None }
     }
 
@@ -141,7 +141,7 @@ impl Cluster {
     }
 }
 
-fn issue(authority: &Authority, identity: Identity, now: Timestamp) -> Chain {
+fn issue(authority: &CertificateAuthority, identity: Identity, now: Timestamp) -> Chain {
     let key = KeyPair::generate().unwrap();
     authority.issue(&key.request().unwrap(), &identity, Duration::from_secs(3600), now).unwrap()
 }
@@ -150,24 +150,24 @@ fn issue(authority: &Authority, identity: Identity, now: Timestamp) -> Chain {
 fn a_join_token_is_good_once_for_what_it_says_and_for_a_time() {
     let (mut cluster, _) = Cluster::new();
     let token = cluster.join_token(JoinRole::Node, Some("n1"));
-    let step = cluster.enrol(&token, "a", Identity::Server(name("n1")));
+    let step = cluster.enroll(&token, "a", Identity::Server(name("n1")));
     cluster.refused(step, "is for a node, and not for a server");
-    let step = cluster.enrol(&token, "a", node("n2"));
+    let step = cluster.enroll(&token, "a", node("n2"));
     cluster.refused(step, "is for the node n1, and not for n2");
-    let step = cluster.enrol(&token, "a", node("n1"));
+    let step = cluster.enroll(&token, "a", node("n1"));
     cluster.done(step.clone());
     assert!(matches!(cluster.step(step), Applied::Unchanged(_)), "the same request again");
-    let step = cluster.enrol(&token, "b", node("n1"));
+    let step = cluster.enroll(&token, "b", node("n1"));
     cluster.refused(step, "used already, by node/n1");
 
     let token = cluster.join_token(JoinRole::Node, None);
-    let step = cluster.enrol(&token, "c", node("n1"));
+    let step = cluster.enroll(&token, "c", node("n1"));
     cluster.refused(step, "there is a node n1 already");
     cluster.now += Millis::new(HOUR);
-    let step = cluster.enrol(&token, "c", node("n2"));
+    let step = cluster.enroll(&token, "c", node("n2"));
     cluster.refused(step, "has ended");
     cluster.done(TrustStep::RevokeJoinToken { id: token.id() });
-    let step = cluster.enrol(&token, "c", node("n2"));
+    let step = cluster.enroll(&token, "c", node("n2"));
     cluster.refused(step, "was revoked");
     let other = issue(&authority(), node("n3"), time(NOW));
     let token = cluster.join_token(JoinRole::Node, None);
@@ -191,10 +191,10 @@ fn certificates_count_from_the_first_one_on() {
     assert!(cluster.admits(&renewed) && cluster.admits(&first), "the answer may get lost");
     // A token for exactly this name replaces the machine, with all certificates that it had renewed until then.
     let token = cluster.join_token(JoinRole::Node, Some("n1"));
-    let step = cluster.enrol(&token, "b", node("n1"));
+    let step = cluster.enroll(&token, "b", node("n1"));
     cluster.refused(step, "renewed at this very moment");
     cluster.now += Millis::new(1_000);
-    let step = cluster.enrol(&token, "b", node("n1"));
+    let step = cluster.enroll(&token, "b", node("n1"));
     cluster.done(step.clone());
     assert!(!cluster.admits(&first) && !cluster.admits(&renewed));
     let again = cluster.renewal(&renewed, Some(&of_others));
@@ -238,7 +238,7 @@ fn a_certificate_that_was_forged_with_the_authoritys_key_is_for_another_key() {
 fn servers_reach_the_servers_of_the_cluster_alone() {
     let (mut cluster, _) = Cluster::new();
     let token = cluster.join_token(JoinRole::Server, None);
-    let step = cluster.enrol(&token, "s2", Identity::Server(name("s2")));
+    let step = cluster.enroll(&token, "s2", Identity::Server(name("s2")));
     cluster.done(step.clone());
     let TrustStep::Join { chain: s2, .. } = step else { panic!() };
     let refuses = |cluster: &Cluster, members: &[&str], chain: &Chain| {
@@ -263,7 +263,7 @@ fn servers_reach_the_servers_of_the_cluster_alone() {
 fn a_ca_key_must_be_sealed_with_the_current_cluster_key() {
     let (mut cluster, _) = Cluster::new();
     assert!(!serde_json::to_string(&cluster.sample.state).unwrap().contains("PRIVATE KEY"));
-    let foreign = ClusterKey::generate().unwrap().seal_authority(&authority()).unwrap();
+    let foreign = ClusterKey::generate().unwrap().seal_ca(&authority()).unwrap();
     cluster.refused(TrustStep::Rotate { authority: foreign.into(), until: time(NOW) }, "has just been replaced");
 }
 
@@ -306,7 +306,7 @@ fn a_cluster_that_begins_anew_has_one_server_and_learns_keys_again() {
     let (mut cluster, _) = Cluster::new();
     let first = cluster.join("n1");
     let token = cluster.join_token(JoinRole::Server, None);
-    let step = cluster.enrol(&token, "s2", Identity::Server(name("s2")));
+    let step = cluster.enroll(&token, "s2", Identity::Server(name("s2")));
     cluster.done(step.clone());
     let TrustStep::Join { chain: s2, .. } = step else { panic!() };
     cluster.now += Millis::new(1_000);
@@ -323,7 +323,7 @@ fn a_rotation_waits_for_everyone_in_both_phases() {
     let server = Identity::Server(name("s1"));
     let n1 = cluster.join("n1");
     let token = cluster.join_token(JoinRole::Node, None);
-    let step = cluster.enrol(&token, "n2", node("n2"));
+    let step = cluster.enroll(&token, "n2", node("n2"));
     cluster.done(step.clone());
     let TrustStep::Join { chain: n2, .. } = step else { panic!() };
     cluster.done(TrustStep::Forget { identity: server });

@@ -1,6 +1,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
-use icefield_api::{Role, SSO_USER_PREFIX, SshKey, TokenProof, UserTokenStatus};
+use icefield_api::{Role, SSO_USER_PREFIX, SshKey, TokenVerifier, UserTokenStatus};
 use icefield_pki::{Fingerprint, TokenHash, TokenId, UserToken};
 use icefield_spec::{Millis, Name, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -44,7 +44,7 @@ const MAX_USERS: usize = 1_000;
 
 impl Secret {
     /// Creates the record of a token that expires at `expires`.
-    pub fn new(proof: TokenProof, expires: Option<Timestamp>) -> Self {
+    pub fn new(proof: TokenVerifier, expires: Option<Timestamp>) -> Self {
         Self { id: proof.id, hash: proof.hash, authority: proof.authority, expires }
     }
 

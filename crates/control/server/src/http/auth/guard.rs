@@ -71,8 +71,8 @@ pub(crate) async fn guard(app: &Arc<App>, route: &Route, request: Request) -> Re
                 None => answer.await,
             };
             match author.zip(answer.extensions().get()) {
-                Some((author, rejection @ AuditedDenial::Forbidden(_))) => audit_refusal(app, rejection, author),
-                Some((author, rejection)) if is_audited && is_user => audit_refusal(app, rejection, author),
+                Some((author, rejection @ AuditedDenial::Forbidden(_))) => audit_denial(app, rejection, author),
+                Some((author, rejection)) if is_audited && is_user => audit_denial(app, rejection, author),
                 _ => {}
             }
             answer
@@ -94,7 +94,7 @@ pub(crate) async fn body_budget(
         admit(app, operation, parts).await?;
     }
     Ok(match operation.kind {
-        _ if !known && operation.body == BodySize::Small => BodyBudget::Strangers,
+        _ if !known && operation.body == BodySize::Small => BodyBudget::Unauthenticated,
         RequestKind::Heartbeat => BodyBudget::Agents,
         _ => BodyBudget::Known,
     })
@@ -102,7 +102,7 @@ pub(crate) async fn body_budget(
 
 async fn admit(app: &Arc<App>, operation: &'static Operation, parts: &Parts) -> Result<Sender, ApiError> {
     let state = app.group.state().await;
-    let mut verdict = authorise(app, &state, operation, parts);
+    let mut verdict = authorize(app, &state, operation, parts);
     // This server's state may be out of date, even if it has just become the leader. So no request is refused, and
     // nothing is changed or returned, before the state is confirmed. There are too many heartbeats and plan requests of
     // agents for that: their permission is only confirmed if it would be refused.
@@ -111,7 +111,7 @@ async fn admit(app: &Arc<App>, operation: &'static Operation, parts: &Parts) -> 
     let confirms = !many && !is_stale(operation, parts);
     if (verdict.is_err() || confirms) && !state.trust.is_empty() {
         match app.state().await {
-            Ok(state) => verdict = authorise(app, &state, operation, parts),
+            Ok(state) => verdict = authorize(app, &state, operation, parts),
             // A request that accepts this server's own state is also judged by that state.
             Err(_) if is_stale(operation, parts) => {}
             Err(failure) => return Err(failure),
@@ -120,15 +120,15 @@ async fn admit(app: &Arc<App>, operation: &'static Operation, parts: &Parts) -> 
     if let Ok(sender) = &verdict {
         pins::record_key(app, &state, sender);
     }
-    verdict.map_err(|refusal| {
-        let (denied, author) = *refusal;
-        audit_refusal(app, &AuditedDenial::Forbidden(denied.message.clone()), author);
+    verdict.map_err(|rejection| {
+        let (denied, author) = *rejection;
+        audit_denial(app, &AuditedDenial::Forbidden(denied.message.clone()), author);
         denied.into()
     })
 }
 
 /// Identifies the sender of a request, and checks its permission.
-fn authorise(app: &App, state: &Agreed, operation: &Operation, parts: &Parts) -> Result<Sender, Box<(Denied, Author)>> {
+fn authorize(app: &App, state: &Agreed, operation: &Operation, parts: &Parts) -> Result<Sender, Box<(Denied, Author)>> {
     let now = app.clock.now();
     let path = parts.uri.path();
     let Peer { from, presented } = Arc::unwrap_or_clone(original_sender(app, state, parts));
@@ -157,7 +157,7 @@ fn who(caller: &Caller, presented: &Credentials) -> String {
 }
 
 /// Writes a refusal into the audit log, unless there have been too many lately.
-pub(crate) fn audit_refusal(app: &Arc<App>, rejection: &AuditedDenial, author: Author) {
+pub(crate) fn audit_denial(app: &Arc<App>, rejection: &AuditedDenial, author: Author) {
     // Invalid input has its own budget, or it could hide the same caller's attempts at what is forbidden.
     let (message, budget) = match rejection {
         AuditedDenial::Forbidden(message) => (message, author.who.clone()),

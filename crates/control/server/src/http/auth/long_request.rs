@@ -37,10 +37,10 @@ pub(crate) struct LongRequest {
 
 impl LongRequest {
     /// The interval between two checks of the sender's permission.
-    const LOOK: Duration = Duration::from_secs(2);
+    const POLL_INTERVAL: Duration = Duration::from_secs(2);
     /// The number of successive checks without contact to a leader, or to a majority if this server leads, after which
     /// this server no longer knows who has the permission.
-    const CUT_OFF: u32 = 5;
+    const MAX_CHECKS_WITHOUT_QUORUM: u32 = 5;
 
     /// Creates the value for a request that `sender` may make. Returns `None` if the request is answered at once.
     pub(crate) fn new(app: &Arc<App>, operation: &'static Operation, parts: &Parts, sender: &Sender) -> Option<Self> {
@@ -99,13 +99,13 @@ impl LongRequest {
     async fn permission_lost(&self) -> ApiError {
         let mut cut_off = 0;
         loop {
-            tokio::time::sleep(Self::LOOK).await;
+            tokio::time::sleep(Self::POLL_INTERVAL).await;
             if let Err(failure) = self.check_permission().await {
                 return failure;
             }
             if !self.stale && self.is_stream {
                 cut_off = if self.has_quorum_contact().await { 0 } else { cut_off + 1 };
-                if cut_off == Self::CUT_OFF {
+                if cut_off == Self::MAX_CHECKS_WITHOUT_QUORUM {
                     return ApiError::not_leader();
                 }
             }
@@ -124,7 +124,7 @@ impl LongRequest {
         match leader {
             Leader::Other(_) => true,
             Leader::Unknown => false,
-            Leader::Me(_) => tokio::time::timeout(Self::LOOK, self.app.state()).await.is_ok_and(|state| state.is_ok()),
+            Leader::Me(_) => tokio::time::timeout(Self::POLL_INTERVAL, self.app.state()).await.is_ok_and(|state| state.is_ok()),
         }
     }
 }

@@ -10,6 +10,6 @@ pub(crate) async fn add_header(app: &App, token: &str, headers: &mut HeaderMap) 
     let now = app.clock.now();
     let ends = app.group.state().await.trust.user_token_ends(&token, now);
     if let Some(ends) = ends.filter(|ends| *ends - now <= UserTokenStatus::EXPIRY_WARNING) {
-        headers.insert(HeaderName::from_static(UserTokenStatus::ENDS_HEADER), HeaderValue::from(ends.millis()));
+        headers.insert(HeaderName::from_static(UserTokenStatus::EXPIRY_HEADER), HeaderValue::from(ends.millis()));
     }
 }

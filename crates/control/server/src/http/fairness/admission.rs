@@ -7,7 +7,7 @@ use icefield_api::{BodySize, RequestKind};
 use super::requester::Requester;
 use super::shares::{NoShare, Share, Shares};
 use crate::http::error::ApiError;
-use crate::http::limits::{ANSWERS, LEAST_ANSWER, OWN_ANSWERS, RequestLimit, body_limit, request_limit};
+use crate::http::limits::{RESPONSE_MEMORY, MIN_RESPONSE_CHARGE, RESPONSE_MEMORY_PER_CLIENT, RequestLimit, body_limit, request_limit};
 use crate::http::response::{ChargedBody, Streaming};
 
 /// Decides which requests are let in. It limits the number of requests of each kind, the memory for their bodies, and
@@ -18,7 +18,7 @@ pub(crate) struct Admission {
     /// The memory for request bodies, in bytes.
     bodies: [Shares; BodyBudget::ALL.len()],
     /// The memory for responses, in bytes.
-    answers: Shares,
+    responses: Shares,
 }
 
 /// The memory budget for a request body. Each group of senders has a budget of its own, so that none keeps the bodies
@@ -30,7 +30,7 @@ pub(crate) enum BodyBudget {
     /// The bodies of other senders that the cluster knows.
     Known,
     /// The bodies of unknown senders.
-    Strangers,
+    Unauthenticated,
 }
 
 /// The place and the memory that a request holds until it is answered.
@@ -52,14 +52,14 @@ pub(crate) struct BodyMemory<'a> {
 }
 
 impl BodyBudget {
-    const ALL: [Self; 3] = [Self::Agents, Self::Known, Self::Strangers];
+    const ALL: [Self; 3] = [Self::Agents, Self::Known, Self::Unauthenticated];
 
     fn shares(self) -> Shares {
         // Every sender may have at least one body of the largest size.
         let (total, largest) = match self {
             Self::Agents => (128 << 20, BodySize::Heartbeat),
             Self::Known => (256 << 20, BodySize::Large),
-            Self::Strangers => (8 << 20, BodySize::Small),
+            Self::Unauthenticated => (8 << 20, BodySize::Small),
         };
         Shares::new(total, 4, body_limit(largest))
     }
@@ -73,19 +73,19 @@ impl Admission {
                 Shares::new(limit.total, limit.divisor, 2)
             }),
             bodies: BodyBudget::ALL.map(BodyBudget::shares),
-            answers: Shares::new(ANSWERS, 4, OWN_ANSWERS),
+            responses: Shares::new(RESPONSE_MEMORY, 4, RESPONSE_MEMORY_PER_CLIENT),
         }
     }
 
     /// Refuses a request, before its body is read, if it could not be let in.
     pub(crate) fn check(&self, kind: RequestKind, requester: &Requester) -> Result<(), ApiError> {
-        self.check_answers(requester)?;
+        self.check_response_memory(requester)?;
         self.kinds[kind as usize].check(requester, 1).map_err(|why| too_many(kind, why))
     }
 
     /// Refuses a requester whose unread answers hold more than its share of memory.
-    fn check_answers(&self, requester: &Requester) -> Result<(), ApiError> {
-        if let Err(NoShare::OwnLimit(bytes)) = self.answers.check(requester, 0) {
+    fn check_response_memory(&self, requester: &Requester) -> Result<(), ApiError> {
+        if let Err(NoShare::OwnLimit(bytes)) = self.responses.check(requester, 0) {
             let message =
                 format!("{} MiB of answers to you wait to be read; read them, or end their requests", bytes >> 20);
             return Err(ApiError::overloaded(message));
@@ -114,14 +114,14 @@ impl Admission {
         let Admitted { place, requester, .. } = admitted;
         // Requests that were let in together get their responses later. Those that only read can be repeated.
         if matches!(kind, RequestKind::Read | RequestKind::Watch)
-            && let Err(failure) = self.check_answers(&requester)
+            && let Err(failure) = self.check_response_memory(&requester)
         {
             return failure.into_response();
         }
         let share = match response.body().size_hint().exact() {
             Some(0) => return response,
             Some(size) if !on_its_way => {
-                self.answers.charge(&requester, usize::try_from(size).unwrap_or(usize::MAX).max(LEAST_ANSWER))
+                self.responses.charge(&requester, usize::try_from(size).unwrap_or(usize::MAX).max(MIN_RESPONSE_CHARGE))
             }
             _ => place,
         };
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_that_are_not_taken_count_for_who_asked() {
+    fn unread_responses_are_charged_to_the_requester() {
         let admission = Admission::new();
         let [vera, adam] = ["vera", "adam"].map(user);
         let ask = |kind, requester, bytes: usize| {
@@ -213,16 +213,16 @@ mod tests {
     }
 
     #[test]
-    fn requests_that_were_let_in_together_do_not_exceed_the_memory_for_answers() {
+    fn concurrent_requests_do_not_exceed_the_response_memory() {
         let admission = Admission::new();
         let admitted: Vec<_> =
             (0..100).map(|_| admit(&admission, RequestKind::Watch, &user("vera")).unwrap()).collect();
         let large = bytes::Bytes::from(vec![0; 32 << 20]);
         let answer =
             |admitted| admission.charge_until_sent(admitted, RequestKind::Watch, large.clone().into_response());
-        let answers: Vec<Response> = admitted.into_iter().map(answer).collect();
-        let held = answers.iter().filter(|answer| answer.status() == 200).count() * large.len();
-        assert!((1..=ANSWERS / 2).contains(&held), "{held}");
+        let responses: Vec<Response> = admitted.into_iter().map(answer).collect();
+        let held = responses.iter().filter(|answer| answer.status() == 200).count() * large.len();
+        assert!((1..=RESPONSE_MEMORY / 2).contains(&held), "{held}");
     }
 
     #[test]

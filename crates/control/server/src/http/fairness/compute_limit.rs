@@ -11,10 +11,10 @@ pub(crate) struct ComputeLimit(Semaphore);
 impl ComputeLimit {
     /// The number of requests that have their turn at once. It is enough to keep each thread busy, and others wait for
     /// little work.
-    const AT_ONCE: usize = 4;
+    const MAX_CONCURRENT: usize = 4;
 
     pub(crate) fn new() -> Self {
-        Self(Semaphore::new(Self::AT_ONCE))
+        Self(Semaphore::new(Self::MAX_CONCURRENT))
     }
 
     /// Runs `work` when it is its turn, and lets other ready tasks run before the turn passes on. `work` cannot wait
@@ -75,7 +75,7 @@ mod tests {
             tokio::task::yield_now().await;
             most = most.max(done.load(Ordering::Relaxed) - before);
         }
-        assert!(most <= 3 * ComputeLimit::AT_ONCE, "{most} were done before another task had its turn");
+        assert!(most <= 3 * ComputeLimit::MAX_CONCURRENT, "{most} were done before another task had its turn");
         requests.join_all().await;
     }
 }

@@ -159,13 +159,13 @@ mod tests {
     async fn large_bodies_wait_for_each_other_and_small_ones_for_none() {
         let memory = ParseMemory::new();
         let body = |values: usize| Bytes::from(format!("[{}0]", "0,".repeat(values)));
-        let refusal = memory.reserve(RequestKind::Compute, &body(20_000_000)).await.unwrap_err();
-        assert!(format!("{refusal:?}").contains("TooLarge"), "{refusal:?}");
+        let rejection = memory.reserve(RequestKind::Compute, &body(20_000_000)).await.unwrap_err();
+        assert!(format!("{rejection:?}").contains("TooLarge"), "{rejection:?}");
         let half = body(5_000_000);
         let held = memory.reserve(RequestKind::Compute, &half).await.unwrap();
         assert!(held.is_some());
-        let refusal = memory.reserve(RequestKind::Compute, &half).await.unwrap_err();
-        assert!(format!("{refusal:?}").contains("Overloaded"), "{refusal:?}");
+        let rejection = memory.reserve(RequestKind::Compute, &half).await.unwrap_err();
+        assert!(format!("{rejection:?}").contains("Overloaded"), "{rejection:?}");
         assert!(
             memory.reserve(RequestKind::Heartbeat, &half).await.unwrap().is_some(),
             "agents have room of their own"

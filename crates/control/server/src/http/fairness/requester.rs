@@ -22,7 +22,7 @@ pub(crate) enum Requester {
     /// A person or program with a user token.
     User(Name),
     /// Anyone else, by the address that [`network`] returns.
-    Stranger(IpAddr),
+    Unauthenticated(IpAddr),
 }
 
 impl Requester {
@@ -34,23 +34,23 @@ impl Requester {
             Caller::Local | Caller::Server(_) => Self::Trusted,
             Caller::Node(name) => Self::Node(name),
             Caller::User { name, .. } => Self::User(name),
-            Caller::Anonymous(_) => Self::Stranger(network(peer.from.parse().unwrap_or(Ipv4Addr::UNSPECIFIED.into()))),
+            Caller::Anonymous(_) => Self::Unauthenticated(network(peer.from.parse().unwrap_or(Ipv4Addr::UNSPECIFIED.into()))),
         }
     }
 
     /// True if the cluster knows the client.
     pub(crate) fn is_known(&self) -> bool {
-        !matches!(self, Self::Stranger(_))
+        !matches!(self, Self::Unauthenticated(_))
     }
 
     /// Moves the connection of a request out of those of strangers, if the request has proven who sends it.
-    pub(crate) fn claim_place(&self, extensions: &Extensions) -> Result<(), ApiError> {
+    pub(crate) fn claim_slot(&self, extensions: &Extensions) -> Result<(), ApiError> {
         let Some(slot) = extensions.get::<Arc<ConnectionSlot>>() else { return Ok(()) };
         let kept = match self {
             Self::Trusted => slot.authenticate(None),
             Self::Node(name) => slot.authenticate(Some(&format!("node/{name}"))),
             Self::User(name) => slot.authenticate_user(&format!("user/{name}")),
-            Self::Stranger(_) => return Ok(()),
+            Self::Unauthenticated(_) => return Ok(()),
         };
         kept.map_err(|full| {
             let seconds = PROOF.as_secs();

@@ -24,7 +24,7 @@ pub(crate) struct Shares {
 #[derive(Debug, Default)]
 struct Usage {
     all: usize,
-    strangers: usize,
+    unauthenticated: usize,
     /// The amounts by requester, without those who hold nothing.
     by: HashMap<Arc<Requester>, usize>,
 }
@@ -83,8 +83,8 @@ impl Shares {
         }
         let divisor = match requester {
             Requester::Trusted => return Ok(()),
-            Requester::Stranger(_) if held.strangers + amount > free => return Err(NoShare::Full),
-            Requester::Stranger(_) => self.divisor * 4,
+            Requester::Unauthenticated(_) if held.unauthenticated + amount > free => return Err(NoShare::Full),
+            Requester::Unauthenticated(_) => self.divisor * 4,
             Requester::Node(_) | Requester::User(_) => self.divisor,
         };
         let own = held.by.get(requester).copied().unwrap_or(0);
@@ -102,7 +102,7 @@ impl Usage {
         self.all += amount;
         match **requester {
             Requester::Trusted => return,
-            Requester::Stranger(_) => self.strangers += amount,
+            Requester::Unauthenticated(_) => self.unauthenticated += amount,
             Requester::Node(_) | Requester::User(_) => {}
         }
         *self.by.entry(Arc::clone(requester)).or_default() += amount;
@@ -128,8 +128,8 @@ impl Drop for Share {
         }
         let mut held = lock(&self.held);
         held.all -= self.amount;
-        if matches!(*self.requester, Requester::Stranger(_)) {
-            held.strangers -= self.amount;
+        if matches!(*self.requester, Requester::Unauthenticated(_)) {
+            held.unauthenticated -= self.amount;
         }
         if let Some(own) = held.by.get_mut(&self.requester) {
             *own -= self.amount;
@@ -172,10 +172,10 @@ mod tests {
     }
 
     #[test]
-    fn strangers_are_bounded_together_and_servers_only_by_what_there_is() {
+    fn unauthenticated_clients_share_a_limit_and_servers_have_only_the_total() {
         let shares = Shares::new(64, 4, 2);
-        let strangers = (1..=40).map(|last| Arc::new(Requester::Stranger([10, 0, 0, last].into())));
-        let held: Vec<Share> = strangers.flat_map(|one| take_all(&shares, &one)).collect();
+        let unauthenticated = (1..=40).map(|last| Arc::new(Requester::Unauthenticated([10, 0, 0, last].into())));
+        let held: Vec<Share> = unauthenticated.flat_map(|one| take_all(&shares, &one)).collect();
         assert_eq!(held.len(), 32);
         assert_eq!(take_all(&shares, &Arc::new(Requester::Trusted)).len(), 32);
     }

@@ -20,12 +20,12 @@ pub(crate) async fn history(
 ) -> Result<ReadResponse<BaseHistory>, ApiError> {
     let base = name(&base)?;
     let read = Read::of(&app, &uri).await?;
-    let history = view::base_history(&read.state, &base).ok_or_else(|| absent(&base))?;
+    let history = view::base_history(&read.state, &base).ok_or_else(|| not_found(&base))?;
     Ok(read.answer(BaseHistory { stale: read.stale, ..history }))
 }
 
 /// Pauses, resumes, confirms, undoes or retries the rollout of a base.
-pub(crate) async fn steer(
+pub(crate) async fn control(
     State(app): State<Arc<App>>,
     Path(base): Path<String>,
     JsonWrite(write, body): JsonWrite<RolloutAction>,
@@ -34,18 +34,18 @@ pub(crate) async fn steer(
     let action = body.parse().await?;
     let prepare = async |state: Arc<icefield_cluster::State>| match state.bases.contains_key(&base) {
         true => {
-            let step = app.leading.look(|seen| view::base_step(&state, seen, &base, action)).await?;
+            let step = app.leader_state.look(|seen| view::base_step(&state, seen, &base, action)).await?;
             Ok(Command::Base { at: app.clock.now(), base: base.clone(), to: None, seen: None, step })
         }
-        false => Err(absent(&base)),
+        false => Err(not_found(&base)),
     };
     app.prepare_change(&write, prepare).await?;
     let state = app.group.state().await;
-    let status = app.leading.look(|seen| view::base_status(&state, seen, &base)).await?;
-    let status = status.ok_or_else(|| absent(&base))?;
+    let status = app.leader_state.look(|seen| view::base_status(&state, seen, &base)).await?;
+    let status = status.ok_or_else(|| not_found(&base))?;
     Ok(Json(BaseRolloutResponse { schema: SCHEMA, base, rollout: status.rollout }))
 }
 
-fn absent(base: &Name) -> ApiError {
+fn not_found(base: &Name) -> ApiError {
     ApiError::not_found(format!("there is no base {base} whose nodes are to run a system"))
 }

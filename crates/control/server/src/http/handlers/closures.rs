@@ -14,7 +14,7 @@ use crate::http::error::ApiError;
 use crate::http::watch;
 
 /// The time for which a lineup is reused: many nodes ask for the same closure at the same time.
-const GOOD: Millis = Millis::new(1_000);
+const CACHE_TTL: Millis = Millis::new(1_000);
 /// The length of the hash at the beginning of a store path's name.
 const HASH: usize = 32;
 
@@ -39,27 +39,27 @@ pub(crate) async fn peers(
     let now = app.clock.now();
     let state = app.group.state().await;
     let recent = {
-        let mut lineups = app.lineups.lock();
-        lineups.retain(|_, lineup| now - lineup.made_at < GOOD);
+        let mut distribution_orders = app.distribution_orders.lock();
+        distribution_orders.retain(|_, order| now - order.made_at < CACHE_TTL);
         // A node that got its replica since then has no place in it, and would fetch from the origin.
-        let is_usable = |lineup: &&DistributionOrder| {
-            lineup.version == state.version || lineup.distribution.path_for(&node).is_some()
+        let is_usable = |order: &&DistributionOrder| {
+            order.version == state.version || order.distribution.path_for(&node).is_some()
         };
-        lineups.get(&hash).filter(is_usable).map(|lineup| Arc::clone(&lineup.distribution))
+        distribution_orders.get(&hash).filter(is_usable).map(|order| Arc::clone(&order.distribution))
     };
-    let lineup = match recent {
-        Some(lineup) => lineup,
+    let order = match recent {
+        Some(order) => order,
         None => {
-            let lineup = Arc::new(app.leading.look(|seen| ClosureDistribution::new(&state, seen, &hash)).await?);
-            let kept = DistributionOrder { made_at: now, version: state.version, distribution: Arc::clone(&lineup) };
-            app.lineups.lock().insert(hash, kept);
-            lineup
+            let order = Arc::new(app.leader_state.look(|seen| ClosureDistribution::new(&state, seen, &hash)).await?);
+            let kept = DistributionOrder { made_at: now, version: state.version, distribution: Arc::clone(&order) };
+            app.distribution_orders.lock().insert(hash, kept);
+            order
         }
     };
-    let path = lineup.path_for(&node).cloned();
+    let path = order.path_for(&node).cloned();
     let manifest = match &path {
         Some(root) => super::closure_cache::find(&app, &state, root).await?,
         None => None,
     };
-    Ok(Json(ClosurePeers { schema: SCHEMA, path, manifest, peers: lineup.peers_for(&node) }))
+    Ok(Json(ClosurePeers { schema: SCHEMA, path, manifest, peers: order.peers_for(&node) }))
 }

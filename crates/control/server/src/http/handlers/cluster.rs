@@ -20,7 +20,7 @@ pub(crate) async fn status(State(app): State<Arc<App>>, sender: Sender, uri: Uri
     Read::new(&app, watch.stale).await?;
     let index = || async {
         let state = app.group.state().await;
-        match app.leading.look(|seen| view::status_index(&state, seen)).await {
+        match app.leader_state.look(|seen| view::status_index(&state, seen)).await {
             Err(_) if watch.stale => Ok(state.version.get()),
             index => Ok(index?),
         }
@@ -34,10 +34,10 @@ pub(crate) async fn status(State(app): State<Arc<App>>, sender: Sender, uri: Uri
         None => stale.map(|stale| view::stale_status(state, servers, stale)),
     };
     // A status has a row for each replica, so writing it takes long, and each one that is not written yet holds much memory.
-    let turn = Arc::clone(&app.status_turn).lock_owned().await;
-    let mut status = app.look_at_copy(Arc::clone(&read.state), look).await?.ok_or_else(ApiError::not_leader)?;
+    let turn = Arc::clone(&app.status_lock).lock_owned().await;
+    let mut status = app.inspect_snapshot(Arc::clone(&read.state), look).await?.ok_or_else(ApiError::not_leader)?;
     blocking(move || {
-        let _turn = turn;
+        let _guard = turn;
         sender.scope(&read.state).restrict_status(&mut status);
         for service in &mut status.services {
             let declared = read.state.spec.as_ref().and_then(|spec| spec.services.get(&service.name));

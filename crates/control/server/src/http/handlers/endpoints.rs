@@ -4,7 +4,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::Uri;
-use icefield_api::{EndpointChanges, EndpointMark, EndpointWatch, ErrorCode, ServiceEndpoints};
+use icefield_api::{EndpointChanges, EndpointCursor, EndpointWatch, ErrorCode, ServiceEndpoints};
 use icefield_cluster::{EncodedEndpointUpdate, EndpointCatalog, view};
 use icefield_raft::Leader;
 use serde::Deserialize;
@@ -16,10 +16,10 @@ use crate::http::body::JsonBody;
 use crate::http::error::ApiError;
 use crate::http::names::named;
 use crate::http::reading::{Read, ReadResponse};
-use crate::http::watch::{LONGEST, Watch, query};
+use crate::http::watch::{MAX_WAIT, Watch, query};
 
 /// The timeout for the first catalog, which is only made once somebody asks for it.
-const FIRST: Duration = Duration::from_secs(5);
+const FIRST_CATALOG_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the endpoints of a service's healthy replicas.
 pub(crate) async fn of_service(
@@ -38,12 +38,12 @@ pub(crate) async fn of_service(
     if let Some(after) = watch.after()
         && read.stale.is_none()
     {
-        let is_news = |catalog: &EndpointCatalog| catalog.index_of(service.as_str()).is_some_and(|index| index > after);
-        let catalog = until(&app, watch.longest(), is_news).await?;
+        let has_changed = |catalog: &EndpointCatalog| catalog.index_of(service.as_str()).is_some_and(|index| index > after);
+        let catalog = until(&app, watch.longest(), has_changed).await?;
         return Ok(read.answer(catalog.service(service.as_str()).ok_or_else(absent)?));
     }
     // A request that does not wait gets the current endpoints, not those that were last sent to watches.
-    let index = app.cataloguer.subscribe().borrow().as_ref().and_then(|catalog| catalog.index_of(service.as_str()));
+    let index = app.catalog_updater.subscribe().borrow().as_ref().and_then(|catalog| catalog.index_of(service.as_str()));
     let look = move |state: &_, seen: Option<&_>| seen.map(|seen| view::endpoints(state, seen, &service));
     match app.look(Arc::clone(&read.state), look).await? {
         Some(endpoints) => Ok(read.answer(ServiceEndpoints { index: index.unwrap_or(0), endpoints })),
@@ -60,7 +60,7 @@ pub(crate) async fn watch(
     State(app): State<Arc<App>>,
     body: JsonBody<EndpointWatch>,
 ) -> Result<Json<EncodedEndpointUpdate>, ApiError> {
-    let watch = body.parse_in_turn(&app.compute_limit).await?;
+    let watch = body.parse_throttled(&app.compute_limit).await?;
     app.relay.endpoints.watch(&app, watch).await.map(Json)
 }
 
@@ -78,28 +78,28 @@ struct Changes {
 /// Returns the endpoints of all services, or only those that have changed.
 pub(crate) async fn all(State(app): State<Arc<App>>, uri: Uri) -> Result<Json<EndpointChanges>, ApiError> {
     let Changes { after, epoch, wait } = query(&uri)?;
-    let known = after.map(|index| EndpointMark { epoch, index });
+    let known = after.map(|index| EndpointCursor { epoch, index });
     Read::new(&app, false).await?;
-    let longest = Duration::from_millis(wait).min(LONGEST);
+    let longest = Duration::from_millis(wait).min(MAX_WAIT);
     let catalog = until(&app, longest, |catalog| catalog.has_news(known)).await?;
     Ok(Json(catalog.since(known)))
 }
 
-/// Waits until `is_news` accepts the catalog, but no longer than `longest`, and returns the catalog.
+/// Waits until `has_changed` accepts the catalog, but no longer than `longest`, and returns the catalog.
 async fn until(
     app: &App,
     longest: Duration,
-    is_news: impl Fn(&EndpointCatalog) -> bool,
+    has_changed: impl Fn(&EndpointCatalog) -> bool,
 ) -> Result<Arc<EndpointCatalog>, ApiError> {
-    let first = Instant::now() + FIRST;
+    let first = Instant::now() + FIRST_CATALOG_TIMEOUT;
     let until = Instant::now() + longest;
-    let mut catalogs = app.cataloguer.subscribe();
+    let mut catalogs = app.catalog_updater.subscribe();
     let mut leader = app.group.leader();
     let mut ends = app.ends.clone();
     loop {
         let catalog = catalogs.borrow_and_update().clone();
         let deadline = match catalog {
-            Some(catalog) if is_news(&catalog) || Instant::now() >= until => return Ok(catalog),
+            Some(catalog) if has_changed(&catalog) || Instant::now() >= until => return Ok(catalog),
             Some(_) => until,
             None if Instant::now() >= first => return Err(ApiError::not_leader()),
             None => first,
@@ -107,7 +107,7 @@ async fn until(
         tokio::select! {
             _ = catalogs.changed() => {}
             _ = leader.wait_for(|leader| !matches!(leader, Leader::Me(_))) => return Err(ApiError::not_leader()),
-            _ = ends.wait_for(|ends| *ends) => return Err(ApiError::ending()),
+            _ = ends.wait_for(|ends| *ends) => return Err(ApiError::shutting_down()),
             () = tokio::time::sleep_until(deadline) => {}
         }
     }

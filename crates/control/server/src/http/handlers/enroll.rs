@@ -8,7 +8,7 @@ use icefield_cluster::state::{
     Author, JoinRecord, Proposal, Rejection, Renewal, Trust, TrustRejection, TrustStep, VALIDITY,
 };
 use icefield_cluster::{Applied, Command, State as Agreed};
-use icefield_pki::{Authority, Bundle, Chain, Identity, JoinToken, PkiError, SigningRequest};
+use icefield_pki::{CertificateAuthority, Bundle, Chain, Identity, JoinToken, PkiError, SigningRequest};
 use icefield_secrets::VaultError;
 use icefield_spec::{MachineFacts, Revision, Timestamp};
 
@@ -18,7 +18,7 @@ use crate::http::body::JsonBody;
 use crate::http::error::ApiError;
 
 /// Issues a machine's first certificate.
-pub(crate) async fn enrol(
+pub(crate) async fn enroll(
     State(app): State<Arc<App>>,
     sender: Sender,
     body: JsonBody<EnrollRequest>,
@@ -139,14 +139,14 @@ fn issue(
     (now, first): (Timestamp, Timestamp),
 ) -> Result<Chain, ApiError> {
     let signer = app.vault.signer(state).map_err(no_signer)?.ok_or_else(no_trust)?;
-    let from = now.max(first + Authority::BACKDATE.into());
-    signer.issue(request, identity, VALIDITY, from).map_err(refused_request)
+    let from = now.max(first + CertificateAuthority::BACKDATE.into());
+    signer.issue(request, identity, VALIDITY, from).map_err(invalid_csr)
 }
 
 /// Explains why no certificate was issued.
-pub(crate) fn refused_request(error: PkiError) -> ApiError {
+pub(crate) fn invalid_csr(error: PkiError) -> ApiError {
     match error {
-        PkiError::RefusedRequest(_) => ApiError::invalid(error.to_string()),
+        PkiError::RejectedRequest(_) => ApiError::invalid(error.to_string()),
         other => ApiError::new(ErrorCode::Internal, other.to_string()),
     }
 }

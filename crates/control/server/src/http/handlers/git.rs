@@ -44,7 +44,7 @@ pub(crate) async fn identify(
 pub(crate) async fn host_key(State(app): State<Arc<App>>) -> Result<Json<HostKeySeed>, ApiError> {
     let id = SecretId { namespace: None, name: name(GIT_HOST_KEY)? };
     // Endpoints that start together must get the same one.
-    let _alone = app.apply_turn.lock().await;
+    let _alone = app.apply_lock.lock().await;
     let key = key_to_seal_with(&app).await?;
     if let Some((_, version)) = app.state().await?.secrets.newest(&id) {
         return Ok(Json(HostKeySeed { seed: key.open(&id.to_string(), &version.sealed).map_err(failure)? }));
@@ -189,7 +189,7 @@ pub(crate) async fn step_sync(
         SyncStep::Report { stack, report, .. } => {
             report.details.truncate(SyncReport::MAX_DETAILS);
             report.at = at;
-            notes.extend(before.gitops_source(stack.as_ref()).and_then(|status| news(status, report)));
+            notes.extend(before.gitops_source(stack.as_ref()).and_then(|status| sync_event(status, report)));
         }
     }
     let claimed = if let SyncStep::Claim { stack, .. } = &step { Some(stack.clone()) } else { None };
@@ -218,7 +218,7 @@ fn credentials(app: &App, state: &Agreed, status: &GitopsStatus) -> Result<Optio
 }
 
 /// Returns the event for a round whose outcome is new.
-fn news(status: &GitopsStatus, report: &SyncReport) -> Option<(EventKind, String, String)> {
+fn sync_event(status: &GitopsStatus, report: &SyncReport) -> Option<(EventKind, String, String)> {
     let is_same = |last: &SyncReport| {
         let was = if last.outcome == SyncOutcome::Healed { SyncOutcome::InSync } else { last.outcome };
         (was, &last.fetched) == (report.outcome, &report.fetched)

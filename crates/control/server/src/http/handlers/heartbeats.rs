@@ -24,7 +24,7 @@ use crate::http::auth::sender::Sender;
 use crate::http::body::JsonBody;
 use crate::http::error::ApiError;
 use crate::http::peer::duplex::RequestLines;
-use crate::relay::leaders_reply;
+use crate::relay::leader_reply;
 
 /// The most nodes of a fleet whose agents are sent to the leader. Followers get too few heartbeats from so few to fill batches, so
 /// their detour only doubles the work.
@@ -39,10 +39,10 @@ pub(crate) async fn report(
 ) -> Result<Json<HeartbeatReply>, ApiError> {
     let node = name(&node)?;
     let bytes = body.bytes();
-    let mut heartbeat = body.parse_in_turn(&app.report_limit).await?;
+    let mut heartbeat = body.parse_throttled(&app.report_limit).await?;
     check_advertised_address(&*app.group.state().await, &node, &mut heartbeat, &sender.author.from)
-        .map_err(|refusal| ApiError::invalid(refusal.to_string()))?;
-    let reply = pass_on(&app, node, NodeMessage::Report(Box::new(heartbeat)), bytes).await?;
+        .map_err(|rejection| ApiError::invalid(rejection.to_string()))?;
+    let reply = forward_message(&app, node, NodeMessage::Report(Box::new(heartbeat)), bytes).await?;
     Ok(Json(complete(&app, reply).await))
 }
 
@@ -54,7 +54,7 @@ pub(crate) async fn alive(
 ) -> Result<Json<HeartbeatReply>, ApiError> {
     let node = name(&node)?;
     let bytes = body.bytes();
-    confirm(&app, &node, body.parse().await?, bytes).await.map(Json)
+    keepalive(&app, &node, body.parse().await?, bytes).await.map(Json)
 }
 
 /// Does the same for each line of the body, and answers each with a line. It ends the node's earlier stream.
@@ -78,8 +78,8 @@ pub(crate) async fn stream(
         lines: HeartbeatLines::default(),
         earliest: Instant::now(),
     };
-    let Some(first) = heartbeats.answer_next().await? else { return Ok(().into_response()) };
-    let rest = unfold(heartbeats, async |mut heartbeats| Some((heartbeats.answer_next().await.ok()??, heartbeats)));
+    let Some(first) = heartbeats.respond_to_next().await? else { return Ok(().into_response()) };
+    let rest = unfold(heartbeats, async |mut heartbeats| Some((heartbeats.respond_to_next().await.ok()??, heartbeats)));
     let end = async move {
         tokio::select! {
             _ = ends.wait_for(|ends| *ends) => {}
@@ -103,18 +103,18 @@ struct StreamedHeartbeats {
 
 impl StreamedHeartbeats {
     /// The most bytes of a heartbeat's line.
-    const LONGEST: usize = 1 << 10;
+    const MAX_LINE_BYTES: usize = 1 << 10;
     /// The shortest time between two answers. The limits on requests count a stream only once.
-    const APART: Duration = Duration::from_millis(10);
+    const MIN_INTERVAL: Duration = Duration::from_millis(10);
 
     /// Waits for the next heartbeat, and returns the line that answers it; `None` if the stream has to end.
-    async fn answer_next(&mut self) -> Result<Option<Vec<u8>>, ApiError> {
-        let line = self.body.next(Self::LONGEST).await?;
+    async fn respond_to_next(&mut self) -> Result<Option<Vec<u8>>, ApiError> {
+        let line = self.body.next(Self::MAX_LINE_BYTES).await?;
         let now = Instant::now();
         if now < self.earliest {
             sleep_until(self.earliest).await;
         }
-        self.earliest = self.earliest.max(now) + Self::APART;
+        self.earliest = self.earliest.max(now) + Self::MIN_INTERVAL;
         let alive = self
             .lines
             .read_heartbeat(&line)
@@ -124,26 +124,26 @@ impl StreamedHeartbeats {
         if Caller::of(&self.app.group.state().await.trust, presented, None, self.app.clock.now()) != *caller {
             return Ok(None);
         }
-        let reply = confirm(&self.app, &self.node, alive, line.len()).await?;
+        let reply = keepalive(&self.app, &self.node, alive, line.len()).await?;
         // Endpoints can be large, and nobody is charged for the memory of an unread line.
         Ok(reply.endpoints.is_empty().then(|| self.lines.write_reply(reply).ok()).flatten())
     }
 }
 
 /// Answers a confirmation of `bytes` bytes.
-async fn confirm(app: &App, node: &Name, alive: Alive, bytes: usize) -> Result<HeartbeatReply, ApiError> {
-    let reply = if let Some(reply) = app.relay.own_reply(app, node, &alive).await {
+async fn keepalive(app: &App, node: &Name, alive: Alive, bytes: usize) -> Result<HeartbeatReply, ApiError> {
+    let reply = if let Some(reply) = app.relay.local_reply(app, node, &alive).await {
         reply
-    } else if let Some(reply) = leaders_reply(app, node, alive).await {
+    } else if let Some(reply) = leader_reply(app, node, alive).await {
         reply
     } else {
-        pass_on(app, node.clone(), NodeMessage::Alive(alive), bytes).await?
+        forward_message(app, node.clone(), NodeMessage::Alive(alive), bytes).await?
     };
     Ok(complete(app, reply).await)
 }
 
-async fn pass_on(app: &App, node: Name, message: NodeMessage, bytes: usize) -> Result<HeartbeatReply, ApiError> {
-    match app.relay.pass_on(app, node, message, bytes).await? {
+async fn forward_message(app: &App, node: Name, message: NodeMessage, bytes: usize) -> Result<HeartbeatReply, ApiError> {
+    match app.relay.forward_message(app, node, message, bytes).await? {
         NodeResponse::Accepted(reply) | NodeResponse::Delegated(reply) => Ok(*reply),
         _ => Err(ApiError::new(ErrorCode::Internal, "the leader has not answered the heartbeat")),
     }

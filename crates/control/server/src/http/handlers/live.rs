@@ -30,9 +30,9 @@ use crate::http::names::readable;
 use crate::monitoring::Latest;
 
 /// The interval at which changes are looked for.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The longest silence of a stream. A browser that hears nothing for longer connects again.
-const SILENCE: Duration = Duration::from_secs(10);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The newest view, which all viewers share. It is made only while somebody watches.
 #[derive(Default)]
@@ -55,18 +55,18 @@ impl LiveView {
         let start = Instant::now();
         let state = app.group.state().await;
         let latest = app.monitoring.latest();
-        let index = app.leading.look(|seen| view::status_index(&state, seen)).await?;
+        let index = app.leader_state.look(|seen| view::status_index(&state, seen)).await?;
         let view = match made.take() {
             Some(CachedView { view, from, .. }) if from.0 == index && Arc::ptr_eq(&from.1, &latest) => view,
             _ => {
                 let last_event = state.last_event;
                 let measured = Arc::clone(&latest);
                 let status = app.status(state).await?;
-                blocking(move || Arc::new(whole_view(status, &measured, last_event))).await?
+                blocking(move || Arc::new(full_view(status, &measured, last_event))).await?
             }
         };
         // However large the fleet is, viewers take at most a quarter of a core.
-        let until = start + (start.elapsed() * 4).max(LOOK / 2);
+        let until = start + (start.elapsed() * 4).max(POLL_INTERVAL / 2);
         Ok(Arc::clone(&made.insert(CachedView { view, from: (index, latest), until }).view))
     }
 }
@@ -75,7 +75,7 @@ fn percent(used: f32, all: f32) -> u8 {
     (used / all.max(f32::MIN_POSITIVE) * 100.0).round() as u8
 }
 
-fn whole_view(status: Status, latest: &Latest, last_event: u64) -> LiveUpdate {
+fn full_view(status: Status, latest: &Latest, last_event: u64) -> LiveUpdate {
     let mut replicas: BTreeMap<&Name, BTreeMap<ReplicaState, u32>> = BTreeMap::new();
     for replica in status.services.iter().flat_map(|service| &service.replicas) {
         if let Some(node) = &replica.node {
@@ -98,7 +98,7 @@ fn whole_view(status: Status, latest: &Latest, last_event: u64) -> LiveUpdate {
         (node.name.clone(), Some(live))
     };
     let service = |service: &ServiceStatus| {
-        let troubled = service.replicas.iter().filter(|replica| replica.state != ReplicaState::Healthy);
+        let unhealthy = service.replicas.iter().filter(|replica| replica.state != ReplicaState::Healthy);
         let requests = latest.requests.get(&service.name).into_iter().flatten();
         let [requests, errors] = requests.fold([0.0; 2], |sum, step| [sum[0] + step[0], sum[1] + step[1]]);
         let live = LiveService {
@@ -108,7 +108,7 @@ fn whole_view(status: Status, latest: &Latest, last_event: u64) -> LiveUpdate {
             updated: service.updated,
             restarts: service.replicas.iter().fold(0, |sum: u32, replica| sum.saturating_add(replica.restarts)),
             rollout: service.rollout.clone().filter(|rollout| rollout.state != RolloutState::Done),
-            problem: troubled
+            problem: unhealthy
                 .filter_map(|replica| replica.message.as_deref())
                 .map(|message| message.chars().take(300).collect())
                 .next(),
@@ -182,12 +182,12 @@ pub(crate) async fn follow(State(app): State<Arc<App>>, sender: Sender) -> Resul
                     .await
                     .ok();
                 }
-                if start.elapsed() > SILENCE {
+                if start.elapsed() > KEEPALIVE_INTERVAL {
                     // A leader that is cut off would go on showing a cluster that it no longer knows.
-                    tokio::time::timeout(SILENCE, app.state()).await.ok()?.ok()?;
+                    tokio::time::timeout(KEEPALIVE_INTERVAL, app.state()).await.ok()?.ok()?;
                     return Some((Ok(":\n\n".into()), sent));
                 }
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             None
         }
@@ -246,11 +246,11 @@ pub(crate) async fn evaluate(
     let request = body.parse().await?;
     let state = app.state().await?;
     // Each evaluation may take much memory. The lock goes with the thread, which a client that leaves does not end.
-    let turn = Arc::clone(&app.evaluation_turn)
+    let turn = Arc::clone(&app.evaluation_lock)
         .try_lock_owned()
         .map_err(|_| ApiError::overloaded("another file is being evaluated"))?;
     let evaluate = move || {
-        let _turn = turn;
+        let _guard = turn;
         evaluator(request, state.spec.as_ref().map(|spec| sender.scope(&state).spec(spec)))
     };
     blocking(evaluate).await.map(Json)

@@ -8,8 +8,8 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::State;
 use icefield_api::{
-    DeviceAuthorization, Done, ErrorCode, Line, LoginGrant, LoginOptions, LoginRequest, LoginResponse, Rights, Role,
-    SCHEMA, SSO_USER_PREFIX, SecretValue, SessionToken, SsoConfig, TokenProof, TrustedIssuer, UserProvider,
+    DeviceAuthorization, Done, ErrorCode, Line, LoginGrant, LoginOptions, LoginRequest, LoginResponse, GrantedRole, Role,
+    SCHEMA, SSO_USER_PREFIX, SecretValue, SessionToken, SsoConfig, TokenVerifier, TrustedIssuer, UserProvider,
 };
 use icefield_cluster::Command;
 use icefield_cluster::state::{Author, Secret, SsoSession, TrustStep, UserRecord};
@@ -134,16 +134,16 @@ async fn exchange(app: &App, request: LoginRequest, author: &Author) -> Result<L
         }
     };
     let role = request.role;
-    let (rights, bindings) = issuer.rights(&claims, role).ok_or_else(|| no_binding(issuer, &claims, role))?;
-    let identity = if is_ci { Identity::ci(&rights, &bindings) } else { Identity::person(&claims) };
-    let session = open_session(app, issuer, &identity, rights, bindings).await?;
+    let (permissions, bindings) = issuer.permissions(&claims, role).ok_or_else(|| no_binding(issuer, &claims, role))?;
+    let identity = if is_ci { Identity::ci(&permissions, &bindings) } else { Identity::person(&claims) };
+    let session = open_session(app, issuer, &identity, permissions, bindings).await?;
     let subject = Line::from(format!("{} at {}", display_name(&claims), issuer.url));
     let author = Author {
         who: format!("user {}", session.user),
         subject: subject.chars().take(Author::SUBJECT).collect(),
         ..author.clone()
     };
-    app.audit(author.facts(None, format!("logged in as {}", session.rights))).await?;
+    app.audit(author.facts(None, format!("logged in as {}", session.permissions))).await?;
     Ok(LoginResponse::Granted(session))
 }
 
@@ -161,7 +161,7 @@ async fn open_session(
     app: &App,
     issuer: TrustedIssuer<'_>,
     identity: &Identity,
-    rights: Rights,
+    permissions: GrantedRole,
     bindings: BTreeSet<Revision>,
 ) -> Result<SessionToken, ApiError> {
     let authority = app.group.state().await.trust.mark.ok_or_else(no_trust)?.signer;
@@ -169,18 +169,18 @@ async fn open_session(
         .map_err(|error| ApiError::new(ErrorCode::Internal, format!("cannot generate a token: {error}")))?;
     let at = app.clock.now();
     let expires = at + issuer.ttl;
-    let user = identity.user(&rights)?;
+    let user = identity.user(&permissions)?;
     let record = UserRecord {
-        role: rights.role,
-        namespaces: rights.namespaces.clone(),
-        secrets: vec![Secret::new(TokenProof { id: token.id(), hash: token.hash(), authority }, Some(expires))],
+        role: permissions.role,
+        namespaces: permissions.namespaces.clone(),
+        secrets: vec![Secret::new(TokenVerifier { id: token.id(), hash: token.hash(), authority }, Some(expires))],
         created: at,
         by: issuer.url.into(),
         ssh_keys: BTreeSet::new(),
     };
     let session = SsoSession { user: user.clone(), identity: identity.hash, record, bindings }.into();
     settle(app.group.propose(Command::Trust { at, step: TrustStep::OpenSession { id: token.id(), session } }).await?)?;
-    Ok(SessionToken { token: token.reveal().into_bytes().into(), user, rights, expires })
+    Ok(SessionToken { token: token.reveal().into_bytes().into(), user, permissions, expires })
 }
 
 /// Shows the identity's own claims, but not the values that bindings require.
@@ -225,16 +225,16 @@ impl Identity {
     }
 
     /// With an identity for each subject, a tenant could multiply its per-user limits by creating branches.
-    fn ci(rights: &Rights, bindings: &BTreeSet<Revision>) -> Self {
-        let team = rights.namespaces.first().map(Name::as_str).unwrap_or_default();
+    fn ci(permissions: &GrantedRole, bindings: &BTreeSet<Revision>) -> Self {
+        let team = permissions.namespaces.first().map(Name::as_str).unwrap_or_default();
         Self { label: format!("ci-{team}"), hash: Revision::of(bindings) }
     }
 
     /// Returns the user name. It differs with the rights, because the git endpoint acts for a user by name.
-    fn user(&self, rights: &Rights) -> Result<Name, ApiError> {
+    fn user(&self, permissions: &GrantedRole) -> Result<Name, ApiError> {
         let label = self.label.chars().take_while(|letter| *letter != '@').take(24);
         let label: String = label.map(|letter| if letter.is_ascii_alphanumeric() { letter } else { '-' }).collect();
-        let hash = Revision::of(&(self.hash, rights)).to_string();
+        let hash = Revision::of(&(self.hash, permissions)).to_string();
         name(&format!("{SSO_USER_PREFIX}{}-{}", label.trim_matches('-').to_ascii_lowercase(), &hash[..16]))
     }
 }
@@ -258,10 +258,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_subject_has_a_name_that_differs_with_the_rights() {
+    fn every_subject_gets_a_name_that_depends_on_its_permissions() {
         for subject in ["", "@", "ünï", "repo:Acme/shop:ref:refs/heads/main", &"x".repeat(255)] {
             let [viewer, deployer] = [Role::Viewer, Role::Deployer].map(|role| {
-                Identity::person(&json!({"sub": subject})).user(&Rights { role, namespaces: BTreeSet::new() }).unwrap()
+                Identity::person(&json!({"sub": subject})).user(&GrantedRole { role, namespaces: BTreeSet::new() }).unwrap()
             });
             assert_ne!(viewer, deployer);
         }

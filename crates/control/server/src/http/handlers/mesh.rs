@@ -9,11 +9,11 @@ use icefield_api::{
 };
 use icefield_cluster::state::SecretId;
 use icefield_cluster::{Rate, RateLimits, State as Agreed};
-use icefield_pki::{Authority, Bundle};
+use icefield_pki::{CertificateAuthority, Bundle};
 use icefield_spec::{DeniedCall, Millis, Name, ServiceName, Timestamp};
 use parking_lot::Mutex;
 
-use super::enroll::{no_signer, no_trust, refused_request};
+use super::enroll::{no_signer, no_trust, invalid_csr};
 use super::secrets::set_own_secret;
 use crate::http::app::{App, name};
 use crate::http::body::JsonBody;
@@ -21,7 +21,7 @@ use crate::http::error::ApiError;
 use crate::monitoring::{add_event, secret};
 
 /// The secret with the CA of a cluster that has none for its machines, as that of `icefield dev`.
-const LOCAL_AUTHORITY: &str = "icefield-mesh";
+const LOCAL_CA: &str = "icefield-mesh";
 
 /// The limits that keep denied calls from pushing all other events out of the log.
 pub(crate) struct DenialLimits {
@@ -60,10 +60,10 @@ pub(crate) async fn certificate(
     };
     let (signer, bundle) = match &state.trust.bundle {
         Some(bundle) => (app.vault.signer(&state).map_err(no_signer)?.ok_or_else(no_trust)?, bundle.clone()),
-        None => local_authority(&app, &spec.cluster).await.map(|own| (own.clone(), Bundle::from(&own)))?,
+        None => local_ca(&app, &spec.cluster).await.map(|own| (own.clone(), Bundle::from(&own)))?,
     };
     let certificate = signer.issue_for_service(&request, (&spec.cluster, &service), app.clock.now());
-    Ok(Json(ServiceCertificate { schema: SCHEMA, certificate: certificate.map_err(refused_request)?, bundle }))
+    Ok(Json(ServiceCertificate { schema: SCHEMA, certificate: certificate.map_err(invalid_csr)?, bundle }))
 }
 
 /// Makes events of the calls that a node has not allowed.
@@ -92,16 +92,16 @@ fn runs(state: &Agreed, node: &Name, service: &ServiceName) -> bool {
 }
 
 /// Returns the CA of a cluster without TLS, and creates it at the first call.
-async fn local_authority(app: &App, cluster: &Name) -> Result<Authority, ApiError> {
+async fn local_ca(app: &App, cluster: &Name) -> Result<CertificateAuthority, ApiError> {
     let failed = || ApiError::new(ErrorCode::Unavailable, "the authority of the mesh cannot be had; try again");
-    let id = SecretId { namespace: None, name: name(LOCAL_AUTHORITY)? };
+    let id = SecretId { namespace: None, name: name(LOCAL_CA)? };
     // All nodes ask at once, and must get the same one.
-    let _turn = app.apply_turn.lock().await;
+    let _guard = app.apply_lock.lock().await;
     if app.state().await?.secrets.newest(&id).is_some() {
         let value = secret(app, &id.name).await.map_err(|_| failed())?;
         return serde_json::from_slice(value.reveal()).map_err(|_| failed());
     }
-    let authority = Authority::create(cluster, app.clock.now()).map_err(|_| failed())?;
+    let authority = CertificateAuthority::create(cluster, app.clock.now()).map_err(|_| failed())?;
     let value = SecretValue::from(serde_json::to_vec(&authority).map_err(|_| failed())?);
     set_own_secret(app, id.name, &value, "mesh").await.map(|()| authority)
 }

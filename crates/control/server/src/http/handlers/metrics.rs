@@ -35,13 +35,13 @@ pub(crate) async fn of_server(State(app): State<Arc<App>>) -> Result<Response, A
     let turn = Arc::clone(&app.monitoring.scrapes).try_acquire_owned();
     let turn = turn.map_err(|_| ApiError::overloaded("too many are scraping this server"))?;
     let metrics = ServerMetrics::read(&app).await;
-    let (pieces, mut written) = mpsc::channel(2);
+    let (chunks, mut written) = mpsc::channel(2);
     tokio::task::spawn_blocking(move || {
-        let _turn = turn;
-        let mut out = ChunkWriter { text: String::new(), pieces, start: Instant::now() };
+        let _guard = turn;
+        let mut out = ChunkWriter { text: String::new(), chunks, start: Instant::now() };
         let last = metrics.write(&mut out).map(|()| out.text).map_err(io::Error::other);
         // The client may be gone.
-        let _ = out.pieces.blocking_send(last);
+        let _ = out.chunks.blocking_send(last);
     });
     Ok(([(CONTENT_TYPE, OPENMETRICS)], Body::from_stream(poll_fn(move |context| written.poll_recv(context))))
         .into_response())
@@ -50,20 +50,20 @@ pub(crate) async fn of_server(State(app): State<Arc<App>>) -> Result<Response, A
 /// Passes text on to a client in pieces.
 struct ChunkWriter {
     text: String,
-    pieces: mpsc::Sender<io::Result<String>>,
+    chunks: mpsc::Sender<io::Result<String>>,
     start: Instant,
 }
 
 impl fmt::Write for ChunkWriter {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         /// The time after which a client that reads slowly loses its turn.
-        const LONGEST: Duration = Duration::from_secs(60);
+        const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
         self.text.push_str(text);
         if self.text.len() < 60 << 10 {
             return Ok(());
         }
-        let sent = self.pieces.blocking_send(Ok(std::mem::take(&mut self.text)));
-        sent.ok().filter(|()| self.start.elapsed() < LONGEST).ok_or(fmt::Error)
+        let sent = self.chunks.blocking_send(Ok(std::mem::take(&mut self.text)));
+        sent.ok().filter(|()| self.start.elapsed() < WRITE_TIMEOUT).ok_or(fmt::Error)
     }
 }
 
@@ -102,11 +102,11 @@ pub(crate) async fn targets(
     let TargetQuery { port } = query(&uri)?;
     let state = app.state().await?;
     let servers = app.servers().servers;
-    let troubles = app.troubled_servers().await;
-    let is_troubled =
+    let troubles = app.server_conditions().await;
+    let has_condition =
         |name: &str| troubles.iter().any(|trouble| matches!(&trouble.machine, Identity::Server(own) if *own == name));
     let mut ways: Vec<String> =
-        servers.iter().filter(|server| !is_troubled(&server.name)).map(|server| server.api.clone()).collect();
+        servers.iter().filter(|server| !has_condition(&server.name)).map(|server| server.api.clone()).collect();
     ways.extend(ways.is_empty().then(|| app.api.clone()));
     let groups = match kind.as_str() {
         "servers" => {

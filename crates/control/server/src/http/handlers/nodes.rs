@@ -33,11 +33,11 @@ pub(crate) async fn node(
         if state.nodes.contains_key(&node) || state.has_unseen(&node) {
             return Ok(Command::Node { at: app.clock.now(), node: node.clone(), action });
         }
-        Err(absent(&node))
+        Err(not_found(&node))
     };
     app.prepare_change(&write, prepare).await?;
     let state = app.group.state().await;
-    let status = app.leading.look(|seen| view::node_status(&state, seen, &node)).await?;
+    let status = app.leader_state.look(|seen| view::node_status(&state, seen, &node)).await?;
     // Nothing is left of a node that was removed before its agent was first heard from.
     Ok(Json(status.unwrap_or_else(|| view::unseen_node(&node))))
 }
@@ -57,15 +57,15 @@ pub(crate) async fn drain(
     let node = name(&node)?;
     let state = app.state().await?;
     let now = app.clock.now();
-    let absent = absent(&node);
+    let not_found = not_found(&node);
     let look = move |state: &icefield_cluster::State, seen: Option<&Observations>| {
         seen.map(|seen| view::drain_report(state, seen, &node, now))
     };
     let report = app.look(state, look).await?.ok_or_else(ApiError::not_leader)?;
-    report.map(Json).ok_or(absent)
+    report.map(Json).ok_or(not_found)
 }
 
-fn absent(node: &Name) -> ApiError {
+fn not_found(node: &Name) -> ApiError {
     ApiError::not_found(format!("there is no node {node}, or its agent has not been seen yet"))
 }
 
@@ -88,15 +88,15 @@ pub(crate) async fn generation(
     Path((node, number)): Path<(String, String)>,
 ) -> Result<Json<PastGeneration>, ApiError> {
     /// The timeout for the agent's response, for which it has to ask its store.
-    const ANSWER: Duration = Duration::from_secs(15);
+    const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
     /// The maximum size of that answer, in bytes.
-    const LARGEST: usize = 32 << 20;
+    const MAX_RESPONSE_BYTES: usize = 32 << 20;
     let node = name(&node)?;
     let number: GenerationNumber =
         number.parse().map_err(|_| ApiError::invalid(format!("{number:?} is not the number of a generation")))?;
     let state = app.state().await?;
     let generation: PastGeneration =
-        AgentClient::of(&app, &state, &node)?.json(&format!("/v1/generations/{number}"), ANSWER, LARGEST).await?;
+        AgentClient::of(&app, &state, &node)?.json(&format!("/v1/generations/{number}"), RESPONSE_TIMEOUT, MAX_RESPONSE_BYTES).await?;
     if generation.generation.number != number || generation.generation.config.node != node {
         let message = format!("the agent of node {node} answers with something else than its generation {number}");
         return Err(ApiError::new(ErrorCode::Conflict, message));
@@ -115,7 +115,7 @@ pub(crate) async fn plan(
     let watch: Watch = watch::query(&uri)?;
     let known = headers.get(Generation::KNOWN_UNITS).and_then(|known| known.to_str().ok());
     if let Some(after) = known.and(watch.after()) {
-        if !await_plan(&app, &node, after, watch.asked().min(watch::LONGEST_OF_AGENTS)).await? {
+        if !await_plan(&app, &node, after, watch.asked().min(watch::MAX_AGENT_WAIT)).await? {
             return Ok(Encoded::nothing());
         }
     } else {
@@ -155,7 +155,7 @@ async fn await_plan(app: &App, node: &Name, after: u64, longest: Duration) -> Re
         let mut ends = app.ends.clone();
         tokio::select! {
             _ = tokio::time::timeout(longest, waiter.woken()) => {}
-            () = async { drop(ends.wait_for(|ends| *ends).await) } => return Err(ApiError::ending()),
+            () = async { drop(ends.wait_for(|ends| *ends).await) } => return Err(ApiError::shutting_down()),
         }
     }
     let state = app.group.state().await;

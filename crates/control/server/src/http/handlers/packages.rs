@@ -23,7 +23,7 @@ use crate::http::response::Streaming;
 use crate::http::watch::query;
 
 /// The number of bytes that are read from a package at a time.
-const PIECE: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -157,7 +157,7 @@ pub(crate) async fn files(State(app): State<Arc<App>>, Path(file): Path<String>)
     let packages = app.packages.packages().clone();
     let nar = blocking(move || packages.nar(&file)).await?.map_err(unreadable)?;
     let (nar, _) = nar.ok_or_else(|| ApiError::not_found("this server does not have the package"))?;
-    let pieces = ReaderStream::with_capacity(tokio::fs::File::from_std(nar), PIECE);
+    let pieces = ReaderStream::with_capacity(tokio::fs::File::from_std(nar), CHUNK_BYTES);
     let mut response = Response::new(Body::from_stream(pieces));
     response.extensions_mut().insert(Streaming);
     Ok(response)

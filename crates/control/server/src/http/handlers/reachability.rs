@@ -23,7 +23,7 @@ const WITNESSES: usize = 2;
 /// The bounds of the time that a handshake gets.
 const WAIT_TIMEOUT: (Millis, Millis) = (Millis::new(150), Millis::new(1_000));
 /// The time that a witness has besides.
-const ANSWER: Duration = Duration::from_millis(100);
+const RESPONSE_MARGIN: Duration = Duration::from_millis(100);
 
 /// Has this server and some other nodes try the reported node. It counts as unreachable if none of them gets a response. So one node
 /// alone, whether it lies or is cut off, cannot have another one evacuated.
@@ -36,7 +36,7 @@ pub(crate) async fn report(
     let Unreachable { node, waited } = body.parse().await?;
     let since = app.clock.now();
     let witnesses =
-        app.leading.look(|seen| seen.may_report(&watcher, &node).then(|| seen.witnesses(&node, &watcher, WITNESSES)));
+        app.leader_state.look(|seen| seen.may_report(&watcher, &node).then(|| seen.witnesses(&node, &watcher, WITNESSES)));
     let witnesses = witnesses.await?;
     let state = app.group.state().await;
     let address = state.nodes.get(&node).and_then(|record| Some(record.api.split_once("://")?.1));
@@ -44,18 +44,18 @@ pub(crate) async fn report(
     if !app.unreachable_limits.lock().take(&watcher, since) {
         return Err(ApiError::overloaded(format!("{watcher} reports unreachable nodes too often")));
     }
-    let patience = waited.clamp(WAIT_TIMEOUT.0, WAIT_TIMEOUT.1);
-    let path = format!("/v1/reach?address={}&wait={}", percent_encode(&address), patience.get());
+    let time_limit = waited.clamp(WAIT_TIMEOUT.0, WAIT_TIMEOUT.1);
+    let path = format!("/v1/reach?address={}&wait={}", percent_encode(&address), time_limit.get());
     let ask = async |witness: &Name| {
         let agent = AgentClient::of(&app, &state, witness).ok()?;
-        let within = patience.duration() + ANSWER;
+        let within = time_limit.duration() + RESPONSE_MARGIN;
         tokio::time::timeout(within, agent.json::<Reach>(&path, within, 64)).await.ok()?.ok()
     };
-    let (own, others) = tokio::join!(reach(address, patience.duration()), join_all(witnesses.iter().map(ask)));
+    let (own, others) = tokio::join!(reach(address, time_limit.duration()), join_all(witnesses.iter().map(ask)));
     let results: Vec<Reach> = others.into_iter().flatten().chain([own]).collect();
     let verdict = [Reach::Reachable, Reach::Unreachable].into_iter().find(|result| results.contains(result));
     if verdict == Some(Reach::Unreachable) {
-        app.leading.observe(|seen, now| seen.set_unreachable(&node, since, now)).await?;
+        app.leader_state.observe(|seen, now| seen.set_unreachable(&node, since, now)).await?;
     }
     Ok(Json(verdict.unwrap_or(Reach::Unknown)))
 }

@@ -24,12 +24,12 @@ pub(crate) async fn history(
 ) -> Result<ReadResponse<RolloutHistory>, ApiError> {
     let read = Read::of(&app, &uri).await?;
     let service = readable(&read.state, &service, &sender)?;
-    let history = view::rollout_history(&read.state, &service).ok_or_else(|| absent(&service))?;
+    let history = view::rollout_history(&read.state, &service).ok_or_else(|| not_found(&service))?;
     Ok(read.answer(RolloutHistory { stale: read.stale, ..history }))
 }
 
 /// Pauses, resumes, confirms, undoes or retries a rollout.
-pub(crate) async fn steer(
+pub(crate) async fn control(
     State(app): State<Arc<App>>,
     Path(service): Path<String>,
     JsonWrite(write, body): JsonWrite<RolloutAction>,
@@ -39,18 +39,18 @@ pub(crate) async fn steer(
     let action = body.parse().await?;
     let prepare = async |state: Arc<icefield_cluster::State>| {
         if !state.services.contains_key(&service) {
-            return Err(absent(&service));
+            return Err(not_found(&service));
         }
         check_rollback(&state, &service, action, &namespaces)?;
         Ok(Command::Steer { at: app.clock.now(), service: service.clone(), action })
     };
     app.prepare_change(&write, prepare).await?;
     let state = app.group.state().await;
-    let rollout = app.leading.look(|seen| view::rollout_status(&state, seen, &service)).await?;
-    let rollout = rollout.ok_or_else(|| absent(&service))?;
+    let rollout = app.leader_state.look(|seen| view::rollout_status(&state, seen, &service)).await?;
+    let rollout = rollout.ok_or_else(|| not_found(&service))?;
     Ok(Json(RolloutResponse { schema: SCHEMA, service, rollout }))
 }
 
-pub(crate) fn absent(service: &ServiceName) -> ApiError {
+pub(crate) fn not_found(service: &ServiceName) -> ApiError {
     ApiError::not_found(format!("there is no service {service}"))
 }

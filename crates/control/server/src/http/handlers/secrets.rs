@@ -76,7 +76,7 @@ pub(crate) async fn set(
     if first.is_none() {
         // The response says if the value is the present one, which only the secret's team may learn.
         write.author().map_or(Ok(()), |author| author.check_secret(&id)).map_err(Rejection::from)?;
-        check_room(&state, &id, write.author().is_some_and(|author| !author.namespaces.is_empty()))?;
+        check_quota(&state, &id, write.author().is_some_and(|author| !author.namespaces.is_empty()))?;
     }
     if first.is_none() && value.text().is_none() {
         check_users(&state, &id)?;
@@ -113,9 +113,9 @@ pub(crate) async fn set_own_secret(app: &App, name: Name, value: &SecretValue, b
 
 /// Refuses a new secret in a namespace that has many, if `is_restricted` is true: a deployer of some namespaces must
 /// not use up the space for secrets in the cluster.
-fn check_room(state: &Agreed, id: &SecretId, is_restricted: bool) -> Result<(), ApiError> {
+fn check_quota(state: &Agreed, id: &SecretId, is_restricted: bool) -> Result<(), ApiError> {
     /// The number of secrets in a namespace from which such a deployer may not add another one.
-    const MOST: usize = 1_000;
+    const MAX_SECRETS: usize = 1_000;
     let records = &state.secrets.records;
     // A team can have any number of environments, so they count together.
     let full = || {
@@ -125,13 +125,13 @@ fn check_room(state: &Agreed, id: &SecretId, is_restricted: bool) -> Result<(), 
         records
             .keys()
             .filter(|other| other.namespace.as_ref().is_some_and(|other| own.contains(other)))
-            .nth(MOST - 1)
+            .nth(MAX_SECRETS - 1)
             .is_some()
     };
     if !is_restricted || records.contains_key(id) || !full() {
         return Ok(());
     }
-    let message = format!("the namespace of {id} has {MOST} secrets already; remove some (`icefield secret rm NAME`)");
+    let message = format!("the namespace of {id} has {MAX_SECRETS} secrets already; remove some (`icefield secret rm NAME`)");
     Err(ApiError::new(ErrorCode::Conflict, message))
 }
 
@@ -245,11 +245,11 @@ pub(crate) async fn of_node(
     uri: axum::http::Uri,
 ) -> Result<Json<NodeSecrets>, ApiError> {
     #[derive(serde::Deserialize)]
-    struct Lacking {
+    struct MissingSecretsQuery {
         only: Option<String>,
     }
     let node = name(&node)?;
-    let Lacking { only } = crate::http::watch::query(&uri)?;
+    let MissingSecretsQuery { only } = crate::http::watch::query(&uri)?;
     let state = app.state().await?;
     let mut sealed = view::secrets_of(&state, &node);
     if let Some(only) = only {
@@ -264,22 +264,22 @@ pub(crate) async fn of_node(
     for (number, (id, version)) in &sealed {
         answer.values.insert(*number, key.open(&id.to_string(), &version.sealed).map_err(failure)?);
     }
-    note_read(&app, &node, sender.author, &sealed).await;
+    audit_read(&app, &node, sender.author, &sealed).await;
     Ok(Json(answer))
 }
 
 /// Writes into the audit log which secret versions are new to a node that is given them. The node gets them even if
 /// that fails, because its services need them. Then its next read is logged.
-async fn note_read(app: &App, node: &Name, author: Author, given: &BTreeMap<SecretVersion, (&SecretId, &Version)>) {
+async fn audit_read(app: &App, node: &Name, author: Author, given: &BTreeMap<SecretVersion, (&SecretId, &Version)>) {
     /// The maximum number of secrets that are named in one entry.
-    const NAMED: usize = 20;
+    const MAX_NAMED: usize = 20;
     let reads = || app.secret_reads.lock();
     let news = reads().read(node, &author.from, given.keys().copied().collect(), author.at);
     let Some(NewSecretRead { versions, held_back }) = news else { return };
     let name = |number: &SecretVersion| given.get(number).map(|(id, _)| format!("{id} version {number}"));
-    let mut outcome = format!("gave {}", versions.iter().take(NAMED).filter_map(name).collect::<Vec<_>>().join(", "));
-    if versions.len() > NAMED {
-        outcome += &format!(" and {} more", versions.len() - NAMED);
+    let mut outcome = format!("gave {}", versions.iter().take(MAX_NAMED).filter_map(name).collect::<Vec<_>>().join(", "));
+    if versions.len() > MAX_NAMED {
+        outcome += &format!(" and {} more", versions.len() - MAX_NAMED);
     }
     if held_back > 0 {
         outcome += &format!(" ({held_back} reads of this node before this one were not written down)");

@@ -42,8 +42,8 @@ pub(crate) async fn sample(
 ) -> Result<Json<SampleResponse>, ApiError> {
     let node = name(&node)?;
     let bytes = body.bytes();
-    let sample = Box::new(body.parse_in_turn(&app.compute_limit).await?);
-    match app.relay.pass_on(&app, node, NodeMessage::Sample(sample), bytes).await? {
+    let sample = Box::new(body.parse_throttled(&app.compute_limit).await?);
+    match app.relay.forward_message(&app, node, NodeMessage::Sample(sample), bytes).await? {
         NodeResponse::Sampled(order) => Ok(Json(order)),
         _ => Err(ApiError::new(ErrorCode::Internal, "the leader has not answered the sample")),
     }

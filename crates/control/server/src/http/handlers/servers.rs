@@ -165,7 +165,7 @@ async fn servers(app: &App) -> Servers {
         name: seat.member.name,
         api: seat.member.api,
     };
-    let troubles = app.troubled_servers().await;
+    let troubles = app.server_conditions().await;
     let conditions =
         troubles.iter().map(|trouble| icefield_cluster::view::machine_condition(trouble, app.clock.now())).collect();
     Servers { schema: SCHEMA, servers: member_infos.into_iter().map(entry).collect(), conditions }

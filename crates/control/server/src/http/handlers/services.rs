@@ -60,7 +60,7 @@ pub(crate) async fn logs(
     uri: Uri,
 ) -> Result<Response, ApiError> {
     /// The timeout for the start of the agent's response.
-    const ANSWER: Duration = Duration::from_secs(5);
+    const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
     let index: ReplicaIndex =
         index.parse().map_err(|_| ApiError::invalid(format!("{index:?} is not the index of a replica")))?;
     let LogQuery { tail, follow, since, until, grep, times, node, stale } = query(&uri)?;
@@ -83,7 +83,7 @@ pub(crate) async fn logs(
     }
     path.extend(grep.map(|grep| format!("&grep={}", percent_encode(&grep))));
     path.extend(times.then_some("&times=true"));
-    let log = AgentClient::of(&app, &state, node)?.log(&path, ANSWER, follow).await?;
+    let log = AgentClient::of(&app, &state, node)?.log(&path, RESPONSE_TIMEOUT, follow).await?;
     Ok(add_age_header(stale, log))
 }
 

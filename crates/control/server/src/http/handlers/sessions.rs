@@ -33,14 +33,14 @@ pub(crate) async fn open(
     body: Body,
 ) -> Result<Response, ApiError> {
     /// The timeout for the start of the agent's response.
-    const ANSWER: Duration = Duration::from_secs(8);
+    const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
     let index: ReplicaIndex =
         index.parse().map_err(|_| ApiError::invalid(format!("{index:?} is not the index of a replica")))?;
     let state = app.state().await?;
     let author = sender.author;
     let replica = ReplicaId::new(named(&state, &service, &author.namespaces)?, index);
-    if let Err(refusal) = state.check_advertised_address(&replica.service, &author) {
-        return Err(Rejection::from(refusal).into());
+    if let Err(rejection) = state.check_advertised_address(&replica.service, &author) {
+        return Err(Rejection::from(rejection).into());
     }
     check_session(&state, &replica.service, &author.namespaces)?;
     let Some(node) = state.placed.get(&replica).map(|assignment| assignment.node.clone()) else {
@@ -60,5 +60,5 @@ pub(crate) async fn open(
 
     let path = format!("/v1/replicas/{}/{index}/session", replica.service.file_name());
     let line = futures_util::stream::iter([Ok(line.into())]);
-    agent.session(&path, reqwest::Body::wrap_stream(line.chain(ReaderStream::new(body.into_rest()))), ANSWER).await
+    agent.session(&path, reqwest::Body::wrap_stream(line.chain(ReaderStream::new(body.into_rest()))), RESPONSE_TIMEOUT).await
 }

@@ -95,7 +95,7 @@ pub(crate) async fn apply(
     JsonWrite(write, body): JsonWrite<ApplyRequest>,
 ) -> Result<Json<ApplyResponse>, ApiError> {
     /// The maximum number of times that the plan is made, because something may change while it is being made.
-    const TURNS: usize = 10;
+    const MAX_ATTEMPTS: usize = 10;
     let began = app.clock.now();
     let parent = headers.get(TRACE).and_then(|value| value.to_str().ok()?.parse().ok());
     let mut request = body.parse().await?;
@@ -112,7 +112,7 @@ pub(crate) async fn apply(
         whole_spec(&state, &request, write.author().as_ref())?;
     }
     // Each apply makes the checks of all others outdated, so many teams at once would use up their turns.
-    let _alone = if is_shared(&state, &request) { Some(app.apply_turn.lock().await) } else { None };
+    let _alone = if is_shared(&state, &request) { Some(app.apply_lock.lock().await) } else { None };
     let mut turn = 0;
     loop {
         turn += 1;
@@ -165,7 +165,7 @@ pub(crate) async fn apply(
             Applied::Outdated(Outdated::Spec(_)) => is_current,
             _ => false,
         };
-        if again && turn < TURNS {
+        if again && turn < MAX_ATTEMPTS {
             continue;
         }
         let version = settle(redact(applied, &namespaces))?;
@@ -221,8 +221,8 @@ fn expected_state(
     is_shared: bool,
 ) -> Option<ExpectedState> {
     let depends = is_shared || !namespaces.is_empty() || !spec.excessive_priorities(None).is_empty();
-    let in_force = state.history.back().map(|entry| entry.revision);
-    depends.then_some(ExpectedState { spec: in_force, basis: None })
+    let applied_spec = state.history.back().map(|entry| entry.revision);
+    depends.then_some(ExpectedState { spec: applied_spec, basis: None })
 }
 
 /// Refuses a plan that would be different now, and says what has happened since it was made.
@@ -236,8 +236,8 @@ fn check_plan(
     /// The maximum number of events in the response.
     const MAX_EVENTS: usize = 10;
     // If another spec is in force, the state itself refuses the command.
-    let is_in_force = |expect: &&PlanBasis| state.history.back().map(|entry| entry.revision) == expect.spec;
-    let Some(expect) = expect.filter(is_in_force) else { return Ok(()) };
+    let is_applied = |expect: &&PlanBasis| state.history.back().map(|entry| entry.revision) == expect.spec;
+    let Some(expect) = expect.filter(is_applied) else { return Ok(()) };
     let differs = |hash: &Revision| *hash != plan.hash();
     if !expect.plan.as_ref().is_some_and(differs) {
         return Ok(());
@@ -292,7 +292,7 @@ fn report(
 
 /// Returns the error that lists the replicas that would fit nowhere, with the reasons.
 pub(crate) fn unplaced(report: &PlanReport) -> ErrorBody {
-    const SHOWN: usize = 20;
+    const MAX_SHOWN: usize = 20;
     let message = match report.unplaced.len() {
         1 => "one replica would fit nowhere".to_owned(),
         count => format!("{count} replicas would fit nowhere"),
@@ -314,7 +314,7 @@ pub(crate) fn unplaced(report: &PlanReport) -> ErrorBody {
         format!("{which}: {}", reasons.collect::<Vec<_>>().join("; "))
     };
     let mut lines = report.unplaced.chunk_by(alike).map(line);
-    let mut details: Vec<String> = lines.by_ref().take(SHOWN).collect();
+    let mut details: Vec<String> = lines.by_ref().take(MAX_SHOWN).collect();
     match lines.count() {
         0 => {}
         more => details.push(format!("… and {more} more lines like these")),

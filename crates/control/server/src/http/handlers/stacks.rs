@@ -17,7 +17,7 @@ use crate::http::error::ApiError;
 use crate::http::reading::{Read, ReadResponse};
 
 /// The most names that a refusal lists.
-const LISTED: usize = 20;
+const MAX_LISTED: usize = 20;
 
 /// Returns the releases of a stack.
 pub(crate) async fn releases(
@@ -66,7 +66,7 @@ fn check_team_part(stack: &Stack, spec: &Spec) -> Result<(), ApiError> {
     }
     let workloads = spec.workloads().into_iter();
     let outside = workloads.filter(|workload| !workload.namespace().is_some_and(|namespace| name.may_use(namespace)));
-    let details: Vec<String> = outside.take(LISTED).map(ToString::to_string).collect();
+    let details: Vec<String> = outside.take(MAX_LISTED).map(ToString::to_string).collect();
     if details.is_empty() {
         return Ok(());
     }
@@ -98,7 +98,7 @@ pub(crate) fn is_shared(state: &Agreed, request: &ApplyRequest) -> bool {
 }
 
 /// Returns the spec that the request leads to, with the numbers of replicas of the files, and checks it as a whole.
-pub(crate) fn whole_spec(state: &Agreed, request: &ApplyRequest, author: Option<&Author>) -> Result<Spec, ApiError> {
+pub(crate) fn merged_spec(state: &Agreed, request: &ApplyRequest, author: Option<&Author>) -> Result<Spec, ApiError> {
     if !is_shared(state, request) {
         return Ok(request.spec.clone());
     }
@@ -107,7 +107,7 @@ pub(crate) fn whole_spec(state: &Agreed, request: &ApplyRequest, author: Option<
     }
     let taken = state.spec.iter().flat_map(|spec| spec.declared_elsewhere(request.part(), &request.spec));
     let details: Vec<String> =
-        taken.take(LISTED).map(|(name, owner)| format!("{name} is in {}", StackName::describe(owner))).collect();
+        taken.take(MAX_LISTED).map(|(name, owner)| format!("{name} is in {}", StackName::describe(owner))).collect();
     if !details.is_empty() && !request.take_over {
         let message = "another stack has these already; give them other names, or move them here with \
                        `icefield apply --take-over`";

@@ -10,7 +10,7 @@ use icefield_api::{
 };
 use icefield_cluster::state::{JoinRecord, PoolGrant, Rejection, Secret, TrustRejection, TrustStep, UserRecord};
 use icefield_cluster::{Command, State as Agreed};
-use icefield_pki::{Authority, TokenId};
+use icefield_pki::{CertificateAuthority, TokenId};
 use icefield_secrets::CaRecord;
 use icefield_spec::{Millis, Name};
 use serde::Deserialize;
@@ -26,9 +26,9 @@ use crate::http::write::{JsonWrite, Write};
 pub(crate) async fn trust(State(app): State<Arc<App>>) -> Result<Json<TrustResponse>, ApiError> {
     let state = app.group.state().await;
     let (Some(bundle), Some(mark)) = (state.trust.bundle.clone(), state.trust.mark) else { return Err(no_trust()) };
-    let roster = app.roster.borrow().clone();
+    let membership = app.membership.borrow().clone();
     let (servers, servers_as_of) =
-        roster.map_or_else(Default::default, |roster| (roster.servers.clone(), roster.as_of));
+        membership.map_or_else(Default::default, |membership| (membership.servers.clone(), membership.as_of));
     let revoked = state.trust.revoked.clone();
     Ok(Json(TrustResponse { schema: SCHEMA, bundle, signer: mark.signer, revoked, servers, servers_as_of }))
 }
@@ -57,9 +57,9 @@ pub(crate) async fn rotate(
         (false, _) => {
             let cluster = state.spec.as_ref().map(|spec| spec.cluster.clone());
             let cluster = cluster.map_or_else(|| name("cluster"), Ok)?;
-            let authority = Authority::create(&cluster, now);
+            let authority = CertificateAuthority::create(&cluster, now);
             let authority = authority.map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))?;
-            let authority = key_to_seal_with(&app).await?.seal_authority(&authority).map_err(failure)?;
+            let authority = key_to_seal_with(&app).await?.seal_ca(&authority).map_err(failure)?;
             TrustStep::Rotate { authority: authority.into(), until: now + spread }
         }
     };

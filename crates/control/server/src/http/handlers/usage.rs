@@ -20,13 +20,13 @@ use crate::http::names::readable;
 use crate::http::watch::query;
 
 /// The number of agents that are asked at the same time.
-const AT_ONCE: usize = 64;
+const MAX_CONCURRENT: usize = 64;
 /// The maximum size of an agent's response, in bytes. It has room for ten thousand replicas.
-const LARGEST: usize = 4 << 20;
+const MAX_RESPONSE_BYTES: usize = 4 << 20;
 /// The timeout for an agent.
-const ANSWER: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for all agents. Those of the largest fleets do not all answer in that time.
-const ALL: Duration = Duration::from_secs(6);
+const TOTAL_TIMEOUT: Duration = Duration::from_secs(6);
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -43,11 +43,11 @@ pub(crate) async fn usage(State(app): State<Arc<App>>, sender: Sender, uri: Uri)
     let is_asked = |name: &_| service.as_ref().is_none_or(|service| name == service) && sender.scope(&state).has(name);
     let placed = placed.filter(|(replica, _)| is_asked(&replica.service));
     let nodes: BTreeSet<Name> = placed.map(|(_, assignment)| assignment.node.clone()).collect();
-    let end = Instant::now() + ALL;
+    let end = Instant::now() + TOTAL_TIMEOUT;
     let ask = async |node: Name| {
         let answer = match AgentClient::of(&app, &state, &node) {
             Ok(agent) => {
-                let answer = agent.json::<NodeUsage>("/v1/usage", ANSWER, LARGEST);
+                let answer = agent.json::<NodeUsage>("/v1/usage", RESPONSE_TIMEOUT, MAX_RESPONSE_BYTES);
                 timeout_at(end, answer).await.ok().and_then(Result::ok)
             }
             Err(_) => None,
@@ -55,7 +55,7 @@ pub(crate) async fn usage(State(app): State<Arc<App>>, sender: Sender, uri: Uri)
         (node, answer)
     };
     let mut usage = Usage { schema: SCHEMA, nodes: Vec::new(), unreachable: Vec::new() };
-    let mut answers = iter(nodes).map(ask).buffer_unordered(AT_ONCE);
+    let mut answers = iter(nodes).map(ask).buffer_unordered(MAX_CONCURRENT);
     while let Some((node, answer)) = answers.next().await {
         let Some(mut answer) = answer else {
             usage.unreachable.push(node);

@@ -57,9 +57,9 @@ pub(crate) async fn cancel(
 /// Checks that the volumes of `owner` can move to `node`: by the rules of placement, and by the space on its disk.
 async fn check(app: &Arc<App>, owner: &VolumeOwner, node: &Name) -> Result<VolumeMovePreview, ApiError> {
     /// The timeout for the agents' answers. They look at every file.
-    const ANSWER: Duration = Duration::from_secs(25);
+    const RESPONSE_TIMEOUT: Duration = Duration::from_secs(25);
     /// The maximum size of a response, in bytes.
-    const LARGEST: usize = 1 << 10;
+    const MAX_RESPONSE_BYTES: usize = 1 << 10;
     let state = app.state().await?;
     let whose = owner.clone();
     let to = node.clone();
@@ -70,7 +70,7 @@ async fn check(app: &Arc<App>, owner: &VolumeOwner, node: &Name) -> Result<Volum
         let mut total = VolumeSize { size: Bytes::default(), free: Bytes::default() };
         for id in &ids {
             let agent = AgentClient::of(app, &state, node)?;
-            let VolumeSize { size, free } = agent.json(&format!("/v1/volumes/{id}"), ANSWER, LARGEST).await?;
+            let VolumeSize { size, free } = agent.json(&format!("/v1/volumes/{id}"), RESPONSE_TIMEOUT, MAX_RESPONSE_BYTES).await?;
             total = VolumeSize { size: Bytes::new(total.size.get().saturating_add(size.get())), free };
         }
         Ok::<_, ApiError>(total)

@@ -18,7 +18,7 @@ use crate::http::app::App;
 use crate::http::auth::guard::{body_budget, guard};
 use crate::http::blocking::may_block;
 use crate::http::body;
-use crate::http::error::{ApiError, is_maybe_done, is_retryable};
+use crate::http::error::{ApiError, is_maybe_applied, is_retryable};
 use crate::http::fairness::admission::{Admitted, BodyBudget};
 use crate::http::fairness::parse_memory::ParsePermit;
 use crate::http::fairness::requester::Requester;
@@ -48,21 +48,21 @@ pub(crate) async fn dispatch(app: &Arc<App>, route: &Route, request: Request) ->
     let answer = match with_key(operation, &mut parts) {
         // The futures are boxed because thousands of requests wait here, and each would otherwise reserve memory for
         // both.
-        Ok(()) if is_stale(operation, &parts) => Ok(Box::pin(own_answer(app, route, parts, body)).await),
+        Ok(()) if is_stale(operation, &parts) => Ok(Box::pin(local_response(app, route, parts, body)).await),
         Ok(()) if operation.is_relayed => {
             match handle(app, route, Request::from_parts(parts.clone(), Body::from(body.clone()))).await {
                 // Only the leader can refuse a sender, because this server's state may be out of date.
                 response if is_retryable(response.headers()) => {
-                    Box::pin(leaders_answer(app, route, &parts, body)).await
+                    Box::pin(leader_response(app, route, &parts, body)).await
                 }
                 response => Ok(response),
             }
         }
         Ok(()) => {
-            let is_of_crowd =
+            let is_bulk =
                 matches!(*requester, Requester::Node(_)) && matches!(kind, RequestKind::Read | RequestKind::Write);
-            let _turn = if is_of_crowd { app.forward_turns.acquire().await.ok() } else { None };
-            Box::pin(leaders_answer(app, route, &parts, body)).await
+            let _guard = if is_bulk { app.forward_permits.acquire().await.ok() } else { None };
+            Box::pin(leader_response(app, route, &parts, body)).await
         }
         Err(failure) => Err(failure),
     };
@@ -80,10 +80,10 @@ async fn admit(
     body: Body,
 ) -> Result<(Admitted, ParsePermit, Bytes), ApiError> {
     let kind = operation.kind_of(parts.uri.query());
-    requester.claim_place(&parts.extensions)?;
+    requester.claim_slot(&parts.extensions)?;
     app.admission.check(kind, requester)?;
     let body_budget = match hyper::body::Body::is_end_stream(&body) {
-        true => BodyBudget::Strangers,
+        true => BodyBudget::Unauthenticated,
         false => body_budget(app, operation, parts, requester.is_known()).await?,
     };
     let mut held = app.admission.body(body_budget, requester);
@@ -127,7 +127,7 @@ async fn handle(app: &Arc<App>, route: &Route, request: Request) -> Response {
 
 /// Returns this server's own answer, marked as possibly out of date. That includes the response that something does not
 /// exist.
-async fn own_answer(app: &Arc<App>, route: &Route, parts: Parts, body: Bytes) -> Response {
+async fn local_response(app: &Arc<App>, route: &Route, parts: Parts, body: Bytes) -> Response {
     let stale = app.stale(&*app.group.state().await).header();
     let mut response = handle(app, route, Request::from_parts(parts, Body::from(body))).await;
     if let Ok(stale) = HeaderValue::from_str(&stale) {
@@ -136,9 +136,9 @@ async fn own_answer(app: &Arc<App>, route: &Route, parts: Parts, body: Bytes) ->
     response
 }
 
-async fn leaders_answer(app: &Arc<App>, route: &Route, parts: &Parts, body: Bytes) -> Result<Response, ApiError> {
+async fn leader_response(app: &Arc<App>, route: &Route, parts: &Parts, body: Bytes) -> Result<Response, ApiError> {
     /// The pause before a leader that cannot be reached is tried again.
-    const PAUSE: Duration = Duration::from_millis(20);
+    const RETRY_DELAY: Duration = Duration::from_millis(20);
     let operation = route.operation;
     let forwarded = parts.headers.contains_key(FORWARDED);
     let until = Instant::now() + app.timings.leader_timeout;
@@ -154,14 +154,14 @@ async fn leaders_answer(app: &Arc<App>, route: &Route, parts: &Parts, body: Byte
                 if !is_retryable(response.headers()) || forwarded || Instant::now() >= until {
                     return Ok(response);
                 }
-                lost = Some(response).filter(|response| is_maybe_done(response.headers())).or(lost);
+                lost = Some(response).filter(|response| is_maybe_applied(response.headers())).or(lost);
             }
             // Two servers that take each other for the leader must not send a request back and forth.
             _ if forwarded => return Err(ApiError::not_leader()),
             Leader::Other(member) => {
                 match forward_until_replaced(app, &member, &mut leader, operation, parts, body.clone()).await {
                     Ok(response) if !is_retryable(response.headers()) => return Ok(response),
-                    Ok(response) if is_maybe_done(response.headers()) => lost = Some(response),
+                    Ok(response) if is_maybe_applied(response.headers()) => lost = Some(response),
                     Ok(_) | Err(ForwardError::NotSent) => {}
                     Err(ForwardError::Lost) => {
                         lost.get_or_insert_with(|| ApiError::unknown(&[]).into_response());
@@ -171,14 +171,14 @@ async fn leaders_answer(app: &Arc<App>, route: &Route, parts: &Parts, body: Byte
             Leader::Unknown => {}
         }
         // A new leader is tried at once. If the leader stays the same, it is tried again after a pause.
-        let pause = if leader.borrow().clone() == Leader::Unknown { until } else { Instant::now() + PAUSE };
+        let pause = if leader.borrow().clone() == Leader::Unknown { until } else { Instant::now() + RETRY_DELAY };
         tokio::select! {
             _ = leader.changed() => {}
             () = tokio::time::sleep_until(pause) => {}
         }
         if Instant::now() >= until {
             let unknown = if operation.is_write { lost } else { None };
-            return unknown.ok_or_else(|| ApiError::leaderless(&app.peer_reports.silent()));
+            return unknown.ok_or_else(|| ApiError::leaderless(&app.peer_reports.unreachable()));
         }
     }
 }

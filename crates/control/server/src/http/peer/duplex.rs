@@ -24,12 +24,12 @@ use crate::http::fairness::admission::BodyBudget;
 use crate::http::fairness::requester::Requester;
 use crate::http::handler::Route;
 use crate::http::headers::FORWARDED;
-use crate::http::limits::BODY_PAUSE;
+use crate::http::limits::BODY_IDLE_TIMEOUT;
 
 /// Has a request answered by the leader, or by this server if it is one that agents relay. It cannot be repeated, so it is sent only once.
 pub(crate) async fn dispatch(app: &Arc<App>, route: &Route, request: Request, requester: &Arc<Requester>) -> Response {
     let is_http1 = request.version() < Version::HTTP_2;
-    let mut response = admit_and_answer(app, route, request, requester).await;
+    let mut response = admit_and_respond(app, route, request, requester).await;
     // The response can end before the request's body does, and then HTTP/1 has to close the connection. A client that is not told so
     // may send its next request on it.
     if is_http1 {
@@ -38,9 +38,9 @@ pub(crate) async fn dispatch(app: &Arc<App>, route: &Route, request: Request, re
     response
 }
 
-async fn admit_and_answer(app: &Arc<App>, route: &Route, request: Request, requester: &Arc<Requester>) -> Response {
+async fn admit_and_respond(app: &Arc<App>, route: &Route, request: Request, requester: &Arc<Requester>) -> Response {
     let operation = route.operation;
-    let admitted = requester.claim_place(request.extensions()).and_then(|()| {
+    let admitted = requester.claim_slot(request.extensions()).and_then(|()| {
         app.admission.check(operation.kind, requester)?;
         app.admission.admit(operation.kind, app.admission.body(BodyBudget::Known, requester))
     });
@@ -49,14 +49,14 @@ async fn admit_and_answer(app: &Arc<App>, route: &Route, request: Request, reque
         Err(failure) => return failure.into_response(),
     };
     let answer = match operation.is_relayed {
-        true => own_answer(app, route, request).await,
-        false => leaders_answer(app, route, request).await,
+        true => local_response(app, route, request).await,
+        false => leader_response(app, route, request).await,
     };
     app.admission.charge_until_sent(admitted, operation.kind, answer.unwrap_or_else(IntoResponse::into_response))
 }
 
 /// Returns this server's response, unless that would need the leader's. Only the leader can refuse a sender, for example.
-async fn own_answer(app: &Arc<App>, route: &Route, request: Request) -> Result<Response, ApiError> {
+async fn local_response(app: &Arc<App>, route: &Route, request: Request) -> Result<Response, ApiError> {
     let answer = guard(app, route, request).await;
     if !is_retryable(answer.headers()) {
         return Ok(answer);
@@ -64,7 +64,7 @@ async fn own_answer(app: &Arc<App>, route: &Route, request: Request) -> Result<R
     Err(ApiError::new(ErrorCode::Unavailable, "this server cannot open the stream; a single heartbeat gets the reason"))
 }
 
-async fn leaders_answer(app: &Arc<App>, route: &Route, request: Request) -> Result<Response, ApiError> {
+async fn leader_response(app: &Arc<App>, route: &Route, request: Request) -> Result<Response, ApiError> {
     let mut leader = app.group.leader();
     let known = leader.wait_for(|leader| *leader != Leader::Unknown);
     let leader = match tokio::time::timeout(app.timings.leader_timeout, known).await {
@@ -74,7 +74,7 @@ async fn leaders_answer(app: &Arc<App>, route: &Route, request: Request) -> Resu
     match leader {
         Leader::Me(_) => Ok(guard(app, route, request).await),
         _ if request.headers().contains_key(FORWARDED) => Err(ApiError::not_leader()),
-        Leader::Unknown => Err(ApiError::leaderless(&app.peer_reports.silent())),
+        Leader::Unknown => Err(ApiError::leaderless(&app.peer_reports.unreachable())),
         Leader::Other(member) => {
             let (parts, body) = request.into_parts();
             let body = reqwest::Body::wrap_stream(body.into_data_stream());
@@ -97,11 +97,11 @@ impl RequestLines {
     /// Reads a line with its end.
     ///
     /// # Errors
-    /// The line has more than `longest` bytes, or is not complete within [`BODY_PAUSE`].
+    /// The line has more than `longest` bytes, or is not complete within [`BODY_IDLE_TIMEOUT`].
     pub(crate) async fn next(&mut self, longest: usize) -> Result<Vec<u8>, ApiError> {
         let mut line = Vec::new();
         let mut start = (&mut self.0).take(longest as u64);
-        match tokio::time::timeout(BODY_PAUSE, start.read_until(b'\n', &mut line)).await {
+        match tokio::time::timeout(BODY_IDLE_TIMEOUT, start.read_until(b'\n', &mut line)).await {
             Ok(Ok(_)) if line.ends_with(b"\n") => Ok(line),
             _ => Err(ApiError::invalid(format!(
                 "the body must begin with a line of JSON of at most {} KiB",

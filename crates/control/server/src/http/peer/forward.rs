@@ -11,14 +11,14 @@ use icefield_raft::Member;
 
 use crate::http::app::App;
 use crate::http::auth::guard::sender_header;
-use crate::http::error::repeat_mark;
+use crate::http::error::retry_marker;
 use crate::http::headers::{FORWARDED, KEY, PEER, TRACE, TRACES_OF_REPLICAS};
-use crate::http::limits::BUFFERED_ANSWER;
+use crate::http::limits::MAX_BUFFERED_RESPONSE;
 use crate::http::response::Streaming;
 use crate::http::watch::forward_timeout;
 
 /// The header with the leader's URL in a forwarded response. A client that sends its next request there saves the detour.
-const LEADER: HeaderName = HeaderName::from_static(ServerStatus::LEADER_HEADER);
+const LEADER_HEADER: HeaderName = HeaderName::from_static(ServerStatus::LEADER_HEADER);
 
 /// The reason why another server did not answer a forwarded request.
 #[derive(Debug)]
@@ -55,7 +55,7 @@ pub(crate) async fn forward(
     };
     let mut response = buffer_if_short(relay(answer)).await?;
     if let Ok(leader) = HeaderValue::from_str(&to.api) {
-        response.headers_mut().insert(LEADER, leader);
+        response.headers_mut().insert(LEADER_HEADER, leader);
     }
     Ok(response)
 }
@@ -63,12 +63,12 @@ pub(crate) async fn forward(
 /// Reads a short answer to its end, so that a slow client does not occupy a connection to the other server.
 async fn buffer_if_short(response: Response) -> Result<Response, ForwardError> {
     /// The timeout for the rest of such a response.
-    const REST: Duration = Duration::from_secs(10);
-    if response.body().size_hint().exact().is_none_or(|size| size > BUFFERED_ANSWER) {
+    const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+    if response.body().size_hint().exact().is_none_or(|size| size > MAX_BUFFERED_RESPONSE) {
         return Ok(response);
     }
     let (mut head, body) = response.into_parts();
-    match tokio::time::timeout(REST, to_bytes(body, BUFFERED_ANSWER as usize)).await {
+    match tokio::time::timeout(BODY_TIMEOUT, to_bytes(body, MAX_BUFFERED_RESPONSE as usize)).await {
         Ok(Ok(body)) => {
             head.extensions.remove::<Streaming>();
             Ok(Response::from_parts(head, Body::from(body)))
@@ -90,7 +90,7 @@ fn relay(answer: reqwest::Response) -> Response {
     response.extensions_mut().insert(Streaming);
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, kind);
-    repeat_mark(&marked, response.headers_mut());
+    retry_marker(&marked, response.headers_mut());
     for (value, name) in others {
         if let Some(value) = value {
             response.headers_mut().insert(name, value);

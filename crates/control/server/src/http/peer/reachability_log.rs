@@ -20,16 +20,16 @@ impl ReachabilityLog {
 
     /// Records that `server` has answered. Returns true if its silence was logged.
     pub(crate) fn answered(&self, server: &str) -> bool {
-        let mut silent = self.0.lock();
-        silent.remove(server).is_some_and(|silent| silent.is_logged)
+        let mut unreachable = self.0.lock();
+        unreachable.remove(server).is_some_and(|unreachable| unreachable.is_logged)
     }
 
     /// Records at `now` that `server` has not answered. Returns true if that must be logged.
     pub(crate) fn missed(&self, server: &str, now: Instant) -> bool {
         let mut all = self.0.lock();
-        let silent = all.entry(server.to_owned()).or_insert(UnreachablePeer { since: now, is_logged: false });
-        let is_news = !silent.is_logged && now.duration_since(silent.since) >= Self::LOG_DELAY;
-        silent.is_logged |= is_news;
+        let unreachable = all.entry(server.to_owned()).or_insert(UnreachablePeer { since: now, is_logged: false });
+        let is_news = !unreachable.is_logged && now.duration_since(unreachable.since) >= Self::LOG_DELAY;
+        unreachable.is_logged |= is_news;
         is_news
     }
 }
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_silence_is_told_of_once_and_its_end_too() {
+    fn an_outage_and_its_recovery_are_each_logged_once() {
         let silence = ReachabilityLog::default();
         let start = Instant::now();
         let after = |seconds| start + Duration::from_secs(seconds);

@@ -35,7 +35,7 @@ pub(crate) async fn answer(
     let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     // This is checked before the body takes up memory.
     if !app.group.is_addressed_here(header(GROUP_HEADER), header(TO_HEADER)) {
-        return refusal(&RpcError::Misdirected);
+        return rejection(&RpcError::Misdirected);
     }
     let body = match body::read(body, PEER_BODY, |_| Ok(())).await {
         Ok(body) => body,
@@ -44,15 +44,15 @@ pub(crate) async fn answer(
     match app.group.answer(rpc, header(GROUP_HEADER), header(TO_HEADER), body).await {
         Ok(answer) => {
             if rpc == Rpc::Append && matches!(*app.group.leader().borrow(), Leader::Other(_)) {
-                app.leader_heard.store(app.clock.now().millis(), Ordering::Relaxed);
+                app.last_leader_contact.store(app.clock.now().millis(), Ordering::Relaxed);
             }
             answer.into_response()
         }
-        Err(error) => refusal(&error),
+        Err(error) => rejection(&error),
     }
 }
 
-fn refusal(error: &RpcError) -> Response {
+fn rejection(error: &RpcError) -> Response {
     let status = match error {
         RpcError::Misdirected => StatusCode::MISDIRECTED_REQUEST,
         RpcError::Malformed(_) => StatusCode::BAD_REQUEST,

@@ -10,7 +10,7 @@ use icefield_raft::{GROUP_HEADER, Message, TO_HEADER, Transport, TransportError}
 use super::reachability_log::ReachabilityLog;
 
 /// The most bytes of a response. Answers only say how far a server has come.
-const MAX_ANSWER: usize = 1 << 20;
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 /// The time for which a message stays on its way, even if Raft has stopped waiting for the response.
 const LINGER: Duration = Duration::from_secs(1);
@@ -27,7 +27,7 @@ impl HttpTransport {
         Self { http, silence: Arc::default() }
     }
 
-    async fn send(http: reqwest::Client, message: Message, patience: Duration) -> Result<Bytes, reqwest::Error> {
+    async fn send(http: reqwest::Client, message: Message, time_limit: Duration) -> Result<Bytes, reqwest::Error> {
         let Message { to, group, rpc, body } = message;
         let body = match <[Bytes; 1]>::try_from(body) {
             Ok([whole]) => reqwest::Body::from(whole),
@@ -35,25 +35,25 @@ impl HttpTransport {
         };
         let request = http.post(format!("{}{}", to.api, rpc.path()));
         let request = request.header(GROUP_HEADER, &*group).header(TO_HEADER, &*to.name);
-        let answer = request.timeout(patience).body(body).send().await?;
-        read_body(answer.error_for_status()?, MAX_ANSWER).await
+        let answer = request.timeout(time_limit).body(body).send().await?;
+        read_body(answer.error_for_status()?, MAX_RESPONSE_BYTES).await
     }
 }
 
 impl Transport for HttpTransport {
-    fn ask(&self, message: Message, patience: Duration) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+    fn ask(&self, message: Message, time_limit: Duration) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         let http = self.http.client();
         let to = message.to.clone();
         let silence = Arc::clone(&self.silence);
         Box::pin(async move {
-            let answer = if patience < LINGER {
+            let answer = if time_limit < LINGER {
                 // Giving up would close the connection, and the next message would have to get a new one past the crowd.
-                let late = tokio::time::timeout(patience, tokio::spawn(Self::send(http, message, LINGER))).await;
+                let late = tokio::time::timeout(time_limit, tokio::spawn(Self::send(http, message, LINGER))).await;
                 late.ok()
                     .and_then(Result::ok)
                     .map_or_else(|| Err("it takes too long".into()), |sent| sent.map_err(|error| chain(&error)))
             } else {
-                Self::send(http, message, patience).await.map_err(|error| chain(&error))
+                Self::send(http, message, time_limit).await.map_err(|error| chain(&error))
             };
             match &answer {
                 Ok(_) if silence.answered(&to.name) => tracing::info!("server {} answers again", to.name),

@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_receiver_hears_of_beginnings_ends_and_new_severities_but_not_of_new_words() {
+    fn a_receiver_is_notified_of_state_and_severity_changes_only() {
         let reworded = Condition { message: "is still lost".into(), ..lost(1) };
         assert_eq!(Difference::between(&[lost(1)], &[reworded]), None);
         let urgent = Condition { severity: Severity::Page, ..lost(1) };

@@ -42,7 +42,7 @@ async fn send_to(app: &App, receiver: &AlertReceiver, alert: &Alert) -> Result<(
     match receiver {
         AlertReceiver::Webhook { endpoint } => app.monitoring.outside.post(app, endpoint, &endpoint.url, json).await,
         AlertReceiver::Email(email) => mail(app, email, alert).await,
-        AlertReceiver::Command { command } => run_program(&app.extras.alert_programs, command, &json).await,
+        AlertReceiver::Command { command } => run_command(&app.extras.alert_programs, command, &json).await,
     }
 }
 
@@ -79,7 +79,7 @@ async fn mail(app: &App, email: &EmailReceiver, alert: &Alert) -> Result<(), Ext
 }
 
 /// Runs a program of the server's operator. Whoever may change the fleet's file must not be able to run others on a server.
-pub(crate) async fn run_program(
+pub(crate) async fn run_command(
     directories: &[PathBuf],
     command: &[String],
     input: &[u8],

@@ -22,7 +22,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use self::debounce::{Debounce, Difference};
-pub(crate) use self::deliver::run_program;
+pub(crate) use self::deliver::run_command;
 use self::deliver::{describe, send};
 use self::ledger::AlertLedger;
 use super::add_event;
@@ -31,7 +31,7 @@ use crate::http::App;
 /// The shortest time between two evaluations of the conditions.
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The time without a leader after which a server reports a lost quorum. An election takes far less.
-const NO_LEADER: Duration = Duration::from_secs(15);
+const NO_LEADER_TIMEOUT: Duration = Duration::from_secs(15);
 /// The first and the longest pause before a failed delivery is repeated.
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(120);
@@ -60,13 +60,13 @@ pub(super) async fn notify(app: &Arc<App>) {
             && let Ok(state) = app.state().await
             && let Ok(status) = app.status(state).await
         {
-            let is_measured = app.leading.look(|seen| seen.has_findings(FindingSource::Metrics)).await == Ok(true);
+            let is_measured = app.leader_state.look(|seen| seen.has_findings(FindingSource::Metrics)).await == Ok(true);
             debounce.update(status.conditions, is_measured, Instant::now());
             firing.send_replace(debounce.firing());
         }
         deliveries.follow(app, receivers, &firing, AlertLedger::Replicated);
         // The status of a large fleet takes a while.
-        sleep(INTERVAL.max(start.elapsed() * 10).min(NO_LEADER * 4)).await;
+        sleep(INTERVAL.max(start.elapsed() * 10).min(NO_LEADER_TIMEOUT * 4)).await;
     }
 }
 
@@ -82,12 +82,12 @@ pub(super) async fn watch_quorum(app: &Arc<App>) {
         let has_leader = match leader {
             Leader::Unknown => false,
             Leader::Other(_) => true,
-            Leader::Me(_) => app.group.since_quorum_ack().is_some_and(|ago| ago < NO_LEADER / 3),
+            Leader::Me(_) => app.group.since_quorum_ack().is_some_and(|ago| ago < NO_LEADER_TIMEOUT / 3),
         };
         if has_leader {
             led = Instant::now();
         }
-        let is_lost = led.elapsed() >= NO_LEADER;
+        let is_lost = led.elapsed() >= NO_LEADER_TIMEOUT;
         if is_lost == firing.borrow().is_empty() {
             let condition = is_lost.then(|| view::quorum_lost(&format!("server {}", app.group.name())));
             firing.send_replace(condition.into_iter().collect());

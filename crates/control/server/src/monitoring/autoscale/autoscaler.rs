@@ -24,9 +24,9 @@ pub(crate) struct Autoscaler {
     /// The number of replicas that it would have, if changes are only proposed.
     pub(super) proposed: Option<u32>,
     /// The hindrance of the last step, with the number of steps for which it has lasted.
-    pub(super) hindrance: Option<(ScalingBlocker, u32)>,
+    pub(super) blocker: Option<(ScalingBlocker, u32)>,
     /// The hindrance of the last event, and the time of that event or of the last proposal.
-    told: (Option<ScalingBlocker>, Option<u32>),
+    reported: (Option<ScalingBlocker>, Option<u32>),
     /// The number of the last proposal that was an event.
     advised: Option<u32>,
     /// The number of steps in a row in which its last replicas had no node.
@@ -37,7 +37,7 @@ pub(crate) struct Autoscaler {
 
 impl Autoscaler {
     pub(super) fn new(service: &Service, auto: &Autoscale) -> Self {
-        let (meter, scaler, lessons, learned, need, proposed, hindrance, told, advised, unplaced, room) =
+        let (meter, scaler, lessons, learned, need, proposed, blocker, reported, advised, unplaced, room) =
             Default::default();
         Self {
             auto: auto.clone(),
@@ -48,8 +48,8 @@ impl Autoscaler {
             learned,
             need,
             proposed,
-            hindrance,
-            told,
+            blocker,
+            reported,
             advised,
             unplaced,
             room,
@@ -65,7 +65,7 @@ impl Autoscaler {
         self.learned.is_none_or(|learned| learned.abs_diff(now) >= LearnedPolicy::lifetime(&self.auto))
     }
 
-    pub(super) fn teach(&mut self, lessons: LearnedPolicy, now: u32) {
+    pub(super) fn set_policy(&mut self, lessons: LearnedPolicy, now: u32) {
         self.lessons = lessons;
         self.learned = Some(now);
     }
@@ -107,14 +107,14 @@ impl Autoscaler {
         let acts = !is_pinned && !self.auto.recommend;
         let to = if acts { wanted.min(self.room(status, now)) } else { wanted };
         self.proposed = (!acts).then_some(to);
-        let hindrance = match self.need {
+        let blocker = match self.need {
             _ if is_pinned && !self.auto.recommend => Some(ScalingBlocker::Pinned),
             _ if to < wanted => Some(ScalingBlocker::NoCapacity),
             Some(need) if to == self.auto.max && need > to as f32 * 1.1 => Some(ScalingBlocker::AtMax),
             _ => (!is_complete).then_some(ScalingBlocker::Unmeasured),
         };
-        let lasted = self.hindrance.filter(|(last, _)| Some(*last) == hindrance).map_or(0, |(_, steps)| steps);
-        self.hindrance = hindrance.map(|hindrance| (hindrance, lasted.saturating_add(1)));
+        let lasted = self.blocker.filter(|(last, _)| Some(*last) == blocker).map_or(0, |(_, steps)| steps);
+        self.blocker = blocker.map(|blocker| (blocker, lasted.saturating_add(1)));
         let reason = match to < wanted.min(from) {
             true => Some(ScaleReason::NoCapacity),
             false => need.map(|need| self.reason(cause, need, service.replicas, step)),
@@ -155,28 +155,28 @@ impl Autoscaler {
 
     /// Returns the text for a new hindrance or for a proposal, at most once in a hold.
     fn note(&mut self, proposal: Option<&ReplicaChange>, now: u32) -> Option<String> {
-        let lasting = self.hindrance.filter(|(hindrance, steps)| match hindrance {
+        let lasting = self.blocker.filter(|(blocker, steps)| match blocker {
             ScalingBlocker::Pinned => false,
             // Every new service is without measurements until it has started.
             ScalingBlocker::Unmeasured => *steps >= 4 * BLOCKED_STEPS,
             ScalingBlocker::AtMax | ScalingBlocker::NoCapacity => *steps >= BLOCKED_STEPS,
         });
-        let hindrance = lasting.map(|(hindrance, _)| hindrance);
-        if self.hindrance.is_none() {
-            self.told.0 = None;
+        let blocker = lasting.map(|(blocker, _)| blocker);
+        if self.blocker.is_none() {
+            self.reported.0 = None;
         }
-        if self.told.1.is_some_and(|told| told.abs_diff(now) < seconds(self.auto.scale_down_delay)) {
+        if self.reported.1.is_some_and(|reported| reported.abs_diff(now) < seconds(self.auto.scale_down_delay)) {
             return None;
         }
-        let text = match (hindrance.filter(|hindrance| Some(*hindrance) != self.told.0), proposal) {
-            (Some(hindrance), _) => hindrance.to_string(),
+        let text = match (blocker.filter(|blocker| Some(*blocker) != self.reported.0), proposal) {
+            (Some(blocker), _) => blocker.to_string(),
             (None, Some(ReplicaChange { from, to, reason, .. })) if self.advised != Some(*to) => {
                 self.advised = Some(*to);
                 format!("{to} replicas are proposed instead of {from}: {reason}")
             }
             (None, _) => return None,
         };
-        self.told = (hindrance.or(self.told.0), Some(now));
+        self.reported = (blocker.or(self.reported.0), Some(now));
         Some(text)
     }
 }

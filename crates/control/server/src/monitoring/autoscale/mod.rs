@@ -31,7 +31,7 @@ const NOTES: usize = 20;
 
 /// The results of one step.
 #[derive(Default)]
-pub(super) struct Decided {
+pub(super) struct ScalingDecisions {
     changes: Vec<ReplicaChange>,
     notes: Vec<(EventKind, String, String)>,
     pub(super) sizes: Vec<SizeChange>,
@@ -45,9 +45,9 @@ pub(super) fn decide(
     time: Interval,
     (spec, status): (&Spec, &Status),
     Frame { rows, problems, .. }: &Frame,
-) -> Decided {
+) -> ScalingDecisions {
     let mut autoscalers = monitoring.autoscalers.lock();
-    let mut decided = Decided::default();
+    let mut decided = ScalingDecisions::default();
     let step = monitoring.step.load(Ordering::Relaxed);
     autoscalers.retain(|name, autoscaler| spec.services.get(name).is_some_and(|service| autoscaler.is_for(service)));
     for status in &status.services {
@@ -65,7 +65,7 @@ pub(super) fn decide(
     decided
 }
 
-impl Decided {
+impl ScalingDecisions {
     /// Proposes the changes and the events. A change that is lost is decided again after the next step.
     pub(super) async fn propose(self, app: &App) {
         let Self { changes, notes, sizes, risks, traffic } = self;
@@ -97,13 +97,13 @@ pub(super) async fn learn(app: &Arc<App>) {
         };
         for name in due {
             let began = Instant::now();
-            learn_of(app, name).await;
+            train_service(app, name).await;
             tokio::time::sleep(began.elapsed() * 4).await;
         }
     }
 }
 
-async fn learn_of(app: &App, name: ServiceName) -> Option<()> {
+async fn train_service(app: &App, name: ServiceName) -> Option<()> {
     let service = app.group.state().await.spec.as_ref()?.services.get(&name)?.clone();
     let auto = service.autoscale.clone()?;
     let time = now(app);
@@ -118,6 +118,6 @@ async fn learn_of(app: &App, name: ServiceName) -> Option<()> {
         .lock()
         .get_mut(&name)
         .filter(|autoscaler| autoscaler.is_for(&service))?
-        .teach(lessons, time);
+        .set_policy(lessons, time);
     Some(())
 }

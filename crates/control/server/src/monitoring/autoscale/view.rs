@@ -70,7 +70,7 @@ pub(crate) async fn forecast(app: &App, name: ServiceName, service: Service) -> 
             replicas: service.replicas,
             proposed: autoscaler.proposed,
             need: autoscaler.need,
-            hindrance: autoscaler.hindrance.map(|(hindrance, _)| hindrance),
+            blocker: autoscaler.blocker.map(|(blocker, _)| blocker),
             scale_down_delay: millis(lessons.scale_down_delay(auto)),
             follows_trend: lessons.follows_trend,
             start: millis(lessons.start),

@@ -330,7 +330,7 @@ async fn drain(client: &Client, nodes: &[Name], timeout: Millis, force: bool) ->
         let mut moving_at = Instant::now();
         loop {
             let report: DrainReport = match client.drain_report(node).await {
-                Err(error) if error.is_passing() && start.elapsed() < timeout.duration() => {
+                Err(error) if error.is_transient() && start.elapsed() < timeout.duration() => {
                     tokio::time::sleep(Duration::from_secs(1)).await;
                     continue;
                 }
@@ -341,8 +341,8 @@ async fn drain(client: &Client, nodes: &[Name], timeout: Millis, force: bool) ->
             if report.is_done() || is_unreachable && report.replicas.is_empty() {
                 break;
             }
-            let stays = report.replicas.iter().filter(|row| matches!(row.fate, DrainOutcome::Stays { .. })).count();
-            let can_move = report.replicas.iter().any(|row| matches!(row.fate, DrainOutcome::Moves { .. }));
+            let stays = report.replicas.iter().filter(|row| matches!(row.outcome, DrainOutcome::Stays { .. })).count();
+            let can_move = report.replicas.iter().any(|row| matches!(row.outcome, DrainOutcome::Moves { .. }));
             if stays == 0 || can_move {
                 moving_at = Instant::now();
             } else if force {
