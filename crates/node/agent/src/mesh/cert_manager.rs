@@ -90,6 +90,8 @@ struct MeshProgress {
 enum ConfigureError {
     #[error("the mesh proxy has no replica on this node")]
     NoProxy,
+    #[error("{0}")]
+    Render(icefield_runtime::StartError),
     #[error(transparent)]
     File(#[from] FileError),
     #[error(transparent)]
@@ -157,7 +159,7 @@ impl MeshCertManager {
         let connections = u32::try_from(input.memory.get() / CONNECTION).unwrap_or(u32::MAX);
         let gateway = Arc::new(Gateway { connections, access_log: false, ..Gateway::default() });
         let config = ProxyConfig { gateway, mesh: Some(mesh), zone: input.zone.clone(), ..ProxyConfig::default() };
-        let file = proxy_file(config, &self.drivers.host, &self.drivers.host.home.mesh())?;
+        let file = proxy_file(config, &self.drivers.host, &self.drivers.host.home.mesh()).map_err(ConfigureError::Render)?;
         if file.differs() {
             private::open(&self.drivers.host.home, self.secrets_on_disk)?;
             file.write(user.map_or(Access::Agent, |uid| Access::Of { uid, gid: uid }))?;

@@ -101,7 +101,7 @@ impl Launcher {
             files: &paths.files,
             endpoints: &paths.endpoints,
         };
-        let DriverSpec { mut program, sandbox } = driver.order(&self.drivers.host, &launch)?;
+        let DriverSpec { mut program, sandbox } = driver.build_spec(&self.drivers.host, &launch)?;
         let surroundings = self.surroundings(&launch, &mut program)?;
         if let Some((port, kind)) = first_port_in_use(claimed_address(plan, id), &incarnation.ports, &unit.ports) {
             let error = StartError::retryable(port_hijack::reclaim(&self.home, id, port, kind));
@@ -197,7 +197,7 @@ impl Launcher {
     /// Returns the units that make up a replica, if systemd runs it here.
     fn units(&self, replica: &UnitReplica<'_>) -> Option<SystemdUnits> {
         let systemd = self.systemd.as_ref().ok().and_then(Option::as_ref);
-        systemd.filter(|systemd| systemd.runs(replica.unit)).map(|systemd| systemd.order(replica))
+        systemd.filter(|systemd| systemd.runs(replica.unit)).map(|systemd| systemd.build_spec(replica))
     }
 
     /// Creates the cgroups of a replica. If that fails, the replica runs without limits.

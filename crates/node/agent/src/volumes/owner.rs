@@ -178,7 +178,7 @@ mod system {
     use super::*;
 
     fn account(uid: u32) -> Account {
-        Account { name: "web".into(), uid, gid: uid, group: None, groups: Vec::new(), home: "/".into(), names: None }
+        Account { name: "web".into(), uid, gid: uid, group: None, groups: Vec::new(), home_directory: "/".into(), names: None }
     }
 
     fn owner(path: &Path) -> u32 {

@@ -104,7 +104,7 @@ impl Accounts {
             gid: number,
             group: None,
             groups: Vec::new(),
-            home: work.to_owned(),
+            home_directory: work.to_owned(),
             names: Some(names.to_owned()),
         };
         let mut account = match user {

@@ -14,7 +14,7 @@ impl Driver for ExecDriver {
         "exec"
     }
 
-    fn order(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
+    fn build_spec(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
         let directory = host.exec_dir.clone().unwrap_or_else(|| launch.home.work());
         program(host, launch, None, directory).map(DriverSpec::from)
     }

@@ -48,7 +48,7 @@ const DRIVERS: &[&dyn Driver] = &[
 ///
 /// | step | method | process |
 /// |---|---|---|
-/// | prepare | [`prepare`](Self::prepare) once for a unit, [`order`](Self::order) for each run | the agent |
+/// | prepare | [`prepare`](Self::prepare) once for a unit, [`build_spec`](Self::build_spec) for each run | the agent |
 /// | start | [`start`](Self::start) | a child of the replica's supervisor |
 /// | stop | a signal to that child; after the grace period, all of its descendants are killed | the supervisor |
 /// | observe | the child's output is the log, and its end is that of the run | the supervisor |
@@ -80,7 +80,7 @@ pub trait Driver: Sync {
     }
 
     /// Returns everything that [`Self::start`] needs for one run.
-    fn order(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError>;
+    fn build_spec(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError>;
 
     /// Becomes the program, or stands for it until it has ended. `supervisor` is the id of the parent process.
     fn start(&self, order: &LaunchSpec, home: &ReplicaDir, supervisor: &str) -> Result<(), ExecError> {

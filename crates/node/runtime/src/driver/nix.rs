@@ -15,7 +15,7 @@ impl Driver for NixDriver {
         host.has_nix()
     }
 
-    fn order(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
+    fn build_spec(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
         let closure = host.nix.physical(built_closure(launch.unit, launch.system)?.as_str());
         let found = program(host, launch, Some(format!("{closure}/bin")), closure.into())?;
         Ok(ProgramSpec { directory: launch.home.work(), ..found }.into())

@@ -10,7 +10,7 @@ impl Driver for PackageDriver {
         "package"
     }
 
-    fn order(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
+    fn build_spec(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
         let directory = host.home.packages().path(built_closure(launch.unit, launch.system)?.base_name());
         let path = format!("{0}/bin:{0}", directory.display());
         program(host, launch, Some(path), directory).map(DriverSpec::from)

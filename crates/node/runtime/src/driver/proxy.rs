@@ -18,7 +18,7 @@ impl Driver for ProxyDriver {
         }
     }
 
-    fn order(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
+    fn build_spec(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
         let (config, endpoints) = match self {
             Self::Gateway => (launch.files.join(ProxyConfig::FILE), launch.endpoints.to_owned()),
             Self::Mesh => (host.home.mesh().join(ProxyConfig::FILE), host.home.mesh_endpoints()),

@@ -15,7 +15,7 @@ fn host(root: &Path) -> DriverHost {
     DriverHost::new(DataDir::new(root), environment, nix, &GuestConfig::default())
 }
 
-fn order(host: DriverHost, run: Run, system: &str) -> Result<ProgramSpec, StartError> {
+fn build_spec(host: DriverHost, run: Run, system: &str) -> Result<ProgramSpec, StartError> {
     let unit = Unit::new(run, Cpu::from_millis(100), Bytes::new(1 << 20));
     let incarnation = Incarnation {
         revision: unit.revision(),
@@ -39,7 +39,7 @@ fn order(host: DriverHost, run: Run, system: &str) -> Result<ProgramSpec, StartE
         endpoints: Path::new("/e"),
     };
     let drivers = Drivers::new(host);
-    Ok(drivers.of(&unit)?.order(&drivers.host, &launch)?.program)
+    Ok(drivers.of(&unit)?.build_spec(&drivers.host, &launch)?.program)
 }
 
 fn words(command: &[&str]) -> Vec<String> {
@@ -47,7 +47,7 @@ fn words(command: &[&str]) -> Vec<String> {
 }
 
 fn exec(command: &[&str]) -> Result<ProgramSpec, StartError> {
-    order(host(Path::new("/nowhere")), Run::Exec { command: words(command) }, "x86_64-linux")
+    build_spec(host(Path::new("/nowhere")), Run::Exec { command: words(command) }, "x86_64-linux")
 }
 
 fn write_program(file: &Path) {
@@ -73,7 +73,7 @@ fn what_cannot_run_is_said() {
     let mut bare = host(Path::new("/nowhere"));
     bare.tool_path = "/nowhere".into();
     let container = Run::Container(Box::new(Container::new(Image::Registry("nginx".into()))));
-    let refused = order(bare, container, "x86_64-linux").unwrap_err();
+    let refused = build_spec(bare, container, "x86_64-linux").unwrap_err();
     assert!(!refused.retry && refused.message.contains("needs Podman (Debian: apt install"), "{refused:?}");
 }
 
@@ -86,16 +86,16 @@ fn a_program_comes_from_its_closure_first() {
     let order = |command: &[&str], system| {
         let closures = Closures::from([("x86_64-linux".to_owned(), CLOSURE.parse().unwrap())]);
         let run = Run::Nix { package: NixSource::Reference("web".into()), command: words(command), closures };
-        order(host(root.path()), run, system)
+        build_spec(host(root.path()), run, system)
     };
-    let ordered = order(&["sh", "$PORT_HTTP"], "x86_64-linux").unwrap();
+    let ordered = build_spec(&["sh", "$PORT_HTTP"], "x86_64-linux").unwrap();
     assert_eq!((ordered.program, ordered.arguments), (at("bin/sh"), words(&["sh", "8080"])));
     assert_eq!(ordered.environment["PATH"], format!("{}:/bin", at("bin").display()));
-    assert_eq!(order(&["share/tool"], "x86_64-linux").unwrap().program, at("share/tool"));
-    assert_eq!(order(&["ls"], "x86_64-linux").unwrap().program, Path::new("/bin/ls"));
-    let missing = order(&["web"], "x86_64-linux").unwrap_err();
+    assert_eq!(build_spec(&["share/tool"], "x86_64-linux").unwrap().program, at("share/tool"));
+    assert_eq!(build_spec(&["ls"], "x86_64-linux").unwrap().program, Path::new("/bin/ls"));
+    let missing = build_spec(&["web"], "x86_64-linux").unwrap_err();
     assert!(missing.retry && missing.message.contains("no such program"), "{missing:?}");
-    let other = order(&["sh"], "aarch64-linux").unwrap_err();
+    let other = build_spec(&["sh"], "aarch64-linux").unwrap_err();
     assert_eq!(other.message, "it was not built for aarch64-linux; `icefield apply FILE` builds it");
 }
 
@@ -108,14 +108,14 @@ fn a_program_comes_from_its_package_first() {
     write_program(&directory.join("tool"));
     let order = |program: &str| {
         let package = Package::Stored { path: format!("{}/{name}", StorePath::PACKAGES).parse().unwrap() };
-        order(host(root.path()), Run::Package { package, command: words(&[program]) }, "x86_64-linux")
+        build_spec(host(root.path()), Run::Package { package, command: words(&[program]) }, "x86_64-linux")
     };
     for (program, file) in
         [("sh", directory.join("bin/sh")), ("tool", directory.join("tool")), ("ls", "/bin/ls".into())]
     {
-        assert_eq!(order(program).unwrap().program, file);
+        assert_eq!(build_spec(program).unwrap().program, file);
     }
-    let own = order("./tool").unwrap();
+    let own = build_spec("./tool").unwrap();
     assert_eq!((own.program, &own.directory), (directory.join("./tool"), &directory));
-    assert!(order("./missing").is_err());
+    assert!(build_spec("./missing").is_err());
 }

@@ -80,7 +80,7 @@ impl Systemd {
     }
 
     /// Returns the units that make up a replica.
-    pub fn order(&self, replica: &UnitReplica<'_>) -> SystemdUnits {
+    pub fn build_spec(&self, replica: &UnitReplica<'_>) -> SystemdUnits {
         let UnitReplica { plan, id, incarnation, unit, home, account, program, secrets } = *replica;
         // systemd only accepts users that the machine lists, so the program is started through the shim, which becomes its user.
         // The shim also gives it its surroundings.

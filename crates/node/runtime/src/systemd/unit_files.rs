@@ -101,7 +101,7 @@ mod tests {
     use super::*;
     use crate::launch::SystemdConfig;
 
-    fn order(directory: &Path, files: &[(&str, &str)]) -> SystemdUnits {
+    fn build_spec(directory: &Path, files: &[(&str, &str)]) -> SystemdUnits {
         SystemdUnits {
             manager: SystemdConfig { unit_dir: directory.into(), ..SystemdConfig::system() },
             target: "a.target".into(),
@@ -116,14 +116,14 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let directory = root.path();
         let text = "[Unit]\n";
-        let first = order(directory, &[("a.service", text), ("a.service.d/50.conf", text)]);
+        let first = build_spec(directory, &[("a.service", text), ("a.service.d/50.conf", text)]);
         assert_eq!(first.install(None).unwrap(), ["a.service", "a.service.d/50.conf"]);
         assert_eq!(first.install(None).unwrap(), Vec::<String>::new());
         fs::write(directory.join("a.service.d/50.conf"), "[Unit]\nx\n").unwrap();
         fs::remove_file(directory.join("a.service")).unwrap();
         assert_eq!(first.install(None).unwrap(), ["a.service", "a.service.d/50.conf"]);
         fs::write(directory.join("machines.service"), "").unwrap();
-        let second = order(directory, &[("b.service", text)]);
+        let second = build_spec(directory, &[("b.service", text)]);
         assert_eq!(second.install(Some(&first)).unwrap(), ["b.service", "a.service", "a.service.d/50.conf"]);
         second.remove();
         let left: Vec<_> = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name()).collect();

@@ -77,8 +77,8 @@ impl Driver for ContainerDriver {
         Some(Account { names: None, ..own? })
     }
 
-    fn order(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
-        spec::order(host, launch)
+    fn build_spec(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
+        spec::build_spec(host, launch)
     }
 
     fn start(&self, order: &LaunchSpec, home: &ReplicaDir, supervisor: &str) -> Result<(), ExecError> {

@@ -57,7 +57,7 @@ pub(super) struct Root {
     pub(super) closure: Option<PathBuf>,
 }
 
-pub(super) fn order(host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
+pub(super) fn build_spec(host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
     let podman = Podman::find(&host.home)
         .ok_or_else(|| StartError::retryable("somebody has deleted Podman's directory in memory; restart the agent"))?;
     let (mut root, container) = match &launch.unit.run {
@@ -96,7 +96,7 @@ pub(super) fn order(host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec
         nice: launch.unit.process.nice,
         systemd_user: if container.is_none() { launch.account.map(|account| account.uid) } else { None },
     };
-    sandbox::order(launch, root.closure, OVERHEAD, &settings)
+    sandbox::build_spec(launch, root.closure, OVERHEAD, &settings)
 }
 
 fn image_root(host: &DriverHost, launch: &Launch<'_>, container: &Container) -> Result<Root, StartError> {

@@ -120,7 +120,7 @@ fn device(index: usize) -> String {
     format!("/dev/vd{}", char::from(b'a' + index.min(25) as u8))
 }
 
-pub(super) fn order(host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
+pub(super) fn build_spec(host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
     let unit = launch.unit;
     let files = BootFiles::of(host, unit, launch.system)?;
     let mut hardware = Hardware::of(host, unit, &files);
@@ -167,7 +167,7 @@ pub(super) fn order(host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec
         files: guest_files(launch),
         has_changing_files: !unit.peers().is_empty(),
     };
-    sandbox::order(launch, files.closure, OVERHEAD, &settings)
+    sandbox::build_spec(launch, files.closure, OVERHEAD, &settings)
 }
 
 impl GuestChannel {

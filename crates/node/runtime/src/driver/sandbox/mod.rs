@@ -42,7 +42,7 @@ pub const ENDPOINTS: &str = "/run/icefield/endpoints";
 pub const FILES: &str = "/run/icefield/files";
 
 /// Returns a driver's order for a sandbox. `closure` is the one that must stay in the store while it runs.
-pub(super) fn order(
+pub(super) fn build_spec(
     launch: &Launch<'_>,
     closure: Option<PathBuf>,
     overhead: Bytes,
@@ -63,7 +63,7 @@ pub(super) fn order(
     Ok(DriverSpec { program, sandbox: Some(sandbox) })
 }
 
-/// Reads the settings that a driver gave to [`order`].
+/// Reads the settings that a driver gave to [`build_spec`].
 pub(super) fn settings<T: DeserializeOwned>(order: &LaunchSpec) -> io::Result<T> {
     let sandbox = order.sandbox.as_ref().ok_or_else(|| io::Error::other("the replica has no sandbox"))?;
     T::deserialize(&sandbox.settings).context("read the order of its run")

@@ -34,7 +34,7 @@ pub(crate) struct Podman {
     boot: String,
     /// The variables `PATH` and `HOME`.
     pub(crate) path: String,
-    home: Option<String>,
+    user_home: Option<String>,
     /// The OCI runtime, if not Podman's default.
     runtime: Option<PathBuf>,
 }
@@ -54,13 +54,13 @@ impl Podman {
         // Of the runtimes, only runc knows groups that are relative to its own, which version 1 needs.
         let runtime = if has_version_1() { host.tool("runc").ok() } else { None };
         let path = host.tool_path.clone();
-        let home = host.base_env.get("HOME").cloned();
+        let user_home = host.base_env.get("HOME").cloned();
         let podman = match Self::find(&host.home) {
-            Some(known) => Self { program, path, home, runtime, ..known },
+            Some(known) => Self { program, path, user_home, runtime, ..known },
             None => {
                 let memory = memory_directory(&host.home)?;
                 let podman =
-                    Self { program, directory: host.home.podman(), memory, boot: boot_id()?, path, home, runtime };
+                    Self { program, directory: host.home.podman(), memory, boot: boot_id()?, path, user_home, runtime };
                 podman.set_up().inspect_err(|_| podman.remove_memory())?;
                 podman
             }
@@ -125,7 +125,7 @@ impl Podman {
 
     fn command_for(&self, storage: &Path, run: &str) -> Command {
         let mut command = Command::new(&self.program);
-        command.env_clear().env("PATH", &self.path).envs(self.home.iter().map(|home| ("HOME", home)));
+        command.env_clear().env("PATH", &self.path).envs(self.user_home.iter().map(|path| ("HOME", path)));
         command.env("XDG_RUNTIME_DIR", &self.memory).env("TMPDIR", self.directory.join("tmp"));
         command.arg("--root").arg(storage).arg("--runroot").arg(self.memory.join(run));
         command.arg("--tmpdir").arg(self.memory.join("tmp"));
