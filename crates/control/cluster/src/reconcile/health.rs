@@ -199,7 +199,7 @@ fn hold_event(before: &Health, after: &Health, nodes: usize, config: &Config) ->
         }
         (false, true) => Some(match after.declare_lost.len() {
             0 => "no node is held any more: they answer again".into(),
-            gone => format!("no node is held any more: the last {} lost", if gone == 1 { "is" } else { "are" }),
+            gone => format!("no node is held any more: the last {} lost", if gone == 1 { "node was" } else { "nodes were" }),
         }),
         _ => None,
     }

@@ -28,7 +28,7 @@ impl RolloutView<'_> {
         match rollout.phase {
             RolloutPhase::Waiting => {
                 let waits = self.unmet().map(|unmet| unmet.words());
-                return Some(waits.unwrap_or_else(|| "begins".into()));
+                return Some(waits.unwrap_or_else(|| "starting".into()));
             }
             RolloutPhase::Held => {
                 return Some(match self.wait() {

@@ -92,7 +92,7 @@ impl TrustEvent {
             | Self::UserRevoked { user } => {
                 format!("token of {user}")
             }
-            Self::RotationStarted | Self::RotationAdvanced { .. } => "authority".into(),
+            Self::RotationStarted | Self::RotationAdvanced { .. } => "CA".into(),
         }
     }
 

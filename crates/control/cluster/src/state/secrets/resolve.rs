@@ -31,7 +31,7 @@ impl fmt::Display for MissingSecret {
             f,
             "{}{more} {} the secret {:?}, which is not there; {} makes it",
             named.join(", "),
-            if self.users.len() == 1 { "names" } else { "name" },
+            if self.users.len() == 1 { "references" } else { "reference" },
             name.as_str(),
             how_to_set(name, namespace.as_ref())
         )

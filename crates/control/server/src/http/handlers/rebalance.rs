@@ -59,7 +59,7 @@ pub(crate) async fn search(
         let spent = || start.elapsed().as_secs_f64() / time.as_secs_f64();
         let stop = || *ends.borrow() || start.elapsed() >= time;
         let solvers = solvers(solver.unwrap_or_default());
-        propose(&state, &Search { solvers, outlook: &outlook, moves, threads, stop: &stop, spent: &spent })
+        propose(&state, &Search { solvers, forecasts: &outlook, moves, threads, stop: &stop, spent: &spent })
     });
     proposal.await?.map_err(conflict)
 }
