@@ -42,7 +42,7 @@ pub(crate) enum Verdict {
     /// The name is outside the clusters' domain.
     Outside,
     /// The endpoints have to be fetched first. The answer that is ready says that the server has failed.
-    Lacking,
+    NotLoaded,
     /// The query must not be answered.
     Drop,
 }
@@ -80,7 +80,7 @@ pub(crate) fn answer(zone: &Zone, query: &[u8], context: QueryContext, out: &mut
     let mut labels = [""; MAX_LABELS];
     let Some(count) = lower_case(question.qname(), &mut text, &mut labels) else {
         // The name has too many labels to be one of ours: it does not exist, or is outside our domain.
-        return outside_or_nothing(zone, message, question.qname(), context, out);
+        return outside_or_nxdomain(zone, message, question.qname(), context, out);
     };
     let labels = &labels[..count];
     if !Zone::covers(labels) {
@@ -92,9 +92,9 @@ pub(crate) fn answer(zone: &Zone, query: &[u8], context: QueryContext, out: &mut
         refuse(query, Rcode::REFUSED, context.recursive, out);
         return Verdict::Answered;
     }
-    let found = zone.cluster.as_ref().map(|_| zone.look_up(labels));
+    let found = zone.cluster.as_ref().map(|_| zone.lookup(labels));
     Answer { zone, message, context }.write(question.qname(), question.qtype(), found.filter(Lookup::is_resolved), out);
-    if matches!(found, Some(Lookup::Listed)) { Verdict::Lacking } else { Verdict::Answered }
+    if matches!(found, Some(Lookup::Listed)) { Verdict::NotLoaded } else { Verdict::Answered }
 }
 
 /// Writes an answer without any records.
@@ -169,7 +169,7 @@ fn lower_case<'t>(name: &ParsedName<&[u8]>, text: &'t mut [u8; 255], labels: &mu
 }
 
 /// Handles a name whose form shows that it cannot be one of ours.
-fn outside_or_nothing(
+fn outside_or_nxdomain(
     zone: &Zone,
     message: &Message<[u8]>,
     name: &ParsedName<&[u8]>,
@@ -180,7 +180,7 @@ fn outside_or_nothing(
     if !last.is_some_and(|label| label.as_slice().eq_ignore_ascii_case(DOMAIN.as_bytes())) {
         return Verdict::Outside;
     }
-    let found = zone.cluster.is_some().then_some(Lookup::Nothing);
+    let found = zone.cluster.is_some().then_some(Lookup::NxDomain);
     Answer { zone, message, context }.write(name, Rtype::ANY, found, out);
     Verdict::Answered
 }
@@ -199,16 +199,16 @@ impl Answer<'_> {
     fn write(&self, name: &ParsedName<&[u8]>, rtype: Rtype, found: Option<Lookup<'_>>, out: &mut Vec<u8>) {
         let rcode = match found {
             None => Rcode::SERVFAIL,
-            Some(Lookup::Nothing) => Rcode::NXDOMAIN,
+            Some(Lookup::NxDomain) => Rcode::NXDOMAIN,
             Some(_) => Rcode::NOERROR,
         };
         let opt = self.message.opt();
-        let most = match self.context.transport {
+        let max_length = match self.context.transport {
             Transport::Udp => max_udp_length(self.message.as_slice(), self.context.client),
             Transport::Tcp => usize::from(u16::MAX),
         };
         // The builder expects the first length that is too long.
-        let limit = most + 1 - opt.as_ref().map_or(0, |_| OPT_LENGTH);
+        let limit = max_length + 1 - opt.as_ref().map_or(0, |_| OPT_LENGTH);
         let Ok(mut builder) = MessageBuilder::from_target(StaticCompressor::new(std::mem::take(out)));
         builder.set_push_limit(limit);
         let bad_version = opt.as_ref().is_some_and(|opt| opt.version() > 0);
@@ -226,7 +226,7 @@ impl Answer<'_> {
             // TCP. There, as many records are sent as fit.
             Err(Full) if self.context.transport == Transport::Udp => answer.tc_rewind_into().additional(),
             _ if bad_version || found.is_none() => answer.additional(),
-            _ if answer.counts().ancount() == 0 => self.nothing(answer),
+            _ if answer.counts().ancount() == 0 => self.negative_answer(answer),
             _ => self.addresses(found, answer),
         };
         if opt.is_some() {
@@ -298,7 +298,7 @@ impl Answer<'_> {
     }
 
     /// Adds a record that says how long clients may cache that there is nothing.
-    fn nothing(&self, answer: AnswerBuilder<Target>) -> AdditionalBuilder<Target> {
+    fn negative_answer(&self, answer: AnswerBuilder<Target>) -> AdditionalBuilder<Target> {
         let mut authority = answer.authority();
         if let (Some(apex), Some(soa)) = (joined(&[DOMAIN]), self.soa()) {
             // Without room for the record, the answer is still correct, but it is not cached.
@@ -343,8 +343,8 @@ impl Answer<'_> {
     fn soa(&self) -> Option<Soa<Name<Vec<u8>>>> {
         let ttl = Ttl::from_secs(TTL);
         let server = joined(&["ns", DOMAIN])?;
-        let person = joined(&["hostmaster", DOMAIN])?;
-        Some(Soa::new(server, person, Serial(self.zone.serial), ttl, ttl, ttl, ttl))
+        let mailbox = joined(&["hostmaster", DOMAIN])?;
+        Some(Soa::new(server, mailbox, Serial(self.zone.serial), ttl, ttl, ttl, ttl))
     }
 }
 

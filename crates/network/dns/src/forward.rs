@@ -60,7 +60,7 @@ impl Forwarder {
     }
 
     /// Reads the resolvers again and again, for as long as it is polled. DHCP clients change them, also long after a boot.
-    pub(crate) async fn follow_changes(&self) {
+    pub(crate) async fn watch_resolvers(&self) {
         if matches!(self.forward, Forward::To(_)) {
             return std::future::pending().await;
         }
@@ -83,8 +83,8 @@ impl Forwarder {
         for resolver in &resolvers {
             let answer = async {
                 match transport {
-                    Transport::Udp => by_packet(query, *resolver).await,
-                    Transport::Tcp => by_connection(query, *resolver).await,
+                    Transport::Udp => query_udp(query, *resolver).await,
+                    Transport::Tcp => query_tcp(query, *resolver).await,
                 }
             };
             match timeout(Self::TIMEOUT, answer).await {
@@ -98,7 +98,7 @@ impl Forwarder {
 }
 
 /// Forwards a query over UDP. The port and the query's ID are random, so that only somebody who sees the query can forge an answer.
-async fn by_packet(query: &[u8], resolver: SocketAddr) -> io::Result<Vec<u8>> {
+async fn query_udp(query: &[u8], resolver: SocketAddr) -> io::Result<Vec<u8>> {
     let any = match resolver {
         SocketAddr::V4(_) => SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),
         SocketAddr::V6(_) => SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)),
@@ -117,7 +117,7 @@ async fn by_packet(query: &[u8], resolver: SocketAddr) -> io::Result<Vec<u8>> {
     }
 }
 
-async fn by_connection(query: &[u8], resolver: SocketAddr) -> io::Result<Vec<u8>> {
+async fn query_tcp(query: &[u8], resolver: SocketAddr) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(resolver).await?;
     let question = Question::new(query);
     let length = u16::try_from(question.sent.len()).map_err(io::Error::other)?;
@@ -136,7 +136,7 @@ struct Question<'a> {
 impl<'a> Question<'a> {
     fn new(query: &'a [u8]) -> Self {
         let mut sent = query.to_vec();
-        renumber(&mut sent, &OsRng.r#gen::<[u8; 2]>());
+        copy_id(&mut sent, &OsRng.r#gen::<[u8; 2]>());
         Self { query, sent }
     }
 
@@ -147,13 +147,13 @@ impl<'a> Question<'a> {
             return None;
         }
         let mut answer = answer.to_vec();
-        renumber(&mut answer, self.query);
+        copy_id(&mut answer, self.query);
         Some(answer)
     }
 }
 
 /// Copies the ID from the first two bytes of `like` to a message.
-fn renumber(message: &mut [u8], like: &[u8]) {
+fn copy_id(message: &mut [u8], like: &[u8]) {
     if let (Some(number), Some(like)) = (message.get_mut(..2), like.get(..2)) {
         number.copy_from_slice(like);
     }

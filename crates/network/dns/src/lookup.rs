@@ -20,7 +20,7 @@ pub(crate) enum Lookup<'a> {
     /// The name belongs to a service whose endpoints have not been fetched.
     Listed,
     /// The name does not exist.
-    Nothing,
+    NxDomain,
 }
 
 impl Lookup<'_> {
@@ -30,7 +30,7 @@ impl Lookup<'_> {
             Self::Service(service) | Self::Port(service, _) => !service.is_unresolved(),
             Self::Replica(replica) => !replica.addresses.is_empty(),
             Self::Listed => false,
-            Self::Outside | Self::Apex | Self::EmptyNonTerminal | Self::Nothing => true,
+            Self::Outside | Self::Apex | Self::EmptyNonTerminal | Self::NxDomain => true,
         }
     }
 }
@@ -42,7 +42,7 @@ impl Zone {
     }
 
     /// Returns the meaning of a name with these labels, which are in lower case and without the root label.
-    pub(crate) fn look_up<'a>(&'a self, labels: &[&'a str]) -> Lookup<'a> {
+    pub(crate) fn lookup<'a>(&'a self, labels: &[&'a str]) -> Lookup<'a> {
         let Some((&DOMAIN, inner)) = labels.split_last() else { return Lookup::Outside };
         let Some((last, before)) = inner.split_last() else { return Lookup::Apex };
         let is_own = self.cluster.as_ref().is_some_and(|cluster| cluster == last);
@@ -55,7 +55,7 @@ impl Zone {
             None if is_own && matches!(before, [namespace] if self.has_namespace(namespace)) => {
                 Lookup::EmptyNonTerminal
             }
-            None => Lookup::Nothing,
+            None => Lookup::NxDomain,
         }
     }
 
@@ -75,7 +75,7 @@ impl Zone {
 
 /// Returns the meaning of the labels before a service's name.
 fn of_service<'a>(service: &'a Service, before: &[&'a str]) -> Lookup<'a> {
-    service.is_asked.store(true, std::sync::atomic::Ordering::Relaxed);
+    service.was_queried.store(true, std::sync::atomic::Ordering::Relaxed);
     match before {
         _ if service.is_only_listed => Lookup::Listed,
         [] => Lookup::Service(service),
@@ -84,15 +84,15 @@ fn of_service<'a>(service: &'a Service, before: &[&'a str]) -> Lookup<'a> {
             Some(port) if service.has_port(port, if *protocol == "_udp" { Protocols::Udp } else { Protocols::Tcp }) => {
                 Lookup::Port(service, port)
             }
-            _ => Lookup::Nothing,
+            _ => Lookup::NxDomain,
         },
         [index] => match index.parse::<ReplicaIndex>() {
             // `03` is not a name of replica 3.
             Ok(number) if number.to_string() == *index => {
-                service.replica(number).map_or(Lookup::Nothing, Lookup::Replica)
+                service.replica(number).map_or(Lookup::NxDomain, Lookup::Replica)
             }
-            _ => Lookup::Nothing,
+            _ => Lookup::NxDomain,
         },
-        _ => Lookup::Nothing,
+        _ => Lookup::NxDomain,
     }
 }

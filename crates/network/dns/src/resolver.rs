@@ -50,7 +50,7 @@ impl Resolver {
         match self.answer_from_zone(query, transport, client, out) {
             Verdict::Drop => return false,
             Verdict::Answered => {}
-            Verdict::Lacking => self.answer_when_loaded(query, transport, client, out).await,
+            Verdict::NotLoaded => self.answer_when_loaded(query, transport, client, out).await,
             Verdict::Outside => self.forward(query, transport, out).await,
         }
         true
@@ -64,7 +64,7 @@ impl Resolver {
         client: Client,
         out: &mut Vec<u8>,
     ) -> Verdict {
-        let rotation = mixed(self.rotation.fetch_add(1, Ordering::Relaxed));
+        let rotation = splitmix64(self.rotation.fetch_add(1, Ordering::Relaxed));
         let recursive = client == Client::Local && self.forwarder.has_resolvers();
         let context = QueryContext { transport, rotation, recursive, client };
         let zone = self.zone.read();
@@ -81,7 +81,7 @@ impl Resolver {
             Verdict::Answered => answered,
             Verdict::Outside => forwarded,
             Verdict::Drop => dropped,
-            Verdict::Lacking => return verdict,
+            Verdict::NotLoaded => return verdict,
         };
         count.fetch_add(1, Ordering::Relaxed);
         verdict
@@ -97,16 +97,16 @@ impl Resolver {
     ) {
         /// The longest wait. Clients repeat a query after five seconds.
         const QUERY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
-        let (lacking, loaded) = {
+        let (cache_miss, loaded) = {
             let zone = self.zone.read();
-            (zone.lacking(), Arc::clone(&zone.loaded))
+            (zone.cache_miss(), Arc::clone(&zone.loaded))
         };
-        lacking.notify_one();
+        cache_miss.notify_one();
         let Ok(_place) = self.waiting.try_acquire() else { return };
         let answered = async {
             loop {
                 let next = loaded.notified();
-                if self.answer_from_zone(query, transport, client, out) != Verdict::Lacking {
+                if self.answer_from_zone(query, transport, client, out) != Verdict::NotLoaded {
                     return;
                 }
                 next.await;
@@ -132,11 +132,11 @@ fn wants_recursion(query: &[u8]) -> bool {
 }
 
 /// Distributes consecutive numbers evenly over all 64-bit numbers (the finalizer of splitmix64).
-fn mixed(number: u64) -> u64 {
-    let mut mixed = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    mixed ^ (mixed >> 31)
+fn splitmix64(number: u64) -> u64 {
+    let mut splitmix64 = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    splitmix64 = (splitmix64 ^ (splitmix64 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    splitmix64 = (splitmix64 ^ (splitmix64 >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    splitmix64 ^ (splitmix64 >> 31)
 }
 
 #[cfg(test)]

@@ -74,7 +74,7 @@ impl DnsServer {
                     _ = stopped => {}
                     () = serve_udp(Arc::new(udp), Arc::clone(&resolver)) => {}
                     () = tcp::serve(tcp, Arc::clone(&resolver)) => {}
-                    () = resolver.forwarder.follow_changes() => {}
+                    () = resolver.forwarder.watch_resolvers() => {}
                 }
             });
         };
@@ -108,8 +108,8 @@ impl Drop for DnsServer {
 /// Binds sockets for UDP and TCP to the same port.
 fn bind(address: SocketAddr) -> io::Result<(std::net::UdpSocket, std::net::TcpListener)> {
     /// The number of attempts to find a port that is free for both protocols.
-    const TRIES: u32 = 16;
-    let mut tries = if address.port() == 0 { TRIES } else { 1 };
+    const BIND_ATTEMPTS: u32 = 16;
+    let mut tries = if address.port() == 0 { BIND_ATTEMPTS } else { 1 };
     loop {
         let tcp = std::net::TcpListener::bind(address)?;
         match std::net::UdpSocket::bind(tcp.local_addr()?) {
@@ -126,7 +126,7 @@ fn bind(address: SocketAddr) -> io::Result<(std::net::UdpSocket, std::net::TcpLi
 
 async fn serve_udp(socket: Arc<UdpSocket>, resolver: Arc<Resolver>) {
     /// The largest number of packets in a row. Then TCP connections and forwarded queries get their turn.
-    const BATCH: usize = 64;
+    const MAX_BATCH: usize = 64;
     /// The longest query that is read, in bytes. Longer ones are truncated, and then refused as malformed.
     const MAX_MESSAGE: usize = 4_096;
     let mut query = vec![0; MAX_MESSAGE];
@@ -136,7 +136,7 @@ async fn serve_udp(socket: Arc<UdpSocket>, resolver: Arc<Resolver>) {
             tracing::error!(%error, "DNS is not answered any more");
             return;
         }
-        for _ in 0..BATCH {
+        for _ in 0..MAX_BATCH {
             let (length, from) = match socket.try_recv_from(&mut query) {
                 Ok(received) => received,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
@@ -150,14 +150,14 @@ async fn serve_udp(socket: Arc<UdpSocket>, resolver: Arc<Resolver>) {
                     // If the answer gets lost, the client asks again.
                     let _ = socket.try_send_to(&out, from);
                 }
-                verdict @ (Verdict::Outside | Verdict::Lacking) => {
+                verdict @ (Verdict::Outside | Verdict::NotLoaded) => {
                     let socket = Arc::clone(&socket);
                     let resolver = Arc::clone(&resolver);
                     let query = query.to_vec();
-                    let mut out = if verdict == Verdict::Lacking { out.clone() } else { Vec::new() };
+                    let mut out = if verdict == Verdict::NotLoaded { out.clone() } else { Vec::new() };
                     tokio::spawn(async move {
                         match verdict {
-                            Verdict::Lacking => {
+                            Verdict::NotLoaded => {
                                 resolver
                                     .answer_when_loaded(&query, Transport::Udp, Client::at(from.ip()), &mut out)
                                     .await

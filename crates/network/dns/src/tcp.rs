@@ -12,21 +12,21 @@ use crate::client::Client;
 use crate::resolver::Resolver;
 
 /// The largest number of open connections. Further ones have to wait.
-const CONNECTIONS: usize = 64;
+const MAX_CONNECTIONS: usize = 64;
 
 /// The largest number of open connections from other machines. Further ones are closed immediately.
-const REMOTE_CONNECTIONS: usize = 32;
+const MAX_REMOTE_CONNECTIONS: usize = 32;
 
 /// The time that a client has to send its next query, and to receive an answer.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const IO_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pause after a connection could not be accepted.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Answers queries over TCP.
 pub(crate) async fn serve(listener: TcpListener, resolver: Arc<Resolver>) {
-    let all = Arc::new(Semaphore::new(CONNECTIONS));
-    let remote = Arc::new(Semaphore::new(REMOTE_CONNECTIONS));
+    let all = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    let remote = Arc::new(Semaphore::new(MAX_REMOTE_CONNECTIONS));
     loop {
         let Ok(permit) = Arc::clone(&all).acquire_owned().await else { return };
         match listener.accept().await {
@@ -58,17 +58,17 @@ pub(crate) async fn serve(listener: TcpListener, resolver: Arc<Resolver>) {
 async fn connection(mut stream: TcpStream, resolver: &Resolver, client: Client) -> io::Result<()> {
     let mut out = Vec::new();
     loop {
-        let query = timeout(TIMEOUT, question(&mut stream)).await??;
+        let query = timeout(IO_TIMEOUT, read_query(&mut stream)).await??;
         if !resolver.answer(&query, Transport::Tcp, client, &mut out).await {
             return Ok(());
         }
         let length = u16::try_from(out.len()).map_err(io::Error::other)?;
         let message = [&length.to_be_bytes()[..], &out].concat();
-        timeout(TIMEOUT, stream.write_all(&message)).await??;
+        timeout(IO_TIMEOUT, stream.write_all(&message)).await??;
     }
 }
 
-async fn question(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
+async fn read_query(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     let mut query = vec![0; usize::from(stream.read_u16().await?)];
     stream.read_exact(&mut query).await?;
     Ok(query)

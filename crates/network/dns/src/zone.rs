@@ -18,13 +18,13 @@ pub struct Zone {
     pub(crate) serial: u32,
     services: HashMap<ServiceName, Service>,
     /// The full names of the services of namespaces, by their part without the namespace.
-    of_namespaces: HashMap<String, Vec<ServiceName>>,
+    namespaced: HashMap<String, Vec<ServiceName>>,
     /// The number of services of each namespace that has any.
     namespaces: HashMap<String, usize>,
     /// The resolved addresses of nodes that are known by a host name.
     hosts: HashMap<String, Vec<IpAddr>>,
     /// Notified when a query needs the endpoints of a service that is only listed.
-    pub(crate) lacking: Arc<Notify>,
+    pub(crate) cache_miss: Arc<Notify>,
     /// Notified when a listed service gets its endpoints.
     pub(crate) loaded: Arc<Notify>,
 }
@@ -46,8 +46,8 @@ pub(crate) struct Service {
     named: Vec<Endpoint>,
     /// True if only its name is known; see [`Zone::list`].
     pub(crate) is_only_listed: bool,
-    /// True if a query has asked for it since the last [`Zone::take_asked`].
-    pub(crate) is_asked: AtomicBool,
+    /// True if a query has asked for it since the last [`Zone::take_queried`].
+    pub(crate) was_queried: AtomicBool,
 }
 
 /// A healthy replica.
@@ -110,19 +110,19 @@ impl Zone {
         entry.replicas.sort_unstable_by_key(|replica| replica.index);
         let before = self.services.insert(service.clone(), entry);
         if let Some((before, now)) = before.as_ref().zip(self.services.get_mut(service)) {
-            now.is_asked = before.is_asked.load(Ordering::Relaxed).into();
+            now.was_queried = before.was_queried.load(Ordering::Relaxed).into();
         }
         self.loaded.notify_waiters();
         if before.is_none()
             && let Some(namespace) = service.namespace()
         {
-            self.of_namespaces.entry(service.name().to_owned()).or_default().push(service.clone());
+            self.namespaced.entry(service.name().to_owned()).or_default().push(service.clone());
             *self.namespaces.entry(namespace.to_owned()).or_default() += 1;
         }
         self.serial = self.serial.wrapping_add(1);
     }
 
-    /// Sets a service whose endpoints are fetched only when they are needed. A query for it notifies [`Self::lacking`], and waits a
+    /// Sets a service whose endpoints are fetched only when they are needed. A query for it notifies [`Self::cache_miss`], and waits a
     /// moment for [`Self::set`].
     pub fn list(&mut self, service: &ServiceName) {
         self.set(service, &[]);
@@ -130,13 +130,13 @@ impl Zone {
     }
 
     /// Returns the signal that a query needs the endpoints of a listed service.
-    pub fn lacking(&self) -> Arc<Notify> {
-        Arc::clone(&self.lacking)
+    pub fn cache_miss(&self) -> Arc<Notify> {
+        Arc::clone(&self.cache_miss)
     }
 
     /// Returns the services that queries have asked for since the last call.
-    pub fn take_asked(&self) -> Vec<ServiceName> {
-        let asked = self.services.iter().filter(|(_, service)| service.is_asked.swap(false, Ordering::Relaxed));
+    pub fn take_queried(&self) -> Vec<ServiceName> {
+        let asked = self.services.iter().filter(|(_, service)| service.was_queried.swap(false, Ordering::Relaxed));
         asked.map(|(name, _)| name.clone()).collect()
     }
 
@@ -176,10 +176,10 @@ impl Zone {
     }
 
     fn forget_name(&mut self, service: &ServiceName) {
-        if let Some(names) = self.of_namespaces.get_mut(service.name()) {
+        if let Some(names) = self.namespaced.get_mut(service.name()) {
             names.retain(|name| name != service);
             if names.is_empty() {
-                self.of_namespaces.remove(service.name());
+                self.namespaced.remove(service.name());
             }
         }
         if let Some(namespace) = service.namespace()
@@ -194,7 +194,7 @@ impl Zone {
 
     /// Returns the service without a namespace that is called `name`, else the only one of that name in any namespace.
     pub(crate) fn service(&self, name: &str) -> Option<&Service> {
-        self.services.get(name).or_else(|| match self.of_namespaces.get(name)?.as_slice() {
+        self.services.get(name).or_else(|| match self.namespaced.get(name)?.as_slice() {
             [only] => self.services.get(only),
             _ => None,
         })
@@ -202,7 +202,7 @@ impl Zone {
 
     /// Returns the service `name` of `namespace`.
     pub(crate) fn service_of(&self, namespace: &str, name: &str) -> Option<&Service> {
-        let names = self.of_namespaces.get(name)?;
+        let names = self.namespaced.get(name)?;
         self.services.get(names.iter().find(|known| known.namespace() == Some(namespace))?)
     }
 

@@ -58,7 +58,7 @@ fn client() -> UdpSocket {
     socket
 }
 
-fn by_packet(to: SocketAddr, question: &[u8]) -> Message<Vec<u8>> {
+fn query_udp(to: SocketAddr, question: &[u8]) -> Message<Vec<u8>> {
     let socket = client();
     socket.send_to(question, to).unwrap();
     let mut answer = vec![0; 65_535];
@@ -67,7 +67,7 @@ fn by_packet(to: SocketAddr, question: &[u8]) -> Message<Vec<u8>> {
     Message::from_octets(answer).unwrap()
 }
 
-fn by_connection(to: SocketAddr, question: &[u8]) -> Message<Vec<u8>> {
+fn query_tcp(to: SocketAddr, question: &[u8]) -> Message<Vec<u8>> {
     let mut stream = TcpStream::connect(to).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
     stream.write_all(&u16::try_from(question.len()).unwrap().to_be_bytes()).unwrap();
@@ -87,24 +87,24 @@ fn addresses(message: &Message<Vec<u8>>) -> usize {
 fn answers_what_the_zone_has_at_the_time() {
     let zone = zone(3);
     let server = start(&zone, Vec::new());
-    assert_eq!(addresses(&by_packet(server.address(), &question("web.shop.icefield"))), 3);
+    assert_eq!(addresses(&query_udp(server.address(), &question("web.shop.icefield"))), 3);
     zone.write().set(&name("web"), &endpoints(1));
-    assert_eq!(addresses(&by_packet(server.address(), &question("web.shop.icefield"))), 1);
-    assert_eq!(addresses(&by_connection(server.address(), &question("web.icefield"))), 1);
+    assert_eq!(addresses(&query_udp(server.address(), &question("web.shop.icefield"))), 1);
+    assert_eq!(addresses(&query_tcp(server.address(), &question("web.icefield"))), 1);
 }
 
 #[test]
 fn a_long_answer_goes_over_a_connection() {
     let server = start(&zone(500), Vec::new());
-    let answer = by_packet(server.address(), &question("web.icefield"));
+    let answer = query_udp(server.address(), &question("web.icefield"));
     assert!(answer.header().tc() && addresses(&answer) == 0);
-    assert_eq!(addresses(&by_connection(server.address(), &question("web.icefield"))), 500);
+    assert_eq!(addresses(&query_tcp(server.address(), &question("web.icefield"))), 500);
 }
 
 #[test]
 fn without_a_resolver_other_names_are_refused() {
     let server = start(&zone(1), Vec::new());
-    let answer = by_packet(server.address(), &question("example.org"));
+    let answer = query_udp(server.address(), &question("example.org"));
     assert_eq!(answer.header().rcode(), Rcode::REFUSED);
     assert!(!answer.header().ra());
 }
@@ -135,7 +135,7 @@ fn other_names_are_asked_of_the_resolver_and_only_its_own_answer_counts() {
     });
     let server = start(&zone(1), vec![address]);
     for _ in 0..2 {
-        let answer = by_packet(server.address(), &question("example.org"));
+        let answer = query_udp(server.address(), &question("example.org"));
         assert_eq!((answer.header().id(), addresses(&answer)), (4_242, 1));
     }
     let numbers = answering.join().unwrap();
@@ -148,7 +148,7 @@ fn a_resolver_that_is_silent_holds_up_nobody_else() {
     let server = start(&zone(1), vec![silent.local_addr().unwrap()]);
     let waiting = client();
     waiting.send_to(&question("example.org"), server.address()).unwrap();
-    assert_eq!(addresses(&by_packet(server.address(), &question("web.icefield"))), 1);
+    assert_eq!(addresses(&query_udp(server.address(), &question("web.icefield"))), 1);
     let mut answer = [0; 512];
     let length = waiting.recv(&mut answer).unwrap();
     assert_eq!(Message::from_octets(&answer[..length]).unwrap().header().rcode(), Rcode::SERVFAIL);
@@ -159,12 +159,12 @@ fn it_never_asks_itself_and_survives_junk() {
     let zone = zone(1);
     let port = start(&zone, Vec::new()).address();
     let server = DnsServer::start(port, Arc::clone(&zone), &Forward::To(vec![port]), 1).unwrap();
-    assert_eq!(by_packet(port, &question("example.org")).header().rcode(), Rcode::REFUSED);
+    assert_eq!(query_udp(port, &question("example.org")).header().rcode(), Rcode::REFUSED);
     for length in 0..64 {
         client().send_to(&vec![0xff; length], server.address()).unwrap();
         let _ = TcpStream::connect(server.address()).unwrap().write_all(&vec![0; length]);
     }
-    assert_eq!(addresses(&by_packet(port, &question("web.icefield"))), 1);
+    assert_eq!(addresses(&query_udp(port, &question("web.icefield"))), 1);
     let everywhere = DnsServer::start(([0, 0, 0, 0], 0).into(), zone, &Forward::To(Vec::new()), 1);
     assert!(matches!(everywhere, Err(DnsError::Unspecified(_))));
 }

@@ -12,12 +12,12 @@ const CAPACITY: usize = 2 << 20;
 
 #[derive(Clone)]
 pub(crate) struct AccessLog {
-    waiting: Arc<Mutex<Waiting>>,
+    waiting: Arc<Mutex<LogBuffer>>,
     output: Arc<Mutex<dyn Write + Send>>,
 }
 
 #[derive(Default)]
-struct Waiting {
+struct LogBuffer {
     text: String,
     lost: u64,
 }
@@ -47,7 +47,7 @@ impl AccessLog {
 
     pub(crate) fn flush(&self) {
         let mut output = self.output.lock();
-        let Waiting { text, lost } = std::mem::take(&mut *self.waiting.lock());
+        let LogBuffer { text, lost } = std::mem::take(&mut *self.waiting.lock());
         // There is no other place to tell of a failure.
         let _ = output.write_all(text.as_bytes()).and_then(|()| output.flush());
         if lost > 0 {

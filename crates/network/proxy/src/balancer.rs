@@ -12,11 +12,11 @@ use rand::{Rng as _, SeedableRng as _};
 use crate::replica::{Load, Replica};
 
 /// The most replicas that one request or connection tries.
-pub(crate) const ATTEMPTS: usize = 3;
+pub(crate) const MAX_ATTEMPTS: usize = 3;
 /// The most by which latency shifts the load between two replicas. A few slow requests must not drive all others to one replica.
-const MAX_SHIFT: f32 = 8.0;
+const MAX_LATENCY_BIAS: f32 = 8.0;
 /// The load from which a replica is compared with those of other zones, whatever its latency is.
-const BUSY: u32 = 16;
+const BUSY_LOAD: u32 = 16;
 
 thread_local! {
     static RANDOM: RefCell<SmallRng> = RefCell::new(SmallRng::from_entropy());
@@ -108,7 +108,7 @@ impl Balancer {
     /// Records a failed request. An outlier is ejected, unless that would leave fewer than half of the replicas: then the fault is
     /// hardly its own, and the rest could not carry the load.
     pub(crate) fn add_failure(&self, replica: &Replica, latency: Duration, now: Instant) {
-        let is_outlier = replica.record.lock().add_failure(latency, now);
+        let is_outlier = replica.stats.lock().add_failure(latency, now);
         if is_outlier && self.replicas().filter(|other| other.is_ejected()).count() < self.replicas().count() / 2 {
             replica.eject(&"it has failed several requests in a row");
         }
@@ -128,7 +128,7 @@ impl Group {
             return best_of_two(&self.far, random, now, admits);
         };
         let spills =
-            !self.far.is_empty() && (near.load() >= BUSY || random.gen_range(0.0..1.0) < near.record.lock().excess());
+            !self.far.is_empty() && (near.load() >= BUSY_LOAD || random.gen_range(0.0..1.0) < near.stats.lock().spillover_ratio());
         let far = spills.then(|| best_of_two(&self.far, random, now, admits)).flatten();
         Some(far.map_or(near, |far| cheaper(near, far, random, now)))
     }
@@ -159,15 +159,15 @@ fn cheaper<'r>(
     now: Instant,
 ) -> &'r Arc<Replica> {
     let [own, others] = [one, other].map(|replica| {
-        let record = replica.record.lock();
+        let stats = replica.stats.lock();
         // A new replica competes on equal terms in a rising part of the comparisons, and otherwise wins only against a busy one.
-        let is_cold = random.gen_range(0.0..1.0) >= record.warmth(now);
-        (record.latency(now), (replica.load() + 1) as f32, is_cold)
+        let is_cold = random.gen_range(0.0..1.0) >= stats.slow_start_factor(now);
+        (stats.latency(now), (replica.load() + 1) as f32, is_cold)
     });
     let shift = match (own.2, others.2) {
-        (true, false) => MAX_SHIFT,
-        (false, true) => 1.0 / MAX_SHIFT,
-        _ => (own.0 / others.0).clamp(1.0 / MAX_SHIFT, MAX_SHIFT),
+        (true, false) => MAX_LATENCY_BIAS,
+        (false, true) => 1.0 / MAX_LATENCY_BIAS,
+        _ => (own.0 / others.0).clamp(1.0 / MAX_LATENCY_BIAS, MAX_LATENCY_BIAS),
     };
     if own.1 * shift <= others.1 { one } else { other }
 }
@@ -217,7 +217,7 @@ mod tests {
         assert!((45..55).contains(&share(&balancer, &one, now)));
         let busy = balancer.pick(&[other.address], now).unwrap();
         assert_eq!(share(&balancer, &one, now), 0);
-        other.record.lock().add_success(5_000 * MS, now);
+        other.stats.lock().add_success(5_000 * MS, now);
         assert_eq!(share(&balancer, &one, now), 100);
         let _more = [0; 8].map(|_| Load::of(&busy.0));
         assert_eq!(share(&balancer, &one, now), 0);
@@ -239,7 +239,7 @@ mod tests {
         let [near, far] = [1, 2].map(|port| replica(port, false));
         let now = Instant::now();
         let balancer = of(&[(&near, 1, true), (&far, 1, false)]);
-        let answer = |latency| (0..100).for_each(|_| near.record.lock().add_success(latency, now));
+        let answer = |latency| (0..100).for_each(|_| near.stats.lock().add_success(latency, now));
         answer(10 * MS);
         assert_eq!(share(&balancer, &far, now), 0);
         answer(42 * MS);
@@ -262,7 +262,7 @@ mod tests {
         assert!((45..55).contains(&share(&preferring(None), &own, now)));
         let balancer = preferring(Some(own.address.ip()));
         assert_eq!(share(&balancer, &own, now), 100);
-        let _busy = [0; BUSY as usize].map(|_| Load::of(&own));
+        let _busy = [0; BUSY_LOAD as usize].map(|_| Load::of(&own));
         assert_eq!(share(&balancer, &own, now), 0);
     }
 

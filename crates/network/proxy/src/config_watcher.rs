@@ -14,13 +14,13 @@ use tokio::runtime::Handle;
 
 use crate::ProxyFiles;
 use crate::certificates::Certificates;
-use crate::directory::Directory;
+use crate::directory::ReplicaRegistry;
 use crate::limits::RateLimiter;
 use crate::mesh::{Identities, MeshTable};
 use crate::table::{CurrentTable, Table};
 
 /// The time after which the table is made again in any case, with fresh addresses for the nodes that have host names.
-const REFRESH: Duration = Duration::from_secs(10);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The facts about a file that change whenever the agent replaces it.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -40,19 +40,19 @@ pub(crate) fn read_config(path: &Path) -> io::Result<ProxyConfig> {
         .map_err(|_| failed(&"its format is unknown"))
 }
 
-pub(crate) struct Follower {
+pub(crate) struct ConfigWatcher {
     files: ProxyFiles,
     config: ProxyConfig,
     stamp: Option<FileStamp>,
     certificates: Arc<Certificates>,
     rates: Arc<RateLimiter>,
     identities: Arc<Identities>,
-    directory: Directory,
+    directory: ReplicaRegistry,
     /// The runtime that serves the traffic.
     runtime: Handle,
 }
 
-impl Follower {
+impl ConfigWatcher {
     /// Reads the files, and starts the thread that follows them.
     pub(crate) fn start(files: &ProxyFiles, runtime: Handle) -> io::Result<CurrentTable> {
         let events = inotify::init(inotify::CreateFlags::CLOEXEC | inotify::CreateFlags::NONBLOCK).ok();
@@ -62,11 +62,11 @@ impl Follower {
         let certificates = Arc::new(Certificates::of(&config));
         let identities = Arc::new(Identities::of(&config));
         let (rates, directory) = Default::default();
-        let mut follower =
+        let mut watcher =
             Self { files: files.clone(), config, stamp, certificates, rates, identities, directory, runtime };
-        let table = CurrentTable::new(follower.next_table());
+        let table = CurrentTable::new(watcher.next_table());
         let current = table.clone();
-        std::thread::Builder::new().name("follower".into()).spawn(move || follower.run(events.as_ref(), &current))?;
+        std::thread::Builder::new().name("follower".into()).spawn(move || watcher.run(events.as_ref(), &current))?;
         Ok(table)
     }
 
@@ -76,7 +76,7 @@ impl Follower {
         loop {
             let has_changed = wait_for_change(events);
             let now = Instant::now();
-            let is_due = now - refreshed > REFRESH;
+            let is_due = now - refreshed > REFRESH_INTERVAL;
             if is_due {
                 refreshed = now;
                 self.rates.sweep(now);

@@ -27,7 +27,7 @@ struct Endpoint {
 type Key = (SocketAddr, Option<ServiceName>);
 
 #[derive(Default)]
-pub(crate) struct Directory {
+pub(crate) struct ReplicaRegistry {
     endpoints: HashMap<ServiceName, Arc<[Endpoint]>>,
     /// The services that had endpoints in the last table. Only beside those is a replica new.
     established: BTreeSet<ServiceName>,
@@ -41,7 +41,7 @@ pub(crate) struct Directory {
     balancers: HashMap<(ServiceName, Option<Name>), Balancer>,
 }
 
-impl Directory {
+impl ReplicaRegistry {
     /// Begins a new table: reads the endpoints of `services` in `directory`.
     pub(crate) fn begin(&mut self, directory: &Path, services: &BTreeSet<&ServiceName>, zone: Option<&str>) {
         self.endpoints.retain(|service, _| services.contains(service));

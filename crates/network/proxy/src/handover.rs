@@ -18,14 +18,14 @@ use rustix::net::{
 use crate::listener::Listener;
 
 /// The longest time that a worker may take to start.
-const START: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the supervisor's and the worker's end of a new channel.
 pub(crate) fn channel() -> io::Result<(OwnedFd, OwnedFd)> {
     let (own, theirs) =
         rustix::net::socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
     for direction in [sockopt::Timeout::Send, sockopt::Timeout::Recv] {
-        sockopt::set_socket_timeout(&own, direction, Some(START))?;
+        sockopt::set_socket_timeout(&own, direction, Some(START_TIMEOUT))?;
     }
     Ok((own, theirs))
 }
@@ -70,19 +70,19 @@ pub(crate) fn signal(channel: impl AsFd) -> io::Result<()> {
 }
 
 /// Closes the supervisor's half of the channel. The worker's signs of life still arrive.
-pub(crate) fn dismiss(channel: impl AsFd) {
+pub(crate) fn request_drain(channel: impl AsFd) {
     // The worker may have ended already.
     let _ = rustix::net::shutdown(channel, rustix::net::Shutdown::Write);
 }
 
 /// Tells the supervisor that the worker still runs its tasks.
-pub(crate) fn beat(channel: impl AsFd) {
+pub(crate) fn send_heartbeat(channel: impl AsFd) {
     // A supervisor that is gone or reads nothing does not need it.
     let _ = rustix::net::send(&channel, b".", SendFlags::NOSIGNAL | SendFlags::DONTWAIT);
 }
 
-/// True if the worker has sent a [`beat`] since the last call.
-pub(crate) fn has_beaten(channel: impl AsFd) -> bool {
+/// True if the worker has sent a [`send_heartbeat`] since the last call.
+pub(crate) fn has_heartbeat(channel: impl AsFd) -> bool {
     let next =
         || rustix::net::recv(&channel, &mut [0_u8; 1], RecvFlags::DONTWAIT).ok().filter(|(length, _)| *length > 0);
     std::iter::from_fn(next).count() > 0

@@ -10,7 +10,7 @@ use icefield_spec::{Gateway, RateLimit};
 use parking_lot::Mutex;
 
 /// Returns the address that stands for a client. With IPv6, each one has a whole /64.
-pub(crate) fn client_of(address: IpAddr) -> IpAddr {
+pub(crate) fn client_key(address: IpAddr) -> IpAddr {
     match address {
         IpAddr::V4(_) => address,
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
@@ -39,19 +39,19 @@ pub(crate) struct Slot {
 impl Slots {
     /// Takes one of [`Gateway::connections`], unless all are taken or the client has its quarter. A trusted proxy may have all.
     pub(crate) fn take(&self, address: IpAddr, gateway: &Gateway) -> Option<Slot> {
-        self.take_of_part(address, gateway, 4)
+        self.take_with_share(address, gateway, 4)
     }
 
     /// Takes one like [`Self::take`], for a client that may have one of `parts` equal parts.
-    pub(crate) fn take_of_part(&self, address: IpAddr, gateway: &Gateway, parts: u32) -> Option<Slot> {
+    pub(crate) fn take_with_share(&self, address: IpAddr, gateway: &Gateway, parts: u32) -> Option<Slot> {
         let is_proxy = gateway.trusted_proxies.iter().any(|range| range.contains(&address));
         let mut counts = self.0.lock();
-        let own = counts.by_client.get(&client_of(address)).copied().unwrap_or(0);
+        let own = counts.by_client.get(&client_key(address)).copied().unwrap_or(0);
         if counts.all >= gateway.connections || !is_proxy && own >= gateway.connections.div_ceil(parts) {
             return None;
         }
         counts.all += 1;
-        counts.by_client.insert(client_of(address), own + 1);
+        counts.by_client.insert(client_key(address), own + 1);
         Some(Slot { counts: Arc::clone(&self.0), address, unread: Arc::default() })
     }
 
@@ -63,7 +63,7 @@ impl Slots {
 impl Drop for Slot {
     fn drop(&mut self) {
         let mut counts = self.counts.lock();
-        let client = client_of(self.address);
+        let client = client_key(self.address);
         counts.all -= 1;
         match counts.by_client.get_mut(&client) {
             Some(own @ 2..) => *own -= 1,
@@ -89,7 +89,7 @@ impl RateLimiter {
     /// Counts a request. Returns the time to wait if it is one too many.
     pub(crate) fn count(&self, route: u64, limit: RateLimit, address: IpAddr, now: Instant) -> Result<(), Duration> {
         let mut restored = self.restored.lock();
-        let key = (route, client_of(address));
+        let key = (route, client_key(address));
         let known = restored.get(&key).copied();
         let window = limit.per.duration();
         let next = known.map_or(now, |known| known.max(now)) + window / limit.requests.max(1);

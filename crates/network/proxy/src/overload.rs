@@ -14,15 +14,15 @@ use icefield_spec::Bytes;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
-use crate::limits::client_of;
+use crate::limits::client_key;
 use crate::worker::Proxy;
 
 /// The time between two looks at the memory.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The bytes that an unfinished handshake or head can take. All that a client holds is counted in these units.
-const UNIT: u64 = 80 << 10;
+const UNIT_BYTES: u64 = 80 << 10;
 /// The units of a response that is not read.
-const UNREAD: u32 = 4;
+const UNREAD_RESPONSE_UNITS: u32 = 4;
 
 /// The tasks that serve the connections of a gateway, each with its client and its number of unread answers.
 #[derive(Default)]
@@ -30,7 +30,7 @@ pub(crate) struct ClientTasks(Mutex<Vec<(IpAddr, Arc<AtomicU32>, AbortHandle)>>)
 
 impl ClientTasks {
     pub(crate) fn add(&self, address: IpAddr, unread: Arc<AtomicU32>, task: AbortHandle) {
-        self.0.lock().push((client_of(address), unread, task));
+        self.0.lock().push((client_key(address), unread, task));
     }
 }
 
@@ -40,7 +40,7 @@ impl ClientTasks {
 pub(crate) fn shed(proxy: &Proxy, tasks: &ClientTasks, limit: Bytes) {
     let mut before = 0;
     loop {
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
         let mut tasks = tasks.0.lock();
         tasks.retain(|(.., task)| !task.is_finished());
         let Some(used) = (!tasks.is_empty()).then(anonymous_memory).flatten() else { continue };
@@ -53,9 +53,9 @@ pub(crate) fn shed(proxy: &Proxy, tasks: &ClientTasks, limit: Bytes) {
         for (client, unread, _) in
             tasks.iter().filter(|(client, ..)| !trusted.iter().any(|range| range.contains(client)))
         {
-            *held.entry(*client).or_default() += u64::from(1 + UNREAD * unread.load(Relaxed));
+            *held.entry(*client).or_default() += u64::from(1 + UNREAD_RESPONSE_UNITS * unread.load(Relaxed));
         }
-        let evicted = greediest(held, limit.get() / UNIT / 4);
+        let evicted = top_consumers(held, limit.get() / UNIT_BYTES / 4);
         if let Some(one) = evicted.iter().min() {
             tracing::warn!(
                 "the memory is nearly full; the clients that hold most are cut off, such as {one} ({} in all)",
@@ -67,7 +67,7 @@ pub(crate) fn shed(proxy: &Proxy, tasks: &ClientTasks, limit: Bytes) {
 }
 
 /// Returns the clients that hold most, until they hold a third of all together; none if all hold less than `harmless`.
-fn greediest(held: HashMap<IpAddr, u64>, harmless: u64) -> HashSet<IpAddr> {
+fn top_consumers(held: HashMap<IpAddr, u64>, harmless: u64) -> HashSet<IpAddr> {
     let all = held.values().sum::<u64>();
     let mut clients = Vec::from_iter(held);
     let mut left = if all < harmless { 0 } else { all.div_ceil(3) };
@@ -95,7 +95,7 @@ mod tests {
         let evicted = |counts: &[u64]| {
             let held =
                 HashMap::from_iter((0..).map(|last| IpAddr::from([192, 0, 2, last])).zip(counts.iter().copied()));
-            let mut evicted = Vec::from_iter(greediest(held.clone(), 100).iter().map(|client| held[client]));
+            let mut evicted = Vec::from_iter(top_consumers(held.clone(), 100).iter().map(|client| held[client]));
             evicted.sort_unstable();
             evicted
         };

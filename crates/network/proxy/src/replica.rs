@@ -14,10 +14,10 @@ use tokio::sync::{Semaphore, SetOnce};
 
 use crate::http::{Pool};
 use crate::{listener};
-use crate::stats::{Record};
+use crate::stats::{ReplicaStats};
 
 /// The longest wait for a connection. It has room for one repeated SYN.
-const CONNECT: Duration = Duration::from_millis(1_500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 pub(crate) struct Replica {
     pub(crate) address: SocketAddr,
@@ -26,10 +26,10 @@ pub(crate) struct Replica {
     pub(crate) pool: Pool,
     /// The room for tunnels that are being opened. The other proxy takes only so many at once.
     pub(crate) handshakes: Semaphore,
-    pub(crate) record: Mutex<Record>,
+    pub(crate) stats: Mutex<ReplicaStats>,
     /// The number of [`Load`]s.
     load: AtomicU32,
-    /// A copy of what `record` says, which needs no lock.
+    /// A copy of what `stats` says, which needs no lock.
     is_ejected: AtomicBool,
     /// Set once its machine is known to be gone.
     pub(crate) vanished: SetOnce<()>,
@@ -47,7 +47,7 @@ impl Replica {
             tunnel,
             pool,
             handshakes: Semaphore::new(16),
-            record: Record::new(Instant::now(), is_new).into(),
+            stats: ReplicaStats::new(Instant::now(), is_new).into(),
             load,
             is_ejected,
             vanished,
@@ -69,7 +69,7 @@ impl Replica {
 
     /// Opens a connection to it, or to the proxy on its node. If that fails, the replica is ejected.
     pub(crate) async fn connect(&self) -> io::Result<TcpStream> {
-        let result = tokio::time::timeout(CONNECT, TcpStream::connect(self.next_hop())).await;
+        let result = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(self.next_hop())).await;
         let socket = result.unwrap_or_else(|elapsed| Err(elapsed.into())).inspect_err(|error| self.eject(error))?;
         listener::tune(&socket)?;
         Ok(socket)
@@ -77,26 +77,26 @@ impl Replica {
 
     /// Makes balancers avoid the replica for a while.
     pub(crate) fn eject(&self, reason: &dyn std::fmt::Display) {
-        let mut record = self.record.lock();
+        let mut stats = self.stats.lock();
         self.is_ejected.store(true, Relaxed);
-        if record.eject(Instant::now()) {
+        if stats.eject(Instant::now()) {
             tracing::warn!("{} is avoided for now: {reason}", self.address);
         }
     }
 
     /// Readmits the replica if its ejection is over, and closes connections that nobody has needed.
     pub(crate) fn sweep(&self, now: Instant) {
-        let mut record = self.record.lock();
-        if record.ejected_until.take_if(|until| *until <= now).is_some() {
+        let mut stats = self.stats.lock();
+        if stats.ejected_until.take_if(|until| *until <= now).is_some() {
             self.is_ejected.store(false, Relaxed);
         }
-        drop(record);
+        drop(stats);
         self.pool.sweep(now);
     }
 
     /// Finds out if a replica that is no longer listed finishes its requests, or its machine is gone. TCP would take a minute to tell.
     pub(crate) async fn check_departure(self: Arc<Self>) {
-        let answer = tokio::time::timeout(CONNECT, TcpStream::connect(self.next_hop())).await;
+        let answer = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(self.next_hop())).await;
         let is_there =
             |result: io::Result<_>| result.err().is_none_or(|error| error.kind() != io::ErrorKind::HostUnreachable);
         if !answer.is_ok_and(is_there) {

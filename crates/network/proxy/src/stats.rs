@@ -3,23 +3,23 @@
 use std::time::{Duration, Instant};
 
 /// The time in seconds after which a peak of the latency has decayed to 37 %.
-const DECAY: f32 = 2.0;
+const PEAK_DECAY_SECS: f32 = 2.0;
 /// The time in seconds after which a higher latency has become the usual one.
-const HABIT: f32 = 300.0;
+const BASELINE_DECAY_SECS: f32 = 300.0;
 /// The latency in seconds below which differences are noise.
-const NOISE: f32 = 0.001;
+const LATENCY_FLOOR: f32 = 0.001;
 /// The latency that a failure counts as. Otherwise a replica that fails fast would attract all requests.
-const PENALTY: f32 = 0.1;
+const FAILURE_PENALTY: f32 = 0.1;
 /// The number of failures in a row that make an outlier.
-const FAILURES: u32 = 5;
+const OUTLIER_THRESHOLD: u32 = 5;
 /// The first and the longest ejection. Each one without a success in between is twice as long as the last.
-const EJECTION: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+const EJECTION_TIME: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 /// The time in which a new replica rises to its full share.
 const SLOW_START: Duration = Duration::from_secs(15);
 /// The retries that each request earns, those that each second earns, and the most that can be saved up.
-const BUDGET: (f32, f32, f32) = (0.2, 10.0, 200.0);
+const RETRY_BUDGET: (f32, f32, f32) = (0.2, 10.0, 200.0);
 
-pub(crate) struct Record {
+pub(crate) struct ReplicaStats {
     /// The peak EWMA of the latency (as in Finagle): it jumps up at once, and decays with time. All latencies are in seconds.
     peak: f32,
     measured: Instant,
@@ -34,39 +34,39 @@ pub(crate) struct Record {
     refilled: Instant,
 }
 
-impl Record {
+impl ReplicaStats {
     pub(crate) fn new(now: Instant, is_new: bool) -> Self {
         Self {
             peak: 0.0,
             measured: now,
             averages: None,
             failures: 0,
-            next_ejection: EJECTION.0,
+            next_ejection: EJECTION_TIME.0,
             ejected_until: None,
             appeared: is_new.then_some(now),
-            retries: BUDGET.2,
+            retries: RETRY_BUDGET.2,
             refilled: now,
         }
     }
 
     /// Returns the expected latency in seconds.
     pub(crate) fn latency(&self, now: Instant) -> f32 {
-        self.peak * self.remembered(now) + NOISE
+        self.peak * self.decay_factor(now) + LATENCY_FLOOR
     }
 
-    fn remembered(&self, now: Instant) -> f32 {
-        (-now.saturating_duration_since(self.measured).as_secs_f32() / DECAY).exp()
+    fn decay_factor(&self, now: Instant) -> f32 {
+        (-now.saturating_duration_since(self.measured).as_secs_f32() / PEAK_DECAY_SECS).exp()
     }
 
     /// Returns the part of its share that it can take, from 0.1 to 1.
-    pub(crate) fn warmth(&self, now: Instant) -> f32 {
+    pub(crate) fn slow_start_factor(&self, now: Instant) -> f32 {
         let age = |appeared| now.saturating_duration_since(appeared).div_duration_f32(SLOW_START);
         self.appeared.map_or(1.0, age).clamp(0.1, 1.0)
     }
 
     /// Returns the part of its requests that should go to another zone: none until it takes twice as long as usual.
-    pub(crate) fn excess(&self) -> f32 {
-        self.averages.map_or(0.0, |(recent, usual)| (1.0 - (2.0 * usual + NOISE) / recent).max(0.0))
+    pub(crate) fn spillover_ratio(&self) -> f32 {
+        self.averages.map_or(0.0, |(recent, usual)| (1.0 - (2.0 * usual + LATENCY_FLOOR) / recent).max(0.0))
     }
 
     pub(crate) fn add_success(&mut self, latency: Duration, now: Instant) {
@@ -74,28 +74,28 @@ impl Record {
         let pause = now.saturating_duration_since(self.measured).as_secs_f32();
         let (recent, usual) = self.averages.unwrap_or((latency, latency));
         let recent = recent + (latency - recent) / 16.0;
-        self.averages = Some((recent, recent.min(usual + (recent - usual) * (pause / HABIT).min(1.0))));
+        self.averages = Some((recent, recent.min(usual + (recent - usual) * (pause / BASELINE_DECAY_SECS).min(1.0))));
         self.failures = 0;
-        self.next_ejection = EJECTION.0;
+        self.next_ejection = EJECTION_TIME.0;
         self.add_latency(latency, now);
     }
 
     /// Records a failure. Returns true if the replica is an outlier now.
     pub(crate) fn add_failure(&mut self, latency: Duration, now: Instant) -> bool {
-        self.add_latency(latency.as_secs_f32().max(PENALTY), now);
+        self.add_latency(latency.as_secs_f32().max(FAILURE_PENALTY), now);
         self.failures = self.failures.saturating_add(1);
-        self.failures >= FAILURES
+        self.failures >= OUTLIER_THRESHOLD
     }
 
     /// Records a request that was given up. That is no failure, because a client can give up as early as it likes.
     pub(crate) fn add_abandoned(&mut self, waited: Duration, now: Instant) {
-        self.add_latency(waited.as_secs_f32().max(self.latency(now) - NOISE), now);
+        self.add_latency(waited.as_secs_f32().max(self.latency(now) - LATENCY_FLOOR), now);
     }
 
     fn add_latency(&mut self, latency: f32, now: Instant) {
-        self.peak = latency.max(latency + (self.peak - latency) * self.remembered(now));
+        self.peak = latency.max(latency + (self.peak - latency) * self.decay_factor(now));
         self.measured = now;
-        self.retries = (self.retries + BUDGET.0).min(BUDGET.2);
+        self.retries = (self.retries + RETRY_BUDGET.0).min(RETRY_BUDGET.2);
     }
 
     /// Starts an ejection. Returns false if there is one already.
@@ -103,7 +103,7 @@ impl Record {
         let is_first = self.ejected_until.is_none();
         if is_first {
             self.ejected_until = Some(now + self.next_ejection);
-            self.next_ejection = (self.next_ejection * 2).min(EJECTION.1);
+            self.next_ejection = (self.next_ejection * 2).min(EJECTION_TIME.1);
         }
         is_first
     }
@@ -111,7 +111,7 @@ impl Record {
     /// True if a request that has failed here may be repeated. The budget keeps retries from multiplying an overload.
     pub(crate) fn take_retry(&mut self, now: Instant) -> bool {
         let pause = now.saturating_duration_since(std::mem::replace(&mut self.refilled, now));
-        self.retries = (self.retries + BUDGET.1 * pause.as_secs_f32()).min(BUDGET.2);
+        self.retries = (self.retries + RETRY_BUDGET.1 * pause.as_secs_f32()).min(RETRY_BUDGET.2);
         let may = self.retries >= 1.0;
         self.retries -= f32::from(u8::from(may));
         may
@@ -127,31 +127,31 @@ mod tests {
     #[test]
     fn a_peak_counts_at_once_and_is_forgotten_with_time() {
         let start = Instant::now();
-        let mut record = Record::new(start, false);
-        record.add_success(500 * MS, start);
-        record.add_success(MS, start + MS);
-        assert!(record.latency(start + MS) > 0.49 && record.latency(start + 20_000 * MS) < 0.002);
+        let mut stats = ReplicaStats::new(start, false);
+        stats.add_success(500 * MS, start);
+        stats.add_success(MS, start + MS);
+        assert!(stats.latency(start + MS) > 0.49 && stats.latency(start + 20_000 * MS) < 0.002);
     }
 
     #[test]
     fn each_ejection_without_a_success_is_twice_as_long() {
         let now = Instant::now();
-        let mut record = Record::new(now, false);
-        assert_eq!([0; 6].map(|_| record.add_failure(MS, now)), [false, false, false, false, true, true]);
-        let eject = |record: &mut Record| {
-            assert!(record.eject(now) && !record.eject(now));
-            (record.ejected_until.take().unwrap() - now).as_secs()
+        let mut stats = ReplicaStats::new(now, false);
+        assert_eq!([0; 6].map(|_| stats.add_failure(MS, now)), [false, false, false, false, true, true]);
+        let eject = |stats: &mut ReplicaStats| {
+            assert!(stats.eject(now) && !stats.eject(now));
+            (stats.ejected_until.take().unwrap() - now).as_secs()
         };
-        assert_eq!([0; 8].map(|_| eject(&mut record)), [1, 2, 4, 8, 16, 32, 60, 60]);
-        record.add_success(MS, now);
-        assert_eq!(eject(&mut record), 1);
+        assert_eq!([0; 8].map(|_| eject(&mut stats)), [1, 2, 4, 8, 16, 32, 60, 60]);
+        stats.add_success(MS, now);
+        assert_eq!(eject(&mut stats), 1);
     }
 
     #[test]
     fn a_replica_that_always_fails_causes_a_fifth_more_requests() {
         let now = Instant::now();
-        let mut record = Record::new(now, false);
-        let retries = (0..10_000).filter(|_| (record.add_failure(MS, now), record.take_retry(now)).1).count();
+        let mut stats = ReplicaStats::new(now, false);
+        let retries = (0..10_000).filter(|_| (stats.add_failure(MS, now), stats.take_retry(now)).1).count();
         assert!((2_150..=2_200).contains(&retries), "{retries}");
     }
 }

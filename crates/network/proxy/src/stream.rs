@@ -13,15 +13,15 @@ use tokio::io::Interest;
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::task::JoinSet;
 
-use crate::balancer::ATTEMPTS;
+use crate::balancer::MAX_ATTEMPTS;
 use crate::limits::Slot;
 use crate::replica::Load;
 use crate::worker::Proxy;
 
 /// The time without packets after which a UDP session may end.
-const SILENCE: Duration = Duration::from_secs(15);
+const UDP_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The largest UDP packet.
-const PACKET: usize = 1 << 16;
+const MAX_PACKET: usize = 1 << 16;
 
 /// Connects a client with a replica, until both have ended their halves.
 pub(crate) async fn relay_tcp(proxy: Arc<Proxy>, port: Arc<str>, mut client: TcpStream, slot: Slot) {
@@ -40,7 +40,7 @@ async fn connect(proxy: &Proxy, port: &str, client: IpAddr) -> Option<(Load, Tcp
     let table = proxy.table();
     let (_, balancer) = table.streams.get(port).filter(|(rules, _)| rules.admit(client))?;
     let mut tried = Vec::new();
-    while tried.len() < ATTEMPTS {
+    while tried.len() < MAX_ATTEMPTS {
         let load = balancer.pick(&tried, Instant::now())?;
         match load.0.connect().await {
             Ok(socket) => return Some((load, socket)),
@@ -66,11 +66,11 @@ struct Session {
 pub(crate) async fn relay_udp(proxy: Arc<Proxy>, port: String, front: UdpSocket) {
     let front = Arc::new(front);
     let mut sessions: HashMap<SocketAddr, Arc<Session>> = HashMap::new();
-    let mut answering = JoinSet::new();
-    let mut packet = vec![0; PACKET];
+    let mut reply_tasks = JoinSet::new();
+    let mut packet = vec![0; MAX_PACKET];
     loop {
         let (length, client) = tokio::select! {
-            Some(ended) = answering.join_next() => {
+            Some(ended) = reply_tasks.join_next() => {
                 if let Ok(client) = ended {
                     sessions.remove(&client);
                 }
@@ -87,7 +87,7 @@ pub(crate) async fn relay_udp(proxy: Arc<Proxy>, port: String, front: UdpSocket)
                 let Some(session) = open_session(&proxy, &port, client.ip().to_canonical()).map(Arc::new) else {
                     continue;
                 };
-                answering.spawn(answer(
+                reply_tasks.spawn(relay_replies(
                     Arc::clone(&proxy),
                     port.clone(),
                     Arc::clone(&session),
@@ -117,7 +117,7 @@ fn open_session(proxy: &Proxy, port: &str, client: IpAddr) -> Option<Session> {
 }
 
 /// Sends a replica's packets to the client, until both are silent or the route no longer connects them. Returns the client.
-async fn answer(
+async fn relay_replies(
     proxy: Arc<Proxy>,
     port: String,
     session: Arc<Session>,
@@ -129,18 +129,18 @@ async fn answer(
         let mut replicas = balancer.replicas();
         rules.admit(client.ip().to_canonical()) && replicas.any(|replica| replica.address == session.load.0.address)
     };
-    let mut looks = tokio::time::interval(Duration::from_secs(1));
+    let mut checks = tokio::time::interval(Duration::from_secs(1));
     let mut heard = Instant::now();
     loop {
         let goes_on = tokio::select! {
             ready = session.socket.ready(Interest::READABLE | Interest::ERROR) => {
-                ready.is_ok_and(|ready| !ready.is_error()) && pass_back(&session, &front, client).is_ok()
+                ready.is_ok_and(|ready| !ready.is_error()) && forward_reply(&session, &front, client).is_ok()
             }
-            _ = looks.tick() => {
+            _ = checks.tick() => {
                 if session.is_active.swap(false, Relaxed) {
                     heard = Instant::now();
                 }
-                heard.elapsed() < SILENCE && !session.has_failed.load(Relaxed) && is_routed()
+                heard.elapsed() < UDP_IDLE_TIMEOUT && !session.has_failed.load(Relaxed) && is_routed()
             }
         };
         if !goes_on {
@@ -151,8 +151,8 @@ async fn answer(
 }
 
 /// Passes on one packet. This is no `async fn`, so that its buffer is on the stack and not in each session.
-fn pass_back(session: &Session, front: &UdpSocket, client: SocketAddr) -> io::Result<()> {
-    let mut packet = [0; PACKET];
+fn forward_reply(session: &Session, front: &UdpSocket, client: SocketAddr) -> io::Result<()> {
+    let mut packet = [0; MAX_PACKET];
     match session.socket.try_recv(&mut packet) {
         Ok(length) => {
             session.is_active.store(true, Relaxed);

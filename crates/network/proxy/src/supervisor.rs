@@ -16,24 +16,24 @@ use crate::listener::{Listener, ListeningPort};
 use crate::{ProxyFiles, handover};
 
 /// The program of this process. It stays the same when an upgrade replaces its file.
-const OWN_PROGRAM: &str = "/proc/self/exe";
+const SELF_EXE: &str = "/proc/self/exe";
 
 /// The seconds without a sign of life after which a worker is killed.
-const SILENCE: u32 = 10;
+const MAX_MISSED_HEARTBEATS: u32 = 10;
 
 struct Worker {
     process: Child,
     /// The number of looks in a row that have found no sign of life. Unlike a clock, it stands still while the machine does.
-    silent: u32,
+    missed_heartbeats: u32,
     channel: OwnedFd,
 }
 
 impl Worker {
     /// Kills the process if it hangs. This is called once a second.
     fn check(&mut self) {
-        self.silent = if handover::has_beaten(&self.channel) { 0 } else { self.silent + 1 };
-        if self.silent == SILENCE {
-            tracing::warn!("the worker has done nothing for {SILENCE} s, and is killed");
+        self.missed_heartbeats = if handover::has_heartbeat(&self.channel) { 0 } else { self.missed_heartbeats + 1 };
+        if self.missed_heartbeats == MAX_MISSED_HEARTBEATS {
+            tracing::warn!("the worker has done nothing for {MAX_MISSED_HEARTBEATS} s, and is killed");
             // It may just have ended by itself.
             let _ = self.process.start_kill();
         }
@@ -74,7 +74,7 @@ pub fn supervise(
         } else {
             Default::default()
         },
-        program: OWN_PROGRAM.into(),
+        program: SELF_EXE.into(),
         draining: JoinSet::new(),
     };
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(supervisor.run(files))
@@ -90,7 +90,7 @@ impl Supervisor {
         let first = read_config(&files.config)?;
         self.open_local_ports(&first);
         let mut version = first.version;
-        let mut worker = self.start(OWN_PROGRAM)?;
+        let mut worker = self.start(SELF_EXE)?;
         loop {
             tokio::select! {
                 biased;
@@ -101,7 +101,7 @@ impl Supervisor {
                     tracing::warn!("the worker has ended ({}); another one starts", status?);
                     // A worker that ends again and again must not take a whole CPU.
                     tokio::time::sleep(Duration::from_millis(50)).await;
-                    worker = self.start(&self.program).or_else(|_| self.start(OWN_PROGRAM))?;
+                    worker = self.start(&self.program).or_else(|_| self.start(SELF_EXE))?;
                 }
                 Some(_) = self.draining.join_next() => {}
                 () = tokio::time::sleep(Duration::from_secs(1)) => {
@@ -142,7 +142,7 @@ impl Supervisor {
         // The command holds the worker's end of the channel, which would hide that the worker has ended.
         drop(command);
         handover::send(&channel, &self.listeners)?;
-        Ok(Worker { process, silent: 0, channel })
+        Ok(Worker { process, missed_heartbeats: 0, channel })
     }
 
     fn replace(&mut self, worker: &mut Worker, program: String) {
@@ -157,7 +157,7 @@ impl Supervisor {
     }
 
     fn retire(&mut self, mut worker: Worker) {
-        handover::dismiss(&worker.channel);
+        handover::request_drain(&worker.channel);
         self.draining.spawn(async move {
             while tokio::time::timeout(Duration::from_secs(1), worker.process.wait()).await.is_err() {
                 worker.check();

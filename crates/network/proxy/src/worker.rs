@@ -15,7 +15,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio_rustls::{TlsAcceptor};
 
 use crate::access_log::{AccessLog};
-use crate::config_watcher::{Follower};
+use crate::config_watcher::{ConfigWatcher};
 use crate::http::{Role};
 use crate::limits::{Slots};
 use crate::listener::{Listener};
@@ -24,7 +24,7 @@ use crate::table::{CurrentTable, Table};
 use crate::{ProxyFiles, certificates, handover, http, mesh, request_counts, stream};
 
 /// The most handshakes of the mesh at once. A stranger can make each take 80 KiB.
-const STRANGERS: u32 = 800;
+const MAX_UNAUTHENTICATED: u32 = 800;
 /// The most threads that look for the callers of new connections. A burst of them would otherwise start hundreds, each with a heap.
 const BLOCKING_THREADS: usize = 4;
 
@@ -38,7 +38,7 @@ pub(crate) struct Proxy {
     /// The open TCP connections.
     pub(crate) connections: Slots,
     /// The connections from other nodes that have not shown a certificate yet. They cannot use up the room of those that have.
-    pub(crate) strangers: Slots,
+    pub(crate) unauthenticated: Slots,
     pub(crate) denials: mesh::Denials,
     /// The requests in progress over HTTP/2, which has many for each connection.
     pub(crate) streams: Slots,
@@ -92,7 +92,7 @@ pub fn work(files: &ProxyFiles, memory: Option<Bytes>, log: impl Write + Send + 
         _ => tokio::runtime::Builder::new_multi_thread(),
     };
     let runtime = runtime.max_blocking_threads(BLOCKING_THREADS).enable_all().build()?;
-    let table = Follower::start(files, runtime.handle().clone())?;
+    let table = ConfigWatcher::start(files, runtime.handle().clone())?;
     let https = listeners.iter().find(|listener| listener.name == Gateway::HTTPS);
     let https = https.and_then(|listener| SocketAddr::try_from(rustix::net::getsockname(&listener.socket).ok()?).ok());
     let proxy = Arc::new(Proxy {
@@ -101,7 +101,7 @@ pub fn work(files: &ProxyFiles, memory: Option<Bytes>, log: impl Write + Send + 
         https_port: https.map(|address| address.port()),
         log: AccessLog::start(log)?,
         connections: Slots::default(),
-        strangers: Slots::default(),
+        unauthenticated: Slots::default(),
         denials: mesh::Denials::default(),
         streams: Slots::default(),
         sessions: Slots::default(),
@@ -123,7 +123,7 @@ async fn serve(proxy: &Arc<Proxy>, listeners: Vec<Listener>) -> io::Result<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut accepting = JoinSet::new();
     let is_mesh = listeners.iter().any(|listener| listener.name == Mesh::NAME);
-    let following = is_mesh.then(|| mesh::follow_table(Arc::clone(proxy)));
+    let following = is_mesh.then(|| mesh::watch_table(Arc::clone(proxy)));
     if is_mesh {
         accepting.spawn(mesh::report_traffic());
     } else {
@@ -140,7 +140,7 @@ async fn serve(proxy: &Arc<Proxy>, listeners: Vec<Listener>) -> io::Result<()> {
         };
     }
     handover::signal(io::stdin())?;
-    tokio::spawn(show_life(Arc::clone(proxy)));
+    tokio::spawn(send_heartbeats(Arc::clone(proxy)));
     let retired = Arc::clone(proxy);
     std::thread::Builder::new().spawn(move || {
         let _ = handover::wait(io::stdin());
@@ -157,17 +157,17 @@ async fn serve(proxy: &Arc<Proxy>, listeners: Vec<Listener>) -> io::Result<()> {
         // A task that has panicked has closed its sockets, too.
         let _ = following.await;
     }
-    while !proxy.strangers.is_empty() || !proxy.connections.is_empty() {
+    while !proxy.unauthenticated.is_empty() || !proxy.connections.is_empty() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     Ok(())
 }
 
-async fn show_life(proxy: Arc<Proxy>) {
+async fn send_heartbeats(proxy: Arc<Proxy>) {
     loop {
         // Each request needs these locks, so a worker in which one is stuck counts as hung, too.
         let _ = (proxy.table(), proxy.connections.is_empty());
-        handover::beat(io::stdin());
+        handover::send_heartbeat(io::stdin());
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
@@ -199,7 +199,7 @@ pub(crate) fn spawn_connection(
         return Some(tokio::spawn(mesh::serve_outbound(proxy, socket, target, slot)));
     }
     let slot = match &**port {
-        Mesh::NAME => proxy.strangers.take(peer, &Gateway { connections: STRANGERS, ..Gateway::default() }),
+        Mesh::NAME => proxy.unauthenticated.take(peer, &Gateway { connections: MAX_UNAUTHENTICATED, ..Gateway::default() }),
         _ => proxy.connections.take(peer, &table.gateway),
     }?;
     let own = Arc::clone(&proxy);

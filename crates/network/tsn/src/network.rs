@@ -96,7 +96,7 @@ pub struct Link {
 
 impl Link {
     /// Returns the nanoseconds for which a UDP datagram with `bytes` bytes of data takes the link.
-    pub(crate) fn time_of(&self, bytes: u32) -> u64 {
+    pub(crate) fn transmission_time(&self, bytes: u32) -> u64 {
         let on_wire = u64::from(bytes + PeriodicFlow::OVERHEAD).max(84);
         (on_wire * 8_000).div_ceil(self.megabits.into())
     }

@@ -28,7 +28,7 @@ pub enum Part {
 }
 
 impl Part {
-    pub(crate) fn refuse<T>(self, reason: Reason) -> Result<T, Rejection> {
+    pub(crate) fn reject<T>(self, reason: Reason) -> Result<T, Rejection> {
         Err(Rejection { part: self, reason: Box::new(reason) })
     }
 }
@@ -40,7 +40,7 @@ pub enum Reason {
     #[error("{setting} must be {range}")]
     OutOfRange { setting: &'static str, range: &'static str },
     #[error("the name {0} is taken already")]
-    SameName(Name),
+    DuplicateName(Name),
     #[error("{0} is neither a node nor a device nor a switch")]
     UnknownOwner(Name),
     #[error("{0} is not a port")]
@@ -56,11 +56,11 @@ pub enum Reason {
     #[error(
         "with the period of flow {0}, the schedule would repeat only after more than 1s, or 10,000 of the shortest period"
     )]
-    LongCycle(Name),
+    CycleTooLong(Name),
     #[error("flow {flow} needs {} on its fastest route, more than its deadline; the link {} → {} takes longest", needs.rounded(), link[0], link[1])]
     TooSlow { flow: Name, needs: Nanos, link: [PortName; 2] },
     #[error("flow {flow} needs {} up to the end of the link {} → {}, more than its period", needs.rounded(), link[0], link[1])]
-    ShortPeriod { flow: Name, needs: Nanos, link: [PortName; 2] },
+    PeriodTooShort { flow: Name, needs: Nanos, link: [PortName; 2] },
     #[error("flow {flow} does not fit: the link {} → {} would be busy for {percent}% of the time", link[0], link[1])]
     Overloaded { flow: Name, link: [PortName; 2], percent: u64 },
     #[error("flows {flow} and {other} meet on the link {} → {} sooner or later, whenever they start", link[0], link[1])]
@@ -70,7 +70,7 @@ pub enum Reason {
     #[error("the schedule is too large: the search had reached its limit at flow {0}")]
     TooLarge(Name),
     #[error("the link {} → {} needs {needs} entries in its gate list, and can have {has}", link[0], link[1])]
-    LongList { link: [PortName; 2], needs: usize, has: u32 },
+    GateListTooLong { link: [PortName; 2], needs: usize, has: u32 },
     #[error("no queue is left for flow {flow} on the link {} → {}", link[0], link[1])]
     NoQueue { flow: Name, link: [PortName; 2] },
     #[error("a frame of other traffic can delay flow {flow} by {} on the link {} → {}, which has no gates", delay.rounded(), link[0], link[1])]
@@ -84,13 +84,13 @@ impl Reason {
             Self::UnknownOwner(_) => "declare it with node(), device() or switch()",
             Self::UnknownPort(_) => "name one of the switch's ports, or a network interface like eth1",
             Self::NoQueue { .. } => "give link() more queues, or shaper = \"launch-time\", with which flows share one",
-            Self::LongList { .. } => "equal periods need the fewest; a node with shaper = \"launch-time\" needs none",
+            Self::GateListTooLong { .. } => "equal periods need the fewest; a node with shaper = \"launch-time\" needs none",
             Self::Blocked { .. } => "give tsn() at least that jitter, or the link shaper = \"gates\"",
             Self::TooManyFlows(_) => "tsn() has first_vlan and subnet",
-            Self::LongCycle(_) | Self::Incompatible { .. } | Self::TooLarge(_) => {
+            Self::CycleTooLong(_) | Self::Incompatible { .. } | Self::TooLarge(_) => {
                 "periods that are equal, or small multiples of each other, fit together best"
             }
-            Self::TooSlow { .. } | Self::ShortPeriod { .. } | Self::Overloaded { .. } | Self::NotFound { .. } => {
+            Self::TooSlow { .. } | Self::PeriodTooShort { .. } | Self::Overloaded { .. } | Self::NotFound { .. } => {
                 "a faster link, fewer bytes, or less jitter in tsn() make windows shorter"
             }
             _ => return None,

@@ -109,7 +109,7 @@ impl Network {
             let of_node = (is_node(&list.from.owner) && list.link.shaper == Shaper::Gates).then_some(TC_ENTRIES);
             let most = topology.switch(port).map(|switch| switch.entries).or(of_node);
             if let Some(has) = most.filter(|most| list.gates.len() > *most as usize) {
-                return Part::Link(port / 2).refuse(Reason::LongList {
+                return Part::Link(port / 2).reject(Reason::GateListTooLong {
                     link: topology.ends(port),
                     needs: list.gates.len(),
                     has,
@@ -136,14 +136,14 @@ fn scheduled(
     let queue = if link.shaper == Shaper::Gates { place.unwrap_or(0) } else { 0 };
     if queue + 1 >= link.queues.into() {
         return Part::Flow(at)
-            .refuse(Reason::NoQueue { flow: flows[at].name.clone(), link: topology.ends(first.port) });
+            .reject(Reason::NoQueue { flow: flows[at].name.clone(), link: topology.ends(first.port) });
     }
     let needs_launch = place.is_some() && link.shaper == Shaper::LaunchTime;
-    let delay = Nanos::new(link.time_of(PeriodicFlow::MAX_BYTES));
+    let delay = Nanos::new(link.transmission_time(PeriodicFlow::MAX_BYTES));
     if needs_launch && settings.best_effort && delay > settings.jitter {
         let flow = flows[at].name.clone();
         let link = topology.ends(first.port);
-        return Part::Flow(at).refuse(Reason::Blocked { flow, delay, link });
+        return Part::Flow(at).reject(Reason::Blocked { flow, delay, link });
     }
     let hop = |window: &Window| {
         let [from, to] = topology.ends(window.port);
@@ -187,8 +187,8 @@ fn gate_list<'a>(
     for (opens, closes, priority) in windows.into_iter().chain([(cycle, cycle, None)]) {
         match entries.last_mut() {
             // No frame fits into such a gap, and Linux refuses the entry.
-            Some((_, end)) if opens - *end < link.time_of(0) => *end = opens,
-            None if opens < link.time_of(0) => {}
+            Some((_, end)) if opens - *end < link.transmission_time(0) => *end = opens,
+            None if opens < link.transmission_time(0) => {}
             _ => entries.push((None, opens)),
         }
         match entries.last_mut() {

@@ -13,13 +13,13 @@ use crate::topology::{Egress, Topology, gcd};
 use crate::{Part, PeriodicFlow, Reason, Rejection};
 
 /// The steps that a search may take. One is a look-up of a window; all of them take about a second.
-const STEPS: u64 = 20_000_000;
+const MAX_STEPS: u64 = 20_000_000;
 /// The steps for keeping a window. They limit the memory to a million windows.
-const STEPS_TO_KEEP: u64 = 20;
+const STEPS_PER_WINDOW: u64 = 20;
 /// The most starts of a search.
-const STARTS: usize = 500;
+const MAX_RESTARTS: usize = 500;
 /// The most routes that are tried for a flow, beside the least loaded one and the fastest one.
-const DETOURS: usize = 4;
+const MAX_DETOURS: usize = 4;
 /// The most links of a route. It limits the size of the files that are written.
 const MAX_HOPS: usize = 64;
 
@@ -56,10 +56,10 @@ impl Path {
             let link = topology.link(port);
             // The sender's own gate goes by the sender's clock. The errors do not add up, because no frame waits.
             let margin = if windows.is_empty() { 0 } else { settings.precision.get() };
-            let length = link.time_of(flow.bytes) + settings.jitter.get() + 2 * margin;
+            let length = link.transmission_time(flow.bytes) + settings.jitter.get() + 2 * margin;
             windows.push(Window { port, lead: reached as i64 - margin as i64, length });
             // All periods begin with the cycle, so the time before the first windows is free in each cycle.
-            let free = if settings.best_effort { link.time_of(PeriodicFlow::MAX_BYTES) } else { 0 };
+            let free = if settings.best_effort { link.transmission_time(PeriodicFlow::MAX_BYTES) } else { 0 };
             offset = (free + margin).saturating_sub(reached).max(offset);
             end = reached + length - margin;
             reached += topology.hop_time(port, flow.bytes);
@@ -117,7 +117,7 @@ pub(crate) fn search(topology: &Topology<'_>) -> Result<Vec<Path>, Rejection> {
     let mut order: Vec<usize> = (0..flows.len()).collect();
     // Short periods and long paths have the fewest choices.
     order.sort_by_key(|at| (flows[*at].every, Reverse(search.fastest[*at].latency)));
-    let mut first_refusal = None;
+    let mut first_rejection = None;
     let mut start = 0;
     loop {
         start += 1;
@@ -128,9 +128,9 @@ pub(crate) fn search(topology: &Topology<'_>) -> Result<Vec<Path>, Rejection> {
             paths[*at].is_none()
         });
         let Some(failed) = failed else { return Ok(paths.into_iter().flatten().collect()) };
-        let refusal = first_refusal.get_or_insert_with(|| search.explain(order[failed], &paths));
-        if search.steps > STEPS || start == STARTS {
-            return Err(refusal.clone());
+        let rejection = first_rejection.get_or_insert_with(|| search.explain(order[failed], &paths));
+        if search.steps > MAX_STEPS || start == MAX_RESTARTS {
+            return Err(rejection.clone());
         }
         // Moves of varying length keep two flows from only swapping their places.
         order[failed * (start % 4) / 4..=failed].rotate_right(1);
@@ -146,27 +146,27 @@ impl Search<'_> {
         let route = topology.route(flow, |port| Some(time(port))).unwrap_or_default();
         self.steps += topology.ports() as u64;
         let (Some(slowest), Some(last)) = (route.iter().max_by_key(|port| time(**port)), route.last()) else {
-            return Part::Flow(at).refuse(Reason::NoRoute { from: flow.source.clone(), to: flow.to.clone() });
+            return Part::Flow(at).reject(Reason::NoRoute { from: flow.source.clone(), to: flow.to.clone() });
         };
         if route.len() > MAX_HOPS {
-            return Part::Flow(at).refuse(Reason::OutOfRange { setting: "a route", range: "at most 64 links long" });
+            return Part::Flow(at).reject(Reason::OutOfRange { setting: "a route", range: "at most 64 links long" });
         }
         let path = Path::new(topology, flow, &route);
         let name = flow.name.clone();
         if path.latency > flow.deadline.get() {
             let needs = Nanos::new(path.latency);
             let link = topology.ends(*slowest);
-            return Part::Flow(at).refuse(Reason::TooSlow { flow: name, needs, link });
+            return Part::Flow(at).reject(Reason::TooSlow { flow: name, needs, link });
         }
         if path.latest.is_none() {
             let end = path.windows.iter().map(|window| path.opening(window) + window.length).max().unwrap_or(0);
-            return Part::Flow(at).refuse(Reason::ShortPeriod {
+            return Part::Flow(at).reject(Reason::PeriodTooShort {
                 flow: name,
                 needs: Nanos::new(end),
                 link: topology.ends(*last),
             });
         }
-        if self.steps > STEPS { Part::Flow(at).refuse(Reason::TooLarge(name)) } else { Ok(path) }
+        if self.steps > MAX_STEPS { Part::Flow(at).reject(Reason::TooLarge(name)) } else { Ok(path) }
     }
 
     /// Finds windows for a flow, and reserves them.
@@ -176,7 +176,7 @@ impl Search<'_> {
         let fastest = self.fastest[at].clone();
         let mut busiest: Vec<Egress> = fastest.windows.iter().map(|window| window.port).collect();
         busiest.sort_by_key(|port| Reverse(self.timelines[*port].load));
-        let avoided = [None].into_iter().chain(busiest.into_iter().take(DETOURS).map(Some));
+        let avoided = [None].into_iter().chain(busiest.into_iter().take(MAX_DETOURS).map(Some));
         let mut tried = Vec::new();
         let found = avoided.into_iter().find_map(|avoided| {
             self.steps += topology.ports() as u64;
@@ -193,8 +193,8 @@ impl Search<'_> {
         });
         let path = found.or_else(|| self.fit(flow, fastest))?;
         for window in &path.windows {
-            self.steps += topology.cycle / flow.every.get() * STEPS_TO_KEEP;
-            if self.steps > STEPS {
+            self.steps += topology.cycle / flow.every.get() * STEPS_PER_WINDOW;
+            if self.steps > MAX_STEPS {
                 return None;
             }
             for start in (path.opening(window)..topology.cycle).step_by(flow.every.get() as usize) {
@@ -219,7 +219,7 @@ impl Search<'_> {
             while let Some(wait) = self.wait_for(window, path.opening(window), flow.every.get()) {
                 path.offset += wait;
                 free = 0;
-                if path.offset > latest || self.steps > STEPS {
+                if path.offset > latest || self.steps > MAX_STEPS {
                     return None;
                 }
             }
@@ -247,7 +247,7 @@ impl Search<'_> {
         let Some(fullest) = own.iter().max_by_key(load) else {
             return blame(at, Reason::TooLarge(name(at)));
         };
-        if self.steps > STEPS {
+        if self.steps > MAX_STEPS {
             return blame(at, Reason::TooLarge(name(at)));
         }
         let placed = || {

@@ -47,7 +47,7 @@ pub(crate) fn lcm(one: u64, other: u64) -> u64 {
 /// Refuses the first setting that is not within its range.
 fn check<const N: usize>(part: Part, settings: [(bool, &'static str, &'static str); N]) -> Result<(), Rejection> {
     match settings.into_iter().find(|(is_within, ..)| !is_within) {
-        Some((_, setting, range)) => part.refuse(Reason::OutOfRange { setting, range }),
+        Some((_, setting, range)) => part.reject(Reason::OutOfRange { setting, range }),
         None => Ok(()),
     }
 }
@@ -78,7 +78,7 @@ impl<'a> Topology<'a> {
         let devices = network.devices.iter().enumerate().map(|(at, device)| (Part::Device(at), device, None));
         for (part, name, switch) in switches.chain(devices) {
             if is_node(name) || topology.by_name.contains_key(name) {
-                return part.refuse(Reason::SameName(name.clone()));
+                return part.reject(Reason::DuplicateName(name.clone()));
             }
             if let Some(switch) = switch {
                 let ports: BTreeSet<&String> =
@@ -111,9 +111,9 @@ impl<'a> Topology<'a> {
                 let is_free = !(is_node(&end.owner) && end.port.starts_with("flow"));
                 check(Part::Link(at), [(is_free, "the name of an interface", "different from those of flows")])?;
                 if !used.insert(end) {
-                    return Part::Link(at).refuse(Reason::PortInUse(end.clone()));
+                    return Part::Link(at).reject(Reason::PortInUse(end.clone()));
                 }
-                topology.connect(end, &is_node).or_else(|reason| Part::Link(at).refuse(*reason))?;
+                topology.connect(end, &is_node).or_else(|reason| Part::Link(at).reject(*reason))?;
             }
         }
         topology.check_flows()?;
@@ -159,20 +159,20 @@ impl<'a> Topology<'a> {
                 ],
             )?;
             if !names.insert(name) {
-                return part.refuse(Reason::SameName(name.clone()));
+                return part.reject(Reason::DuplicateName(name.clone()));
             }
             let is_station = |vertex: &Vertex<'_>| vertex.switch.is_none() && !vertex.ports.is_empty();
             let is_known = |name: &&Name| self.by_name.get(name).is_some_and(|at| is_station(&self.vertices[*at]));
             if let Some(unknown) = [source, to].into_iter().find(|name| !is_known(name)) {
-                return part.refuse(Reason::NoStation(unknown.clone()));
+                return part.reject(Reason::NoStation(unknown.clone()));
             }
             if at >= room {
-                return part.refuse(Reason::TooManyFlows(name.clone()));
+                return part.reject(Reason::TooManyFlows(name.clone()));
             }
             self.cycle = lcm(self.cycle, every.get());
             shortest = shortest.min(every.get());
             if self.cycle > SECOND.min(shortest * MAX_PERIODS) {
-                return part.refuse(Reason::LongCycle(name.clone()));
+                return part.reject(Reason::CycleTooLong(name.clone()));
             }
         }
         Ok(())
@@ -200,7 +200,7 @@ impl<'a> Topology<'a> {
     /// Returns the nanoseconds from a frame's first bit on a port until the other end can use it or send it on.
     pub(crate) fn hop_time(&self, port: Egress, bytes: u32) -> u64 {
         let link = self.link(port);
-        link.time_of(bytes) + link.delay.get() + self.switch(port ^ 1).map_or(0, |switch| switch.latency.get())
+        link.transmission_time(bytes) + link.delay.get() + self.switch(port ^ 1).map_or(0, |switch| switch.latency.get())
     }
 
     /// Returns the ports of a flow's cheapest route, by Dijkstra's algorithm. `cost` is `None` for ports that may not be used.

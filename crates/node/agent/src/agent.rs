@@ -24,7 +24,7 @@ use crate::activation::Activation;
 use crate::agent_loop::{AgentLoop, Alarms, Listeners};
 use crate::api::defer_accept;
 use crate::discovery::Discovery;
-use crate::generation::GenerationChoice;
+use crate::generation::GenerationSelector;
 use crate::metrics::Meter;
 use crate::replica::{Launcher, free_address};
 use crate::shutdown::Shutdown;
@@ -32,8 +32,8 @@ use crate::volumes::removal;
 use crate::{AgentConfig, AgentError, DnsConfig, GuestConfig, NixConfig, ServiceUsers, format};
 
 /// The number of attempts to lock the data directory, and the pause between them.
-const LOCK_TRIES: u32 = 20;
-const LOCK_PAUSE: Duration = Duration::from_millis(10);
+const LOCK_ATTEMPTS: u32 = 20;
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// A running agent. Dropping it has the same effect as killing it: its replicas go on.
 #[derive(Debug)]
@@ -57,27 +57,27 @@ impl Agent {
         }
         format::check_format(&config.data)?;
         let data = prepare(&config.data).map_err(|source| directory(&config.data, source))?;
-        let home = DataDir::new(&data);
-        format::mark(&home)?;
-        let lock = lock(&home).await?;
-        removal::delete_removed(&home);
-        icefield_runtime::data::trash::empty(&home);
-        let generation = GenerationChoice::open(&home, config.node.clone(), config.timings.clone());
+        let dirs = DataDir::new(&data);
+        format::mark(&dirs)?;
+        let lock = lock(&dirs).await?;
+        removal::delete_removed(&dirs);
+        icefield_runtime::data::trash::empty(&dirs);
+        let generation = GenerationSelector::open(&dirs, config.node.clone(), config.timings.clone());
         if let Some(plan) = generation.plan().filter(|plan| plan.node != config.node) {
             return Err(AgentError::OtherNode { directory: data, owner: plan.node.clone(), node: config.node });
         }
         if let (ServiceUsers::Own { .. }, Some(path)) = (&config.users, config.base_env.get_mut("PATH")) {
             *path = access::path_for_services(path);
         }
-        let listener = bind(&home, config.listen).await?;
+        let listener = bind(&dirs, config.listen).await?;
         let api = defer_accept(&listener).and_then(|()| listener.local_addr());
         let api = api.map_err(|source| AgentError::Listen { address: config.listen, source })?;
         let mut dns = None;
         let mut discovery = None;
         if let Some(DnsConfig { listen: address, forward }) = config.dns.take() {
-            let found = Discovery::open(&home, config.timings.clone());
-            free_address(&home, address, SocketType::DGRAM).await;
-            free_address(&home, address, SocketType::STREAM).await;
+            let found = Discovery::open(&dirs, config.timings.clone());
+            free_address(&dirs, address, SocketType::DGRAM).await;
+            free_address(&dirs, address, SocketType::STREAM).await;
             let server = DnsServer::start(address, found.zone(), &forward, seed())?;
             config.base_env.insert("ICEFIELD_DNS".into(), server.address().to_string());
             tracing::info!(address = %server.address(), "DNS is answered");
@@ -94,13 +94,13 @@ impl Agent {
             separates_users: matches!(config.users, ServiceUsers::Own { .. }),
             shim: config.shim_command.clone(),
             dns: dns.as_ref().map(DnsServer::address),
-            ..DriverHost::new(home.clone(), config.base_env.clone(), config.nix.clone(), &config.guests)
+            ..DriverHost::new(dirs.clone(), config.base_env.clone(), config.nix.clone(), &config.guests)
         };
         let launcher = Launcher {
-            home: home.clone(),
+            dirs: dirs.clone(),
             drivers: Arc::new(Drivers::new(host)),
             groups: Groups::detect(&instance),
-            accounts: Accounts::open(config.users.clone(), &home),
+            accounts: Accounts::open(config.users.clone(), &dirs),
             log: config.log,
             secrets_on_disk: config.secrets_on_disk,
             systemd,
@@ -110,14 +110,14 @@ impl Agent {
             None => None,
         };
         let cache = match config.exchange.as_ref().map(|exchange| exchange.listen) {
-            Some(address) => Some(bind(&home, address).await?),
+            Some(address) => Some(bind(&dirs, address).await?),
             None => None,
         };
         let metrics = match config.metrics {
-            Some(address) => Some(bind(&home, address).await?),
+            Some(address) => Some(bind(&dirs, address).await?),
             None => None,
         };
-        let meter = Meter::new(config.node.clone(), home, dns.as_ref().map(DnsServer::queries).unwrap_or_default());
+        let meter = Meter::new(config.node.clone(), dirs, dns.as_ref().map(DnsServer::queries).unwrap_or_default());
         let clock = match config.clock.clone() {
             Some(clock) => Some(icefield_clock::ClockMonitor::start(clock).await),
             None => None,
@@ -172,8 +172,8 @@ impl Drop for Agent {
     }
 }
 
-async fn bind(home: &DataDir, address: SocketAddr) -> Result<TcpListener, AgentError> {
-    free_address(home, address, SocketType::STREAM).await;
+async fn bind(dirs: &DataDir, address: SocketAddr) -> Result<TcpListener, AgentError> {
+    free_address(dirs, address, SocketType::STREAM).await;
     TcpListener::bind(address).await.map_err(|source| AgentError::Listen { address, source })
 }
 
@@ -197,18 +197,18 @@ fn prepare(data: &Path) -> io::Result<PathBuf> {
     }
 }
 
-async fn lock(home: &DataDir) -> Result<File, AgentError> {
+async fn lock(dirs: &DataDir) -> Result<File, AgentError> {
     // Anybody who can read the file could lock it.
-    let open = File::options().create(true).truncate(false).write(true).mode(0o600).open(home.lock());
-    let file = open.map_err(|source| directory(home.root(), source))?;
-    let mut tries = LOCK_TRIES;
+    let open = File::options().create(true).truncate(false).write(true).mode(0o600).open(dirs.lock());
+    let file = open.map_err(|source| directory(dirs.root(), source))?;
+    let mut tries = LOCK_ATTEMPTS;
     loop {
         match file.try_lock() {
             Ok(()) => return Ok(file),
             // If an agent was killed while it started a process, the child holds the lock until it executes another program.
-            Err(TryLockError::WouldBlock) if tries > 0 => tokio::time::sleep(LOCK_PAUSE).await,
-            Err(TryLockError::WouldBlock) => return Err(AgentError::Running { directory: home.root().into() }),
-            Err(TryLockError::Error(source)) => return Err(directory(home.root(), source)),
+            Err(TryLockError::WouldBlock) if tries > 0 => tokio::time::sleep(LOCK_RETRY_DELAY).await,
+            Err(TryLockError::WouldBlock) => return Err(AgentError::Running { directory: dirs.root().into() }),
+            Err(TryLockError::Error(source)) => return Err(directory(dirs.root(), source)),
         }
         tries -= 1;
     }

@@ -26,10 +26,10 @@ pub fn check_format(data: &Path) -> Result<(), AgentError> {
     if !data.is_dir() {
         return Ok(());
     }
-    let home = DataDir::new(data);
+    let dirs = DataDir::new(data);
     // Every agent leaves a lock file, but development builds wrote no marker. The lock is created last, so it is read first.
-    let was_used = home.lock().exists();
-    match record::read(&home.format()).map_err(|error| unusable(&home, error))? {
+    let was_used = dirs.lock().exists();
+    match record::read(&dirs.format()).map_err(|error| unusable(&dirs, error))? {
         None if was_used => Err(AgentError::UnreleasedFormat { directory: data.into() }),
         None | Some(Marker { format_version: FORMAT_VERSION }) => Ok(()),
         Some(Marker { format_version: found }) => {
@@ -40,16 +40,16 @@ pub fn check_format(data: &Path) -> Result<(), AgentError> {
 
 /// Records the format in a directory that has passed [`check_format`]. Call it before creating the lock file: a crash in
 /// between must not leave what looks like a development build's directory.
-pub(crate) fn mark(home: &DataDir) -> Result<(), AgentError> {
-    if home.format().exists() {
+pub(crate) fn mark(dirs: &DataDir) -> Result<(), AgentError> {
+    if dirs.format().exists() {
         return Ok(());
     }
     let marker = Marker { format_version: FORMAT_VERSION };
-    record::write(&home.format(), &marker, Durability::PowerLoss).map_err(|error| unusable(home, error))
+    record::write(&dirs.format(), &marker, Durability::PowerLoss).map_err(|error| unusable(dirs, error))
 }
 
-fn unusable(home: &DataDir, error: RecordError) -> AgentError {
-    AgentError::Directory { directory: home.root().into(), source: io::Error::other(error) }
+fn unusable(dirs: &DataDir, error: RecordError) -> AgentError {
+    AgentError::Directory { directory: dirs.root().into(), source: io::Error::other(error) }
 }
 
 #[cfg(test)]
@@ -61,28 +61,28 @@ mod tests {
     #[test]
     fn a_first_start_can_be_interrupted_at_any_step() {
         let parent = tempfile::tempdir().unwrap();
-        let home = DataDir::new(parent.path().join("agent"));
-        check_format(home.root()).unwrap();
-        fs::create_dir(home.root()).unwrap();
+        let dirs = DataDir::new(parent.path().join("agent"));
+        check_format(dirs.root()).unwrap();
+        fs::create_dir(dirs.root()).unwrap();
         for file in ["identity.pem", "format.new"] {
-            fs::write(home.root().join(file), "{").unwrap();
-            check_format(home.root()).unwrap();
+            fs::write(dirs.root().join(file), "{").unwrap();
+            check_format(dirs.root()).unwrap();
         }
-        mark(&home).unwrap();
-        check_format(home.root()).unwrap();
-        fs::write(home.lock(), "").unwrap();
-        check_format(home.root()).unwrap();
+        mark(&dirs).unwrap();
+        check_format(dirs.root()).unwrap();
+        fs::write(dirs.lock(), "").unwrap();
+        check_format(dirs.root()).unwrap();
     }
 
     #[test]
     fn other_formats_are_refused() {
         let data = tempfile::tempdir().unwrap();
-        let home = DataDir::new(data.path());
-        fs::write(home.lock(), "").unwrap();
-        assert!(matches!(check_format(home.root()), Err(AgentError::UnreleasedFormat { .. })));
-        fs::write(home.format(), r#"{"format_version": 2}"#).unwrap();
-        assert!(matches!(check_format(home.root()), Err(AgentError::UnsupportedFormat { found: 2, .. })));
-        fs::write(home.format(), "junk").unwrap();
-        assert!(check_format(home.root()).unwrap_err().to_string().contains("format.json"));
+        let dirs = DataDir::new(data.path());
+        fs::write(dirs.lock(), "").unwrap();
+        assert!(matches!(check_format(dirs.root()), Err(AgentError::UnreleasedFormat { .. })));
+        fs::write(dirs.format(), r#"{"format_version": 2}"#).unwrap();
+        assert!(matches!(check_format(dirs.root()), Err(AgentError::UnsupportedFormat { found: 2, .. })));
+        fs::write(dirs.format(), "junk").unwrap();
+        assert!(check_format(dirs.root()).unwrap_err().to_string().contains("format.json"));
     }
 }

@@ -14,7 +14,7 @@ pub enum Shutdown {
 }
 
 /// Returns true if the machine is shutting down or restarting, according to systemd.
-pub(crate) async fn machine_stops() -> bool {
+pub(crate) async fn is_host_shutting_down() -> bool {
     // A machine that stops all its services at once is slow to answer.
     const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
     let mut ask = Command::new("systemctl");

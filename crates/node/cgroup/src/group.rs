@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use icefield_spec::{Bytes, Cpu};
 
-use super::hierarchy::{DIRECTORY, OwnGroups};
+use super::hierarchy::{DIRECTORY, OwnCgroups};
 use super::runtime::in_all_hierarchies;
 use super::setting::{self, Setting};
 use super::tasks::task_limit;
@@ -23,22 +23,22 @@ impl Groups {
     /// Finds out which groups can be created here. `instance` distinguishes this agent from others on the machine.
     pub fn detect(instance: &str) -> Self {
         let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
-        Self::within(OwnGroups::parse(&text("/proc/self/mountinfo"), &text("/proc/self/cgroup")), instance)
+        Self::within(OwnCgroups::parse(&text("/proc/self/mountinfo"), &text("/proc/self/cgroup")), instance)
     }
 
-    fn within(own: OwnGroups, instance: &str) -> Self {
+    fn within(own: OwnCgroups, instance: &str) -> Self {
         let mut reasons = Vec::new();
         if let Some(own) = &own.unified {
-            match beside_service(own, instance).map_or_else(|| delegate(own, instance), Ok) {
+            match create_in_slice(own, instance).map_or_else(|| delegate(own, instance), Ok) {
                 Ok(directory) => return Self { unified: Some(directory), memory: None, cpu: None, missing: None },
                 Err(error) => reasons.push(error.to_string()),
             }
         }
         let mut take = |own: Option<PathBuf>, controller: &str| match own {
-            Some(own) => match make(&own, instance) {
+            Some(own) => match create_group(&own, instance) {
                 Ok(directory) => {
                     // This only tests that the group can be created: a node without replicas must leave nothing behind.
-                    remove_above(&directory.join("group"));
+                    remove_empty_parents(&directory.join("group"));
                     Some(directory)
                 }
                 Err(error) => {
@@ -109,14 +109,14 @@ impl Groups {
             {
                 tracing::debug!(group = %group.display(), %error, "a cgroup stays");
             }
-            remove_above(group);
+            remove_empty_parents(group);
         }
         // A runtime fails if the directories above are removed while it creates a group, so they stay until the last replica is gone.
         let is_last = groups.first().and_then(|group| group.parent()).is_some_and(|above| !above.exists());
         for group in others {
             let _ = remove_with_subgroups(&group);
             if is_last {
-                remove_above(&group);
+                remove_empty_parents(&group);
             }
         }
     }
@@ -135,7 +135,7 @@ fn remove_with_subgroups(group: &Path) -> io::Result<()> {
 }
 
 /// Removes the two directories above a group, unless other replicas or agents still have groups in them.
-fn remove_above(group: &Path) {
+fn remove_empty_parents(group: &Path) {
     for above in group.ancestors().skip(1).take(2) {
         let _ = fs::remove_dir(above);
     }
@@ -144,8 +144,8 @@ fn remove_above(group: &Path) {
 /// Creates a directory and those above it. Another agent that starts or ends may remove an empty one above at any moment, so
 /// this tries several times.
 pub(crate) fn create_directories(directory: &Path) -> io::Result<()> {
-    const ATTEMPTS: u32 = 1_000;
-    for _ in 1..ATTEMPTS {
+    const MAX_ATTEMPTS: u32 = 1_000;
+    for _ in 1..MAX_ATTEMPTS {
         match fs::create_dir_all(directory) {
             // It was removed right after the attempt, or right before.
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::AlreadyExists) => {}
@@ -161,10 +161,10 @@ fn create(group: &Path, settings: &[Setting]) -> io::Result<()> {
 }
 
 fn write(group: &Path, settings: &[Setting]) -> io::Result<()> {
-    for Setting { file, value, needed } in settings {
+    for Setting { file, value, required } in settings {
         let path = group.join(file);
         if let Err(error) = fs::write(&path, value)
-            && *needed
+            && *required
         {
             return Err(io::Error::new(error.kind(), format!("{}: {error}", path.display())));
         }
@@ -172,23 +172,23 @@ fn write(group: &Path, settings: &[Setting]) -> io::Result<()> {
     Ok(())
 }
 
-fn make(own: &Path, instance: &str) -> Result<PathBuf, GroupError> {
+fn create_group(own: &Path, instance: &str) -> Result<PathBuf, CgroupError> {
     let directory = own.join(DIRECTORY).join(instance);
     match create_directories(&directory) {
         Ok(()) => Ok(directory),
-        Err(source) => Err(GroupError::Create { directory, source }),
+        Err(source) => Err(CgroupError::Create { directory, source }),
     }
 }
 
 /// Creates the agent's groups in the slice of its systemd service. Returns `None` if it is no service, or may not write there.
 ///
 /// Below the service they would keep systemd from starting the next agent: a group that passes controllers on takes no process.
-fn beside_service(own: &Path, instance: &str) -> Option<PathBuf> {
+fn create_in_slice(own: &Path, instance: &str) -> Option<PathBuf> {
     let slice = own.parent()?;
     if own.extension().is_none_or(|kind| kind != "service") {
         return None;
     }
-    let directory = make(slice, instance).ok()?;
+    let directory = create_group(slice, instance).ok()?;
     // It keeps the directories above from being removed with the last replica, which would lose their controllers.
     fs::create_dir_all(directory.join("agent")).ok()?;
     for above in [&slice.join(DIRECTORY), &directory] {
@@ -201,12 +201,12 @@ fn beside_service(own: &Path, instance: &str) -> Option<PathBuf> {
 
 /// Delegates controllers to the agent's groups. In version 2, only a group without processes can do that, so the agent moves into a
 /// subgroup.
-fn delegate(own: &Path, instance: &str) -> Result<PathBuf, GroupError> {
+fn delegate(own: &Path, instance: &str) -> Result<PathBuf, CgroupError> {
     let has = fs::read_to_string(own.join("cgroup.controllers")).unwrap_or_default();
     if !["memory", "cpu"].iter().all(|wanted| has.split_whitespace().any(|has| has == *wanted)) {
-        return Err(GroupError::NoControllers(own.to_owned()));
+        return Err(CgroupError::NoControllers(own.to_owned()));
     }
-    let directory = make(own, instance)?;
+    let directory = create_group(own, instance)?;
     let agent = directory.join("agent");
     let put = |path: PathBuf, text: &str| fs::write(&path, text).map_err(|error| (path, error));
     let moved = fs::create_dir_all(&agent).map_err(|error| (agent.clone(), error));
@@ -221,13 +221,13 @@ fn delegate(own: &Path, instance: &str) -> Result<PathBuf, GroupError> {
         .and_then(|()| put(own.join("cgroup.subtree_control"), "+memory +cpu"))
         .and_then(|()| put(own.join(DIRECTORY).join("cgroup.subtree_control"), "+memory +cpu"))
         .and_then(|()| put(directory.join("cgroup.subtree_control"), "+memory +cpu"))
-        .map_err(|(path, source)| GroupError::Delegate { path, source })?;
+        .map_err(|(path, source)| CgroupError::Delegate { path, source })?;
     Ok(directory)
 }
 
 /// An error of creating the agent's cgroups.
 #[derive(Debug, thiserror::Error)]
-enum GroupError {
+enum CgroupError {
     #[error("cannot make {}: {source}", directory.display())]
     Create { directory: PathBuf, source: io::Error },
     #[error("{} has no memory and cpu controllers", .0.display())]
@@ -251,7 +251,7 @@ mod tests {
     fn version_2_hands_its_controllers_down() {
         let own = fake("cpuset cpu io memory pids\n");
         let groups =
-            Groups::within(OwnGroups { unified: Some(own.path().into()), ..OwnGroups::default() }, "n1-0123456789");
+            Groups::within(OwnCgroups { unified: Some(own.path().into()), ..OwnCgroups::default() }, "n1-0123456789");
         assert_eq!(groups.missing(), None);
         let made = groups.create("web-3", Cpu::from_millis(500), Bytes::new(1 << 20)).unwrap();
         let group = own.path().join("icefield/n1-0123456789/web-3");
@@ -270,7 +270,7 @@ mod tests {
         let own = tempfile::tempdir().unwrap();
         let start = |instance: &str| {
             for _ in 0..2_000 {
-                remove_above(&make(own.path(), instance).unwrap().join("group"));
+                remove_empty_parents(&create_group(own.path(), instance).unwrap().join("group"));
             }
         };
         std::thread::scope(|scope| {
@@ -281,18 +281,18 @@ mod tests {
 
     #[test]
     fn what_is_not_possible_is_said() {
-        let nothing = Groups::within(OwnGroups::default(), "n");
+        let nothing = Groups::within(OwnCgroups::default(), "n");
         let reason =
             "memory and CPU limits are not enforced: there is no memory controller, there is no cpu controller";
         assert_eq!(nothing.missing(), Some(reason));
         assert_eq!(nothing.create("web-3", Cpu::default(), Bytes::default()).unwrap(), Vec::<PathBuf>::new());
 
         let own = fake("hugetlb\n");
-        let bare = Groups::within(OwnGroups { unified: Some(own.path().into()), ..OwnGroups::default() }, "n");
+        let bare = Groups::within(OwnCgroups { unified: Some(own.path().into()), ..OwnCgroups::default() }, "n");
         assert!(bare.missing().is_some_and(|why| why.contains("has no memory and cpu controllers")));
 
         let memory = tempfile::tempdir().unwrap();
-        let half = Groups::within(OwnGroups { memory: Some(memory.path().into()), ..OwnGroups::default() }, "n");
+        let half = Groups::within(OwnCgroups { memory: Some(memory.path().into()), ..OwnCgroups::default() }, "n");
         assert_eq!(half.missing(), Some("CPU limits are not enforced: there is no cpu controller"));
     }
 }

@@ -5,7 +5,7 @@ pub(crate) const DIRECTORY: &str = "icefield";
 
 /// The directories of the cgroups that the calling process belongs to.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct OwnGroups {
+pub(crate) struct OwnCgroups {
     /// The group in version 2.
     pub(crate) unified: Option<PathBuf>,
     /// The group in the version 1 hierarchy that has the memory controller.
@@ -17,12 +17,12 @@ pub(crate) struct OwnGroups {
 /// Returns the directories of the cgroups that limit the process `pid`.
 pub fn groups_of(pid: u32) -> Vec<PathBuf> {
     let text = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-    let OwnGroups { unified, memory, cpu } =
-        OwnGroups::parse(&text("/proc/self/mountinfo"), &text(&format!("/proc/{pid}/cgroup")));
+    let OwnCgroups { unified, memory, cpu } =
+        OwnCgroups::parse(&text("/proc/self/mountinfo"), &text(&format!("/proc/{pid}/cgroup")));
     [unified, memory, cpu].into_iter().flatten().collect()
 }
 
-impl OwnGroups {
+impl OwnCgroups {
     /// Parses the contents of `/proc/self/mountinfo` and `/proc/self/cgroup`.
     pub(crate) fn parse(mounts: &str, groups: &str) -> Self {
         let mut own = Self::default();
@@ -41,7 +41,7 @@ impl OwnGroups {
     }
 }
 
-/// Returns the directories of a process's groups in all hierarchies, from the same files as [`OwnGroups::parse`].
+/// Returns the directories of a process's groups in all hierarchies, from the same files as [`OwnCgroups::parse`].
 pub(crate) fn own_directories(mounts: &str, groups: &str) -> Vec<PathBuf> {
     let own = |mount: CgroupMount<'_>| {
         let group = match mount.kind {
@@ -116,8 +116,8 @@ mod tests {
 
     #[test]
     fn a_hybrid_machine() {
-        let own = OwnGroups::parse(HYBRID, "4:memory:/jobs/7\n1:cpu,cpuacct:/\n0::/\n");
-        let expected = OwnGroups {
+        let own = OwnCgroups::parse(HYBRID, "4:memory:/jobs/7\n1:cpu,cpuacct:/\n0::/\n");
+        let expected = OwnCgroups {
             unified: path("/sys/fs/cgroup/unified"),
             memory: path("/sys/fs/cgroup/memory/jobs/7"),
             cpu: path("/sys/fs/cgroup/cpu,cpuacct/"),
@@ -128,24 +128,24 @@ mod tests {
     #[test]
     fn a_machine_with_version_2_alone() {
         let mounts = "30 23 0:26 / /sys/fs/cgroup rw shared:4 - cgroup2 cgroup2 rw,nsdelegate";
-        let own = OwnGroups::parse(mounts, "0::/system.slice/icefield.service\n");
+        let own = OwnCgroups::parse(mounts, "0::/system.slice/icefield.service\n");
         assert_eq!(
             own,
-            OwnGroups { unified: path("/sys/fs/cgroup/system.slice/icefield.service"), ..OwnGroups::default() }
+            OwnCgroups { unified: path("/sys/fs/cgroup/system.slice/icefield.service"), ..OwnCgroups::default() }
         );
-        let own = OwnGroups::parse(mounts, "0::/a/icefield/n1-0123456789/agent\n");
+        let own = OwnCgroups::parse(mounts, "0::/a/icefield/n1-0123456789/agent\n");
         assert_eq!(own.unified, path("/sys/fs/cgroup/a"), "it found itself in its own group");
     }
 
     #[test]
     fn a_container_that_sees_a_part() {
         let mounts = "30 23 0:26 /docker/abc /sys/fs/cgroup/memory ro - cgroup cgroup rw,memory";
-        assert_eq!(OwnGroups::parse(mounts, "4:memory:/docker/abc/x").memory, path("/sys/fs/cgroup/memory/x"));
-        assert_eq!(OwnGroups::parse(mounts, "4:memory:/elsewhere").memory, None);
+        assert_eq!(OwnCgroups::parse(mounts, "4:memory:/docker/abc/x").memory, path("/sys/fs/cgroup/memory/x"));
+        assert_eq!(OwnCgroups::parse(mounts, "4:memory:/elsewhere").memory, None);
     }
 
     #[test]
     fn junk_is_nothing() {
-        assert_eq!(OwnGroups::parse("\0 - \n - - -\n1 2 3", ":::\n\n7"), OwnGroups::default());
+        assert_eq!(OwnCgroups::parse("\0 - \n - - -\n1 2 3", ":::\n\n7"), OwnCgroups::default());
     }
 }

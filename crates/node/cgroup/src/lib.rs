@@ -15,9 +15,9 @@ mod tasks;
 pub use group::Groups;
 pub use hierarchy::groups_of;
 pub use orphans::{OrphanProcesses};
-pub use oom::{killed_singly, last_killed, memory_kills};
+pub use oom::{without_group_oom, last_killed, memory_kills};
 pub use runtime::{
-    delegate_to_container, group_for_monitor, groups_of_container, has_version_1, path_for_runtime,
+    delegate_to_container, group_for_monitor, groups_of_container, has_cgroup_v1, path_for_runtime,
     prepare_for_runtime, with_subgroups,
 };
-pub use tasks::most_tasks;
+pub use tasks::max_tasks;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::OFlags;
 
 /// Returns the groups in which the kernel kills single processes for want of memory, and not all at once.
-pub fn killed_singly(groups: &[PathBuf]) -> Vec<PathBuf> {
+pub fn without_group_oom(groups: &[PathBuf]) -> Vec<PathBuf> {
     let is_single = |group: &&PathBuf| {
         // Only version 1 has the first file. In version 2, the second one says it.
         group.join("memory.oom_control").exists()
@@ -30,13 +30,13 @@ pub fn memory_kills(groups: &[PathBuf]) -> u64 {
 /// Returns the name and the id of the process that the kernel has killed last in one of the groups, if its log can be read.
 pub fn last_killed(groups: &[PathBuf]) -> Option<(String, u32)> {
     /// The largest record of the kernel's log, and the most records that are read.
-    const RECORD: usize = 8 << 10;
-    const RECORDS: usize = 100_000;
+    const MAX_RECORD_BYTES: usize = 8 << 10;
+    const MAX_RECORDS: usize = 100_000;
     let flags = i32::try_from(OFlags::NONBLOCK.bits()).unwrap_or_default();
     let mut log = fs::OpenOptions::new().read(true).custom_flags(flags).open("/dev/kmsg").ok()?;
-    let mut buffer = [0; RECORD];
+    let mut buffer = [0; MAX_RECORD_BYTES];
     let mut last = None;
-    for _ in 0..RECORDS {
+    for _ in 0..MAX_RECORDS {
         match log.read(&mut buffer) {
             Ok(length @ 1..) => last = killed_in(&String::from_utf8_lossy(&buffer[..length]), groups).or(last),
             // Old records were replaced while this was reading.
@@ -85,7 +85,7 @@ mod tests {
         let first = group("v1", "memory.oom_control", "oom_kill_disable 0\nunder_oom 0\noom_kill 2\n");
         let single = group("single", "memory.oom.group", "0\n");
         let all = [first.clone(), group("whole", "memory.oom.group", "1\n"), single.clone(), "/nowhere".into()];
-        assert_eq!(killed_singly(&all), [first, single]);
+        assert_eq!(without_group_oom(&all), [first, single]);
         assert_eq!(memory_kills(&all), 2);
     }
 }

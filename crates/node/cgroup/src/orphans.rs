@@ -20,7 +20,7 @@ impl OrphanProcesses {
     }
 
     /// True if the kernel has killed one of the program's processes because memory ran out.
-    pub fn ran_out_of_memory(&self) -> bool {
+    pub fn was_oom_killed(&self) -> bool {
         memory_kills(&self.groups) > self.kills_before
     }
 
@@ -50,15 +50,15 @@ mod tests {
                 |count: u32| fs::write(group.path().join(file), format!("under_oom 0\noom_kill {count}\n")).unwrap();
             set(3);
             let leftovers = OrphanProcesses::new(&[group.path().to_owned()]);
-            assert!(!leftovers.ran_out_of_memory());
+            assert!(!leftovers.was_oom_killed());
             set(4);
-            assert!(leftovers.ran_out_of_memory());
+            assert!(leftovers.was_oom_killed());
         }
     }
 
     #[test]
     fn no_group_leaves_nothing() {
         let leftovers = OrphanProcesses::new(&["/nowhere".into()]);
-        assert_eq!((leftovers.kill(), leftovers.ran_out_of_memory()), (0, false));
+        assert_eq!((leftovers.kill(), leftovers.was_oom_killed()), (0, false));
     }
 }

@@ -6,21 +6,21 @@ use std::os::unix::fs::chown;
 use std::path::{Path, PathBuf};
 
 use super::group::create_directories;
-use super::hierarchy::{OwnGroups, own_directories};
+use super::hierarchy::{OwnCgroups, own_directories};
 
 /// The most groups within those of a replica that are looked at.
-const MOST: usize = 256;
+const MAX_SUBGROUPS: usize = 256;
 
 /// True if this machine limits memory by version 1 of cgroups.
-pub fn has_version_1() -> bool {
+pub fn has_cgroup_v1() -> bool {
     let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
-    OwnGroups::parse(&text("/proc/self/mountinfo"), &text("/proc/self/cgroup")).memory.is_some()
+    OwnCgroups::parse(&text("/proc/self/mountinfo"), &text("/proc/self/cgroup")).memory.is_some()
 }
 
 /// Returns the name by which a runtime that this process starts knows the groups of a replica.
 pub fn path_for_runtime(groups: &[PathBuf]) -> Option<PathBuf> {
-    let below = below_own(groups.first()?)?;
-    if is_version_1(groups.first()?) {
+    let below = relative_path(groups.first()?)?;
+    if is_cgroup_v1(groups.first()?) {
         // The agent's group has another path in each hierarchy. A relative path begins there.
         return Some(below);
     }
@@ -42,7 +42,7 @@ pub fn prepare_for_runtime(groups: &[PathBuf]) {
 
 /// Returns the group for the processes that run a container, given that of its replica.
 pub fn group_for_monitor(group: &Path) -> io::Result<PathBuf> {
-    if is_version_1(group) {
+    if is_cgroup_v1(group) {
         return Ok(group.to_owned());
     }
     // In version 2, a group with limited groups in it can have no processes of its own.
@@ -74,7 +74,7 @@ pub fn delegate_to_container(pid: u32, owner: u32) -> io::Result<()> {
     let group = mount.zip(path).map(|(mount, path)| mount.join(path)).filter(|group| group.ancestors().any(is_podmans));
     let group = group.ok_or_else(|| io::Error::other("systemd in a container needs cgroup v2"))?;
     // The agent must be able to list and remove them all.
-    fs::write(group.join("cgroup.max.descendants"), (MOST - 16).to_string())?;
+    fs::write(group.join("cgroup.max.descendants"), (MAX_SUBGROUPS - 16).to_string())?;
     fs::write(group.join("cgroup.max.depth"), "10")?;
     ["", "cgroup.procs", "cgroup.threads", "cgroup.subtree_control"]
         .iter()
@@ -86,7 +86,7 @@ pub fn with_subgroups(groups: &[PathBuf]) -> Vec<PathBuf> {
     let mut all = groups.to_vec();
     let mut at = 0;
     while let Some(group) = all.get(at)
-        && all.len() < MOST
+        && all.len() < MAX_SUBGROUPS
     {
         let entries = fs::read_dir(group).into_iter().flatten().flatten();
         all.extend(entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).map(|entry| entry.path()));
@@ -98,8 +98,8 @@ pub fn with_subgroups(groups: &[PathBuf]) -> Vec<PathBuf> {
 /// Returns the directories with the name of a replica's group in all hierarchies of version 1. A runtime creates them even where the
 /// agent has none.
 pub(crate) fn in_all_hierarchies(group: &Path) -> Vec<PathBuf> {
-    let Some(below) = below_own(group) else { return Vec::new() };
-    if !is_version_1(group) {
+    let Some(below) = relative_path(group) else { return Vec::new() };
+    if !is_cgroup_v1(group) {
         return Vec::new();
     }
     let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
@@ -110,10 +110,10 @@ pub(crate) fn in_all_hierarchies(group: &Path) -> Vec<PathBuf> {
 }
 
 /// Returns the end of a replica's group: `icefield/INSTANCE/REPLICA`.
-fn below_own(group: &Path) -> Option<PathBuf> {
+fn relative_path(group: &Path) -> Option<PathBuf> {
     Some(group.strip_prefix(group.ancestors().nth(3)?).ok()?.to_owned())
 }
 
-fn is_version_1(group: &Path) -> bool {
+fn is_cgroup_v1(group: &Path) -> bool {
     group.ancestors().nth(3).is_some_and(|own| !own.join("cgroup.controllers").exists())
 }

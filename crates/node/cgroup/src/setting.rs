@@ -6,11 +6,11 @@ pub(crate) struct Setting {
     pub(crate) file: &'static str,
     pub(crate) value: String,
     /// True if the group is useless without this setting.
-    pub(crate) needed: bool,
+    pub(crate) required: bool,
 }
 
-const fn setting(file: &'static str, value: String, needed: bool) -> Setting {
-    Setting { file, value, needed }
+const fn setting(file: &'static str, value: String, required: bool) -> Setting {
+    Setting { file, value, required }
 }
 
 /// Returns the settings for version 2. One core is the default weight, 100.

@@ -10,14 +10,14 @@ use tokio::time::timeout;
 /// The address at which chrony takes requests. Only root can listen there.
 pub const CHRONY_ADDRESS: &str = "127.0.0.1:323";
 
-/// The time for one request. It is sent up to [`ATTEMPTS`] times.
+/// The time for one request. It is sent up to [`MAX_ATTEMPTS`] times.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(400);
-const ATTEMPTS: u32 = 3;
+const MAX_ATTEMPTS: u32 = 3;
 /// The most sources that are asked about.
 const MAX_SOURCES: u32 = 32;
 /// The lengths of a reply's header, and of the longest reply that is needed.
-const HEADER: usize = 28;
-const LONGEST: usize = HEADER + 76;
+const HEADER_LENGTH: usize = 28;
+const MAX_REPLY_LENGTH: usize = HEADER_LENGTH + 76;
 
 /// A request, as its number and the number of its reply.
 type Operation = (u16, u16);
@@ -26,7 +26,7 @@ const SOURCE: Operation = (15, 3);
 const TRACKING: Operation = (33, 5);
 
 /// The references of a chrony that trusts its own clock or a person's watch. It then claims an error of zero.
-const UNFOUNDED: [[u8; 4]; 2] = [[127, 127, 1, 1], *b"MANU"];
+const LOCAL_REFERENCES: [[u8; 4]; 2] = [[127, 127, 1, 1], *b"MANU"];
 
 /// The state of chrony.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -62,12 +62,12 @@ pub(crate) async fn read(address: SocketAddr) -> io::Result<Reading> {
     let socket = UdpSocket::bind((any, 0)).await?;
     socket.connect(address).await?;
     let mut session = Session { socket, sequence: 0 };
-    let count = u32::from_be_bytes(field(&session.ask(COUNT_SOURCES, 0).await?, 0));
+    let count = u32::from_be_bytes(field(&session.query(COUNT_SOURCES, 0).await?, 0));
     let mut is_selected = false;
     let mut is_reachable = false;
     let mut has_falseticker = false;
     for index in 0..count.min(MAX_SOURCES) {
-        let source = session.ask(SOURCE, index).await?;
+        let source = session.query(SOURCE, index).await?;
         match u16::from_be_bytes(field(&source, 24)) {
             0 => {
                 is_selected = true;
@@ -79,7 +79,7 @@ pub(crate) async fn read(address: SocketAddr) -> io::Result<Reading> {
         }
     }
     // This comes last, because the bound is for the moment of the response.
-    let tracking = tracking(&session.ask(TRACKING, 0).await?);
+    let tracking = tracking(&session.query(TRACKING, 0).await?);
     Ok(Reading { tracking, has_source: is_reachable, has_conflict: has_falseticker && !is_selected })
 }
 
@@ -90,24 +90,24 @@ struct Session {
 
 impl Session {
     /// Sends a request, and returns the reply. Bytes beyond its end are zero.
-    async fn ask(&mut self, (command, kind): Operation, argument: u32) -> io::Result<[u8; LONGEST]> {
+    async fn query(&mut self, (command, kind): Operation, argument: u32) -> io::Result<[u8; MAX_REPLY_LENGTH]> {
         self.sequence += 1;
         // Chrony ignores a request that is shorter than its reply.
-        let mut request = [0; LONGEST];
+        let mut request = [0; MAX_REPLY_LENGTH];
         request[..2].copy_from_slice(&[6, 1]);
         request[4..6].copy_from_slice(&command.to_be_bytes());
         request[8..12].copy_from_slice(&self.sequence.to_be_bytes());
         request[20..24].copy_from_slice(&argument.to_be_bytes());
-        for _ in 0..ATTEMPTS {
+        for _ in 0..MAX_ATTEMPTS {
             self.socket.send(&request).await?;
-            let mut reply = [0; LONGEST];
+            let mut reply = [0; MAX_REPLY_LENGTH];
             let Ok(length) = timeout(REQUEST_TIMEOUT, self.socket.recv(&mut reply)).await else { continue };
             let length = length?;
-            if length < HEADER || reply[..2] != [6, 2] || reply[16..20] != request[8..12] {
+            if length < HEADER_LENGTH || reply[..2] != [6, 2] || reply[16..20] != request[8..12] {
                 continue;
             }
             let is_success = reply[6..8] == kind.to_be_bytes() && reply[8..10] == [0, 0];
-            let is_complete = length == LONGEST || (command, kind) != TRACKING;
+            let is_complete = length == MAX_REPLY_LENGTH || (command, kind) != TRACKING;
             return if is_success && is_complete { Ok(reply) } else { Err(io::ErrorKind::InvalidData.into()) };
         }
         Err(io::ErrorKind::TimedOut.into())
@@ -115,8 +115,8 @@ impl Session {
 }
 
 /// Returns the bytes at an offset in the body of a reply.
-fn field<const N: usize>(reply: &[u8; LONGEST], at: usize) -> [u8; N] {
-    std::array::from_fn(|byte| reply[HEADER + at + byte])
+fn field<const N: usize>(reply: &[u8; MAX_REPLY_LENGTH], at: usize) -> [u8; N] {
+    std::array::from_fn(|byte| reply[HEADER_LENGTH + at + byte])
 }
 
 /// Decodes a number with a signed exponent of 7 bits and a signed coefficient of 25. The result is always finite.
@@ -125,10 +125,10 @@ fn float(bytes: [u8; 4]) -> f64 {
     f64::from((bits << 7) >> 7) * 2_f64.powi((bits >> 25) - 25)
 }
 
-fn tracking(reply: &[u8; LONGEST]) -> Option<Tracking> {
+fn tracking(reply: &[u8; MAX_REPLY_LENGTH]) -> Option<Tracking> {
     let reference = field::<4>(reply, 0);
     let leap = u16::from_be_bytes(field(reply, 26));
-    if leap > 2 || UNFOUNDED.contains(&reference) {
+    if leap > 2 || LOCAL_REFERENCES.contains(&reference) {
         return None;
     }
     let source = match u16::from_be_bytes(field(reply, 20)) {
@@ -162,10 +162,10 @@ mod tests {
 
     #[test]
     fn a_chrony_that_trusts_itself_gives_no_bound() {
-        let mut reply = [0; LONGEST];
-        reply[HEADER..HEADER + 4].copy_from_slice(b"PPS\0");
+        let mut reply = [0; MAX_REPLY_LENGTH];
+        reply[HEADER_LENGTH..HEADER_LENGTH + 4].copy_from_slice(b"PPS\0");
         assert_eq!(tracking(&reply).unwrap().source, "PPS");
-        reply[HEADER..HEADER + 4].copy_from_slice(&[127, 127, 1, 1]);
+        reply[HEADER_LENGTH..HEADER_LENGTH + 4].copy_from_slice(&[127, 127, 1, 1]);
         assert_eq!(tracking(&reply), None);
     }
 }

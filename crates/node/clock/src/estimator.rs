@@ -14,9 +14,9 @@ use crate::chrony::{Reading, Tracking};
 /// The time between two measurements.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(2);
 /// The time for which the last estimate stands in while chrony restarts.
-const RESTART: Duration = Duration::from_secs(30);
+const RESTART_GRACE: Duration = Duration::from_secs(30);
 /// The shortest time for which a clock must be better before its grade is.
-const SETTLING: Duration = Duration::from_secs(10);
+const SETTLING_TIME: Duration = Duration::from_secs(10);
 /// The updates after which chrony has taken a step into account. Its first one may still be from earlier samples.
 const UPDATES_AFTER_STEP: u8 = 2;
 
@@ -76,12 +76,12 @@ impl Estimator {
             Some(_) => ClockState::Holdover,
         };
         let tracking = reading.and_then(|reading| reading.tracking);
-        self.follow_steps(tracking.as_ref(), now);
+        self.track_steps(tracking.as_ref(), now);
         self.last = match tracking {
             // The source that it followed may be the one that is wrong.
             _ if state == ClockState::Conflict => None,
             Some(tracking) => Some((tracking, now.monotonic)),
-            None => self.last.take().filter(|(_, at)| now.monotonic.saturating_sub(*at) < RESTART),
+            None => self.last.take().filter(|(_, at)| now.monotonic.saturating_sub(*at) < RESTART_GRACE),
         };
         let mut report =
             ClockReport { at: timestamp(now.wall), state, source: None, bound: None, leap: false, receiver: None };
@@ -92,7 +92,7 @@ impl Estimator {
         let age = now.monotonic.saturating_sub(at);
         let error = seconds(tracking.offset) + seconds(tracking.distance) + drift(age) + self.steps.0;
         // The bound grows between two updates of chrony. The grade must not follow that up and down.
-        let settling = (seconds(tracking.interval) * 2).clamp(SETTLING, Duration::from_secs(3_600));
+        let settling = (seconds(tracking.interval) * 2).clamp(SETTLING_TIME, Duration::from_secs(3_600));
         let graded = self.grade(error + drift(INTERVAL), settling, now);
         report.bound = Some(ClockBound {
             offset_ns: (tracking.offset * 1e9) as i64,
@@ -103,7 +103,7 @@ impl Estimator {
         ClockReport { source: Some(tracking.source.into()), leap: tracking.leap, ..report }
     }
 
-    fn follow_steps(&mut self, tracking: Option<&Tracking>, now: Moment) {
+    fn track_steps(&mut self, tracking: Option<&Tracking>, now: Moment) {
         let last = self.last.as_ref().map(|(last, _)| last);
         if tracking.is_some_and(|tracking| last.is_none_or(|last| last.update != tracking.update)) {
             self.steps = if self.steps.1 > 1 { (self.steps.0, self.steps.1 - 1) } else { Default::default() };

@@ -32,5 +32,5 @@ mod nmea;
 
 pub use chrony::CHRONY_ADDRESS;
 pub use monitor::{ClockConfig, ClockMeter, ClockMonitor};
-pub use rate::RateWatch;
+pub use rate::RateMonitor;
 pub use segment::SEGMENT_PATH;

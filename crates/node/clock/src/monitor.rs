@@ -14,9 +14,9 @@ use crate::estimator::{Estimator, INTERVAL, Moment};
 use crate::segment::Segment;
 use crate::{chrony, receiver};
 
-/// The time between two measurements on a machine without chrony. It doubles with each, up to [`LONGEST_INTERVAL`].
+/// The time between two measurements on a machine without chrony. It doubles with each, up to [`MAX_INTERVAL`].
 const IDLE_INTERVAL: Duration = Duration::from_secs(6);
-const LONGEST_INTERVAL: Duration = Duration::from_secs(60);
+const MAX_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The places by which an agent reaches chrony and the programs of its machine.
 #[derive(Debug, Clone)]
@@ -119,7 +119,7 @@ async fn measure(
         }
         let has_news = report.state != ClockState::NoDaemon || report.bound.is_some() || report.receiver.is_some();
         reports.send_replace(has_news.then_some(report));
-        pause = if has_news { INTERVAL } else { (pause * 2).clamp(IDLE_INTERVAL, LONGEST_INTERVAL) };
+        pause = if has_news { INTERVAL } else { (pause * 2).clamp(IDLE_INTERVAL, MAX_INTERVAL) };
         tokio::select! {
             () = sleep(pause) => {}
             // A receiver has been declared, and chrony may have come with it.

@@ -6,14 +6,14 @@ use nmea::sentences::rmc::{RmcData, RmcStatusOfFix};
 use nmea::{ParseResult, parse_bytes};
 
 /// The longest sentence that is read. The standard allows 82 bytes, and precise receivers send a few more.
-const LONGEST: usize = 120;
+const MAX_SENTENCE_LENGTH: usize = 120;
 /// The period of the week number that GPS transmits, in microseconds: 1,024 weeks.
-const ERA: i64 = 1_024 * 7 * 86_400 * 1_000_000;
+const WEEK_ROLLOVER: i64 = 1_024 * 7 * 86_400 * 1_000_000;
 /// A time before this code was written, in microseconds since 1970: the begin of 2026. Dates are right until August 2045, so a
 /// release should move it forward.
 const PIVOT: i64 = 1_767_225_600 * 1_000_000;
 /// The number of sentences in a row that must agree before the last one counts, and the most by which they may differ.
-const AGREEING: u8 = 3;
+const MIN_CONSISTENT: u8 = 3;
 const TOLERANCE: u64 = 500_000;
 
 /// The meaning of a sentence.
@@ -53,14 +53,14 @@ impl SentenceReader {
                     }
                     self.line.clear();
                 }
-                _ if (1..LONGEST).contains(&self.line.len()) && byte.is_ascii() => self.line.push(byte),
+                _ if (1..MAX_SENTENCE_LENGTH).contains(&self.line.len()) && byte.is_ascii() => self.line.push(byte),
                 _ => self.line.clear(),
             }
         }
-        last.map(|fix| self.judge(&fix, now))
+        last.map(|fix| self.evaluate(&fix, now))
     }
 
-    fn judge(&mut self, fix: &RmcData, now: Duration) -> Sentence {
+    fn evaluate(&mut self, fix: &RmcData, now: Duration) -> Sentence {
         let has_fix = fix.status_of_fix != RmcStatusOfFix::Invalid && fix.faa_mode.is_none_or(is_from_satellites);
         let Some((date, time)) = fix.fix_date.zip(fix.fix_time) else {
             self.run.1 = 0;
@@ -71,7 +71,7 @@ impl SentenceReader {
             return Sentence::NoFix;
         }
         // A receiver knows the week only within an era, and takes the era from the date of its firmware.
-        let time = PIVOT + (date.and_time(time).and_utc().timestamp_micros() - PIVOT).rem_euclid(ERA);
+        let time = PIVOT + (date.and_time(time).and_utc().timestamp_micros() - PIVOT).rem_euclid(WEEK_ROLLOVER);
         // At ten sentences in a second, the offsets of a frozen receiver would agree with each other.
         if std::mem::replace(&mut self.time, time) == time {
             return Sentence::Unconfirmed;
@@ -79,7 +79,7 @@ impl SentenceReader {
         let offset = time.saturating_sub(now.as_micros().try_into().unwrap_or(i64::MAX));
         let agrees = offset.abs_diff(self.run.0) < TOLERANCE;
         self.run = (offset, if agrees { self.run.1.saturating_add(1) } else { 1 });
-        if self.run.1 >= AGREEING { Sentence::Offset(offset) } else { Sentence::Unconfirmed }
+        if self.run.1 >= MIN_CONSISTENT { Sentence::Offset(offset) } else { Sentence::Unconfirmed }
     }
 }
 
@@ -160,7 +160,7 @@ mod tests {
             let mut reader = SentenceReader::default();
             reader.feed(&noise, Duration::MAX);
             reader.feed(with_checksum(&format!("GPRMC,{}", fields.join(","))).as_bytes(), Duration::ZERO);
-            prop_assert!(reader.line.len() <= LONGEST);
+            prop_assert!(reader.line.len() <= MAX_SENTENCE_LENGTH);
         }
     }
 }

@@ -9,13 +9,13 @@ use std::time::Duration;
 use icefield_api::ServerTime;
 
 /// The difference that raises the alarm: a quarter of what leases allow.
-const ALARM: f64 = 0.005;
+const ALARM_THRESHOLD: f64 = 0.005;
 /// The shortest time over which rates are compared.
-const SHORTEST: Duration = Duration::from_secs(5);
+const MIN_WINDOW: Duration = Duration::from_secs(5);
 /// The time after which an exchange replaces the one that rates are counted from.
 const WINDOW: Duration = Duration::from_secs(30);
 /// The resolution of a server's clock, in seconds.
-const TICK: f64 = 0.001;
+const CLOCK_RESOLUTION: f64 = 0.001;
 
 /// A request and its response. The moments are by the node's monotonic clock.
 #[derive(Debug, Clone, Copy)]
@@ -27,13 +27,13 @@ struct Exchange {
 
 /// Watches for a clock that runs away.
 #[derive(Debug, Default)]
-pub struct RateWatch {
+pub struct RateMonitor {
     /// The exchange that rates are counted from, and the one that will take its place.
     anchors: Option<[Exchange; 2]>,
     ppm: Option<i32>,
 }
 
-impl RateWatch {
+impl RateMonitor {
     /// Notes that a request was `sent`, and its response with the server's time `received`. Both count from any fixed moment.
     pub fn note(&mut self, sent: Duration, received: Duration, server: ServerTime) {
         let now = Exchange { sent, received, server };
@@ -45,17 +45,17 @@ impl RateWatch {
         }
         self.anchors = Some([first, next]);
         let shortest = sent.saturating_sub(first.received);
-        if shortest < SHORTEST {
+        if shortest < MIN_WINDOW {
             return;
         }
         let longest = received.saturating_sub(first.sent);
         let there = (server.now - first.server.now).duration();
-        let lowest = shortest.as_secs_f64() / (there.as_secs_f64() + TICK) - 1.0;
-        let highest = longest.as_secs_f64() / (there.as_secs_f64() - TICK).max(TICK) - 1.0;
-        if lowest > ALARM || highest < -ALARM {
+        let lowest = shortest.as_secs_f64() / (there.as_secs_f64() + CLOCK_RESOLUTION) - 1.0;
+        let highest = longest.as_secs_f64() / (there.as_secs_f64() - CLOCK_RESOLUTION).max(CLOCK_RESOLUTION) - 1.0;
+        if lowest > ALARM_THRESHOLD || highest < -ALARM_THRESHOLD {
             // A value that changed with each heartbeat would have to be reported each time.
             self.ppm.get_or_insert((f64::midpoint(lowest, highest) * 1e6) as i32);
-        } else if -ALARM < lowest && highest < ALARM {
+        } else if -ALARM_THRESHOLD < lowest && highest < ALARM_THRESHOLD {
             self.ppm = None;
         }
     }
@@ -74,14 +74,14 @@ mod tests {
     use super::*;
 
     /// Notes a heartbeat at `second` by the server's clock, with a node's clock that shows `local` then.
-    fn beat(watch: &mut RateWatch, second: u64, local: f64, [there, back]: [f64; 2]) {
+    fn beat(watch: &mut RateMonitor, second: u64, local: f64, [there, back]: [f64; 2]) {
         let server = ServerTime { clock: 1, now: Timestamp::from_millis(second * 1_000) };
         watch.note(Duration::from_secs_f64(local + 9.0 - there), Duration::from_secs_f64(local + 9.0 + back), server);
     }
 
     #[test]
     fn a_slow_clock_raises_the_alarm_long_before_leases_break_and_ends_it() {
-        let mut watch = RateWatch::default();
+        let mut watch = RateMonitor::default();
         let mut local = 0.0;
         let mut alarms = Vec::new();
         for second in 0..200 {
@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn the_clocks_of_two_servers_are_not_compared() {
-        let mut watch = RateWatch::default();
+        let mut watch = RateMonitor::default();
         beat(&mut watch, 0, 0.0, [0.0; 2]);
         let now = Duration::from_secs(20);
         watch.note(now, now, ServerTime { clock: 2, now: Timestamp::MAX });
@@ -104,7 +104,7 @@ mod tests {
     proptest! {
         #[test]
         fn no_delays_raise_it(delays in prop::collection::vec([0.0..3.0, 0.0..3.0], 100), rate in 0.996..1.004) {
-            let mut watch = RateWatch::default();
+            let mut watch = RateMonitor::default();
             for (second, delays) in (0..).zip(delays) {
                 beat(&mut watch, second, second as f64 * rate, delays);
                 prop_assert_eq!(watch.runaway_ppm(), None);

@@ -19,10 +19,10 @@ use crate::monitor::{wall};
 use crate::nmea::{Sentence, SentenceReader};
 
 /// The time without a sentence after which the line is opened again, and the pause before that.
-const SILENCE: Duration = Duration::from_secs(5);
-const RETRY: Duration = Duration::from_secs(1);
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The pause after each read. It bounds the work for a line that never rests.
-const PAUSE: Duration = Duration::from_millis(2);
+const READ_DELAY: Duration = Duration::from_millis(2);
 /// The directories in which Linux distributions and NixOS install gpsd.
 const GPSD_DIRECTORIES: [&str; 5] =
     ["/usr/sbin", "/usr/bin", "/usr/local/sbin", "/usr/local/bin", "/run/current-system/sw/bin"];
@@ -33,7 +33,7 @@ enum ReceiverError {
     #[error("cannot be read: {0}")]
     Line(#[from] io::Error),
     #[error("sends no RMC sentence of NMEA; is its baud right?")]
-    Silent,
+    NoData,
     #[error("sends a time that stands still or jumps")]
     Erratic,
     #[error("has no fix")]
@@ -55,7 +55,7 @@ pub(crate) async fn feed(receiver: &GpsReceiver, socket: &Path, problem: &watch:
     loop {
         let Err(error) = read(receiver, socket, report).await;
         report(Some(error));
-        sleep(RETRY).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
@@ -69,7 +69,7 @@ async fn read(
     let chrony = UnixDatagram::unbound()?;
     let mut sentences = SentenceReader::default();
     let mut bytes = [0; 1_024];
-    let mut deadline = Instant::now() + SILENCE;
+    let mut deadline = Instant::now() + READ_TIMEOUT;
     let mut doubted_since = None;
     while Instant::now() < deadline {
         let reading = line.async_io(Interest::READABLE, |line| Ok(rustix::io::read(line, &mut bytes)?));
@@ -80,7 +80,7 @@ async fn read(
             return Err(io::Error::other("the line has hung up").into());
         }
         if let Some(sentence) = sentences.feed(&bytes[..length], now) {
-            deadline = Instant::now() + SILENCE;
+            deadline = Instant::now() + READ_TIMEOUT;
             match sentence {
                 Sentence::Offset(micros) => {
                     let sent = chrony.try_send_to(&sample(now, micros), socket);
@@ -88,16 +88,16 @@ async fn read(
                 }
                 Sentence::NoFix => report(Some(ReceiverError::NoFix)),
                 Sentence::Unconfirmed => {
-                    if doubted_since.get_or_insert_with(Instant::now).elapsed() >= SILENCE {
+                    if doubted_since.get_or_insert_with(Instant::now).elapsed() >= READ_TIMEOUT {
                         report(Some(ReceiverError::Erratic));
                     }
                 }
             }
             doubted_since = if sentence == Sentence::Unconfirmed { doubted_since } else { None };
         }
-        sleep(PAUSE).await;
+        sleep(READ_DELAY).await;
     }
-    Err(ReceiverError::Silent)
+    Err(ReceiverError::NoData)
 }
 
 fn open(receiver: &GpsReceiver) -> io::Result<OwnedFd> {

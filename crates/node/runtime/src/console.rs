@@ -1,9 +1,9 @@
 use std::io::{self, Stdout, Write};
 
 /// The most bytes of a line that are looked at.
-const LINE: usize = 1_024;
+const MAX_LINE_LENGTH: usize = 1_024;
 /// The most messages that are kept.
-const MESSAGES: usize = 16;
+const MAX_MESSAGES: usize = 16;
 
 /// The way of a sandbox's output to the log. It notes what the output says about the sandbox itself.
 pub(crate) struct Console<W = Stdout> {
@@ -15,8 +15,8 @@ pub(crate) struct Console<W = Stdout> {
     /// The part of the current line that is held back, because the line may be a message.
     held: Vec<u8>,
     /// The text that shows that the guest is ready.
-    wanted: Option<String>,
-    has_wanted: bool,
+    ready_marker: Option<String>,
+    has_ready_marker: bool,
     messages: Vec<String>,
     last_line: Vec<u8>,
     panic: Option<String>,
@@ -34,8 +34,8 @@ impl<W: Write> Console<W> {
             is_serial: false,
             line: Vec::new(),
             held: Vec::new(),
-            wanted: None,
-            has_wanted: false,
+            ready_marker: None,
+            has_ready_marker: false,
             messages: Vec::new(),
             last_line: Vec::new(),
             panic: None,
@@ -43,14 +43,14 @@ impl<W: Write> Console<W> {
     }
 
     /// Treats the output as that of a serial line, and watches for a text in it.
-    pub(crate) fn watch_serial(&mut self, wanted: Option<String>) {
+    pub(crate) fn watch_serial(&mut self, ready_marker: Option<String>) {
         self.is_serial = true;
-        self.wanted = wanted;
+        self.ready_marker = ready_marker;
     }
 
     /// True if the wanted text has appeared.
-    pub(crate) const fn has_wanted(&self) -> bool {
-        self.has_wanted
+    pub(crate) const fn has_ready_marker(&self) -> bool {
+        self.has_ready_marker
     }
 
     /// Returns the messages since the last call, without [`Console::MESSAGE`].
@@ -78,46 +78,46 @@ impl<W: Write> Console<W> {
                 self.held.retain(|byte| *byte != b'\r');
             }
             let new = &self.held[start..];
-            self.line.extend_from_slice(&new[..new.len().min(LINE - self.line.len())]);
+            self.line.extend_from_slice(&new[..new.len().min(MAX_LINE_LENGTH - self.line.len())]);
             if !self.may_be_message() {
                 passed.append(&mut self.held);
-                self.look_for_wanted();
+                self.scan_for_marker();
             }
             if piece.ends_with(b"\n") {
                 self.end_line();
             }
         }
-        self.pass_on(&passed);
+        self.forward(&passed);
     }
 
     /// Passes on the beginning of a line that will never end.
     pub(super) fn flush(&mut self) {
         let held = std::mem::take(&mut self.held);
-        self.pass_on(&held);
+        self.forward(&held);
     }
 
-    fn pass_on(&mut self, bytes: &[u8]) {
+    fn forward(&mut self, bytes: &[u8]) {
         // Without a supervisor, the monitor ends anyway.
         let _: io::Result<()> = self.log.write_all(bytes).and_then(|()| self.log.flush());
     }
 
     fn may_be_message(&self) -> bool {
         let mark = Console::MESSAGE.as_bytes();
-        self.is_serial && self.line.len() < LINE && (self.line.starts_with(mark) || mark.starts_with(&self.line))
+        self.is_serial && self.line.len() < MAX_LINE_LENGTH && (self.line.starts_with(mark) || mark.starts_with(&self.line))
     }
 
-    fn look_for_wanted(&mut self) {
-        if let Some(wanted) = self.wanted.as_ref()
-            && !self.has_wanted
+    fn scan_for_marker(&mut self) {
+        if let Some(ready_marker) = self.ready_marker.as_ref()
+            && !self.has_ready_marker
         {
-            self.has_wanted = String::from_utf8_lossy(&self.line).contains(wanted);
+            self.has_ready_marker = String::from_utf8_lossy(&self.line).contains(ready_marker);
         }
     }
 
     fn end_line(&mut self) {
         if self.may_be_message() {
             self.held.clear();
-            if self.messages.len() < MESSAGES {
+            if self.messages.len() < MAX_MESSAGES {
                 self.messages.push(String::from_utf8_lossy(&self.line[Console::MESSAGE.len()..]).trim().to_owned());
             }
         } else if !self.line.trim_ascii().is_empty() {
@@ -149,7 +149,7 @@ mod tests {
             console.watch_serial(Some("login:".into()));
             SERIAL.chunks(size).for_each(|chunk| console.write(chunk));
             prop_assert_eq!(console.take_messages(), ["one"]);
-            prop_assert_eq!((console.has_wanted(), console.panic()), (true, Some("no init")));
+            prop_assert_eq!((console.has_ready_marker(), console.panic()), (true, Some("no init")));
             prop_assert_eq!(console.log, b"ice\n\n[ 1.0] Kernel panic - not syncing: no init\nhost login:");
         }
 
@@ -172,6 +172,6 @@ mod tests {
         for _ in 0..1_000 {
             console.write(&[b'x'; 1_000]);
         }
-        assert_eq!((console.messages.len(), console.line.len(), console.held.len()), (MESSAGES, LINE, 0));
+        assert_eq!((console.messages.len(), console.line.len(), console.held.len()), (MAX_MESSAGES, MAX_LINE_LENGTH, 0));
     }
 }

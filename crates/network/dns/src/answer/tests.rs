@@ -94,7 +94,7 @@ fn names_and_what_they_stand_for() {
     assert_eq!(find("six.icefield", Rtype::AAAA).1, ["fd00::1"]);
     assert_eq!(find("shop.icefield", Rtype::A).1, ["10.7.7.7"], "a service may be called like the cluster");
     assert_eq!(find("0.shop.icefield", Rtype::A).1, ["10.7.7.7"]);
-    let nothing = (Rcode::NOERROR, Vec::new());
+    let negative_answer = (Rcode::NOERROR, Vec::new());
     for (name, rtype) in [
         ("web.icefield", Rtype::AAAA),
         ("web.icefield", Rtype::TXT),
@@ -103,7 +103,7 @@ fn names_and_what_they_stand_for() {
         ("_http._tcp.idle.icefield", Rtype::SRV),
         ("icefield", Rtype::A),
     ] {
-        assert_eq!(find(name, rtype), nothing, "{name} {rtype}");
+        assert_eq!(find(name, rtype), negative_answer, "{name} {rtype}");
     }
     for name in [
         "nope.icefield",
@@ -200,10 +200,10 @@ fn records_take_turns() {
 #[test]
 fn what_does_not_fit_is_asked_for_again_over_a_connection() {
     let zone = zone(1_000);
-    for (size, most) in [(None, 512), (Some(100), 512), (Some(1_232), 1_232), (Some(65_535), 1_232)] {
+    for (size, max_length) in [(None, 512), (Some(100), 512), (Some(1_232), 1_232), (Some(65_535), 1_232)] {
         let bytes = answer_to(&zone, &query("web.icefield", Rtype::A, size), CONTEXT);
         let message = Message::from_octets(&bytes[..]).unwrap();
-        assert!(message.header().tc() && bytes.len() <= most, "{size:?}");
+        assert!(message.header().tc() && bytes.len() <= max_length, "{size:?}");
         assert_eq!(message.header_counts().ancount(), 0);
         assert_eq!(message.opt().is_some(), size.is_some());
     }
@@ -219,12 +219,12 @@ fn what_does_not_fit_is_asked_for_again_over_a_connection() {
 
 #[test]
 fn strangers_get_short_answers_and_the_rest_over_a_connection() {
-    let stranger = QueryContext { client: Client::Remote, ..CONTEXT };
+    let remote_client = QueryContext { client: Client::Remote, ..CONTEXT };
     let question = query("web.icefield", Rtype::A, Some(1_232));
-    assert_eq!(response(&answer_to(&zone(3), &question, stranger)).1.len(), 3);
-    let cut = answer_to(&zone(40), &question, stranger);
+    assert_eq!(response(&answer_to(&zone(3), &question, remote_client)).1.len(), 3);
+    let cut = answer_to(&zone(40), &question, remote_client);
     assert!(Message::from_octets(&cut[..]).unwrap().header().tc() && cut.len() <= question.len());
-    let whole = answer_to(&zone(40), &question, QueryContext { transport: Transport::Tcp, ..stranger });
+    let whole = answer_to(&zone(40), &question, QueryContext { transport: Transport::Tcp, ..remote_client });
     assert_eq!(response(&whole).1.len(), 40);
 }
 
@@ -283,8 +283,8 @@ proptest! {
             prop_assert!(Message::from_octets(&out[..]).unwrap().header().qr());
             prop_assert_eq!(&out[..2], &packet[..2]);
         }
-        let stranger = QueryContext { rotation, client: Client::Remote, ..CONTEXT };
-        if answer(&zone, &packet, stranger, &mut out) == Verdict::Answered {
+        let remote_client = QueryContext { rotation, client: Client::Remote, ..CONTEXT };
+        if answer(&zone, &packet, remote_client, &mut out) == Verdict::Answered {
             prop_assert!(out.len() <= 3 * packet.len(), "{} bytes for {}", out.len(), packet.len());
         }
         refuse(&packet, Rcode::SERVFAIL, true, &mut out);
@@ -327,7 +327,7 @@ async fn a_query_for_a_listed_service_has_its_endpoints_fetched_and_waits_for_th
     let mut listed = Zone::new();
     listed.set_cluster(&label("prod"));
     listed.list(&web);
-    let lacking = listed.lacking();
+    let cache_miss = listed.cache_miss();
     let zone = std::sync::Arc::new(parking_lot::RwLock::new(listed));
     let forward = crate::Forward::To(Vec::new());
     let resolver = crate::resolver::Resolver::new(zone.clone(), &forward, ([127, 0, 0, 1], 53).into(), 1);
@@ -336,9 +336,9 @@ async fn a_query_for_a_listed_service_has_its_endpoints_fetched_and_waits_for_th
     let query = query.finish();
     let mut out = Vec::new();
     let fetch = async {
-        lacking.notified().await;
+        cache_miss.notified().await;
         let mut zone = zone.write();
-        assert_eq!(zone.take_asked(), std::slice::from_ref(&web));
+        assert_eq!(zone.take_queried(), std::slice::from_ref(&web));
         zone.set(&web, &[endpoint(0, "10.0.0.1")]);
     };
     tokio::join!(resolver.answer(&query, Transport::Udp, Client::Local, &mut out), fetch);

@@ -7,9 +7,9 @@ use data_encoding::{BASE64};
 use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, HeaderValue};
 use hyper::{HeaderMap, Request, Response};
 
-use super::body::{Content, Upload};
+use super::body::{Content, RequestBody};
 use super::headers::{self, FORWARDED_METHOD, FORWARDED_URI, FORWARDED_USER};
-use super::incoming::{Inflow};
+use super::incoming::{IncomingBody};
 use super::rejection::{Rejection};
 use super::upstream::{self, Upstream};
 use crate::table::{Auth};
@@ -46,7 +46,7 @@ impl Users {
 /// Checks a request, and adds the client's identity to its headers. Returns the response of a service that refuses it.
 pub(super) async fn check(
     auth: &Auth,
-    request: &mut Request<Inflow>,
+    request: &mut Request<IncomingBody>,
     timeout: Duration,
 ) -> Result<Option<Response<Content>>, Rejection> {
     match auth {
@@ -69,7 +69,7 @@ pub(super) async fn check(
                 request.uri().path_and_query().map_or("/", |target| target.as_str()),
             );
             let target = path.parse().map_err(|_| Rejection::BadResponse)?;
-            let question = upstream::request_for(question, target, Upload::default(), false)?;
+            let question = upstream::request_for(question, target, RequestBody::default(), false)?;
             let answer = Upstream { balancer, caller: None, timeout: Some(timeout) }.exchange(question).await?;
             if answer.status().is_informational() {
                 return Err(Rejection::BadResponse);

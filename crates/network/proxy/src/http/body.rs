@@ -12,7 +12,7 @@ use parking_lot::{Mutex};
 
 use super::{BoxError};
 use super::compress::{Gzip};
-use super::incoming::{Inflow};
+use super::incoming::{IncomingBody};
 use super::pool::{Lease};
 use super::request::{Exchange};
 
@@ -20,15 +20,15 @@ pub(super) type Polled = Poll<Option<Result<Frame<Bytes>, BoxError>>>;
 
 /// The body of a request on its way to a replica. The default is an empty one.
 #[derive(Default)]
-pub(super) enum Upload {
+pub(super) enum RequestBody {
     #[default]
     Empty,
-    Arriving(Inflow, Arc<UploadProgress>),
+    Streaming(IncomingBody, Arc<UploadProgress>),
     /// The rest of a body that is sent again.
-    Repeated(Bytes),
+    Replayed(Bytes),
 }
 
-/// The state of an [`Upload`], for the task that waits for the response.
+/// The state of an [`RequestBody`], for the task that waits for the response.
 #[derive(Default)]
 pub(super) struct UploadProgress {
     /// The most bytes that are allowed.
@@ -48,41 +48,41 @@ impl UploadProgress {
     }
 
     /// Returns the same body again, if all of it was kept.
-    pub(super) fn repeat(&self) -> Option<Upload> {
+    pub(super) fn repeat(&self) -> Option<RequestBody> {
         let (length, bytes) = self.copy.as_ref().map(|(length, bytes)| (*length, bytes.lock()))?;
-        (bytes.len() as u64 == length).then(|| Upload::Repeated(bytes.clone().into()))
+        (bytes.len() as u64 == length).then(|| RequestBody::Replayed(bytes.clone().into()))
     }
 }
 
-impl Upload {
+impl RequestBody {
     /// The longest body of which a copy is kept, in bytes.
     const MAX_COPY: u64 = 16 << 10;
 
     /// Creates a body that fails after `limit` bytes. With `keeps_copy`, a short one can be repeated.
-    pub(super) fn new(body: Inflow, limit: u64, keeps_copy: bool) -> Self {
+    pub(super) fn new(body: IncomingBody, limit: u64, keeps_copy: bool) -> Self {
         if body.is_end_stream() {
             return Self::Empty;
         }
         let length = body.size_hint().exact().filter(|length| keeps_copy && *length <= Self::MAX_COPY);
         let copy = length.map(|length| (length, Mutex::default()));
-        Self::Arriving(body, Arc::new(UploadProgress { limit, copy, ..UploadProgress::default() }))
+        Self::Streaming(body, Arc::new(UploadProgress { limit, copy, ..UploadProgress::default() }))
     }
 
     /// Returns its state; `None` if nothing is to arrive.
     pub(super) fn progress(&self) -> Option<Arc<UploadProgress>> {
-        if let Self::Arriving(_, progress) = self { Some(Arc::clone(progress)) } else { None }
+        if let Self::Streaming(_, progress) = self { Some(Arc::clone(progress)) } else { None }
     }
 }
 
-impl Body for Upload {
+impl Body for RequestBody {
     type Data = Bytes;
     type Error = BoxError;
 
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
         let (body, progress) = match self.get_mut() {
             Self::Empty => return Poll::Ready(None),
-            Self::Repeated(bytes) => return take_frame(bytes),
-            Self::Arriving(body, progress) => (body, progress),
+            Self::Replayed(bytes) => return take_frame(bytes),
+            Self::Streaming(body, progress) => (body, progress),
         };
         let frame = ready!(Pin::new(&mut *body).poll_frame(context));
         match &frame {
@@ -110,16 +110,16 @@ impl Body for Upload {
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Empty => true,
-            Self::Arriving(body, _) => body.is_end_stream(),
-            Self::Repeated(bytes) => bytes.is_empty(),
+            Self::Streaming(body, _) => body.is_end_stream(),
+            Self::Replayed(bytes) => bytes.is_empty(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Empty => SizeHint::with_exact(0),
-            Self::Arriving(body, _) => body.size_hint(),
-            Self::Repeated(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            Self::Streaming(body, _) => body.size_hint(),
+            Self::Replayed(bytes) => SizeHint::with_exact(bytes.len() as u64),
         }
     }
 }
@@ -166,20 +166,20 @@ impl Body for Content {
 }
 
 /// The body of a response on its way to the client. The exchange ends when it is dropped.
-pub(super) struct Download {
+pub(super) struct ResponseBody {
     content: Content,
     exchange: Exchange,
     /// The error of the content, until the next poll.
     failure: Option<BoxError>,
 }
 
-impl Download {
+impl ResponseBody {
     pub(super) const fn new(content: Content, exchange: Exchange) -> Self {
         Self { content, exchange, failure: None }
     }
 }
 
-impl Body for Download {
+impl Body for ResponseBody {
     type Data = Bytes;
     type Error = BoxError;
 

@@ -18,7 +18,7 @@ use super::body::{Content, Polled};
 use super::headers::{has_token, set, tokens};
 
 /// The size below which compressing saves no packet, in bytes.
-const SMALL: u64 = 1_024;
+const MIN_SIZE: u64 = 1_024;
 /// The room for responses that are compressed at once. Each takes about 300 KiB; further ones are sent as they are.
 static ENCODERS: Semaphore = Semaphore::const_new(128);
 
@@ -51,7 +51,7 @@ pub(super) fn compress(mut response: Response<Content>, accepts: bool) -> Respon
         return response;
     }
     response.headers_mut().append(VARY, HeaderValue::from_static("accept-encoding"));
-    let is_worth_it = accepts && response.body().size_hint().exact().is_none_or(|length| length >= SMALL);
+    let is_worth_it = accepts && response.body().size_hint().exact().is_none_or(|length| length >= MIN_SIZE);
     let Some(Ok(permit)) = is_worth_it.then(|| ENCODERS.try_acquire()) else { return response };
     let headers = response.headers_mut();
     headers.remove(CONTENT_LENGTH);
@@ -70,13 +70,13 @@ pub(super) fn compress(mut response: Response<Content>, accepts: bool) -> Respon
 impl Gzip {
     pub(super) fn poll_frame(&mut self, context: &mut Context<'_>) -> Polled {
         let Some(encoder) = &mut self.encoder else { return Poll::Ready(None) };
-        let piece = match ready!(Pin::new(&mut self.plain).poll_frame(context)).transpose()?.map(Frame::into_data) {
+        let chunk = match ready!(Pin::new(&mut self.plain).poll_frame(context)).transpose()?.map(Frame::into_data) {
             // Each piece is flushed, because the next one may take long.
             Some(Ok(data)) => {
                 encoder.write_all(&data).and_then(|()| encoder.flush()).map(|()| std::mem::take(encoder.get_mut()))
             }
             Some(Err(_)) | None => self.encoder.take().map_or(Ok(Vec::new()), GzEncoder::finish),
         };
-        Poll::Ready(Some(Ok(Frame::data(piece?.into()))))
+        Poll::Ready(Some(Ok(Frame::data(chunk?.into()))))
     }
 }

@@ -18,7 +18,7 @@ use tokio::net::{TcpStream};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::server::{TlsStream};
 
-use super::incoming::{Inflow};
+use super::incoming::{IncomingBody};
 use super::linger::{Lingering};
 use super::pool::{ClientId};
 use super::request::{handle};
@@ -29,11 +29,11 @@ use crate::table::{Table};
 use crate::worker::{Proxy};
 
 /// The longest wait for a handshake or for the first bytes.
-const GREETING: Duration = Duration::from_secs(10);
+const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest time in which a client neither completes a head nor sends or reads a part of a body.
-const IDLE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The same while the worker drains. A client that is still active gets `Connection: close`, which cannot cross one of its requests.
-const IDLE_DRAINING: Duration = Duration::from_secs(2);
+const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The first bytes of HTTP/2.
 const PREFACE: [u8; 3] = *b"PRI";
 /// The largest head of a request or a response, in bytes.
@@ -74,15 +74,15 @@ pub(super) struct Connection {
 pub(crate) async fn serve_plain(proxy: Arc<Proxy>, socket: TcpStream, slot: Slot, role: Role) {
     // Programs open connections before they need them.
     let mut start = [0; 3];
-    let patience = if matches!(role, Role::Gateway) { GREETING } else { IDLE };
-    if let Ok(Ok(1..)) = timeout(patience, socket.peek(&mut start)).await {
+    let first_bytes_timeout = if matches!(role, Role::Gateway) { FIRST_BYTES_TIMEOUT } else { IDLE_TIMEOUT };
+    if let Ok(Ok(1..)) = timeout(first_bytes_timeout, socket.peek(&mut start)).await {
         Connection::new(proxy, slot, role, false).serve(socket, start == PREFACE).await;
     }
 }
 
 /// Serves a tunnel of the mesh, in the same protocols.
 pub(crate) async fn serve_tunnel(proxy: Arc<Proxy>, mut tunnel: TlsStream<TcpStream>, slot: Slot, call: InboundCall) {
-    if let Ok(Ok(start @ [_, ..])) = timeout(IDLE, tunnel.fill_buf()).await {
+    if let Ok(Ok(start @ [_, ..])) = timeout(IDLE_TIMEOUT, tunnel.fill_buf()).await {
         let is_http2 = start.starts_with(&PREFACE);
         Connection::new(proxy, slot, Role::Inbound(call), true).serve(tunnel, is_http2).await;
     }
@@ -90,7 +90,7 @@ pub(crate) async fn serve_tunnel(proxy: Arc<Proxy>, mut tunnel: TlsStream<TcpStr
 
 /// Serves a connection with TLS.
 pub(crate) async fn serve_tls(proxy: Arc<Proxy>, socket: TcpStream, slot: Slot) {
-    let Ok(Ok(stream)) = timeout(GREETING, proxy.tls.accept(socket)).await else { return };
+    let Ok(Ok(stream)) = timeout(FIRST_BYTES_TIMEOUT, proxy.tls.accept(socket)).await else { return };
     let protocol = stream.get_ref().1.alpn_protocol();
     if protocol != Some(ACME_PROTOCOL) {
         let is_http2 = protocol == Some(b"h2");
@@ -122,7 +122,7 @@ impl Connection {
                 own.has_upload.store(!request.body().is_end_stream(), Relaxed);
             }
             let version = request.version();
-            let mut request = Box::new(request.map(|body| Inflow::new(body, version)));
+            let mut request = Box::new(request.map(|body| IncomingBody::new(body, version)));
             if matches!(own.role, Role::Gateway) {
                 request.body_mut().linger();
             }
@@ -155,7 +155,7 @@ impl Connection {
         let mut seen = 0;
         let mut is_draining = false;
         loop {
-            let (step, limit) = if is_draining { (IDLE_DRAINING / 4, IDLE_DRAINING) } else { (IDLE / 12, IDLE) };
+            let (step, limit) = if is_draining { (DRAIN_IDLE_TIMEOUT / 4, DRAIN_IDLE_TIMEOUT) } else { (IDLE_TIMEOUT / 12, IDLE_TIMEOUT) };
             tokio::select! {
                 biased;
                 _ = &mut served => return,
@@ -171,7 +171,7 @@ impl Connection {
             }
             let has_progress = std::mem::replace(&mut seen, self.progress.load(Relaxed)) != seen;
             idle = if has_progress || self.waiting.load(Relaxed) > 0 { Duration::ZERO } else { idle + step };
-            if idle > IDLE || self.is_abusive() {
+            if idle > IDLE_TIMEOUT || self.is_abusive() {
                 return;
             } else if idle >= limit {
                 close(served.as_mut());

@@ -68,9 +68,9 @@ pub(super) fn has_unknown_coding(headers: &HeaderMap) -> bool {
     tokens(headers, &TRANSFER_ENCODING).any(|coding| !coding.eq_ignore_ascii_case(b"chunked"))
 }
 
-/// Removes the headers whose names satisfy `is_meant`.
-pub(super) fn remove_where(headers: &mut HeaderMap, is_meant: impl Fn(&str) -> bool) {
-    let names: Vec<HeaderName> = headers.keys().filter(|name| is_meant(name.as_str())).cloned().collect();
+/// Removes the headers whose names satisfy `predicate`.
+pub(super) fn remove_where(headers: &mut HeaderMap, predicate: impl Fn(&str) -> bool) {
+    let names: Vec<HeaderName> = headers.keys().filter(|name| predicate(name.as_str())).cloned().collect();
     for name in names {
         headers.remove(name);
     }

@@ -17,7 +17,7 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 
-use super::body::{Polled, Upload};
+use super::body::{Polled, RequestBody};
 use super::connection::MAX_HEAD;
 use super::headers::{has_unknown_coding, tokens};
 use super::pool::{SendError, take_copy};
@@ -28,7 +28,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A connection, and the body of its current response.
 pub(super) struct Http1Connection {
-    sender: SendRequest<Upload>,
+    sender: SendRequest<RequestBody>,
     response: ResponseState,
     is_reusable: bool,
     /// Starts the [`SHUTDOWN_TIMEOUT`].
@@ -64,7 +64,7 @@ impl Http1Connection {
     /// # Errors
     /// [`SendError::NotSent`] if the connection had closed; the request keeps its body. [`SendError::Failed`] if the connection or the
     /// request body failed later, or the response is malformed.
-    pub(super) async fn send(&mut self, request: &mut Request<Upload>) -> Result<Response<()>, SendError> {
+    pub(super) async fn send(&mut self, request: &mut Request<RequestBody>) -> Result<Response<()>, SendError> {
         self.response = ResponseState::Missing;
         self.is_reusable = false;
         let has_body = !request.body().is_end_stream();
@@ -142,7 +142,7 @@ impl Drop for Http1Connection {
 }
 
 /// Tells the replica to read no further request from the connection.
-pub(super) fn close_after(request: &mut Request<Upload>) {
+pub(super) fn close_after(request: &mut Request<RequestBody>) {
     request.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
 }
 

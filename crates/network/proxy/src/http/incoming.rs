@@ -10,10 +10,10 @@ use hyper::body::{Body, Incoming, SizeHint};
 
 use super::BoxError;
 use super::body::Polled;
-use super::linger::LINGER;
+use super::linger::LINGER_TIMEOUT;
 
 /// A body that arrives.
-pub(super) struct Inflow {
+pub(super) struct IncomingBody {
     /// The body; `None` only while it is dropped.
     body: Option<Incoming>,
     is_http2: bool,
@@ -21,19 +21,19 @@ pub(super) struct Inflow {
     lingers: bool,
 }
 
-impl Inflow {
+impl IncomingBody {
     pub(super) fn new(body: Incoming, version: Version) -> Self {
         Self { body: Some(body), is_http2: version == Version::HTTP_2, lingers: false }
     }
 
-    /// Makes a dropped body of HTTP/2 keep its stream open for [`LINGER`]. Otherwise a reset follows the response at once, and curl 7.88
+    /// Makes a dropped body of HTTP/2 keep its stream open for [`LINGER_TIMEOUT`]. Otherwise a reset follows the response at once, and curl 7.88
     /// reports the reset instead of the response.
     pub(super) const fn linger(&mut self) {
         self.lingers = self.is_http2;
     }
 }
 
-impl Body for Inflow {
+impl Body for IncomingBody {
     type Data = Bytes;
     type Error = BoxError;
 
@@ -55,7 +55,7 @@ impl Body for Inflow {
     }
 }
 
-impl Drop for Inflow {
+impl Drop for IncomingBody {
     fn drop(&mut self) {
         if let Some(mut body) = self.body.take_if(|body| self.lingers && !body.is_end_stream())
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
@@ -63,7 +63,7 @@ impl Drop for Inflow {
             let discard = async move {
                 while let Some(Ok(_)) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {}
             };
-            runtime.spawn(async { tokio::time::timeout(LINGER, discard).await });
+            runtime.spawn(async { tokio::time::timeout(LINGER_TIMEOUT, discard).await });
         }
     }
 }
@@ -81,7 +81,7 @@ mod tests {
         let (near, mut far) = tokio::io::duplex(1_000);
         let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
         let service = hyper::service::service_fn(move |request: Request<Incoming>| {
-            sender.send(Inflow::new(request.into_body(), Version::HTTP_2)).unwrap();
+            sender.send(IncomingBody::new(request.into_body(), Version::HTTP_2)).unwrap();
             std::future::pending::<Result<Response<String>, BoxError>>()
         });
         let builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());

@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
 /// The longest time in which the rest of an upload is dropped.
-pub(super) const LINGER: Duration = Duration::from_secs(5);
+pub(super) const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A stream whose shutdown can wait for that of the client, and drops what it still sends.
 pub(super) struct Lingering<S, F> {
@@ -64,7 +64,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, F: Fn() -> bool + Unpin> AsyncWrite for 
         let Self { stream, may_upload, deadline } = self.get_mut();
         if deadline.is_none() {
             ready!(Pin::new(&mut *stream).poll_shutdown(context))?;
-            *deadline = may_upload().then(|| Box::pin(sleep(LINGER)));
+            *deadline = may_upload().then(|| Box::pin(sleep(LINGER_TIMEOUT)));
         }
         let mut dropped = [MaybeUninit::uninit(); 16 << 10];
         while deadline.as_mut().is_some_and(|deadline| deadline.as_mut().poll(context).is_pending()) {
@@ -94,12 +94,12 @@ mod tests {
             let mut writes = 0;
             while far.write_all(&[0; 100]).await.is_ok() {
                 writes += 1;
-                sleep(LINGER / 100).await;
+                sleep(LINGER_TIMEOUT / 100).await;
             }
             writes
         };
         let (closed, writes) = tokio::join!(closing, uploading);
-        assert!(closed.is_ok() && writes > 1 && start.elapsed() >= LINGER);
+        assert!(closed.is_ok() && writes > 1 && start.elapsed() >= LINGER_TIMEOUT);
     }
 
     #[tokio::test]

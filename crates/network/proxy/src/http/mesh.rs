@@ -6,28 +6,28 @@ use hyper::body::{Body as _};
 use hyper::header::{CONNECTION, HOST, HeaderValue};
 use hyper::{Method, Request, Response, Uri, Version};
 
-use super::body::{Content, Upload};
+use super::body::{Content, RequestBody};
 use super::connection::{Connection, Role};
 use super::http1::{close_after};
-use super::incoming::{Inflow};
+use super::incoming::{IncomingBody};
 use super::rejection::{Rejection};
-use super::upstream::{self, FAILURE, Upstream};
+use super::upstream::{self, FAILURE_HEADER, Upstream};
 use super::{headers, target};
-use crate::mesh::{LAG};
+use crate::mesh::{CONFIG_LAG_TIMEOUT};
 use crate::table::{Table};
 
 /// Gets the response to a request on a connection of the mesh.
-pub(super) async fn answer(
+pub(super) async fn respond(
     connection: &Arc<Connection>,
     mut table: Arc<Table>,
-    mut request: Box<Request<Inflow>>,
+    mut request: Box<Request<IncomingBody>>,
 ) -> Result<Response<Content>, Rejection> {
     if let Role::Outbound { target, .. } = connection.role
         && table.mesh.replicas_at(target).is_none()
     {
         // The caller may have heard of the first replica a moment before the proxy.
         let listed = connection.proxy.table.until(|table| table.mesh.replicas_at(target).map(drop));
-        let _ = Box::pin(tokio::time::timeout(LAG / 4, listed)).await;
+        let _ = Box::pin(tokio::time::timeout(CONFIG_LAG_TIMEOUT / 4, listed)).await;
         table = connection.proxy.table();
     }
     let mesh = &table.mesh;
@@ -63,19 +63,19 @@ pub(super) async fn answer(
     let upstream = Upstream { balancer: &balancer, caller: caller.as_deref(), timeout: None };
     match upstream.forward(connection, request, websocket).await {
         // The caller's proxy decides if another replica gets the request.
-        Err(refusal @ (Rejection::Unreachable | Rejection::BadResponse)) if caller.is_none() => {
+        Err(rejection @ (Rejection::Unreachable | Rejection::BadResponse)) if caller.is_none() => {
             // A replica that takes connections is there, even if it does not speak the caller's protocol.
             let is_there = balancer.replicas().any(|replica| !replica.is_ejected());
-            let mut response = if is_there { Rejection::BadResponse } else { refusal }.into_response();
-            response.headers_mut().insert(FAILURE, HeaderValue::from_static("true"));
+            let mut response = if is_there { Rejection::BadResponse } else { rejection }.into_response();
+            response.headers_mut().insert(FAILURE_HEADER, HeaderValue::from_static("true"));
             Ok(response)
         }
-        answer => answer,
+        respond => respond,
     }
 }
 
 /// Makes the request for the next hop. With `keeps_copy`, a short body can be sent again.
-fn rewrite(request: Request<Inflow>, keeps_copy: bool) -> Result<Box<Request<Upload>>, Rejection> {
+fn rewrite(request: Request<IncomingBody>, keeps_copy: bool) -> Result<Box<Request<RequestBody>>, Rejection> {
     let (mut head, body) = request.into_parts();
     if head.method == Method::CONNECT {
         return Err(Rejection::Malformed);
@@ -86,5 +86,5 @@ fn rewrite(request: Request<Inflow>, keeps_copy: bool) -> Result<Box<Request<Upl
         headers::set(&mut head.headers, HOST, authority.as_str());
     }
     let is_http2 = head.version == Version::HTTP_2;
-    upstream::request_for(head, Uri::from(target), Upload::new(body, u64::MAX, keeps_copy), is_http2)
+    upstream::request_for(head, Uri::from(target), RequestBody::new(body, u64::MAX, keeps_copy), is_http2)
 }

@@ -20,17 +20,17 @@ use parking_lot::{Mutex};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{BoxError};
-use super::body::{Polled, Upload};
+use super::body::{Polled, RequestBody};
 use super::connection::{MAX_HEAD};
 use super::http1::{Http1Connection};
-use super::incoming::{Inflow};
+use super::incoming::{IncomingBody};
 use crate::mesh::{Identity, NotConnected, open_tunnel};
 use crate::replica::{Load, Replica};
 
 /// The most idle connections to one replica.
 const MAX_IDLE: usize = 1_024;
 /// The time for which an idle connection is kept.
-const KEEP: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The age from which a connection takes no more requests. So tunnels get new certificates, and a replaced worker at
 /// their other end can end.
@@ -48,7 +48,7 @@ impl ClientId {
 }
 
 /// True if a request authenticates its whole connection, as NTLM and Negotiate do (RFC 4559, section 6).
-fn authenticates_connection(request: &Request<Upload>) -> bool {
+fn authenticates_connection(request: &Request<RequestBody>) -> bool {
     request.headers().get_all(AUTHORIZATION).iter().any(|value| {
         let scheme = value.as_bytes().trim_ascii_start().split(u8::is_ascii_whitespace).next().unwrap_or_default();
         ["ntlm", "negotiate", "kerberos"].iter().any(|name| scheme.eq_ignore_ascii_case(name.as_bytes()))
@@ -56,7 +56,7 @@ fn authenticates_connection(request: &Request<Upload>) -> bool {
 }
 
 /// A connection to a replica.
-struct Opened<Sender> {
+struct PooledConnection<Sender> {
     sender: Sender,
     /// The service in whose name it was opened, if it is a tunnel. No other one may use it.
     owner: Option<ServiceName>,
@@ -65,7 +65,7 @@ struct Opened<Sender> {
     since: Instant,
 }
 
-type Http1 = Box<Opened<Http1Connection>>;
+type Http1 = Box<PooledConnection<Http1Connection>>;
 
 /// A socket, or a tunnel of the mesh.
 trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
@@ -77,7 +77,7 @@ pub(crate) struct Pool {
     /// The idle connections for HTTP/1.1, each with the end of its last use. The newest is last.
     http1: Mutex<Vec<(Http1, Instant)>>,
     /// The connections for HTTP/2. All requests of an owner share one.
-    http2: Mutex<Vec<Opened<http2::SendRequest<Upload>>>>,
+    http2: Mutex<Vec<PooledConnection<http2::SendRequest<RequestBody>>>>,
     /// Held while such a one is opened.
     opening: tokio::sync::Mutex<()>,
 }
@@ -89,7 +89,7 @@ pub(super) struct Lease {
     /// The start of the request, until it has an outcome.
     waits_since: Option<Instant>,
     /// True if the request has failed at this replica before. Its other idle connections may be just as stale.
-    is_repeated: bool,
+    is_retry: bool,
 }
 
 /// The source of a response's body.
@@ -98,7 +98,7 @@ enum Source {
     #[default]
     None,
     Http1(Http1),
-    Http2(Inflow),
+    Http2(IncomingBody),
 }
 
 /// The reason why a replica has not answered.
@@ -114,7 +114,7 @@ pub(super) enum SendError {
 
 impl SendError {
     /// Converts hyper's error, and gives `request` its body back if nothing was sent.
-    pub(super) fn restoring(request: &mut Request<Upload>, mut error: TrySendError<Request<Upload>>) -> Self {
+    pub(super) fn restoring(request: &mut Request<RequestBody>, mut error: TrySendError<Request<RequestBody>>) -> Self {
         let Some(unsent) = error.take_message() else { return Self::Failed };
         *request.body_mut() = unsent.into_body();
         Self::NotSent
@@ -133,7 +133,7 @@ impl From<NotConnected> for SendError {
 impl Pool {
     /// Closes the connections that are old, were idle for long, or were closed by the replica.
     pub(crate) fn sweep(&self, now: Instant) {
-        self.http1.lock().retain(|(open, used)| now.duration_since(*used) < KEEP && !open.sender.is_closed());
+        self.http1.lock().retain(|(open, used)| now.duration_since(*used) < IDLE_TIMEOUT && !open.sender.is_closed());
         self.http2.lock().retain(|open| !open.sender.is_closed() && now.duration_since(open.since) < MAX_AGE);
     }
 
@@ -147,22 +147,22 @@ impl Pool {
         Some(idle.remove(at).0)
     }
 
-    fn share_http2(&self, owner: Option<&ServiceName>) -> Option<http2::SendRequest<Upload>> {
+    fn share_http2(&self, owner: Option<&ServiceName>) -> Option<http2::SendRequest<RequestBody>> {
         let all = self.http2.lock();
         all.iter().find(|open| open.owner.as_ref() == owner && !open.sender.is_closed()).map(|open| open.sender.clone())
     }
 }
 
 impl Lease {
-    pub(super) const fn new(load: Load, now: Instant, is_repeated: bool) -> Self {
-        Self { load, source: Source::None, waits_since: Some(now), is_repeated }
+    pub(super) const fn new(load: Load, now: Instant, is_retry: bool) -> Self {
+        Self { load, source: Source::None, waits_since: Some(now), is_retry }
     }
 
     /// Sends a request in the protocol of its version, and returns the head of the response. With a `caller`, it goes through the mesh.
     /// The request loses its body, and keeps its head for another attempt.
     pub(super) async fn send(
         &mut self,
-        request: &mut Request<Upload>,
+        request: &mut Request<RequestBody>,
         caller: Option<&Identity>,
     ) -> Result<Response<()>, SendError> {
         let replica = Arc::clone(&self.load.0);
@@ -178,7 +178,7 @@ impl Lease {
     async fn send_to(
         &mut self,
         replica: &Replica,
-        request: &mut Request<Upload>,
+        request: &mut Request<RequestBody>,
         caller: Option<&Identity>,
     ) -> Result<Response<()>, SendError> {
         let owner = caller.map(|caller| &caller.name);
@@ -190,11 +190,11 @@ impl Lease {
             };
             let sent = sender.try_send_request(take_copy(request)).await;
             let response = sent.map_err(|error| SendError::restoring(request, error))?;
-            return Ok(response.map(|body| self.source = Source::Http2(Inflow::new(body, Version::HTTP_2))));
+            return Ok(response.map(|body| self.source = Source::Http2(IncomingBody::new(body, Version::HTTP_2))));
         }
         let client = request.extensions().get().copied().unwrap_or_else(ClientId::next);
         let authenticated = authenticates_connection(request).then_some(client);
-        while !self.is_repeated
+        while !self.is_retry
             && let Some(mut open) = replica.pool.take_http1(owner, client)
         {
             open.client = open.client.or(authenticated);
@@ -217,7 +217,7 @@ impl Lease {
 }
 
 /// Returns a request with the body of `request`, and a copy of its head.
-pub(super) fn take_copy(request: &mut Request<Upload>) -> Request<Upload> {
+pub(super) fn take_copy(request: &mut Request<RequestBody>) -> Request<RequestBody> {
     let mut copy = Request::new(std::mem::take(request.body_mut()));
     *copy.method_mut() = request.method().clone();
     *copy.uri_mut() = request.uri().clone();
@@ -235,7 +235,7 @@ async fn connect(replica: &Replica, caller: Option<&Identity>) -> Result<Box<dyn
 
 async fn open_http1(replica: &Replica, caller: Option<&Identity>) -> Result<Http1, NotConnected> {
     let sender = Http1Connection::new(connect(replica, caller).await?).await.map_err(|_| NotConnected::Unreachable)?;
-    Ok(Box::new(Opened {
+    Ok(Box::new(PooledConnection {
         sender,
         owner: caller.map(|caller| caller.name.clone()),
         client: None,
@@ -243,7 +243,7 @@ async fn open_http1(replica: &Replica, caller: Option<&Identity>) -> Result<Http
     }))
 }
 
-async fn open_http2(replica: &Replica, caller: Option<&Identity>) -> Result<http2::SendRequest<Upload>, NotConnected> {
+async fn open_http2(replica: &Replica, caller: Option<&Identity>) -> Result<http2::SendRequest<RequestBody>, NotConnected> {
     let owner = caller.map(|caller| &caller.name);
     let was_ejected = replica.is_ejected();
     let _alone = replica.pool.opening.lock().await;
@@ -260,7 +260,7 @@ async fn open_http2(replica: &Replica, caller: Option<&Identity>) -> Result<http
     let opened = builder.max_header_list_size(MAX_HEAD as u32).handshake(stream).await;
     let (sender, connection) = opened.map_err(|_| NotConnected::Unreachable)?;
     tokio::spawn(connection);
-    replica.pool.http2.lock().push(Opened {
+    replica.pool.http2.lock().push(PooledConnection {
         sender: sender.clone(),
         owner: owner.cloned(),
         client: None,
@@ -303,7 +303,7 @@ impl Drop for Lease {
         let replica = &self.load.0;
         let now = Instant::now();
         if let Some(start) = self.waits_since {
-            replica.record.lock().add_abandoned(now - start, now);
+            replica.stats.lock().add_abandoned(now - start, now);
         }
         let Source::Http1(mut open) = std::mem::take(&mut self.source) else { return };
         if !open.sender.finish() || now.duration_since(open.since) >= MAX_AGE {

@@ -27,7 +27,7 @@ pub(super) enum Rejection {
     TooLarge,
     /// The time until the next request is served.
     #[error("too many requests")]
-    TooMany(Duration),
+    RateLimited(Duration),
     #[error("the service has given no valid answer")]
     BadResponse,
     #[error("the service cannot be reached")]
@@ -44,7 +44,7 @@ impl Rejection {
             Self::Forbidden | Self::Denied | Self::UnknownCaller => 403,
             Self::NoRoute => 404,
             Self::TooLarge => 413,
-            Self::TooMany(_) => 429,
+            Self::RateLimited(_) => 429,
             Self::BadResponse => 502,
             Self::Unreachable => 503,
             Self::Timeout => 504,
@@ -54,7 +54,7 @@ impl Rejection {
             Self::Unauthorized => {
                 set(response.headers_mut(), WWW_AUTHENTICATE, "Basic realm=\"Login\", charset=\"UTF-8\"")
             }
-            Self::TooMany(wait) => set(response.headers_mut(), RETRY_AFTER, wait.as_secs() + 1),
+            Self::RateLimited(wait) => set(response.headers_mut(), RETRY_AFTER, wait.as_secs() + 1),
             _ => {}
         }
         response

@@ -12,11 +12,11 @@ use hyper::http::uri::{Authority};
 use hyper::{Method, Request, Response, StatusCode, Uri, Version};
 use icefield_spec::{Bytes, Route, RouteAction};
 
-use super::body::{Content, Download, Upload};
+use super::body::{Content, ResponseBody, RequestBody};
 use super::connection::{Connection, Role};
 use super::headers::{self, Client, FORWARDED_PREFIX};
 use super::http1::{close_after};
-use super::incoming::{Inflow};
+use super::incoming::{IncomingBody};
 use super::rejection::{Rejection, page, redirect};
 use super::upstream::{self, Upstream};
 use super::{auth, compress, deadline, mesh, target};
@@ -34,7 +34,7 @@ pub(super) struct Exchange {
     /// The request, if it is to be logged.
     logged: Option<Box<(Method, Uri, Version)>>,
     /// The request, if the rules of the mesh can take it back.
-    ruled: Option<Box<(Method, Uri)>>,
+    revocable: Option<Box<(Method, Uri)>>,
     start: Instant,
     /// The status of the response; `None` if the client has not waited for one.
     status: Option<StatusCode>,
@@ -50,14 +50,14 @@ pub(super) struct Exchange {
 /// Answers a request.
 pub(super) async fn handle(
     connection: Arc<Connection>,
-    request: Box<Request<Inflow>>,
-) -> Result<Response<Download>, Infallible> {
+    request: Box<Request<IncomingBody>>,
+) -> Result<Response<ResponseBody>, Infallible> {
     let table = connection.proxy.table();
     let version = request.version();
     let is_head = request.method() == Method::HEAD;
     let mut exchange = Exchange::new(connection, &table, &request);
     exchange.set_waiting(true);
-    let mut response = exchange.answer(table, request).await.unwrap_or_else(Rejection::into_response);
+    let mut response = exchange.respond(table, request).await.unwrap_or_else(Rejection::into_response);
     exchange.set_waiting(false);
     exchange.set_unread(true);
     exchange.status = Some(response.status());
@@ -68,7 +68,7 @@ pub(super) async fn handle(
     if version < Version::HTTP_2 && !response.status().is_informational() && exchange.connection.proxy.is_draining() {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
-    Ok(response.map(|content| Download::new(content, exchange)))
+    Ok(response.map(|content| ResponseBody::new(content, exchange)))
 }
 
 /// Makes the length and the body of a response agree. Clients of HTTP/2 refuse what those of HTTP/1.1 put up with.
@@ -89,12 +89,12 @@ fn correct_length(response: &mut Response<Content>, is_head: bool) {
 }
 
 impl Exchange {
-    fn new(connection: Arc<Connection>, table: &Table, request: &Request<Inflow>) -> Self {
+    fn new(connection: Arc<Connection>, table: &Table, request: &Request<IncomingBody>) -> Self {
         let method = request.method();
         let uri = request.uri();
         let peer = Client { address: connection.slot.address, is_secure: connection.is_secure };
         Self {
-            ruled: matches!(connection.role, Role::Inbound(_)).then(|| Box::new((method.clone(), uri.clone()))),
+            revocable: matches!(connection.role, Role::Inbound(_)).then(|| Box::new((method.clone(), uri.clone()))),
             connection,
             client: peer.behind(&table.gateway.trusted_proxies, request.headers()),
             authority: target::authority(request),
@@ -112,7 +112,7 @@ impl Exchange {
     /// True if no more of the response may pass.
     pub(super) fn is_revoked(&self) -> bool {
         let connection = &self.connection;
-        self.ruled
+        self.revocable
             .as_deref()
             .is_some_and(|(method, uri)| connection.is_revoked(&connection.proxy.table(), (method, uri)))
     }
@@ -136,18 +136,18 @@ impl Exchange {
         };
     }
 
-    async fn answer(
+    async fn respond(
         &mut self,
         table: Arc<Table>,
-        request: Box<Request<Inflow>>,
+        request: Box<Request<IncomingBody>>,
     ) -> Result<Response<Content>, Rejection> {
         if request.version() == Version::HTTP_2 {
             // Each stream can hold a connection of the mesh. With a quarter, one visitor could take all that a service has there.
             let parts = if matches!(self.connection.role, Role::Gateway) { 8 } else { 4 };
             let stream =
-                self.connection.proxy.streams.take_of_part(self.connection.slot.address, &table.gateway, parts);
+                self.connection.proxy.streams.take_with_share(self.connection.slot.address, &table.gateway, parts);
             if stream.is_none() || self.connection.is_abusive() {
-                return Err(Rejection::TooMany(Duration::ZERO));
+                return Err(Rejection::RateLimited(Duration::ZERO));
             }
             self.stream = stream;
         }
@@ -155,7 +155,7 @@ impl Exchange {
             return Err(Rejection::Malformed);
         }
         if !matches!(self.connection.role, Role::Gateway) {
-            return mesh::answer(&self.connection, table, request).await;
+            return mesh::respond(&self.connection, table, request).await;
         }
         if request.method() == Method::CONNECT {
             return Err(Rejection::Malformed);
@@ -163,10 +163,10 @@ impl Exchange {
         let authority = self.authority.as_ref().ok_or(Rejection::Malformed)?;
         let host = target::host(authority);
         let path = request.uri().path();
-        if let Some(answer) =
+        if let Some(respond) =
             path.strip_prefix(ACME_PATH).and_then(|token| table.certificates.http_challenges.get(token))
         {
-            return Ok(page(200, answer.clone()));
+            return Ok(page(200, respond.clone()));
         }
         let lenient = target::lenient_path(path).ok_or(Rejection::Malformed)?;
         let rule = Arc::clone(table.find(&host, path).ok_or(Rejection::NoRoute)?);
@@ -185,14 +185,14 @@ impl Exchange {
         drop(table);
         let accepts_gzip =
             rule.route.compress && request.method() != Method::HEAD && compress::accepts_gzip(request.headers());
-        let answer = match admitted {
-            Ok(()) => self.follow(&rule, request).await,
-            Err(refusal) => Err(refusal),
+        let respond = match admitted {
+            Ok(()) => self.dispatch(&rule, request).await,
+            Err(rejection) => Err(rejection),
         };
-        let is_unreachable = matches!(answer, Err(Rejection::Unreachable));
-        let mut response = match (answer, &rule.route.fallback) {
+        let is_unreachable = matches!(respond, Err(Rejection::Unreachable));
+        let mut response = match (respond, &rule.route.fallback) {
             (Err(Rejection::Unreachable), Some(fallback)) => page(fallback.status, fallback.text.clone()),
-            (answer, _) => answer.unwrap_or_else(Rejection::into_response),
+            (respond, _) => respond.unwrap_or_else(Rejection::into_response),
         };
         // A fallback page may have any status, and its client is not served all the same.
         let status = if is_unreachable { StatusCode::SERVICE_UNAVAILABLE } else { response.status() };
@@ -202,12 +202,12 @@ impl Exchange {
     }
 
     /// Applies the rules that need nothing but the head. They come before the login, so that the rate also limits guesses of passwords.
-    fn admit(&self, table: &Table, rule: &Rule, request: &Request<Inflow>) -> Result<(), Rejection> {
+    fn admit(&self, table: &Table, rule: &Rule, request: &Request<IncomingBody>) -> Result<(), Rejection> {
         if !rule.route.clients.admit(self.client.address) {
             return Err(Rejection::Forbidden);
         }
         if let Some(limit) = rule.route.rate_limit {
-            table.rates.count(rule.key, limit, self.client.address, self.start).map_err(Rejection::TooMany)?;
+            table.rates.count(rule.key, limit, self.client.address, self.start).map_err(Rejection::RateLimited)?;
         }
         match rule.route.max_body {
             Some(most) if request.body().size_hint().lower() > most.get() => Err(Rejection::TooLarge),
@@ -216,7 +216,7 @@ impl Exchange {
     }
 
     /// Checks the login, and gets the response from where the route leads.
-    async fn follow(&mut self, rule: &Rule, mut request: Box<Request<Inflow>>) -> Result<Response<Content>, Rejection> {
+    async fn dispatch(&mut self, rule: &Rule, mut request: Box<Request<IncomingBody>>) -> Result<Response<Content>, Rejection> {
         let route = &rule.route;
         let timeout = rule.route.timeout.unwrap_or(Route::TIMEOUT).duration();
         let websocket = upstream::websocket(&mut request);
@@ -228,7 +228,7 @@ impl Exchange {
             headers::remove_hop_by_hop(refused.headers_mut());
             return Ok(refused);
         }
-        if let Some(own) = own_answer(route, request.uri())? {
+        if let Some(own) = direct_response(route, request.uri())? {
             return Ok(own);
         }
         let mut request = rewrite(rule, *request, websocket.is_some())?;
@@ -245,7 +245,7 @@ impl Exchange {
 }
 
 /// Returns the response of a route that leads to no service.
-fn own_answer(route: &Route, uri: &Uri) -> Result<Option<Response<Content>>, Rejection> {
+fn direct_response(route: &Route, uri: &Uri) -> Result<Option<Response<Content>>, Rejection> {
     let target = || stripped(uri, route.strip.as_deref()).ok_or(Rejection::Malformed);
     Ok(match &route.to {
         RouteAction::Page(own) => Some(page(own.status, own.text.clone())),
@@ -258,7 +258,7 @@ fn own_answer(route: &Route, uri: &Uri) -> Result<Option<Response<Content>>, Rej
 }
 
 /// Makes the request for a replica from that of a client.
-fn rewrite(rule: &Rule, request: Request<Inflow>, is_websocket: bool) -> Result<Box<Request<Upload>>, Rejection> {
+fn rewrite(rule: &Rule, request: Request<IncomingBody>, is_websocket: bool) -> Result<Box<Request<RequestBody>>, Rejection> {
     let route = &rule.route;
     let (mut head, body) = request.into_parts();
     let target = stripped(&head.uri, route.strip.as_deref()).ok_or(Rejection::Malformed)?;
@@ -272,7 +272,7 @@ fn rewrite(rule: &Rule, request: Request<Inflow>, is_websocket: bool) -> Result<
     let kind = head.headers.get(CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
     let is_grpc =
         head.version == Version::HTTP_2 && (kind == b"application/grpc" || kind.starts_with(b"application/grpc+"));
-    let body = Upload::new(body, route.max_body.map_or(u64::MAX, Bytes::get), false);
+    let body = RequestBody::new(body, route.max_body.map_or(u64::MAX, Bytes::get), false);
     upstream::request_for(head, target, body, !is_websocket && (route.http2 || is_grpc))
 }
 

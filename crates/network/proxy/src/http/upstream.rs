@@ -12,18 +12,18 @@ use hyper::upgrade::{OnUpgrade};
 use hyper::{Method, Request, Response, StatusCode, Uri, Version};
 use hyper_util::rt::{TokioIo};
 
-use super::body::{Content, Upload, UploadProgress};
+use super::body::{Content, RequestBody, UploadProgress};
 use super::connection::{Connection};
-use super::incoming::{Inflow};
+use super::incoming::{IncomingBody};
 use super::pool::{Lease, SendError};
 use super::rejection::{Rejection};
 use super::{deadline, headers};
-use crate::balancer::{ATTEMPTS, Balancer};
+use crate::balancer::{MAX_ATTEMPTS, Balancer};
 use crate::mesh::{Identity};
 
 /// The header by which the proxy on a replica's node says that a response is its own: 503 if the replica has not seen the request, and 502
 /// if it may have.
-pub(super) const FAILURE: HeaderName = HeaderName::from_static("icefield-failure");
+pub(super) const FAILURE_HEADER: HeaderName = HeaderName::from_static("icefield-failure");
 
 /// The replicas that can answer a request, and the way to them.
 #[derive(Clone, Copy)]
@@ -36,7 +36,7 @@ pub(super) struct Upstream<'a> {
 }
 
 /// Returns the client's side of a WebSocket, if the request asks for one.
-pub(super) fn websocket(request: &mut Request<Inflow>) -> Option<OnUpgrade> {
+pub(super) fn websocket(request: &mut Request<IncomingBody>) -> Option<OnUpgrade> {
     (request.version() == Version::HTTP_11
         && headers::is_websocket(request.headers())
         && request.body().is_end_stream())
@@ -47,9 +47,9 @@ pub(super) fn websocket(request: &mut Request<Inflow>) -> Option<OnUpgrade> {
 pub(super) fn request_for(
     mut head: Parts,
     target: Uri,
-    body: Upload,
+    body: RequestBody,
     is_http2: bool,
-) -> Result<Box<Request<Upload>>, Rejection> {
+) -> Result<Box<Request<RequestBody>>, Rejection> {
     head.extensions.clear();
     head.version = Version::HTTP_11;
     head.uri = target;
@@ -79,7 +79,7 @@ impl Upstream<'_> {
     pub(super) async fn forward(
         self,
         connection: &Arc<Connection>,
-        mut request: Box<Request<Upload>>,
+        mut request: Box<Request<RequestBody>>,
         websocket: Option<OnUpgrade>,
     ) -> Result<Response<Content>, Rejection> {
         let websocket = websocket.map(|client| Box::new((client, request.method().clone(), request.uri().clone())));
@@ -101,7 +101,7 @@ impl Upstream<'_> {
     }
 
     /// Gets the head of a response from one of the replicas. The timeout starts again for as long as the request's body keeps arriving.
-    pub(super) async fn exchange(self, request: Box<Request<Upload>>) -> Result<Response<Content>, Rejection> {
+    pub(super) async fn exchange(self, request: Box<Request<RequestBody>>) -> Result<Response<Content>, Rejection> {
         let upload = request.body().progress();
         let timeout = [self.timeout, deadline::of(request.headers())].into_iter().flatten().min();
         let mut answer = pin!(self.attempts(request, upload.as_deref()));
@@ -120,14 +120,14 @@ impl Upstream<'_> {
                 break Err(Rejection::Timeout);
             }
         };
-        result.map_err(|refusal| upload.as_deref().and_then(fault_of_client).unwrap_or(refusal))
+        result.map_err(|rejection| upload.as_deref().and_then(client_error).unwrap_or(rejection))
     }
 
     /// Tries replicas until one answers. A request that a replica may have seen is repeated only if its method is safe and it has no
     /// body, and within that replica's budget.
     async fn attempts(
         self,
-        mut request: Box<Request<Upload>>,
+        mut request: Box<Request<RequestBody>>,
         upload: Option<&UploadProgress>,
     ) -> Result<Response<Content>, Rejection> {
         let is_safe = request.method().is_safe() && upload.is_none();
@@ -135,19 +135,19 @@ impl Upstream<'_> {
         loop {
             let start = Instant::now();
             let load = self.balancer.pick(&tried, start).ok_or(Rejection::Unreachable)?;
-            let is_repeated = tried.contains(&load.0.address);
-            let mut lease = Lease::new(load, start, is_repeated);
+            let is_retry = tried.contains(&load.0.address);
+            let mut lease = Lease::new(load, start, is_retry);
             let result = lease.send(&mut request, self.caller).await;
-            let copy = || upload.map_or(Some(Upload::Empty), UploadProgress::repeat);
+            let copy = || upload.map_or(Some(RequestBody::Empty), UploadProgress::repeat);
             let now = Instant::now();
             let replica = &lease.load.0;
             let is_of_proxy =
-                |response: &Response<_>| self.caller.is_some() && response.headers().contains_key(FAILURE);
-            let (again, refusal) = match result {
+                |response: &Response<_>| self.caller.is_some() && response.headers().contains_key(FAILURE_HEADER);
+            let (again, rejection) = match result {
                 Ok(response) if !is_of_proxy(&response) => {
                     match response.status().is_server_error() {
                         true => self.balancer.add_failure(replica, now - start, now),
-                        false => replica.record.lock().add_success(now - start, now),
+                        false => replica.stats.lock().add_success(now - start, now),
                     }
                     return Ok(response.map(|()| Content::Replica(lease)));
                 }
@@ -158,28 +158,28 @@ impl Upstream<'_> {
                 Err(SendError::NotSent) => (Some(std::mem::take(request.body_mut())), Rejection::Unreachable),
                 Err(SendError::Denied) => return Err(Rejection::Denied),
                 Ok(_) | Err(SendError::Failed) => {
-                    if upload.and_then(fault_of_client).is_none() {
+                    if upload.and_then(client_error).is_none() {
                         self.balancer.add_failure(replica, now - start, now);
                     }
                     let again = match copy() {
-                        Some(body) if is_safe && replica.record.lock().take_retry(now) => Some(body),
+                        Some(body) if is_safe && replica.stats.lock().take_retry(now) => Some(body),
                         _ => None,
                     };
                     (again, Rejection::BadResponse)
                 }
             };
             tried.push(replica.address);
-            if tried.len() >= ATTEMPTS {
-                return Err(refusal);
+            if tried.len() >= MAX_ATTEMPTS {
+                return Err(rejection);
             }
-            *request.body_mut() = again.ok_or(refusal)?;
+            *request.body_mut() = again.ok_or(rejection)?;
             deadline::shorten(request.headers_mut(), now - start);
         }
     }
 }
 
 /// Returns the refusal for a body that has failed by the client's fault.
-fn fault_of_client(upload: &UploadProgress) -> Option<Rejection> {
+fn client_error(upload: &UploadProgress) -> Option<Rejection> {
     let malformed = upload.has_failed.load(Relaxed).then_some(Rejection::Malformed);
     upload.is_too_large().then_some(Rejection::TooLarge).or(malformed)
 }

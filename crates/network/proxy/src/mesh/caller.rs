@@ -14,12 +14,12 @@ use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, 
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::{Identities, Identity, LAG};
+use super::{Identities, Identity, CONFIG_LAG_TIMEOUT};
 use crate::table::Table;
 use crate::worker::Proxy;
 
 /// The processes that have called lately, the last one first. The next connection is likely to be from one of them.
-static RECENT: Mutex<Vec<u32>> = Mutex::new(Vec::new());
+static RECENT_CALLERS: Mutex<Vec<u32>> = Mutex::new(Vec::new());
 
 /// Returns the service at the other end of `socket`; `None` if it is none of this node.
 pub(super) async fn identify(proxy: &Proxy, socket: &TcpStream) -> Option<Arc<Identity>> {
@@ -39,7 +39,7 @@ pub(super) async fn identify(proxy: &Proxy, socket: &TcpStream) -> Option<Arc<Id
     }
     // The agent learns the address of a container only when that runs already.
     let find = |table: &Table| only(&table.mesh.identities, |identity| identity.local.containers.contains(peer.ip()));
-    timeout(LAG, proxy.table.until(find)).await.ok()
+    timeout(CONFIG_LAG_TIMEOUT, proxy.table.until(find)).await.ok()
 }
 
 /// Returns the service of which `condition` is true, unless it is true of several.
@@ -61,12 +61,12 @@ fn by_socket(identities: &Identities, own: SocketAddrV4, peer: SocketAddrV4) -> 
 
 /// Returns the user and the inode of the TCP socket from `source` to `target`; see sock_diag(7).
 fn socket_owner(source: SocketAddrV4, target: SocketAddrV4) -> Option<(u32, u32)> {
-    const BY_FAMILY: u16 = 20;
+    const SOCK_DIAG_BY_FAMILY: u16 = 20;
     let address = |address: SocketAddrV4| [&address.ip().octets()[..], &[0; 12]].concat();
     let request = [
         // `nlmsghdr`: length, type, `NLM_F_REQUEST`, sequence number and port.
         &72_u32.to_ne_bytes()[..],
-        &BY_FAMILY.to_ne_bytes(),
+        &SOCK_DIAG_BY_FAMILY.to_ne_bytes(),
         &1_u16.to_ne_bytes(),
         &[0; 8],
         // `inet_diag_req_v2`: IPv4, TCP, all states, the two ends, any device, and no cookie.
@@ -85,12 +85,12 @@ fn socket_owner(source: SocketAddrV4, target: SocketAddrV4) -> Option<(u32, u32)
         Some(netlink::SOCK_DIAG),
     );
     let kernel = kernel.ok()?;
-    let mut answer = [0; 88];
+    let mut response = [0; 88];
     rustix::net::send(&kernel, &request.concat(), SendFlags::empty()).ok()?;
-    rustix::net::recv(&kernel, &mut answer, RecvFlags::DONTWAIT).ok()?;
-    let number = |at: usize| u32::from_ne_bytes([answer[at], answer[at + 1], answer[at + 2], answer[at + 3]]);
+    rustix::net::recv(&kernel, &mut response, RecvFlags::DONTWAIT).ok()?;
+    let number = |at: usize| u32::from_ne_bytes([response[at], response[at + 1], response[at + 2], response[at + 3]]);
     // Without that connection, the kernel answers with a socket that listens at its port.
-    let is_found = answer[4..6] == BY_FAMILY.to_ne_bytes() && answer[22..24] == target.port().to_be_bytes();
+    let is_found = response[4..6] == SOCK_DIAG_BY_FAMILY.to_ne_bytes() && response[22..24] == target.port().to_be_bytes();
     is_found.then(|| (number(80), number(84)))
 }
 
@@ -101,13 +101,13 @@ fn holder(inode: u32) -> Option<u32> {
         let mut files = fs::read_dir(format!("/proc/{process}/fd")).into_iter().flatten().flatten();
         files.any(|file| fs::read_link(file.path()).is_ok_and(|target| target.as_os_str() == link.as_str()))
     };
-    let recent = RECENT.lock().clone();
+    let recent = RECENT_CALLERS.lock().clone();
     let found = recent.into_iter().find(holds).or_else(|| {
         let all = fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
         // Young processes are the likelier ones.
         all.collect::<Vec<u32>>().into_iter().rev().find(holds)
     })?;
-    let mut recent = RECENT.lock();
+    let mut recent = RECENT_CALLERS.lock();
     recent.retain(|process| *process != found);
     recent.truncate(31);
     recent.insert(0, found);

@@ -12,7 +12,7 @@ use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::MeshTable;
-use super::tunnel::{CONNECTED, DENIED, HANDSHAKE, UNREACHABLE, allow_pauses, relay};
+use super::tunnel::{CONNECTED, DENIED, HANDSHAKE_TIMEOUT, UNREACHABLE, allow_backpressure, relay};
 use crate::balancer::Balancer;
 use crate::http;
 use crate::limits::Slot;
@@ -28,34 +28,34 @@ pub(crate) struct InboundCall {
 }
 
 /// Serves a connection from the proxy of a node, which may be this one.
-pub(crate) async fn serve_inbound(proxy: Arc<Proxy>, socket: TcpStream, stranger: Slot) {
-    allow_pauses(&socket);
-    let Ok(Some((call, mut tunnel))) = timeout(HANDSHAKE, Box::pin(handshake(&proxy, socket))).await else { return };
+pub(crate) async fn serve_inbound(proxy: Arc<Proxy>, socket: TcpStream, last_unknown_caller: Slot) {
+    allow_backpressure(&socket);
+    let Ok(Some((call, mut tunnel))) = timeout(HANDSHAKE_TIMEOUT, Box::pin(handshake(&proxy, socket))).await else { return };
     let table = proxy.table();
-    let slot = proxy.connections.take(stranger.address, &table.gateway);
-    drop(stranger);
-    let (Some(slot), Some(call)) = (slot, call) else { return refuse(tunnel, UNREACHABLE).await };
+    let slot = proxy.connections.take(last_unknown_caller.address, &table.gateway);
+    drop(last_unknown_caller);
+    let (Some(slot), Some(call)) = (slot, call) else { return reject(tunnel, UNREACHABLE).await };
     let permission = call.permission(&table.mesh);
     if permission == Permission::Nothing && !call.deny(&proxy, &table.mesh, None) {
-        return refuse(tunnel, DENIED).await;
+        return reject(tunnel, DENIED).await;
     }
     let load = call.replica(&table.mesh).and_then(|own| own.pick(&[], Instant::now()));
     drop(table);
     if permission == Permission::SomeRequests {
-        if tell(&mut tunnel, CONNECTED).await {
+        if send_status(&mut tunnel, CONNECTED).await {
             Box::pin(http::serve_tunnel(proxy, tunnel, slot, call)).await;
         }
         return;
     }
     let socket = if let Some(load) = &load { load.0.connect().await.ok() } else { None };
-    let Some(mut socket) = socket else { return refuse(tunnel, UNREACHABLE).await };
-    allow_pauses(&socket);
+    let Some(mut socket) = socket else { return reject(tunnel, UNREACHABLE).await };
+    allow_backpressure(&socket);
     // A permission that is taken away ends the connections that it has allowed. Without a replica here, the service has no rules here.
     let is_revoked = |Table { mesh, .. }: &Table| {
         let has_rules = !mesh.report_only && mesh.identity(&call.service).is_some();
         (has_rules && call.permission(mesh) < Permission::Everything).then_some(())
     };
-    if tell(&mut tunnel, CONNECTED).await {
+    if send_status(&mut tunnel, CONNECTED).await {
         relay(&mut socket, &mut tunnel, proxy.table.until(is_revoked)).await;
     }
 }
@@ -72,12 +72,12 @@ async fn handshake(proxy: &Proxy, socket: TcpStream) -> Option<(Option<InboundCa
 }
 
 /// Sends the first byte of a tunnel. Returns false if the caller is gone.
-async fn tell(tunnel: &mut TlsStream<TcpStream>, status: u8) -> bool {
+async fn send_status(tunnel: &mut TlsStream<TcpStream>, status: u8) -> bool {
     tunnel.write_u8(status).await.is_ok() && tunnel.flush().await.is_ok()
 }
 
-async fn refuse(mut tunnel: TlsStream<TcpStream>, status: u8) {
-    tell(&mut tunnel, status).await;
+async fn reject(mut tunnel: TlsStream<TcpStream>, status: u8) {
+    send_status(&mut tunnel, status).await;
 }
 
 impl InboundCall {
@@ -111,7 +111,7 @@ impl InboundCall {
         };
         self.rules(mesh).is_some_and(|rules| rules.iter().any(allows))
             || self.permission(mesh) == Permission::Everything
-            || match lenient.filter(|lenient| *lenient == path || first_part(path).is_some()) {
+            || match lenient.filter(|lenient| *lenient == path || path_prefix_pattern(path).is_some()) {
                 Some(_) => self.deny(proxy, mesh, Some((method, path))),
                 // Only a rule for all paths would allow it, which nobody should be advised to add.
                 None => mesh.report_only,
@@ -132,7 +132,7 @@ impl InboundCall {
         if let Some((method, path)) = request {
             let is_plain = method.len() <= 20 && method.bytes().all(|byte| byte.is_ascii_uppercase());
             rule.methods.extend(is_plain.then(|| method.to_owned()));
-            rule.paths.extend(first_part(path));
+            rule.paths.extend(path_prefix_pattern(path));
         }
         let under = mesh.identity(&self.service).map_or(Revision::of(&()), |identity| identity.rules);
         proxy.denials.add(DeniedCall { service: self.service.clone(), rule, under }, mesh.report_only);
@@ -141,7 +141,7 @@ impl InboundCall {
 }
 
 /// Returns a pattern for the first part of a path, if it is a plain word. The rest often holds ids and tokens.
-fn first_part(path: &str) -> Option<String> {
+fn path_prefix_pattern(path: &str) -> Option<String> {
     let rest = path.strip_prefix('/')?;
     let (first, more) = rest.split_once('/').map_or((rest, ""), |(first, _)| (first, "/*"));
     let is_plain =

@@ -15,10 +15,10 @@ mod tunnel;
 
 pub(crate) use inbound::{InboundCall, serve_inbound};
 pub(crate) use outbound::{dialled_address, serve_outbound};
-pub(crate) use report::{Denials, follow_table, write as write_report};
+pub(crate) use report::{Denials, watch_table, write as write_report};
 pub(crate) use table::{Identities, Identity, MeshTable};
 pub(crate) use traffic::report_traffic;
 pub(crate) use tunnel::{NotConnected, open_tunnel};
 
 /// The longest wait for a table with something that the agent is about to tell.
-pub(crate) const LAG: std::time::Duration = std::time::Duration::from_secs(2);
+pub(crate) const CONFIG_LAG_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);

@@ -8,9 +8,9 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::traffic::CountedSocket;
-use super::tunnel::{allow_pauses, relay, reset};
-use super::{Identity, LAG, MeshTable, NotConnected, caller, open_tunnel};
-use crate::balancer::ATTEMPTS;
+use super::tunnel::{allow_backpressure, relay, reset};
+use super::{Identity, CONFIG_LAG_TIMEOUT, MeshTable, NotConnected, caller, open_tunnel};
+use crate::balancer::MAX_ATTEMPTS;
 use crate::http::{self, Role};
 use crate::limits::Slot;
 use crate::replica::Load;
@@ -33,9 +33,9 @@ pub(crate) async fn serve_outbound(proxy: Arc<Proxy>, socket: TcpStream, target:
     if caller.is_none()
         && let Some(service) = proxy.table().mesh.service_at(target)
     {
-        proxy.denials.add_stranger(service);
+        proxy.denials.add_unknown_caller(service);
     }
-    allow_pauses(&socket);
+    allow_backpressure(&socket);
     // Without the boxes, each connection would need room for both kinds.
     if proxy.table().mesh.is_balanced(target) == Some(true) {
         let role = Role::Outbound { caller: caller.map(|caller| caller.name.clone()), target };
@@ -52,7 +52,7 @@ async fn serve_bytes(proxy: &Proxy, mut socket: TcpStream, caller: Arc<Identity>
     let Some((load, mut tunnel)) = Box::pin(connect(proxy, &caller, target)).await else { return reset(&socket) };
     // A long connection must not keep old certificates in memory.
     drop(caller);
-    allow_pauses(&tunnel.get_ref().0.socket);
+    allow_backpressure(&tunnel.get_ref().0.socket);
     relay(&mut socket, &mut tunnel, async { *load.0.vanished.wait().await }).await;
 }
 
@@ -62,12 +62,12 @@ async fn connect(
     target: SocketAddrV4,
 ) -> Option<(Load, tokio_rustls::client::TlsStream<CountedSocket>)> {
     let mut tried = Vec::new();
-    while tried.len() < ATTEMPTS {
+    while tried.len() < MAX_ATTEMPTS {
         let pick = |table: &Table| match table.mesh.replicas_at(target) {
             Some(any) => any.pick(&tried, Instant::now()),
             None => table.mesh.replica_at(target).map(Load::of),
         };
-        let load = timeout(LAG, proxy.table.until(pick)).await.ok().filter(|load| !tried.contains(&load.0.address))?;
+        let load = timeout(CONFIG_LAG_TIMEOUT, proxy.table.until(pick)).await.ok().filter(|load| !tried.contains(&load.0.address))?;
         match open_tunnel(&load.0, caller).await {
             Ok(tunnel) => return Some((load, tunnel)),
             Err(NotConnected::Denied) => return None,

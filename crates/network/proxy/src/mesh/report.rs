@@ -15,9 +15,9 @@ use super::sockets::OwnSockets;
 use crate::worker::Proxy;
 
 /// The time for which the same call is not reported again.
-const QUIET: Duration = Duration::from_secs(600);
+const DEDUP_WINDOW: Duration = Duration::from_secs(600);
 /// The most calls that are reported within that time, in all and of one caller to one service.
-const MOST: (usize, usize) = (500, 10);
+const MAX_DENIALS: (usize, usize) = (500, 10);
 
 /// The calls that no rule has allowed lately.
 #[derive(Default)]
@@ -25,7 +25,7 @@ pub(crate) struct Denials {
     calls: Mutex<VecDeque<(Instant, DeniedCall)>>,
     changed: Notify,
     /// The time of the last line about a caller that is no service.
-    stranger: Mutex<Option<Instant>>,
+    last_unknown_caller: Mutex<Option<Instant>>,
 }
 
 impl Denials {
@@ -34,15 +34,15 @@ impl Denials {
         calls.retain(|(_, known)| known.service != call.service || known.under == call.under);
         let mut alike =
             calls.iter().filter(|(_, known)| known.rule.caller == call.rule.caller && known.service == call.service);
-        if calls.len() < MOST.0 && alike.clone().count() < MOST.1 && alike.all(|(_, known)| *known != call) {
+        if calls.len() < MAX_DENIALS.0 && alike.clone().count() < MAX_DENIALS.1 && alike.all(|(_, known)| *known != call) {
             tracing::warn!("{}: {}", call.service, call.advice(report_only));
             calls.push_back((Instant::now(), call));
             self.changed.notify_one();
         }
     }
 
-    pub(super) fn add_stranger(&self, target: &ServiceName) {
-        let mut last = self.stranger.lock();
+    pub(super) fn add_unknown_caller(&self, target: &ServiceName) {
+        let mut last = self.last_unknown_caller.lock();
         if last.is_none_or(|last| last.elapsed() > Duration::from_secs(10)) {
             *last = Some(Instant::now());
             tracing::warn!(
@@ -53,7 +53,7 @@ impl Denials {
 
     fn recent(&self) -> parking_lot::MutexGuard<'_, VecDeque<(Instant, DeniedCall)>> {
         let mut calls = self.calls.lock();
-        while calls.pop_front_if(|(at, _)| at.elapsed() > QUIET).is_some() {}
+        while calls.pop_front_if(|(at, _)| at.elapsed() > DEDUP_WINDOW).is_some() {}
         calls
     }
 }
@@ -61,24 +61,24 @@ impl Denials {
 /// Starts the task that listens at the addresses of each table and writes the report, until the worker drains.
 ///
 /// The sockets of the current table are open when this returns, so the previous worker can then be told to stop.
-pub(crate) fn follow_table(proxy: Arc<Proxy>) -> JoinHandle<()> {
+pub(crate) fn watch_table(proxy: Arc<Proxy>) -> JoinHandle<()> {
     let mut sockets = OwnSockets::default();
-    sockets.follow(&proxy, &proxy.table().mesh);
+    sockets.sync(&proxy, &proxy.table().mesh);
     tokio::spawn(async move {
         tokio::select! {
-            () = keep_reporting(&proxy, &mut sockets) => {}
+            () = report_loop(&proxy, &mut sockets) => {}
             () = proxy.until_draining() => {}
         }
         sockets.until_closed().await;
     })
 }
 
-async fn keep_reporting(proxy: &Arc<Proxy>, sockets: &mut OwnSockets) {
+async fn report_loop(proxy: &Arc<Proxy>, sockets: &mut OwnSockets) {
     let mut changes = proxy.table.changes();
     let mut written = None;
     loop {
         let table = proxy.table();
-        let problem = sockets.follow(proxy, &table.mesh);
+        let problem = sockets.sync(proxy, &table.mesh);
         let denied = proxy.denials.recent().iter().map(|(_, call)| call.clone()).collect();
         let report = MeshReport { config: table.mesh.identities.config, problem, denied };
         drop(table);
@@ -114,7 +114,7 @@ mod tests {
             denials.add(DeniedCall { service: "api".parse().unwrap(), rule, under: Revision::of(&rules) }, false);
             denials.recent().len()
         };
-        assert_eq!((0..1_000).map(|path| deny("noisy", path, 1)).max(), Some(MOST.1));
-        assert_eq!([deny("web", 0, 1), deny("web", 0, 1), deny("web", 0, 2)], [MOST.1 + 1, MOST.1 + 1, 1]);
+        assert_eq!((0..1_000).map(|path| deny("noisy", path, 1)).max(), Some(MAX_DENIALS.1));
+        assert_eq!([deny("web", 0, 1), deny("web", 0, 1), deny("web", 0, 2)], [MAX_DENIALS.1 + 1, MAX_DENIALS.1 + 1, 1]);
     }
 }

@@ -22,12 +22,12 @@ pub(super) struct OwnSockets {
 
 impl OwnSockets {
     /// Listens at exactly the addresses of `mesh`. Returns a message for the operator if one of them is not to be had.
-    pub(super) fn follow(&mut self, proxy: &Arc<Proxy>, mesh: &MeshTable) -> Option<String> {
-        let wanted = mesh.listening_addresses();
-        self.open.extract_if(.., |address, _| !wanted.contains(address)).for_each(|(_, task)| task.abort());
+    pub(super) fn sync(&mut self, proxy: &Arc<Proxy>, mesh: &MeshTable) -> Option<String> {
+        let desired = mesh.listening_addresses();
+        self.open.extract_if(.., |address, _| !desired.contains(address)).for_each(|(_, task)| task.abort());
         while self.tasks.try_join_next().is_some() {}
         let mut problem = None;
-        for address in wanted {
+        for address in desired {
             if !self.open.contains_key(&address)
                 && let Err(error) = self.listen(proxy, address)
             {

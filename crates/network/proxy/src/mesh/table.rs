@@ -9,7 +9,7 @@ use icefield_spec::{Backend, LocalService, MeshAddresses, MeshConfig, ProxyConfi
 use rustls::{ClientConfig, ServerConfig};
 
 use crate::balancer::{Balancer, Candidate};
-use crate::directory::Directory;
+use crate::directory::ReplicaRegistry;
 use crate::replica::Replica;
 
 /// The services of this node that have a certificate.
@@ -72,7 +72,7 @@ impl Identities {
 }
 
 impl MeshTable {
-    pub(crate) fn new(config: &MeshConfig, identities: Arc<Identities>, directory: &mut Directory) -> Self {
+    pub(crate) fn new(config: &MeshConfig, identities: Arc<Identities>, directory: &mut ReplicaRegistry) -> Self {
         let own = config.local.values().flat_map(|local| local.ports.keys()).filter_map(|port| {
             let replica = directory.replica(&config.address, *port, None, false)?;
             Some((*port, Balancer::of([Candidate { replica, weight: 1, is_near: true }])))
@@ -128,14 +128,14 @@ impl MeshTable {
     /// Returns the addresses that the proxy must listen at by itself.
     pub(super) fn listening_addresses(&self) -> BTreeSet<SocketAddrV4> {
         /// The addresses beyond those in use. A program may hear of a new replica a moment before the proxy does.
-        const SPARE: u32 = 2;
+        const SPARE_ADDRESSES: u32 = 2;
         let mut all = BTreeSet::new();
         if !self.is_redirected {
             for Target { addresses, ports, .. } in self.targets.values() {
                 let first = addresses.first.to_bits();
                 for (port, replicas) in ports {
                     let used = replicas.single.keys().next_back().map_or(0, |last| last.to_bits() - first);
-                    let count = if addresses.is_balanced { 0 } else { (used + SPARE).min(addresses.replicas) };
+                    let count = if addresses.is_balanced { 0 } else { (used + SPARE_ADDRESSES).min(addresses.replicas) };
                     all.extend((first..=first + count).map(|address| SocketAddrV4::new(address.into(), *port)));
                 }
             }

@@ -15,11 +15,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
 /// The time between two writes of the file.
-const EVERY: Duration = Duration::from_secs(2);
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 /// The time in seconds after which earlier traffic has decayed to 37 % of its weight in a rate.
-const DECAY: f64 = 20.0;
+const DECAY_SECS: f64 = 20.0;
 /// The bytes per second below which a flow is not listed.
-const LEAST: f64 = 1_024.0;
+const MIN_RATE: f64 = 1_024.0;
 
 /// The counter of each caller and called service.
 static COUNTERS: Mutex<BTreeMap<(ServiceName, ServiceName), Counter>> = Mutex::new(BTreeMap::new());
@@ -95,7 +95,7 @@ impl AsyncWrite for CountedSocket {
 pub(crate) async fn report_traffic() {
     loop {
         let began = Instant::now();
-        tokio::time::sleep(EVERY).await;
+        tokio::time::sleep(REPORT_INTERVAL).await;
         let flows = take_flows(began.elapsed().as_secs_f64());
         if !flows.is_empty()
             && let Ok(Err(error)) = tokio::task::spawn_blocking(move || super::report::write(Flow::FILE, &flows)).await
@@ -110,13 +110,13 @@ fn take_flows(seconds: f64) -> Vec<Flow> {
     let mut flows = Vec::new();
     COUNTERS.lock().retain(|(caller, service), Counter { bytes, rate }| {
         let recent = bytes.swap(0, Relaxed) as f64 / seconds;
-        *rate = recent + (*rate - recent) * (-seconds / DECAY).exp();
-        flows.extend((*rate >= LEAST).then(|| Flow {
+        *rate = recent + (*rate - recent) * (-seconds / DECAY_SECS).exp();
+        flows.extend((*rate >= MIN_RATE).then(|| Flow {
             caller: caller.clone(),
             service: service.clone(),
             rate: *rate as u64,
         }));
-        *rate >= LEAST || Arc::strong_count(bytes) > 1
+        *rate >= MIN_RATE || Arc::strong_count(bytes) > 1
     });
     flows.sort_by_key(|flow| std::cmp::Reverse(flow.rate));
     flows.truncate(Flow::OF_NODE);

@@ -17,7 +17,7 @@ use crate::read_to_end::ReadToEnd;
 use crate::replica::Replica;
 
 /// The longest time from the connection to that byte.
-pub(super) const HANDSHAKE: Duration = Duration::from_secs(5);
+pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The values of that byte. Without it, a caller could not know if a replica has seen its request.
 pub(super) const CONNECTED: u8 = 0;
@@ -50,7 +50,7 @@ pub(crate) async fn open_tunnel(
         let mut stream = TlsConnector::from(Arc::clone(&caller.client)).connect(name, socket).await?;
         Ok::<_, io::Error>((stream.read_u8().await?, stream))
     };
-    match tokio::time::timeout(HANDSHAKE, handshake).await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+    match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
         Ok((CONNECTED, stream)) => return Ok(stream),
         Ok((DENIED, _)) => return Err(NotConnected::Denied),
         Ok(_) => replica.eject(&"the proxy on its node cannot reach it"),
@@ -84,6 +84,6 @@ pub(super) fn reset(socket: &TcpStream) {
 }
 
 /// Lets the other end of a socket pause its reading for as long as it likes, as it could without the mesh.
-pub(super) fn allow_pauses(socket: &TcpStream) {
+pub(super) fn allow_backpressure(socket: &TcpStream) {
     let _ = sockopt::set_tcp_user_timeout(socket, 0);
 }

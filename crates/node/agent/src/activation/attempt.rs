@@ -9,13 +9,13 @@ use super::clock::{Clock, Deadline};
 use super::step::Step;
 
 /// The number of times that a step is tried before the attempt goes back or fails.
-const TRIES: u32 = 3;
+const MAX_TRIES: u32 = 3;
 
 /// An attempt to activate a system, as it is kept on disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Attempt {
     /// The system to activate.
-    pub(super) wanted: PlannedSystem,
+    pub(super) desired: PlannedSystem,
     /// The node's generation that asked for it.
     pub(super) generation: GenerationNumber,
     /// The current step.
@@ -57,7 +57,7 @@ pub(super) struct MachineState {
     /// The system that the machine was started with.
     pub(super) booted: Option<StorePath>,
     /// True if the wanted system can only be activated by restarting the machine.
-    pub(super) needs_restart: bool,
+    pub(super) requires_reboot: bool,
     /// The replicas that are healthy.
     pub(super) healthy: BTreeSet<ReplicaId>,
 }
@@ -79,14 +79,14 @@ pub(super) enum MachineChange {
 impl Attempt {
     /// Begins an attempt. If the node already has and runs the system, the attempt is complete at once.
     pub(super) fn begin(
-        wanted: PlannedSystem,
+        desired: PlannedSystem,
         generation: GenerationNumber,
         machine: &MachineState,
         clock: &Clock,
     ) -> Self {
-        let path = &wanted.path;
+        let path = &desired.path;
         let named = machine.profile.as_ref().is_some_and(|profile| profile.system == *path);
-        let is_there = named && machine.running.as_ref() == Some(path) && !machine.needs_restart;
+        let is_there = named && machine.running.as_ref() == Some(path) && !machine.requires_reboot;
         Self {
             generation,
             step: if is_there { Step::Active } else { Step::Fetch },
@@ -98,18 +98,18 @@ impl Attempt {
             deadline: None,
             since: Uptime::START,
             reason: String::new(),
-            wanted,
+            desired,
         }
     }
 
-    /// True if this attempt is for the same system and request as `wanted`, whose other settings may have changed.
-    pub(super) fn is_for(&self, wanted: &PlannedSystem) -> bool {
-        self.wanted.path == wanted.path && self.wanted.asked == wanted.asked
+    /// True if this attempt is for the same system and request as `desired`, whose other settings may have changed.
+    pub(super) fn is_for(&self, desired: &PlannedSystem) -> bool {
+        self.desired.path == desired.path && self.desired.asked == desired.asked
     }
 
     /// Returns the action of the current step; `None` if the step only waits, or if the attempt is over.
     pub(super) fn action(&self) -> Option<MachineChange> {
-        let path = || self.wanted.path.clone();
+        let path = || self.desired.path.clone();
         let before = || self.before.clone();
         match self.step {
             Step::Fetch => Some(MachineChange::Fetch(path())),
@@ -126,10 +126,10 @@ impl Attempt {
     }
 
     /// Returns the time that the current action may take.
-    pub(super) fn patience(&self, clock: &Clock) -> Millis {
-        let whole = self.wanted.confirm;
+    pub(super) fn action_timeout(&self, clock: &Clock) -> Millis {
+        let whole = self.desired.confirm;
         match &self.deadline {
-            Some(deadline) if self.step.is_open() => deadline.left(clock).min(whole),
+            Some(deadline) if self.step.is_unconfirmed() => deadline.left(clock).min(whole),
             _ => whole,
         }
     }
@@ -140,7 +140,7 @@ impl Attempt {
         match (self.step, result) {
             (Step::Fetch, Ok(())) => self.set_step(Step::Verify),
             (Step::Verify, Ok(())) => {
-                self.restart = self.wanted.reboot || machine.needs_restart;
+                self.restart = self.desired.reboot || machine.requires_reboot;
                 self.set_step(Step::AwaitDrain);
                 self.advance(machine, clock);
             }
@@ -151,14 +151,14 @@ impl Attempt {
             (Step::SwitchBack, Ok(())) if self.restart => self.set_step(Step::RebootBack),
             (Step::SwitchBack, Ok(())) => self.set_step(Step::RolledBack),
             (Step::Reboot | Step::RebootBack, Ok(())) => {}
-            (Step::Fetch, Err(error)) if self.tries + 1 >= TRIES => self.fail(error),
+            (Step::Fetch, Err(error)) if self.tries + 1 >= MAX_TRIES => self.fail(error),
             (Step::Verify, Err(error)) => self.fail(error),
             // A later try can fail because the switch of an earlier agent is still running, so it is repeated.
-            (Step::Switch, Err(error)) if self.tries == 0 || self.is_overdue(clock) => {
-                self.go_back(error, machine, clock)
+            (Step::Switch, Err(error)) if self.tries == 0 || self.is_past_deadline(clock) => {
+                self.roll_back(error, machine, clock)
             }
-            (Step::SetProfile | Step::Reboot, Err(error)) => self.go_back(error, machine, clock),
-            (Step::RestoreProfile | Step::SwitchBack | Step::RebootBack, Err(error)) if self.tries + 1 >= TRIES => {
+            (Step::SetProfile | Step::Reboot, Err(error)) => self.roll_back(error, machine, clock),
+            (Step::RestoreProfile | Step::SwitchBack | Step::RebootBack, Err(error)) if self.tries + 1 >= MAX_TRIES => {
                 let is_back = self.before.as_ref().is_some_and(|before| {
                     machine.running.as_ref() == Some(&before.system)
                         && machine.profile.as_ref().is_some_and(|p| p.system == before.system)
@@ -180,18 +180,18 @@ impl Attempt {
     /// Continues from a step that waits, if its condition is met or its time is over.
     pub(super) fn advance(&mut self, machine: &MachineState, clock: &Clock) {
         match self.step {
-            Step::AwaitDrain if self.wanted.drained || !self.restart => {
+            Step::AwaitDrain if self.desired.drained || !self.restart => {
                 let running = machine.running.clone().map(|system| PreviousSystem { system, number: None });
-                let other = |before: &PreviousSystem| before.system != self.wanted.path;
+                let other = |before: &PreviousSystem| before.system != self.desired.path;
                 self.before = machine.profile.clone().filter(other).or(running.filter(other));
                 self.healthy_before.clone_from(&machine.healthy);
-                self.deadline = Some(Deadline::after(clock, self.wanted.confirm));
+                self.deadline = Some(Deadline::after(clock, self.desired.confirm));
                 self.set_step(Step::SetProfile);
             }
-            Step::Reboot if self.is_overdue(clock) => {
-                self.go_back("the machine did not restart".into(), machine, clock)
+            Step::Reboot if self.is_past_deadline(clock) => {
+                self.roll_back("the machine did not restart".into(), machine, clock)
             }
-            Step::RebootBack if self.is_overdue(clock) => {
+            Step::RebootBack if self.is_past_deadline(clock) => {
                 self.on_result(Err("the machine did not restart".into()), machine, clock)
             }
             _ => {}
@@ -205,23 +205,23 @@ impl Attempt {
         }
         match health {
             Ok(true) => self.set_step(Step::Active),
-            _ if !self.is_overdue(clock) => {}
-            Ok(false) => self.go_back(
-                format!("it did well, but not for {} within {}", self.wanted.healthy_for, self.wanted.confirm),
+            _ if !self.is_past_deadline(clock) => {}
+            Ok(false) => self.roll_back(
+                format!("it did well, but not for {} within {}", self.desired.healthy_for, self.desired.confirm),
                 machine,
                 clock,
             ),
             Err(reason) => {
-                self.go_back(format!("not confirmed within {}: {reason}", self.wanted.confirm), machine, clock)
+                self.roll_back(format!("not confirmed within {}: {reason}", self.desired.confirm), machine, clock)
             }
         }
     }
 
     /// Makes room for an attempt at another system. A change that is not confirmed yet is reverted first. Returns true once the
     /// other attempt can begin.
-    pub(super) fn give_way(&mut self, machine: &MachineState, clock: &Clock) -> bool {
-        if self.step.is_open() {
-            self.go_back("another system was asked for before this one was confirmed".into(), machine, clock);
+    pub(super) fn supersede(&mut self, machine: &MachineState, clock: &Clock) -> bool {
+        if self.step.is_unconfirmed() {
+            self.roll_back("another system was asked for before this one was confirmed".into(), machine, clock);
         }
         self.step.is_before_the_switch() || self.step.state().is_final()
     }
@@ -231,7 +231,7 @@ impl Attempt {
         let restarted = self.boot != clock.boot;
         self.boot.clone_from(&clock.boot);
         if restarted && self.deadline.is_some() {
-            self.deadline = Some(Deadline::after(clock, self.wanted.confirm));
+            self.deadline = Some(Deadline::after(clock, self.desired.confirm));
         }
         let runs = |system: &StorePath| machine.running.as_ref() == Some(system);
         let came_back = || {
@@ -239,42 +239,42 @@ impl Attempt {
             format!("the machine came back with {with}")
         };
         match self.step {
-            Step::Reboot if restarted && runs(&self.wanted.path) => self.await_confirmation(clock),
-            Step::Confirm if runs(&self.wanted.path) && restarted => {
+            Step::Reboot if restarted && runs(&self.desired.path) => self.await_confirmation(clock),
+            Step::Confirm if runs(&self.desired.path) && restarted => {
                 self.tries += 1;
                 self.since = clock.uptime;
-                if self.tries >= TRIES {
-                    self.go_back(
+                if self.tries >= MAX_TRIES {
+                    self.roll_back(
                         format!("the machine was restarted {} times before it was confirmed", self.tries),
                         machine,
                         clock,
                     );
                 }
             }
-            Step::Confirm if runs(&self.wanted.path) => {}
-            Step::Reboot | Step::Confirm if restarted => self.go_back(came_back(), machine, clock),
+            Step::Confirm if runs(&self.desired.path) => {}
+            Step::Reboot | Step::Confirm if restarted => self.roll_back(came_back(), machine, clock),
             Step::Confirm => {
-                self.go_back("another system runs than the one that was switched to".into(), machine, clock)
+                self.roll_back("another system runs than the one that was switched to".into(), machine, clock)
             }
             Step::RebootBack if restarted => match &self.before {
                 Some(before) if runs(&before.system) => self.set_step(Step::RolledBack),
-                _ if self.tries + 1 >= TRIES => self.fail(format!("{}; going back: {}", self.reason, came_back())),
+                _ if self.tries + 1 >= MAX_TRIES => self.fail(format!("{}; going back: {}", self.reason, came_back())),
                 _ => {
                     let tries = self.tries + 1;
                     self.set_step(Step::SwitchBack);
                     self.tries = tries;
                 }
             },
-            Step::SetProfile | Step::Switch if self.tries + 1 >= TRIES => {
-                let reason = format!("the agent was ended {} times while {}", self.tries + 1, self.step.words());
-                self.go_back(reason, machine, clock);
+            Step::SetProfile | Step::Switch if self.tries + 1 >= MAX_TRIES => {
+                let reason = format!("the agent was ended {} times while {}", self.tries + 1, self.step.description());
+                self.roll_back(reason, machine, clock);
             }
             Step::SetProfile | Step::Switch => self.tries += 1,
             _ => {}
         }
     }
 
-    pub(super) fn is_overdue(&self, clock: &Clock) -> bool {
+    pub(super) fn is_past_deadline(&self, clock: &Clock) -> bool {
         self.deadline.as_ref().is_some_and(|deadline| deadline.left(clock) == Millis::default())
     }
 
@@ -284,14 +284,14 @@ impl Attempt {
     }
 
     /// Begins to go back to the previous system, if there is one.
-    pub(super) fn go_back(&mut self, reason: String, machine: &MachineState, clock: &Clock) {
+    pub(super) fn roll_back(&mut self, reason: String, machine: &MachineState, clock: &Clock) {
         let Some(before) = &self.before else {
             return self.fail(format!("{reason}; there is no system before to go back to"));
         };
         // If the previous system still runs, or runs again, no further restart is needed.
         self.restart &= machine.running.as_ref() != Some(&before.system);
         self.reason = reason;
-        self.deadline = Some(Deadline::after(clock, self.wanted.confirm));
+        self.deadline = Some(Deadline::after(clock, self.desired.confirm));
         self.set_step(Step::RestoreProfile);
     }
 

@@ -21,15 +21,15 @@ use super::step::Step;
 use crate::exchange::Exchange;
 
 /// The time since the last contact with a server after which a node no longer counts as connected.
-const CONTACT: Millis = Millis::new(10_000);
+const CONTACT_TIMEOUT: Millis = Millis::new(10_000);
 /// The interval at which a step that waits for the machine or its confirmation is checked.
-const TICK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval at which an active system is checked for changes.
-const DRIFT: Duration = Duration::from_secs(5);
+const DRIFT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause before a failed action is repeated.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The minimum time between two attempts to restore the running system.
-const LONG_PAUSE: Duration = Duration::from_secs(60);
+const DRIFT_CORRECTION_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The input of an activation.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -37,7 +37,7 @@ pub struct ActivationInput {
     /// The node's generation.
     pub generation: GenerationNumber,
     /// The system that this generation names.
-    pub wanted: Option<PlannedSystem>,
+    pub desired: Option<PlannedSystem>,
     /// The replicas that this generation names.
     pub planned: BTreeSet<ReplicaId>,
     /// The replicas that are healthy.
@@ -54,9 +54,9 @@ pub struct Activation {
     /// The attempt as it is on disk.
     saved: Option<Attempt>,
     /// The step and its try whose action has been carried out. The activation now waits for its effect.
-    carried_out: Option<(Step, u32)>,
+    executed: Option<(Step, u32)>,
     /// The time since which the node has been well.
-    well_since: Option<Uptime>,
+    healthy_since: Option<Uptime>,
     /// The progress of the confirmation, or the reason why the node is not well.
     confirmation: String,
     /// The last result of the base's health check, and the time of that check.
@@ -87,8 +87,8 @@ impl Activation {
             // The timer may not match the record, so both are written again.
             saved: None,
             attempt,
-            carried_out: None,
-            well_since: None,
+            executed: None,
+            healthy_since: None,
             confirmation: String::new(),
             last_check: None,
             corrected: None,
@@ -114,8 +114,8 @@ impl Activation {
         self.await_switch(&reports).await;
         let (machine, clock) = self.observe(&BTreeSet::new());
         if let Some(attempt) = &mut self.attempt {
-            if attempt.step.is_open() && self.timer.has_expired(attempt) {
-                attempt.go_back("its agent did not come back, so the rollback timer fired".into(), &machine, &clock);
+            if attempt.step.is_unconfirmed() && self.timer.has_expired(attempt) {
+                attempt.roll_back("its agent did not come back, so the rollback timer fired".into(), &machine, &clock);
             }
             attempt.resume(&machine, &clock);
         }
@@ -125,14 +125,14 @@ impl Activation {
             self.begin_attempt(&now, &machine, &clock);
             if !self.save() {
                 self.report(&machine, &reports);
-                sleep(PAUSE).await;
+                sleep(RETRY_DELAY).await;
                 continue;
             }
             self.report(&machine, &reports);
             let due = self.attempt.as_ref().and_then(|attempt| Some((attempt.action()?, attempt.step, attempt.tries)));
-            match due.filter(|(_, step, tries)| self.carried_out != Some((*step, *tries))) {
+            match due.filter(|(_, step, tries)| self.executed != Some((*step, *tries))) {
                 Some((action, step, _)) => {
-                    if !self.carry_out(action, step, &mut input).await {
+                    if !self.execute(action, step, &mut input).await {
                         return;
                     }
                 }
@@ -153,40 +153,40 @@ impl Activation {
     /// Waits for a switch that an earlier agent started as an independent process. It is killed if it takes too long.
     async fn await_switch(&self, reports: &watch::Sender<SystemReport>) {
         let (machine, clock) = self.observe(&BTreeSet::new());
-        let patience = self.attempt.as_ref().map(|attempt| attempt.patience(&clock)).unwrap_or_default().duration();
+        let action_timeout = self.attempt.as_ref().map(|attempt| attempt.action_timeout(&clock)).unwrap_or_default().duration();
         let begun = Instant::now();
         while self.host.is_switching() {
             self.report(&machine, reports);
-            if begun.elapsed() >= patience {
-                self.host.end_switch();
+            if begun.elapsed() >= action_timeout {
+                self.host.kill_switch();
             }
-            sleep(TICK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Returns the state of the machine, and the time.
     fn observe(&self, healthy: &BTreeSet<ReplicaId>) -> (MachineState, Clock) {
-        let wanted = self.attempt.as_ref().map(|attempt| &attempt.wanted.path);
-        (MachineState { healthy: healthy.clone(), ..self.host.state(wanted) }, self.host.clock())
+        let desired = self.attempt.as_ref().map(|attempt| &attempt.desired.path);
+        (MachineState { healthy: healthy.clone(), ..self.host.state(desired) }, self.host.clock())
     }
 
     /// Begins an attempt for the wanted system, once the previous attempt is out of the way.
     fn begin_attempt(&mut self, input: &ActivationInput, machine: &MachineState, clock: &Clock) {
-        let Some(wanted) = &input.wanted else { return };
+        let Some(desired) = &input.desired else { return };
         if let Some(attempt) = &mut self.attempt {
-            if attempt.is_for(wanted) {
-                attempt.wanted.clone_from(wanted);
+            if attempt.is_for(desired) {
+                attempt.desired.clone_from(desired);
                 return attempt.advance(machine, clock);
             }
-            if !attempt.give_way(machine, clock) {
+            if !attempt.supersede(machine, clock) {
                 return;
             }
         }
-        let needs_restart = self.host.state(Some(&wanted.path)).needs_restart;
-        let machine = MachineState { needs_restart, ..machine.clone() };
-        self.attempt = Some(Attempt::begin(wanted.clone(), input.generation, &machine, clock));
-        self.carried_out = None;
-        self.well_since = None;
+        let requires_reboot = self.host.state(Some(&desired.path)).requires_reboot;
+        let machine = MachineState { requires_reboot, ..machine.clone() };
+        self.attempt = Some(Attempt::begin(desired.clone(), input.generation, &machine, clock));
+        self.executed = None;
+        self.healthy_since = None;
         self.drift = Vec::new();
     }
 
@@ -199,7 +199,7 @@ impl Activation {
         let saved = record::write(&self.record, attempt, Durability::PowerLoss).map_err(io::Error::other);
         match saved.and_then(|()| self.timer.follow(attempt)) {
             Ok(()) => {
-                tracing::info!(system = %attempt.wanted.path, step = attempt.step.words(), reason = attempt.reason, "activation");
+                tracing::info!(system = %attempt.desired.path, step = attempt.step.description(), reason = attempt.reason, "activation");
                 self.saved = Some(attempt.clone());
                 self.problem = None;
                 true
@@ -213,32 +213,32 @@ impl Activation {
 
     /// Carries out a change. Returns false if the sender of `input` is gone.
     #[tracing::instrument(name = "activation", skip_all, fields(step = ?step))]
-    async fn carry_out(
+    async fn execute(
         &mut self,
         change: MachineChange,
         step: Step,
         input: &mut watch::Receiver<ActivationInput>,
     ) -> bool {
         let Some(attempt) = &mut self.attempt else { return true };
-        let limit = attempt.patience(&self.host.clock()).duration();
+        let limit = attempt.action_timeout(&self.host.clock()).duration();
         let result = tokio::select! {
-            result = self.host.carry_out(change, limit) => result,
+            result = self.host.execute(change, limit) => result,
             // An attempt that has changed nothing yet gives way to another one at once.
             gone = superseded(input, attempt), if step.is_before_the_switch() => return !gone,
         };
         let result = result.or_else(|error| without_unrelated_units(error, attempt));
         let failed = result.is_err();
         if let Err(error) = &result {
-            tracing::warn!(step = step.words(), error = error.to_string());
+            tracing::warn!(step = step.description(), error = error.to_string());
         }
         let (machine, clock) = self.observe(&input.borrow().healthy.clone());
         if let Some(attempt) = &mut self.attempt {
             attempt.on_result(result.map_err(|error| error.to_string()), &machine, &clock);
-            self.carried_out = if failed { None } else { Some((step, attempt.tries)) };
-            self.well_since = None;
+            self.executed = if failed { None } else { Some((step, attempt.tries)) };
+            self.healthy_since = None;
             self.last_check = None;
             if failed && attempt.step == step {
-                sleep(PAUSE).await;
+                sleep(RETRY_DELAY).await;
             }
         }
         true
@@ -246,8 +246,8 @@ impl Activation {
 
     fn pause(&self) -> Duration {
         match self.attempt.as_ref().map(|attempt| attempt.step) {
-            Some(Step::Confirm | Step::Reboot | Step::RebootBack) => TICK,
-            _ => DRIFT,
+            Some(Step::Confirm | Step::Reboot | Step::RebootBack) => POLL_INTERVAL,
+            _ => DRIFT_CHECK_INTERVAL,
         }
     }
 
@@ -259,7 +259,7 @@ impl Activation {
         match attempt.step {
             Step::Confirm => {
                 let since = attempt.since;
-                let health = attempt.wanted.health.clone();
+                let health = attempt.desired.health.clone();
                 let result = match (check_node(attempt, input, contact, &clock), health) {
                     (Ok(()), Some(health)) => self.check_health(&health).await,
                     (result, _) => result,
@@ -267,20 +267,20 @@ impl Activation {
                 let Some(attempt) = &mut self.attempt else { return };
                 match result {
                     Ok(()) => {
-                        let since = *self.well_since.get_or_insert(clock.uptime.max(since));
-                        self.confirmation = format!("does well; must do so for {}", attempt.wanted.healthy_for);
-                        let enough = clock.uptime - since >= attempt.wanted.healthy_for;
+                        let since = *self.healthy_since.get_or_insert(clock.uptime.max(since));
+                        self.confirmation = format!("does well; must do so for {}", attempt.desired.healthy_for);
+                        let enough = clock.uptime - since >= attempt.desired.healthy_for;
                         attempt.on_health(Ok(enough), &machine, &clock);
                     }
                     Err(reason) => {
-                        self.well_since = None;
+                        self.healthy_since = None;
                         self.confirmation = reason.to_string();
                         attempt.on_health(Err(reason.to_string()), &machine, &clock);
                     }
                 }
             }
             // A system that is no longer wanted must not be restored.
-            Step::Active if input.wanted.as_ref().is_some_and(|wanted| attempt.is_for(wanted)) => {
+            Step::Active if input.desired.as_ref().is_some_and(|desired| attempt.is_for(desired)) => {
                 self.correct_drift(&machine).await;
             }
             _ => {}
@@ -307,7 +307,7 @@ impl Activation {
     /// system, that is only reported.
     async fn correct_drift(&mut self, machine: &MachineState) {
         let Some(attempt) = &self.attempt else { return };
-        let path = attempt.wanted.path.clone();
+        let path = attempt.desired.path.clone();
         let mut drift = Vec::new();
         match &machine.profile {
             Some(profile) if profile.system == path => {}
@@ -317,10 +317,10 @@ impl Activation {
         if drift.is_empty() && machine.running.as_ref() != Some(&path) {
             let running = machine.running.as_ref().map_or("no system that is known".to_owned(), ToString::to_string);
             drift.push(format!("{running} runs instead"));
-            if self.corrected.is_none_or(|corrected| corrected.elapsed() >= LONG_PAUSE) {
+            if self.corrected.is_none_or(|corrected| corrected.elapsed() >= DRIFT_CORRECTION_INTERVAL) {
                 self.corrected = Some(Instant::now());
-                let limit = attempt.wanted.confirm.duration();
-                match self.host.carry_out(MachineChange::Switch(path), limit).await {
+                let limit = attempt.desired.confirm.duration();
+                match self.host.execute(MachineChange::Switch(path), limit).await {
                     Ok(()) => {
                         tracing::warn!("{running} ran instead of the node's system; switched back");
                         drift = vec![format!("{running} ran instead; switched back")];
@@ -337,8 +337,8 @@ impl Activation {
         let mut new = SystemReport { running: machine.running.clone(), drift, ..SystemReport::default() };
         if let Some(attempt) = &self.attempt {
             new.state = attempt.step.state();
-            new.system = Some(attempt.wanted.path.clone());
-            new.asked = attempt.wanted.asked;
+            new.system = Some(attempt.desired.path.clone());
+            new.asked = attempt.desired.asked;
             new.generation = attempt.generation;
             new.message = match new.state {
                 SystemState::Confirming => self.confirmation.as_str().into(),
@@ -357,14 +357,14 @@ fn without_unrelated_units(error: HostError, attempt: &Attempt) -> Result<(), Ho
     let HostError::UnitsFailed(mut units) = error else { return Err(error) };
     tracing::warn!(?units, "units have failed during the switch");
     if let Some(before) = &attempt.before {
-        units.retain(|unit| failed_units::differs(unit, before.system.as_ref(), attempt.wanted.path.as_ref()));
+        units.retain(|unit| failed_units::differs(unit, before.system.as_ref(), attempt.desired.path.as_ref()));
     }
     if units.is_empty() { Ok(()) } else { Err(HostError::UnitsFailed(units)) }
 }
 
 /// Checks that a server answers, and that the replicas that were healthy before are healthy again.
 fn check_node(attempt: &Attempt, input: &ActivationInput, contact: Uptime, clock: &Clock) -> Result<(), NodeProblem> {
-    if contact < attempt.since || clock.uptime - contact > CONTACT {
+    if contact < attempt.since || clock.uptime - contact > CONTACT_TIMEOUT {
         return Err(NodeProblem::NoServer);
     }
     let mut planned = attempt.healthy_before.iter().filter(|replica| input.planned.contains(replica));
@@ -388,6 +388,6 @@ enum NodeProblem {
 
 /// Waits until `input` names another system than `attempt`. Returns true if the sender of `input` is gone instead.
 async fn superseded(input: &mut watch::Receiver<ActivationInput>, attempt: &Attempt) -> bool {
-    let is_same = |input: &ActivationInput| input.wanted.as_ref().is_none_or(|wanted| attempt.is_for(wanted));
+    let is_same = |input: &ActivationInput| input.desired.as_ref().is_none_or(|desired| attempt.is_for(desired));
     input.wait_for(|input| !is_same(input)).await.is_err()
 }

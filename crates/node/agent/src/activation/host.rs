@@ -18,10 +18,10 @@ use super::{failed_units, orphans};
 use crate::exchange::Exchange;
 
 /// The number of characters of a command's error that are kept for the message.
-const OUTPUT: usize = 400;
+const MAX_OUTPUT: usize = 400;
 
 /// The maximum number of store paths in the arguments of one command.
-const AT_ONCE: usize = 500;
+const MAX_PATHS_PER_COMMAND: usize = 500;
 
 /// The settings for changing the NixOS system of a node.
 #[derive(Debug, Clone)]
@@ -54,7 +54,7 @@ pub(super) struct Host {
     /// The standard input of every command. It identifies commands that have outlived their agent.
     input: PathBuf,
     /// The same for a switch that is meant to outlive its agent.
-    input_apart: PathBuf,
+    detached_input: PathBuf,
     /// The output of the last switch. It is a file because the switch may outlive the agent, and nobody would read a pipe then.
     switch_output: PathBuf,
 }
@@ -69,21 +69,21 @@ impl Host {
             fs::canonicalize(path)
         };
         let input = file("activation-input")?;
-        let input_apart = file("activation-input-apart")?;
-        orphans::end(&input);
+        let detached_input = file("activation-input-apart")?;
+        orphans::kill_all(&input);
         let root = data.join("activation-root");
         let switch_output = data.join("activation-log");
-        Ok(Self { config, root, exchange: None, input, input_apart, switch_output })
+        Ok(Self { config, root, exchange: None, input, detached_input, switch_output })
     }
 
     /// True if a switch is running independently of an agent.
     pub(super) fn is_switching(&self) -> bool {
-        orphans::any(&self.input_apart)
+        orphans::any(&self.detached_input)
     }
 
     /// Kills a switch that runs independently.
-    pub(super) fn end_switch(&self) {
-        orphans::end(&self.input_apart);
+    pub(super) fn kill_switch(&self) {
+        orphans::kill_all(&self.detached_input);
     }
 
     pub(super) fn clock(&self) -> Clock {
@@ -91,14 +91,14 @@ impl Host {
         Clock { wall: unix_time(), boot: boot.trim().to_owned(), uptime: Uptime::now() }
     }
 
-    /// Returns the current state. `wanted` is the system that may need a restart. The health of replicas is not known here.
-    pub(super) fn state(&self, wanted: Option<&StorePath>) -> MachineState {
+    /// Returns the current state. `desired` is the system that may need a restart. The health of replicas is not known here.
+    pub(super) fn state(&self, desired: Option<&StorePath>) -> MachineState {
         let booted = self.config.run.join("booted-system");
         MachineState {
             profile: self.profile(),
-            running: leads_to(&self.config.run.join("current-system")),
-            booted: leads_to(&booted),
-            needs_restart: wanted.is_some_and(|wanted| needs_reboot(&self.config.run, wanted.as_ref())),
+            running: resolve_link(&self.config.run.join("current-system")),
+            booted: resolve_link(&booted),
+            requires_reboot: desired.is_some_and(|desired| needs_reboot(&self.config.run, desired.as_ref())),
             healthy: Default::default(),
         }
     }
@@ -106,14 +106,14 @@ impl Host {
     fn profile(&self) -> Option<PreviousSystem> {
         let link = fs::read_link(&self.config.profile).ok()?;
         let number = link.file_name()?.to_str()?.rsplit_once("-link")?.0.rsplit_once('-')?.1.parse().ok();
-        Some(PreviousSystem { system: leads_to(&self.config.profile)?, number })
+        Some(PreviousSystem { system: resolve_link(&self.config.profile)?, number })
     }
 
     /// Carries out an action. `limit` applies to each of its commands.
     ///
     /// # Errors
     /// One of its commands failed.
-    pub(super) async fn carry_out(&self, action: MachineChange, limit: Duration) -> Result<(), HostError> {
+    pub(super) async fn execute(&self, action: MachineChange, limit: Duration) -> Result<(), HostError> {
         match action {
             MachineChange::Fetch(path) => self.fetch(&path, limit).await,
             MachineChange::Verify(path) => self.verify(&path, limit).await,
@@ -127,7 +127,7 @@ impl Host {
 
     /// Fetches a system, from other nodes if possible.
     async fn fetch(&self, path: &StorePath, limit: Duration) -> Result<(), HostError> {
-        if !self.fetch_from_others(path, limit).await {
+        if !self.fetch_from_peers(path, limit).await {
             self.realise(path, &self.config.sources, limit).await?;
         }
         if let Some(exchange) = &self.exchange {
@@ -140,7 +140,7 @@ impl Host {
     }
 
     /// Fetches a system from other nodes, unless it is already here. Returns true if that worked.
-    async fn fetch_from_others(&self, path: &StorePath, limit: Duration) -> bool {
+    async fn fetch_from_peers(&self, path: &StorePath, limit: Duration) -> bool {
         let Some(exchange) = self.exchange.as_ref() else {
             return false;
         };
@@ -172,7 +172,7 @@ impl Host {
     async fn verify(&self, path: &StorePath, limit: Duration) -> Result<(), HostError> {
         let listed = self.run(&words(&["nix-store", "--query", "--requisites", path.as_str()]), limit).await?;
         let closure: Vec<&str> = listed.lines().filter(|line| !line.is_empty()).collect();
-        for some in closure.chunks(AT_ONCE) {
+        for some in closure.chunks(MAX_PATHS_PER_COMMAND) {
             self.run(&[words(&["nix-store", "--verify-path"]), words(some)].concat(), limit).await?;
         }
         Ok(())
@@ -204,7 +204,7 @@ impl Host {
     async fn switch(&self, path: &StorePath, how: &str, limit: Duration) -> Result<(), HostError> {
         let mut command = self.config.switch.clone();
         command.extend([format!("{path}/bin/switch-to-configuration"), how.into()]);
-        let input = if self.config.switch.is_empty() { &self.input } else { &self.input_apart };
+        let input = if self.config.switch.is_empty() { &self.input } else { &self.detached_input };
         let unwritable = |source| HostError::Unwritable { path: self.switch_output.clone(), source };
         let file = File::create(&self.switch_output).map_err(unwritable)?;
         let to = (file.try_clone().map_err(unwritable)?.into(), file.into());
@@ -233,8 +233,8 @@ impl Host {
     ) -> Result<Output, HostError> {
         let (program, arguments) = command.split_first().ok_or(HostError::NoCommand)?;
         let failed = |source: io::Error| match source.kind() {
-            io::ErrorKind::NotFound => HostError::NoProgram(name_of(command)),
-            _ => HostError::NotRun { program: name_of(command), source },
+            io::ErrorKind::NotFound => HostError::ExecutableNotFound(name_of(command)),
+            _ => HostError::Spawn { program: name_of(command), source },
         };
         let child = Command::new(program)
             .args(arguments)
@@ -253,8 +253,8 @@ impl Host {
                 // The child was not waited for, so its process id cannot have been reused.
                 let _ = kill_process_group(group, Signal::KILL);
             }
-            orphans::end(input);
-            return Err(HostError::Slow { program: name_of(command), limit });
+            orphans::kill_all(input);
+            return Err(HostError::TimedOut { program: name_of(command), limit });
         };
         output.map_err(failed)
     }
@@ -273,7 +273,7 @@ fn check_status(command: &[String], status: ExitStatus, output: &[u8]) -> Result
     }
     let output = String::from_utf8_lossy(output);
     let last_line = output.trim().lines().next_back().unwrap_or_default();
-    let output = last_line.chars().take(OUTPUT).collect();
+    let output = last_line.chars().take(MAX_OUTPUT).collect();
     Err(HostError::Failed { program: name_of(command), status, output })
 }
 
@@ -283,11 +283,11 @@ pub(super) enum HostError {
     #[error("the command is empty")]
     NoCommand,
     #[error("{0} is not there")]
-    NoProgram(String),
+    ExecutableNotFound(String),
     #[error("{program}: {source}")]
-    NotRun { program: String, source: io::Error },
+    Spawn { program: String, source: io::Error },
     #[error("{program} took longer than {} ms", limit.as_millis())]
-    Slow { program: String, limit: Duration },
+    TimedOut { program: String, limit: Duration },
     /// The command ended with an error. `output` is the last line that it wrote.
     #[error("{program} ended with {status}{}{output}", if output.is_empty() { "" } else { ": " })]
     Failed { program: String, status: ExitStatus, output: String },
@@ -305,14 +305,14 @@ fn words(words: &[&str]) -> Vec<String> {
 }
 
 /// Returns the store path that a link finally leads to.
-fn leads_to(link: &Path) -> Option<StorePath> {
+fn resolve_link(link: &Path) -> Option<StorePath> {
     StorePath::new(fs::canonicalize(link).ok()?.to_str()?).ok()
 }
 
-/// True if the machine with the directory `run` must reboot to run the system `wanted`.
-fn needs_reboot(run: &Path, wanted: &Path) -> bool {
+/// True if the machine with the directory `run` must reboot to run the system `desired`.
+fn needs_reboot(run: &Path, desired: &Path) -> bool {
     let booted = run.join("booted-system");
     let inhibitors = boot_settings(&run.join("current-system")).inhibitors;
     booted.exists()
-        && !BootSettings { inhibitors, ..boot_settings(&booted) }.reboot_reasons(&boot_settings(wanted)).is_empty()
+        && !BootSettings { inhibitors, ..boot_settings(&booted) }.reboot_reasons(&boot_settings(desired)).is_empty()
 }

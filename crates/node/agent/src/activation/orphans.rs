@@ -9,7 +9,7 @@ pub(super) fn any(lock: &Path) -> bool {
 }
 
 /// Kills the processes that an earlier agent started and left behind: those whose standard input is the file `lock`.
-pub(super) fn end(lock: &Path) {
+pub(super) fn kill_all(lock: &Path) {
     for pid in readers(lock) {
         // The process id may have been reused, but it cannot be any more once there is a handle. So the input is checked again.
         if let Ok(process) = pidfd_open(pid, PidfdFlags::empty())

@@ -12,36 +12,36 @@ const MARGIN: u64 = 120;
 
 #[derive(Debug)]
 pub(super) struct RollbackTimer {
-    order: PathBuf,
+    request: PathBuf,
 }
 
 impl RollbackTimer {
     pub(super) fn new(data: &Path) -> Self {
-        Self { order: data.join("rollback") }
+        Self { request: data.join("rollback") }
     }
 
     /// Arms the timer if `attempt` may have changed the machine and is not over, and else disarms it.
-    pub(super) fn follow(&self, attempt: &Attempt) -> io::Result<()> {
-        match order(attempt) {
-            Some(order) => icefield_fs::write_private(&self.order, order.as_bytes()),
+    pub(super) fn sync(&self, attempt: &Attempt) -> io::Result<()> {
+        match request(attempt) {
+            Some(request) => icefield_fs::write_private(&self.request, request.as_bytes()),
             None => {
-                record::delete(&self.order).map_err(io::Error::other)?;
+                record::delete(&self.request).map_err(io::Error::other)?;
                 // After a power cut, the order would roll back a confirmed system.
-                self.order.parent().map_or(Ok(()), |directory| fs::File::open(directory)?.sync_all())
+                self.request.parent().map_or(Ok(()), |directory| fs::File::open(directory)?.sync_all())
             }
         }
     }
 
     /// True if the timer has begun to roll `attempt` back.
     pub(super) fn has_expired(&self, attempt: &Attempt) -> bool {
-        fs::read_to_string(self.order.with_extension("expired")).is_ok_and(|expired| Some(expired) == order(attempt))
+        fs::read_to_string(self.request.with_extension("expired")).is_ok_and(|expired| Some(expired) == request(attempt))
     }
 }
 
-fn order(Attempt { wanted, before, step, .. }: &Attempt) -> Option<String> {
+fn request(Attempt { desired, before, step, .. }: &Attempt) -> Option<String> {
     if step.is_before_the_switch() || step.state().is_final() {
         return None;
     }
-    let seconds = wanted.confirm.duration().as_secs() + MARGIN;
-    Some(format!("{} {} {seconds} {}\n", before.as_ref()?.system, wanted.path, wanted.asked.millis()))
+    let seconds = desired.confirm.duration().as_secs() + MARGIN;
+    Some(format!("{} {} {seconds} {}\n", before.as_ref()?.system, desired.path, desired.asked.millis()))
 }

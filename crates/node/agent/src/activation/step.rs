@@ -55,12 +55,12 @@ impl Step {
     }
 
     /// True if the machine has been changed, but that is neither confirmed nor reverted yet.
-    pub(super) const fn is_open(self) -> bool {
+    pub(super) const fn is_unconfirmed(self) -> bool {
         matches!(self, Self::SetProfile | Self::Switch | Self::Reboot | Self::Confirm)
     }
 
     /// Returns a description of the step for messages.
-    pub(super) const fn words(self) -> &'static str {
+    pub(super) const fn description(self) -> &'static str {
         match self {
             Self::Fetch => "fetching it",
             Self::Verify => "verifying it",

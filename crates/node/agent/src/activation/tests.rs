@@ -17,7 +17,7 @@ fn system(letter: char) -> StorePath {
     StorePath::new(&format!("/nix/store/{}-nixos-system", String::from(letter).repeat(32))).unwrap()
 }
 
-fn wanted(letter: char) -> PlannedSystem {
+fn desired(letter: char) -> PlannedSystem {
     PlannedSystem {
         path: system(letter),
         asked: Timestamp::from_millis(u64::from(letter as u32)),
@@ -60,7 +60,7 @@ impl Model {
             profile: self.profile.clone(),
             running: Some(self.running.clone()),
             booted: None,
-            needs_restart: self.other_kernel,
+            requires_reboot: self.other_kernel,
             healthy: BTreeSet::new(),
         }
     }
@@ -79,7 +79,7 @@ impl Model {
         self.running = self.next.clone();
     }
 
-    fn carry_out(&mut self, action: &MachineChange) {
+    fn execute(&mut self, action: &MachineChange) {
         match action {
             MachineChange::Fetch(path) => {
                 self.has.insert(path.clone());
@@ -101,7 +101,7 @@ impl Model {
     }
 
     /// True if a system is completely active: in the profile, running, and used at the machine's next start.
-    fn is_whole(&self, letter: char) -> bool {
+    fn is_fully_active(&self, letter: char) -> bool {
         let path = system(letter);
         self.running == path && self.next == path && self.profile.as_ref().is_some_and(|profile| profile.system == path)
     }
@@ -115,7 +115,7 @@ fn run(model: &mut Model, attempt: &mut Attempt, mut fails: impl FnMut(Step) -> 
         let boots = model.boots;
         let result = if fails(step) { Err("it broke".to_owned()) } else { Ok(()) };
         if result.is_ok() {
-            model.carry_out(&action);
+            model.execute(&action);
         }
         if model.boots != boots {
             // The restart has ended the agent.
@@ -128,7 +128,7 @@ fn run(model: &mut Model, attempt: &mut Attempt, mut fails: impl FnMut(Step) -> 
 }
 
 fn begin(model: &Model, letter: char) -> Attempt {
-    Attempt::begin(wanted(letter), GenerationNumber::new(7), &model.state(), &model.clock())
+    Attempt::begin(desired(letter), GenerationNumber::new(7), &model.state(), &model.clock())
 }
 
 fn confirm(model: &mut Model, attempt: &mut Attempt, well: bool) {
@@ -145,7 +145,7 @@ fn what_does_well_stays() {
     run(&mut model, &mut attempt, |_| false);
     assert_eq!(attempt.step, Step::Confirm);
     confirm(&mut model, &mut attempt, true);
-    assert!(attempt.step == Step::Active && model.is_whole('b'));
+    assert!(attempt.step == Step::Active && model.is_fully_active('b'));
     assert_eq!(begin(&model, 'b').step, Step::Active, "what is there already needs nothing");
 }
 
@@ -158,7 +158,7 @@ fn what_is_not_confirmed_in_time_is_gone_back_from() {
     assert_eq!(attempt.step, Step::Confirm, "it has time yet");
     confirm(&mut model, &mut attempt, false);
     run(&mut model, &mut attempt, |_| false);
-    assert!(attempt.step == Step::RolledBack && model.is_whole('a'));
+    assert!(attempt.step == Step::RolledBack && model.is_fully_active('a'));
     assert_eq!(attempt.reason, "not confirmed within 10s: no server answers");
     assert_eq!(model.profile.unwrap().number, Some(1), "the generation before, by its own number");
 }
@@ -174,7 +174,7 @@ fn each_step_that_fails_leaves_the_system_before() {
         let mut model = Model::new();
         let mut attempt = begin(&model, 'b');
         run(&mut model, &mut attempt, |step| step == broken);
-        assert!(attempt.step == end && model.is_whole('a'), "{broken:?}: {attempt:?}");
+        assert!(attempt.step == end && model.is_fully_active('a'), "{broken:?}: {attempt:?}");
         assert!(attempt.reason.contains("it broke"), "{}", attempt.reason);
     }
 }
@@ -184,24 +184,24 @@ fn another_kernel_waits_until_the_machine_may_be_restarted() {
     let mut model = Model { other_kernel: true, ..Model::new() };
     let mut attempt = begin(&model, 'b');
     run(&mut model, &mut attempt, |_| false);
-    assert!(attempt.step == Step::AwaitDrain && model.is_whole('a'));
-    attempt.wanted.drained = true;
+    assert!(attempt.step == Step::AwaitDrain && model.is_fully_active('a'));
+    attempt.desired.drained = true;
     attempt.advance(&model.state(), &model.clock());
     run(&mut model, &mut attempt, |_| false);
     assert!(attempt.step == Step::Confirm && model.boots == 2, "{attempt:?}");
     confirm(&mut model, &mut attempt, false);
     run(&mut model, &mut attempt, |_| false);
-    assert!(attempt.step == Step::RolledBack && model.is_whole('a') && model.boots == 3, "{attempt:?} {model:?}");
+    assert!(attempt.step == Step::RolledBack && model.is_fully_active('a') && model.boots == 3, "{attempt:?} {model:?}");
 }
 
 #[test]
 fn a_machine_that_comes_back_with_the_old_system_goes_back_without_another_restart() {
     let mut model = Model { other_kernel: true, ..Model::new() };
     let mut attempt = begin(&model, 'b');
-    attempt.wanted.drained = true;
+    attempt.desired.drained = true;
     while attempt.step != Step::Reboot {
         let action = attempt.action().unwrap();
-        model.carry_out(&action);
+        model.execute(&action);
         attempt.on_result(Ok(()), &model.state(), &model.clock());
     }
     model.next = system('a');
@@ -209,7 +209,7 @@ fn a_machine_that_comes_back_with_the_old_system_goes_back_without_another_resta
     attempt.resume(&model.state(), &model.clock());
     let boots = model.boots;
     run(&mut model, &mut attempt, |_| false);
-    assert!(attempt.step == Step::RolledBack && model.is_whole('a') && model.boots == boots, "{attempt:?}");
+    assert!(attempt.step == Step::RolledBack && model.is_fully_active('a') && model.boots == boots, "{attempt:?}");
     assert!(attempt.reason.starts_with("the machine came back with aaaaaaaa-"), "{}", attempt.reason);
 }
 
@@ -224,7 +224,7 @@ fn a_system_that_keeps_ending_its_machine_is_gone_back_from() {
         attempt.resume(&model.state(), &model.clock());
     }
     run(&mut model, &mut attempt, |_| false);
-    assert!(attempt.step == Step::RolledBack && model.is_whole('a'));
+    assert!(attempt.step == Step::RolledBack && model.is_fully_active('a'));
     assert_eq!(attempt.reason, "the machine was restarted 3 times before it was confirmed");
 }
 
@@ -232,11 +232,11 @@ fn a_system_that_keeps_ending_its_machine_is_gone_back_from() {
 fn what_is_asked_for_next_waits_until_what_is_open_is_gone_back_from() {
     let mut model = Model::new();
     let mut attempt = begin(&model, 'b');
-    assert!(attempt.give_way(&model.state(), &model.clock()), "nothing was changed yet");
+    assert!(attempt.supersede(&model.state(), &model.clock()), "nothing was changed yet");
     run(&mut model, &mut attempt, |_| false);
-    assert!(!attempt.give_way(&model.state(), &model.clock()));
+    assert!(!attempt.supersede(&model.state(), &model.clock()));
     run(&mut model, &mut attempt, |_| false);
-    assert!(attempt.give_way(&model.state(), &model.clock()) && model.is_whole('a'));
+    assert!(attempt.supersede(&model.state(), &model.clock()) && model.is_fully_active('a'));
 }
 
 proptest! {
@@ -250,7 +250,7 @@ proptest! {
     ) {
         let mut model = Model { other_kernel, ..Model::new() };
         let mut attempt = begin(&model, 'b');
-        attempt.wanted.drained = true;
+        attempt.desired.drained = true;
         for (what, done, power) in cuts {
             let before = attempt.clone();
             let boots = model.boots;
@@ -260,7 +260,7 @@ proptest! {
                     let way_back = matches!(attempt.step, Step::RestoreProfile | Step::SwitchBack | Step::RebootBack);
                     let fails = what == 0 && !way_back;
                     if done && !fails {
-                        model.carry_out(&action);
+                        model.execute(&action);
                     }
                     // Either the agent records the result, or it is killed before that.
                     if what < 3 && model.boots == boots {
@@ -283,7 +283,7 @@ proptest! {
         }
         prop_assert!(attempt.step.state().is_final(), "{attempt:?}");
         let expected = if attempt.step == Step::Active { 'b' } else { 'a' };
-        prop_assert!(model.is_whole(expected), "{attempt:?} {model:?}");
+        prop_assert!(model.is_fully_active(expected), "{attempt:?} {model:?}");
         prop_assert!(well || expected == 'a');
     }
 }

@@ -26,7 +26,7 @@ pub(crate) enum AgentEvent {
     /// The templates of a replica's files were rendered.
     FilesRendered(RenderedFiles),
     /// A server has answered a heartbeat with news.
-    HeartbeatAnswered(AckedHeartbeat),
+    HeartbeatAcked(AckedHeartbeat),
     /// A server has sent another generation than the agent's.
     GenerationOffered(Box<TracedGeneration>),
     /// A server has sent secrets.
@@ -75,7 +75,7 @@ impl AgentLoop {
             AgentEvent::MeshChanged(state) => self.on_mesh_changed(state),
             AgentEvent::HealthChecked(check) => self.on_check_result(check),
             AgentEvent::FilesRendered(files) => self.on_files_rendered(files),
-            AgentEvent::HeartbeatAnswered(heartbeat) => self.on_heartbeat_answered(heartbeat, link),
+            AgentEvent::HeartbeatAcked(heartbeat) => self.on_heartbeat_acked(heartbeat, link),
             AgentEvent::GenerationOffered(offered) => {
                 let (generation, spans) = *offered;
                 self.meter.facts().set_spans(spans);
@@ -95,7 +95,7 @@ impl AgentLoop {
                 self.volume_scans.request();
             }
             AgentEvent::ClosureFetched(closure) => {
-                self.meter.facts().note_fetch(closure.result.is_err());
+                self.meter.facts().record_fetch(closure.result.is_err());
                 self.requirements.closures.record(closure);
                 self.request_missing();
                 // The plan may have changed while it was fetched.

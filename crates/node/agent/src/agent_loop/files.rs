@@ -5,7 +5,7 @@ use std::fmt::Display;
 use icefield_plan::{NodeConfig, ReplicaId};
 use icefield_runtime::StartError;
 use icefield_runtime::launch::LaunchSpec;
-use icefield_runtime::log::make_room;
+use icefield_runtime::log::copy_truncate;
 use icefield_spec::Reload;
 
 use super::renderer::RenderPurpose;
@@ -49,10 +49,10 @@ impl AgentLoop {
                 continue;
             }
             let drafts = {
-                let LaunchSpec { replica: started_as, incarnation, .. } = &*run.order;
+                let LaunchSpec { replica: started_as, incarnation, .. } = &*run.spec;
                 self.launcher.draft_files(plan, id, started_as, incarnation, &self.requirements.secrets)
             };
-            drafted.push((id.clone(), run.order.run, run.rendered_from, drafts));
+            drafted.push((id.clone(), run.spec.run, run.rendered_from, drafts));
         }
         if is_rendering {
             // The files that are being rendered may already be out of date.
@@ -78,7 +78,7 @@ impl AgentLoop {
     /// Writes the changed files of a running replica, then signals or restarts it as its files ask for.
     fn write_files(&mut self, id: &ReplicaId, files: &[RenderedFile]) {
         let Some(run) = self.runs.get(id) else { return };
-        let reloads = match write_changed(id, files, run.order.access()) {
+        let reloads = match write_changed(id, files, run.spec.access()) {
             Ok(reloads) => reloads,
             Err(error) => return self.keep_files(id, &error),
         };
@@ -128,17 +128,17 @@ impl AgentLoop {
     /// Periodically restores units that somebody changed, and rotates their logs, which systemd lets grow without limit.
     pub(super) fn check_units(&mut self) {
         let now = self.now();
-        let any = self.runs.iter().any(|(_, run)| run.order.units.is_some());
+        let any = self.runs.iter().any(|(_, run)| run.spec.units.is_some());
         if !self.drift.is_due(any, now) {
             return;
         }
         for (id, run) in self.runs.iter() {
-            let Some(units) = &run.order.units else { continue };
+            let Some(units) = &run.spec.units else { continue };
             if run.process.is_some() {
                 self.drift.restore(id, units, now);
             }
             // A unit writes to its log while it is still starting, too.
-            make_room(&run.home.log(), run.order.log);
+            copy_truncate(&run.dirs.log(), run.spec.log);
         }
     }
 }
@@ -147,6 +147,6 @@ impl AgentLoop {
 fn has_current_files(id: &ReplicaId, run: &Run, plan: &NodeConfig) -> bool {
     let has_files =
         plan.unit(id).is_some_and(|planned| !planned.unit.files.is_empty()) || plan.gateways.contains_key(&id.service);
-    let is_current = |revision| revision == run.order.incarnation.revision;
+    let is_current = |revision| revision == run.spec.incarnation.revision;
     run.process.is_some() && has_files && plan.replicas.get(id).is_some_and(|replica| is_current(replica.revision))
 }

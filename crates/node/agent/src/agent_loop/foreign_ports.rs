@@ -4,7 +4,7 @@ use std::time::Duration;
 use icefield_runtime::time::Moment;
 
 /// The time for which a port is left alone after a program outside the cluster was found to use it.
-const AVOIDED_FOR: Duration = Duration::from_secs(600);
+const AVOID_TTL: Duration = Duration::from_secs(600);
 
 /// The dynamic ports of this node that programs outside the cluster use. The servers give the replicas other ports.
 #[derive(Debug, Default)]
@@ -16,7 +16,7 @@ pub(super) struct ForeignPorts {
 impl ForeignPorts {
     /// Records that a foreign program uses `port`.
     pub(super) fn add(&mut self, port: u16, now: Moment) {
-        self.ports.insert(port, now + AVOIDED_FOR);
+        self.ports.insert(port, now + AVOID_TTL);
     }
 
     /// Forgets `port`, because a replica has it after all.
@@ -46,10 +46,10 @@ mod tests {
         let start = Duration::from_secs(5);
         assert_eq!(ports.next(), None);
         ports.add(20_001, start);
-        ports.add(20_000, start + AVOIDED_FOR / 2);
+        ports.add(20_000, start + AVOID_TTL / 2);
         assert_eq!(ports.current(start), [20_000, 20_001]);
-        assert_eq!(ports.next(), Some(start + AVOIDED_FOR));
-        assert_eq!(ports.current(start + AVOIDED_FOR), [20_000]);
+        assert_eq!(ports.next(), Some(start + AVOID_TTL));
+        assert_eq!(ports.current(start + AVOID_TTL), [20_000]);
         ports.remove(20_000);
         assert_eq!((ports.current(start), ports.next()), (vec![], None));
     }

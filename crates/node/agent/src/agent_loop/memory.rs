@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use icefield_cgroup::{groups_of, killed_singly, last_killed, memory_kills, with_subgroups};
+use icefield_cgroup::{groups_of, without_group_oom, last_killed, memory_kills, with_subgroups};
 use icefield_runtime::time::{Moment, align_down};
 
 use super::AgentLoop;
@@ -15,11 +15,11 @@ const INTERVAL: Duration = Duration::from_secs(5);
 
 /// The times of these checks.
 #[derive(Debug, Default)]
-pub(super) struct MemoryChecks {
+pub(super) struct OomChecks {
     next: Option<Moment>,
 }
 
-impl MemoryChecks {
+impl OomChecks {
     /// Returns the time of the next check, if there is anything to check.
     pub(super) const fn next(&self) -> Option<Moment> {
         self.next
@@ -31,22 +31,22 @@ impl AgentLoop {
     pub(super) fn check_memory(&mut self) {
         let now = self.now();
         if !self.runs.iter().any(|(_, run)| !run.memory_kills.groups.is_empty()) {
-            self.memory_checks.next = None;
+            self.oom_checks.next = None;
             return;
         }
         // Heartbeats and health checks are aligned, too, so the agent wakes up only once for all of them.
         let next = align_down(now + INTERVAL, INTERVAL);
-        if *self.memory_checks.next.get_or_insert(next) > now {
+        if *self.oom_checks.next.get_or_insert(next) > now {
             return;
         }
-        self.memory_checks.next = Some(next);
+        self.oom_checks.next = Some(next);
         let mut changed = Vec::new();
         for (id, run) in self.runs.iter_mut() {
             let count = memory_kills(&run.memory_kills.groups);
             if count > u64::from(run.memory_kills.count) {
-                self.meter.facts().note_memory_kills(id, count - u64::from(run.memory_kills.count));
+                self.meter.facts().record_oom_kills(id, count - u64::from(run.memory_kills.count));
                 run.memory_kills.count = u32::try_from(count).unwrap_or(u32::MAX);
-                self.sizes.note_kill(id, run, now);
+                self.sizes.record_oom_kill(id, run, now);
                 run.memory_kills.message = Some(describe(run));
                 changed.push(id.clone());
             }
@@ -59,10 +59,10 @@ impl AgentLoop {
 
 /// Finds the groups of a run that has just started, or was adopted.
 pub(super) fn watch_memory(run: &mut Run) {
-    run.memory_kills.groups = match (&run.order.units, run.process.as_ref().and_then(|process| process.pid())) {
-        (Some(_), Some(pid)) => killed_singly(&groups_of(pid)),
-        _ if run.order.sandbox.is_some() => killed_singly(&with_subgroups(&run.order.groups)),
-        _ => killed_singly(&run.order.groups),
+    run.memory_kills.groups = match (&run.spec.units, run.process.as_ref().and_then(|process| process.pid())) {
+        (Some(_), Some(pid)) => without_group_oom(&groups_of(pid)),
+        _ if run.spec.sandbox.is_some() => without_group_oom(&with_subgroups(&run.spec.groups)),
+        _ => without_group_oom(&run.spec.groups),
     };
 }
 
@@ -71,5 +71,5 @@ fn describe(run: &Run) -> String {
         Some((name, pid)) => format!("its process {name} ({pid}) was killed"),
         None => "one of its processes was killed".to_owned(),
     };
-    format!("{killed}: out of memory (limit {}); declare more memory", run.order.memory)
+    format!("{killed}: out of memory (limit {}); declare more memory", run.spec.memory)
 }

@@ -30,8 +30,8 @@ pub(super) struct NodeMesh {
 }
 
 impl NodeMesh {
-    pub(super) fn open(home: &DataDir) -> Self {
-        let book = AddressBook::read(&home.mesh_addresses());
+    pub(super) fn open(dirs: &DataDir) -> Self {
+        let book = AddressBook::read(&dirs.mesh_addresses());
         let published = watch::Sender::new(published(book.as_ref()));
         Self { book, planned: None, input: watch::Sender::new(None), published, state: MeshState::default() }
     }
@@ -66,7 +66,7 @@ fn shares_machine(address: &str) -> bool {
 impl AgentLoop {
     /// Follows the mesh of the current plan, and updates the files of endpoints with it.
     pub(super) fn plan_mesh(&mut self) {
-        let (Some(plan), home) = (self.generation.plan(), &self.launcher.home) else { return };
+        let (Some(plan), dirs) = (self.generation.plan(), &self.launcher.dirs) else { return };
         let firewall = self.firewall(&plan.address);
         let book = plan.mesh.as_ref().map(|mesh| {
             let book = self.mesh.book.clone().unwrap_or_default().with(&mesh.targets, firewall.is_some());
@@ -75,9 +75,9 @@ impl AgentLoop {
         match &book {
             _ if book == self.mesh.book => {}
             Some(book) => {
-                book.write(&home.mesh_addresses());
+                book.write(&dirs.mesh_addresses());
                 // The proxy watches the directory from its start on.
-                let _ = access::ensure_listable_by_services(&home.mesh_endpoints());
+                let _ = access::ensure_listable_by_services(&dirs.mesh_endpoints());
             }
             None => self.mesh.state = MeshState::default(),
         }
@@ -107,8 +107,8 @@ impl AgentLoop {
         if let (true, Ok(program)) = (book.is_redirected, self.launcher.drivers.host.tool("nft")) {
             Firewall { program }.remove();
         }
-        let _ = remove_tree(&self.launcher.home.mesh());
-        let _ = record::delete(&self.launcher.home.mesh_addresses());
+        let _ = remove_tree(&self.launcher.dirs.mesh());
+        let _ = record::delete(&self.launcher.dirs.mesh_addresses());
     }
 
     /// Returns the firewall, if the node can have one.
@@ -146,7 +146,7 @@ impl AgentLoop {
             }
             if mesh.involves(&id.service) {
                 let own = local.entry(id.service.clone()).or_default();
-                own.directories.insert(self.launcher.home.replica(id).root().to_owned());
+                own.directories.insert(self.launcher.dirs.replica(id).root().to_owned());
                 if let Some(rules) = mesh.members.get(&id.service) {
                     own.allow.clone_from(rules);
                     own.ports.extend(tcp_ports(plan, id, replica));
@@ -180,7 +180,7 @@ impl AgentLoop {
         let mut ports: BTreeSet<u16> =
             plan.replicas.values().flat_map(|replica| replica.ports.values().copied()).collect();
         for (id, run) in self.runs.iter().filter(|(_, run)| run.process.is_some()) {
-            let incarnation = &run.order.incarnation;
+            let incarnation = &run.spec.incarnation;
             let is_ending = plan.replicas.get(id).is_none_or(|replica| replica.revision != incarnation.revision);
             if let Some((before, known)) =
                 before.as_ref().and_then(|before| Some((before, before.local.get(&id.service)?)))
@@ -193,7 +193,7 @@ impl AgentLoop {
                     ..LocalService::default()
                 };
                 let own = config.local.entry(id.service.clone()).or_insert_with(fresh);
-                own.directories.insert(run.home.root().to_owned());
+                own.directories.insert(run.dirs.root().to_owned());
                 let kept = incarnation
                     .ports
                     .iter()
@@ -206,21 +206,21 @@ impl AgentLoop {
             if let Some(own) = config.local.get_mut(&id.service)
                 && config.is_redirected
             {
-                own.containers.extend(bridge_address(&run.home));
+                own.containers.extend(bridge_address(&run.dirs));
             }
         }
-        self.leave_out_host_ports(&mut input, before.as_ref());
+        self.exclude_host_ports(&mut input, before.as_ref());
         set(&self.mesh.input, Some(input));
     }
 
     /// Removes the ports of the machine's own programs, or a tenant could have sshd's closed by declaring it. A replica starts only
     /// once the mesh has its ports, so whatever uses a new one is no replica.
-    fn leave_out_host_ports(&self, input: &mut MeshInput, before: Option<&MeshConfig>) {
+    fn exclude_host_ports(&self, input: &mut MeshInput, before: Option<&MeshConfig>) {
         let ports = |config: &MeshConfig| -> BTreeSet<u16> {
             config.local.values().flat_map(|local| local.ports.keys().copied()).collect()
         };
         let running =
-            self.runs.iter().filter(|(_, run)| run.process.is_some()).flat_map(|(_, run)| run.order.tcp_ports());
+            self.runs.iter().filter(|(_, run)| run.process.is_some()).flat_map(|(_, run)| run.spec.tcp_ports());
         let known: BTreeSet<u16> =
             before.into_iter().flat_map(ports).chain(running.map(|(_, number)| number)).collect();
         let new = &ports(&input.config) - &known;

@@ -35,7 +35,7 @@ pub(crate) use self::event::AgentEvent;
 use self::event::CheckedRun;
 use self::firewall::NodeFirewall;
 use self::foreign_ports::ForeignPorts;
-use self::memory::{MemoryChecks, watch_memory};
+use self::memory::{OomChecks, watch_memory};
 use self::mesh::NodeMesh;
 use self::renderer::{RenderedFiles, Renderer};
 use self::requirements::Requirements;
@@ -50,20 +50,20 @@ use crate::activation::Activation;
 use crate::core::{Action, InitialState, NodeState, NodeTarget, decide};
 use crate::discovery::Discovery;
 use crate::files::ReloadSchedule;
-use crate::generation::GenerationChoice;
+use crate::generation::GenerationSelector;
 use crate::log_sinks::LogSinks;
 use crate::metrics::Meter;
 use crate::replica::archived_logs::ArchivedLogs;
 use crate::replica::{Adopted, Launcher, Run, Teams, adopt};
 use crate::servers::AckedHeartbeat;
-use crate::shutdown::{Shutdown, machine_stops};
+use crate::shutdown::{Shutdown, is_host_shutting_down};
 use crate::systemd::Drift;
 use crate::volumes::{Copies, VolumeHolds, VolumeStore};
 
 /// The agent's main loop.
 pub(crate) struct AgentLoop {
     config: AgentConfig,
-    generation: GenerationChoice,
+    generation: GenerationSelector,
     /// The state of all replicas, from which `core` decides.
     state: NodeState,
     runs: Runs,
@@ -73,9 +73,9 @@ pub(crate) struct AgentLoop {
     reloads: ReloadSchedule,
     /// Units on this machine that were found different from what was ordered.
     drift: Drift,
-    memory_checks: MemoryChecks,
+    oom_checks: OomChecks,
     foreign_ports: ForeignPorts,
-    sizes: resize::Sizes,
+    sizes: resize::ResizeState,
     ended_logs: ArchivedLogs,
     log_sinks: LogSinks,
     system: NodeSystem,
@@ -108,7 +108,7 @@ impl AgentLoop {
     pub(crate) fn new(
         config: AgentConfig,
         launcher: Launcher,
-        generation: GenerationChoice,
+        generation: GenerationSelector,
         discovery: Option<Discovery>,
         activation: Option<Activation>,
         meter: Meter,
@@ -119,22 +119,22 @@ impl AgentLoop {
         }
         let (sender, events) = mpsc::unbounded_channel();
         let context = log_sinks::context(&config);
-        let store = VolumeStore::new(launcher.home.clone());
+        let store = VolumeStore::new(launcher.dirs.clone());
         Self {
             generation,
             state: NodeState::new(config.timings.clone()),
             runs: Runs::new(&config),
-            requirements: Requirements::new(&launcher.home),
+            requirements: Requirements::new(&launcher.dirs),
             renderer: Renderer::new(config.templates.clone()),
             reloads: ReloadSchedule::default(),
             drift: Drift::default(),
-            memory_checks: MemoryChecks::default(),
+            oom_checks: OomChecks::default(),
             foreign_ports: ForeignPorts::default(),
-            sizes: resize::Sizes::default(),
-            ended_logs: ArchivedLogs::open(&launcher.home, config.ended_logs),
-            log_sinks: LogSinks::new(launcher.home.clone(), context, sender.clone()),
+            sizes: resize::ResizeState::default(),
+            ended_logs: ArchivedLogs::open(&launcher.dirs, config.ended_logs),
+            log_sinks: LogSinks::new(launcher.dirs.clone(), context, sender.clone()),
             system: NodeSystem::new(activation),
-            mesh: NodeMesh::open(&launcher.home),
+            mesh: NodeMesh::open(&launcher.dirs),
             firewall: config.host.firewall.then(NodeFirewall::default),
             resolv_conf_problem: None,
             volume_scans: VolumeScans::new(&store),
@@ -157,12 +157,12 @@ impl AgentLoop {
     /// Adopts the replicas that an earlier agent left.
     #[tracing::instrument(name = "adopt_replicas", skip_all, fields(node = %self.config.node))]
     pub(crate) async fn adopt(&mut self) -> io::Result<()> {
-        for (id, home) in self.launcher.home.known_replicas()? {
-            let Adopted { found, order, running } = adopt(&id, &home).await;
+        for (id, dirs) in self.launcher.dirs.known_replicas()? {
+            let Adopted { found, spec, running } = adopt(&id, &dirs).await;
             let is_starting = matches!(found, InitialState::Starting { .. });
             self.state.adopt(id.clone(), found, self.now());
-            let Some(order) = order else { continue };
-            let mut run = Run::new(Arc::new(order), home);
+            let Some(spec) = spec else { continue };
+            let mut run = Run::new(Arc::new(spec), dirs);
             match running {
                 Some((process, watch)) if is_starting => {
                     self.runs.resume_sandbox(&run, process, watch, &mut self.tasks)
@@ -171,7 +171,7 @@ impl AgentLoop {
                     tracing::info!(replica = %id, pid = process.pid(), "taken over");
                     run.adopt(process.clone(), self.state.is_healthy(&id));
                     watch_memory(&mut run);
-                    self.runs.await_end(&run, process, watch, &mut self.tasks);
+                    self.runs.wait_for_exit(&run, process, watch, &mut self.tasks);
                 }
                 None if is_starting => self.runs.resume_start(&run, &mut self.tasks),
                 None => self.runs.release(&run).await,
@@ -221,11 +221,11 @@ impl AgentLoop {
                 how = &mut shutdown, if !self.stopping => match how {
                     Ok(Shutdown::Stop) => self.stopping = true,
                     // systemd would end the replicas last of all, when they have no network any more.
-                    Ok(Shutdown::Leave) if machine_stops().await => self.stopping = true,
+                    Ok(Shutdown::Leave) if is_host_shutting_down().await => self.stopping = true,
                     Ok(Shutdown::Leave) => return Some(Shutdown::Leave),
                     Err(_) => return None,
                 },
-                () = reached(&mut alarm, next) => if self.state.is_steady() && self.next_chore().is_none_or(|due| due > self.now()) {
+                () = reached(&mut alarm, next) => if self.state.is_steady() && self.next_housekeeping().is_none_or(|due| due > self.now()) {
                     // Only health checks are due, and their start changes no report.
                     next = self.act();
                     continue;
@@ -251,16 +251,16 @@ impl AgentLoop {
         Some(Shutdown::Stop)
     }
 
-    fn on_heartbeat_answered(&mut self, AckedHeartbeat { reply, sent }: AckedHeartbeat, link: &ServerLink) {
+    fn on_heartbeat_acked(&mut self, AckedHeartbeat { reply, sent }: AckedHeartbeat, link: &ServerLink) {
         if let Some(fence) = reply.fence {
             self.extend_deadline(sent + fence);
         }
         if reply.generation <= self.generation.number()
-            && self.generation.accept_doubted("the servers have no newer one")
+            && self.generation.accept_quarantined("the servers have no newer one")
         {
             self.apply_generation();
         }
-        link.pass_on(&reply);
+        link.dispatch_reply(&reply);
         if !reply.endpoints.is_empty() {
             self.requirements.endpoints.update(reply.endpoints);
             self.request_missing();
@@ -281,11 +281,11 @@ impl AgentLoop {
         let had_mesh = !self.mesh.published.borrow().is_empty();
         self.plan_mesh();
         if let Some(plan) = self.generation.plan() {
-            self.copies.follow(&plan.fetches);
+            self.copies.sync(&plan.fetches);
             self.clock.iter().for_each(|clock| clock.set_receiver(plan.receiver.as_ref()));
         }
         if let Some(plan) = self.generation.plan() {
-            self.meter.facts().follow(plan, &self.launcher.home, &self.state);
+            self.meter.facts().sync(plan, &self.launcher.dirs, &self.state);
         }
         self.sizes.schedule(self.now());
         self.volume_scans.request();
@@ -304,7 +304,7 @@ impl AgentLoop {
         // The servers renew the lease only while the node has singletons. One that started on the rest of an old lease would be
         // killed before the next renewal, and a job would lose an attempt.
         let left = until - Uptime::now();
-        self.state.permit_singletons(self.now() + left.duration() / 2);
+        self.state.allow_singletons_until(self.now() + left.duration() / 2);
     }
 
     /// Decides and carries out actions until none is due. Returns when to do so again.
@@ -319,20 +319,20 @@ impl AgentLoop {
             };
             let (actions, next) = decide(wanted, &mut self.state, now);
             if actions.is_empty() {
-                return next.into_iter().chain(self.next_chore()).min().map(|next| self.beginning + next);
+                return next.into_iter().chain(self.next_housekeeping()).min().map(|next| self.beginning + next);
             }
             for action in actions {
-                self.carry_out(action);
+                self.execute(action);
             }
         }
     }
 
     /// Returns the time of the next work that `core` does not decide on.
-    fn next_chore(&self) -> Option<Moment> {
+    fn next_housekeeping(&self) -> Option<Moment> {
         let times = [
             self.reloads.next(),
             self.drift.next(),
-            self.memory_checks.next(),
+            self.oom_checks.next(),
             self.generation.next(),
             self.foreign_ports.next(),
             self.sizes.next(),
@@ -343,7 +343,7 @@ impl AgentLoop {
         times.into_iter().flatten().min()
     }
 
-    fn carry_out(&mut self, action: Action) {
+    fn execute(&mut self, action: Action) {
         match action {
             Action::Start { id, incarnation } => {
                 if let Err(error) = self.start(&id, incarnation) {
@@ -356,11 +356,11 @@ impl AgentLoop {
             Action::Remove { id } => {
                 let run = self.runs.remove(&id);
                 // The directory of a job's attempt stays.
-                if !run.as_ref().is_some_and(|run| run.order.once) {
-                    let home = self.launcher.home.replica(&id);
-                    self.ended_logs.keep(&id, &home, (unix_time(), self.now()));
+                if !run.as_ref().is_some_and(|run| run.spec.once) {
+                    let dirs = self.launcher.dirs.replica(&id);
+                    self.ended_logs.keep(&id, &dirs, (unix_time(), self.now()));
                 }
-                self.launcher.remove(&id, run.as_ref().map(|run| &*run.order));
+                self.launcher.remove(&id, run.as_ref().map(|run| &*run.spec));
                 self.release_closures();
             }
         }

@@ -13,7 +13,7 @@ use tokio::sync::{Mutex, oneshot};
 use super::{AgentEvent, Tasks};
 
 /// The pause after the first failure, and the longest pause. An attempt can take minutes of the disk's time.
-const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(120));
+const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(120));
 
 /// The result of preparing the unit with this revision.
 pub(crate) struct PreparedUnit {
@@ -26,7 +26,7 @@ pub(crate) struct PreparedUnit {
 pub(super) struct Preparations {
     units: BTreeMap<Revision, Preparation>,
     /// Held while a driver prepares or tidies.
-    turn: Arc<Mutex<()>>,
+    driver_lock: Arc<Mutex<()>>,
 }
 
 #[derive(Default)]
@@ -59,16 +59,16 @@ impl Preparations {
             state.is_running = true;
             let pause = match state.failures {
                 0 => Duration::ZERO,
-                failures => PAUSE.0.saturating_mul(1 << (failures - 1).min(16)).min(PAUSE.1),
+                failures => RETRY_BACKOFF.0.saturating_mul(1 << (failures - 1).min(16)).min(RETRY_BACKOFF.1),
             };
             let revision = *revision;
             let unit = Arc::clone(&planned.unit);
             let system = plan.system.clone();
-            let turn = Arc::clone(&self.turn);
+            let driver_lock = Arc::clone(&self.driver_lock);
             let drivers = Arc::clone(drivers);
             tasks.spawn(async move {
                 tokio::time::sleep(pause).await;
-                let result = in_turn(&turn, move || driver.prepare(&drivers.host, &unit, &system)).await;
+                let result = run_serialized(&driver_lock, move || driver.prepare(&drivers.host, &unit, &system)).await;
                 AgentEvent::UnitPrepared(PreparedUnit { revision, result })
             });
         }
@@ -94,12 +94,12 @@ impl Preparations {
     }
 
     /// Has the drivers delete what they have made of packages that are gone.
-    pub(super) fn tidy(&self, drivers: &Arc<Drivers>) {
-        let turn = Arc::clone(&self.turn);
+    pub(super) fn prune(&self, drivers: &Arc<Drivers>) {
+        let driver_lock = Arc::clone(&self.driver_lock);
         let drivers = Arc::clone(drivers);
         tokio::spawn(async move {
-            in_turn(&turn, move || {
-                drivers.tidy();
+            run_serialized(&driver_lock, move || {
+                drivers.prune();
                 Ok(())
             })
             .await
@@ -108,8 +108,8 @@ impl Preparations {
 }
 
 /// Does blocking work when no other is being done. It gets a thread that does not keep the agent from ending.
-async fn in_turn(turn: &Mutex<()>, work: impl FnOnce() -> std::io::Result<()> + Send + 'static) -> std::io::Result<()> {
-    let _turn = turn.lock().await;
+async fn run_serialized(driver_lock: &Mutex<()>, work: impl FnOnce() -> std::io::Result<()> + Send + 'static) -> std::io::Result<()> {
+    let _turn = driver_lock.lock().await;
     let (sender, result) = oneshot::channel();
     std::thread::Builder::new().spawn(move || sender.send(work()))?;
     result.await.map_err(std::io::Error::other)?

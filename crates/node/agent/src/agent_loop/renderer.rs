@@ -8,7 +8,7 @@ use icefield_worker::TemplateWorker;
 use tokio::sync::Semaphore;
 
 use super::{AgentEvent, Tasks};
-use crate::files::{Drafts, FileError, RenderedFile};
+use crate::files::{FileDrafts, FileError, RenderedFile};
 
 /// Renders the templates of replicas in the background.
 pub(super) struct Renderer {
@@ -42,14 +42,14 @@ pub(crate) struct RenderedFiles {
 
 impl Renderer {
     /// The number of processes that may render templates at once. A malicious template can make each use some 200 MiB of memory.
-    const SLOTS: usize = 2;
+    const MAX_CONCURRENT: usize = 2;
 
     pub(super) fn new(worker: TemplateWorker) -> Self {
-        Self { worker, slots: Arc::new(Semaphore::new(Self::SLOTS)), busy: BTreeSet::new() }
+        Self { worker, slots: Arc::new(Semaphore::new(Self::MAX_CONCURRENT)), busy: BTreeSet::new() }
     }
 
     /// Renders the templates of a replica in a process of their own. The loop gets the result as [`AgentEvent::FilesRendered`].
-    pub(super) fn render(&mut self, id: &ReplicaId, drafts: Drafts, purpose: RenderPurpose, tasks: &mut Tasks) {
+    pub(super) fn render(&mut self, id: &ReplicaId, drafts: FileDrafts, purpose: RenderPurpose, tasks: &mut Tasks) {
         self.busy.insert(id.clone());
         let slots = Arc::clone(&self.slots);
         let worker = self.worker.clone();

@@ -45,8 +45,8 @@ impl AgentLoop {
         }
         let parameters =
             self.runs.next_parameters(self.state.restarts(id), self.state.failures(id), self.meter.facts().span(id));
-        let order = self.launcher.prepare(plan, id, incarnation, (&self.requirements.secrets, files), parameters)?;
-        self.runs.start(order, self.launcher.home.replica(id), rendered_from, &mut self.tasks);
+        let spec = self.launcher.prepare(plan, id, incarnation, (&self.requirements.secrets, files), parameters)?;
+        self.runs.start(spec, self.launcher.dirs.replica(id), rendered_from, &mut self.tasks);
         Ok(())
     }
 
@@ -81,10 +81,10 @@ impl AgentLoop {
                 tracing::info!(replica = %id, pid, "started");
                 run.process = Some(process);
                 watch_memory(run);
-                if run.order.size.is_some() {
+                if run.spec.size.is_some() {
                     self.sizes.schedule(now);
                 }
-                for port in run.order.incarnation.ports.values() {
+                for port in run.spec.incarnation.ports.values() {
                     self.foreign_ports.remove(*port);
                 }
                 // The data behind its files may have changed while it was starting.
@@ -100,15 +100,15 @@ impl AgentLoop {
             RunEvent::Ended(mut outcome, exit) => {
                 if let Outcome::OutOfMemory { limit } = &mut outcome {
                     // Its supervisor knows only the limit that it began with.
-                    *limit = run.order.memory;
-                    self.sizes.note_kill(&id, run, now);
+                    *limit = run.spec.memory;
+                    self.sizes.record_oom_kill(&id, run, now);
                 }
                 tracing::info!(replica = %id, "{outcome}");
                 run.process = None;
-                self.meter.facts().note_end(&id, &outcome);
+                self.meter.facts().record_exit(&id, &outcome);
                 self.state.on_event(&id, Event::Ended { how: outcome.to_string(), exit }, now);
                 if matches!(outcome, Outcome::TookPort { .. }) {
-                    self.state.hold_back(&id, now + self.config.timings.after_theft);
+                    self.state.delay_restart(&id, now + self.config.timings.port_hijack_delay);
                 }
                 // Another replica may wait for its volumes or ports.
                 self.request_missing();
@@ -123,7 +123,7 @@ impl AgentLoop {
             return None;
         };
         self.runs.get_numbered(id, *run)?;
-        Some(self.beginning + self.state.pass_again(id, *kind, health, self.now())?)
+        Some(self.beginning + self.state.record_repeat_pass(id, *kind, health, self.now())?)
     }
 
     pub(super) fn on_check_result(&mut self, CheckedRun { id, run, kind, result, health }: CheckedRun) {

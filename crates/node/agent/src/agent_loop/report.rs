@@ -11,7 +11,7 @@ impl AgentLoop {
     /// Publishes the current state to the servers, to the activation, and to the next agent.
     pub(super) fn publish_state(&mut self, link: &ServerLink) {
         self.runs.mark_health(&self.state);
-        self.meter.facts().note_starts(&self.state);
+        self.meter.facts().record_starts(&self.state);
         if self.system.is_active() {
             self.system.update(self.activation_input());
         }
@@ -34,7 +34,7 @@ impl AgentLoop {
             ended_logs: self.ended_logs.replicas().to_vec(),
             inventory: self.inventory(),
             copies: self.copies.report(),
-            log_sinks: self.log_sinks.troubles(),
+            log_sinks: self.log_sinks.failures(),
         });
     }
 
@@ -43,7 +43,7 @@ impl AgentLoop {
         match self.generation.current() {
             Some(generation) => ActivationInput {
                 generation: generation.number,
-                wanted: generation.config.nixos.clone(),
+                desired: generation.config.nixos.clone(),
                 planned: generation.config.replicas.keys().cloned().collect(),
                 healthy: self.state.healthy().cloned().collect(),
             },
@@ -68,13 +68,13 @@ impl AgentLoop {
 
     /// Returns a message if the plan names a system but this agent activates none.
     fn without_activation(&self) -> Option<String> {
-        let wanted = self.generation.plan()?.nixos.as_ref()?;
+        let desired = self.generation.plan()?.nixos.as_ref()?;
         if self.system.is_active() {
             return None;
         }
         Some(format!(
             "this agent activates no systems, so {} is left to others; --system-profile has it do so",
-            wanted.path.short()
+            desired.path.short()
         ))
     }
 }

@@ -19,7 +19,7 @@ use crate::mesh::MeshTargets;
 use crate::secrets::SecretStore;
 
 /// The time between two checks of the free space, while only past generations keep some closures.
-const COLLECTION_INTERVAL: Duration = Duration::from_secs(60);
+const GC_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The things that replicas need before they can start: secrets, closures, unpacked images, and the endpoints of services.
 pub(super) struct Requirements {
@@ -29,21 +29,21 @@ pub(super) struct Requirements {
     pub(super) preparations: Preparations,
     /// The time of the next check for disk pressure.
     pub(super) next_collection: Option<Moment>,
-    home: DataDir,
+    dirs: DataDir,
     /// The versions of secrets that are missing.
     pub(super) missing_secrets: watch::Sender<BTreeSet<SecretVersion>>,
     pub(super) missing_closures: watch::Sender<BTreeSet<StorePath>>,
 }
 
 impl Requirements {
-    pub(super) fn new(home: &DataDir) -> Self {
+    pub(super) fn new(dirs: &DataDir) -> Self {
         Self {
             secrets: SecretStore::default(),
-            closures: Closures::new(home.closures(), home.packages()),
-            endpoints: EndpointFiles::new(home.clone()),
+            closures: Closures::new(dirs.closures(), dirs.packages()),
+            endpoints: EndpointFiles::new(dirs.clone()),
             preparations: Preparations::default(),
             next_collection: None,
-            home: home.clone(),
+            dirs: dirs.clone(),
             missing_secrets: watch::Sender::default(),
             missing_closures: watch::Sender::default(),
         }
@@ -51,7 +51,7 @@ impl Requirements {
 
     /// Returns true if the disk is under pressure, or if a release did not fit.
     fn lacks_space(&self) -> bool {
-        let is_low = is_under_pressure(self.home.root());
+        let is_low = is_under_pressure(self.dirs.root());
         // Nix and Podman report their errors as text.
         let mut errors = self.closures.errors().chain(self.preparations.errors());
         is_low || errors.any(|error| error.to_lowercase().contains("no space left on device"))
@@ -59,7 +59,7 @@ impl Requirements {
 
     /// Ensures that there are files with the endpoints of the services that `plan` uses, and of no others.
     pub(super) fn use_endpoints(&mut self, plan: &NodeConfig, mesh: Arc<MeshTargets>) {
-        self.endpoints.use_only(used_services(&self.home, plan), mesh);
+        self.endpoints.use_only(used_services(&self.dirs, plan), mesh);
     }
 
     /// Requests the secrets and closures that `plan` lacks. Returns the replicas that cannot start yet, each with what it waits for.
@@ -85,7 +85,7 @@ impl Requirements {
             return Some(error.to_string());
         }
         let is_known =
-            |used: &ServiceName| self.endpoints.is_known(&self.home.endpoints_of(&id.service, &used.clone().into()));
+            |used: &ServiceName| self.endpoints.is_known(&self.dirs.endpoints_of(&id.service, &used.clone().into()));
         let service = planned.gateway.services().into_iter().find(|service| !is_known(service))?;
         Some(format!("waits for the endpoints of {service}: no server has told them yet"))
     }
@@ -102,7 +102,7 @@ impl Requirements {
             return Some(error.to_string());
         }
         let mut services = unit.files.values().flat_map(|file| file.peers());
-        let is_unknown = |used: &_| !self.endpoints.is_known(&self.home.endpoints_of(&id.service, used));
+        let is_unknown = |used: &_| !self.endpoints.is_known(&self.dirs.endpoints_of(&id.service, used));
         let service = services.find(is_unknown)?;
         Some(format!("waits for the endpoints of {service}: no server has told them yet"))
     }
@@ -118,7 +118,7 @@ impl AgentLoop {
         let mut waiting = self.requirements.request_missing(plan);
         waiting.extend(self.request_firewall());
         self.teams.extend(&plan.teams);
-        waiting.extend(self.runs.waiting_for_terminating(plan, &self.teams));
+        waiting.extend(self.runs.waiting_for_termination(plan, &self.teams));
         waiting.extend(self.runs.waiting_for_ports(plan));
         waiting.extend(self.waiting_for_volumes());
         if plan.mesh.is_some() {
@@ -148,7 +148,7 @@ impl AgentLoop {
         if !lacks_space {
             wanted.extend(self.generation.past_closures().cloned());
         }
-        self.requirements.next_collection = (wanted.len() > planned).then(|| self.now() + COLLECTION_INTERVAL);
+        self.requirements.next_collection = (wanted.len() > planned).then(|| self.now() + GC_INTERVAL);
         let released = self.requirements.closures.release_others(&wanted, self.runs.programs());
         // Under `icefield dev`, the store is the developer's.
         if released.closures && lacks_space && self.config.security.keyring().is_some() {
@@ -161,10 +161,10 @@ impl AgentLoop {
             });
         }
         if released.packages {
-            let packages = self.launcher.home.packages();
+            let packages = self.launcher.dirs.packages();
             // A package may have many files. The agent need not wait, and whatever stays is deleted at the next start.
             spawn_blocking(move || packages.empty_trash());
-            self.requirements.preparations.tidy(&self.launcher.drivers);
+            self.requirements.preparations.prune(&self.launcher.drivers);
         }
     }
 }

@@ -16,30 +16,30 @@ use super::AgentLoop;
 use crate::replica::Run;
 
 /// The time for which a kill is reported. It outlasts a change of the leader.
-const REPORTED_FOR: Duration = Duration::from_secs(60);
+const REPORT_TTL: Duration = Duration::from_secs(60);
 /// The pause after a size could not be changed.
-const RETRY: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// The state of changes of sizes.
 #[derive(Debug, Default)]
-pub(super) struct Sizes {
+pub(super) struct ResizeState {
     /// The replicas that were killed for want of memory, each with its limit and the time.
     killed: BTreeMap<ReplicaId, (Bytes, Moment)>,
     /// The time of the next look at the sizes of all runs.
     due: Option<Moment>,
 }
 
-impl Sizes {
+impl ResizeState {
     /// Notes that a process of `run` was killed for want of memory.
-    pub(super) fn note_kill(&mut self, id: &ReplicaId, run: &Run, now: Moment) {
-        if run.order.size.is_some() {
-            self.killed.insert(id.clone(), (run.order.memory, now));
+    pub(super) fn record_oom_kill(&mut self, id: &ReplicaId, run: &Run, now: Moment) {
+        if run.spec.size.is_some() {
+            self.killed.insert(id.clone(), (run.spec.memory, now));
         }
     }
 
     /// Returns the recent kills.
     pub(super) fn killed(&mut self, now: Moment) -> Vec<(ReplicaId, Bytes)> {
-        self.killed.retain(|_, (_, at)| now < *at + REPORTED_FOR);
+        self.killed.retain(|_, (_, at)| now < *at + REPORT_TTL);
         self.killed.iter().take(Heartbeat::MAX_KILLED).map(|(id, (limit, _))| (id.clone(), *limit)).collect()
     }
 
@@ -50,7 +50,7 @@ impl Sizes {
 
     /// Returns the time of the next look, or that at which a kill is no longer reported.
     pub(super) fn next(&self) -> Option<Moment> {
-        self.killed.values().map(|(_, at)| *at + REPORTED_FOR).chain(self.due).min()
+        self.killed.values().map(|(_, at)| *at + REPORT_TTL).chain(self.due).min()
     }
 }
 
@@ -61,8 +61,8 @@ impl AgentLoop {
         let (Some(_), Some(plan)) = (self.sizes.due.take_if(|due| *due <= now), self.generation.plan()) else { return };
         for (id, run) in self.runs.iter_mut().filter(|(_, run)| run.process.is_some()) {
             // A replica that needs a new process for its size has a new incarnation.
-            let planned = plan.replicas.get(id).filter(|planned| run.order.incarnation.is_of(plan, planned));
-            let Some((from, to)) = run.order.size.zip(planned.and_then(|planned| planned.size)) else { continue };
+            let planned = plan.replicas.get(id).filter(|planned| run.spec.incarnation.is_of(plan, planned));
+            let Some((from, to)) = run.spec.size.zip(planned.and_then(|planned| planned.size)) else { continue };
             if from == to {
                 continue;
             }
@@ -70,7 +70,7 @@ impl AgentLoop {
                 Ok(()) => tracing::info!(replica = %id, "resized to {to}"),
                 Err(error) => {
                     tracing::warn!(replica = %id, %error, "cannot be resized to {to} now");
-                    self.sizes.schedule(now + RETRY);
+                    self.sizes.schedule(now + RETRY_DELAY);
                 }
             }
         }
@@ -79,13 +79,13 @@ impl AgentLoop {
 
 /// Changes the limits of a run, and then its record. An agent that ends in between leaves the next one to do both again.
 fn resize(run: &mut Run, groups: &Groups, from: Size, to: Size) -> std::io::Result<()> {
-    let mut order = LaunchSpec { memory: to.memory, size: Some(to), ..LaunchSpec::clone(&run.order) };
-    let overhead = order.sandbox.as_ref().map_or(0, |sandbox| sandbox.overhead.get());
-    groups.resize(&order.groups, to.cpu, Bytes::new(to.memory.get().saturating_add(overhead)))?;
-    if let Some(units) = &mut order.units {
+    let mut spec = LaunchSpec { memory: to.memory, size: Some(to), ..LaunchSpec::clone(&run.spec) };
+    let overhead = spec.sandbox.as_ref().map_or(0, |sandbox| sandbox.overhead.get());
+    groups.resize(&spec.groups, to.cpu, Bytes::new(to.memory.get().saturating_add(overhead)))?;
+    if let Some(units) = &mut spec.units {
         units.resize(from, to)?;
     }
-    record::write(&run.home.run(), &order, Durability::ThisBoot).map_err(std::io::Error::other)?;
-    run.order = Arc::new(order);
+    record::write(&run.dirs.run(), &spec, Durability::ThisBoot).map_err(std::io::Error::other)?;
+    run.spec = Arc::new(spec);
     Ok(())
 }

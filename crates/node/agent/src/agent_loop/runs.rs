@@ -18,7 +18,7 @@ use tokio::task::spawn_blocking;
 use super::{AgentEvent, CheckedRun, Tasks};
 use crate::core::{CheckKind, CheckResult, NodeState};
 use crate::probe::{CheckedReplica, run_check};
-use crate::replica::{NumberedRunEvent, Run, RunEvent, RunParameters, RunWatch, Teams, await_end, await_ready, launch};
+use crate::replica::{NumberedRunEvent, Run, RunEvent, RunParameters, RunWatch, Teams, wait_for_exit, await_ready, launch};
 use crate::volumes::{Mounter, change_owner_of_directories};
 use crate::{AgentConfig, systemd};
 
@@ -53,7 +53,7 @@ impl Runs {
 
     /// Returns the replica's run if that has this number.
     pub(super) fn get_numbered(&mut self, id: &ReplicaId, number: u64) -> Option<&mut Run> {
-        self.runs.get_mut(id).filter(|run| run.order.run == number)
+        self.runs.get_mut(id).filter(|run| run.spec.run == number)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (&ReplicaId, &Run)> {
@@ -76,14 +76,14 @@ impl Runs {
     /// Returns the ports of the running replicas.
     pub(super) fn ports(&self) -> impl Iterator<Item = u16> {
         let running = self.runs.values().filter(|run| run.process.is_some());
-        running.flat_map(|run| run.order.incarnation.ports.values().copied())
+        running.flat_map(|run| run.spec.incarnation.ports.values().copied())
     }
 
     /// Returns the replicas of `plan` with a port that a replica outside it still has, each with the reason to wait.
     pub(super) fn waiting_for_ports(&self, plan: &NodeConfig) -> BTreeMap<ReplicaId, String> {
         let stopping = self.runs.iter().filter(|(id, run)| run.process.is_some() && !plan.replicas.contains_key(id));
         let holders: BTreeMap<u16, &ReplicaId> =
-            stopping.flat_map(|(id, run)| run.order.incarnation.ports.values().map(move |port| (*port, id))).collect();
+            stopping.flat_map(|(id, run)| run.spec.incarnation.ports.values().map(move |port| (*port, id))).collect();
         let waiting = plan.replicas.iter().filter_map(|(id, replica)| {
             let (port, holder) = replica.ports.values().find_map(|port| holders.get_key_value(port))?;
             Some((id.clone(), format!("waits for port {port}, until {holder} has stopped")))
@@ -93,15 +93,15 @@ impl Runs {
 
     /// Returns the new replicas of teams whose terminating replicas hold more memory than `plan` gives the team, each with the reason
     /// to wait. The leader has already released their quota, so a tenant could pile them up.
-    pub(super) fn waiting_for_terminating(&self, plan: &NodeConfig, teams: &Teams) -> BTreeMap<ReplicaId, String> {
+    pub(super) fn waiting_for_termination(&self, plan: &NodeConfig, teams: &Teams) -> BTreeMap<ReplicaId, String> {
         const SLOW_SHUTDOWN: Millis = Millis::new(15_000);
         let is_running = |id| self.runs.get(id).is_some_and(|run| run.process.is_some());
         let mut excess = BTreeMap::<String, i128>::new();
         for (id, run) in self.runs.iter().filter(|(id, _)| is_running(*id) && !plan.replicas.contains_key(id)) {
             if let Some(team) = teams.of(&id.service)
-                && run.order.drain.max(run.order.stop_grace) > SLOW_SHUTDOWN
+                && run.spec.drain.max(run.spec.stop_grace) > SLOW_SHUTDOWN
             {
-                *excess.entry(team).or_default() += i128::from(run.order.memory.get());
+                *excess.entry(team).or_default() += i128::from(run.spec.memory.get());
             }
         }
         for id in plan.replicas.keys() {
@@ -117,47 +117,47 @@ impl Runs {
 
     /// Returns the files of all programs, and the directories that they start in.
     pub(super) fn programs(&self) -> impl Iterator<Item = &Path> + Clone {
-        let programs = self.runs.values().map(|run| &run.order.program);
+        let programs = self.runs.values().map(|run| &run.spec.program);
         programs.flat_map(|program| [program.program.as_path(), program.directory.as_path()])
     }
 
     /// Adds a run of a replica, and returns the previous one.
     pub(super) fn insert(&mut self, id: ReplicaId, run: Run) -> Option<Run> {
-        self.last_number = self.last_number.max(run.order.run);
+        self.last_number = self.last_number.max(run.spec.run);
         self.runs.insert(id, run)
     }
 
     /// Waits for the end of a run that an earlier agent has started, and reports it.
-    pub(super) fn await_end(&self, run: &Run, process: Process, mut watch: RunWatch, tasks: &mut Tasks) {
-        let order = Arc::clone(&run.order);
-        let home = run.home.clone();
+    pub(super) fn wait_for_exit(&self, run: &Run, process: Process, mut watch: RunWatch, tasks: &mut Tasks) {
+        let spec = Arc::clone(&run.spec);
+        let dirs = run.dirs.clone();
         let mounter = self.mounter.clone();
         tasks.spawn(async move {
-            let (outcome, exit) = await_end(&home, &order, &process, &mut watch).await;
-            release(&mounter, &order, home).await;
-            event(&order, RunEvent::Ended(outcome, exit))
+            let (outcome, exit) = wait_for_exit(&dirs, &spec, &process, &mut watch).await;
+            release(&mounter, &spec, dirs).await;
+            event(&spec, RunEvent::Ended(outcome, exit))
         });
     }
 
     /// Continues a run whose units an earlier agent began to start.
     pub(super) fn resume_start(&self, run: &Run, tasks: &mut Tasks) {
-        let Some(units) = run.order.units.clone() else { return };
-        let order = Arc::clone(&run.order);
-        let home = run.home.clone();
-        let started = async move { systemd::await_start(&home, &order, &units).await };
+        let Some(units) = run.spec.units.clone() else { return };
+        let spec = Arc::clone(&run.spec);
+        let dirs = run.dirs.clone();
+        let started = async move { systemd::await_start(&dirs, &spec, &units).await };
         self.follow(run, started, tasks);
     }
 
     /// Continues a run whose container or virtual machine was not ready yet when an earlier agent ended.
     pub(super) fn resume_sandbox(&self, run: &Run, process: Process, watch: RunWatch, tasks: &mut Tasks) {
-        let order = Arc::clone(&run.order);
-        let home = run.home.clone();
-        self.follow(run, async move { await_ready(&home, &order, process, watch).await }, tasks);
+        let spec = Arc::clone(&run.spec);
+        let dirs = run.dirs.clone();
+        self.follow(run, async move { await_ready(&dirs, &spec, process, watch).await }, tasks);
     }
 
     /// Cleans up after a run that has ended.
     pub(super) async fn release(&self, run: &Run) {
-        release(&self.mounter, &run.order, run.home.clone()).await;
+        release(&self.mounter, &run.spec, run.dirs.clone()).await;
     }
 
     /// Returns the parameters of a new run.
@@ -170,32 +170,32 @@ impl Runs {
     /// Starts a run that was prepared. `rendered_from` is the revision of the templates and data that its files were rendered from.
     pub(super) fn start(
         &mut self,
-        order: LaunchSpec,
-        home: ReplicaDir,
+        spec: LaunchSpec,
+        dirs: ReplicaDir,
         rendered_from: Option<Revision>,
         tasks: &mut Tasks,
     ) {
-        let order = Arc::new(order);
-        let mut run = Run::new(Arc::clone(&order), home.clone());
+        let spec = Arc::new(spec);
+        let mut run = Run::new(Arc::clone(&spec), dirs.clone());
         run.rendered_from = rendered_from;
-        let before = self.runs.get(&order.replica).and_then(|run| run.order.units.clone());
-        if let (None, Some(before)) = (&order.units, &before) {
+        let before = self.runs.get(&spec.replica).and_then(|run| run.spec.units.clone());
+        if let (None, Some(before)) = (&spec.units, &before) {
             before.uninstall();
         }
         let mounter = self.mounter.clone();
         let shim = self.shim.clone();
-        let id = order.replica.clone();
+        let id = spec.replica.clone();
         let started = async move {
-            mounter.mount(&order.mounts).await.map_err(StartError::retryable)?;
-            change_owner_of_directories(&order).await.map_err(StartError::retryable)?;
-            let directory = home.clone();
-            let has_tmp = order.surroundings.private_tmp;
+            mounter.mount(&spec.mounts).await.map_err(StartError::retryable)?;
+            change_owner_of_directories(&spec).await.map_err(StartError::retryable)?;
+            let directory = dirs.clone();
+            let has_tmp = spec.exec_context.private_tmp;
             let renewed = spawn_blocking(move || renew_private_tmp(&directory, has_tmp)).await;
             renewed
                 .map_err(io::Error::other)
                 .flatten()
                 .map_err(|error| StartError::retryable(format!("cannot empty its private /tmp: {error}")))?;
-            launch(&home, &order, before.as_ref(), &shim).await
+            launch(&dirs, &spec, before.as_ref(), &shim).await
         };
         self.follow(&run, started, tasks);
         self.insert(id, run);
@@ -208,22 +208,22 @@ impl Runs {
         started: impl Future<Output = Result<(Process, RunWatch), StartError>> + Send + 'static,
         tasks: &mut Tasks,
     ) {
-        let order = Arc::clone(&run.order);
-        let home = run.home.clone();
+        let spec = Arc::clone(&run.spec);
+        let dirs = run.dirs.clone();
         let mounter = self.mounter.clone();
         let events = tasks.events();
         tasks.spawn(async move {
             let last = match started.await {
                 Ok((process, mut watch)) => {
                     // Sending fails only if the agent has ended.
-                    let _ = events.send(event(&order, RunEvent::Started(process.clone())));
-                    let (outcome, exit) = await_end(&home, &order, &process, &mut watch).await;
+                    let _ = events.send(event(&spec, RunEvent::Started(process.clone())));
+                    let (outcome, exit) = wait_for_exit(&dirs, &spec, &process, &mut watch).await;
                     RunEvent::Ended(outcome, exit)
                 }
                 Err(error) => RunEvent::NotStarted(error),
             };
-            release(&mounter, &order, home).await;
-            event(&order, last)
+            release(&mounter, &spec, dirs).await;
+            event(&spec, last)
         });
     }
 
@@ -246,17 +246,17 @@ impl Runs {
     /// Starts a health check of a replica.
     pub(super) fn check_health(&self, id: &ReplicaId, kind: CheckKind, health: Health, tasks: &mut Tasks) {
         let Some(run) = self.runs.get(id) else { return };
-        let order = &run.order;
-        let mut replica = CheckedReplica::new(Arc::clone(order), Arc::clone(&self.authorities));
+        let spec = &run.spec;
+        let mut replica = CheckedReplica::new(Arc::clone(spec), Arc::clone(&self.authorities));
         let mut secrets = None;
-        let is_nixos = order.sandbox.as_ref().is_some_and(|sandbox| sandbox.driver == "nixos");
+        let is_nixos = spec.sandbox.as_ref().is_some_and(|sandbox| sandbox.driver == "nixos");
         let checks_units = is_nixos && kind == CheckKind::Readiness;
         if checks_units || matches!(health.probe, Probe::Exec { .. }) {
             // An earlier agent may have started the process, so its secrets are read from its environment.
-            secrets = order.secret.as_ref().map(|secret| secret.names.clone()).zip(run.process.clone());
-            let with = |role: &str| [&self.shim[..], &[role.into(), run.home.root().into()]].concat();
+            secrets = spec.secret.as_ref().map(|secret| secret.names.clone()).zip(run.process.clone());
+            let with = |role: &str| [&self.shim[..], &[role.into(), run.dirs.root().into()]].concat();
             replica.shim = with("check");
-            replica.enter = order.sandbox.as_ref().map(|_| with("command"));
+            replica.enter = spec.sandbox.as_ref().map(|_| with("command"));
         }
         let id = id.clone();
         tasks.spawn(async move {
@@ -272,7 +272,7 @@ impl Runs {
                 let is_default = checks_units && health == *NixosContainer::unit_check();
                 result = if is_default { check_ports(&replica).await } else { run_check(&health, &replica).await };
             }
-            AgentEvent::HealthChecked(CheckedRun { id, run: replica.order.run, kind, result, health })
+            AgentEvent::HealthChecked(CheckedRun { id, run: replica.spec.run, kind, result, health })
         });
     }
 
@@ -303,19 +303,19 @@ pub(super) fn authorities(config: &AgentConfig) -> &Path {
     config.exchange.as_ref().map_or(usual, |exchange| &exchange.authorities)
 }
 
-fn event(order: &LaunchSpec, event: RunEvent) -> AgentEvent {
-    AgentEvent::Run(NumberedRunEvent { id: order.replica.clone(), run: order.run, event })
+fn event(spec: &LaunchSpec, event: RunEvent) -> AgentEvent {
+    AgentEvent::Run(NumberedRunEvent { id: spec.replica.clone(), run: spec.run, event })
 }
 
 /// Has the driver clean up after a run, and unmounts its volumes. A failure is only logged: the replica has ended all the same, and
 /// its next run uses the mount that is left.
-async fn release(mounter: &Mounter, order: &Arc<LaunchSpec>, home: ReplicaDir) {
-    if order.sandbox.is_some() {
-        let order = Arc::clone(order);
-        let _ = spawn_blocking(move || driver_of(&order).clean_up(&order, &home)).await;
+async fn release(mounter: &Mounter, spec: &Arc<LaunchSpec>, dirs: ReplicaDir) {
+    if spec.sandbox.is_some() {
+        let spec = Arc::clone(spec);
+        let _ = spawn_blocking(move || driver_of(&spec).clean_up(&spec, &dirs)).await;
     }
-    for error in mounter.unmount(&order.mounts).await {
-        tracing::warn!(replica = %order.replica, "{error}");
+    for error in mounter.unmount(&spec.mounts).await {
+        tracing::warn!(replica = %spec.replica, "{error}");
     }
 }
 
@@ -331,7 +331,7 @@ async fn check_units(replica: &CheckedReplica) -> CheckResult {
 
 /// Checks that all TCP ports accept connections. Many NixOS modules listen only on localhost by default.
 async fn check_ports(replica: &CheckedReplica) -> CheckResult {
-    for (port, _) in replica.order.tcp_ports() {
+    for (port, _) in replica.spec.tcp_ports() {
         if let CheckResult::Failed(reason) = run_check(&Health::new(Probe::Tcp { port: port.clone() }), replica).await {
             return CheckResult::Failed(format!("port {port}: {reason}; does `publish` have its number?"));
         }

@@ -21,11 +21,11 @@ use super::AgentLoop;
 use crate::api::{self, serve};
 use crate::closures::ClosureFetcher;
 use crate::exchange::Exchange;
-use crate::host::{FirewallReconciler, guard_metadata, keep_registered};
+use crate::host::{FirewallReconciler, block_metadata_service, keep_registered};
 use crate::mesh::MeshCertManager;
 use crate::metrics::{send_samples, serve_metrics};
 use crate::secrets::SecretFetcher;
-use crate::servers::{GenerationFollower, Heartbeats, NodeWatcher, Report, Servers, keep_servers_current};
+use crate::servers::{GenerationWatcher, Heartbeats, NodeWatcher, Report, Servers, refresh_server_list};
 use crate::{session, usage, volumes};
 
 /// The sockets on which an agent listens.
@@ -54,7 +54,7 @@ pub(super) struct ServerLink {
     /// The services whose endpoints the replicas use.
     used: watch::Sender<BTreeSet<ServiceName>>,
     /// Sends the last heartbeat.
-    farewell: Heartbeats,
+    final_heartbeat: Heartbeats,
 }
 
 impl ServerLink {
@@ -75,7 +75,7 @@ impl ServerLink {
     }
 
     /// Passes on the news in the response to a heartbeat.
-    pub(super) fn pass_on(&self, reply: &HeartbeatReply) {
+    pub(super) fn dispatch_reply(&self, reply: &HeartbeatReply) {
         set(&self.newest, reply.generation);
         set(&self.trust, reply.trust);
         set(&self.server_list, reply.servers);
@@ -89,29 +89,29 @@ impl ServerLink {
     /// Tells a server that the agent ends, and its replicas with it.
     pub(super) async fn send_leaving(&self) {
         let report = self.report.borrow().clone();
-        self.farewell.send_leaving(&report).await;
+        self.final_heartbeat.send_leaving(&report).await;
     }
 
     /// Tells a server that another agent will follow. Returns the time until which singletons may run.
     pub(super) async fn send_returning(&self) -> Option<Uptime> {
         let report = self.report.borrow().clone();
-        self.farewell.send_returning(&report).await
+        self.final_heartbeat.send_returning(&report).await
     }
 
     /// Starts to keep the agent's certificate and the list of servers up to date.
-    fn follow_trust(
+    fn watch_trust(
         &mut self,
         keyring: Keyring,
         directory: IdentityDirectory,
         configured: Vec<String>,
         servers: &Servers,
     ) {
-        let keeper =
+        let task =
             CertRenewer { keyring: keyring.clone(), directory, client: servers.client(), mark: self.trust.subscribe() };
         let list = self.server_list.subscribe();
-        self.spawn(keep_servers_current(keyring, configured, servers.clone(), list));
+        self.spawn(refresh_server_list(keyring, configured, servers.clone(), list));
         let servers = servers.clone();
-        self.spawn(keeper.run_after(async move {
+        self.spawn(task.run_after(async move {
             // A certificate must be renewed in time even if heartbeats do not get through.
             let _ = tokio::time::timeout(std::time::Duration::from_secs(60), servers.connected()).await;
             tokio::time::sleep(icefield_client::HeartbeatBackoff::certificate_delay(servers.every())).await;
@@ -148,13 +148,13 @@ impl AgentLoop {
             trust: watch::Sender::new(None),
             server_list: watch::Sender::new(None),
             used: watch::Sender::default(),
-            farewell: self.heartbeats(&servers, &contact, api, cache_address),
+            final_heartbeat: self.heartbeats(&servers, &contact, api, cache_address),
         };
         self.system.start(self.activation_input(), Some(Arc::clone(&exchange)), contact.subscribe(), &mut link.tasks);
         self.publish_state(&link);
-        let home = self.launcher.home.clone();
+        let dirs = self.launcher.dirs.clone();
         if let Some(keyring) = security.keyring().cloned() {
-            link.follow_trust(keyring, IdentityDirectory::new(home.root()), configured, &servers);
+            link.watch_trust(keyring, IdentityDirectory::new(dirs.root()), configured, &servers);
         }
         let events = self.tasks.events();
         let node = self.config.node.clone();
@@ -163,15 +163,15 @@ impl AgentLoop {
             NodeWatcher { servers: servers.clone(), node, address, watched: heartbeats.watched.subscribe() }.run(),
         );
         link.spawn(heartbeats.run(alarm, link.report.subscribe(), events.clone()));
-        link.spawn(servers.clone().move_to_leaders());
-        link.spawn(self.generation_follower(&servers, &link).run(events.clone()));
+        link.spawn(servers.clone().track_leader());
+        link.spawn(self.generation_watcher(&servers, &link).run(events.clone()));
         link.spawn(self.secret_fetcher(&servers).run(events.clone()));
         if let Some(cache) = cache {
             let has_nix = self.launcher.drivers.names().iter().any(|kind| kind == "nix");
             let nix = has_nix.then(|| self.config.nix.clone());
             link.spawn(Arc::clone(&exchange).serve(cache, nix));
         }
-        link.spawn(self.mesh_keeper(&servers).run(events.clone()));
+        link.spawn(self.mesh_cert_manager(&servers).run(events.clone()));
         self.manage_host(&servers, &mut link);
         link.spawn(self.closure_fetcher(exchange).run(events));
         link.spawn(send_samples(Arc::clone(&self.meter), servers.clone()));
@@ -181,13 +181,13 @@ impl AgentLoop {
         if let Some(discovery) = self.discovery.take() {
             link.spawn(discovery.run(servers, self.mesh.published.subscribe(), link.used.subscribe()));
         }
-        let limits = volumes::watch_limits(home.clone(), self.volume_scans.limits.subscribe(), self.tasks.events());
+        let limits = volumes::watch_limits(dirs.clone(), self.volume_scans.limits.subscribe(), self.tasks.events());
         link.spawn(limits.map(drop));
         let sessions =
-            session::router(home.clone(), self.config.shim_command.clone(), self.holds.clone(), self.teams.clone());
-        let usage = usage::router(home.clone(), self.config.node.clone());
+            session::router(dirs.clone(), self.config.shim_command.clone(), self.holds.clone(), self.teams.clone());
+        let usage = usage::router(dirs.clone(), self.config.node.clone());
         let sends = volumes::routes::for_nodes(self.holds.clone());
-        let router = api::router(home, self.config.system.clone()).merge(sessions).merge(usage);
+        let router = api::router(dirs, self.config.system.clone()).merge(sessions).merge(usage);
         let router = router.merge(volumes::routes::for_servers(self.holds.clone()));
         let router = router.merge(crate::metrics::router(Arc::clone(&self.meter)));
         link.spawn(serve(
@@ -206,17 +206,17 @@ impl AgentLoop {
             link.spawn(keep_registered(path.clone(), dns, self.tasks.events()));
         }
         if let Some(is_blocked) = self.config.host.blocks_metadata {
-            link.spawn(guard_metadata(Arc::clone(&self.launcher.drivers), is_blocked));
+            link.spawn(block_metadata_service(Arc::clone(&self.launcher.drivers), is_blocked));
         }
         if let Some(firewall) = &self.firewall {
-            let keeper = FirewallReconciler {
+            let task = FirewallReconciler {
                 servers: servers.clone(),
                 node: self.config.node.clone(),
                 drivers: Arc::clone(&self.launcher.drivers),
-                peers_file: self.launcher.home.peers(),
+                peers_file: self.launcher.dirs.peers(),
                 ports: firewall.ports.subscribe(),
             };
-            link.spawn(keeper.run(self.tasks.events()));
+            link.spawn(task.run(self.tasks.events()));
         }
     }
 
@@ -244,11 +244,11 @@ impl AgentLoop {
             capacity: self.config.capacity,
             drivers,
             timings: self.config.timings.clone(),
-            data: self.launcher.home.root().to_owned(),
+            data: self.launcher.dirs.root().to_owned(),
             beginning: self.beginning,
             started: self.started,
             boot: boot_id().ok().map(Line::from),
-            directory: self.launcher.home.root().metadata().ok().map(|directory| [directory.dev(), directory.ino()]),
+            directory: self.launcher.dirs.root().metadata().ok().map(|directory| [directory.dev(), directory.ino()]),
             clock: self.clock.as_ref().map_or_else(|| watch::channel(None).1, |clock| clock.reports()),
             contact: contact.clone(),
             watched: watch::Sender::new(None),
@@ -261,11 +261,11 @@ impl AgentLoop {
         let sources = self.config.sources.clone();
         let security = self.config.security.clone();
         let config = self.config.exchange.as_ref();
-        Exchange::new(node, servers.clone(), sources, security, config, &self.launcher.home)
+        Exchange::new(node, servers.clone(), sources, security, config, &self.launcher.dirs)
     }
 
-    fn generation_follower(&self, servers: &Servers, link: &ServerLink) -> GenerationFollower {
-        GenerationFollower {
+    fn generation_watcher(&self, servers: &Servers, link: &ServerLink) -> GenerationWatcher {
+        GenerationWatcher {
             servers: servers.clone(),
             node: self.config.node.clone(),
             timings: self.config.timings.clone(),
@@ -283,7 +283,7 @@ impl AgentLoop {
         }
     }
 
-    fn mesh_keeper(&self, servers: &Servers) -> MeshCertManager {
+    fn mesh_cert_manager(&self, servers: &Servers) -> MeshCertManager {
         MeshCertManager {
             servers: servers.clone(),
             node: self.config.node.clone(),
@@ -297,10 +297,10 @@ impl AgentLoop {
     fn closure_fetcher(&self, exchange: Arc<Exchange>) -> ClosureFetcher {
         ClosureFetcher {
             exchange,
-            packages: self.launcher.home.packages(),
+            packages: self.launcher.dirs.packages(),
             nix: self.config.nix.clone(),
             sources: self.config.sources.clone(),
-            directory: self.launcher.home.closures(),
+            directory: self.launcher.dirs.closures(),
             retry: self.config.timings.retry,
             missing: self.requirements.missing_closures.subscribe(),
         }

@@ -15,19 +15,19 @@ impl AgentLoop {
         self.publish_state(link);
         link.send_leaving().await;
         for (_, run) in self.runs.iter() {
-            Groups::remove(&run.order.groups);
-            if let Some(units) = &run.order.units {
+            Groups::remove(&run.spec.groups);
+            if let Some(units) = &run.spec.units {
                 units.uninstall();
             }
-            if !run.order.once {
+            if !run.spec.once {
                 // The next agent would take this end for a failure. The record of a job stays, so that it is not run again.
-                let _ = std::fs::remove_file(run.home.process());
+                let _ = std::fs::remove_file(run.dirs.process());
             }
         }
         self.remove_mesh();
-        private::clear(&self.launcher.home);
-        let home = self.launcher.home.clone();
-        let _ = tokio::task::spawn_blocking(move || shut_down_drivers(&home)).await;
+        private::clear(&self.launcher.dirs);
+        let dirs = self.launcher.dirs.clone();
+        let _ = tokio::task::spawn_blocking(move || shut_down_drivers(&dirs)).await;
     }
 
     /// Ends the agent and leaves its replicas to the next one. Singletons may run on for as long as the change of agents may take.

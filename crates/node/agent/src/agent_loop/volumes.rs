@@ -61,18 +61,18 @@ impl AgentLoop {
         }
         self.volume_scans.due = None;
         self.volume_scans.is_running = true;
-        let wanted = self.generation.plan().map(wanted_volumes).unwrap_or_default();
-        let limits = self.generation.plan().map(|plan| VolumeLimit::all(&self.launcher.home, plan));
+        let desired = self.generation.plan().map(desired_volumes).unwrap_or_default();
+        let limits = self.generation.plan().map(|plan| VolumeLimit::all(&self.launcher.dirs, plan));
         self.volume_scans.limits.send_replace(limits.unwrap_or_default());
         let store = self.holds.store().clone();
         self.tasks.spawn(async move {
-            let scan = spawn_blocking(move || store.sync(&wanted)).await;
+            let scan = spawn_blocking(move || store.sync(&desired)).await;
             AgentEvent::VolumesScanned(scan.map_err(io::Error::other).flatten())
         });
     }
 
     pub(super) fn on_volumes_scanned(&mut self, scan: io::Result<Scan>) {
-        let is_planned = self.generation.plan().is_some_and(|plan| !wanted_volumes(plan).is_empty());
+        let is_planned = self.generation.plan().is_some_and(|plan| !desired_volumes(plan).is_empty());
         if is_planned || !scan.as_ref().is_ok_and(|scan| scan.volumes.is_empty()) {
             let due = self.now() + SCAN_INTERVAL;
             self.volume_scans.due.get_or_insert(due);
@@ -109,11 +109,11 @@ impl AgentLoop {
         let sends = plan
             .sends
             .iter()
-            .map(|(id, send)| (*id, SentVolume { send: send.clone(), is_still: self.state.is_still(&send.replica) }));
+            .map(|(id, send)| (*id, SentVolume { send: send.clone(), is_quiesced: self.state.is_quiesced(&send.replica) }));
         let is_service = |id: &ReplicaId| plan.unit(id).is_some_and(|planned| !planned.unit.once);
         let with_volumes = plan.replicas.iter().filter(|(id, replica)| !replica.volumes.is_empty() && is_service(id));
         let replicas = with_volumes.map(|(id, replica)| {
-            (id.clone(), ReplicaVolumes { ids: replica.volume_ids(), is_still: self.state.is_still(id) })
+            (id.clone(), ReplicaVolumes { ids: replica.volume_ids(), is_quiesced: self.state.is_quiesced(id) })
         });
         self.holds.set_volumes(NodeVolumes { replicas: replicas.collect(), sends: sends.collect() });
     }
@@ -141,9 +141,9 @@ impl AgentLoop {
         if planned.preparation.is_some() {
             return scan.errors.get(&planned.id).map_or_else(|| waits(&"it is being prepared"), |error| waits(error));
         }
-        let lock = self.launcher.home.volume(planned.id).lock();
+        let lock = self.launcher.dirs.volume(planned.id).lock();
         let mut others = self.runs.iter().filter(|(other, run)| *other != id && run.process.is_some());
-        let (other, _) = others.find(|(_, run)| run.order.locks.contains(&lock))?;
+        let (other, _) = others.find(|(_, run)| run.spec.locks.contains(&lock))?;
         waits(&format_args!("{other} still uses it"))
     }
 
@@ -163,13 +163,13 @@ impl AgentLoop {
     }
 }
 
-fn wanted_volumes(plan: &NodeConfig) -> Vec<DesiredVolume> {
-    let mut wanted = Vec::new();
+fn desired_volumes(plan: &NodeConfig) -> Vec<DesiredVolume> {
+    let mut desired = Vec::new();
     for (id, replica) in &plan.replicas {
         for (key, planned) in &replica.volumes {
             let owner = VolumeOwner::of(id, plan.unit(id).is_some_and(|planned| planned.unit.once));
-            wanted.push(DesiredVolume { planned: planned.clone(), owner, key: key.clone() });
+            desired.push(DesiredVolume { planned: planned.clone(), owner, key: key.clone() });
         }
     }
-    wanted
+    desired
 }

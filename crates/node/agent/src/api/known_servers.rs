@@ -18,7 +18,7 @@ pub(super) struct KnownServers {
 
 impl KnownServers {
     /// The least time between two surveys, so that nobody can make agents flood their servers.
-    const APART: Duration = Duration::from_secs(1);
+    const MIN_SURVEY_INTERVAL: Duration = Duration::from_secs(1);
 
     pub(super) fn new(keyring: Keyring, configured: Vec<String>) -> Self {
         Self { keyring, configured, surveyed: Mutex::default() }
@@ -41,7 +41,7 @@ impl KnownServers {
         // The server may have joined a moment ago, or may have been restored with a new key.
         let mut surveyed = self.surveyed.lock().await;
         let (_, current) = match &mut *surveyed {
-            Some(last) if last.0.elapsed() < Self::APART => last,
+            Some(last) if last.0.elapsed() < Self::MIN_SURVEY_INTERVAL => last,
             outdated => {
                 let result = DiscoveryResult::of_all(&self.keyring, &known, &self.configured).await;
                 outdated.insert((Instant::now(), result.map(|result| result.servers).unwrap_or_default()))

@@ -3,7 +3,7 @@ use std::io;
 use std::path::PathBuf;
 
 use icefield_api::LogEntry;
-use icefield_runtime::log::LineTimes;
+use icefield_runtime::log::TimestampReader;
 use icefield_runtime::time::unix_time;
 use icefield_spec::Timestamp;
 use regex::bytes::{Regex, RegexBuilder};
@@ -27,7 +27,7 @@ pub(super) struct LogLines {
     /// The logs that come after this one.
     later: VecDeque<PathBuf>,
     filter: LineFilter,
-    times: LineTimes,
+    times: TimestampReader,
     /// The file of the last piece, and the position after that piece.
     inode: u64,
     end: u64,
@@ -75,18 +75,18 @@ pub(super) enum PatternError {
 
 impl LineFilter {
     /// The maximum sizes of a regular expression, as text and compiled, in bytes. The time of a search depends on the latter.
-    const PATTERN: usize = 1000;
-    const COMPILED: usize = 1 << 20;
+    const MAX_PATTERN_BYTES: usize = 1000;
+    const MAX_COMPILED_BYTES: usize = 1 << 20;
 
     /// Compiles a regular expression.
     ///
     /// # Errors
     /// It is not valid or too large.
     pub(super) fn compile(pattern: &str) -> Result<Regex, PatternError> {
-        if pattern.len() > Self::PATTERN {
-            return Err(PatternError::TooLong { max: Self::PATTERN });
+        if pattern.len() > Self::MAX_PATTERN_BYTES {
+            return Err(PatternError::TooLong { max: Self::MAX_PATTERN_BYTES });
         }
-        let regex = RegexBuilder::new(pattern).size_limit(Self::COMPILED).dfa_size_limit(Self::COMPILED).build();
+        let regex = RegexBuilder::new(pattern).size_limit(Self::MAX_COMPILED_BYTES).dfa_size_limit(Self::MAX_COMPILED_BYTES).build();
         regex.map_err(|error| {
             let text = error.to_string();
             let reason = text.lines().last().unwrap_or_default().trim_start_matches("error: ");
@@ -95,11 +95,11 @@ impl LineFilter {
     }
 
     /// True if every line is admitted.
-    pub(super) const fn is_open(&self) -> bool {
+    pub(super) const fn matches_all(&self) -> bool {
         self.since.is_none() && self.until.is_none() && self.grep.is_none()
     }
 
-    fn admits(&self, begin: &LineStart, line: &[u8]) -> bool {
+    fn is_match(&self, begin: &LineStart, line: &[u8]) -> bool {
         self.since.is_none_or(|since| begin.at.unwrap_or(begin.changed) >= since)
             && self.until.is_none_or(|until| begin.at.is_none_or(|at| at < until))
             && self.grep.as_ref().is_none_or(|grep| grep.is_match(line))
@@ -108,11 +108,11 @@ impl LineFilter {
 
 impl LogLines {
     /// The number of pieces that one step reads at most.
-    const CHUNKS: usize = 16;
+    const MAX_CHUNKS_PER_STEP: usize = 16;
     /// The size of the found lines in bytes at which a step ends.
-    const ENOUGH: usize = 64 << 10;
+    const MAX_BYTES_PER_STEP: usize = 64 << 10;
     /// The most lines that can be asked for from the end of a filtered log.
-    const TAIL: usize = 1 << 16;
+    const MAX_TAIL_LINES: usize = 1 << 16;
 
     /// Reads the logs at `paths`, beginning with the oldest lines.
     pub(super) fn open(paths: impl IntoIterator<Item = PathBuf>, filter: LineFilter) -> io::Result<Self> {
@@ -124,11 +124,11 @@ impl LogLines {
     /// Reads the last `lines` lines that `filter` admits, and then those that follow.
     pub(super) fn open_tail(paths: Vec<PathBuf>, filter: LineFilter, lines: u64) -> io::Result<Self> {
         if let [path] = paths.as_slice()
-            && filter.is_open()
+            && filter.matches_all()
         {
             return Ok(Self::begin(LogReader::open(path.clone(), Some(lines))?, VecDeque::new(), filter));
         }
-        let lines = usize::try_from(lines).unwrap_or(Self::TAIL).min(Self::TAIL);
+        let lines = usize::try_from(lines).unwrap_or(Self::MAX_TAIL_LINES).min(Self::MAX_TAIL_LINES);
         let begun = unix_time();
         let mut last: VecDeque<LineStart> = VecDeque::new();
         let mut scan = Self::open(paths.clone(), filter.clone())?;
@@ -141,7 +141,7 @@ impl LogLines {
         // A program may write faster than its log can be searched.
         while scan.step(&mut note)? && scan.times.latest().is_none_or(|at| at <= begun) {}
         if let Some(PartialLine { begin, bytes }) = &scan.unfinished
-            && filter.admits(begin, bytes)
+            && filter.is_match(begin, bytes)
         {
             note(begin, bytes);
         }
@@ -152,19 +152,19 @@ impl LogLines {
     }
 
     fn begin(reader: LogReader, later: VecDeque<PathBuf>, filter: LineFilter) -> Self {
-        let times = LineTimes::default();
+        let times = TimestampReader::default();
         Self { reader, later, filter, times, inode: 0, end: 0, unfinished: None, caught_up: None }
     }
 
     /// Returns the next lines, each with its time if `timed` is true.
     pub(super) fn next(&mut self, timed: bool) -> io::Result<FoundLines> {
         let mut batch = FoundLines::default();
-        for _ in 0..Self::CHUNKS {
+        for _ in 0..Self::MAX_CHUNKS_PER_STEP {
             if !self.step(|begin, line| write(&mut batch.text, begin, line, timed))? {
                 batch.is_end = true;
                 break;
             }
-            if batch.text.len() >= Self::ENOUGH {
+            if batch.text.len() >= Self::MAX_BYTES_PER_STEP {
                 break;
             }
         }
@@ -180,7 +180,7 @@ impl LogLines {
 
     fn end_line(&mut self, mut found: impl FnMut(&LineStart, &[u8])) {
         if let Some(PartialLine { begin, bytes }) = self.unfinished.take()
-            && self.filter.admits(&begin, &bytes)
+            && self.filter.is_match(&begin, &bytes)
         {
             found(&begin, &bytes);
         }
@@ -188,8 +188,8 @@ impl LogLines {
 
     /// Reads one piece, and calls `found` for each line that the filter admits. Returns false if there is no more output yet.
     fn step(&mut self, mut found: impl FnMut(&LineStart, &[u8])) -> io::Result<bool> {
-        let piece = self.reader.next()?;
-        if piece.bytes.is_empty() {
+        let chunk = self.reader.next()?;
+        if chunk.bytes.is_empty() {
             let Some(next) = self.later.pop_front() else {
                 self.caught_up = Some(unix_time());
                 return Ok(false);
@@ -198,21 +198,21 @@ impl LogLines {
             self.reader = LogReader::open(next, None)?;
             return Ok(true);
         }
-        self.find_times(&piece);
-        let mut position = piece.start;
-        for part in piece.bytes.split_inclusive(|byte| *byte == b'\n') {
+        self.find_times(&chunk);
+        let mut position = chunk.start;
+        for part in chunk.bytes.split_inclusive(|byte| *byte == b'\n') {
             let begin = LineStart {
                 // Output that came after everything had been read is newer than that, also if its log has no exact times.
                 at: self.times.at(position).max(self.caught_up),
                 later: self.later.len(),
-                inode: piece.inode,
+                inode: chunk.inode,
                 position,
-                changed: piece.changed,
+                changed: chunk.changed,
             };
             position += part.len() as u64;
             match (part.strip_suffix(b"\n"), &mut self.unfinished) {
                 (Some(line), None) => {
-                    if self.filter.admits(&begin, line) {
+                    if self.filter.is_match(&begin, line) {
                         found(&begin, line);
                     }
                 }
@@ -229,14 +229,14 @@ impl LogLines {
     }
 
     /// Reads the times of a piece.
-    fn find_times(&mut self, piece: &Chunk) {
+    fn find_times(&mut self, chunk: &Chunk) {
         // A log that systemd writes is truncated when it is full.
-        if piece.inode != self.inode || piece.start < self.end {
-            self.times = LineTimes::find(self.reader.path(), piece.inode);
+        if chunk.inode != self.inode || chunk.start < self.end {
+            self.times = TimestampReader::find(self.reader.path(), chunk.inode);
         }
-        self.inode = piece.inode;
-        self.end = piece.start + piece.bytes.len() as u64;
-        self.times.read(piece.start, self.end);
+        self.inode = chunk.inode;
+        self.end = chunk.start + chunk.bytes.len() as u64;
+        self.times.read(chunk.start, self.end);
     }
 }
 
@@ -264,9 +264,9 @@ mod tests {
     /// Writes a log whose lines `0`, `1`, `2` … are one second apart.
     fn written(directory: &Path, numbers: std::ops::Range<u64>) -> PathBuf {
         let path = directory.join("log");
-        let pieces = numbers.map(|number| (at(number * 1000), format!("{number}\n")));
+        let chunks = numbers.map(|number| (at(number * 1000), format!("{number}\n")));
         let mut log = RotatingLog::new(path.clone(), LogLimits { file_bytes: 20, files: 4 });
-        pieces.for_each(|(at, text)| log.write_at(at, text.as_bytes()));
+        chunks.for_each(|(at, text)| log.write_at(at, text.as_bytes()));
         drop(log);
         path
     }

@@ -27,7 +27,7 @@ use crate::replica::archived_logs;
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Limits the number of logs that are searched at the same time, so that most CPUs are left to the replicas.
-static SEARCHES: Semaphore = Semaphore::const_new(2);
+static SEARCH_PERMITS: Semaphore = Semaphore::const_new(2);
 
 /// The options of a request for a log.
 #[derive(Debug, Deserialize)]
@@ -45,7 +45,7 @@ pub(super) struct LogQuery {
 
 /// Returns the log of a replica.
 pub(super) async fn logs(
-    State(home): State<DataDir>,
+    State(dirs): State<DataDir>,
     Path((service, index)): Path<(String, String)>,
     query: Result<Query<LogQuery>, QueryRejection>,
 ) -> Response {
@@ -71,12 +71,12 @@ pub(super) async fn logs(
         Ok(grep) => grep,
         Err(error) => return error_response(ErrorCode::Invalid, error.to_string()),
     };
-    let replica = home.replica(&id);
+    let replica = dirs.replica(&id);
     let is_here = replica.root().is_dir();
     // Earlier output of the same replica belongs to the time that is asked for.
     let mut paths = match query.since {
         None if is_here => Vec::new(),
-        since => archived_logs::of_replica(&home, &id, since.unwrap_or_default()),
+        since => archived_logs::of_replica(&dirs, &id, since.unwrap_or_default()),
     };
     if !is_here && paths.is_empty() {
         return error_response(ErrorCode::NotFound, format!("there is no replica {id} on this node"));
@@ -86,7 +86,7 @@ pub(super) async fn logs(
     }
     let follow = query.follow.then(|| replica.root().to_owned());
     let filter = LineFilter { since: query.since, until: query.until, grep };
-    if query.times || !filter.is_open() || !is_here {
+    if query.times || !filter.matches_all() || !is_here {
         let lines = LineStream { follow, timed: query.times, paused: false };
         let kind = if query.times { TIMED_LOG } else { "text/plain; charset=utf-8" };
         return ([(header::CONTENT_TYPE, kind)], Body::from_stream(lines.read(paths, filter, query.tail)))
@@ -107,7 +107,7 @@ fn stream(reader: LogReader, follow: Option<PathBuf>) -> impl Stream<Item = Resu
         let (mut reader, follow) = state?;
         loop {
             match reader.next() {
-                Ok(piece) if !piece.bytes.is_empty() => return Some((Ok(piece.bytes.into()), Some((reader, follow)))),
+                Ok(chunk) if !chunk.bytes.is_empty() => return Some((Ok(chunk.bytes.into()), Some((reader, follow)))),
                 Ok(_) if follow.as_ref().is_some_and(|directory| directory.is_dir()) => {
                     tokio::time::sleep(FOLLOW_INTERVAL).await
                 }
@@ -185,6 +185,6 @@ impl LineStream {
 
 /// Runs a search in a log apart from the agent's other work.
 async fn search<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
-    let _permit = SEARCHES.acquire().await.map_err(io::Error::other)?;
+    let _permit = SEARCH_PERMITS.acquire().await.map_err(io::Error::other)?;
     spawn_blocking(work).await.map_err(io::Error::other)?
 }

@@ -71,9 +71,9 @@ impl LogReader {
             if file.metadata()?.len() < file.stream_position()? {
                 file.seek(SeekFrom::Start(0))?;
             }
-            let piece = read(file)?;
-            if !piece.bytes.is_empty() {
-                return Ok(piece);
+            let chunk = read(file)?;
+            if !chunk.bytes.is_empty() {
+                return Ok(chunk);
             }
             let inode = file.metadata()?.ino();
             let mut files = self.files()?;
@@ -126,12 +126,12 @@ impl LogReader {
             while end > 0 {
                 let start = end.saturating_sub(CHUNK_SIZE as u64);
                 file.seek(SeekFrom::Start(start))?;
-                let mut piece = vec![0; usize::try_from(end - start).unwrap_or(CHUNK_SIZE)];
-                file.read_exact(&mut piece)?;
-                for (at, _) in piece.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n') {
+                let mut chunk = vec![0; usize::try_from(end - start).unwrap_or(CHUNK_SIZE)];
+                file.read_exact(&mut chunk)?;
+                for (at, _) in chunk.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n') {
                     let after = start + at as u64 + 1;
                     // The very last line end only ends a line. All others also begin one.
-                    if at_end && at + 1 == piece.len() {
+                    if at_end && at + 1 == chunk.len() {
                         at_end = false;
                         continue;
                     }
@@ -211,8 +211,8 @@ mod tests {
     }
 
     fn rest(reader: &mut LogReader) -> String {
-        let pieces = std::iter::from_fn(|| Some(reader.next().unwrap().bytes).filter(|piece| !piece.is_empty()));
-        String::from_utf8(pieces.flatten().collect()).unwrap()
+        let chunks = std::iter::from_fn(|| Some(reader.next().unwrap().bytes).filter(|chunk| !chunk.is_empty()));
+        String::from_utf8(chunks.flatten().collect()).unwrap()
     }
 
     #[test]

@@ -15,8 +15,8 @@ use crate::activation::{closure};
 use crate::generation::{history};
 
 /// Returns the routes of the agent's own API.
-pub(crate) fn router(home: DataDir, system: Option<SystemConfig>) -> Router {
-    let source = Arc::new((home.generations(), system));
+pub(crate) fn router(dirs: DataDir, system: Option<SystemConfig>) -> Router {
+    let source = Arc::new((dirs.generations(), system));
     Router::new()
         .route("/healthz", get(async || "ok\n"))
         .route("/v1/reach", get(try_handshake))
@@ -34,7 +34,7 @@ pub(crate) fn router(home: DataDir, system: Option<SystemConfig>) -> Router {
         .method_not_allowed_fallback(async || {
             error_response(ErrorCode::MethodNotAllowed, "only GET, and DELETE for volumes")
         })
-        .with_state(home)
+        .with_state(dirs)
 }
 
 /// The query of a request for a handshake.

@@ -50,8 +50,8 @@ pub(crate) async fn serve(
     let (security, keyring, router) = match security {
         Security::Tls(keyring) => {
             let servers = Arc::new(KnownServers::new(keyring.clone(), servers));
-            let router = router.layer(from_fn_with_state(servers, admit_server));
-            let for_nodes = for_nodes.layer(from_fn_with_state(keyring.clone(), admit_node));
+            let router = router.layer(from_fn_with_state(servers, authenticate_server));
+            let for_nodes = for_nodes.layer(from_fn_with_state(keyring.clone(), authenticate_node));
             let router = router.merge(for_nodes);
             (icefield_listen::Security::Rotating(keyring.server_configs()), Some(keyring), router)
         }
@@ -66,23 +66,23 @@ pub(crate) async fn serve(
 }
 
 /// Admits a server only if it still belongs to the cluster. It may have been removed after it had connected.
-async fn admit_server(State(servers): State<Arc<KnownServers>>, request: AxumRequest, next: Next) -> AxumResponse {
+async fn authenticate_server(State(servers): State<Arc<KnownServers>>, request: AxumRequest, next: Next) -> AxumResponse {
     let connection = request.extensions().get::<Arc<Connection>>();
     let certificate = match connection.and_then(|connection| connection.certificate.clone()) {
         Some(certificate) if servers.includes(&certificate).await => certificate,
         _ => return error_response(ErrorCode::Forbidden, "an agent answers the servers of its cluster alone"),
     };
     let admits = move || servers.is_valid(&certificate);
-    let answer = next.run(request).await;
+    let response = next.run(request).await;
     // A log may be followed for days, so this is checked again for every piece of it.
-    match hyper::body::Body::size_hint(answer.body()).exact() {
-        Some(_) => answer,
-        None => answer.map(|body| Body::from_stream(body.into_data_stream().take_while(move |_| ready(admits())))),
+    match hyper::body::Body::size_hint(response.body()).exact() {
+        Some(_) => response,
+        None => response.map(|body| Body::from_stream(body.into_data_stream().take_while(move |_| ready(admits())))),
     }
 }
 
 /// Admits a node that belongs to the cluster, and says which one it is.
-async fn admit_node(State(keyring): State<Keyring>, mut request: AxumRequest, next: Next) -> AxumResponse {
+async fn authenticate_node(State(keyring): State<Keyring>, mut request: AxumRequest, next: Next) -> AxumResponse {
     let connection = request.extensions().get::<Arc<Connection>>().cloned();
     let certificate = connection.as_ref().and_then(|connection| connection.certificate.as_ref());
     match certificate.and_then(|certificate| keyring.member(certificate)) {
@@ -209,8 +209,8 @@ mod tests {
         ));
         let client = Keyring::new(content(s3)).http(HttpOptions::default(), ExpectedPeer::Node(name("n1"))).client();
         let ask = async || {
-            let answer = client.get(&url).send().await.unwrap();
-            (answer.status().as_u16(), answer.text().await.unwrap().len())
+            let response = client.get(&url).send().await.unwrap();
+            (response.status().as_u16(), response.text().await.unwrap().len())
         };
         assert_eq!(ask().await, (200, 2));
         // The client needs time to return the connection to its pool.
@@ -229,9 +229,9 @@ mod tests {
         assert_eq!(ask().await.0, 403, "over the connection that is there");
         let rest = async { while let Ok(Some(_)) = followed.chunk().await {} };
         tokio::time::timeout(Duration::from_secs(20), rest).await.expect("it still gets the log");
-        let anew =
+        let reconnected =
             Keyring::new(keyring.content()).http(HttpOptions::default(), ExpectedPeer::Node(name("n1"))).client();
-        assert_eq!(anew.get(&url).send().await.unwrap().status(), 403, "a node is no server");
+        assert_eq!(reconnected.get(&url).send().await.unwrap().status(), 403, "a node is no server");
         serving.abort();
     }
 }

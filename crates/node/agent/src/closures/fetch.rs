@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use crate::agent_loop::AgentEvent;
 use crate::exchange::packages::PackageError;
 use crate::exchange::Exchange;
-use crate::servers::retry_pause;
+use crate::servers::retry_delay;
 
 /// The result of fetching a closure.
 #[derive(Debug)]
@@ -76,7 +76,7 @@ impl ClosureFetcher {
             }
             failures = if failed { failures + 1 } else { 0 };
             if failed {
-                let _ = timeout(retry_pause(self.retry, failures), self.missing.changed()).await;
+                let _ = timeout(retry_delay(self.retry, failures), self.missing.changed()).await;
             } else if self.missing.has_changed().is_ok_and(|changed| !changed) {
                 // The agent's loop has not updated the missing closures yet.
                 let _ = timeout(self.retry, self.missing.changed()).await;
@@ -187,14 +187,14 @@ mod tests {
 
     #[tokio::test]
     async fn parts_from_other_nodes_are_deleted_when_the_closure_is_fetched_without_them() {
-        let home = tempfile::tempdir().unwrap();
-        let program = home.path().join("nix");
+        let dirs = tempfile::tempdir().unwrap();
+        let program = dirs.path().join("nix");
         // This program succeeds only with the binary cache, which must not be asked together with other nodes.
         let script =
             "#!/bin/sh\ncase \"$*\" in --version) echo 'nix (Nix) 2.26.3' ;; *cache.invalid*) ;; *) exit 1 ;; esac\n";
         fs::write(&program, script).unwrap();
         fs::set_permissions(&program, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
-        fs::hard_link(&program, home.path().join("nix-store")).unwrap();
+        fs::hard_link(&program, dirs.path().join("nix-store")).unwrap();
         let sources = Sources {
             substituters: vec!["http://cache.invalid".into()],
             trusted_keys: vec![SecretKey::generate("k").unwrap().public().to_string()],
@@ -204,7 +204,7 @@ mod tests {
         let node = "n1".parse().unwrap();
         let servers = Servers::new(&["http://127.0.0.1:1".into()], &security, &"n1".parse().unwrap());
         let config = ExchangeConfig { listen: ([127, 0, 0, 1], 0).into(), authorities: "/nowhere".into() };
-        let directories = DataDir::new(home.path());
+        let directories = DataDir::new(dirs.path());
         let parts = directories.fetching();
         let exchange = Exchange::new(node, servers, sources.clone(), security, Some(&config), &directories);
         drop(exchange.open(&path()).await.unwrap());
@@ -212,7 +212,7 @@ mod tests {
         let fetch = ClosureFetcher {
             nix: NixConfig { program: program.into(), store: None },
             sources,
-            directory: home.path().join("links"),
+            directory: dirs.path().join("links"),
             retry: Duration::from_secs(1),
             exchange,
             packages: directories.packages(),

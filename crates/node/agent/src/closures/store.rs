@@ -45,9 +45,9 @@ impl Closures {
         Self { directory, packages, present, failures, peer_problems }
     }
 
-    /// Returns the closures of `wanted` that are not in the store yet.
-    pub(crate) fn missing(&self, wanted: &BTreeSet<StorePath>) -> BTreeSet<StorePath> {
-        wanted.difference(&self.present).cloned().collect()
+    /// Returns the closures of `desired` that are not in the store yet.
+    pub(crate) fn missing(&self, desired: &BTreeSet<StorePath>) -> BTreeSet<StorePath> {
+        desired.difference(&self.present).cloned().collect()
     }
 
     /// Returns the reason why a unit cannot start, if its closure is missing.
@@ -86,16 +86,16 @@ impl Closures {
         }
     }
 
-    /// Releases all closures and packages except the `wanted` ones and those that contain one of `programs`, which are still
+    /// Releases all closures and packages except the `desired` ones and those that contain one of `programs`, which are still
     /// running.
     pub(crate) fn release_others<'a>(
         &mut self,
-        wanted: &BTreeSet<StorePath>,
+        desired: &BTreeSet<StorePath>,
         programs: impl Iterator<Item = &'a Path> + Clone,
     ) -> Released {
         let is_needed = |name: &str| {
             let runs = || programs.clone().any(|program| program.iter().any(|part| *part == *name));
-            wanted.iter().any(|path| path.base_name() == name) || runs()
+            desired.iter().any(|path| path.base_name() == name) || runs()
         };
         let mut released = Released::default();
         let links = fs::read_dir(&self.directory).into_iter().flatten().flatten();
@@ -169,7 +169,7 @@ mod tests {
         let mut left: Vec<_> = fs::read_dir(directory.path()).unwrap().map(|link| link.unwrap().file_name()).collect();
         left.sort();
         assert_eq!(left, [path("a").base_name(), path("b").base_name()]);
-        let wanted = BTreeSet::from([path("a"), path("c")]);
-        assert_eq!(closures.missing(&wanted), BTreeSet::from([path("c")]));
+        let desired = BTreeSet::from([path("a"), path("c")]);
+        assert_eq!(closures.missing(&desired), BTreeSet::from([path("c")]));
     }
 }

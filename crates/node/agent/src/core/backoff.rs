@@ -8,11 +8,11 @@ pub struct Timings {
     /// The time that a replica without a health check must have run to count as healthy.
     pub healthy_after: Duration,
     /// A replica that ran for this long, or was ever healthy, has worked; see [`RestartPolicy::backoff_after`].
-    pub proven_after: Duration,
+    pub min_uptime: Duration,
     /// A replica that was healthy for this long has its failure count reset.
     pub reset_backoff_after: Duration,
     /// The pause before a replica is restarted that has taken a port of another one, which needs it first.
-    pub after_theft: Duration,
+    pub port_hijack_delay: Duration,
     /// Changes within this time are written to replicas' files together.
     pub file_debounce: Duration,
     /// The delay per index when a changed file requires restarts: the replica with index `i` waits `i` times this.
@@ -22,7 +22,7 @@ pub struct Timings {
     /// The time that an agent asks for a newer generation before it reapplies the one that the previous agent crashed on.
     pub wait_for_newer: Duration,
     /// The interval at which SIGKILL, or the cancellation of a start, is repeated until it works.
-    pub kill_again: Duration,
+    pub kill_retry_interval: Duration,
     /// The interval between heartbeats until a server sets another.
     pub heartbeat: Duration,
     /// The time that one request waits for a new generation (long polling).
@@ -35,14 +35,14 @@ impl Default for Timings {
     fn default() -> Self {
         Self {
             healthy_after: Duration::from_millis(500),
-            proven_after: Duration::from_secs(10),
+            min_uptime: Duration::from_secs(10),
             reset_backoff_after: Duration::from_secs(2),
-            after_theft: Duration::from_secs(60),
+            port_hijack_delay: Duration::from_secs(60),
             file_debounce: Duration::from_millis(500),
             restart_stagger: Duration::from_secs(2),
             stable_after: Duration::from_secs(10),
             wait_for_newer: Duration::from_secs(10),
-            kill_again: Duration::from_secs(5),
+            kill_retry_interval: Duration::from_secs(5),
             heartbeat: Duration::from_millis(250),
             wait: Duration::from_secs(60),
             retry: Duration::from_millis(250),

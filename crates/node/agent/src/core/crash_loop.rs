@@ -1,9 +1,9 @@
 use std::time::Duration;
 
 /// The failures in a row that make a crash loop.
-const CRASHES: u32 = 3;
+const CRASH_THRESHOLD: u32 = 3;
 /// A process that has run for this long before it fails begins a new row.
-const STABLE: Duration = Duration::from_secs(300);
+const STABLE_UPTIME: Duration = Duration::from_secs(300);
 /// The shortest time that a process must run to end a crash loop.
 const MIN_RECOVERY: Duration = Duration::from_secs(10);
 
@@ -24,7 +24,7 @@ impl CrashLoop {
 
     /// Counts a process that has failed after it `ran` for this long.
     pub(super) fn crash(&mut self, ran: Duration) {
-        if ran >= STABLE {
+        if ran >= STABLE_UPTIME {
             *self = Self::after(1);
         } else {
             *self = Self { crashes: self.crashes.saturating_add(1), longest: self.longest.max(ran) };
@@ -33,7 +33,7 @@ impl CrashLoop {
 
     /// Returns the age at which a process has clearly outlived the crashed ones; `None` if there is no crash loop.
     pub(super) fn recovers_at(&self) -> Option<Duration> {
-        (self.crashes >= CRASHES).then(|| (self.longest * 2).clamp(MIN_RECOVERY, STABLE))
+        (self.crashes >= CRASH_THRESHOLD).then(|| (self.longest * 2).clamp(MIN_RECOVERY, STABLE_UPTIME))
     }
 }
 

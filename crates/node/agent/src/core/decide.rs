@@ -38,7 +38,7 @@ pub(crate) enum NodeTarget<'a> {
 enum ReplicaTarget<'a> {
     Unknown,
     /// The replica runs as planned.
-    This(&'a NodeConfig, &'a PlannedReplica, &'a Unit),
+    Run(&'a NodeConfig, &'a PlannedReplica, &'a Unit),
     Stopped,
     /// The replica belongs here, and must not run for now.
     Held,
@@ -51,7 +51,7 @@ impl<'a> NodeTarget<'a> {
             Self::Unknown => ReplicaTarget::Unknown,
             Self::Stopped => ReplicaTarget::Stopped,
             Self::Plan(plan) => match (plan.replicas.get(id), plan.unit(id)) {
-                (Some(replica), Some(planned)) => ReplicaTarget::This(plan, replica, &planned.unit),
+                (Some(replica), Some(planned)) => ReplicaTarget::Run(plan, replica, &planned.unit),
                 _ => ReplicaTarget::Gone,
             },
         }
@@ -61,8 +61,8 @@ impl<'a> NodeTarget<'a> {
 /// Returns the actions to carry out now, and the time to call this again if nothing happens before.
 ///
 /// It records its decisions in `state`, so it does not return the same action twice.
-pub(crate) fn decide(wanted: NodeTarget<'_>, state: &mut NodeState, now: Moment) -> (Vec<Action>, Option<Moment>) {
-    if let NodeTarget::Plan(plan) = wanted {
+pub(crate) fn decide(desired: NodeTarget<'_>, state: &mut NodeState, now: Moment) -> (Vec<Action>, Option<Moment>) {
+    if let NodeTarget::Plan(plan) = desired {
         for id in plan.replicas.keys().filter(|id| plan.unit(id).is_some()) {
             if !state.replicas.contains_key(id) {
                 state.replicas.insert(id.clone(), Replica::new(now));
@@ -74,17 +74,17 @@ pub(crate) fn decide(wanted: NodeTarget<'_>, state: &mut NodeState, now: Moment)
     for (id, replica) in &mut state.replicas {
         let waits = state.waiting.contains_key(id);
         let is_held = state.held.contains_key(id);
-        let target = match wanted.target(id) {
-            ReplicaTarget::This(..) if is_held => ReplicaTarget::Held,
+        let target = match desired.target(id) {
+            ReplicaTarget::Run(..) if is_held => ReplicaTarget::Held,
             target => target,
         };
         let action = step(id, replica, target, waits, &state.timings, state.fence, now);
         if !matches!(action, Some(Action::Remove { .. })) {
-            let unit = if let ReplicaTarget::This(_, _, unit) = target { Some(unit) } else { None };
+            let unit = if let ReplicaTarget::Run(_, _, unit) = target { Some(unit) } else { None };
             // No timer is needed: the agent is woken when the lease is renewed.
             let is_fenced = unit.is_some_and(Unit::is_singleton) && state.fence <= now;
             let is_blocked = replica.is_down() && (waits || is_held || is_fenced);
-            let due = if is_blocked { None } else { due(replica, unit, wanted, &state.timings) };
+            let due = if is_blocked { None } else { due(replica, unit, desired, &state.timings) };
             next = [next, due, replica.recover(now)].into_iter().flatten().min();
         }
         actions.extend(action);
@@ -111,17 +111,17 @@ fn step(
     let has_begun = replica.has_begun();
     let other = match &target {
         // A job that has begun never runs again, even if its node's address changes.
-        ReplicaTarget::This(_, _, unit) if unit.once && has_begun => false,
+        ReplicaTarget::Run(_, _, unit) if unit.once && has_begun => false,
         // The running process goes on as long as its successor cannot be started.
-        ReplicaTarget::This(..) if waits && !replica.is_down() => false,
-        ReplicaTarget::This(plan, wanted, _) => replica.incarnation.as_ref().is_none_or(|own| !own.is_of(plan, wanted)),
+        ReplicaTarget::Run(..) if waits && !replica.is_down() => false,
+        ReplicaTarget::Run(plan, desired, _) => replica.incarnation.as_ref().is_none_or(|own| !own.is_of(plan, desired)),
         ReplicaTarget::Unknown => false,
         ReplicaTarget::Stopped | ReplicaTarget::Held | ReplicaTarget::Gone => true,
     };
-    if let ReplicaTarget::This(_, _, unit) = target
+    if let ReplicaTarget::Run(_, _, unit) = target
         && !other
     {
-        replica.follow(unit);
+        replica.apply_restart_policy(unit);
     }
     match (&mut replica.phase, target) {
         (Phase::Starting { again }, _) => {
@@ -130,14 +130,14 @@ fn step(
             if !due {
                 return None;
             }
-            *again = Some(now + timings.kill_again);
+            *again = Some(now + timings.kill_retry_interval);
             Some(Action::Stop { id: id.clone() })
         }
-        (Phase::Ending { kill_at, .. }, _) => {
+        (Phase::Stopping { kill_at, .. }, _) => {
             if *kill_at > now {
                 return None;
             }
-            *kill_at = now + timings.kill_again;
+            *kill_at = now + timings.kill_retry_interval;
             Some(Action::Kill { id: id.clone() })
         }
         (Phase::Up { .. }, target) if other => {
@@ -148,7 +148,7 @@ fn step(
             replica.stop(false, timings, now);
             Some(Action::Stop { id: id.clone() })
         }
-        (Phase::Up { .. }, ReplicaTarget::This(..)) if replica.must_restart && !waits => {
+        (Phase::Up { .. }, ReplicaTarget::Run(..)) if replica.must_restart && !waits => {
             replica.must_restart = false;
             replica.stop(false, timings, now);
             Some(Action::Stop { id: id.clone() })
@@ -157,24 +157,24 @@ fn step(
             replica.stop(true, timings, now);
             Some(Action::Stop { id: id.clone() })
         }
-        (Phase::Up { checks, .. }, ReplicaTarget::This(_, _, unit)) => {
+        (Phase::Up { checks, .. }, ReplicaTarget::Run(_, _, unit)) => {
             let due = checks.advance(unit, timings, now);
             replica.cancel_drain();
             due.map(|(kind, health)| Action::Probe { id: id.clone(), kind, health: health.clone() })
         }
-        (Phase::Down { .. }, ReplicaTarget::This(plan, wanted, unit)) if unit.once && has_begun => {
-            replica.fail_unknown_job(Incarnation::of(plan, wanted));
+        (Phase::Down { .. }, ReplicaTarget::Run(plan, desired, unit)) if unit.once && has_begun => {
+            replica.fail_unknown_job(Incarnation::of(plan, desired));
             None
         }
-        (Phase::Down { .. }, ReplicaTarget::This(plan, wanted, _)) if waits => {
-            replica.waiting_for = Some(Incarnation::of(plan, wanted));
+        (Phase::Down { .. }, ReplicaTarget::Run(plan, desired, _)) if waits => {
+            replica.waiting_for = Some(Incarnation::of(plan, desired));
             None
         }
-        (Phase::Down { due, .. }, ReplicaTarget::This(plan, wanted, unit)) => {
+        (Phase::Down { due, .. }, ReplicaTarget::Run(plan, desired, unit)) => {
             if (!other && due.is_none_or(|due| due > now)) || (unit.is_singleton() && fence <= now) {
                 return None;
             }
-            let incarnation = Incarnation::of(plan, wanted);
+            let incarnation = Incarnation::of(plan, desired);
             replica.start(incarnation.clone(), unit);
             Some(Action::Start { id: id.clone(), incarnation })
         }
@@ -184,14 +184,14 @@ fn step(
 }
 
 /// Returns when a replica needs the next step if no event comes before.
-fn due(replica: &Replica, unit: Option<&Unit>, wanted: NodeTarget<'_>, timings: &Timings) -> Option<Moment> {
+fn due(replica: &Replica, unit: Option<&Unit>, desired: NodeTarget<'_>, timings: &Timings) -> Option<Moment> {
     match &replica.phase {
         Phase::Starting { again } => *again,
-        Phase::Ending { kill_at, .. } => Some(*kill_at),
+        Phase::Stopping { kill_at, .. } => Some(*kill_at),
         Phase::Up { .. } if replica.drained_at().is_some() => replica.drained_at(),
         Phase::Up { checks, .. } => checks.due(unit?, timings),
         Phase::Down { .. } if replica.is_done() => None,
-        Phase::Down { due, .. } if matches!(wanted, NodeTarget::Plan(_)) => *due,
+        Phase::Down { due, .. } if matches!(desired, NodeTarget::Plan(_)) => *due,
         Phase::Down { .. } => None,
     }
 }

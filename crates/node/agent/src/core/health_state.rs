@@ -101,7 +101,7 @@ pub(super) struct HealthState {
 impl HealthState {
     /// The shortest and the longest time between two checks before the first good one. In between, the gap is a tenth of the time
     /// since the start: a slow start costs few checks, and a fast one is noticed quickly.
-    const FIRST_GAP: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
+    const STARTUP_PROBE_INTERVAL: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 
     fn new(now: Moment, ran_before: Duration, was_healthy: bool) -> Self {
         Self {
@@ -199,7 +199,7 @@ impl HealthState {
     }
 
     /// Records a good check of a process whose last one was good too, and returns the time of the next. Does nothing for any other.
-    pub(super) fn pass_again(&mut self, health: &Health, now: Moment) -> Option<Moment> {
+    pub(super) fn record_repeat_pass(&mut self, health: &Health, now: Moment) -> Option<Moment> {
         if self.state() != ReplicaState::Healthy || self.last_failure.is_some() {
             return None;
         }
@@ -220,7 +220,7 @@ impl HealthState {
         if self.was_healthy || self.failed {
             return interval;
         }
-        let (shortest, longest) = Self::FIRST_GAP;
+        let (shortest, longest) = Self::STARTUP_PROBE_INTERVAL;
         (self.age(now) / 10).clamp(shortest, longest).min(interval)
     }
 

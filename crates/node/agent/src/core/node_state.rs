@@ -41,7 +41,7 @@ impl NodeState {
     }
 
     /// Allows singletons to start until `until`.
-    pub(crate) fn permit_singletons(&mut self, until: Moment) {
+    pub(crate) fn allow_singletons_until(&mut self, until: Moment) {
         self.fence = self.fence.max(until);
     }
 
@@ -57,7 +57,7 @@ impl NodeState {
     }
 
     /// Returns true if a replica must not run for now, and does not.
-    pub(crate) fn is_still(&self, id: &ReplicaId) -> bool {
+    pub(crate) fn is_quiesced(&self, id: &ReplicaId) -> bool {
         self.held.contains_key(id) && self.replicas.get(id).is_none_or(Replica::is_down)
     }
 
@@ -84,7 +84,7 @@ impl NodeState {
     }
 
     /// Starts a replica that has failed not before `until`.
-    pub(crate) fn hold_back(&mut self, id: &ReplicaId, until: Moment) {
+    pub(crate) fn delay_restart(&mut self, id: &ReplicaId, until: Moment) {
         if let Some(Phase::Down { due: Some(due), .. }) = self.replicas.get_mut(id).map(|replica| &mut replica.phase) {
             *due = until.max(*due);
         }
@@ -111,7 +111,7 @@ impl NodeState {
 
     /// Applies a good health check if that changes nothing but the time of the next one, and returns this time. No decision and no
     /// report is needed then.
-    pub(crate) fn pass_again(
+    pub(crate) fn record_repeat_pass(
         &mut self,
         id: &ReplicaId,
         kind: CheckKind,
@@ -119,7 +119,7 @@ impl NodeState {
         now: Moment,
     ) -> Option<Moment> {
         match &mut self.replicas.get_mut(id)?.phase {
-            Phase::Up { checks, .. } => checks.get_mut(kind).pass_again(check, now),
+            Phase::Up { checks, .. } => checks.get_mut(kind).record_repeat_pass(check, now),
             _ => None,
         }
     }

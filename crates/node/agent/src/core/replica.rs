@@ -36,10 +36,10 @@ pub(super) struct Replica {
     drained_at: Option<Moment>,
     backoff: Backoff,
     crash_loop: CrashLoop,
-    /// The restart policy of the incarnation; see [`Self::follow`].
+    /// The restart policy of the incarnation; see [`Self::apply_restart_policy`].
     policy: RestartPolicy,
     /// The way in which the last process ended, or the reason why none could be started.
-    last_end: Option<String>,
+    last_exit: Option<String>,
     /// The progress of a job, which runs only once. `None` for a job that has not begun, and for all other replicas.
     job: Option<JobProgress>,
     /// The state at the last report, and the moment at which it began.
@@ -52,7 +52,7 @@ enum JobProgress {
     /// Its directory exists without usable records, so it may have run already. This means nothing for replicas that are not jobs.
     Unknown,
     /// A process was started, or may have been.
-    Begun,
+    Started,
     /// The job has ended, or could not be started.
     Done(Exit),
 }
@@ -74,7 +74,7 @@ pub(super) enum Phase {
         pid: Option<u32>,
         checks: Box<Checks>,
     },
-    Ending {
+    Stopping {
         pid: Option<u32>,
         /// The time to send SIGKILL.
         kill_at: Moment,
@@ -97,7 +97,7 @@ impl Replica {
             backoff: Backoff::default(),
             crash_loop: CrashLoop::default(),
             policy: RestartPolicy::default(),
-            last_end: None,
+            last_exit: None,
             job: None,
             reported: (ReplicaState::Starting, now),
         }
@@ -123,7 +123,7 @@ impl Replica {
                 once,
             } => {
                 let phase = Phase::Up { pid, checks: Checks::new(now, ran_for, was_healthy).into() };
-                let job = once.then_some(JobProgress::Begun);
+                let job = once.then_some(JobProgress::Started);
                 let backoff = Backoff::after(failures);
                 Self { incarnation: Some(incarnation), phase, restarts, backoff, grace, drain, job, ..new }
             }
@@ -134,14 +134,14 @@ impl Replica {
             }
             InitialState::Ended { incarnation, how, exit, once: true, .. } => {
                 let job = Some(JobProgress::Done(exit));
-                Self { incarnation: Some(incarnation), last_end: Some(how), job, ..new }
+                Self { incarnation: Some(incarnation), last_exit: Some(how), job, ..new }
             }
             InitialState::Ended { incarnation, restarts, failures, how, .. } => {
                 let phase = Phase::Down { due: Some(now), failed: true };
                 let restarts = restarts.saturating_add(1);
                 let mut backoff = Backoff::after(failures);
                 backoff.fail(false, &RestartPolicy::default());
-                Self { incarnation: Some(incarnation), phase, restarts, backoff, last_end: Some(how), ..new }
+                Self { incarnation: Some(incarnation), phase, restarts, backoff, last_exit: Some(how), ..new }
             }
         }
     }
@@ -157,8 +157,8 @@ impl Replica {
             Phase::Starting { again: Some(_) } => ReplicaState::Stopping,
             Phase::Up { .. } if self.drained_at.is_some() => ReplicaState::Stopping,
             Phase::Up { checks, .. } => checks.readiness.state(),
-            Phase::Ending { failed: Some(_), .. } => ReplicaState::Unhealthy,
-            Phase::Ending { failed: None, .. } => ReplicaState::Stopping,
+            Phase::Stopping { failed: Some(_), .. } => ReplicaState::Unhealthy,
+            Phase::Stopping { failed: None, .. } => ReplicaState::Stopping,
         }
     }
 
@@ -182,7 +182,7 @@ impl Replica {
     pub(super) fn fail_unknown_job(&mut self, incarnation: Incarnation) {
         if self.job == Some(JobProgress::Unknown) {
             self.incarnation = Some(incarnation);
-            self.last_end = Some("nobody knows whether it has run: there is no record of it".into());
+            self.last_exit = Some("nobody knows whether it has run: there is no record of it".into());
             self.job = Some(JobProgress::Done(Exit { code: None, took: Millis::default() }));
         }
     }
@@ -206,7 +206,7 @@ impl Replica {
     pub(super) const fn exit(&self) -> Option<Exit> {
         match self.job {
             Some(JobProgress::Done(exit)) => Some(exit),
-            Some(JobProgress::Begun | JobProgress::Unknown) | None => None,
+            Some(JobProgress::Started | JobProgress::Unknown) | None => None,
         }
     }
 
@@ -226,13 +226,13 @@ impl Replica {
 
     pub(super) const fn pid(&self) -> Option<u32> {
         match &self.phase {
-            Phase::Up { pid, .. } | Phase::Ending { pid, .. } => *pid,
+            Phase::Up { pid, .. } | Phase::Stopping { pid, .. } => *pid,
             Phase::Down { .. } | Phase::Starting { .. } => None,
         }
     }
 
     pub(super) fn message(&self) -> Option<String> {
-        let ended = self.last_end.as_deref();
+        let ended = self.last_exit.as_deref();
         match &self.phase {
             Phase::Up { checks, .. } => {
                 let failing = checks.readiness.message().or(checks.liveness.message());
@@ -244,7 +244,7 @@ impl Replica {
 
     /// Follows the restart policy of `unit`, which the current incarnation has. A replica that has failed too often for
     /// it stays down until another incarnation is planned.
-    pub(super) fn follow(&mut self, unit: &Unit) {
+    pub(super) fn apply_restart_policy(&mut self, unit: &Unit) {
         self.policy = unit.restart;
         if let Phase::Down { due: due @ Some(_), failed: true } = &mut self.phase
             && !unit.once
@@ -255,7 +255,7 @@ impl Replica {
                 Some(0) => "it is never restarted".to_owned(),
                 _ => format!("it has failed {} times in a row, and is not restarted any more", self.backoff.failures()),
             };
-            self.last_end = Some(self.last_end.take().map_or(why.clone(), |how| format!("{how}; {why}")));
+            self.last_exit = Some(self.last_exit.take().map_or(why.clone(), |how| format!("{how}; {why}")));
         }
     }
 
@@ -265,14 +265,14 @@ impl Replica {
             self.restarts = 0;
             self.backoff.reset();
             self.crash_loop = CrashLoop::default();
-            self.last_end = None;
+            self.last_exit = None;
             self.incarnation = Some(incarnation);
         }
         self.grace = unit.stop_grace;
         self.policy = unit.restart;
         self.drain = drain(unit);
         self.drained_at = None;
-        self.job = unit.once.then_some(JobProgress::Begun);
+        self.job = unit.once.then_some(JobProgress::Started);
         self.waiting_for = None;
         self.must_restart = false;
         self.phase = Phase::Starting { again: None };
@@ -309,13 +309,13 @@ impl Replica {
                 self.backoff.reset();
             }
             self.drained_at = None;
-            self.phase = Phase::Ending { pid, kill_at: now + self.grace.duration(), failed };
+            self.phase = Phase::Stopping { pid, kill_at: now + self.grace.duration(), failed };
         }
     }
 
     /// Applies an event.
     pub(super) fn on_event(&mut self, event: Event, timings: &Timings, now: Moment) {
-        if self.job == Some(JobProgress::Begun) && self.end_job(&event) {
+        if self.job == Some(JobProgress::Started) && self.finish_job(&event) {
             return;
         }
         match (event, &mut self.phase) {
@@ -327,7 +327,7 @@ impl Replica {
             }
             (Event::NotStarted { message, retry: false }, Phase::Starting { .. }) => {
                 self.phase = Phase::Down { due: None, failed: true };
-                self.last_end = Some(message);
+                self.last_exit = Some(message);
             }
             (Event::NotStarted { message, retry: true }, Phase::Starting { .. }) => {
                 self.fail(message, false, now);
@@ -338,17 +338,17 @@ impl Replica {
                     self.backoff.reset();
                 }
                 self.crash_loop.crash(health.age(now));
-                let proven = health.was_healthy() || health.age(now) >= timings.proven_after;
+                let proven = health.was_healthy() || health.age(now) >= timings.min_uptime;
                 self.restarts = self.restarts.saturating_add(1);
                 self.fail(how, proven, now);
             }
-            (Event::Ended { .. }, Phase::Ending { failed: Some(proven), .. }) => {
+            (Event::Ended { .. }, Phase::Stopping { failed: Some(proven), .. }) => {
                 let proven = *proven;
-                let why = self.last_end.take().unwrap_or_default();
+                let why = self.last_exit.take().unwrap_or_default();
                 self.restarts = self.restarts.saturating_add(1);
                 self.fail(why, proven, now);
             }
-            (Event::Ended { .. }, Phase::Ending { failed: None, .. }) => {
+            (Event::Ended { .. }, Phase::Stopping { failed: None, .. }) => {
                 self.phase = Phase::Down { due: Some(now), failed: false };
             }
             (Event::Checked { kind, result, health }, Phase::Up { checks, .. }) => {
@@ -356,7 +356,7 @@ impl Replica {
                 if kind == CheckKind::Liveness
                     && let Some(failure) = checks.liveness.failure(&health)
                 {
-                    self.last_end = Some(format!("liveness check {failure}"));
+                    self.last_exit = Some(format!("liveness check {failure}"));
                 }
             }
             // The response came too late, or the event is of a process that is no longer this replica's.
@@ -366,16 +366,16 @@ impl Replica {
 
     /// Ends a job if `event` is its end, and returns true then. A job is over when its process has ended for any reason. It is also
     /// over when it could not be started, because it may have run for a moment.
-    fn end_job(&mut self, event: &Event) -> bool {
+    fn finish_job(&mut self, event: &Event) -> bool {
         let (how, exit) = match (event, &self.phase) {
             (Event::NotStarted { message, .. }, Phase::Starting { .. }) => {
                 (message, Exit { code: None, took: Millis::default() })
             }
-            (Event::Ended { how, exit }, Phase::Up { .. } | Phase::Ending { .. }) => (how, *exit),
+            (Event::Ended { how, exit }, Phase::Up { .. } | Phase::Stopping { .. }) => (how, *exit),
             _ => return false,
         };
         self.job = Some(JobProgress::Done(exit));
-        self.last_end = Some(how.clone());
+        self.last_exit = Some(how.clone());
         self.phase = Phase::Down { due: None, failed: false };
         true
     }
@@ -384,7 +384,7 @@ impl Replica {
         let pause = self.backoff.fail(proven, &self.policy);
         self.drained_at = None;
         self.phase = Phase::Down { due: Some(now + pause), failed: true };
-        self.last_end = Some(why);
+        self.last_exit = Some(why);
     }
 }
 

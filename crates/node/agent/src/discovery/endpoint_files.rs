@@ -13,7 +13,7 @@ use crate::mesh::{MeshTargets, through_mesh};
 /// The files that tell replicas the endpoints of the services they use.
 #[derive(Debug)]
 pub(crate) struct EndpointFiles {
-    home: DataDir,
+    dirs: DataDir,
     /// The files, each with its service.
     files: BTreeMap<PathBuf, ServiceName>,
     /// The services in use, each with the revision of the endpoints in its files. `None` until a server has sent them.
@@ -23,7 +23,7 @@ pub(crate) struct EndpointFiles {
 }
 
 /// Returns the files with endpoints that replicas of `plan` need, each with its service.
-pub(crate) fn used_services(home: &DataDir, plan: &NodeConfig) -> BTreeMap<PathBuf, ServiceName> {
+pub(crate) fn used_services(dirs: &DataDir, plan: &NodeConfig) -> BTreeMap<PathBuf, ServiceName> {
     let mut files = BTreeMap::new();
     let mut seen = BTreeSet::new();
     for (id, replica) in &plan.replicas {
@@ -32,20 +32,20 @@ pub(crate) fn used_services(home: &DataDir, plan: &NodeConfig) -> BTreeMap<PathB
         }
         for used in plan.unit(id).into_iter().flat_map(|planned| planned.unit.peers()) {
             let service = replica.uses.get(&used).unwrap_or(used.literal()).clone();
-            files.insert(home.endpoints_of(&id.service, &used), service);
+            files.insert(dirs.endpoints_of(&id.service, &used), service);
         }
     }
     for (name, planned) in &plan.gateways {
         for service in planned.gateway.services() {
-            files.insert(home.endpoints_of(name, &service.clone().into()), service.clone());
+            files.insert(dirs.endpoints_of(name, &service.clone().into()), service.clone());
         }
     }
     files
 }
 
 impl EndpointFiles {
-    pub(crate) fn new(home: DataDir) -> Self {
-        Self { home, files: BTreeMap::new(), revisions: BTreeMap::new(), mesh: Arc::default() }
+    pub(crate) fn new(dirs: DataDir) -> Self {
+        Self { dirs, files: BTreeMap::new(), revisions: BTreeMap::new(), mesh: Arc::default() }
     }
 
     /// Ensures that each of `files` exists, if only with an empty list, and deletes all others.
@@ -72,9 +72,9 @@ impl EndpointFiles {
             *known = known.filter(|known| Some(*known) == revision);
         }
         self.revisions = revisions;
-        let kept: BTreeSet<PathBuf> = self.mesh.keys().map(|service| self.home.mesh_endpoints_of(service)).collect();
+        let kept: BTreeSet<PathBuf> = self.mesh.keys().map(|service| self.dirs.mesh_endpoints_of(service)).collect();
         let real =
-            std::fs::read_dir(self.home.mesh_endpoints()).into_iter().flatten().flatten().map(|file| file.path());
+            std::fs::read_dir(self.dirs.mesh_endpoints()).into_iter().flatten().flatten().map(|file| file.path());
         // A file that stays is deleted with the next plan.
         real.filter(|path| !kept.contains(path)).for_each(|path| drop(record::delete(&path)));
     }
@@ -83,7 +83,7 @@ impl EndpointFiles {
     fn load(&self, path: &Path, service: &ServiceName) -> Option<Revision> {
         // A link leads to the file of a namespace, which is about another service.
         let found = if path.is_symlink() { Ok(None) } else { record::read::<Vec<Endpoint>>(path) };
-        let real = record::read::<Vec<Endpoint>>(&self.home.mesh_endpoints_of(service)).ok().flatten();
+        let real = record::read::<Vec<Endpoint>>(&self.dirs.mesh_endpoints_of(service)).ok().flatten();
         let concerns_mesh = real.is_some() || self.mesh.contains_key(service);
         let found = real.map_or(found, |real| Ok(Some(real)));
         let found = found.unwrap_or_else(|error| {
@@ -124,15 +124,15 @@ impl EndpointFiles {
     /// Writes a file. The proxy of the mesh hears of a replica before the programs that would call it.
     fn write(&self, path: &Path, service: &ServiceName, endpoints: &[Endpoint]) -> bool {
         let Some(addresses) = self.mesh.get(service) else { return self.publish(path, service, endpoints) };
-        self.publish(&self.home.mesh_endpoints_of(service), service, endpoints)
+        self.publish(&self.dirs.mesh_endpoints_of(service), service, endpoints)
             && self.publish(path, service, &through_mesh(addresses, endpoints))
     }
 
     fn publish(&self, path: &Path, service: &ServiceName, endpoints: &[Endpoint]) -> bool {
-        let directories = [Some(self.home.endpoints()), path.parent().map(Path::to_owned)];
+        let directories = [Some(self.dirs.endpoints()), path.parent().map(Path::to_owned)];
         let created =
             directories.into_iter().flatten().try_for_each(|directory| access::ensure_listable_by_services(&directory));
-        let created = created.map_err(|source| RecordError::Unwritable { path: self.home.endpoints(), source });
+        let created = created.map_err(|source| RecordError::Unwritable { path: self.dirs.endpoints(), source });
         match created.and_then(|()| record::publish(path, &endpoints)) {
             Ok(()) => true,
             Err(error) => {
@@ -156,13 +156,13 @@ mod tests {
     #[test]
     fn files_follow_what_servers_send() {
         let directory = tempfile::tempdir().unwrap();
-        let home = DataDir::new(directory.path());
+        let dirs = DataDir::new(directory.path());
         let api = service("api");
-        let path = home.endpoints_of(&service("web"), &api.clone().into());
+        let path = dirs.endpoints_of(&service("web"), &api.clone().into());
         let text = || std::fs::read_to_string(&path);
         let used = || BTreeMap::from([(path.clone(), api.clone())]);
 
-        let mut files = EndpointFiles::new(home.clone());
+        let mut files = EndpointFiles::new(dirs.clone());
         files.use_only(used(), Arc::default());
         assert_eq!((text().unwrap().as_str(), files.revisions()[&api]), ("[]\n", None));
 
@@ -183,12 +183,12 @@ mod tests {
         assert_eq!(files.revisions(), &BTreeMap::from([(api.clone(), Some(revision))]));
         assert!(text().unwrap().contains("\"address\": \"10.0.0.1\"") && files.is_known(&path));
 
-        let mut next = EndpointFiles::new(home.clone());
+        let mut next = EndpointFiles::new(dirs.clone());
         next.use_only(used(), Arc::default());
         assert_eq!(next.revisions()[&api], Some(revision), "the next agent knows");
 
         // Another namespace calls the same service by its full name.
-        let second = home.endpoints_of(&service("shop/web"), &api.clone().into());
+        let second = dirs.endpoints_of(&service("shop/web"), &api.clone().into());
         let mut both = used();
         both.insert(second.clone(), api.clone());
         next.use_only(both, Arc::default());
@@ -202,12 +202,12 @@ mod tests {
     #[test]
     fn junk_is_replaced() {
         let directory = tempfile::tempdir().unwrap();
-        let home = DataDir::new(directory.path());
+        let dirs = DataDir::new(directory.path());
         let api = service("api");
-        let path = home.endpoints_of(&api, &api.clone().into());
-        std::fs::create_dir_all(home.endpoints()).unwrap();
+        let path = dirs.endpoints_of(&api, &api.clone().into());
+        std::fs::create_dir_all(dirs.endpoints()).unwrap();
         std::fs::write(&path, "junk").unwrap();
-        let mut files = EndpointFiles::new(home);
+        let mut files = EndpointFiles::new(dirs);
         files.use_only(BTreeMap::from([(path.clone(), api.clone())]), Arc::default());
         assert_eq!(files.revisions()[&api], None);
         assert_eq!(std::fs::read_to_string(path).unwrap(), "[]\n");

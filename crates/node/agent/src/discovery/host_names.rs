@@ -19,7 +19,7 @@ pub(super) struct HostNames {
 #[derive(Debug)]
 struct HostName {
     /// The number of endpoints that have it.
-    users: usize,
+    ref_count: usize,
     /// The time of its next lookup; `None` while one is running.
     due: Option<Instant>,
     /// True if its last lookup failed.
@@ -28,23 +28,23 @@ struct HostName {
 
 impl HostNames {
     /// The time for which addresses are used before the next lookup.
-    const FRESH: Duration = Duration::from_secs(10);
+    const TTL: Duration = Duration::from_secs(10);
     /// The time until the next lookup after a failed one.
-    const AGAIN: Duration = Duration::from_secs(1);
+    const RETRY_DELAY: Duration = Duration::from_secs(1);
     /// The maximum number of simultaneous lookups: the system's resolver takes a thread for each.
-    const MOST: usize = 8;
+    const MAX_CONCURRENT_LOOKUPS: usize = 8;
 
     /// Replaces the endpoints `before` of a service by `after`. Returns the names that no endpoint has any more.
     pub(super) fn replace(&mut self, before: &[Endpoint], after: &[Endpoint]) -> Vec<String> {
         for name in names(after) {
-            let due = || HostName { users: 0, due: Some(Instant::now()), fails: false };
-            self.names.entry(name.to_owned()).or_insert_with(due).users += 1;
+            let due = || HostName { ref_count: 0, due: Some(Instant::now()), fails: false };
+            self.names.entry(name.to_owned()).or_insert_with(due).ref_count += 1;
         }
         let mut gone = Vec::new();
         for name in names(before) {
             let Some(host) = self.names.get_mut(name) else { continue };
-            host.users -= 1;
-            if host.users == 0 {
+            host.ref_count -= 1;
+            if host.ref_count == 0 {
                 self.names.remove(name);
                 gone.push(name.to_owned());
             }
@@ -79,7 +79,7 @@ impl HostNames {
     fn start_lookups(&mut self) -> Option<Instant> {
         let now = Instant::now();
         for (name, host) in &mut self.names {
-            if self.lookups.len() >= Self::MOST {
+            if self.lookups.len() >= Self::MAX_CONCURRENT_LOOKUPS {
                 // The caller waits for the end of a running lookup.
                 return None;
             }
@@ -104,7 +104,7 @@ impl HostNames {
             true => Err(io::Error::other("it has no address")),
             false => Ok(addresses),
         });
-        host.due = Some(Instant::now() + if found.is_ok() { Self::FRESH } else { Self::AGAIN });
+        host.due = Some(Instant::now() + if found.is_ok() { Self::TTL } else { Self::RETRY_DELAY });
         let failed = std::mem::replace(&mut host.fails, found.is_err());
         match found {
             Ok(mut addresses) => {

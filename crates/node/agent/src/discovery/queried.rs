@@ -8,20 +8,20 @@ use tokio::time::Instant;
 
 /// The services that programs on this node have looked up lately. In a large cluster, only these are followed.
 #[derive(Debug, Default)]
-pub(super) struct AskedServices(BTreeMap<ServiceName, Instant>);
+pub(super) struct QueriedServices(BTreeMap<ServiceName, Instant>);
 
-impl AskedServices {
+impl QueriedServices {
     /// The time for which a service is followed after the last query, and the most services.
-    const KEPT: Duration = Duration::from_secs(600);
-    const MOST: usize = 256;
+    const TTL: Duration = Duration::from_secs(600);
+    const MAX_SERVICES: usize = 256;
 
-    /// Adds the services that were just `asked` for, and returns all that are to be followed.
-    pub(super) fn update(&mut self, asked: Vec<ServiceName>, now: Instant) -> BTreeSet<ServiceName> {
-        self.0.extend(asked.into_iter().map(|service| (service, now)));
+    /// Adds the services that were just `queried` for, and returns all that are to be followed.
+    pub(super) fn update(&mut self, queried: Vec<ServiceName>, now: Instant) -> BTreeSet<ServiceName> {
+        self.0.extend(queried.into_iter().map(|service| (service, now)));
         let mut recent: Vec<_> =
-            std::mem::take(&mut self.0).into_iter().filter(|(_, at)| now - *at < Self::KEPT).collect();
+            std::mem::take(&mut self.0).into_iter().filter(|(_, at)| now - *at < Self::TTL).collect();
         recent.sort_by_key(|(_, at)| std::cmp::Reverse(*at));
-        self.0 = recent.into_iter().take(Self::MOST).collect();
+        self.0 = recent.into_iter().take(Self::MAX_SERVICES).collect();
         self.0.keys().cloned().collect()
     }
 }

@@ -17,16 +17,16 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::queried::{AskedServices};
+use super::queried::{QueriedServices};
 use super::host_names::{HostNames};
 use crate::{Timings};
 use crate::mesh::{MeshTargets, through_mesh};
-use crate::servers::{Servers, retry_pause};
+use crate::servers::{Servers, retry_delay};
 
 /// Follows the endpoints of services, and updates the DNS zone with them. In a large cluster it follows only those that are asked for.
 #[derive(Debug)]
 pub(crate) struct Discovery {
-    home: DataDir,
+    dirs: DataDir,
     timings: Timings,
     zone: Arc<RwLock<Zone>>,
     known: KnownEndpoints,
@@ -36,7 +36,7 @@ pub(crate) struct Discovery {
     /// The hashes of the known lists, and of the directory, as servers have sent them.
     revisions: BTreeMap<ServiceName, Revision>,
     directory: Option<Revision>,
-    asked: AskedServices,
+    queried: QueriedServices,
 }
 
 /// The last known endpoints. They are also on disk, for an agent that starts while no server answers.
@@ -51,15 +51,15 @@ struct KnownEndpoints {
 
 impl Discovery {
     /// The time that a server may wait for a change before it answers (long polling).
-    const WAIT: Duration = Duration::from_secs(60);
+    const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(60);
     /// The additional time for an answer. After that, another server is asked.
-    const OVERDUE: Duration = Duration::from_secs(1);
+    const RESPONSE_GRACE: Duration = Duration::from_secs(1);
     /// The minimum time between two writes to disk.
-    const WRITE_APART: Duration = Duration::from_secs(5);
+    const MIN_WRITE_INTERVAL: Duration = Duration::from_secs(5);
 
     /// Begins with the endpoints that an earlier agent knew.
-    pub(crate) fn open(home: &DataDir, timings: Timings) -> Self {
-        let known = record::read::<KnownEndpoints>(&home.services()).unwrap_or_else(|error| {
+    pub(crate) fn open(dirs: &DataDir, timings: Timings) -> Self {
+        let known = record::read::<KnownEndpoints>(&dirs.services()).unwrap_or_else(|error| {
             tracing::warn!(%error, "the saved endpoints of services are ignored; a server sends new ones");
             None
         });
@@ -74,11 +74,11 @@ impl Discovery {
             zone.set(service, endpoints);
             names.replace(&[], endpoints);
         }
-        let mut asked = AskedServices::default();
-        asked.update(known.services.keys().cloned().collect(), Instant::now());
+        let mut queried = QueriedServices::default();
+        queried.update(known.services.keys().cloned().collect(), Instant::now());
         let zone = Arc::new(RwLock::new(zone));
         Self {
-            home: home.clone(),
+            dirs: dirs.clone(),
             timings,
             zone,
             known,
@@ -86,7 +86,7 @@ impl Discovery {
             mesh: Arc::default(),
             revisions: BTreeMap::new(),
             directory: None,
-            asked,
+            queried,
         }
     }
 
@@ -103,27 +103,27 @@ impl Discovery {
         mut used: watch::Receiver<BTreeSet<ServiceName>>,
     ) {
         mesh.mark_changed();
-        let lacking = self.zone.read().lacking();
+        let cache_miss = self.zone.read().cache_miss();
         let mut failures = 0;
         let mut written = None::<Instant>;
         let mut is_written = true;
         'request: loop {
             let sent = Instant::now();
-            let long = jitter(Self::WAIT).max(icefield_client::HeartbeatBackoff::long_poll(servers.every()));
-            let wait = if is_written { long } else { Self::WRITE_APART };
+            let long = jitter(Self::LONG_POLL_TIMEOUT).max(icefield_client::HeartbeatBackoff::long_poll(servers.every()));
+            let wait = if is_written { long } else { Self::MIN_WRITE_INTERVAL };
             let watch = self.watch(&used.borrow_and_update(), wait);
             let followed: BTreeSet<ServiceName> = watch.services.keys().cloned().collect();
-            let longest = wait + servers.paced(Self::OVERDUE);
+            let longest = wait + servers.scale_interval(Self::RESPONSE_GRACE);
             let mut answer = pin!(async {
                 let client = servers.connected().await;
                 timeout(longest, client.call(WatchEndpoints, [], &watch)).await
             });
-            let mut skipped = pin!(servers.silent_skipped());
+            let mut skipped = pin!(servers.failed_over());
             let answered = loop {
                 tokio::select! {
                     answered = &mut answer => break answered,
                     () = &mut skipped => continue 'request,
-                    () = lacking.notified() => if !self.wanted(&used.borrow()).is_subset(&followed) {
+                    () = cache_miss.notified() => if !self.wanted(&used.borrow()).is_subset(&followed) {
                         // Queries for many names must not become as many requests.
                         sleep((sent + Duration::from_millis(50)).saturating_duration_since(Instant::now())).await;
                         continue 'request;
@@ -134,32 +134,32 @@ impl Discovery {
                 }
             };
             servers.set_follows_endpoints(matches!(answered, Ok(Ok(_))));
-            let is_news = match answered {
-                Ok(Ok(news)) => {
-                    if news.services.keys().any(|service| used.borrow().contains(service)) {
-                        servers.ask_leader();
+            let has_changes = match answered {
+                Ok(Ok(update)) => {
+                    if update.services.keys().any(|service| used.borrow().contains(service)) {
+                        servers.request_leader_heartbeat();
                     }
-                    let is_news = self.directory != Some(news.directory) || !news.services.is_empty();
+                    let has_changes = self.directory != Some(update.directory) || !update.services.is_empty();
                     failures = 0;
-                    is_written &= !self.apply_news(news);
-                    is_news
+                    is_written &= !self.apply_update(update);
+                    has_changes
                 }
                 Ok(Err(error)) => {
                     tracing::debug!(%error, "cannot ask for the endpoints; the last known ones are used");
-                    sleep(retry_pause(self.timings.retry, failures)).await;
+                    sleep(retry_delay(self.timings.retry, failures)).await;
                     failures = failures.saturating_add(1);
                     true
                 }
                 Err(_) => {
-                    servers.skip_silent();
+                    servers.fail_over();
                     true
                 }
             };
             // A server that answers at once instead of waiting must not be flooded.
-            if !is_news && sent.elapsed() < self.timings.retry {
+            if !has_changes && sent.elapsed() < self.timings.retry {
                 sleep(self.timings.retry).await;
             }
-            if !is_written && written.is_none_or(|written| written.elapsed() >= Self::WRITE_APART) {
+            if !is_written && written.is_none_or(|written| written.elapsed() >= Self::MIN_WRITE_INTERVAL) {
                 written = Some(Instant::now());
                 is_written = self.write();
             }
@@ -168,8 +168,8 @@ impl Discovery {
 
     /// Returns the services that programs on this node need.
     fn wanted(&mut self, used: &BTreeSet<ServiceName>) -> BTreeSet<ServiceName> {
-        let asked = self.zone.read().take_asked();
-        &self.asked.update(asked, Instant::now()) | used
+        let queried = self.zone.read().take_queried();
+        &self.queried.update(queried, Instant::now()) | used
     }
 
     /// Returns the next request. In a large cluster, it first drops the endpoints that nobody has asked for lately.
@@ -186,11 +186,11 @@ impl Discovery {
     }
 
     /// Applies differences. Returns true if they change anything.
-    fn apply_news(&mut self, news: EndpointUpdate) -> bool {
-        let mut changed = self.set_cluster(news.cluster);
-        self.directory = Some(news.directory);
-        if let Some(names) = news.names.or_else(|| Some(news.name_changes?.apply(&self.known.listed))) {
-            let listed = if news.on_demand { names.clone() } else { BTreeSet::new() };
+    fn apply_update(&mut self, update: EndpointUpdate) -> bool {
+        let mut changed = self.set_cluster(update.cluster);
+        self.directory = Some(update.directory);
+        if let Some(names) = update.names.or_else(|| Some(update.name_changes?.apply(&self.known.listed))) {
+            let listed = if update.on_demand { names.clone() } else { BTreeSet::new() };
             let before = std::mem::replace(&mut self.known.listed, listed);
             changed |= before != self.known.listed;
             let all = before.iter().chain(&names).chain(self.known.services.keys());
@@ -200,7 +200,7 @@ impl Discovery {
                 changed |= self.set(&service, None);
             }
         }
-        for (service, difference) in news.services {
+        for (service, difference) in update.services {
             let known = self.revisions.remove(&service).zip(self.known.services.get(&service).cloned());
             // Without its revision, the next request gets the whole list.
             let Some(list) =
@@ -273,7 +273,7 @@ impl Discovery {
     }
 
     fn write(&self) -> bool {
-        let written = record::write(&self.home.services(), &self.known, Durability::ThisBoot);
+        let written = record::write(&self.dirs.services(), &self.known, Durability::ThisBoot);
         if let Err(error) = &written {
             tracing::warn!(%error, "the next agent will not know the services before a server answers");
         }
@@ -298,7 +298,7 @@ mod tests {
     }
 
     /// Returns a response with the `names` of all services, and with that many endpoints for each of `services`.
-    fn news(names: &[&str], services: &[(&str, u32)]) -> serde_json::Value {
+    fn update(names: &[&str], services: &[(&str, u32)]) -> serde_json::Value {
         let endpoint = |index| Endpoint {
             index,
             node: name("n1"),
@@ -318,33 +318,33 @@ mod tests {
     #[test]
     fn changes_are_applied_and_the_next_agent_knows_them() {
         let directory = tempfile::tempdir().unwrap();
-        let home = DataDir::new(directory.path());
-        let mut discovery = Discovery::open(&home, Timings::default());
-        let parsed = |news| serde_json::from_value(news).unwrap();
-        let both = news(&["api", "web"], &[("api", 1), ("web", 2)]);
-        assert!(discovery.apply_news(parsed(both.clone())));
-        assert!(!discovery.apply_news(parsed(both)), "nothing new");
-        assert!(discovery.apply_news(parsed(news(&["api", "web"], &[("web", 3)]))));
+        let dirs = DataDir::new(directory.path());
+        let mut discovery = Discovery::open(&dirs, Timings::default());
+        let parsed = |update| serde_json::from_value(update).unwrap();
+        let both = update(&["api", "web"], &[("api", 1), ("web", 2)]);
+        assert!(discovery.apply_update(parsed(both.clone())));
+        assert!(!discovery.apply_update(parsed(both)), "nothing new");
+        assert!(discovery.apply_update(parsed(update(&["api", "web"], &[("web", 3)]))));
         assert_eq!(discovery.known.services.len(), 2, "what has not changed stays");
-        assert!(discovery.apply_news(parsed(news(&["web"], &[]))));
-        assert!(discovery.apply_news(parsed(news(&["db"], &[("db", 0)]))), "what is not named is gone");
+        assert!(discovery.apply_update(parsed(update(&["web"], &[]))));
+        assert!(discovery.apply_update(parsed(update(&["db"], &[("db", 0)]))), "what is not named is gone");
         assert_eq!(discovery.known.services.keys().collect::<Vec<_>>(), ["db"]);
         assert!(discovery.write());
-        let next = Discovery::open(&home, Timings::default());
+        let next = Discovery::open(&dirs, Timings::default());
         assert_eq!(next.known, discovery.known);
-        std::fs::write(home.services(), "junk").unwrap();
-        assert_eq!(Discovery::open(&home, Timings::default()).known, KnownEndpoints::default());
+        std::fs::write(dirs.services(), "junk").unwrap();
+        assert_eq!(Discovery::open(&dirs, Timings::default()).known, KnownEndpoints::default());
     }
 
     #[test]
     fn changes_of_the_directory_list_and_unlist_services() {
         let directory = tempfile::tempdir().unwrap();
         let mut discovery = Discovery::open(&DataDir::new(directory.path()), Timings::default());
-        let mut apply = |mut news: serde_json::Value| {
-            news["directory"] = json!(Revision::of(&news));
-            news["on_demand"] = true.into();
-            news["services"] = json!({});
-            assert!(discovery.apply_news(serde_json::from_value(news).unwrap()));
+        let mut apply = |mut update: serde_json::Value| {
+            update["directory"] = json!(Revision::of(&update));
+            update["on_demand"] = true.into();
+            update["services"] = json!({});
+            assert!(discovery.apply_update(serde_json::from_value(update).unwrap()));
         };
         apply(json!({"names": ["api", "web"]}));
         apply(json!({"name_changes": {"added": ["db"], "removed": ["api"]}}));
@@ -354,7 +354,7 @@ mod tests {
     #[tokio::test]
     async fn a_silent_server_is_left_once_it_is_skipped() {
         let directory = tempfile::tempdir().unwrap();
-        let home = DataDir::new(directory.path());
+        let dirs = DataDir::new(directory.path());
         let listen = || TcpListener::bind(("127.0.0.1", 0));
         let mut silent = listen().await.unwrap();
         let mut talking = listen().await.unwrap();
@@ -363,26 +363,26 @@ mod tests {
         if servers.client().preferred() == 1 {
             std::mem::swap(&mut silent, &mut talking);
         }
-        servers.set_pace(Some(Duration::from_millis(500)));
-        let following = tokio::spawn(Discovery::open(&home, Timings::default()).run(
+        servers.set_interval(Some(Duration::from_millis(500)));
+        let following = tokio::spawn(Discovery::open(&dirs, Timings::default()).run(
             servers.clone(),
             watch::channel(Arc::default()).1,
             watch::channel(BTreeSet::new()).1,
         ));
         let (_asked, _) = silent.accept().await.unwrap();
-        servers.skip_silent();
-        let (mut stream, _) = timeout(Discovery::WAIT / 2, talking.accept()).await.unwrap().unwrap();
+        servers.fail_over();
+        let (mut stream, _) = timeout(Discovery::LONG_POLL_TIMEOUT / 2, talking.accept()).await.unwrap().unwrap();
         assert!(stream.read(&mut [0; 1024]).await.unwrap() > 0);
-        let body = news(&["web"], &[("web", 2)]).to_string();
+        let body = update(&["web"], &[("web", 2)]).to_string();
         let answer = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len());
         stream.write_all(answer.as_bytes()).await.unwrap();
-        let known = || record::read::<KnownEndpoints>(&home.services()).unwrap();
+        let known = || record::read::<KnownEndpoints>(&dirs.services()).unwrap();
         let written = async {
             while known().is_none() {
                 sleep(Duration::from_millis(5)).await;
             }
         };
-        timeout(Discovery::WAIT / 2, written).await.unwrap();
+        timeout(Discovery::LONG_POLL_TIMEOUT / 2, written).await.unwrap();
         assert_eq!(known().unwrap().services["web"].len(), 2);
         following.abort();
     }

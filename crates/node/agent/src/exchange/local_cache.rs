@@ -5,7 +5,7 @@ use icefield_cache::{CacheInfo, Fetcher, Limits, Security, Server, StoreDir};
 use icefield_nix::Sources;
 use tokio::task::AbortHandle;
 
-use super::peer_security::without_nix;
+use super::peer_security::direct_url;
 use super::read_only_cache::read_only_cache;
 
 /// A binary cache on a loopback address, from which `nix` gets a closure. It runs as long as this exists.
@@ -33,7 +33,7 @@ impl LocalCache {
         let serving = tokio::spawn(server.run_until(Security::Plain, std::future::pending())).abort_handle();
         // The caches that the fetcher itself asks are left out: if it cannot get a path from them, the next attempt is the one
         // without this cache.
-        let others = sources.substituters.iter().filter(|url| without_nix(url).is_none()).cloned();
+        let others = sources.substituters.iter().filter(|url| direct_url(url).is_none()).cloned();
         let substituters = std::iter::once(url).chain(others).collect();
         let sources = Sources { substituters, ignore_narinfo_cache: true, ..sources.clone() };
         Ok(Self { fetcher, sources, serving })

@@ -45,20 +45,20 @@ pub struct ExchangeConfig {
 }
 
 /// The maximum number of NARs that are sent to others at once, and the maximum number of connections.
-const SENDING: usize = 16;
-const CONNECTIONS: usize = 256;
+const MAX_UPLOADS: usize = 16;
+const MAX_CONNECTIONS: usize = 256;
 /// The maximum number of NARs that are fetched at once.
-const AT_ONCE: usize = 4;
+const MAX_DOWNLOADS: usize = 4;
 /// The time that a server may take to say which nodes have a closure. Without a response, only the configured caches are asked.
-const ANSWER: Duration = Duration::from_secs(5);
+const PEER_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The same time for a package. It is longer, because without a response the package comes from the servers, which are busy then.
-const PACKAGE_ANSWER: Duration = Duration::from_secs(30);
+const PACKAGE_LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause before the servers are asked again.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The time for which servers are not asked again about a closure that this node does not need.
-const NOT_OURS: Duration = Duration::from_secs(5);
+const NEGATIVE_CACHE_TTL: Duration = Duration::from_secs(5);
 /// The time for which a closure that others have asked for is kept, if this node does not come to need it.
-const UNUSED: Duration = Duration::from_secs(1800);
+const UNUSED_TTL: Duration = Duration::from_secs(1800);
 
 /// The exchange of closures with other nodes, and the closures that this node is fetching.
 pub(crate) struct Exchange {
@@ -74,9 +74,9 @@ pub(crate) struct Exchange {
     packages: UnpackedPackages,
     downloads: Mutex<HashMap<PathHash, Download>>,
     /// The closures that others have asked for and that this node does not need, each with the time when that was found out.
-    not_ours: Mutex<HashMap<PathHash, Instant>>,
+    negative_cache: Mutex<HashMap<PathHash, Instant>>,
     /// Locked while the fetching of a closure begins.
-    beginning: tokio::sync::Mutex<()>,
+    start_lock: tokio::sync::Mutex<()>,
 }
 
 /// A closure that is being fetched.
@@ -91,7 +91,7 @@ struct Download {
 }
 
 impl Exchange {
-    /// Prepares the exchange with the nodes that `servers` know. What has been fetched is kept in the directory for that in `home` until
+    /// Prepares the exchange with the nodes that `servers` know. What has been fetched is kept in the directory for that in `dirs` until
     /// it is in the store. Without a `config`, this node takes no part, and gets packages from the servers alone.
     pub(crate) fn new(
         node: Name,
@@ -99,10 +99,10 @@ impl Exchange {
         sources: Sources,
         security: Security,
         config: Option<&ExchangeConfig>,
-        home: &DataDir,
+        dirs: &DataDir,
     ) -> Arc<Self> {
-        let directory = home.fetching();
-        let packages = home.packages();
+        let directory = dirs.fetching();
+        let packages = dirs.packages();
         // Closures that an earlier agent was fetching are fetched from the beginning.
         if let Err(error) = remove_tree(&directory) {
             tracing::warn!(%error, directory = %directory.display(), "the rest of fetched closures cannot be removed");
@@ -118,8 +118,8 @@ impl Exchange {
         let authorities = config.map(|config| config.authorities.clone()).unwrap_or_default();
         let peer_security = PeerSecurity::new(security, authorities);
         let downloads = Mutex::default();
-        let not_ours = Mutex::default();
-        let beginning = tokio::sync::Mutex::default();
+        let negative_cache = Mutex::default();
+        let start_lock = tokio::sync::Mutex::default();
         Arc::new(Self {
             node,
             has_peers: config.is_some(),
@@ -130,8 +130,8 @@ impl Exchange {
             directory,
             packages,
             downloads,
-            not_ours,
-            beginning,
+            negative_cache,
+            start_lock,
         })
     }
 
@@ -144,7 +144,7 @@ impl Exchange {
         });
         let security = self.peer_security.serving(&self.node);
         let info = CacheInfo { store_dir: dir, ..CacheInfo::default() };
-        let limits = Limits { sending: SENDING, connections: CONNECTIONS, clear_when_idle: true, ..Limits::default() };
+        let limits = Limits { sending: MAX_UPLOADS, connections: MAX_CONNECTIONS, clear_when_idle: true, ..Limits::default() };
         let cache = Cache { store, closures: Some(self), ..read_only_cache(info, None, limits) };
         match Server::over(listener, cache) {
             Ok(server) => server.run_until(security, std::future::pending()).await,
@@ -157,9 +157,9 @@ impl Exchange {
     pub(crate) async fn open(&self, path: &StorePath) -> Option<LocalCache> {
         let hash = hash_of(path)?;
         let Download { fetcher, key, .. } = {
-            let _alone = self.beginning.lock().await;
-            let peers = self.find_peers(hash, ANSWER).await.unwrap_or_default();
-            let is_asked = |url: &String| peer_security::without_nix(url).is_some();
+            let _guard = self.start_lock.lock().await;
+            let peers = self.find_peers(hash, PEER_LOOKUP_TIMEOUT).await.unwrap_or_default();
+            let is_asked = |url: &String| peer_security::direct_url(url).is_some();
             let has_sources = !peers.peers.is_empty() || self.sources.substituters.iter().any(is_asked);
             if peers.manifest.is_none() && !(self.has_peers && has_sources) {
                 return None;
@@ -184,8 +184,8 @@ impl Exchange {
         self.clear(hash);
     }
 
-    /// Returns the nodes that have a closure, according to the leading server, or `None` if it does not answer within `patience`.
-    async fn find_peers(&self, hash: PathHash, patience: Duration) -> Option<ClosurePeers> {
+    /// Returns the nodes that have a closure, according to the leading server, or `None` if it does not answer within `time_limit`.
+    async fn find_peers(&self, hash: PathHash, time_limit: Duration) -> Option<ClosurePeers> {
         let ask = async {
             loop {
                 match self.servers.client().closure_peers(&self.node, hash.as_str()).await {
@@ -198,10 +198,10 @@ impl Exchange {
                         }
                     }
                 }
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         };
-        timeout(patience, ask).await.ok()?
+        timeout(time_limit, ask).await.ok()?
     }
 
     fn begin(&self, hash: PathHash, path: &StorePath, peers: &ClosurePeers) -> Option<Download> {
@@ -226,9 +226,9 @@ impl Exchange {
         } else {
             self.peer_security.upstreams(&self.sources)
         };
-        let options = FetchOptions { unpack: true, packages, at_once: AT_ONCE, ..FetchOptions::default() };
+        let options = FetchOptions { unpack: true, packages, at_once: MAX_DOWNLOADS, ..FetchOptions::default() };
         let fetcher = Fetcher::with(options, directory, Some(peers), upstreams, self.trusted.clone());
-        let packing = packages.then(|| self.pack_own(&fetcher, path).shared());
+        let packing = packages.then(|| self.repack_local(&fetcher, path).shared());
         let key = manifest.map(|manifest| pin(&fetcher, manifest)).transpose();
         let key = key.inspect_err(|error| tracing::warn!(%path, %error, "its manifest cannot be used")).ok()?;
         let download = Download { key, fetcher, packing, since: Instant::now() };
@@ -239,7 +239,7 @@ impl Exchange {
     /// Deletes closures that others have asked for and that this node did not come to need.
     fn delete_unused(&self) {
         let mut downloads = self.downloads();
-        let unused = |one: &Download| one.since.elapsed() > UNUSED && Arc::strong_count(&one.fetcher) == 1;
+        let unused = |one: &Download| one.since.elapsed() > UNUSED_TTL && Arc::strong_count(&one.fetcher) == 1;
         let unused: Vec<PathHash> = downloads.iter().filter(|(_, one)| unused(one)).map(|(hash, _)| *hash).collect();
         for hash in unused {
             downloads.remove(&hash);
@@ -265,20 +265,20 @@ impl Exchange {
         if let Some(download) = known() {
             return Some(download);
         }
-        let _alone = self.beginning.lock().await;
+        let _guard = self.start_lock.lock().await;
         if let Some(download) = known() {
             return Some(download);
         }
         {
-            let mut not_ours = self.not_ours.lock();
-            not_ours.retain(|_, since| since.elapsed() < NOT_OURS);
-            if not_ours.contains_key(&hash) {
+            let mut negative_cache = self.negative_cache.lock();
+            negative_cache.retain(|_, since| since.elapsed() < NEGATIVE_CACHE_TTL);
+            if negative_cache.contains_key(&hash) {
                 return None;
             }
         }
-        let peers = self.find_peers(hash, ANSWER).await?;
+        let peers = self.find_peers(hash, PEER_LOOKUP_TIMEOUT).await?;
         let Some(path) = &peers.path else {
-            self.not_ours.lock().insert(hash, Instant::now());
+            self.negative_cache.lock().insert(hash, Instant::now());
             return None;
         };
         self.begin(hash, path, &peers)

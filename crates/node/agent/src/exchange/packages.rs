@@ -6,7 +6,7 @@ use icefield_cache::{Fetcher, Packages, StoreDir};
 use icefield_spec::StorePath;
 use tokio::task::spawn_blocking;
 
-use super::{Exchange, PACKAGE_ANSWER};
+use super::{Exchange, PACKAGE_LOOKUP_TIMEOUT};
 
 /// An error while fetching or unpacking a package.
 #[derive(Debug, thiserror::Error)]
@@ -36,14 +36,14 @@ impl Exchange {
         let parsed = StoreDir::packages().path(path.as_str()).map_err(PackageError::other)?;
         let hash = parsed.hash();
         let fetcher = {
-            let _alone = self.beginning.lock().await;
+            let _guard = self.start_lock.lock().await;
             // Another node may have asked for it first.
             let known = self.downloads().get(&hash).map(|one| Arc::clone(&one.fetcher));
             match known {
                 Some(fetcher) => Some(fetcher),
                 None if !self.has_peers => self.begin(hash, path, &Default::default()).map(|download| download.fetcher),
                 None => {
-                    let peers = self.find_peers(hash, PACKAGE_ANSWER).await.unwrap_or_default();
+                    let peers = self.find_peers(hash, PACKAGE_LOOKUP_TIMEOUT).await.unwrap_or_default();
                     self.begin(hash, path, &peers).map(|download| download.fetcher)
                 }
             }
@@ -58,7 +58,7 @@ impl Exchange {
     }
 
     /// Starts to pack a package again for other nodes, if it is unpacked here. The returned future waits for the end of that.
-    pub(super) fn pack_own(&self, fetcher: &Fetcher, path: &StorePath) -> BoxFuture<'static, ()> {
+    pub(super) fn repack_local(&self, fetcher: &Fetcher, path: &StorePath) -> BoxFuture<'static, ()> {
         let directory = self.packages.path(path.base_name());
         let packages = Packages::over(Arc::clone(fetcher.directory()));
         let packed = spawn_blocking(move || {

@@ -16,7 +16,7 @@ pub(super) struct PeerSecurity {
 }
 
 /// Returns options that give each NAR its own connection.
-fn apart() -> HttpOptions {
+fn separate_connections() -> HttpOptions {
     HttpOptions { separate_connections: true, ..HttpOptions::default() }
 }
 
@@ -37,10 +37,10 @@ impl PeerSecurity {
     pub(super) fn peer(&self, peer: &ClosurePeer, hash: PathHash) -> Option<Source> {
         let http = match &self.security {
             Security::Tls(keyring) if peer.url.starts_with("https://") => {
-                Http::new(apart(), Some(keyring.client_config(ExpectedPeer::Node(peer.node.clone()))))
+                Http::new(separate_connections(), Some(keyring.client_config(ExpectedPeer::Node(peer.node.clone()))))
             }
             Security::Plain(token) if peer.url.starts_with("http://") => {
-                Http::local(apart(), &token.of_node(peer.node.as_str()))
+                Http::local(separate_connections(), &token.of_node(peer.node.as_str()))
             }
             _ => {
                 tracing::warn!(node = %peer.node, url = peer.url, "ignored: its URL does not fit the security of this cluster");
@@ -53,22 +53,22 @@ impl PeerSecurity {
     /// Returns the cluster's servers at these URLs as sources of packages.
     pub(super) fn servers(&self, urls: &[String]) -> Vec<Source> {
         let http = match &self.security {
-            Security::Plain(token) => Http::local(apart(), token),
-            Security::Tls(keyring) => keyring.http(apart(), ExpectedPeer::Server),
+            Security::Plain(token) => Http::local(separate_connections(), token),
+            Security::Tls(keyring) => keyring.http(separate_connections(), ExpectedPeer::Server),
         };
         // Each server answers from its own disk.
         let source = |url: &String| Source::new(format!("{url}/v1/packages"), http.clone()).with_query("stale=true");
         urls.iter().map(source).collect()
     }
 
-    /// Returns the caches that are asked on behalf of `nix`, see [`without_nix`].
+    /// Returns the caches that are asked on behalf of `nix`, see [`direct_url`].
     pub(super) fn upstreams(&self, sources: &Sources) -> Vec<Source> {
-        let urls = sources.substituters.iter().filter_map(|url| without_nix(url));
+        let urls = sources.substituters.iter().filter_map(|url| direct_url(url));
         urls.filter_map(|url| Some(Source::new(url, self.upstream(url)?))).collect()
     }
 
     fn upstream(&self, url: &str) -> Option<Http> {
-        let options = HttpOptions { redirects: true, ..apart() };
+        let options = HttpOptions { redirects: true, ..separate_connections() };
         if url.starts_with("http://") {
             return Some(Http::new(options, None));
         }
@@ -86,7 +86,7 @@ impl PeerSecurity {
 
 /// Returns the URL at which a cache can be asked without `nix`; `None` if only `nix` can ask it. The URL must begin with `http://`
 /// or `https://`, and its only parameter may be the store directory.
-pub(super) fn without_nix(url: &str) -> Option<&str> {
+pub(super) fn direct_url(url: &str) -> Option<&str> {
     let (url, query) = url.split_once('?').unwrap_or((url, ""));
     let usual = query.is_empty() || (query.starts_with("store=") && !query.contains('&'));
     (usual && (url.starts_with("http://") || url.starts_with("https://"))).then_some(url)
@@ -106,7 +106,7 @@ mod tests {
             ("file:///var/cache", None),
             ("s3://bucket", None),
         ] {
-            assert_eq!(without_nix(url), asked, "{url}");
+            assert_eq!(direct_url(url), asked, "{url}");
         }
     }
 }

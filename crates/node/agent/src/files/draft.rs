@@ -25,7 +25,7 @@ pub(crate) fn contain_secrets(unit: &Unit) -> bool {
 }
 
 /// The files of a replica, complete except for the texts of its templates.
-pub(crate) struct Drafts {
+pub(crate) struct FileDrafts {
     files: Vec<RenderedFile>,
     templates: Vec<Template>,
     /// The data for rendering the templates.
@@ -50,7 +50,7 @@ pub(crate) fn draft(
     context: &ReplicaContext<'_>,
     directory: &Path,
     data: &FileData<'_>,
-) -> Result<Drafts, StartError> {
+) -> Result<FileDrafts, StartError> {
     let variables = replica_variables(unit, context).map_err(StartError::permanent)?;
     let is_container = matches!(unit.run, Run::Container(_) | Run::Nixos(_));
     let mut files = Vec::new();
@@ -70,17 +70,17 @@ pub(crate) fn draft(
                     .to_vec()
             }
         };
-        let is_roots = matches!(unit.run, icefield_spec::Run::Nixos(_));
+        let is_root_owned = matches!(unit.run, icefield_spec::Run::Nixos(_));
         files.push(RenderedFile {
             path: directory.join(path.trim_start_matches('/')),
             content: Zeroizing::new(content),
             // Only the container sees the file, and which of its users needs it is not known here.
             mode: match file.mode {
-                mode if is_roots && mode.bits() & 0o111 != 0 => 0o555,
-                mode if is_roots || is_container && mode == FileMode::SECRET => 0o444,
+                mode if is_root_owned && mode.bits() & 0o111 != 0 => 0o555,
+                mode if is_root_owned || is_container && mode == FileMode::SECRET => 0o444,
                 mode => mode.bits(),
             },
-            is_roots,
+            is_root_owned,
             is_mounted: is_container,
             reload: file.reload,
         });
@@ -89,10 +89,10 @@ pub(crate) fn draft(
         true => TemplateData::default(),
         false => template_data(unit, context, data, &variables).map_err(StartError::retryable)?,
     };
-    Ok(Drafts { files, templates, data, size_limit: None })
+    Ok(FileDrafts { files, templates, data, size_limit: None })
 }
 
-impl Drafts {
+impl FileDrafts {
     /// Limits the total size of the files.
     pub(crate) const fn limit_size(&mut self, limit: Bytes) {
         self.size_limit = Some(limit);
@@ -165,11 +165,11 @@ fn is_template(content: &FileContent) -> bool {
 
 /// Returns the endpoints of the services that the templates of `unit` refer to, as a server last sent them. `user` is the
 /// unit's service.
-pub(crate) fn endpoints(home: &DataDir, user: &ServiceName, unit: &Unit) -> BTreeMap<ServiceRef, Vec<Peer>> {
+pub(crate) fn endpoints(dirs: &DataDir, user: &ServiceName, unit: &Unit) -> BTreeMap<ServiceRef, Vec<Peer>> {
     let services = unit.files.values().flat_map(|file| file.peers());
     let read = |service: ServiceRef| {
         // An unreadable file counts as empty here. `EndpointFiles` replaces it.
-        let known: Vec<Endpoint> = record::read(&home.endpoints_of(user, &service)).ok().flatten().unwrap_or_default();
+        let known: Vec<Endpoint> = record::read(&dirs.endpoints_of(user, &service)).ok().flatten().unwrap_or_default();
         let peer = |endpoint: Endpoint| Peer {
             index: endpoint.index,
             node: endpoint.node,

@@ -43,7 +43,7 @@ pub(crate) fn proxy_file(
         path: directory.join(ProxyConfig::FILE),
         content: Zeroizing::new(serde_json::to_vec(&config).map_err(StartError::permanent)?),
         mode: FileMode::SECRET.bits(),
-        is_roots: false,
+        is_root_owned: false,
         is_mounted: false,
         reload: None,
     })

@@ -18,7 +18,7 @@ pub(crate) struct RenderedFile {
     /// True if the file is mounted into a container, which would not see another file at the same path.
     pub(crate) is_mounted: bool,
     /// True if the file stays root's, because its container could remount it writable.
-    pub(crate) is_roots: bool,
+    pub(crate) is_root_owned: bool,
     pub(crate) reload: Option<Reload>,
 }
 
@@ -65,7 +65,7 @@ impl RenderedFile {
         let mut file = OpenOptions::new().create_new(true).write(true).mode(0o600).open(&draft)?;
         file.write_all(&self.content)?;
         if let Access::Of { uid, gid } = access
-            && !self.is_roots
+            && !self.is_root_owned
         {
             fchown(&file, Some(uid), Some(gid))?;
         }

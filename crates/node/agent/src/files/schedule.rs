@@ -19,9 +19,9 @@ pub(crate) struct ReloadSchedule {
 
 impl ReloadSchedule {
     /// The time after which a replica that had to wait for unhealthy ones on its node tries again.
-    const AGAIN: Duration = Duration::from_millis(500);
+    const RETRY_DELAY: Duration = Duration::from_millis(500);
     /// The longest time that its index makes a replica wait.
-    const LONGEST: Duration = Duration::from_secs(600);
+    const MAX_STAGGER: Duration = Duration::from_secs(600);
 
     /// Schedules a check of all files at `moment`, unless there is one already.
     pub(crate) fn schedule_check(&mut self, moment: Moment) {
@@ -35,7 +35,7 @@ impl ReloadSchedule {
 
     /// Schedules the restart of a replica.
     pub(crate) fn schedule_restart(&mut self, id: &ReplicaId, now: Moment, timings: &Timings) {
-        let wait = timings.restart_stagger.saturating_mul(id.index.get()).min(Self::LONGEST);
+        let wait = timings.restart_stagger.saturating_mul(id.index.get()).min(Self::MAX_STAGGER);
         self.restarts.entry(id.clone()).or_insert(now + wait);
     }
 
@@ -51,7 +51,7 @@ impl ReloadSchedule {
                 continue;
             }
             if due_now.iter().any(|other| other.service == id.service) || !others_are_healthy(id) {
-                *due = now + Self::AGAIN;
+                *due = now + Self::RETRY_DELAY;
             } else {
                 due_now.push(id.clone());
             }

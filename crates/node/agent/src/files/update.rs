@@ -1,6 +1,6 @@
 use icefield_plan::ReplicaId;
 use icefield_runtime::data::Access;
-use icefield_runtime::process::{Process, signal_alone};
+use icefield_runtime::process::{Process, signal_process};
 use icefield_spec::{Reload, ReloadSignal};
 use rustix::process::Signal;
 
@@ -31,5 +31,5 @@ pub(crate) fn send_reload_signal(id: &ReplicaId, process: &Process, signal: Relo
         ReloadSignal::Winch => Signal::WINCH,
     };
     tracing::info!(replica = %id, "told of its new file by {signal:?}");
-    signal_alone(process, number);
+    signal_process(process, number);
 }

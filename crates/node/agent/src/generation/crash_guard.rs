@@ -20,7 +20,7 @@ pub(super) enum GuardEvent {
     /// The agent has run with the newest generation for so long that it will not crash on it.
     Stable,
     /// The newest generation is in doubt, and no server has said whether there is a newer one.
-    NoAnswer,
+    ServerTimeout,
 }
 
 impl CrashGuard {
@@ -41,7 +41,7 @@ impl CrashGuard {
 
     /// Waits until `until` for a newer generation from the servers. The record on disk stays.
     pub(super) const fn wait_for_newer(&mut self, until: Moment) {
-        self.due = Some((until, GuardEvent::NoAnswer));
+        self.due = Some((until, GuardEvent::ServerTimeout));
     }
 
     /// Returns the event that is due now, if any.
@@ -57,7 +57,7 @@ impl CrashGuard {
     /// Lets the next agent apply the generation at once, because this one ends normally. If the generation is still in doubt, the
     /// record stays.
     pub(super) fn shut_down(&mut self) {
-        if !matches!(self.due, Some((_, GuardEvent::NoAnswer))) {
+        if !matches!(self.due, Some((_, GuardEvent::ServerTimeout))) {
             self.clear();
         }
     }

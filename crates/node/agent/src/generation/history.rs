@@ -11,16 +11,16 @@ use icefield_spec::StorePath;
 use crate::closures::planned_closures;
 
 /// The number of generations that are kept.
-const LIMIT: usize = 20;
+const MAX_GENERATIONS: usize = 20;
 
 /// The directory with the kept generations, and the closures that each of them needs.
 #[derive(Debug)]
-pub(super) struct PastGenerations {
+pub(super) struct GenerationHistory {
     directory: PathBuf,
     closures: BTreeMap<GenerationNumber, BTreeSet<StorePath>>,
 }
 
-impl PastGenerations {
+impl GenerationHistory {
     /// Reads the generations in `directory`. One that cannot be read has no closures.
     pub(super) fn open(directory: PathBuf) -> Self {
         let closures = |number| find(&directory, number).ok()?.map(|past| (number, planned_closures(&past.config)));
@@ -32,7 +32,7 @@ impl PastGenerations {
     /// applies is also stored elsewhere.
     pub(super) fn save(&mut self, generation: &Generation) {
         self.closures.insert(generation.number, planned_closures(&generation.config));
-        while self.closures.len() > LIMIT {
+        while self.closures.len() > MAX_GENERATIONS {
             self.closures.pop_first();
         }
         if let Err(error) = self.write(generation) {
@@ -50,7 +50,7 @@ impl PastGenerations {
         let failed = |source| RecordError::Unwritable { path: directory.clone(), source };
         fs::create_dir_all(directory).map_err(failed)?;
         record::write(&directory.join(format!("{}.json", generation.number)), generation, Durability::ThisBoot)?;
-        for number in numbers(directory).iter().rev().skip(LIMIT) {
+        for number in numbers(directory).iter().rev().skip(MAX_GENERATIONS) {
             record::delete(&directory.join(format!("{number}.json")))?;
         }
         Ok(())
@@ -114,7 +114,7 @@ mod tests {
             zone: None,
             receiver: None,
         };
-        let mut past = PastGenerations::open(directory.clone());
+        let mut past = GenerationHistory::open(directory.clone());
         for number in 1..=30 {
             let mut plan = plan.clone();
             let unit = unit(&format!("web-{number}"));
@@ -126,7 +126,7 @@ mod tests {
         let last = GenerationNumber::new(30);
         assert_eq!(find(&directory, last).unwrap().unwrap().number, last);
         assert_eq!(find(&directory, GenerationNumber::new(10)).unwrap(), None);
-        for past in [past, PastGenerations::open(directory.clone())] {
+        for past in [past, GenerationHistory::open(directory.clone())] {
             let kept: BTreeSet<&str> =
                 past.closures().filter_map(|path| path.as_str().split_once("-")).map(|(_, name)| name).collect();
             assert!(kept.len() == 20 && kept.contains("web-11") && !kept.contains("web-10"), "{kept:?}");

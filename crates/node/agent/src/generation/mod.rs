@@ -6,5 +6,5 @@ pub(crate) mod history;
 mod rejection;
 mod store;
 
-pub(crate) use selector::{GenerationChoice};
+pub(crate) use selector::{GenerationSelector};
 pub use store::accept_any_generation;

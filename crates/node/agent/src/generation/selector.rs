@@ -4,15 +4,15 @@ use icefield_runtime::time::{Moment};
 use icefield_spec::{Name, StorePath};
 
 use super::crash_guard::{CrashGuard, GuardEvent};
-use super::history::{PastGenerations};
+use super::history::{GenerationHistory};
 use super::store::{GenerationStore, Offer};
 use crate::{Timings};
 
 /// Chooses the generation that the node applies: the newest one, unless the previous agent crashed on it.
 #[derive(Debug)]
-pub(crate) struct GenerationChoice {
+pub(crate) struct GenerationSelector {
     store: GenerationStore,
-    past: PastGenerations,
+    past: GenerationHistory,
     /// Records on disk which generation is being applied.
     crash_guard: CrashGuard,
     /// The generation that the previous agent crashed on, if it did.
@@ -22,15 +22,15 @@ pub(crate) struct GenerationChoice {
     timings: Timings,
 }
 
-impl GenerationChoice {
+impl GenerationSelector {
     /// Reads what an earlier agent has left in its data directory.
-    pub(crate) fn open(home: &DataDir, node: Name, timings: Timings) -> Self {
-        let (store, problem) = GenerationStore::open(home.generation(), node);
+    pub(crate) fn open(dirs: &DataDir, node: Name, timings: Timings) -> Self {
+        let (store, problem) = GenerationStore::open(dirs.generation(), node);
         if let Some(problem) = &problem {
             tracing::warn!("{problem}; a server is asked for the generation");
         }
-        let (crash_guard, crashed_on) = CrashGuard::open(home.crash_guard());
-        Self { store, past: PastGenerations::open(home.generations()), crash_guard, crashed_on, problem, timings }
+        let (crash_guard, crashed_on) = CrashGuard::open(dirs.crash_guard());
+        Self { store, past: GenerationHistory::open(dirs.generations()), crash_guard, crashed_on, problem, timings }
     }
 
     /// Returns the generation to apply, if there is one.
@@ -67,7 +67,7 @@ impl GenerationChoice {
         );
         tracing::warn!("{problem}");
         self.problem = Some(problem);
-        self.store.doubt();
+        self.store.quarantine();
         self.crash_guard.wait_for_newer(now + self.timings.wait_for_newer);
         false
     }
@@ -77,7 +77,7 @@ impl GenerationChoice {
         let (accepted, problem) = match self.store.offer(offered) {
             Ok(Offer::Accepted) => (true, None),
             Ok(Offer::Known) => (false, None),
-            Ok(Offer::Refused(refusal)) => (false, Some(refusal.to_string())),
+            Ok(Offer::Rejected(refusal)) => (false, Some(refusal.to_string())),
             Err(error) => (false, Some(format!("a new generation is not taken up: {error}"))),
         };
         if accepted {
@@ -95,12 +95,12 @@ impl GenerationChoice {
 
     /// Accepts the generation that the previous agent crashed on, because there is no newer one. Returns true if it must be applied
     /// now.
-    pub(crate) fn accept_doubted(&mut self, reason: &str) -> bool {
-        if !self.store.is_doubted() {
+    pub(crate) fn accept_quarantined(&mut self, reason: &str) -> bool {
+        if !self.store.is_quarantined() {
             return false;
         }
         tracing::warn!(generation = %self.number(), "taken up once more: {reason}");
-        self.store.trust();
+        self.store.lift_quarantine();
         self.problem = None;
         true
     }
@@ -119,12 +119,12 @@ impl GenerationChoice {
                 self.crash_guard.clear();
                 false
             }
-            Some(GuardEvent::NoAnswer) => self.accept_doubted("no server has told of a newer one"),
+            Some(GuardEvent::ServerTimeout) => self.accept_quarantined("no server has told of a newer one"),
             None => false,
         }
     }
 
-    /// Returns the time at which [`GenerationChoice::check`] has something to do.
+    /// Returns the time at which [`GenerationSelector::check`] has something to do.
     pub(crate) fn next(&self) -> Option<Moment> {
         self.crash_guard.next()
     }

@@ -16,7 +16,7 @@ pub(super) struct GenerationStore {
     node: Name,
     newest: Option<Generation>,
     /// True if the previous agent crashed on it, so that it must not be applied for now.
-    doubted: bool,
+    quarantined: bool,
 }
 
 /// Makes the agent with this data directory accept any next generation, because the node has joined a cluster again, which may count
@@ -40,7 +40,7 @@ pub(super) enum Offer {
     /// The node already has it.
     Known,
     /// The generation must not be applied.
-    Refused(GenerationRejection),
+    Rejected(GenerationRejection),
 }
 
 impl GenerationStore {
@@ -53,25 +53,25 @@ impl GenerationStore {
             Ok(newest) => (newest, None),
             Err(error) => (None, Some(error.to_string())),
         };
-        (Self { path, node, newest, doubted: false }, problem)
+        (Self { path, node, newest, quarantined: false }, problem)
     }
 
     /// Returns the newest generation, unless it is in doubt.
     pub(super) fn newest(&self) -> Option<&Generation> {
-        if self.doubted { None } else { self.newest.as_ref() }
+        if self.quarantined { None } else { self.newest.as_ref() }
     }
 
-    /// Puts the newest generation in doubt: it is not applied until a newer one is accepted or [`GenerationStore::trust`] is called.
-    pub(super) const fn doubt(&mut self) {
-        self.doubted = self.newest.is_some();
+    /// Puts the newest generation in doubt: it is not applied until a newer one is accepted or [`GenerationStore::lift_quarantine`] is called.
+    pub(super) const fn quarantine(&mut self) {
+        self.quarantined = self.newest.is_some();
     }
 
-    pub(super) const fn is_doubted(&self) -> bool {
-        self.doubted
+    pub(super) const fn is_quarantined(&self) -> bool {
+        self.quarantined
     }
 
-    pub(super) const fn trust(&mut self) {
-        self.doubted = false;
+    pub(super) const fn lift_quarantine(&mut self) {
+        self.quarantined = false;
     }
 
     /// Returns the number of the newest generation, even if that is in doubt; 0 if there is none.
@@ -90,11 +90,11 @@ impl GenerationStore {
         match self.is_newer(&offered) {
             Ok(true) => {}
             Ok(false) => return Ok(Offer::Known),
-            Err(reason) => return Ok(Offer::Refused(GenerationRejection { number: offered.number, reason })),
+            Err(reason) => return Ok(Offer::Rejected(GenerationRejection { number: offered.number, reason })),
         }
         record::write(&self.path, &offered, Durability::PowerLoss)?;
         self.newest = Some(offered);
-        self.doubted = false;
+        self.quarantined = false;
         Ok(Offer::Accepted)
     }
 
@@ -184,7 +184,7 @@ mod tests {
 
     fn refused(offer: Offer) -> String {
         match offer {
-            Offer::Refused(refusal) => refusal.to_string(),
+            Offer::Rejected(refusal) => refusal.to_string(),
             other => panic!("{other:?}"),
         }
     }
@@ -212,14 +212,14 @@ mod tests {
     fn a_doubted_generation_is_not_applied_until_a_newer_one_comes() {
         let directory = tempfile::tempdir().unwrap();
         let (mut store, _) = GenerationStore::open(directory.path().join("generation.json"), name("n1"));
-        store.doubt();
-        assert!(!store.is_doubted(), "there is none");
+        store.quarantine();
+        assert!(!store.is_quarantined(), "there is none");
         store.offer(generation(5, "a")).unwrap();
-        store.doubt();
+        store.quarantine();
         assert_eq!((store.newest(), store.number()), (None, GenerationNumber::new(5)));
         assert_eq!(store.offer(generation(5, "a")).unwrap(), Offer::Known);
         refused(store.offer(generation(4, "a")).unwrap());
-        assert!(store.is_doubted());
+        assert!(store.is_quarantined());
         store.offer(generation(6, "a")).unwrap();
         assert_eq!(store.newest(), Some(&generation(6, "a")));
     }

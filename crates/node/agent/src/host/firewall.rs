@@ -136,12 +136,12 @@ impl FirewallState {
         self.error.as_ref().map(|error| format!("cannot set up the firewall for the node's public address: {error}"))
     }
 
-    /// Returns the reason why a replica with these ports cannot start yet, if the table does not have them as in `wanted`.
-    pub(crate) fn missing_reason(&self, wanted: &NodePorts, mut ports: impl Iterator<Item = u16>) -> Option<String> {
+    /// Returns the reason why a replica with these ports cannot start yet, if the table does not have them as in `desired`.
+    pub(crate) fn missing_reason(&self, desired: &NodePorts, mut ports: impl Iterator<Item = u16>) -> Option<String> {
         if let Some(applied) = &self.applied {
             let missing = ports.find(|port| {
-                applied.private.contains(*port) != wanted.private.contains(*port)
-                    || applied.public.contains(*port) != wanted.public.contains(*port)
+                applied.private.contains(*port) != desired.private.contains(*port)
+                    || applied.public.contains(*port) != desired.public.contains(*port)
             })?;
             if self.occupied.contains(&missing) {
                 return Some(format!("port {missing} is in use by another program of this machine"));
@@ -168,12 +168,12 @@ impl FirewallReconciler {
         let saved = record::read(&self.peers_file).ok().flatten().unwrap_or_default();
         let (peers, known) = watch::channel(saved);
         tokio::select! {
-            () = self.follow_peers(peers) => {}
-            () = self.keep_table(known, events) => {}
+            () = self.poll_peers(peers) => {}
+            () = self.reconcile_table(known, events) => {}
         }
     }
 
-    async fn follow_peers(&self, peers: watch::Sender<BTreeSet<IpAddr>>) {
+    async fn poll_peers(&self, peers: watch::Sender<BTreeSet<IpAddr>>) {
         loop {
             match self.servers.connected().await.node_addresses(&self.node).await {
                 Ok(response) => {
@@ -189,20 +189,20 @@ impl FirewallReconciler {
                 }
                 Err(error) => tracing::debug!(%error, "cannot get the addresses of the other nodes"),
             }
-            sleep(self.servers.paced(PEER_INTERVAL)).await;
+            sleep(self.servers.scale_interval(PEER_INTERVAL)).await;
         }
     }
 
-    async fn keep_table(
+    async fn reconcile_table(
         &self,
         mut peers: watch::Receiver<BTreeSet<IpAddr>>,
         events: mpsc::UnboundedSender<AgentEvent>,
     ) {
-        let mut wanted = self.ports.clone();
+        let mut desired = self.ports.clone();
         let mut state = FirewallState::default();
         loop {
             // Until there is a plan, the table of the previous agent protects the replicas that it has left.
-            let Ok(Some(mut ports)) = wanted.wait_for(Option::is_some).await.map(|ports| ports.clone()) else { return };
+            let Ok(Some(mut ports)) = desired.wait_for(Option::is_some).await.map(|ports| ports.clone()) else { return };
             let survey = || (used_addresses().collect::<Vec<_>>(), sshd_ports(Path::new("/etc/ssh")));
             let Ok((used, ssh)) = spawn_blocking(survey).await else { return };
             // Also while sshd is down: a replica that took its port would lock the operator out.
@@ -224,7 +224,7 @@ impl FirewallReconciler {
             }
             let changed = async {
                 tokio::select! {
-                    _ = wanted.changed() => {}
+                    _ = desired.changed() => {}
                     _ = peers.changed() => {}
                 }
             };
@@ -309,33 +309,33 @@ mod tests {
 
     #[test]
     fn a_port_of_the_machines_own_programs_is_not_closed() {
-        let [mut wanted, mut applied] = [NodePorts::default(), NodePorts::default()];
+        let [mut desired, mut applied] = [NodePorts::default(), NodePorts::default()];
         for port in [22, 53, 5432, 6379] {
-            wanted.private.insert(port, Protocols::Both);
+            desired.private.insert(port, Protocols::Both);
         }
         // Once in the table, it could be made private.
-        wanted.public.insert(25, Protocols::Udp);
-        wanted.running.insert(5432);
+        desired.public.insert(25, Protocols::Udp);
+        desired.running.insert(5432);
         applied.private.insert(6379, Protocols::Both);
         let used = ["[::]:22", "127.0.0.53:53", "0.0.0.0:5432", "0.0.0.0:6379", "0.0.0.0:25"];
-        let occupied = wanted.remove_occupied(Some(&applied), used.iter().map(|text| text.parse().unwrap()));
+        let occupied = desired.remove_occupied(Some(&applied), used.iter().map(|text| text.parse().unwrap()));
         assert_eq!(occupied, [22, 25].into());
-        assert_eq!(wanted.private.tcp, [53, 5432, 6379].into());
+        assert_eq!(desired.private.tcp, [53, 5432, 6379].into());
     }
 
     #[test]
     fn a_replica_waits_until_the_table_has_its_ports() {
-        let mut wanted = NodePorts::default();
-        wanted.private.insert(5432, Protocols::Both);
+        let mut desired = NodePorts::default();
+        desired.private.insert(5432, Protocols::Both);
         let mut state = FirewallState::default();
         assert!(
-            state.missing_reason(&wanted, [].into_iter()).is_some(),
+            state.missing_reason(&desired, [].into_iter()).is_some(),
             "it may listen on a port that it does not declare"
         );
         state.applied = Some(NodePorts::default());
-        assert_eq!(state.missing_reason(&wanted, [].into_iter()), None);
-        assert_eq!(state.missing_reason(&wanted, [5432].into_iter()).unwrap(), "waits for the firewall");
-        state.applied = Some(wanted.clone());
-        assert_eq!(state.missing_reason(&wanted, [5432].into_iter()), None);
+        assert_eq!(state.missing_reason(&desired, [].into_iter()), None);
+        assert_eq!(state.missing_reason(&desired, [5432].into_iter()).unwrap(), "waits for the firewall");
+        state.applied = Some(desired.clone());
+        assert_eq!(state.missing_reason(&desired, [5432].into_iter()), None);
     }
 }

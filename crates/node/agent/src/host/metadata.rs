@@ -14,7 +14,7 @@ use crate::nftables;
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Keeps the table `icefield_metadata` in place, or deletes it unless `is_blocked`. It stays when the agent exits.
-pub(crate) async fn guard_metadata(drivers: Arc<Drivers>, is_blocked: bool) {
+pub(crate) async fn block_metadata_service(drivers: Arc<Drivers>, is_blocked: bool) {
     let mut has_failed = false;
     loop {
         let drivers = Arc::clone(&drivers);

@@ -7,7 +7,7 @@ mod sshd;
 
 pub use firewall::{FIREWALL_TABLE, is_public};
 pub(crate) use firewall::{FirewallReconciler, FirewallState, NodePorts};
-pub(crate) use metadata::guard_metadata;
+pub(crate) use metadata::block_metadata_service;
 pub(crate) use resolv_conf::keep_registered;
 
 /// The parts of its machine's configuration that an agent manages.

@@ -16,9 +16,9 @@ pub(super) struct RecentFailures {
 
 impl RecentFailures {
     /// The time after which refused and lost output is forgotten.
-    const KEPT: Duration = Duration::from_secs(3600);
+    const TTL: Duration = Duration::from_secs(3600);
     /// The minimum time between two reports of which only the numbers differ.
-    const APART: Duration = Duration::from_secs(30);
+    const MIN_REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
     pub(super) const fn new(sink: ServiceName) -> Self {
         Self { current: LogSinkFailure::none(sink), last: None, reported: None }
@@ -29,7 +29,7 @@ impl RecentFailures {
         self.current.failure = reason.map(Line::from);
     }
 
-    pub(super) fn add_refusals(&mut self, refusals: Rejections, now: Instant) {
+    pub(super) fn add_rejections(&mut self, refusals: Rejections, now: Instant) {
         if refusals.lines > 0 {
             self.last = Some(now);
             self.current.refused += refusals.lines;
@@ -46,8 +46,8 @@ impl RecentFailures {
     }
 
     /// Returns the trouble if it is news for the servers.
-    pub(super) fn news(&mut self, now: Instant) -> Option<LogSinkFailure> {
-        if self.last.is_some_and(|last| now - last > Self::KEPT) {
+    pub(super) fn take_update(&mut self, now: Instant) -> Option<LogSinkFailure> {
+        if self.last.is_some_and(|last| now - last > Self::TTL) {
             let failure = self.current.failure.take();
             self.current = LogSinkFailure::none(self.current.sink.clone());
             self.last = None;
@@ -58,7 +58,7 @@ impl RecentFailures {
             Some((before, _)) if *before == self.current => false,
             Some((before, at)) => {
                 let kinds = |one: &LogSinkFailure| (one.failure.is_some(), one.refused > 0, one.lost.get() > 0);
-                kinds(before) != kinds(&self.current) || now - *at >= Self::APART
+                kinds(before) != kinds(&self.current) || now - *at >= Self::MIN_REPORT_INTERVAL
             }
         };
         is_new.then(|| {
@@ -81,17 +81,17 @@ mod tests {
     fn only_news_is_reported_and_growing_numbers_now_and_then() {
         let mut trouble = RecentFailures::new("central".parse().unwrap());
         let start = Instant::now();
-        assert_eq!(trouble.news(start), None);
+        assert_eq!(trouble.take_update(start), None);
         trouble.set_failure(Some("connection refused".into()));
-        assert_eq!(trouble.news(start).unwrap().failure.unwrap().as_str(), "connection refused");
-        assert_eq!(trouble.news(start), None);
+        assert_eq!(trouble.take_update(start).unwrap().failure.unwrap().as_str(), "connection refused");
+        assert_eq!(trouble.take_update(start), None);
         trouble.set_failure(None);
         trouble.add_lost(5, start);
-        assert_eq!(trouble.news(start).unwrap().lost.get(), 5);
+        assert_eq!(trouble.take_update(start).unwrap().lost.get(), 5);
         trouble.add_lost(5, start);
-        assert_eq!(trouble.news(start), None);
-        assert_eq!(trouble.news(start + RecentFailures::APART).unwrap().lost.get(), 10);
-        let later = start + RecentFailures::KEPT * 2;
-        assert_eq!(trouble.news(later), Some(LogSinkFailure::none("central".parse().unwrap())));
+        assert_eq!(trouble.take_update(start), None);
+        assert_eq!(trouble.take_update(start + RecentFailures::MIN_REPORT_INTERVAL).unwrap().lost.get(), 10);
+        let later = start + RecentFailures::TTL * 2;
+        assert_eq!(trouble.take_update(later), Some(LogSinkFailure::none("central".parse().unwrap())));
     }
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use icefield_fs::untrusted::nonblocking;
 use icefield_plan::ReplicaId;
 use icefield_runtime::data::DataDir;
-use icefield_runtime::log::{LineTimes, rotated};
+use icefield_runtime::log::{TimestampReader, rotated};
 use icefield_spec::Timestamp;
 
 use crate::replica::archived_logs;
@@ -16,7 +16,7 @@ use crate::replica::archived_logs;
 #[derive(Debug)]
 pub(super) struct LogFile {
     file: File,
-    times: LineTimes,
+    times: TimestampReader,
     pub(super) inode: u64,
     pub(super) size: u64,
     /// The time of the first output, which identifies the content: no file is filled within a millisecond. The name and, in logs that
@@ -26,10 +26,10 @@ pub(super) struct LogFile {
 }
 
 /// Opens the files of a replica's log, the oldest first. Logs of earlier runs that the node still keeps are part of it.
-pub(super) fn open_log(home: &DataDir, id: &ReplicaId) -> Vec<LogFile> {
+pub(super) fn open_log(dirs: &DataDir, id: &ReplicaId) -> Vec<LogFile> {
     // The log of a replica that ends moves to the others. So it is opened first: no file is missing from both places.
-    let mut present = open_files(&home.replica(id).log());
-    let ended = archived_logs::of_replica(home, id, Timestamp::EPOCH);
+    let mut present = open_files(&dirs.replica(id).log());
+    let ended = archived_logs::of_replica(dirs, id, Timestamp::EPOCH);
     let mut files: Vec<LogFile> = ended.iter().flat_map(|log| open_files(log)).collect();
     present.retain(|file| files.iter().all(|ended| ended.inode != file.inode));
     files.append(&mut present);
@@ -58,7 +58,7 @@ impl LogFile {
     fn open(log: &Path, number: u32) -> io::Result<Self> {
         let file = nonblocking().read(true).open(rotated(log, number))?;
         let data = file.metadata()?;
-        let times = LineTimes::find(log, data.ino());
+        let times = TimestampReader::find(log, data.ino());
         let created = || data.created().or_else(|_| data.modified()).ok()?.duration_since(UNIX_EPOCH).ok();
         // The times may be missing, for example after a full disk.
         let begun = times.first().or_else(|| Some(Timestamp::EPOCH + created()?.into())).unwrap_or_default();
@@ -94,7 +94,7 @@ impl LogFile {
     }
 
     /// True if nothing was written for this time.
-    pub(super) fn is_silent_for(&self, time: Duration) -> bool {
+    pub(super) fn is_idle_for(&self, time: Duration) -> bool {
         self.changed.elapsed().is_ok_and(|elapsed| elapsed >= time)
     }
 }

@@ -29,7 +29,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
 pub(crate) use self::destination::NodeContext;
-use self::progress::Progress;
+use self::progress::Checkpoint;
 use self::reader::Reader;
 pub(crate) use self::worker::SinkReport;
 use self::worker::{Worker, WorkerConfig};
@@ -39,7 +39,7 @@ use crate::secrets::SecretStore;
 
 /// The tasks that send output to log sinks.
 pub(crate) struct LogSinks {
-    home: DataDir,
+    dirs: DataDir,
     context: Arc<NodeContext>,
     events: mpsc::UnboundedSender<AgentEvent>,
     sinks: BTreeMap<ServiceName, RunningSink>,
@@ -48,8 +48,8 @@ pub(crate) struct LogSinks {
 }
 
 struct RunningSink {
-    order: watch::Sender<WorkerConfig>,
-    trouble: LogSinkFailure,
+    config: watch::Sender<WorkerConfig>,
+    status: LogSinkFailure,
     task: JoinHandle<()>,
 }
 
@@ -61,8 +61,8 @@ impl Drop for RunningSink {
 
 impl LogSinks {
     /// Creates this without any task. They report to `events`.
-    pub(crate) fn new(home: DataDir, context: NodeContext, events: mpsc::UnboundedSender<AgentEvent>) -> Self {
-        Self { home, context: Arc::new(context), events, sinks: BTreeMap::new(), has_plan: false }
+    pub(crate) fn new(dirs: DataDir, context: NodeContext, events: mpsc::UnboundedSender<AgentEvent>) -> Self {
+        Self { dirs, context: Arc::new(context), events, sinks: BTreeMap::new(), has_plan: false }
     }
 
     /// Starts, changes and ends tasks as `plan` says. `is_used` is true for a sink that gets the output of a running replica.
@@ -78,32 +78,32 @@ impl LogSinks {
         }
         for (name, sink) in &plan.log_sinks {
             let secrets = secrets.values_for_sink(sink);
-            let order = WorkerConfig { sink: sink.clone(), secrets, is_last: false };
+            let config = WorkerConfig { sink: sink.clone(), secrets, is_draining: false };
             match self.sinks.get(name) {
-                Some(running) => set(&running.order, order),
+                Some(running) => set(&running.config, config),
                 None => {
-                    self.sinks.insert(name.clone(), self.start(name, order));
+                    self.sinks.insert(name.clone(), self.start(name, config));
                 }
             }
         }
         // The plan has no sink whose replicas have all left this node, but the end of their output must still be sent.
         let is_removed = |sink: &LogSink| plan.replicas.keys().any(|replica| sink.covers(&replica.service));
-        let home = &self.home;
+        let dirs = &self.dirs;
         let mut draining = BTreeMap::<Option<String>, usize>::new();
         self.sinks.retain(|name, running| {
             if plan.log_sinks.contains_key(name) {
                 return true;
             }
-            let order = running.order.borrow().clone();
+            let config = running.config.borrow().clone();
             // Otherwise a tenant could leave any number of sinks behind that never finish.
             let count = draining.entry(teams.of(name)).or_default();
             *count += 1;
-            if is_removed(&order.sink) || *count > 2 * LogSink::MOST {
-                progress::delete(home, name);
+            if is_removed(&config.sink) || *count > 2 * LogSink::MOST {
+                progress::delete(dirs, name);
                 return false;
             }
-            let is_last = !is_used(&order.sink);
-            set(&running.order, WorkerConfig { is_last, ..order });
+            let is_draining = !is_used(&config.sink);
+            set(&running.config, WorkerConfig { is_draining, ..config });
             true
         });
     }
@@ -111,52 +111,52 @@ impl LogSinks {
     /// Goes on with the sinks that an earlier agent had and `plan` does not have. Those with secrets cannot go on, because the
     /// servers give a node only the secrets of its plan.
     fn resume_others(&mut self, plan: &NodeConfig) {
-        for (name, sink) in progress::others(&self.home, plan) {
+        for (name, sink) in progress::others(&self.dirs, plan) {
             if sink.secret_names().is_empty() {
-                let order = WorkerConfig { sink, secrets: Ok(BTreeMap::new()), is_last: false };
-                self.sinks.insert(name.clone(), self.start(&name, order));
+                let config = WorkerConfig { sink, secrets: Ok(BTreeMap::new()), is_draining: false };
+                self.sinks.insert(name.clone(), self.start(&name, config));
             } else {
-                progress::delete(&self.home, &name);
+                progress::delete(&self.dirs, &name);
             }
         }
     }
 
-    fn start(&self, name: &ServiceName, order: WorkerConfig) -> RunningSink {
-        let progress = Progress::open(&self.home, name, &order.sink);
-        let (order, orders) = watch::channel(order);
+    fn start(&self, name: &ServiceName, config: WorkerConfig) -> RunningSink {
+        let progress = Checkpoint::open(&self.dirs, name, &config.sink);
+        let (config, configs) = watch::channel(config);
         let worker = Worker {
             name: name.clone(),
-            orders,
-            reader: Reader::new(self.home.clone(), name.clone(), progress),
+            configs,
+            reader: Reader::new(self.dirs.clone(), name.clone(), progress),
             context: Arc::clone(&self.context),
             events: self.events.clone(),
         };
-        RunningSink { order, trouble: LogSinkFailure::none(name.clone()), task: tokio::spawn(worker.run().in_current_span()) }
+        RunningSink { config, status: LogSinkFailure::none(name.clone()), task: tokio::spawn(worker.run().in_current_span()) }
     }
 
     /// Takes a report of a task, and ends the task if it has sent everything.
-    pub(crate) fn on_report(&mut self, SinkReport { trouble, has_ended }: SinkReport) {
-        let Some(running) = self.sinks.get_mut(&trouble.sink) else { return };
+    pub(crate) fn on_report(&mut self, SinkReport { status, is_drained }: SinkReport) {
+        let Some(running) = self.sinks.get_mut(&status.sink) else { return };
         // A new plan may have changed this meanwhile.
-        if has_ended && running.order.borrow().is_last {
-            progress::delete(&self.home, &trouble.sink);
-            self.sinks.remove(&trouble.sink);
+        if is_drained && running.config.borrow().is_draining {
+            progress::delete(&self.dirs, &status.sink);
+            self.sinks.remove(&status.sink);
         } else {
-            running.trouble = trouble;
+            running.status = status;
         }
     }
 
     /// Returns the sinks that do not get everything.
-    pub(crate) fn troubles(&self) -> Vec<LogSinkFailure> {
-        let troubles = self.sinks.values().map(|running| &running.trouble);
-        troubles.filter(|trouble| **trouble != LogSinkFailure::none(trouble.sink.clone())).cloned().collect()
+    pub(crate) fn failures(&self) -> Vec<LogSinkFailure> {
+        let failures = self.sinks.values().map(|running| &running.status);
+        failures.filter(|status| **status != LogSinkFailure::none(status.sink.clone())).cloned().collect()
     }
 }
 
-fn set(sender: &watch::Sender<WorkerConfig>, order: WorkerConfig) {
+fn set(sender: &watch::Sender<WorkerConfig>, config: WorkerConfig) {
     sender.send_if_modified(|old| {
-        let is_changed = *old != order;
-        *old = order;
+        let is_changed = *old != config;
+        *old = config;
         is_changed
     });
 }

@@ -14,7 +14,7 @@ use super::log_file::LogFile;
 
 /// The output that a log sink has accepted from this node. It is kept on disk, so that the next agent continues there.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Progress {
+pub(super) struct Checkpoint {
     /// The time when this node got the log sink. Earlier output is not sent.
     since: Timestamp,
     /// The log sink, for an agent that starts when the node's plan does not have it any more.
@@ -34,15 +34,15 @@ pub(super) struct Position {
     pub(super) unsent: Vec<(Timestamp, u64)>,
 }
 
-impl Progress {
+impl Checkpoint {
     /// Reads the progress of a log sink. A new one begins now.
-    pub(super) fn open(home: &DataDir, name: &ServiceName, sink: &LogSink) -> Self {
+    pub(super) fn open(dirs: &DataDir, name: &ServiceName, sink: &LogSink) -> Self {
         let begin = |since| Self { since, sink: sink.clone(), replicas: BTreeMap::new() };
-        match record::read(&path(home, name)) {
+        match record::read(&path(dirs, name)) {
             Ok(Some(progress)) => progress,
             Ok(None) => {
                 let progress = begin(unix_time());
-                progress.save(home, name);
+                progress.save(dirs, name);
                 progress
             }
             Err(error) => {
@@ -52,10 +52,10 @@ impl Progress {
         }
     }
 
-    pub(super) fn save(&self, home: &DataDir, sink: &ServiceName) {
-        let directory = DirBuilder::new().recursive(true).mode(0o700).create(home.log_sinks());
+    pub(super) fn save(&self, dirs: &DataDir, sink: &ServiceName) {
+        let directory = DirBuilder::new().recursive(true).mode(0o700).create(dirs.log_sinks());
         let written = directory.map_err(|error| error.to_string()).and_then(|()| {
-            record::write(&path(home, sink), self, Durability::ThisBoot).map_err(|error| error.to_string())
+            record::write(&path(dirs, sink), self, Durability::ThisBoot).map_err(|error| error.to_string())
         });
         if let Err(error) = written {
             tracing::warn!(%sink, %error, "the next agent will send some output again");
@@ -98,27 +98,27 @@ impl Position {
 }
 
 /// Deletes the progress of a log sink.
-pub(super) fn delete(home: &DataDir, sink: &ServiceName) {
-    if let Err(error) = record::delete(&path(home, sink)) {
+pub(super) fn delete(dirs: &DataDir, sink: &ServiceName) {
+    if let Err(error) = record::delete(&path(dirs, sink)) {
         tracing::warn!(%sink, %error, "its progress stays on disk");
     }
 }
 
 /// Returns the log sinks that an earlier agent had and `plan` does not have.
-pub(super) fn others(home: &DataDir, plan: &NodeConfig) -> Vec<(ServiceName, LogSink)> {
+pub(super) fn others(dirs: &DataDir, plan: &NodeConfig) -> Vec<(ServiceName, LogSink)> {
     let mut others = Vec::new();
-    for entry in fs::read_dir(home.log_sinks()).into_iter().flatten().flatten() {
+    for entry in fs::read_dir(dirs.log_sinks()).into_iter().flatten().flatten() {
         let name = entry.file_name();
         let name = name.to_str().and_then(|name| ServiceName::from_file_name(name.strip_suffix(".json")?).ok());
         let Some(name) = name.filter(|name| !plan.log_sinks.contains_key(name)) else { continue };
-        match record::read::<Progress>(&entry.path()) {
+        match record::read::<Checkpoint>(&entry.path()) {
             Ok(Some(progress)) => others.push((name, progress.sink)),
-            _ => delete(home, &name),
+            _ => delete(dirs, &name),
         }
     }
     others
 }
 
-fn path(home: &DataDir, sink: &ServiceName) -> PathBuf {
-    home.log_sinks().join(format!("{}.json", sink.file_name()))
+fn path(dirs: &DataDir, sink: &ServiceName) -> PathBuf {
+    dirs.log_sinks().join(format!("{}.json", sink.file_name()))
 }

@@ -9,17 +9,17 @@ use icefield_spec::{LogSink, ServiceName};
 
 use super::line::LogLine;
 use super::log_file::{LogFile, open_log};
-use super::progress::{Position, Progress};
+use super::progress::{Position, Checkpoint};
 use crate::replica::archived_logs;
 
 /// Reads the output that a log sink has not accepted yet.
 #[derive(Debug, Clone)]
 pub(super) struct Reader {
-    home: DataDir,
+    dirs: DataDir,
     sink: ServiceName,
-    progress: Progress,
+    progress: Checkpoint,
     /// The progress on disk.
-    saved: Option<Progress>,
+    saved: Option<Checkpoint>,
     /// The inode and the size of the newest log file of each replica whose output was all sent.
     settled: BTreeMap<ReplicaId, (u64, u64)>,
     /// The last replica of the last batch. The next batch begins with the one after it.
@@ -41,11 +41,11 @@ pub(super) struct Batch {
 
 impl Batch {
     /// The size of the text in bytes, and the number of lines, at which a batch is full.
-    const BYTES: usize = 256 << 10;
-    const LINES: usize = 2_000;
+    const MAX_BYTES: usize = 256 << 10;
+    const MAX_LINES: usize = 2_000;
 
     pub(super) const fn is_full(&self) -> bool {
-        self.bytes >= Self::BYTES || self.lines.len() >= Self::LINES
+        self.bytes >= Self::MAX_BYTES || self.lines.len() >= Self::MAX_LINES
     }
 }
 
@@ -54,10 +54,10 @@ impl Reader {
     /// writes a lot.
     const CHUNK_SIZE: usize = 64 << 10;
     /// The time after which the beginning of a line is sent without its end.
-    const UNFINISHED: Duration = Duration::from_secs(5);
+    const PARTIAL_LINE_TIMEOUT: Duration = Duration::from_secs(5);
 
-    pub(super) const fn new(home: DataDir, sink: ServiceName, progress: Progress) -> Self {
-        Self { home, sink, progress, saved: None, settled: BTreeMap::new(), last: None, lost: 0 }
+    pub(super) const fn new(dirs: DataDir, sink: ServiceName, progress: Checkpoint) -> Self {
+        Self { dirs, sink, progress, saved: None, settled: BTreeMap::new(), last: None, lost: 0 }
     }
 
     /// Returns the size of the output in bytes that was deleted before it was sent, since the last call.
@@ -65,8 +65,8 @@ impl Reader {
         std::mem::replace(&mut self.lost, 0)
     }
 
-    /// Reads the next lines of all replicas that `sink` covers. Lines of more than `longest` bytes are divided.
-    pub(super) fn next(&mut self, sink: &LogSink, longest: usize) -> Batch {
+    /// Reads the next lines of all replicas that `sink` covers. Lines of more than `max_length` bytes are divided.
+    pub(super) fn next(&mut self, sink: &LogSink, max_length: usize) -> Batch {
         if self.progress.sink != *sink {
             self.progress.sink = sink.clone();
         }
@@ -89,7 +89,7 @@ impl Reader {
                 batch.is_partial = true;
                 break;
             }
-            self.read(id, longest, &mut batch);
+            self.read(id, max_length, &mut batch);
         }
         self.save();
         batch
@@ -104,10 +104,10 @@ impl Reader {
 
     /// Returns the newest log of each replica.
     fn logs(&self) -> BTreeMap<ReplicaId, PathBuf> {
-        let present = self.home.known_replicas().unwrap_or_default();
-        let present: Vec<(ReplicaId, PathBuf)> = present.into_iter().map(|(id, home)| (id, home.log())).collect();
+        let present = self.dirs.known_replicas().unwrap_or_default();
+        let present: Vec<(ReplicaId, PathBuf)> = present.into_iter().map(|(id, dirs)| (id, dirs.log())).collect();
         // A replica that ends meanwhile is in at least one of the lists, because this one is read later.
-        let mut logs: BTreeMap<ReplicaId, PathBuf> = archived_logs::kept(&self.home).collect();
+        let mut logs: BTreeMap<ReplicaId, PathBuf> = archived_logs::kept(&self.dirs).collect();
         for (id, log) in present {
             if log.exists() || !logs.contains_key(&id) {
                 logs.insert(id, log);
@@ -117,8 +117,8 @@ impl Reader {
     }
 
     /// Reads lines of one replica into `batch`.
-    fn read(&mut self, id: &ReplicaId, longest: usize, batch: &mut Batch) {
-        let mut files = open_log(&self.home, id);
+    fn read(&mut self, id: &ReplicaId, max_length: usize, batch: &mut Batch) {
+        let mut files = open_log(&self.dirs, id);
         let (place, lost) = self.progress.locate(id, &files);
         self.lost += lost;
         let Some((mut at, mut offset)) = place else {
@@ -132,7 +132,7 @@ impl Reader {
         let mut left = Self::CHUNK_SIZE;
         while left > 0 && !batch.is_full() {
             let is_newest = at + 1 == files.len();
-            let read = read_lines(&mut files[at], id, (offset, left), (is_newest, longest), batch);
+            let read = read_lines(&mut files[at], id, (offset, left), (is_newest, max_length), batch);
             offset += read as u64;
             left = left.saturating_sub(read);
             if read > 0 {
@@ -160,7 +160,7 @@ impl Reader {
 
     fn save(&mut self) {
         if self.saved.as_ref() != Some(&self.progress) {
-            self.progress.save(&self.home, &self.sink);
+            self.progress.save(&self.dirs, &self.sink);
             self.saved = Some(self.progress.clone());
         }
     }
@@ -176,13 +176,13 @@ fn read_lines(
     file: &mut LogFile,
     id: &ReplicaId,
     (offset, left): (u64, usize),
-    (is_newest, longest): (bool, usize),
+    (is_newest, max_length): (bool, usize),
     batch: &mut Batch,
 ) -> usize {
     let mut buffer = vec![0; left];
     let length = file.read(offset, &mut buffer);
     let bytes = &buffer[..length];
-    let is_unfinished = is_newest && length < left && !file.is_silent_for(Reader::UNFINISHED);
+    let is_unfinished = is_newest && length < left && !file.is_idle_for(Reader::PARTIAL_LINE_TIMEOUT);
     let end = match bytes.iter().rposition(|byte| *byte == b'\n') {
         Some(last) => last + 1,
         // The end of the line is still to come, or the line began in what is left of this batch and has to wait for the next one.
@@ -196,7 +196,7 @@ fn read_lines(
         }
         let mut start = offset + read as u64;
         read += line.len();
-        for part in parts(line.strip_suffix(b"\n").unwrap_or(line), longest) {
+        for part in parts(line.strip_suffix(b"\n").unwrap_or(line), max_length) {
             let text = String::from_utf8_lossy(part).into_owned();
             batch.bytes += text.len();
             batch.lines.push(LogLine { replica: id.clone(), nanos: file.nanos(start), text });
@@ -206,12 +206,12 @@ fn read_lines(
     read
 }
 
-/// Divides a line into parts of at most `longest` bytes, if possible between characters.
-fn parts(mut line: &[u8], longest: usize) -> Vec<&[u8]> {
+/// Divides a line into parts of at most `max_length` bytes, if possible between characters.
+fn parts(mut line: &[u8], max_length: usize) -> Vec<&[u8]> {
     let mut parts = Vec::new();
-    while line.len() > longest {
+    while line.len() > max_length {
         let is_inside = |at: &usize| line[*at] & 0b1100_0000 == 0b1000_0000;
-        let end = (longest - 3..=longest).rev().find(|at| !is_inside(at)).unwrap_or(longest);
+        let end = (max_length - 3..=max_length).rev().find(|at| !is_inside(at)).unwrap_or(max_length);
         let (part, rest) = line.split_at(end);
         parts.push(part);
         line = rest;

@@ -22,20 +22,20 @@ pub(super) struct WorkerConfig {
     /// The secrets that the sink uses, or the reason why they are not there.
     pub(super) secrets: Result<BTreeMap<Name, SecretValue>, MissingSecret>,
     /// True if no more output will follow, and the worker ends when the sink has everything.
-    pub(super) is_last: bool,
+    pub(super) is_draining: bool,
 }
 
 /// The news from a [`Worker`].
 pub(crate) struct SinkReport {
-    pub(super) trouble: LogSinkFailure,
+    pub(super) status: LogSinkFailure,
     /// True if everything was sent after an order that was the last.
-    pub(super) has_ended: bool,
+    pub(super) is_drained: bool,
 }
 
 /// Sends output to one log sink.
 pub(super) struct Worker {
     pub(super) name: ServiceName,
-    pub(super) orders: watch::Receiver<WorkerConfig>,
+    pub(super) configs: watch::Receiver<WorkerConfig>,
     pub(super) reader: Reader,
     pub(super) context: Arc<NodeContext>,
     pub(super) events: mpsc::UnboundedSender<AgentEvent>,
@@ -45,30 +45,30 @@ impl Worker {
     /// The interval at which logs are checked for new output.
     const INTERVAL: Duration = Duration::from_secs(1);
     /// The longest pause after a failure.
-    const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+    const MAX_BACKOFF: Duration = Duration::from_secs(60);
     /// The number of failures in a row after which they are reported. A single one may be a restart of the sink.
-    const REPORTED: u32 = 2;
+    const REPORT_THRESHOLD: u32 = 2;
 
     /// Sends output until the agent drops the task.
     #[tracing::instrument(name = "log_sink", skip_all, fields(sink = %self.name))]
     pub(super) async fn run(mut self) {
-        let mut trouble = RecentFailures::new(self.name.clone());
+        let mut status = RecentFailures::new(self.name.clone());
         let mut failures = 0;
         let mut destination = None;
         loop {
-            let order = self.orders.borrow_and_update().clone();
+            let config = self.configs.borrow_and_update().clone();
             let target = match destination.take() {
-                Some((before, target)) if before == (order.sink.to.clone(), order.secrets.clone()) => Ok(target),
-                _ => order.secrets.clone().map_err(|error| Failure::new(error.to_string())).and_then(|secrets| {
+                Some((before, target)) if before == (config.sink.to.clone(), config.secrets.clone()) => Ok(target),
+                _ => config.secrets.clone().map_err(|error| Failure::new(error.to_string())).and_then(|secrets| {
                     // A new address or a new secret deserves a new try at once.
                     failures = 0;
-                    Destination::new(&order.sink, &secrets, &self.context)
+                    Destination::new(&config.sink, &secrets, &self.context)
                 }),
             };
             let sent = match target {
                 Ok(mut target) => {
-                    let sent = self.send(&order, &mut target, &mut trouble).await;
-                    destination = Some(((order.sink.to.clone(), order.secrets.clone()), target));
+                    let sent = self.send(&config, &mut target, &mut status).await;
+                    destination = Some(((config.sink.to.clone(), config.secrets.clone()), target));
                     sent
                 }
                 Err(failure) => Err(failure),
@@ -76,23 +76,23 @@ impl Worker {
             let pause = match sent {
                 Ok(pause) => {
                     failures = 0;
-                    trouble.set_failure(None);
+                    status.set_failure(None);
                     pause
                 }
                 Err(Failure { reason, pause }) => {
                     failures += 1;
                     tracing::debug!(sink = %self.name, "not sent: {reason}");
-                    if failures >= Self::REPORTED {
-                        trouble.set_failure(Some(reason));
+                    if failures >= Self::REPORT_THRESHOLD {
+                        status.set_failure(Some(reason));
                     }
-                    pause_after(failures).max(pause.unwrap_or_default()).min(Self::LONGEST_PAUSE)
+                    backoff_after(failures).max(pause.unwrap_or_default()).min(Self::MAX_BACKOFF)
                 }
             };
-            if let Some(trouble) = trouble.news(Instant::now()) {
-                self.report(trouble, false);
+            if let Some(status) = status.take_update(Instant::now()) {
+                self.report(status, false);
             }
             tokio::select! {
-                changed = self.orders.changed() => if changed.is_err() { return },
+                changed = self.configs.changed() => if changed.is_err() { return },
                 () = sleep(pause) => {}
             }
         }
@@ -101,29 +101,29 @@ impl Worker {
     /// Sends what is new. Returns the time until it should be called again.
     async fn send(
         &mut self,
-        order: &WorkerConfig,
+        config: &WorkerConfig,
         target: &mut Destination,
-        trouble: &mut RecentFailures,
+        status: &mut RecentFailures,
     ) -> Result<Duration, Failure> {
-        let batch = self.read(&order.sink, target.longest_line()).await;
-        trouble.add_lost(self.reader.take_lost(), Instant::now());
+        let batch = self.read(&config.sink, target.max_line_length()).await;
+        status.add_lost(self.reader.take_lost(), Instant::now());
         if batch.lines.is_empty() {
-            if order.is_last && !batch.is_partial {
-                self.report(trouble.current(), true);
+            if config.is_draining && !batch.is_partial {
+                self.report(status.current(), true);
             }
             return Ok(Self::INTERVAL);
         }
-        trouble.add_refusals(deliver(target, &batch.lines).await?, Instant::now());
+        status.add_rejections(deliver(target, &batch.lines).await?, Instant::now());
         let pause = if batch.is_partial { Duration::ZERO } else { target.pause().max(Self::INTERVAL) };
         self.reader.accept(batch);
         Ok(pause)
     }
 
     /// Reads the next batch on a thread that may wait for the disk.
-    async fn read(&mut self, sink: &LogSink, longest: usize) -> Batch {
+    async fn read(&mut self, sink: &LogSink, max_length: usize) -> Batch {
         let sink = sink.clone();
         let mut reader = self.reader.clone();
-        match spawn_blocking(move || (reader.next(&sink, longest), reader)).await {
+        match spawn_blocking(move || (reader.next(&sink, max_length), reader)).await {
             Ok((batch, reader)) => {
                 self.reader = reader;
                 batch
@@ -133,16 +133,16 @@ impl Worker {
         }
     }
 
-    fn report(&self, trouble: LogSinkFailure, has_ended: bool) {
+    fn report(&self, status: LogSinkFailure, is_drained: bool) {
         // Sending fails only if the agent has ended.
-        let _ = self.events.send(AgentEvent::LogSinkReported(SinkReport { trouble, has_ended }));
+        let _ = self.events.send(AgentEvent::LogSinkReported(SinkReport { status, is_drained }));
     }
 }
 
 /// Returns the time to wait after the last of `failures` in a row. It is random, so that the nodes of a fleet do not all come back at
 /// the same moment.
-fn pause_after(failures: u32) -> Duration {
-    let longest = Worker::INTERVAL.saturating_mul(1 << failures.min(6)).min(Worker::LONGEST_PAUSE);
+fn backoff_after(failures: u32) -> Duration {
+    let max_length = Worker::INTERVAL.saturating_mul(1 << failures.min(6)).min(Worker::MAX_BACKOFF);
     let random = RandomState::new().build_hasher().finish() % 1_000;
-    longest / 2 + longest / 2 * u32::try_from(random).unwrap_or_default() / 1_000
+    max_length / 2 + max_length / 2 * u32::try_from(random).unwrap_or_default() / 1_000
 }

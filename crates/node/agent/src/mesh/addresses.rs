@@ -47,8 +47,8 @@ impl AddressBook {
         }
     }
 
-    /// Returns the book for `wanted`. Services keep their addresses. Those for which the range has no room are left out.
-    pub(crate) fn with(&self, wanted: &BTreeMap<ServiceName, MeshTarget>, is_redirected: bool) -> Self {
+    /// Returns the book for `desired`. Services keep their addresses. Those for which the range has no room are left out.
+    pub(crate) fn with(&self, desired: &BTreeMap<ServiceName, MeshTarget>, is_redirected: bool) -> Self {
         let range = if is_redirected { REDIRECTED } else { LOOPBACK };
         let blocks = (1 << (32 - range.prefix)) / range.block;
         let known = |service| if self.is_redirected == is_redirected { self.targets.get(service) } else { None };
@@ -64,7 +64,7 @@ impl AddressBook {
             let addresses = MeshAddresses { first, replicas: range.block - 3, ports, is_balanced, prefers_own_node };
             Some((ServiceName::clone(service), addresses))
         };
-        Self { targets: wanted.iter().filter_map(addresses).collect(), is_redirected, is_published: self.is_published }
+        Self { targets: desired.iter().filter_map(addresses).collect(), is_redirected, is_published: self.is_published }
     }
 }
 
@@ -109,13 +109,13 @@ mod tests {
     fn services_keep_their_addresses_and_share_none() {
         let ports = [("http", None), ("sql", Some(5_432))].map(|(name, number)| (Name::new(name).unwrap(), number));
         let target = MeshTarget { ports: ports.into(), is_balanced: false, prefers_own_node: false };
-        let wanted = |count| (0..count).map(|at| (format!("s{at}").parse().unwrap(), target.clone())).collect();
-        let few = AddressBook::default().with(&wanted(10), true);
-        let full = few.with(&wanted(4_100), true);
+        let desired = |count| (0..count).map(|at| (format!("s{at}").parse().unwrap(), target.clone())).collect();
+        let few = AddressBook::default().with(&desired(10), true);
+        let full = few.with(&desired(4_100), true);
         assert!(few.targets.iter().all(|(service, addresses)| full.targets[service] == *addresses));
         let firsts: BTreeSet<Ipv4Addr> = full.targets.values().map(|addresses| addresses.first).collect();
         assert_eq!((firsts.len(), full.targets.len()), (4_096, 4_096));
         assert_eq!(few.targets["s0"].ports.values().copied().collect::<Vec<_>>(), [80, 5_432]);
-        assert!(few.with(&wanted(1), false).targets["s0"].first.is_loopback());
+        assert!(few.with(&desired(1), false).targets["s0"].first.is_loopback());
     }
 }

@@ -25,11 +25,11 @@ use crate::files::{FileError, proxy_file};
 use crate::servers::Servers;
 
 /// The memory that the proxy must have for each connection, in bytes. Refusing one is better than being killed with all.
-const CONNECTION: u64 = 64 << 10;
+const MEMORY_PER_CONNECTION: u64 = 64 << 10;
 /// The time after which the firewall gets its rules again. Reloading a machine's own rules often deletes all others.
-const REAPPLY: Duration = Duration::from_secs(10);
+const REAPPLY_INTERVAL: Duration = Duration::from_secs(10);
 /// The longest wait for a server.
-const ANSWER: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The mesh that a node is to have.
 #[derive(Clone, PartialEq)]
@@ -102,7 +102,7 @@ enum ConfigureError {
 
 impl MeshCertManager {
     pub(crate) async fn run(mut self, events: mpsc::UnboundedSender<AgentEvent>) {
-        let mut progress = MeshProgress::resumed(&self.drivers.host.home, self.trust());
+        let mut progress = MeshProgress::resumed(&self.drivers.host.dirs, self.trust());
         let mut changed = Instant::now();
         loop {
             let input = self.input.borrow_and_update().clone();
@@ -133,7 +133,7 @@ impl MeshCertManager {
             }
             self.report(report.denied, &mut progress).await;
             // Replicas wait for the proxy's report, which follows a change within milliseconds.
-            let pause = if is_current || changed.elapsed() > REAPPLY { 1_000 } else { 25 };
+            let pause = if is_current || changed.elapsed() > REAPPLY_INTERVAL { 1_000 } else { 25 };
             if timeout(Duration::from_millis(pause), self.input.changed()).await.is_ok() {
                 changed = Instant::now();
             }
@@ -156,17 +156,17 @@ impl MeshCertManager {
             local.credential = progress.credentials.get(service).map(|(pem, _)| pem.clone()).unwrap_or_default();
         }
         let revision = Revision::of(&mesh);
-        let connections = u32::try_from(input.memory.get() / CONNECTION).unwrap_or(u32::MAX);
+        let connections = u32::try_from(input.memory.get() / MEMORY_PER_CONNECTION).unwrap_or(u32::MAX);
         let gateway = Arc::new(Gateway { connections, access_log: false, ..Gateway::default() });
         let config = ProxyConfig { gateway, mesh: Some(mesh), zone: input.zone.clone(), ..ProxyConfig::default() };
-        let file = proxy_file(config, &self.drivers.host, &self.drivers.host.home.mesh()).map_err(ConfigureError::Render)?;
+        let file = proxy_file(config, &self.drivers.host, &self.drivers.host.dirs.mesh()).map_err(ConfigureError::Render)?;
         if file.differs() {
-            private::open(&self.drivers.host.home, self.secrets_on_disk)?;
+            private::open(&self.drivers.host.dirs, self.secrets_on_disk)?;
             file.write(user.map_or(Access::Agent, |uid| Access::Of { uid, gid: uid }))?;
         }
         progress.state.is_configured = true;
         let is_applied =
-            progress.applied.as_ref().is_some_and(|(applied, at)| applied == input && at.elapsed() < REAPPLY);
+            progress.applied.as_ref().is_some_and(|(applied, at)| applied == input && at.elapsed() < REAPPLY_INTERVAL);
         if let Some(firewall) = input.firewall.clone()
             && !is_applied
         {
@@ -183,7 +183,7 @@ impl MeshCertManager {
 
     /// Reads the proxy's report.
     fn read_report(&self, input: &MeshInput) -> Option<MeshReport> {
-        read_from_proxy(&self.drivers.host.home.replica(&input.proxy.as_ref()?.0).work().join(MeshReport::FILE))
+        read_from_proxy(&self.drivers.host.dirs.replica(&input.proxy.as_ref()?.0).work().join(MeshReport::FILE))
     }
 
     /// Gets the certificates that are missing or due. Returns true if there are new ones.
@@ -202,13 +202,13 @@ impl MeshCertManager {
             if progress.credentials.get(service).is_some_and(is_fresh) {
                 continue;
             }
-            match timeout(ANSWER, self.issue(service)).await.unwrap_or_else(|_| Err("no server answers".into())) {
+            match timeout(REQUEST_TIMEOUT, self.issue(service)).await.unwrap_or_else(|_| Err("no server answers".into())) {
                 Ok((pem, authorities)) => {
                     let credential = (pem, trust);
                     // A node whose clock is far ahead would ask again at once, for ever.
                     if !is_fresh(&credential) {
                         progress.refused =
-                            Some(("the node's clock is hours ahead of the servers'".into(), Instant::now() + REAPPLY));
+                            Some(("the node's clock is hours ahead of the servers'".into(), Instant::now() + REAPPLY_INTERVAL));
                     }
                     progress.authorities = authorities;
                     has_news = true;
@@ -239,7 +239,7 @@ impl MeshCertManager {
         let request = DeniedCalls { calls: new.take(DeniedCalls::MAX_CALLS).collect() };
         let client = self.servers.client();
         if !request.calls.is_empty()
-            && let Ok(Ok(_)) = timeout(ANSWER, client.call(ReportDeniedCalls, [&self.node], &request)).await
+            && let Ok(Ok(_)) = timeout(REQUEST_TIMEOUT, client.call(ReportDeniedCalls, [&self.node], &request)).await
         {
             progress.reported.extend(request.calls);
         }
@@ -248,8 +248,8 @@ impl MeshCertManager {
 
 impl MeshProgress {
     /// Takes over the certificates of an earlier agent, so that its successor needs no server.
-    fn resumed(home: &DataDir, trust: Option<Revision>) -> Self {
-        let text = fs::read(home.mesh().join(ProxyConfig::FILE)).ok().map(zeroize::Zeroizing::new);
+    fn resumed(dirs: &DataDir, trust: Option<Revision>) -> Self {
+        let text = fs::read(dirs.mesh().join(ProxyConfig::FILE)).ok().map(zeroize::Zeroizing::new);
         let Some(mesh) = text.and_then(|text| serde_json::from_slice::<ProxyConfig>(&text).ok()?.mesh) else {
             return Self::default();
         };

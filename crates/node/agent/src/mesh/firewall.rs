@@ -38,7 +38,7 @@ impl Firewall {
         // Packets between two containers do not leave their bridge, so the other table does not see them.
         self.run(&format!(
             "{}table bridge icefield_mesh {{
-                chain between {{ type filter hook forward priority 0; ip daddr {containers} {OPENS} drop; }}
+                chain between {{ type filter hook forward priority 0; ip daddr {containers} {TCP_SYN} drop; }}
             }}\n",
             deletion("bridge")
         ))
@@ -58,7 +58,7 @@ impl Firewall {
 }
 
 /// The condition for the first packet of a connection. Those that are open already stay so.
-const OPENS: &str = "tcp flags & (syn | ack) == syn";
+const TCP_SYN: &str = "tcp flags & (syn | ack) == syn";
 
 fn redirected_range() -> String {
     format!("{}/{}", REDIRECTED.first, REDIRECTED.prefix)
@@ -84,7 +84,7 @@ fn rules(input: &MeshInput, proxy: u32) -> String {
         inside += &format!("tcp dport {ports} {others} fib daddr type local reject with tcp reset\n");
     }
     let containers = if is_closed { protected_containers(config) } else { None };
-    let containers = containers.map(|all| format!("ip daddr {all} {OPENS} reject with tcp reset")).unwrap_or_default();
+    let containers = containers.map(|all| format!("ip daddr {all} {TCP_SYN} reject with tcp reset")).unwrap_or_default();
     // The filters come before all translation of addresses, which Podman uses for the ports of containers.
     format!(
         "{}table inet icefield_mesh {{
@@ -101,7 +101,7 @@ fn rules(input: &MeshInput, proxy: u32) -> String {
             chain outside {{
                 type filter hook prerouting priority -150
                 iif lo accept
-                {OPENS} tcp dport {ports} fib daddr type local reject with tcp reset
+                {TCP_SYN} tcp dport {ports} fib daddr type local reject with tcp reset
                 {containers}
             }}
             chain inside {{
@@ -129,8 +129,8 @@ fn owner_chains(input: &MeshInput) -> String {
         chains += &format!(
             "chain callers {{
                 type filter hook output priority 0
-                {OPENS} meta skuid . ip daddr {pairs} accept
-                {OPENS} ip daddr {addresses} tcp dport {} reject with tcp reset
+                {TCP_SYN} meta skuid . ip daddr {pairs} accept
+                {TCP_SYN} ip daddr {addresses} tcp dport {} reject with tcp reset
             }}\n",
             Mesh::OUTBOUND_PORT
         );

@@ -8,7 +8,7 @@ use procfs::FromRead as _;
 use procfs::net::InterfaceDeviceStatus;
 
 use super::Meter;
-use crate::usage::Measured;
+use crate::usage::ReplicaMeasurement;
 
 impl Meter {
     /// Reads all counters. It blocks.
@@ -18,7 +18,7 @@ impl Meter {
             (facts.replicas.clone(), facts.fetches)
         };
         let used = self.volumes.of(known.values().flat_map(|facts| facts.volumes.values().cloned()).collect());
-        let mut running = self.runs.measure(&self.home, std::time::Duration::ZERO);
+        let mut running = self.runs.measure(&self.dirs, std::time::Duration::ZERO);
         let replicas = known.into_iter().map(|(replica, facts)| {
             let measured = running.remove(&replica);
             let volumes =
@@ -27,7 +27,7 @@ impl Meter {
                 replica,
                 image: facts.image.into(),
                 process: measured.as_ref().map(|one| ProcessCounters { cpu_time: one.cpu_time, memory: one.memory }),
-                throttled_time: measured.as_ref().map_or(0, Measured::throttled_time),
+                throttled_time: measured.as_ref().map_or(0, ReplicaMeasurement::throttled_time),
                 network: measured.as_ref().and_then(own_network),
                 memory_kills: facts.memory_kills,
                 last_exit: facts.last_exit,
@@ -41,8 +41,8 @@ impl Meter {
 }
 
 /// Returns the traffic of a container with a network of its own.
-fn own_network(replica: &Measured) -> Option<NetworkCounters> {
-    replica.order.sandbox.as_ref()?;
+fn own_network(replica: &ReplicaMeasurement) -> Option<NetworkCounters> {
+    replica.spec.sandbox.as_ref()?;
     let processes = replica.groups.iter().find_map(|group| fs::read_to_string(group.join("cgroup.procs")).ok())?;
     let namespace = |process: &str| fs::read_link(format!("/proc/{process}/ns/net")).ok();
     let process = processes.lines().next()?;

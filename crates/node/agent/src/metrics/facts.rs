@@ -16,10 +16,10 @@ use crate::volumes::VolumeDirectories;
 
 /// The facts about the planned replicas, and the node's own counts.
 #[derive(Debug, Default)]
-pub(crate) struct Facts {
+pub(crate) struct MetricsState {
     /// The cluster's name; `None` before the first plan.
     pub(super) cluster: Option<Name>,
-    pub(super) replicas: BTreeMap<ReplicaId, ReplicaFacts>,
+    pub(super) replicas: BTreeMap<ReplicaId, ReplicaInfo>,
     /// The closures and packages that were fetched, and the attempts that failed.
     pub(super) fetches: [u64; 2],
     /// The time that the last start of each replica took, until a sample has it.
@@ -32,7 +32,7 @@ pub(crate) struct Facts {
 
 /// The facts about one replica.
 #[derive(Debug, Clone)]
-pub(super) struct ReplicaFacts {
+pub(super) struct ReplicaInfo {
     revision: Revision,
     pub(super) image: String,
     /// The directory and the declared size of each volume.
@@ -41,9 +41,9 @@ pub(super) struct ReplicaFacts {
     pub(super) last_exit: Option<LastExit>,
 }
 
-impl Facts {
+impl MetricsState {
     /// Follows a new plan. What `state` has running with its planned revision is not starting.
-    pub(crate) fn follow(&mut self, plan: &NodeConfig, home: &DataDir, state: &NodeState) {
+    pub(crate) fn sync(&mut self, plan: &NodeConfig, dirs: &DataDir, state: &NodeState) {
         self.cluster = Some(plan.cluster.clone());
         let mut before = std::mem::take(&mut self.replicas);
         for (id, planned) in &plan.replicas {
@@ -54,13 +54,13 @@ impl Facts {
             {
                 self.starting.insert(id.clone(), (revision, Instant::now()));
             }
-            let directories = VolumeDirectories::of(home, id, unit, &planned.volume_ids());
+            let directories = VolumeDirectories::of(dirs, id, unit, &planned.volume_ids());
             let volumes = directories.paths.into_iter().map(|(key, path)| {
                 let size = unit.volumes.get(&key).and_then(|volume| volume.size);
                 (key, (path, size))
             });
             let (memory_kills, last_exit) = known.map_or((0, None), |known| (known.memory_kills, known.last_exit));
-            let facts = ReplicaFacts {
+            let facts = ReplicaInfo {
                 revision,
                 image: image_of(&unit.run),
                 volumes: volumes.collect(),
@@ -75,7 +75,7 @@ impl Facts {
     }
 
     /// Notes the replicas that have become healthy.
-    pub(crate) fn note_starts(&mut self, state: &NodeState) {
+    pub(crate) fn record_starts(&mut self, state: &NodeState) {
         let started = self
             .starting
             .extract_if(.., |id, (revision, _)| state.is_healthy(id) && state.revision(id) == Some(*revision));
@@ -83,7 +83,7 @@ impl Facts {
     }
 
     /// Notes the end of a replica's process.
-    pub(crate) fn note_end(&mut self, id: &ReplicaId, outcome: &Outcome) {
+    pub(crate) fn record_exit(&mut self, id: &ReplicaId, outcome: &Outcome) {
         const KILLED: i32 = 128 + 9;
         let out_of_memory = matches!(outcome, Outcome::OutOfMemory { .. });
         let code = match outcome {
@@ -99,14 +99,14 @@ impl Facts {
     }
 
     /// Notes that the kernel has killed `count` processes of a replica that goes on.
-    pub(crate) fn note_memory_kills(&mut self, id: &ReplicaId, count: u64) {
+    pub(crate) fn record_oom_kills(&mut self, id: &ReplicaId, count: u64) {
         if let Some(replica) = self.replicas.get_mut(id) {
             replica.memory_kills += count;
         }
     }
 
     /// Notes the end of an attempt to fetch a closure or a package.
-    pub(crate) fn note_fetch(&mut self, has_failed: bool) {
+    pub(crate) fn record_fetch(&mut self, has_failed: bool) {
         self.fetches[usize::from(has_failed)] += 1;
     }
 

@@ -28,7 +28,7 @@ const LIMITS: Limits = Limits {
     http2: None,
 };
 /// The time for which all get the same answer, so that strangers cannot keep the agent measuring.
-const FRESH: Duration = Duration::from_millis(500);
+const CACHE_TTL: Duration = Duration::from_millis(500);
 
 /// Serves `/metrics` until it is cancelled.
 pub(crate) async fn serve_metrics(listener: TcpListener, meter: Arc<Meter>) {
@@ -37,7 +37,7 @@ pub(crate) async fn serve_metrics(listener: TcpListener, meter: Arc<Meter>) {
         let mut last = Arc::clone(&last).lock_owned().await;
         let meter = Arc::clone(&meter);
         let measuring = tokio::task::spawn_blocking(move || {
-            if last.as_ref().is_none_or(|(at, _)| at.elapsed() > FRESH) {
+            if last.as_ref().is_none_or(|(at, _)| at.elapsed() > CACHE_TTL) {
                 *last = text(&meter).map(|text| (Instant::now(), text.into()));
             }
             last.as_ref().map(|(_, text)| text.clone())

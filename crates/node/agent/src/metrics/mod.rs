@@ -23,10 +23,10 @@ use icefield_runtime::data::DataDir;
 use icefield_spec::{MetricsEndpoint, Name, ReplicaIndex, ServiceName};
 use parking_lot::{Mutex, MutexGuard};
 
-pub(crate) use self::facts::Facts;
+pub(crate) use self::facts::MetricsState;
 pub(crate) use self::listener::serve_metrics;
 pub(crate) use self::sampler::send_samples;
-use self::volumes::VolumeUse;
+use self::volumes::VolumeUsage;
 use crate::api::error_response;
 use crate::usage::{KnownRuns, running};
 
@@ -34,20 +34,20 @@ use crate::usage::{KnownRuns, running};
 #[derive(Debug)]
 pub(crate) struct Meter {
     node: Name,
-    home: DataDir,
-    facts: Mutex<Facts>,
+    dirs: DataDir,
+    facts: Mutex<MetricsState>,
     dns_queries: Arc<QueryCounts>,
-    volumes: Arc<VolumeUse>,
+    volumes: Arc<VolumeUsage>,
     runs: KnownRuns,
 }
 
 impl Meter {
-    pub(crate) fn new(node: Name, home: DataDir, dns_queries: Arc<QueryCounts>) -> Self {
-        Self { node, home, facts: Mutex::default(), dns_queries, volumes: Arc::default(), runs: KnownRuns::default() }
+    pub(crate) fn new(node: Name, dirs: DataDir, dns_queries: Arc<QueryCounts>) -> Self {
+        Self { node, dirs, facts: Mutex::default(), dns_queries, volumes: Arc::default(), runs: KnownRuns::default() }
     }
 
     /// Locks the facts. The loop needs the lock, too, so nothing slow may be done with it.
-    pub(crate) fn facts(&self) -> MutexGuard<'_, Facts> {
+    pub(crate) fn facts(&self) -> MutexGuard<'_, MetricsState> {
         self.facts.lock()
     }
 }
@@ -72,11 +72,11 @@ async fn own_metrics(
     Query(endpoint): Query<MetricsEndpoint>,
 ) -> Response {
     let replica = ServiceName::from_file_name(&service).ok().map(|service| ReplicaId::new(service, index));
-    let Some((order, _)) = replica.and_then(|replica| running(&meter.home.replica(&replica))) else {
+    let Some((spec, _)) = replica.and_then(|replica| running(&meter.dirs.replica(&replica))) else {
         return error_response(ErrorCode::NotFound, "the replica does not run");
     };
     let mut text = Vec::new();
-    match scrape::scrape(&order, &endpoint, |piece| text.extend_from_slice(piece), |_| {}).await {
+    match scrape::scrape(&spec, &endpoint, |piece| text.extend_from_slice(piece), |_| {}).await {
         Ok(()) => text.into_response(),
         Err(error) => error_response(ErrorCode::Conflict, error.to_string()),
     }

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use icefield_api::RoundTrips;
 
 /// The number of round trips, and the pause between them.
-const TRIPS: usize = 5;
-const PAUSE: Duration = Duration::from_millis(10);
+const PROBE_COUNT: usize = 5;
+const PROBE_INTERVAL: Duration = Duration::from_millis(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Times some TCP handshakes with the agent at `peer`. Its kernel answers them, so a busy agent does not count, and no further port
@@ -15,7 +15,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 pub(super) fn measure(peer: &str) -> Option<RoundTrips> {
     let address = peer.to_socket_addrs().ok()?.next()?;
     let trip = |_| {
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(PROBE_INTERVAL);
         let start = Instant::now();
         let connection = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).ok()?;
         let took = start.elapsed().as_secs_f32();
@@ -24,8 +24,8 @@ pub(super) fn measure(peer: &str) -> Option<RoundTrips> {
         Some(took)
     };
     // The first one also looks up the neighbour's address.
-    let mut times = (0..=TRIPS).map(trip).collect::<Option<Vec<f32>>>()?.split_off(1);
-    let jitter = times.windows(2).map(|pair| (pair[1] - pair[0]).abs()).sum::<f32>() / (TRIPS - 1) as f32;
+    let mut times = (0..=PROBE_COUNT).map(trip).collect::<Option<Vec<f32>>>()?.split_off(1);
+    let jitter = times.windows(2).map(|pair| (pair[1] - pair[0]).abs()).sum::<f32>() / (PROBE_COUNT - 1) as f32;
     times.sort_by(f32::total_cmp);
-    Some(RoundTrips { time: times[TRIPS / 2], jitter })
+    Some(RoundTrips { time: times[PROBE_COUNT / 2], jitter })
 }

@@ -18,15 +18,15 @@ use tokio::task::JoinSet;
 use super::scrape::{ScrapeError, scrape};
 use super::{Meter, round_trips};
 use crate::servers::Servers;
-use crate::usage::Measured;
+use crate::usage::ReplicaMeasurement;
 
 /// The time until the first sample, and until the next one if no server has answered.
-const FIRST: Duration = Duration::from_secs(2);
-const RETRY: Duration = Duration::from_secs(10);
+const INITIAL_DELAY: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The longest time that a sample waits for scrapes. Slower ones go into the next sample, so no replica holds up the others.
-const WAIT: Duration = Duration::from_millis(400);
+const SCRAPE_WAIT: Duration = Duration::from_millis(400);
 /// The pause before a replica is scraped again whose metrics have nothing that the history keeps, or were too much.
-const REST: Duration = Duration::from_secs(60);
+const SCRAPE_BACKOFF: Duration = Duration::from_secs(60);
 
 /// The last measurement of one run of a replica.
 #[derive(Debug)]
@@ -48,7 +48,7 @@ struct Scraper {
     /// Its own metrics, and the moment when they were read.
     totals: Option<(Totals, Instant)>,
     /// The time until which it is not scraped.
-    rests: Instant,
+    skip_until: Instant,
 }
 
 /// The end of a scrape.
@@ -62,9 +62,9 @@ struct Scraped {
 /// Sends samples for as long as the future is awaited.
 pub(crate) async fn send_samples(meter: Arc<Meter>, servers: Servers) {
     let began = unix_time().millis();
-    let mut order = SampleResponse::default();
+    let mut spec = SampleResponse::default();
     let mut sample = NodeSample::default();
-    let mut pause = FIRST;
+    let mut pause = INITIAL_DELAY;
     let mut baselines = BTreeMap::new();
     let mut scrapes = JoinSet::new();
     servers.connected().await;
@@ -72,16 +72,16 @@ pub(crate) async fn send_samples(meter: Arc<Meter>, servers: Servers) {
     loop {
         tokio::time::sleep(pause).await;
         let own = Arc::clone(&meter);
-        let peer = order.peer.take();
+        let peer = spec.peer.take();
         // What a scrape has measured since the last sample serves this one too, unless the two are too close for a rate.
-        let max_age = pause.min(RETRY).saturating_sub(Duration::from_secs(2));
+        let max_age = pause.min(RETRY_DELAY).saturating_sub(Duration::from_secs(2));
         let measuring = tokio::task::spawn_blocking(move || {
-            let disk = statvfs(own.home.root()).ok().and_then(|disk| {
+            let disk = statvfs(own.dirs.root()).ok().and_then(|disk| {
                 let used = disk.f_blocks.checked_sub(disk.f_bfree)? as f32;
                 Some(used / (used + disk.f_bavail as f32)).filter(|share| share.is_finite())
             });
             let path = peer.as_deref().and_then(round_trips::measure);
-            let running = own.runs.measure(&own.home, max_age);
+            let running = own.runs.measure(&own.dirs, max_age);
             let hardware = super::hardware::read(Path::new("/sys"));
             (path, disk, hardware, running)
         });
@@ -89,34 +89,34 @@ pub(crate) async fn send_samples(meter: Arc<Meter>, servers: Servers) {
         sample.disk = disk;
         sample.hardware = Some(hardware);
         sample.path = path.or(sample.path);
-        follow_runs(&mut baselines, &running, began);
+        sync_baselines(&mut baselines, &running, began);
         sample.replicas = baselines
             .iter_mut()
             .zip(running.values())
             .map(|((id, baseline), now)| (id.clone(), baseline.cores(now), now.memory))
             .collect();
         // The counts of a sample that has not arrived go into the next one.
-        sample.services.retain(|service, _| order.scrape.contains_key(service));
+        sample.services.retain(|service, _| spec.scrape.contains_key(service));
         sample.services.values_mut().for_each(|own| (own.values, own.problem) = Default::default());
-        for (id, own) in scrape_all(&mut scrapes, &mut baselines, &running, &order).await {
+        for (id, own) in scrape_all(&mut scrapes, &mut baselines, &running, &spec).await {
             add_sample(sample.services.entry(id.service).or_default(), own);
         }
-        for (id, baseline) in baselines.iter_mut().filter(|(id, _)| order.gateways.contains(&id.service)) {
-            baseline.add_routed(&meter.home.replica(id).work().join(GatewayReport::FILE), &mut sample);
+        for (id, baseline) in baselines.iter_mut().filter(|(id, _)| spec.gateways.contains(&id.service)) {
+            baseline.add_routed(&meter.dirs.replica(id).work().join(GatewayReport::FILE), &mut sample);
         }
         sample.starts = meter.facts().starts.clone().into_iter().collect();
-        let proxy = running.keys().find(|id| order.traffic && id.service == *Mesh::NAME);
+        let proxy = running.keys().find(|id| spec.traffic && id.service == *Mesh::NAME);
         sample.traffic = proxy.and_then(|proxy| read_traffic(&meter, proxy)).unwrap_or_default();
         match servers.connected().await.call(SendSample, [&meter.node], &sample).await {
             Ok(next) => {
                 meter.facts().starts.retain(|id, took| !sample.starts.contains(&(id.clone(), *took)));
-                order = next;
+                spec = next;
                 sample = NodeSample { path: sample.path, ..NodeSample::default() };
-                pause = order.next.duration().clamp(Duration::from_millis(200), Duration::from_secs(600));
+                pause = spec.next.duration().clamp(Duration::from_millis(200), Duration::from_secs(600));
             }
             Err(error) => {
                 tracing::debug!(%error, "a sample has not arrived");
-                pause = icefield_client::jitter(servers.paced(RETRY));
+                pause = icefield_client::jitter(servers.scale_interval(RETRY_DELAY));
             }
         }
     }
@@ -124,19 +124,19 @@ pub(crate) async fn send_samples(meter: Arc<Meter>, servers: Servers) {
 
 /// Returns the flows that the proxy of the mesh lists; `None` if its file is old, because then the traffic has ended.
 fn read_traffic(meter: &Meter, proxy: &ReplicaId) -> Option<Vec<Flow>> {
-    let path = meter.home.replica(proxy).work().join(Flow::FILE);
+    let path = meter.dirs.replica(proxy).work().join(Flow::FILE);
     let age = path.symlink_metadata().ok()?.modified().ok()?.elapsed().unwrap_or_default();
-    let mut flows: Vec<Flow> = (age < RETRY).then(|| crate::mesh::read_from_proxy(&path))??;
+    let mut flows: Vec<Flow> = (age < RETRY_DELAY).then(|| crate::mesh::read_from_proxy(&path))??;
     flows.truncate(Flow::OF_NODE);
     Some(flows)
 }
 
-/// Scrapes the replicas that `order` names. Returns what they have counted since the last call, as far as it is known in time.
+/// Scrapes the replicas that `spec` names. Returns what they have counted since the last call, as far as it is known in time.
 async fn scrape_all(
     scrapes: &mut JoinSet<Scraped>,
     baselines: &mut BTreeMap<ReplicaId, Baseline>,
-    running: &BTreeMap<ReplicaId, Measured>,
-    order: &SampleResponse,
+    running: &BTreeMap<ReplicaId, ReplicaMeasurement>,
+    spec: &SampleResponse,
 ) -> BTreeMap<ReplicaId, ServiceSample> {
     let mut samples: BTreeMap<ReplicaId, ServiceSample> = BTreeMap::new();
     let mut take = |baselines: &mut BTreeMap<ReplicaId, Baseline>, Scraped { id, run, scraper, result }| {
@@ -152,40 +152,40 @@ async fn scrape_all(
         late.into_iter().for_each(|late| take(baselines, late));
     }
     for ((id, baseline), now) in baselines.iter_mut().zip(running.values()) {
-        let Some(endpoint) = order.scrape.get(&id.service).cloned() else { continue };
-        let Some(mut scraper) = baseline.scraper.take_if(|scraper| scraper.rests <= Instant::now()) else { continue };
+        let Some(endpoint) = spec.scrape.get(&id.service).cloned() else { continue };
+        let Some(mut scraper) = baseline.scraper.take_if(|scraper| scraper.skip_until <= Instant::now()) else { continue };
         let id = id.clone();
         let run = baseline.run;
-        let replica = now.order.clone();
+        let replica = now.spec.clone();
         scrapes.spawn(async move {
             let result = scraper.scrape(&replica, &endpoint).await;
             Scraped { id, run, scraper, result }
         });
     }
-    let until = tokio::time::Instant::now() + WAIT;
+    let until = tokio::time::Instant::now() + SCRAPE_WAIT;
     while let Ok(Some(scraped)) = tokio::time::timeout_at(until, scrapes.join_next()).await {
         scraped.into_iter().for_each(|scraped| take(baselines, scraped));
     }
-    for (id, baseline) in baselines.iter().filter(|(id, _)| order.scrape.contains_key(&id.service)) {
+    for (id, baseline) in baselines.iter().filter(|(id, _)| spec.scrape.contains_key(&id.service)) {
         samples.entry(id.clone()).or_default().problem = baseline.problem.clone().map(Into::into);
     }
     samples
 }
 
 /// Gives each running replica a baseline of its run, and no other. `began` is the time of the agent's start.
-fn follow_runs(baselines: &mut BTreeMap<ReplicaId, Baseline>, running: &BTreeMap<ReplicaId, Measured>, began: u64) {
-    baselines.retain(|id, baseline| running.get(id).is_some_and(|now| now.order.run == baseline.run));
+fn sync_baselines(baselines: &mut BTreeMap<ReplicaId, Baseline>, running: &BTreeMap<ReplicaId, ReplicaMeasurement>, began: u64) {
+    baselines.retain(|id, baseline| running.get(id).is_some_and(|now| now.spec.run == baseline.run));
     for (id, now) in running {
         baselines.entry(id.clone()).or_insert_with(|| {
             // A run is numbered by the time of its start. An earlier agent has reported the requests of one that it started.
-            let age = Duration::from_millis(unix_time().millis().saturating_sub(now.order.run));
-            let start = if now.order.run >= began && age < REST { Instant::now().checked_sub(age) } else { None };
+            let age = Duration::from_millis(unix_time().millis().saturating_sub(now.spec.run));
+            let start = if now.spec.run >= began && age < SCRAPE_BACKOFF { Instant::now().checked_sub(age) } else { None };
             let cpu_time = start.map(|start| (0, start));
             let totals = start.map(|start| (Totals::default(), start));
             Baseline {
-                run: now.order.run,
+                run: now.spec.run,
                 cpu_time,
-                scraper: Some(Scraper { totals, rests: Instant::now() }),
+                scraper: Some(Scraper { totals, skip_until: Instant::now() }),
                 problem: None,
                 routed: start.map(|_| GatewayReport::default()),
             }
@@ -209,7 +209,7 @@ impl Baseline {
     }
 
     /// Returns the cores that the replica has used since the last time.
-    fn cores(&mut self, now: &Measured) -> Option<f32> {
+    fn cores(&mut self, now: &ReplicaMeasurement) -> Option<f32> {
         let (before, at) = self.cpu_time.replace((now.cpu_time, now.at))?;
         Some(now.cpu_time.saturating_sub(before) as f32 / now.at.duration_since(at).as_micros().max(100_000) as f32)
     }
@@ -224,7 +224,7 @@ impl Scraper {
         let scraped = scrape(replica, endpoint, |_| {}, |reading| totals.add(reading, &histograms)).await;
         // A replica that is expensive and gives nothing must not keep the agent busy.
         if (scraped.is_err() || totals.is_empty()) && start.elapsed() > Duration::from_millis(20) {
-            self.rests = start + (start.elapsed() * 20).max(Duration::from_secs(1)).min(REST);
+            self.skip_until = start + (start.elapsed() * 20).max(Duration::from_secs(1)).min(SCRAPE_BACKOFF);
         }
         scraped?;
         let since =

@@ -25,26 +25,26 @@ const CHUNK_SIZE: usize = 16 << 10;
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ScrapeError {
     #[error("its metrics do not come: {0}")]
-    NoAnswer(String),
+    NoResponse(String),
     #[error("the request for its metrics has the status {0}")]
     Status(StatusCode),
     #[error("its metrics are not complete after {} s", SCRAPE_TIMEOUT.as_secs())]
-    Slow,
+    TimedOut,
     #[error("its metrics have more than {} MiB", TextReader::MAX_REPLICA_BYTES >> 20)]
-    Large,
+    TooLarge,
     #[error("its metrics cannot be read: {0}")]
     Text(#[from] TextError),
 }
 
-/// Scrapes a replica. `on_piece` gets the text, and `visit` each value in it.
+/// Scrapes a replica. `on_chunk` gets the text, and `visit` each value in it.
 pub(super) async fn scrape(
     replica: &LaunchSpec,
     endpoint: &MetricsEndpoint,
-    mut on_piece: impl FnMut(&[u8]),
+    mut on_chunk: impl FnMut(&[u8]),
     mut visit: impl FnMut(&Reading<'_>),
 ) -> Result<(), ScrapeError> {
     fn failed(error: impl ToString) -> ScrapeError {
-        ScrapeError::NoAnswer(error.to_string())
+        ScrapeError::NoResponse(error.to_string())
     }
     let scraping = async {
         let target = Target::new(replica, &endpoint.port).await.map_err(failed)?;
@@ -69,12 +69,12 @@ pub(super) async fn scrape(
             let piece = frame.map_err(failed)?.into_data().unwrap_or_default();
             length += piece.len();
             if length > TextReader::MAX_REPLICA_BYTES {
-                return Err(ScrapeError::Large);
+                return Err(ScrapeError::TooLarge);
             }
             text.feed(&piece, &mut visit)?;
-            on_piece(&piece);
+            on_chunk(&piece);
         }
         Ok(text.finish(&mut visit)?)
     };
-    tokio::time::timeout(SCRAPE_TIMEOUT, scraping).await.unwrap_or(Err(ScrapeError::Slow))
+    tokio::time::timeout(SCRAPE_TIMEOUT, scraping).await.unwrap_or(Err(ScrapeError::TimedOut))
 }

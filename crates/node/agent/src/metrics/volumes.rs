@@ -11,30 +11,30 @@ use icefield_spec::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::statvfs;
 
-use crate::volumes::MEASURING;
+use crate::volumes::MEASURE_TIMEOUT;
 
 /// The last measurements of the volumes.
 #[derive(Debug, Default)]
-pub(super) struct VolumeUse(Mutex<Kept>);
+pub(super) struct VolumeUsage(Mutex<UsageCache>);
 
 #[derive(Debug, Default)]
-struct Kept {
+struct UsageCache {
     by_directory: BTreeMap<PathBuf, VolumeCounters>,
     /// The time from which they are measured again.
     due: Option<Instant>,
     is_measuring: bool,
 }
 
-impl VolumeUse {
+impl VolumeUsage {
     /// Returns the last measurements, and begins the next ones if they are due. `volumes` has each directory with its declared size.
     pub(super) fn of(self: &Arc<Self>, volumes: Vec<(PathBuf, Option<Bytes>)>) -> BTreeMap<PathBuf, VolumeCounters> {
-        let mut kept = self.kept();
-        if !volumes.is_empty() && !kept.is_measuring && kept.due.is_none_or(|due| due <= Instant::now()) {
+        let mut cache = self.cache();
+        if !volumes.is_empty() && !cache.is_measuring && cache.due.is_none_or(|due| due <= Instant::now()) {
             let this = Arc::clone(self);
-            kept.is_measuring =
+            cache.is_measuring =
                 std::thread::Builder::new().name("volumes".into()).spawn(move || this.measure(volumes)).is_ok();
         }
-        kept.by_directory.clone()
+        cache.by_directory.clone()
     }
 
     fn measure(&self, volumes: Vec<(PathBuf, Option<Bytes>)>) {
@@ -44,10 +44,10 @@ impl VolumeUse {
         let by_directory = measured.collect();
         // However large the volumes are, this takes at most a hundredth of the time.
         let pause = (start.elapsed() * 100).max(Duration::from_secs(10));
-        *self.kept() = Kept { by_directory, due: Some(Instant::now() + pause), is_measuring: false };
+        *self.cache() = UsageCache { by_directory, due: Some(Instant::now() + pause), is_measuring: false };
     }
 
-    fn kept(&self) -> MutexGuard<'_, Kept> {
+    fn cache(&self) -> MutexGuard<'_, UsageCache> {
         self.0.lock()
     }
 }
@@ -55,7 +55,7 @@ impl VolumeUse {
 fn measure(directory: &Path, size: Option<Bytes>) -> Option<VolumeCounters> {
     let disk = statvfs(directory).ok()?;
     Some(VolumeCounters {
-        used: disk_usage(directory, MEASURING).ok()?,
+        used: disk_usage(directory, MEASURE_TIMEOUT).ok()?,
         capacity: size.map_or(disk.f_blocks.saturating_mul(disk.f_frsize), Bytes::get),
         inodes: disk.f_files,
         inodes_used: disk.f_files.saturating_sub(disk.f_ffree),

@@ -3,7 +3,7 @@ use hyper::body::Incoming;
 use hyper::{Error, HeaderMap};
 
 /// The number of bytes of a body that are read. A longer body is not worth the wait.
-const MOST: usize = 64 << 10;
+const MAX_BODY_BYTES: usize = 64 << 10;
 
 /// Reads the first 64 KiB of a body. The second value are the trailers, if the body is shorter.
 pub(super) async fn read(mut body: Incoming) -> Result<(Vec<u8>, Option<HeaderMap>), Error> {
@@ -15,10 +15,10 @@ pub(super) async fn read(mut body: Incoming) -> Result<(Vec<u8>, Option<HeaderMa
             frame => frame?,
         };
         match frame.into_data() {
-            Ok(data) => bytes.extend_from_slice(&data[..data.len().min(MOST - bytes.len())]),
+            Ok(data) => bytes.extend_from_slice(&data[..data.len().min(MAX_BODY_BYTES - bytes.len())]),
             Err(frame) => return Ok((bytes, frame.into_trailers().ok())),
         }
-        if bytes.len() >= MOST {
+        if bytes.len() >= MAX_BODY_BYTES {
             break;
         }
     }

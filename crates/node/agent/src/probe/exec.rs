@@ -2,7 +2,7 @@ use std::ffi::OsString;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use icefield_runtime::driver::find_program;
+use icefield_runtime::driver::find_executable;
 use icefield_runtime::launch::{DEFERRED_ENV_PREFIX, ProgramSpec};
 use icefield_spec::expand_all;
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -12,10 +12,10 @@ use tokio::process::Command;
 use super::CheckFailure;
 
 /// The number of bytes of the command's standard error that are kept for the message.
-const OUTPUT: usize = 512;
+const MAX_STDERR: usize = 512;
 
 /// The time that the shim may take to kill what a slow command has started.
-const CLEANUP: Duration = Duration::from_secs(5);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs `command` in the replica's environment, through `shim`. Status 0 means healthy. After `timeout`, the shim kills the command
 /// and everything it has started. `enter` runs a program in the replica's sandbox, if it has one.
@@ -31,7 +31,7 @@ pub(super) async fn run(
     let path = program.environment.get("PATH").map_or("", String::as_str);
     let found = match enter {
         Some(enter) => [enter, &[name.into()]].concat(),
-        None => vec![find_program(name, path, &program.directory)?.into_os_string()],
+        None => vec![find_executable(name, path, &program.directory)?.into_os_string()],
     };
     let limit = timeout.as_millis().to_string().into();
     let words: Vec<OsString> =
@@ -39,7 +39,7 @@ pub(super) async fn run(
     // A sandbox has its variables already. Outside of it, they would reach programs with the agent's privileges.
     let variables = if enter.is_none() { program.environment.iter() } else { Default::default() };
     let variables = variables.map(|(name, value)| (format!("{DEFERRED_ENV_PREFIX}{name}"), value));
-    let not_run = |source| CheckFailure::NotRun { program: name.clone(), source };
+    let not_run = |source| CheckFailure::Spawn { program: name.clone(), source };
     let begun = Instant::now();
     // It is not killed with this task: if the agent ends, the shim still has to kill what the command has started.
     let mut child = Command::new(&words[0])
@@ -65,7 +65,7 @@ pub(super) async fn run(
             }
         }
     };
-    let status = tokio::time::timeout(timeout + CLEANUP, watched).await;
+    let status = tokio::time::timeout(timeout + CLEANUP_TIMEOUT, watched).await;
     if status.is_err()
         && let Some(group) = group
     {
@@ -80,18 +80,18 @@ pub(super) async fn run(
             Err(CheckFailure::Failed { program: name.clone(), status, output: last_line })
         }
         Ok(Err(error)) => Err(not_run(error)),
-        _ => Err(CheckFailure::Slow { program: name.clone(), limit: timeout }),
+        _ => Err(CheckFailure::TimedOut { program: name.clone(), limit: timeout }),
     }
 }
 
 /// Reads a piece of the command's standard error into `output`, which keeps only the newest bytes.
 async fn read(errors: Option<&mut tokio::process::ChildStderr>, output: &mut Vec<u8>) -> usize {
-    let mut buffer = [0; OUTPUT];
+    let mut buffer = [0; MAX_STDERR];
     let length = match errors {
         Some(errors) => errors.read(&mut buffer).await.unwrap_or(0),
         None => 0,
     };
     output.extend_from_slice(&buffer[..length]);
-    output.drain(..output.len().saturating_sub(OUTPUT));
+    output.drain(..output.len().saturating_sub(MAX_STDERR));
     length
 }

@@ -2,7 +2,7 @@ use std::io;
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use icefield_runtime::driver::NoProgram;
+use icefield_runtime::driver::ExecutableNotFound;
 use icefield_spec::{HttpCheck, InvalidReference, Millis, Name};
 
 use super::target::Target;
@@ -38,11 +38,11 @@ pub(crate) enum CheckFailure {
     #[error(transparent)]
     Variable(#[from] InvalidReference),
     #[error(transparent)]
-    NoProgram(#[from] NoProgram),
+    ExecutableNotFound(#[from] ExecutableNotFound),
     #[error("{program}: {source}")]
-    NotRun { program: String, source: io::Error },
+    Spawn { program: String, source: io::Error },
     #[error("{program} took longer than {} ms", limit.as_millis())]
-    Slow { program: String, limit: Duration },
+    TimedOut { program: String, limit: Duration },
     /// The command ended with an error. `output` is the last line of its standard error.
     #[error("{program} ended with {status}{}{output}", if output.is_empty() { "" } else { ": " })]
     Failed { program: String, status: ExitStatus, output: String },

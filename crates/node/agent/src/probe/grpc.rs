@@ -11,7 +11,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use icefield_spec::CheckTls;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 
-use super::http::LONGEST_ANSWER;
+use super::http::MAX_RESPONSE_BYTES;
 use super::target::Target;
 use super::{CheckFailure, body, tls};
 
@@ -23,7 +23,7 @@ pub(super) struct GrpcRequest<'a> {
 }
 
 /// Asks a server whether it is serving.
-pub(super) async fn ask(target: &Target, asked: &GrpcRequest<'_>, authorities: &Path) -> Result<(), CheckFailure> {
+pub(super) async fn probe(target: &Target, asked: &GrpcRequest<'_>, authorities: &Path) -> Result<(), CheckFailure> {
     let address = target.to_string();
     let host = asked.host.unwrap_or(&address);
     let stream = target.connect().await?;
@@ -49,7 +49,7 @@ where
         .body(Full::new(Bytes::from(message(service))))
         .map_err(|error| CheckFailure::Invalid(format!("gRPC: {error}")))?;
     let (reader, writer) = tokio::io::split(stream);
-    let limited = tokio::io::join(reader.take(LONGEST_ANSWER), writer);
+    let limited = tokio::io::join(reader.take(MAX_RESPONSE_BYTES), writer);
     let (mut sender, connection) = handshake(TokioExecutor::new(), TokioIo::new(limited)).await.map_err(failed)?;
     let answer = async {
         let response = sender.send_request(request).await?;
@@ -70,11 +70,11 @@ where
     if status != 200 {
         return Err(CheckFailure::Grpc(format!("the server answered with the HTTP status {status}")));
     }
-    judge(service, trailers.as_ref().unwrap_or(&headers), &bytes)
+    evaluate(service, trailers.as_ref().unwrap_or(&headers), &bytes)
 }
 
 /// Checks the status of the call in `trailers`, and the serving status in the response.
-fn judge(service: &str, trailers: &HeaderMap, answer: &[u8]) -> Result<(), CheckFailure> {
+fn evaluate(service: &str, trailers: &HeaderMap, answer: &[u8]) -> Result<(), CheckFailure> {
     let code = trailers.get("grpc-status").and_then(|code| code.to_str().ok()).unwrap_or("0");
     let what = match code {
         "0" => match serving_status(answer) {
@@ -148,7 +148,7 @@ mod tests {
             let _ = http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), respond).await;
         });
         let asked = GrpcRequest { service, host: None, tls: None };
-        ask(&target, &asked, Path::new("/nowhere")).await.map_err(|failure| failure.to_string())
+        probe(&target, &asked, Path::new("/nowhere")).await.map_err(|failure| failure.to_string())
     }
 
     #[tokio::test]

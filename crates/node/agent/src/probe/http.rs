@@ -33,7 +33,7 @@ struct ProbeResponse {
 /// Requests `path` and checks the response.
 ///
 /// Each request has its own connection, without the pools and the memory of a client library.
-pub(super) async fn ask(
+pub(super) async fn probe(
     target: &Target,
     path: &str,
     check: &HttpCheck,
@@ -50,9 +50,9 @@ pub(super) async fn ask(
         let next =
             if is_redirect { answer.location.as_deref().and_then(|location| asked.redirected(location)) } else { None };
         match next {
-            Some(_) if redirects == HttpCheck::MAX_REDIRECTS => return Err(CheckFailure::Redirects(asked.words())),
+            Some(_) if redirects == HttpCheck::MAX_REDIRECTS => return Err(CheckFailure::Redirects(asked.describe())),
             Some(next) => path = next,
-            None => return asked.judge(&answer),
+            None => return asked.evaluate(&answer),
         }
         redirects += 1;
     }
@@ -75,7 +75,7 @@ async fn request(target: &Target, asked: &HttpRequest<'_>, authorities: &Path) -
 
 /// The most bytes of a response that are read. Without this limit, a program could hold up the whole agent: the library reads
 /// provisional answers, such as `100 Continue`, for as long as they come, and does nothing else meanwhile.
-pub(super) const LONGEST_ANSWER: u64 = 256 << 10;
+pub(super) const MAX_RESPONSE_BYTES: u64 = 256 << 10;
 
 /// Sends the request and reads the response. Returns the connection, too.
 async fn exchange<S>(stream: S, asked: &HttpRequest<'_>) -> Result<(ProbeResponse, S), CheckFailure>
@@ -83,11 +83,11 @@ where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let failed = |error: hyper::Error| match error.is_parse() || error.is_incomplete_message() {
-        true => CheckFailure::NotHttp(asked.words()),
-        false => CheckFailure::Disconnected { request: asked.words(), source: error },
+        true => CheckFailure::NotHttp(asked.describe()),
+        false => CheckFailure::Disconnected { request: asked.describe(), source: error },
     };
     let (reader, writer) = tokio::io::split(stream);
-    let limited = tokio::io::join(reader.take(LONGEST_ANSWER), writer);
+    let limited = tokio::io::join(reader.take(MAX_RESPONSE_BYTES), writer);
     let (sender, mut connection) = handshake(TokioIo::new(limited)).await.map_err(failed)?;
     let answer = {
         let mut answer = pin!(answer(sender, asked.request()?));
@@ -116,12 +116,12 @@ async fn answer(
 
 impl HttpRequest<'_> {
     /// Returns the request in words: `GET /health`.
-    fn words(&self) -> String {
+    fn describe(&self) -> String {
         format!("{} {}", self.check.method.as_str(), self.path)
     }
 
     fn request(&self) -> Result<Request<Empty<Bytes>>, CheckFailure> {
-        let invalid = |error: &dyn std::fmt::Display| CheckFailure::Invalid(format!("{}: {error}", self.words()));
+        let invalid = |error: &dyn std::fmt::Display| CheckFailure::Invalid(format!("{}: {error}", self.describe()));
         let mut request = Request::builder()
             .method(self.check.method.as_str())
             .uri(self.path)
@@ -156,14 +156,14 @@ impl HttpRequest<'_> {
         is_same.then(|| target.path_and_query().map_or_else(|| "/".to_owned(), ToString::to_string))
     }
 
-    fn judge(&self, answer: &ProbeResponse) -> Result<(), CheckFailure> {
+    fn evaluate(&self, answer: &ProbeResponse) -> Result<(), CheckFailure> {
         let ProbeResponse { status, body, .. } = answer;
         if !self.check.accepts(*status) {
-            return Err(CheckFailure::Status { request: self.words(), status: *status });
+            return Err(CheckFailure::Status { request: self.describe(), status: *status });
         }
         match self.check.contains.as_deref() {
             Some(text) if !text.is_empty() && !body.windows(text.len()).any(|part| part == text.as_bytes()) => {
-                Err(CheckFailure::Content { request: self.words(), status: *status, text: text.to_owned() })
+                Err(CheckFailure::Content { request: self.describe(), status: *status, text: text.to_owned() })
             }
             _ => Ok(()),
         }
@@ -181,13 +181,13 @@ mod tests {
 
     const NOWHERE: &str = "/nowhere";
 
-    /// Returns the result of a check of a server that sends one of `answers` for each request, and the requests.
-    async fn checked(address: &str, check: &HttpCheck, answers: &[&[u8]]) -> (Result<(), String>, Vec<String>) {
+    /// Returns the result of a check of a server that sends one of `responses` for each request, and the requests.
+    async fn checked(address: &str, check: &HttpCheck, responses: &[&[u8]]) -> (Result<(), String>, Vec<String>) {
         let listener = TcpListener::bind((address, 0)).await.unwrap();
         let target = Target::from(listener.local_addr().unwrap());
         let mut requests = Vec::new();
         let server = async {
-            for answer in answers {
+            for answer in responses {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 let mut request = [0; 1024];
                 let length = stream.read(&mut request).await.unwrap();
@@ -197,7 +197,7 @@ mod tests {
             std::future::pending::<()>().await;
         };
         let result = tokio::select! {
-            result = ask(&target, "/health", check, Path::new(NOWHERE)) => result,
+            result = probe(&target, "/health", check, Path::new(NOWHERE)) => result,
             () = server => unreachable!("it never ends"),
         };
         (result.map_err(|failure| failure.to_string()), requests)
@@ -233,7 +233,7 @@ mod tests {
     #[tokio::test]
     async fn nobody_there_is_bad() {
         let free = Target::from(icefield_lab::reserve_port().unwrap());
-        let message = ask(&free, "/", &HttpCheck::default(), Path::new(NOWHERE)).await.unwrap_err().to_string();
+        let message = probe(&free, "/", &HttpCheck::default(), Path::new(NOWHERE)).await.unwrap_err().to_string();
         assert!(message.starts_with(&format!("cannot connect to {free}: ")), "{message}");
     }
 

@@ -24,7 +24,7 @@ use crate::core::CheckResult;
 /// The replica that is checked.
 #[derive(Debug)]
 pub(crate) struct CheckedReplica {
-    pub(crate) order: Arc<LaunchSpec>,
+    pub(crate) spec: Arc<LaunchSpec>,
     /// Its secret variables, which are not in its order.
     pub(crate) secrets: Vec<(String, String)>,
     /// The command through which a check runs as a part of the replica. The time limit in milliseconds and the check's own command
@@ -38,14 +38,14 @@ pub(crate) struct CheckedReplica {
 
 impl CheckedReplica {
     /// Creates one without the parts that only a command needs.
-    pub(crate) const fn new(order: Arc<LaunchSpec>, authorities: Arc<Path>) -> Self {
-        Self { order, secrets: Vec::new(), shim: Vec::new(), enter: None, authorities }
+    pub(crate) const fn new(spec: Arc<LaunchSpec>, authorities: Arc<Path>) -> Self {
+        Self { spec, secrets: Vec::new(), shim: Vec::new(), enter: None, authorities }
     }
 }
 
 /// Runs a health check and waits for its result, up to its timeout.
 pub(crate) async fn run_check(health: &Health, replica: &CheckedReplica) -> CheckResult {
-    let is_forwarded = replica.order.sandbox.as_ref().is_some_and(|sandbox| sandbox.forwards_ports);
+    let is_forwarded = replica.spec.sandbox.as_ref().is_some_and(|sandbox| sandbox.forwards_ports);
     match check(health, replica).await {
         Ok(()) => CheckResult::Passed,
         // A forwarder accepts each connection, and closes it if nothing listens behind it.
@@ -61,24 +61,24 @@ async fn check(health: &Health, replica: &CheckedReplica) -> Result<(), CheckFai
     let too_late = |_| CheckFailure::Timeout(health.timeout);
     match &health.probe {
         Probe::Http { path, port, http } => {
-            let target = Target::new(&replica.order, port).await?;
-            timeout(limit, http::ask(&target, path, http, &replica.authorities)).await.map_err(too_late)?
+            let target = Target::new(&replica.spec, port).await?;
+            timeout(limit, http::probe(&target, path, http, &replica.authorities)).await.map_err(too_late)?
         }
         Probe::Grpc { port, service, host, tls } => {
-            let target = Target::new(&replica.order, port).await?;
+            let target = Target::new(&replica.spec, port).await?;
             let asked = grpc::GrpcRequest { service, host: host.as_deref(), tls: *tls };
-            timeout(limit, grpc::ask(&target, &asked, &replica.authorities)).await.map_err(too_late)?
+            timeout(limit, grpc::probe(&target, &asked, &replica.authorities)).await.map_err(too_late)?
         }
         Probe::Tcp { port } => {
-            let target = Target::new(&replica.order, port).await?;
+            let target = Target::new(&replica.spec, port).await?;
             let connection = timeout(limit, target.connect()).await.map_err(too_late)??;
-            match &replica.order.sandbox {
+            match &replica.spec.sandbox {
                 Some(sandbox) if sandbox.forwards_ports => target.check_forwarded(&connection, limit).await,
                 _ => Ok(()),
             }
         }
         Probe::Exec { command } => {
-            let mut program = replica.order.program.clone();
+            let mut program = replica.spec.program.clone();
             program.environment.extend(replica.secrets.iter().cloned());
             exec::run(command, &program, (&replica.shim, replica.enter.as_deref()), limit).await
         }

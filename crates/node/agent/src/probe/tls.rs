@@ -62,7 +62,7 @@ fn unverified() -> Result<ClientConfig, CheckFailure> {
     let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
     let builder =
         builder.with_protocol_versions(DEFAULT_VERSIONS).map_err(|error| CheckFailure::Tls(error.to_string()))?;
-    Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyCertificate)).with_no_client_auth())
+    Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(NoVerification)).with_no_client_auth())
 }
 
 /// Returns a host without its port and without the brackets of an IPv6 address.
@@ -78,9 +78,9 @@ fn without_port(host: &str) -> &str {
 
 /// Accepts every certificate. The check only finds out whether the replica answers, and sends it no secrets.
 #[derive(Debug)]
-struct AnyCertificate;
+struct NoVerification;
 
-impl ServerCertVerifier for AnyCertificate {
+impl ServerCertVerifier for NoVerification {
     fn verify_server_cert(
         &self,
         _leaf: &CertificateDer<'_>,

@@ -11,7 +11,7 @@ use icefield_runtime::time::unix_time;
 use icefield_spec::Millis;
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::supervisor::{kill_leftovers, outcome};
+use super::supervisor::{kill_orphans, outcome};
 use super::watch::RunWatch;
 use crate::core::InitialState;
 use crate::systemd;
@@ -20,7 +20,7 @@ use crate::systemd;
 pub(crate) struct Adopted {
     pub(crate) found: InitialState,
     /// Its last run, if there is a usable record.
-    pub(crate) order: Option<LaunchSpec>,
+    pub(crate) spec: Option<LaunchSpec>,
     /// Its process, if that still runs.
     pub(crate) running: Option<(Process, RunWatch)>,
 }
@@ -31,37 +31,37 @@ const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time that a killed supervisor may take to end.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Adopts the replica whose directory is `home`.
+/// Adopts the replica whose directory is `dirs`.
 ///
 /// The supervisor's lock tells if it runs, because the kernel knows who holds that. Missing or damaged records never make a replica
 /// run twice: its supervisor is killed first, and the program with it.
-pub(crate) async fn adopt(id: &ReplicaId, home: &ReplicaDir) -> Adopted {
-    let order = read::<LaunchSpec>(id, &home.run());
-    if let Some(order) = &order
-        && let Some(units) = &order.units
+pub(crate) async fn adopt(id: &ReplicaId, dirs: &ReplicaDir) -> Adopted {
+    let spec = read::<LaunchSpec>(id, &dirs.run());
+    if let Some(spec) = &spec
+        && let Some(units) = &spec.units
     {
-        return systemd::adopt(home, order, units).await;
+        return systemd::adopt(dirs, spec, units).await;
     }
     let started = tokio::time::Instant::now();
-    while let Some(shim) = supervisor(id, home) {
-        let record = read::<ProcessRecord>(id, &home.process());
-        if let (Some(order), Some(record)) = (&order, record)
-            && let Some(adopted) = running(id, home, order, record, shim)
+    while let Some(shim) = supervisor(id, dirs) {
+        let record = read::<ProcessRecord>(id, &dirs.process());
+        if let (Some(spec), Some(record)) = (&spec, record)
+            && let Some(adopted) = running(id, dirs, spec, record, shim)
         {
             return adopted;
         }
-        if started.elapsed() > RECORD_TIMEOUT || order.is_none() {
+        if started.elapsed() > RECORD_TIMEOUT || spec.is_none() {
             tracing::warn!(replica = %id, "it runs, but the records of it are of no use: it is ended");
-            end(id, home, shim).await;
+            end(id, dirs, shim).await;
             break;
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    ended(id, home, order).await
+    ended(id, dirs, spec).await
 }
 
-fn running(id: &ReplicaId, home: &ReplicaDir, order: &LaunchSpec, record: ProcessRecord, shim: u32) -> Option<Adopted> {
-    if record.run != order.run || !record.process.is_alive() {
+fn running(id: &ReplicaId, dirs: &ReplicaDir, spec: &LaunchSpec, record: ProcessRecord, shim: u32) -> Option<Adopted> {
+    if record.run != spec.run || !record.process.is_alive() {
         return None;
     }
     let watch = match RunWatch::adopt(shim) {
@@ -73,70 +73,70 @@ fn running(id: &ReplicaId, home: &ReplicaDir, order: &LaunchSpec, record: Proces
     };
     // The first check could have seen another process with a reused id. Now that the process is watched, this cannot happen
     // unnoticed.
-    if supervisor(id, home) != Some(shim) {
+    if supervisor(id, dirs) != Some(shim) {
         return None;
     }
     // A job counts as begun from the start of its supervisor.
-    if order.sandbox.is_some() && !order.once && !RunProgress::is_ready(home) {
-        let LaunchSpec { incarnation, stop_grace: grace, drain, restarts, failures, .. } = order.clone();
+    if spec.sandbox.is_some() && !spec.once && !RunProgress::is_ready(dirs) {
+        let LaunchSpec { incarnation, stop_grace: grace, drain, restarts, failures, .. } = spec.clone();
         let found = InitialState::Starting { incarnation, grace, drain, restarts, failures };
-        return Some(Adopted { found, order: Some(order.clone()), running: Some((record.process, watch)) });
+        return Some(Adopted { found, spec: Some(spec.clone()), running: Some((record.process, watch)) });
     }
     let found = InitialState::Running {
-        incarnation: order.incarnation.clone(),
-        grace: order.stop_grace,
-        drain: order.drain,
-        restarts: order.restarts,
-        failures: order.failures,
+        incarnation: spec.incarnation.clone(),
+        grace: spec.stop_grace,
+        drain: spec.drain,
+        restarts: spec.restarts,
+        failures: spec.failures,
         pid: record.process.pid(),
         ran_for: (unix_time() - record.started_at).duration(),
-        was_healthy: read::<u64>(id, &home.healthy()) == Some(order.run),
-        once: order.once,
+        was_healthy: read::<u64>(id, &dirs.healthy()) == Some(spec.run),
+        once: spec.once,
     };
-    Some(Adopted { found, order: Some(order.clone()), running: Some((record.process, watch)) })
+    Some(Adopted { found, spec: Some(spec.clone()), running: Some((record.process, watch)) })
 }
 
-async fn ended(id: &ReplicaId, home: &ReplicaDir, order: Option<LaunchSpec>) -> Adopted {
-    let record = read::<ProcessRecord>(id, &home.process());
-    if let (Some(order), None) = (&order, &record) {
+async fn ended(id: &ReplicaId, dirs: &ReplicaDir, spec: Option<LaunchSpec>) -> Adopted {
+    let record = read::<ProcessRecord>(id, &dirs.process());
+    if let (Some(spec), None) = (&spec, &record) {
         // The session of its processes is not known, but they may still write to its volumes.
-        OrphanProcesses::new(&order.groups).kill();
+        OrphanProcesses::new(&spec.groups).kill();
     }
-    let found = match (&order, record) {
-        (Some(order), Some(record)) if record.run == order.run => {
-            let (outcome, exit) = outcome(home, order, &record.process);
-            kill_leftovers(order, &record.process).await;
+    let found = match (&spec, record) {
+        (Some(spec), Some(record)) if record.run == spec.run => {
+            let (outcome, exit) = outcome(dirs, spec, &record.process);
+            kill_orphans(spec, &record.process).await;
             let how = format!("{outcome}, while no agent was there");
-            ended_as(order, how, exit)
+            ended_as(spec, how, exit)
         }
         // Nobody knows any more if it ever had a process. A job must not run again because of that.
-        (Some(order), _) if order.once => {
+        (Some(spec), _) if spec.once => {
             let how = "nothing is known of its end, which no agent has seen".to_owned();
-            ended_as(order, how, Exit { code: None, took: Millis::default() })
+            ended_as(spec, how, Exit { code: None, took: Millis::default() })
         }
         _ => InitialState::NoRecord,
     };
-    Adopted { found, order, running: None }
+    Adopted { found, spec, running: None }
 }
 
-fn ended_as(order: &LaunchSpec, how: String, exit: Exit) -> InitialState {
-    let LaunchSpec { incarnation, restarts, failures, once, .. } = order.clone();
+fn ended_as(spec: &LaunchSpec, how: String, exit: Exit) -> InitialState {
+    let LaunchSpec { incarnation, restarts, failures, once, .. } = spec.clone();
     InitialState::Ended { incarnation, restarts, failures, how, exit, once }
 }
 
 /// Kills a replica of which only the supervisor is known.
-async fn end(id: &ReplicaId, home: &ReplicaDir, shim: u32) {
+async fn end(id: &ReplicaId, dirs: &ReplicaDir, shim: u32) {
     if let Some(pid) = i32::try_from(shim).ok().and_then(Pid::from_raw) {
         let _ = kill_process(pid, Signal::KILL);
     }
     let started = tokio::time::Instant::now();
-    while supervisor(id, home) == Some(shim) && started.elapsed() < KILL_TIMEOUT {
+    while supervisor(id, dirs) == Some(shim) && started.elapsed() < KILL_TIMEOUT {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
-fn supervisor(id: &ReplicaId, home: &ReplicaDir) -> Option<u32> {
-    lock_holder(&home.lock()).unwrap_or_else(|error| {
+fn supervisor(id: &ReplicaId, dirs: &ReplicaDir) -> Option<u32> {
+    lock_holder(&dirs.lock()).unwrap_or_else(|error| {
         tracing::warn!(replica = %id, %error, "cannot tell whether it runs");
         None
     })

@@ -52,13 +52,13 @@ struct ArchivedLog {
 
 impl ArchivedLogs {
     /// The interval at which old logs are deleted.
-    const CHECK: Duration = Duration::from_secs(600);
+    const CLEANUP_INTERVAL: Duration = Duration::from_secs(600);
     /// The most logs that are kept, whatever their size.
-    const MOST: usize = 1000;
+    const MAX_LOGS: usize = 1000;
 
     /// Finds the logs that an earlier agent has kept.
-    pub(crate) fn open(home: &DataDir, limits: LogRetention) -> Self {
-        Self { directory: home.ended_logs(), limits, replicas: Vec::new(), next: Some(Duration::ZERO) }
+    pub(crate) fn open(dirs: &DataDir, limits: LogRetention) -> Self {
+        Self { directory: dirs.ended_logs(), limits, replicas: Vec::new(), next: Some(Duration::ZERO) }
     }
 
     /// Returns the replicas with such a log. Those that ended last come first.
@@ -67,17 +67,17 @@ impl ArchivedLogs {
     }
 
     /// Keeps the log of a replica whose directory is about to be deleted.
-    pub(crate) fn keep(&mut self, id: &ReplicaId, home: &ReplicaDir, (now, at): (Timestamp, Moment)) {
-        let log = home.log();
+    pub(crate) fn keep(&mut self, id: &ReplicaId, dirs: &ReplicaDir, (now, at): (Timestamp, Moment)) {
+        let log = dirs.log();
         if fs::metadata(&log).map_or(0, |data| data.len()) == 0 {
             return;
         }
         let directory = self.directory.join(format!("{}@{}", id.file_name(), now.millis()));
         let moved = DirBuilder::new().recursive(true).mode(0o700).create(&directory).and_then(|()| {
-            for entry in fs::read_dir(home.root())? {
+            for entry in fs::read_dir(dirs.root())? {
                 let name = entry?.file_name();
                 if name.to_str().is_some_and(|name| name == "log" || name.starts_with("log.")) {
-                    fs::rename(home.root().join(&name), directory.join(&name))?;
+                    fs::rename(dirs.root().join(&name), directory.join(&name))?;
                 }
             }
             Ok(())
@@ -112,10 +112,10 @@ impl ArchivedLogs {
             }
             is_kept
         });
-        for log in logs.drain(logs.len().min(Self::MOST)..) {
+        for log in logs.drain(logs.len().min(Self::MAX_LOGS)..) {
             let _ = remove_tree(&log.directory);
         }
-        self.next = (!logs.is_empty()).then_some(at + Self::CHECK);
+        self.next = (!logs.is_empty()).then_some(at + Self::CLEANUP_INTERVAL);
         let mut seen = BTreeSet::new();
         let new = logs.into_iter().map(|log| log.replica).filter(|replica| seen.insert(replica.clone()));
         self.replicas = new.take(Heartbeat::MAX_ARCHIVED_LOGS).collect();
@@ -123,14 +123,14 @@ impl ArchivedLogs {
 }
 
 /// Returns the logs that were kept of a replica, oldest first, if it ended after `since`.
-pub(crate) fn of_replica(home: &DataDir, id: &ReplicaId, since: Timestamp) -> Vec<PathBuf> {
-    let logs = all(&home.ended_logs()).into_iter().filter(|log| log.replica == *id && log.ended >= since);
+pub(crate) fn of_replica(dirs: &DataDir, id: &ReplicaId, since: Timestamp) -> Vec<PathBuf> {
+    let logs = all(&dirs.ended_logs()).into_iter().filter(|log| log.replica == *id && log.ended >= since);
     logs.map(|log| log.directory.join("log")).collect()
 }
 
 /// Returns the path of each kept log with its replica, oldest first.
-pub(crate) fn kept(home: &DataDir) -> impl Iterator<Item = (ReplicaId, PathBuf)> {
-    all(&home.ended_logs()).into_iter().map(|log| (log.replica, log.directory.join("log")))
+pub(crate) fn kept(dirs: &DataDir) -> impl Iterator<Item = (ReplicaId, PathBuf)> {
+    all(&dirs.ended_logs()).into_iter().map(|log| (log.replica, log.directory.join("log")))
 }
 
 /// Returns all kept logs, oldest first.
@@ -187,30 +187,30 @@ mod tests {
 
     struct Node {
         _directory: tempfile::TempDir,
-        home: DataDir,
+        dirs: DataDir,
         logs: ArchivedLogs,
     }
 
     impl Node {
         fn new(bytes: u64) -> Self {
             let directory = tempfile::tempdir().unwrap();
-            let home = DataDir::new(directory.path());
+            let dirs = DataDir::new(directory.path());
             let limits = LogRetention { bytes: Bytes::new(bytes), ..LogRetention::default() };
-            Self { logs: ArchivedLogs::open(&home, limits), home, _directory: directory }
+            Self { logs: ArchivedLogs::open(&dirs, limits), dirs, _directory: directory }
         }
 
         /// Ends a replica that has written `sizes` bytes, each in a file of its own, the newest first.
         fn end(&mut self, replica: &str, sizes: &[usize], millis: u64) {
             let id: ReplicaId = replica.parse().unwrap();
-            let home = self.home.replica(&id);
-            fs::create_dir_all(home.root()).unwrap();
-            fs::write(home.run(), "{}").unwrap();
+            let dirs = self.dirs.replica(&id);
+            fs::create_dir_all(dirs.root()).unwrap();
+            fs::write(dirs.run(), "{}").unwrap();
             for (number, size) in sizes.iter().enumerate() {
                 let name = if number == 0 { "log".into() } else { format!("log.{number}") };
-                fs::write(home.root().join(name), vec![b'x'; *size]).unwrap();
+                fs::write(dirs.root().join(name), vec![b'x'; *size]).unwrap();
             }
-            self.logs.keep(&id, &home, at(millis));
-            assert!(home.run().exists() && !home.log().exists());
+            self.logs.keep(&id, &dirs, at(millis));
+            assert!(dirs.run().exists() && !dirs.log().exists());
         }
 
         fn kept(&self) -> Vec<String> {
@@ -218,7 +218,7 @@ mod tests {
         }
 
         fn paths(&self, replica: &str, since: u64) -> usize {
-            of_replica(&self.home, &replica.parse().unwrap(), at(since).0).len()
+            of_replica(&self.dirs, &replica.parse().unwrap(), at(since).0).len()
         }
     }
 
@@ -233,7 +233,7 @@ mod tests {
         let (now, moment) = at(25 * HOUR + 1);
         node.logs.check(now, moment);
         assert_eq!((node.kept(), node.paths("web/0", 0)), (vec!["web/0".into()], 1));
-        let mut next = ArchivedLogs::open(&node.home, LogRetention::default());
+        let mut next = ArchivedLogs::open(&node.dirs, LogRetention::default());
         next.check(now, Duration::ZERO);
         assert_eq!(next.replicas(), node.logs.replicas(), "the next agent finds them");
         let (now, moment) = at(30 * HOUR);
@@ -249,7 +249,7 @@ mod tests {
         assert_eq!(node.kept(), ["web/1", "web/0"]);
         node.end("web/2", &[20], 2);
         assert_eq!(node.kept(), ["web/2", "web/1", "web/0"]);
-        let left: Vec<String> = all(&node.home.ended_logs())
+        let left: Vec<String> = all(&node.dirs.ended_logs())
             .iter()
             .map(|log| format!("{} {}", log.replica, fs::read_dir(&log.directory).unwrap().count()))
             .collect();
@@ -264,8 +264,8 @@ mod tests {
     fn a_replica_without_output_leaves_nothing() {
         let mut node = Node::new(100);
         let id = "web/0".parse().unwrap();
-        let home = node.home.replica(&id);
-        node.logs.keep(&id, &home, at(0));
-        assert!(node.kept().is_empty() && !node.home.ended_logs().exists());
+        let dirs = node.dirs.replica(&id);
+        node.logs.keep(&id, &dirs, at(0));
+        assert!(node.kept().is_empty() && !node.dirs.ended_logs().exists());
     }
 }

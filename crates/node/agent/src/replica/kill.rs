@@ -25,8 +25,8 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 pub fn kill_all(data: &Path) -> Result<usize, AgentError> {
     let directory = |source| AgentError::Directory { directory: data.into(), source };
     let mut left = Vec::new();
-    for (id, home) in DataDir::new(data).known_replicas().map_err(directory)? {
-        left.push(KilledReplica::open(id, home));
+    for (id, dirs) in DataDir::new(data).known_replicas().map_err(directory)? {
+        left.push(KilledReplica::open(id, dirs));
     }
     let deadline = Instant::now() + KILL_TIMEOUT;
     let mut killed = 0;
@@ -60,38 +60,38 @@ pub fn kill_all(data: &Path) -> Result<usize, AgentError> {
 /// A replica that is being killed.
 pub(super) struct KilledReplica {
     pub(super) id: ReplicaId,
-    home: ReplicaDir,
-    pub(super) order: Option<LaunchSpec>,
+    dirs: ReplicaDir,
+    pub(super) spec: Option<LaunchSpec>,
 }
 
 impl KilledReplica {
-    pub(super) fn open(id: ReplicaId, home: ReplicaDir) -> Self {
-        let order = record::read(&home.run()).unwrap_or_else(|error| {
+    pub(super) fn open(id: ReplicaId, dirs: ReplicaDir) -> Self {
+        let spec = record::read(&dirs.run()).unwrap_or_else(|error| {
             tracing::warn!(replica = %id, %error, "this record is ignored");
             None
         });
-        Self { id, home, order }
+        Self { id, dirs, spec }
     }
 
     /// Returns the main process of its program.
     pub(super) fn process(&self) -> Option<Process> {
-        let record: ProcessRecord = record::read(&self.home.process()).ok()??;
+        let record: ProcessRecord = record::read(&self.dirs.process()).ok()??;
         Some(record.process)
     }
 
     /// Returns the process id of its supervisor, if it has one and that runs.
     pub(super) fn supervisor(&self) -> Option<u32> {
-        lock_holder(&self.home.lock()).ok().flatten()
+        lock_holder(&self.dirs.lock()).ok().flatten()
     }
 
     /// Kills it as [`Self::kill`] does, because it has taken a port of `owner`, and records that as its end.
     pub(super) fn kill_for_port(&self, port: u16, owner: String) {
-        let Some(order) = &self.order else {
+        let Some(spec) = &self.spec else {
             self.kill();
             return;
         };
-        let end = ExitRecord { run: order.run, outcome: Outcome::TookPort { port, owner }, at: unix_time() };
-        if let Err(error) = record::write(&self.home.exit(), &end, Durability::ThisBoot) {
+        let end = ExitRecord { run: spec.run, outcome: Outcome::TookPort { port, owner }, at: unix_time() };
+        if let Err(error) = record::write(&self.dirs.exit(), &end, Durability::ThisBoot) {
             tracing::warn!(replica = %self.id, %error, "the reason for its end is not on record");
         }
         // The supervisor must not live to record another end.
@@ -107,9 +107,9 @@ impl KilledReplica {
     /// Kills the program, its supervisor and everything that belongs to them. Returns true if any of that was running.
     fn kill(&self) -> bool {
         let mut any = false;
-        if let Some(units) = self.order.as_ref().and_then(|order| order.units.as_ref()) {
+        if let Some(units) = self.spec.as_ref().and_then(|spec| spec.units.as_ref()) {
             any |= self.process().is_some_and(|process| process.is_alive());
-            units.end_now();
+            units.force_stop();
         }
         if let Some(process) = self.process() {
             any |= process.is_alive();
@@ -121,14 +121,14 @@ impl KilledReplica {
     /// Returns the replica's lock once all of its processes are gone. The lock and the deleted order keep a supervisor that has
     /// just been started from starting the program.
     fn lock_if_gone(&self) -> Option<RunLock> {
-        let lock = RunLock::take(&self.home.lock()).ok()??;
-        let groups = self.order.as_ref().map_or(&[] as &[_], |order| &order.groups);
+        let lock = RunLock::take(&self.dirs.lock()).ok()??;
+        let groups = self.spec.as_ref().map_or(&[] as &[_], |spec| &spec.groups);
         let left = OrphanProcesses::new(groups).kill() + self.process().map_or(0, |process| kill_session(&process));
         if left > 0 {
             return None;
         }
         Groups::remove(groups);
-        if let Err(error) = record::delete(&self.home.run()) {
+        if let Err(error) = record::delete(&self.dirs.run()) {
             tracing::warn!(replica = %self.id, %error, "its last run stays on record");
         }
         Some(lock)

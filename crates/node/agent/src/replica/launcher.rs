@@ -27,12 +27,12 @@ use super::ports::{first_port_in_use};
 use super::{past_attempts, port_hijack};
 use crate::{LogLimits};
 use crate::core::{drain};
-use crate::files::{self, Drafts, FileData, FileError, RenderedFile};
+use crate::files::{self, FileDrafts, FileData, FileError, RenderedFile};
 use crate::secrets::{SecretStore, SecretTexts, secret_variables, write_environment};
 use crate::volumes::{VolumeDirectories};
 
 /// The request to end that the monitor of a container or a virtual machine gets.
-const TO_MONITOR: Stop = Stop { signal: StopSignal::Term, to: StopTarget::Main };
+const MONITOR_STOP: Stop = Stop { signal: StopSignal::Term, to: StopTarget::Main };
 
 /// The properties that distinguish one run of a replica from its others.
 #[derive(Debug, Clone, Copy)]
@@ -51,7 +51,7 @@ pub(crate) struct RunParameters {
 
 /// Prepares runs: it writes everything that a supervisor needs into the replica's directory.
 pub(crate) struct Launcher {
-    pub(crate) home: DataDir,
+    pub(crate) dirs: DataDir,
     pub(crate) drivers: Arc<Drivers>,
     pub(crate) groups: Groups,
     pub(crate) accounts: Accounts,
@@ -75,16 +75,16 @@ impl Launcher {
         let (planned, unit) = planned(plan, id)?;
         let sized = planned.size.map(|Size { cpu, memory }| Unit { cpu, memory, ..unit.clone() });
         let unit = sized.as_ref().unwrap_or(unit);
-        let home = self.home.replica(id);
+        let dirs = self.dirs.replica(id);
         let driver = self.drivers.of(unit)?;
-        let paths = ReplicaPaths::of(&self.home, id, unit, &incarnation);
+        let paths = ReplicaPaths::of(&self.dirs, id, unit, &incarnation);
         let variables = replica_variables(unit, &paths.context(plan, id, &planned.uses, &incarnation));
         let mut variables = variables.map_err(StartError::permanent)?;
         if let Some(span) = parameters.span {
             variables.entry(TraceParent::VARIABLE.into()).or_insert_with(|| span.to_string());
         }
         let values = secrets.values_for(unit).map_err(StartError::retryable)?;
-        let account = self.accounts.of(&id.service, unit, &home.work(), &home.names())?;
+        let account = self.accounts.of(&id.service, unit, &dirs.work(), &dirs.names())?;
         let account = driver.account(&self.drivers.host, account);
         let (access, directories) = self.open_directories(id, unit, &paths.volumes, account.as_ref())?;
         let launch = Launch {
@@ -96,36 +96,36 @@ impl Launcher {
             system: &plan.system,
             variables: &variables,
             account: account.as_ref(),
-            home: &home,
+            dirs: &dirs,
             volumes: &paths.volumes.paths,
             files: &paths.files,
             endpoints: &paths.endpoints,
         };
         let DriverSpec { mut program, sandbox } = driver.build_spec(&self.drivers.host, &launch)?;
-        let surroundings = self.surroundings(&launch, &mut program)?;
+        let exec_context = self.exec_context(&launch, &mut program)?;
         if let Some((port, kind)) = first_port_in_use(claimed_address(plan, id), &incarnation.ports, &unit.ports) {
-            let error = StartError::retryable(port_hijack::reclaim(&self.home, id, port, kind));
+            let error = StartError::retryable(port_hijack::reclaim(&self.dirs, id, port, kind));
             return Err(StartError { used_port: Some(port), ..error });
         }
-        let secret = secret_variables(&self.home, id, unit, &values).map_err(StartError::retryable)?;
+        let secret = secret_variables(&self.dirs, id, unit, &values).map_err(StartError::retryable)?;
         let units = self.units(&UnitReplica {
             plan,
             id,
             incarnation: &incarnation,
             unit,
-            home: &home,
+            dirs: &dirs,
             account: account.as_ref(),
             program: &program,
-            secrets: secret.as_ref().map(|_| self.home.private_of(id).join("variables.env")).as_deref(),
+            secrets: secret.as_ref().map(|_| self.dirs.private_of(id).join("variables.env")).as_deref(),
         });
         let (secret, secret_values) = secret.unzip();
-        let order = LaunchSpec {
+        let spec = LaunchSpec {
             run: parameters.run,
             replica: id.clone(),
             restarts: parameters.restarts,
             failures: parameters.failures,
             // The monitor of a sandbox passes the request on in the way that the unit asks for.
-            stop: if sandbox.is_some() { TO_MONITOR } else { unit.stop.unwrap_or_default() },
+            stop: if sandbox.is_some() { MONITOR_STOP } else { unit.stop.unwrap_or_default() },
             stop_grace: unit.stop_grace,
             drain: drain(unit),
             memory: unit.memory,
@@ -134,7 +134,7 @@ impl Launcher {
             directories,
             once: unit.once,
             // Units define their limits themselves.
-            groups: if units.is_some() { Vec::new() } else { self.create_groups(id, unit, sandbox.as_ref()) },
+            groups: if units.is_some() { Vec::new() } else { self.create_cgroups(id, unit, sandbox.as_ref()) },
             sandbox,
             units,
             mounts: paths.volumes.mounts.clone(),
@@ -143,12 +143,12 @@ impl Launcher {
             log: self.log,
             fence: unit.is_singleton().then_some(parameters.deadline),
             account,
-            surroundings,
+            exec_context,
             udp_ports: unit.udp_ports().cloned().collect(),
             incarnation,
         };
-        self.write(&order, unit, (files, secret_values.as_ref()), access)?;
-        Ok(order)
+        self.write(&spec, unit, (files, secret_values.as_ref()), access)?;
+        Ok(spec)
     }
 
     /// Creates the directories of a replica. Returns the access to its files, and the directories that must belong to its user.
@@ -160,17 +160,17 @@ impl Launcher {
         owner: Option<&Account>,
     ) -> Result<(Access, Vec<PathBuf>), StartError> {
         let access = if unit.run.is_sandboxed() { Access::of_sandbox(owner) } else { Access::of(owner) };
-        access::open_paths(&self.home, id, access).map_err(StartError::retryable)?;
+        access::open_paths(&self.dirs, id, access).map_err(StartError::retryable)?;
         volumes.open(access).map_err(StartError::retryable)?;
         if owner.is_none() {
             return Ok((access, Vec::new()));
         }
-        let owned = std::iter::once(self.home.replica(id).work()).chain(volumes.paths.values().cloned());
+        let owned = std::iter::once(self.dirs.replica(id).work()).chain(volumes.paths.values().cloned());
         Ok((access, owned.collect()))
     }
 
     /// Returns the surroundings of a program on the node, and gives it the variables of its user. A sandbox provides both itself.
-    fn surroundings(&self, launch: &Launch<'_>, program: &mut ProgramSpec) -> Result<ExecContext, StartError> {
+    fn exec_context(&self, launch: &Launch<'_>, program: &mut ProgramSpec) -> Result<ExecContext, StartError> {
         if launch.unit.run.is_sandboxed() {
             return Ok(ExecContext::default());
         }
@@ -179,19 +179,19 @@ impl Launcher {
                 program.environment.insert(variable, value);
             }
         }
-        let mut surroundings =
-            ExecContext::new(launch.unit, launch.variables, launch.volumes, self.accounts.have_rights())
+        let mut exec_context =
+            ExecContext::new(launch.unit, launch.variables, launch.volumes, self.accounts.is_privileged())
                 .map_err(StartError::permanent)?;
         if self.drivers.host.separates_users && launch.account.is_some_and(|account| !account.is_root()) {
             // Permissions cannot protect these: Podman opens the way to each container's root to all users, and packages are shared.
-            for directory in [self.home.containers(), self.home.machines(), self.home.packages().directory().to_owned()]
+            for directory in [self.dirs.containers(), self.dirs.machines(), self.dirs.packages().directory().to_owned()]
             {
                 access::open_to_services(&directory).map_err(StartError::retryable)?;
-                surroundings.hidden.push(directory);
+                exec_context.hidden.push(directory);
             }
-            surroundings.secret_files = files::contain_secrets(launch.unit).then(|| launch.files.to_owned());
+            exec_context.secret_files = files::contain_secrets(launch.unit).then(|| launch.files.to_owned());
         }
-        Ok(surroundings)
+        Ok(exec_context)
     }
 
     /// Returns the units that make up a replica, if systemd runs it here.
@@ -201,7 +201,7 @@ impl Launcher {
     }
 
     /// Creates the cgroups of a replica. If that fails, the replica runs without limits.
-    fn create_groups(&self, id: &ReplicaId, unit: &Unit, sandbox: Option<&SandboxSpec>) -> Vec<PathBuf> {
+    fn create_cgroups(&self, id: &ReplicaId, unit: &Unit, sandbox: Option<&SandboxSpec>) -> Vec<PathBuf> {
         let memory = Bytes::new(unit.memory.get().saturating_add(sandbox.map_or(0, |sandbox| sandbox.overhead.get())));
         let groups = self.groups.create(&id.file_name(), unit.cpu, memory);
         groups.unwrap_or_else(|error| {
@@ -213,33 +213,33 @@ impl Launcher {
     /// Writes the order of a run, its files and the values of its secret variables.
     fn write(
         &self,
-        order: &LaunchSpec,
+        spec: &LaunchSpec,
         unit: &Unit,
         (files, secrets): (&[RenderedFile], Option<&SecretTexts>),
         access: Access,
     ) -> Result<(), StartError> {
-        let id = &order.replica;
-        let home = self.home.replica(id);
-        write_order(&home, order)?;
-        if order.units.is_some() {
+        let id = &spec.replica;
+        let dirs = self.dirs.replica(id);
+        write_spec(&dirs, spec)?;
+        if spec.units.is_some() {
             // systemd lets the program write there directly, and programs may open /dev/stderr again, so the user needs access.
             access
-                .ensure_writable(&home.log())
+                .ensure_writable(&dirs.log())
                 .map_err(|error| StartError::retryable(format!("its log cannot be kept: {error}")))?;
-            record_time(&home.log(), unix_time());
+            record_time(&dirs.log(), unix_time());
         }
-        if order.secret.is_some() || files::contain_secrets(unit) {
-            private::open(&self.home, self.secrets_on_disk).map_err(StartError::retryable)?;
+        if spec.secret.is_some() || files::contain_secrets(unit) {
+            private::open(&self.dirs, self.secrets_on_disk).map_err(StartError::retryable)?;
         }
         self.replace_files(id, files, access).map_err(StartError::retryable)?;
-        let (Some(secret), Some(values)) = (&order.secret, secrets) else { return Ok(()) };
-        let directory = DirBuilder::new().recursive(true).mode(0o700).create(self.home.private_of(id));
+        let (Some(secret), Some(values)) = (&spec.secret, secrets) else { return Ok(()) };
+        let directory = DirBuilder::new().recursive(true).mode(0o700).create(self.dirs.private_of(id));
         directory.map_err(|error| StartError::retryable(format!("its secret variables cannot be kept: {error}")))?;
-        match order.units.as_ref().and_then(|units| units.secrets.as_ref()) {
+        match spec.units.as_ref().and_then(|units| units.secrets.as_ref()) {
             Some(file) => {
                 // Under systemd, a process of root starts first and then becomes the service's user, so the variables are held back
                 // from it.
-                let prefix = if order.account.is_some() { DEFERRED_ENV_PREFIX } else { "" };
+                let prefix = if spec.account.is_some() { DEFERRED_ENV_PREFIX } else { "" };
                 write_environment(file, prefix, values).map_err(StartError::retryable)
             }
             None => record::write(&secret.file, values, Durability::ThisBoot).map_err(StartError::retryable),
@@ -255,14 +255,14 @@ impl Launcher {
         started_as: &ReplicaId,
         incarnation: &Incarnation,
         secrets: &SecretStore,
-    ) -> Result<Drafts, StartError> {
+    ) -> Result<FileDrafts, StartError> {
         let (planned, unit) = planned(plan, id)?;
-        let paths = ReplicaPaths::of(&self.home, started_as, unit, incarnation);
+        let paths = ReplicaPaths::of(&self.dirs, started_as, unit, incarnation);
         let none = BTreeMap::new();
         let is_renamed = started_as != id;
         let uses = if is_renamed { &none } else { &planned.uses };
         let values = secrets.values_for(unit).map_err(StartError::retryable)?;
-        let data = FileData { secrets: &values, endpoints: files::endpoints(&self.home, &id.service, unit) };
+        let data = FileData { secrets: &values, endpoints: files::endpoints(&self.dirs, &id.service, unit) };
         let mut drafts = files::draft(unit, &paths.context(plan, started_as, uses, incarnation), &paths.files, &data)?;
         if id.service.namespace().is_some() && files::contain_secrets(unit) {
             // All tenants share /run, which has a tenth of the node's memory.
@@ -279,28 +279,28 @@ impl Launcher {
 
     /// Writes the files of a replica that does not run, and deletes all others that it had.
     fn replace_files(&self, id: &ReplicaId, files: &[RenderedFile], access: Access) -> Result<(), FileError> {
-        for directory in [self.home.replica(id).files(), self.home.private_of(id)] {
+        for directory in [self.dirs.replica(id).files(), self.dirs.private_of(id)] {
             remove_tree(&directory).map_err(|source| FileError::Clear { directory, source })?;
         }
         files.iter().try_for_each(|file| file.write(access))
     }
 
     /// Deletes everything that a replica leaves, except its volumes and the output of a job's last attempts.
-    pub(crate) fn remove(&self, id: &ReplicaId, order: Option<&LaunchSpec>) {
-        if let Some(order) = order {
-            Groups::remove(&order.groups);
-            if let Some(units) = &order.units {
+    pub(crate) fn remove(&self, id: &ReplicaId, spec: Option<&LaunchSpec>) {
+        if let Some(spec) = spec {
+            Groups::remove(&spec.groups);
+            if let Some(units) = &spec.units {
                 units.uninstall();
             }
         }
-        let home = self.home.replica(id);
-        let private = self.home.private_of(id);
+        let dirs = self.dirs.replica(id);
+        let private = self.dirs.private_of(id);
         let mut directories = vec![private.as_path()];
-        if order.is_some_and(|order| order.once) {
-            past_attempts::keep_output(&self.home, id);
+        if spec.is_some_and(|spec| spec.once) {
+            past_attempts::keep_output(&self.dirs, id);
         } else {
-            trash::discard_writable(&self.home, id);
-            directories.push(home.root());
+            trash::discard_writable(&self.dirs, id);
+            directories.push(dirs.root());
         }
         for directory in directories {
             if let Err(error) = remove_tree(directory) {
@@ -329,28 +329,28 @@ fn planned<'a>(plan: &'a NodeConfig, id: &ReplicaId) -> Result<(&'a PlannedRepli
 }
 
 /// Writes the order of a run, and deletes the records of the previous run.
-fn write_order(home: &ReplicaDir, order: &LaunchSpec) -> Result<(), StartError> {
-    let work = home.work();
+fn write_spec(dirs: &ReplicaDir, spec: &LaunchSpec) -> Result<(), StartError> {
+    let work = dirs.work();
     // Records contain environments, and those may contain secrets.
     let created = DirBuilder::new().recursive(true).mode(0o700).create(&work);
     created.map_err(|error| StartError::retryable(format!("cannot make {}: {error}", work.display())))?;
     for record in [
-        home.process(),
-        home.stop(),
-        home.exit(),
-        home.start_error(),
-        home.healthy(),
-        home.fence(),
-        home.ready(),
-        home.outcome(),
+        dirs.process(),
+        dirs.stop(),
+        dirs.exit(),
+        dirs.start_error(),
+        dirs.healthy(),
+        dirs.fence(),
+        dirs.ready(),
+        dirs.outcome(),
     ] {
         record::delete(&record).map_err(StartError::retryable)?;
     }
     // A job must not run again because the machine lost the record of it.
-    let durability = if order.once { Durability::PowerLoss } else { Durability::ThisBoot };
-    record::write(&home.run(), order, durability).map_err(StartError::retryable)?;
-    match order.fence {
-        Some(until) => extend_deadline(&home.fence(), until)
+    let durability = if spec.once { Durability::PowerLoss } else { Durability::ThisBoot };
+    record::write(&dirs.run(), spec, durability).map_err(StartError::retryable)?;
+    match spec.fence {
+        Some(until) => extend_deadline(&dirs.fence(), until)
             .map_err(|error| StartError::retryable(format!("cannot fence it: {error}"))),
         None => Ok(()),
     }

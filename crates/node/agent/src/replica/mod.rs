@@ -19,6 +19,6 @@ pub(crate) use launcher::{Launcher, RunParameters};
 pub(crate) use port_hijack::{free_address};
 pub(crate) use ports::{listening_addresses, used_addresses, used_ports_from};
 pub(crate) use run::{NumberedRunEvent, Run, RunEvent};
-pub(crate) use supervisor::{await_end, await_ready, launch};
+pub(crate) use supervisor::{wait_for_exit, await_ready, launch};
 pub(crate) use teams::Teams;
 pub(crate) use watch::RunWatch;

@@ -24,23 +24,23 @@ pub(super) struct ReplicaPaths {
 }
 
 impl ReplicaPaths {
-    pub(super) fn of(home: &DataDir, id: &ReplicaId, unit: &Unit, incarnation: &Incarnation) -> Self {
+    pub(super) fn of(dirs: &DataDir, id: &ReplicaId, unit: &Unit, incarnation: &Incarnation) -> Self {
         let files = match files::contain_secrets(unit) {
-            true => home.private_of(id).join("files"),
-            false => home.replica(id).files(),
+            true => dirs.private_of(id).join("files"),
+            false => dirs.replica(id).files(),
         };
         let package = match &unit.run {
-            Run::Package { package, .. } => package.stored().map(|path| home.packages().path(path.base_name())),
+            Run::Package { package, .. } => package.stored().map(|path| dirs.packages().path(path.base_name())),
             _ => None,
         };
-        let volumes = VolumeDirectories::of(home, id, unit, &incarnation.volumes);
+        let volumes = VolumeDirectories::of(dirs, id, unit, &incarnation.volumes);
         let seen_volumes = if unit.run.is_sandboxed() {
             unit.volume_paths(sandbox::VOLUMES)
         } else {
             volumes.paths.iter().map(|(key, path)| (key.clone(), path.display().to_string())).collect()
         };
         Self {
-            endpoints: home.endpoints_for(&id.service),
+            endpoints: dirs.endpoints_for(&id.service),
             volumes,
             seen_volumes,
             files,

@@ -19,29 +19,29 @@ use super::kill::KilledReplica;
 use super::ports::{PortUser, try_bind};
 
 /// The time that a killed replica may take to give an address back, and the interval at which that is checked.
-const TIMEOUT: Duration = Duration::from_secs(2);
-const PAUSE: Duration = Duration::from_millis(10);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Makes sure that no replica of this node uses an address of the agent itself with sockets of type `kind`. One that does is
 /// killed. Other programs are left alone.
-pub(crate) async fn free_address(home: &DataDir, address: SocketAddr, kind: SocketType) {
+pub(crate) async fn free_address(dirs: &DataDir, address: SocketAddr, kind: SocketType) {
     let started = Instant::now();
-    while address.port() != 0 && try_bind(address, kind) == Err(Errno::ADDRINUSE) && started.elapsed() < TIMEOUT {
-        let Some(thief) = User::find(home, address.port(), kind).and_then(|user| user.replica) else { return };
+    while address.port() != 0 && try_bind(address, kind) == Err(Errno::ADDRINUSE) && started.elapsed() < RELEASE_TIMEOUT {
+        let Some(thief) = PortHolder::find(dirs, address.port(), kind).and_then(|user| user.replica) else { return };
         tracing::warn!(replica = %thief.id, %address, "killed, because it had taken an address of this agent");
         thief.kill_for_port(address.port(), "the agent".into());
-        sleep(PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Describes the process that uses a port of `id`. If it belongs to a replica that has taken the port since the last run of `id`,
 /// that replica is killed.
-pub(super) fn reclaim(home: &DataDir, id: &ReplicaId, port: u16, kind: SocketType) -> String {
-    let Some(user) = User::find(home, port, kind) else { return format!("port {port} is in use by another process") };
-    let has_port = |order: &LaunchSpec| order.incarnation.ports.values().any(|used| *used == port);
-    let last_run = record::read::<LaunchSpec>(&home.replica(id).run()).ok().flatten();
+pub(super) fn reclaim(dirs: &DataDir, id: &ReplicaId, port: u16, kind: SocketType) -> String {
+    let Some(user) = PortHolder::find(dirs, port, kind) else { return format!("port {port} is in use by another process") };
+    let has_port = |spec: &LaunchSpec| spec.incarnation.ports.values().any(|used| *used == port);
+    let last_run = record::read::<LaunchSpec>(&dirs.replica(id).run()).ok().flatten();
     match &user.replica {
-        Some(thief) if last_run.as_ref().is_some_and(has_port) && !thief.order.as_ref().is_some_and(has_port) => {
+        Some(thief) if last_run.as_ref().is_some_and(has_port) && !thief.spec.as_ref().is_some_and(has_port) => {
             tracing::warn!(replica = %thief.id, port, owner = %id, "killed, because it had taken a port of another replica");
             thief.kill_for_port(port, id.to_string());
             format!("port {port} was taken by {user}, which was killed")
@@ -51,18 +51,18 @@ pub(super) fn reclaim(home: &DataDir, id: &ReplicaId, port: u16, kind: SocketTyp
 }
 
 /// The process that uses a port, and the replica of this node that it belongs to.
-struct User {
+struct PortHolder {
     process: PortUser,
     replica: Option<KilledReplica>,
 }
 
-impl User {
+impl PortHolder {
     /// Finds the process that receives on `port` with sockets of type `kind`.
-    fn find(home: &DataDir, port: u16, kind: SocketType) -> Option<Self> {
+    fn find(dirs: &DataDir, port: u16, kind: SocketType) -> Option<Self> {
         let process = PortUser::find(port, kind)?;
         let lineage = lineage(process.pid);
-        let known = home.known_replicas().unwrap_or_default();
-        let replica = known.into_iter().map(|(id, home)| KilledReplica::open(id, home)).find(|replica| {
+        let known = dirs.known_replicas().unwrap_or_default();
+        let replica = known.into_iter().map(|(id, dirs)| KilledReplica::open(id, dirs)).find(|replica| {
             let main = replica.process().filter(Process::is_alive).and_then(|process| process.pid());
             main.into_iter().chain(replica.supervisor()).any(|pid| lineage.contains(&pid))
         });
@@ -70,7 +70,7 @@ impl User {
     }
 }
 
-impl fmt::Display for User {
+impl fmt::Display for PortHolder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.replica {
             Some(replica) => write!(f, "{}, with {}", replica.id, self.process),

@@ -17,8 +17,8 @@ use rustix::process::{Pid, Signal, kill_process};
 /// A run of a replica that this agent manages.
 #[derive(Debug)]
 pub(crate) struct Run {
-    pub(crate) order: Arc<LaunchSpec>,
-    pub(crate) home: ReplicaDir,
+    pub(crate) spec: Arc<LaunchSpec>,
+    pub(crate) dirs: ReplicaDir,
     /// The run's process, once it has one.
     pub(crate) process: Option<Process>,
     /// True if the file that marks the replica as healthy exists.
@@ -27,12 +27,12 @@ pub(crate) struct Run {
     pub(crate) rendered_from: Option<Revision>,
     /// The number of times that it was killed.
     kills: u32,
-    pub(crate) memory_kills: MemoryKills,
+    pub(crate) memory_kills: OomKills,
 }
 
 /// The processes of a run that the kernel has killed for want of memory while others went on.
 #[derive(Debug, Default)]
-pub(crate) struct MemoryKills {
+pub(crate) struct OomKills {
     /// The cgroups in which that can happen.
     pub(crate) groups: Vec<PathBuf>,
     pub(crate) count: u32,
@@ -57,9 +57,9 @@ pub(crate) struct NumberedRunEvent {
 }
 
 impl Run {
-    pub(crate) const fn new(order: Arc<LaunchSpec>, home: ReplicaDir) -> Self {
-        let memory_kills = MemoryKills { groups: Vec::new(), count: 0, message: None };
-        Self { order, home, process: None, marked: false, rendered_from: None, kills: 0, memory_kills }
+    pub(crate) const fn new(spec: Arc<LaunchSpec>, dirs: ReplicaDir) -> Self {
+        let memory_kills = OomKills { groups: Vec::new(), count: 0, message: None };
+        Self { spec, dirs, process: None, marked: false, rendered_from: None, kills: 0, memory_kills }
     }
 
     /// Records that an earlier agent has started the process. `healthy` is true if that agent has marked the replica as healthy.
@@ -70,16 +70,16 @@ impl Run {
 
     /// Asks the program to end, through its supervisor.
     pub(crate) fn terminate(&self) {
-        if let Some(units) = &self.order.units {
-            units.manager.ask_to_stop(&units.all());
+        if let Some(units) = &self.spec.units {
+            units.manager.request_stop(&units.all());
             return;
         }
-        let request = StopRequest { run: self.order.run, kill_at: Uptime::now() + self.order.stop_grace };
-        if let Err(error) = record::write(&self.home.stop(), &request, Durability::ThisBoot) {
+        let request = StopRequest { run: self.spec.run, kill_at: Uptime::now() + self.spec.stop_grace };
+        if let Err(error) = record::write(&self.dirs.stop(), &request, Durability::ThisBoot) {
             // On a full disk, for one, its supervisor cannot be told. The program must get its time to end all the same.
-            tracing::warn!(replica = %self.order.replica, %error, "only its main processes are asked to end");
+            tracing::warn!(replica = %self.spec.replica, %error, "only its main processes are asked to end");
             if let Some(process) = &self.process {
-                signal_group(process, signal_number(self.order.stop.signal));
+                signal_group(process, signal_number(self.spec.stop.signal));
                 signal_group(process, Signal::CONT);
             }
             return;
@@ -88,7 +88,7 @@ impl Run {
     }
 
     fn signal_supervisor(&self, signal: Signal) {
-        let shim = lock_holder(&self.home.lock()).ok().flatten();
+        let shim = lock_holder(&self.dirs.lock()).ok().flatten();
         if let Some(pid) = shim.and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?)) {
             let _ = kill_process(pid, signal);
         }
@@ -96,17 +96,17 @@ impl Run {
 
     /// Kills the program. From the second call on, it also kills the supervisor and everything in the run's cgroups.
     pub(crate) fn kill(&mut self) {
-        if let Some(units) = &self.order.units {
+        if let Some(units) = &self.spec.units {
             units.manager.kill(&units.all());
             // The first request may have been lost, and SIGKILL does not end a unit without processes.
-            units.manager.ask_to_stop(&units.all());
+            units.manager.request_stop(&units.all());
             return;
         }
         if let Some(process) = &self.process {
             signal_group(process, Signal::KILL);
         }
         if self.kills > 0 {
-            OrphanProcesses::new(&self.order.groups).kill();
+            OrphanProcesses::new(&self.spec.groups).kill();
             self.signal_supervisor(Signal::KILL);
         }
         self.kills += 1;
@@ -114,10 +114,10 @@ impl Run {
 
     /// Allows a singleton to run until `until`.
     pub(crate) fn extend_deadline(&self, until: Uptime) {
-        if self.order.fence.is_some()
-            && let Err(error) = extend_deadline(&self.home.fence(), until)
+        if self.spec.fence.is_some()
+            && let Err(error) = extend_deadline(&self.dirs.fence(), until)
         {
-            tracing::warn!(replica = %self.order.replica, %error, "its lease cannot be extended, so it will be killed");
+            tracing::warn!(replica = %self.spec.replica, %error, "its lease cannot be extended, so it will be killed");
         }
     }
 
@@ -127,11 +127,11 @@ impl Run {
             return;
         }
         self.marked = healthy;
-        let path = self.home.healthy();
+        let path = self.dirs.healthy();
         let done =
-            if healthy { record::write(&path, &self.order.run, Durability::ThisBoot) } else { record::delete(&path) };
+            if healthy { record::write(&path, &self.spec.run, Durability::ThisBoot) } else { record::delete(&path) };
         if let Err(error) = done {
-            tracing::warn!(replica = %self.order.replica, %error, "cannot note the replica's health");
+            tracing::warn!(replica = %self.spec.replica, %error, "cannot note the replica's health");
         }
     }
 }

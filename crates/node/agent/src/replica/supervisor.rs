@@ -25,46 +25,46 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Starts a prepared run: either its supervisor, or its units, which replace those of the run `before`.
 pub(crate) async fn launch(
-    home: &ReplicaDir,
-    order: &LaunchSpec,
+    dirs: &ReplicaDir,
+    spec: &LaunchSpec,
     before: Option<&SystemdUnits>,
     shim: &[OsString],
 ) -> Result<(Process, RunWatch), StartError> {
-    match &order.units {
-        Some(units) => systemd::launch(home, order, units, before).await,
+    match &spec.units {
+        Some(units) => systemd::launch(dirs, spec, units, before).await,
         None => {
-            let (process, watch) = launch_supervisor(home, order.run, shim).await?;
-            await_ready(home, order, process, watch).await
+            let (process, watch) = launch_supervisor(dirs, spec.run, shim).await?;
+            await_ready(dirs, spec, process, watch).await
         }
     }
 }
 
 /// Waits until the container of a run has started, or its virtual machine has booted. The monitor limits that time.
 pub(crate) async fn await_ready(
-    home: &ReplicaDir,
-    order: &LaunchSpec,
+    dirs: &ReplicaDir,
+    spec: &LaunchSpec,
     process: Process,
     mut watch: RunWatch,
 ) -> Result<(Process, RunWatch), StartError> {
     let started = tokio::time::Instant::now();
-    let is_waiting = || order.sandbox.is_some() && !RunProgress::is_ready(home);
+    let is_waiting = || spec.sandbox.is_some() && !RunProgress::is_ready(dirs);
     while is_waiting() {
         // A slow start costs few looks, and a fast one is noticed quickly.
         let pause = (started.elapsed() / 32).clamp(Duration::from_millis(5), Duration::from_millis(200));
         if tokio::time::timeout(pause, watch.ended()).await.is_ok() && is_waiting() {
-            return Err(StartError::retryable(await_end(home, order, &process, &mut watch).await.0));
+            return Err(StartError::retryable(wait_for_exit(dirs, spec, &process, &mut watch).await.0));
         }
     }
     Ok((process, watch))
 }
 
-async fn launch_supervisor(home: &ReplicaDir, run: u64, shim: &[OsString]) -> Result<(Process, RunWatch), StartError> {
+async fn launch_supervisor(dirs: &ReplicaDir, run: u64, shim: &[OsString]) -> Result<(Process, RunWatch), StartError> {
     let fail = |message: String| StartError::retryable(format!("cannot start a supervisor: {message}"));
     let (program, arguments) = shim.split_first().ok_or_else(|| fail("its command is empty".into()))?;
     let mut child = Command::new(program)
         .args(arguments)
         .arg("supervise")
-        .arg(home.root())
+        .arg(dirs.root())
         .args(shim)
         .env_clear()
         .stdin(Stdio::null())
@@ -85,7 +85,7 @@ async fn launch_supervisor(home: &ReplicaDir, run: u64, shim: &[OsString]) -> Re
             return Err(fail("it took too long".into()));
         }
     }
-    match record::read::<ProcessRecord>(&home.process()) {
+    match record::read::<ProcessRecord>(&dirs.process()) {
         Ok(Some(record)) if record.run == run => Ok((record.process, RunWatch::Own(child))),
         other => {
             let _ = child.kill().await;
@@ -104,39 +104,39 @@ async fn first_line(output: impl tokio::io::AsyncRead + Unpin) -> String {
 }
 
 /// Waits until a run has ended and all of its processes are gone.
-pub(crate) async fn await_end(
-    home: &ReplicaDir,
-    order: &LaunchSpec,
+pub(crate) async fn wait_for_exit(
+    dirs: &ReplicaDir,
+    spec: &LaunchSpec,
     process: &Process,
     watch: &mut RunWatch,
 ) -> (Outcome, Exit) {
-    if let Some(units) = &order.units {
-        return systemd::await_end(home, order, units, watch).await;
+    if let Some(units) = &spec.units {
+        return systemd::wait_for_exit(dirs, spec, units, watch).await;
     }
     if let Err(error) = watch.ended().await {
-        tracing::error!(replica = %order.replica, %error, "lost sight of its supervisor");
+        tracing::error!(replica = %spec.replica, %error, "lost sight of its supervisor");
     }
-    let outcome = outcome(home, order, process);
+    let outcome = outcome(dirs, spec, process);
     // A supervisor that was able to record the end has also killed what was left.
     if matches!(outcome.0, Outcome::Unknown { .. } | Outcome::TookPort { .. }) {
-        kill_leftovers(order, process).await;
+        kill_orphans(spec, process).await;
     }
     outcome
 }
 
 /// Returns how a run ended, once its supervisor has.
-pub(super) fn outcome(home: &ReplicaDir, order: &LaunchSpec, process: &Process) -> (Outcome, Exit) {
-    let started = record::read::<ProcessRecord>(&home.process()).ok().flatten().map(|record| record.started_at);
-    match record::read::<ExitRecord>(&home.exit()) {
-        Ok(Some(record)) if record.run == order.run => {
+pub(super) fn outcome(dirs: &ReplicaDir, spec: &LaunchSpec, process: &Process) -> (Outcome, Exit) {
+    let started = record::read::<ProcessRecord>(&dirs.process()).ok().flatten().map(|record| record.started_at);
+    match record::read::<ExitRecord>(&dirs.exit()) {
+        Ok(Some(record)) if record.run == spec.run => {
             let took = started.map_or(Millis::default(), |started| record.at - started);
             let exit = Exit { code: record.outcome.code(), took: took.min(Millis::MAX) };
             return (record.outcome, exit);
         }
         Ok(_) => {}
-        Err(error) => tracing::warn!(replica = %order.replica, %error, "cannot tell how it ended"),
+        Err(error) => tracing::warn!(replica = %spec.replica, %error, "cannot tell how it ended"),
     }
-    let message = if process.is_of_this_boot() {
+    let message = if process.is_from_current_boot() {
         "its supervisor was killed, and the program too"
     } else {
         "the machine was restarted"
@@ -145,12 +145,12 @@ pub(super) fn outcome(home: &ReplicaDir, order: &LaunchSpec, process: &Process) 
 }
 
 /// Kills the processes that are left because their supervisor was killed itself.
-pub(super) async fn kill_leftovers(order: &LaunchSpec, process: &Process) {
-    let leftovers = OrphanProcesses::new(&order.groups);
+pub(super) async fn kill_orphans(spec: &LaunchSpec, process: &Process) {
+    let leftovers = OrphanProcesses::new(&spec.groups);
     let started = tokio::time::Instant::now();
-    while process.is_of_this_boot() && kill_session(process) + leftovers.kill() > 0 {
+    while process.is_from_current_boot() && kill_session(process) + leftovers.kill() > 0 {
         if started.elapsed() > KILL_TIMEOUT {
-            tracing::error!(replica = %order.replica, "some of its processes do not end though they were killed");
+            tracing::error!(replica = %spec.replica, "some of its processes do not end though they were killed");
             return;
         }
         tokio::time::sleep(Duration::from_millis(2)).await;

@@ -6,7 +6,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
 use crate::agent_loop::AgentEvent;
-use crate::servers::{Servers, retry_pause};
+use crate::servers::{Servers, retry_delay};
 
 /// Requests secrets from the servers as long as any is missing.
 pub(crate) struct SecretFetcher {
@@ -39,7 +39,7 @@ impl SecretFetcher {
                     failures += 1;
                 }
             }
-            let _ = tokio::time::timeout(retry_pause(self.retry, failures), self.missing.changed()).await;
+            let _ = tokio::time::timeout(retry_delay(self.retry, failures), self.missing.changed()).await;
             if failures == 0 {
                 continue;
             }

@@ -22,7 +22,7 @@ pub(crate) type SecretTexts = BTreeMap<String, SecretText>;
 /// # Errors
 /// A secret is no text, or the values are too large together.
 pub(crate) fn secret_variables(
-    home: &DataDir,
+    dirs: &DataDir,
     id: &ReplicaId,
     unit: &Unit,
     values: &BTreeMap<Name, SecretValue>,
@@ -46,7 +46,7 @@ pub(crate) fn secret_variables(
         Ok((variable.clone(), SecretText(Zeroizing::new(value.to_owned()))))
     };
     let variables = unit.secret_env.iter().map(value).collect::<Result<BTreeMap<_, _>, SecretVariableError>>()?;
-    let file = home.private_of(id).join("variables.json");
+    let file = dirs.private_of(id).join("variables.json");
     Ok(Some((SecretVariables { names: variables.keys().cloned().collect(), file }, variables)))
 }
 

@@ -1,20 +1,20 @@
 use std::time::Duration;
 
 use icefield_api::{ClockReport, ServerTime};
-use icefield_clock::RateWatch;
+use icefield_clock::RateMonitor;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// The age at which a measurement is reported again although it says the same: in time, and in heartbeats. A full report costs
 /// the servers far more than a sign of life.
-const REFRESH: Duration = Duration::from_secs(10);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 const REFRESH_HEARTBEATS: u32 = 20;
 
 /// The part of heartbeats that is about the machine's clock.
 #[derive(Debug)]
 pub(super) struct ClockReporter {
     measured: watch::Receiver<Option<ClockReport>>,
-    rate: RateWatch,
+    rate: RateMonitor,
     beginning: Instant,
     /// The last report, and its moment.
     reported: (Option<ClockReport>, Option<i32>),
@@ -24,11 +24,11 @@ pub(super) struct ClockReporter {
 impl ClockReporter {
     pub(super) fn new(measured: watch::Receiver<Option<ClockReport>>) -> Self {
         let now = Instant::now();
-        Self { measured, rate: RateWatch::default(), beginning: now, reported: (None, None), reported_at: now }
+        Self { measured, rate: RateMonitor::default(), beginning: now, reported: (None, None), reported_at: now }
     }
 
     /// Notes the time in the response to a heartbeat that was `sent` then.
-    pub(super) fn note_answer(&mut self, sent: Instant, time: ServerTime) {
+    pub(super) fn record_response(&mut self, sent: Instant, time: ServerTime) {
         self.rate.note(sent - self.beginning, self.beginning.elapsed(), time);
     }
 
@@ -39,7 +39,7 @@ impl ClockReporter {
         let has_bound = measured.as_ref().is_some_and(|measured| measured.bound.is_some());
         !ClockReport::are_equivalent(measured.as_ref(), reported.as_ref())
             || self.rate.runaway_ppm() != *ppm
-            || has_bound && self.reported_at.elapsed() >= REFRESH.max(every * REFRESH_HEARTBEATS)
+            || has_bound && self.reported_at.elapsed() >= REFRESH_INTERVAL.max(every * REFRESH_HEARTBEATS)
     }
 
     /// Returns the newest measurement, and the rate of a clock that runs away. Both count as reported.

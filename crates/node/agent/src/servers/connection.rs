@@ -18,11 +18,11 @@ use super::Security;
 pub(crate) struct Servers {
     current: watch::Sender<Client>,
     /// A number that follows from the node's name, and chooses its server.
-    home: usize,
+    server_offset: usize,
     /// The time between heartbeats; `None` while they do not get through.
     every: watch::Sender<Option<Duration>>,
     /// Changed when the next heartbeat needs the leader's response.
-    news: watch::Sender<()>,
+    leader_requests: watch::Sender<()>,
     /// True while the agent hears of changed endpoints without heartbeats.
     follows_endpoints: Arc<AtomicBool>,
     /// The URL of the leader, while the server in use asks the agent to move there.
@@ -32,13 +32,13 @@ pub(crate) struct Servers {
 impl Servers {
     /// Begins with the servers at these URLs. The agent of `node` keeps to one of them, so that a large fleet spreads over all.
     pub(crate) fn new(urls: &[String], security: &Security, node: &Name) -> Self {
-        let home = BuildHasherDefault::<DefaultHasher>::default().hash_one(node) as usize >> 1;
-        let client = Client::over(security.to_servers(), urls.iter().cloned()).staying().starting_with(home);
+        let server_offset = BuildHasherDefault::<DefaultHasher>::default().hash_one(node) as usize >> 1;
+        let client = Client::over(security.to_servers(), urls.iter().cloned()).staying().starting_with(server_offset);
         Self {
             current: watch::Sender::new(client),
-            home,
+            server_offset,
             every: watch::Sender::new(None),
-            news: watch::Sender::new(()),
+            leader_requests: watch::Sender::new(()),
             follows_endpoints: Arc::default(),
             leader: watch::Sender::new(None),
         }
@@ -52,7 +52,7 @@ impl Servers {
     }
 
     /// Notes the time between heartbeats, or with `None` that they do not get through.
-    pub(crate) fn set_pace(&self, every: Option<Duration>) {
+    pub(crate) fn set_interval(&self, every: Option<Duration>) {
         self.every.send_if_modified(|before| std::mem::replace(before, every) != every);
     }
 
@@ -62,18 +62,18 @@ impl Servers {
     }
 
     /// Stretches a time that suits a small fleet as much as heartbeats are in this one.
-    pub(crate) fn paced(&self, time: Duration) -> Duration {
+    pub(crate) fn scale_interval(&self, time: Duration) -> Duration {
         time.mul_f64((self.every().as_secs_f64() * 2.0).clamp(1.0, 40.0))
     }
 
     /// Has a heartbeat sent at once, and answered by the leader.
-    pub(crate) fn ask_leader(&self) {
-        self.news.send_replace(());
+    pub(crate) fn request_leader_heartbeat(&self) {
+        self.leader_requests.send_replace(());
     }
 
-    /// Returns a receiver that is notified by [`Self::ask_leader`].
-    pub(super) fn news(&self) -> watch::Receiver<()> {
-        self.news.subscribe()
+    /// Returns a receiver that is notified by [`Self::request_leader_heartbeat`].
+    pub(super) fn leader_requests(&self) -> watch::Receiver<()> {
+        self.leader_requests.subscribe()
     }
 
     /// Notes if the agent hears of changed endpoints without heartbeats.
@@ -96,12 +96,12 @@ impl Servers {
         if urls != *client.servers() {
             tracing::info!(servers = urls.join(" "), "the cluster has other servers now");
             client.set_servers(urls);
-            self.current.send_replace(client.starting_with(self.home));
+            self.current.send_replace(client.starting_with(self.server_offset));
         }
     }
 
     /// Switches to a client that begins with the next server, because the current one is silent.
-    pub(crate) fn skip_silent(&self) {
+    pub(crate) fn fail_over(&self) {
         self.current.send_modify(|client| {
             // Requests that are still under way must not lead the new client back to the silent server.
             *client = client.clone().starting_with(client.preferred() + 1);
@@ -119,11 +119,11 @@ impl Servers {
     ///
     /// It waits some seconds first, so that a new leader is not met by all agents at once. And it tries the leader, so that no heartbeat
     /// is lost to one that this node cannot reach.
-    pub(crate) async fn move_to_leaders(self) {
-        const PAUSE: (Duration, Duration) = (Duration::from_secs(8), Duration::from_secs(300));
+    pub(crate) async fn track_leader(self) {
+        const MOVE_DELAY: (Duration, Duration) = (Duration::from_secs(8), Duration::from_secs(300));
         const WAIT_TIMEOUT: Duration = Duration::from_secs(1);
         let mut named = self.leader.subscribe();
-        let mut pause = PAUSE.0;
+        let mut pause = MOVE_DELAY.0;
         loop {
             let leader = named.borrow_and_update().clone();
             let moved = async {
@@ -137,8 +137,8 @@ impl Servers {
                 Some(())
             };
             pause = tokio::select! {
-                moved = moved => if moved.is_some() { PAUSE.0 } else { (pause * 2).min(PAUSE.1) },
-                _ = named.changed() => PAUSE.0,
+                moved = moved => if moved.is_some() { MOVE_DELAY.0 } else { (pause * 2).min(MOVE_DELAY.1) },
+                _ = named.changed() => MOVE_DELAY.0,
             };
         }
     }
@@ -149,7 +149,7 @@ impl Servers {
     }
 
     /// Returns when a silent server is skipped. A request that still waits for its response should then go to the next server.
-    pub(crate) async fn silent_skipped(&self) {
+    pub(crate) async fn failed_over(&self) {
         // The sender is part of `self`, so this cannot fail.
         let _ = self.current.subscribe().changed().await;
     }
@@ -157,7 +157,7 @@ impl Servers {
 
 /// Returns the pause after a failed request. It begins at `first` and doubles with each of `failures` failures in a row, up to 16 times
 /// `first` or two seconds.
-pub(crate) fn retry_pause(first: Duration, failures: u32) -> Duration {
-    const LONGEST: Duration = Duration::from_secs(2);
-    first.saturating_mul(1 << failures.min(4)).min(LONGEST.max(first))
+pub(crate) fn retry_delay(first: Duration, failures: u32) -> Duration {
+    const MAX_DELAY: Duration = Duration::from_secs(2);
+    first.saturating_mul(1 << failures.min(4)).min(MAX_DELAY.max(first))
 }

@@ -5,12 +5,12 @@ use icefield_spec::Name;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 
-use super::{Servers, retry_pause};
+use super::{Servers, retry_delay};
 use crate::Timings;
 use crate::agent_loop::AgentEvent;
 
 /// Keeps asking the servers for the node's newest generation.
-pub(crate) struct GenerationFollower {
+pub(crate) struct GenerationWatcher {
     pub(crate) servers: Servers,
     pub(crate) node: Name,
     pub(crate) timings: Timings,
@@ -20,11 +20,11 @@ pub(crate) struct GenerationFollower {
     pub(crate) newest: watch::Receiver<GenerationNumber>,
 }
 
-impl GenerationFollower {
+impl GenerationWatcher {
     /// The time that a request may take while a newer generation is known to exist. Then it is repeated.
-    const OVERDUE: Duration = Duration::from_millis(300);
+    const STALE_REQUEST_TIMEOUT: Duration = Duration::from_millis(300);
     /// The number of such repetitions after which the next server is asked, because this one has fallen behind.
-    const REPEATS: u32 = 5;
+    const MAX_RETRIES: u32 = 5;
 
     pub(crate) async fn run(mut self, events: mpsc::UnboundedSender<AgentEvent>) {
         let mut failures = 0;
@@ -39,13 +39,13 @@ impl GenerationFollower {
             let wait = self.timings.wait.max(icefield_client::HeartbeatBackoff::long_poll(self.servers.every()));
             let answer = tokio::select! {
                 answer = client.traced_plan(&self.node, (own, known), wait) => answer,
-                () = self.servers.silent_skipped() => continue,
-                () = overdue(&mut self.newest, own, self.servers.paced(Self::OVERDUE)) => {
+                () = self.servers.failed_over() => continue,
+                () = overdue(&mut self.newest, own, self.servers.scale_interval(Self::STALE_REQUEST_TIMEOUT)) => {
                     // Either the server is silent, or its response was just about to arrive.
                     tracing::debug!(%own, "there is a newer generation, but no server sends it");
                     repeated += 1;
-                    if repeated % Self::REPEATS == 0 {
-                        self.servers.skip_silent();
+                    if repeated % Self::MAX_RETRIES == 0 {
+                        self.servers.fail_over();
                     }
                     continue;
                 }
@@ -76,7 +76,7 @@ impl GenerationFollower {
                 }
                 Err(error) => {
                     tracing::debug!(%error, "cannot ask for the generation");
-                    self.pause(own, retry_pause(self.timings.retry, failures)).await;
+                    self.pause(own, retry_delay(self.timings.retry, failures)).await;
                     failures = failures.saturating_add(1);
                 }
             }

@@ -8,7 +8,7 @@ use icefield_api::{
 };
 use icefield_client::{ClientError, HeartbeatBackoff, HeartbeatStream};
 use icefield_plan::{GenerationNumber, ReplicaId};
-use icefield_runtime::data::DiskWatch;
+use icefield_runtime::data::DiskMonitor;
 use icefield_runtime::time::{Alarm, Moment, Uptime, align_down};
 use icefield_spec::{Host, Millis, Name, Revision, ServiceName, Timestamp};
 use tokio::sync::{mpsc, watch};
@@ -76,9 +76,9 @@ pub(crate) struct Heartbeats {
 
 impl Heartbeats {
     /// The minimum time between two heartbeats, so that quick changes are sent together.
-    const APART: Duration = Duration::from_millis(20);
+    const MIN_INTERVAL: Duration = Duration::from_millis(20);
     /// The time that the last heartbeat before the agent's end may take.
-    const LAST_ANSWER: Duration = Duration::from_millis(500);
+    const FINAL_HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(500);
 
     pub(crate) async fn run(
         self,
@@ -93,9 +93,9 @@ impl Heartbeats {
         let mut number = 1;
         let mut known = false;
         let mut announced = None;
-        let mut disk = DiskWatch::start(self.data.clone());
+        let mut disk = DiskMonitor::start(self.data.clone());
         let mut clock = ClockReporter::new(self.clock.clone());
-        let mut news = self.servers.news();
+        let mut leader_requests = self.servers.leader_requests();
         let mut stream = HeartbeatStream::default();
         report.mark_unchanged();
         loop {
@@ -107,7 +107,7 @@ impl Heartbeats {
                 known = false;
             }
             let is_followed = self.servers.follows_endpoints() || report.borrow().endpoints.is_empty();
-            let quiet = !news.borrow_and_update().has_changed() && is_followed && answered;
+            let quiet = !leader_requests.borrow_and_update().has_changed() && is_followed && answered;
             let alive = known.then_some(Alive { started: self.started, number, quiet });
             let overdue = async {
                 // The response nearly always comes in time. The alarm is then set for the next heartbeat already.
@@ -132,19 +132,19 @@ impl Heartbeats {
                         tracing::info!("a server answers again");
                     }
                     known = !reply.unknown;
-                    every = reply.every.duration().max(Self::APART);
+                    every = reply.every.duration().max(Self::MIN_INTERVAL);
                     pace.answered(&reply);
                     if let Some(time) = reply.time {
-                        clock.note_answer(sent, time);
+                        clock.record_response(sent, time);
                     }
                     self.servers.follow_client(server);
                     self.take(AckedHeartbeat { reply, sent: boot }, &mut announced, &events);
-                    if known { self.next_after(sent, every) } else { sent + Self::APART }
+                    if known { self.next_after(sent, every) } else { sent + Self::MIN_INTERVAL }
                 }
                 Err(error) => {
                     known &= error.as_ref().is_none_or(ClientError::is_transient);
                     if error.is_none() && pace.should_fail_over() {
-                        self.servers.skip_silent();
+                        self.servers.fail_over();
                     }
                     let is_busy = self.failed(error, std::mem::replace(&mut answered, false));
                     let pause = pace.failed(is_busy);
@@ -158,11 +158,11 @@ impl Heartbeats {
                         return;
                     }
                     report.mark_changed();
-                    alarm.at(sent + Self::APART).await;
+                    alarm.at(sent + Self::MIN_INTERVAL).await;
                 }
-                Ok(()) = news.changed(), if answered => {
-                    news.mark_changed();
-                    alarm.at(sent + Self::APART).await;
+                Ok(()) = leader_requests.changed(), if answered => {
+                    leader_requests.mark_changed();
+                    alarm.at(sent + Self::MIN_INTERVAL).await;
                 }
                 () = alarm.at(next) => {}
             }
@@ -178,7 +178,7 @@ impl Heartbeats {
     ) {
         let reply = &heartbeat.reply;
         self.contact.send_replace(heartbeat.sent);
-        self.servers.set_pace(Some(reply.every.duration()));
+        self.servers.set_interval(Some(reply.every.duration()));
         if *self.watched.borrow() != reply.watch {
             self.watched.send_replace(reply.watch.clone());
         }
@@ -186,7 +186,7 @@ impl Heartbeats {
         let content = (reply.generation, reply.trust, reply.servers);
         if announced.replace(content) != Some(content) || reply.fence.is_some() || !reply.endpoints.is_empty() {
             // A loop that has ended also closes the report, which ends this task.
-            let _ = events.send(AgentEvent::HeartbeatAnswered(heartbeat));
+            let _ = events.send(AgentEvent::HeartbeatAcked(heartbeat));
         }
     }
 
@@ -200,7 +200,7 @@ impl Heartbeats {
             _ => {}
         }
         // A server that refuses the heartbeat for good may still have a plan for the node.
-        self.servers.set_pace(error.as_ref().filter(|error| !error.is_transient()).map(|_| self.timings.heartbeat));
+        self.servers.set_interval(error.as_ref().filter(|error| !error.is_transient()).map(|_| self.timings.heartbeat));
         error.is_none_or(|error| error.is_busy())
     }
 
@@ -229,7 +229,7 @@ impl Heartbeats {
     async fn send_report(
         &self,
         report: &mut watch::Receiver<Report>,
-        disk: &mut DiskWatch,
+        disk: &mut DiskMonitor,
         clock: &mut ClockReporter,
         number: u64,
     ) -> Result<HeartbeatReply, ClientError> {
@@ -254,7 +254,7 @@ impl Heartbeats {
     }
 
     async fn send_last(&self, heartbeat: Heartbeat) -> Option<HeartbeatReply> {
-        timeout(Self::LAST_ANSWER, self.servers.client().heartbeat(&self.node, &heartbeat)).await.ok()?.ok()
+        timeout(Self::FINAL_HEARTBEAT_TIMEOUT, self.servers.client().heartbeat(&self.node, &heartbeat)).await.ok()?.ok()
     }
 
     fn heartbeat(&self, report: &Report, disk: Option<FullDisk>, number: u64) -> Heartbeat {

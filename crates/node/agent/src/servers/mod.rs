@@ -8,9 +8,9 @@ mod security;
 mod server_list;
 mod watcher;
 
-pub(crate) use connection::{Servers, retry_pause};
-pub(crate) use generations::{GenerationFollower};
+pub(crate) use connection::{Servers, retry_delay};
+pub(crate) use generations::{GenerationWatcher};
 pub(crate) use heartbeat::{AckedHeartbeat, Heartbeats, Report};
 pub use security::Security;
-pub(crate) use server_list::keep_servers_current;
+pub(crate) use server_list::refresh_server_list;
 pub(crate) use watcher::NodeWatcher;

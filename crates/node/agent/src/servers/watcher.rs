@@ -20,12 +20,12 @@ pub(crate) struct NodeWatcher {
 
 impl NodeWatcher {
     /// The time between two handshakes, and the bounds of their timeout. In between, it is four times the last round trip.
-    const EVERY: Duration = Duration::from_millis(200);
+    const PROBE_INTERVAL: Duration = Duration::from_millis(200);
     const PROBE_TIMEOUT: (Duration, Duration) = (Duration::from_millis(150), Duration::from_secs(1));
     /// The most reports of one silence, and the pause between two.
-    const REPORTS: (u32, Duration) = (3, Duration::from_millis(300));
+    const REPORT_LIMITS: (u32, Duration) = (3, Duration::from_millis(300));
     /// The time between two handshakes with a node that does not answer.
-    const WHILE_SILENT: Duration = Duration::from_secs(2);
+    const UNREACHABLE_INTERVAL: Duration = Duration::from_secs(2);
 
     pub(crate) async fn run(self) {
         let mut watched = self.watched.clone();
@@ -54,30 +54,30 @@ impl NodeWatcher {
         let url = target.api.to_string();
         let address = url.split_once("://").map_or(url.as_str(), |(_, address)| address);
         // A node that has never answered may be behind a firewall, so it is not reported.
-        let mut patience = Self::PROBE_TIMEOUT.1;
+        let mut probe_timeout = Self::PROBE_TIMEOUT.1;
         let mut reports = 0;
         let mut asked = Instant::now();
         loop {
             let began = Instant::now();
-            match reach(address, patience).await {
+            match reach(address, probe_timeout).await {
                 Reach::Reachable => {
-                    patience = (began.elapsed() * 4).clamp(Self::PROBE_TIMEOUT.0, Self::PROBE_TIMEOUT.1);
-                    reports = Self::REPORTS.0;
-                    sleep_until(began + Self::EVERY).await;
+                    probe_timeout = (began.elapsed() * 4).clamp(Self::PROBE_TIMEOUT.0, Self::PROBE_TIMEOUT.1);
+                    reports = Self::REPORT_LIMITS.0;
+                    sleep_until(began + Self::PROBE_INTERVAL).await;
                 }
                 Reach::Unreachable if reports > 0 => {
                     reports -= 1;
-                    self.report(Unreachable { node: target.node.clone(), waited: patience.into() }).await;
-                    sleep(Self::REPORTS.1).await;
+                    self.report(Unreachable { node: target.node.clone(), waited: probe_timeout.into() }).await;
+                    sleep(Self::REPORT_LIMITS.1).await;
                 }
                 Reach::Unreachable | Reach::Unknown => {
-                    patience = Self::PROBE_TIMEOUT.1;
+                    probe_timeout = Self::PROBE_TIMEOUT.1;
                     // Once the node is lost, the leader names another one.
-                    if asked.elapsed() > self.servers.paced(Self::WHILE_SILENT) {
+                    if asked.elapsed() > self.servers.scale_interval(Self::UNREACHABLE_INTERVAL) {
                         asked = Instant::now();
-                        self.servers.ask_leader();
+                        self.servers.request_leader_heartbeat();
                     }
-                    sleep(Self::WHILE_SILENT).await;
+                    sleep(Self::UNREACHABLE_INTERVAL).await;
                 }
             }
         }
@@ -85,7 +85,7 @@ impl NodeWatcher {
 
     async fn report(&self, report: Unreachable) {
         let client = self.servers.client();
-        let verdict = timeout(Self::WHILE_SILENT, client.call(ReportUnreachable, [&self.node], &report)).await;
+        let verdict = timeout(Self::UNREACHABLE_INTERVAL, client.call(ReportUnreachable, [&self.node], &report)).await;
         tracing::debug!(node = %report.node, ?verdict, "the watched node does not answer");
     }
 }

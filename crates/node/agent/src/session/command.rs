@@ -22,7 +22,7 @@ use super::replica::{RunningReplica, SessionError};
 use super::streams::{Streams, set_size};
 
 /// The time that the shim may take to end a command. It kills what is left after its own grace period.
-const CLEANUP: Duration = Duration::from_secs(20);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A command that runs beside a replica.
 #[derive(Debug)]
@@ -53,10 +53,10 @@ impl Command {
             }
         };
         let (streams, ends) = match &terminal {
-            Some(terminal) => open_terminal(terminal, &replica.order)?,
+            Some(terminal) => open_terminal(terminal, &replica.spec)?,
             None => open_pipes(input)?,
         };
-        let directory = replica.home.root();
+        let directory = replica.dirs.root();
         let mut words = shim.to_vec();
         words.extend(["session".into(), directory.into(), std::process::id().to_string().into()]);
         words.extend(shim.iter().cloned());
@@ -69,7 +69,7 @@ impl Command {
             .args(&words[1..])
             .env_clear()
             .envs(variables.into_iter().map(|(name, value)| (format!("{DEFERRED_ENV_PREFIX}{name}"), value)))
-            .current_dir(&replica.order.program.directory)
+            .current_dir(&replica.spec.program.directory)
             .stdin(stdin)
             .stdout(stdout)
             .stderr(stderr)
@@ -97,7 +97,7 @@ impl Command {
         if let Some(pid) = self.shim.id().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?)) {
             let _ = kill_process(pid, signal);
         }
-        if tokio::time::timeout(CLEANUP, self.shim.wait()).await.is_err() {
+        if tokio::time::timeout(CLEANUP_TIMEOUT, self.shim.wait()).await.is_err() {
             tracing::warn!("a command beside a replica did not end in time");
         }
     }
@@ -139,13 +139,13 @@ fn open_pipes(has_input: bool) -> io::Result<(Streams, ChildStdio)> {
 }
 
 /// Creates a terminal that belongs to the replica's user.
-fn open_terminal(request: &TerminalRequest, order: &LaunchSpec) -> io::Result<(Streams, ChildStdio)> {
+fn open_terminal(request: &TerminalRequest, spec: &LaunchSpec) -> io::Result<(Streams, ChildStdio)> {
     let own = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC)?;
     grantpt(&own)?;
     unlockpt(&own)?;
     let name = ptsname(&own, Vec::new())?;
     let end = rustix::fs::open(&name, OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC, Mode::empty())?;
-    if let Some(account) = &order.account {
+    if let Some(account) = &spec.account {
         fchown(&end, Some(Uid::from_raw(account.uid)), Some(Gid::from_raw(account.gid)))?;
     }
     let terminal = Arc::new(Channel::terminal(own)?);

@@ -49,30 +49,30 @@ use crate::replica::Teams;
 use crate::volumes::VolumeHolds;
 
 /// The largest number of sessions on a node.
-const SESSIONS: usize = 64;
+const MAX_SESSIONS: usize = 64;
 
 /// The time in which the first line of a session must arrive.
-const FIRST_LINE: Duration = Duration::from_secs(10);
+const FIRST_LINE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The time without any traffic after which the client is asked for a sign of life, and the time that it has to answer.
-const PING: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(20));
+const KEEPALIVE: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(20));
 
 /// The number of bytes of each stream that the client may send before the command has read them.
-const WINDOW: u32 = 256 << 10;
+const STREAM_WINDOW: u32 = 256 << 10;
 
 /// The number of bytes that may wait on their way to the client.
-const BUFFER: usize = 64 << 10;
+const BUFFER_SIZE: usize = 64 << 10;
 
 /// The time that a client has to fetch the rest of the output after the command has ended.
-const REST: Duration = Duration::from_secs(600);
+const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The data that all sessions of a node share.
 struct Sessions {
-    home: DataDir,
+    dirs: DataDir,
     /// See [`crate::AgentConfig::shim_command`].
     shim: Vec<OsString>,
     /// The service of each open session, which holds the other reference.
-    places: Mutex<Vec<Arc<ServiceName>>>,
+    slots: Mutex<Vec<Arc<ServiceName>>>,
     holds: VolumeHolds,
     teams: Teams,
 }
@@ -80,7 +80,7 @@ struct Sessions {
 /// The limit that a new session would exceed.
 #[derive(Debug, thiserror::Error)]
 enum SessionLimit {
-    #[error("{} sessions are open on this node, which is the limit; close one of them", SESSIONS)]
+    #[error("{} sessions are open on this node, which is the limit; close one of them", MAX_SESSIONS)]
     Node,
     #[error("your team has {0} sessions on this node, which is the limit; close one of them")]
     Team(usize),
@@ -89,25 +89,25 @@ enum SessionLimit {
 impl Sessions {
     /// Admits a session, which counts until the result is dropped. No team gets more than half of the node's.
     fn admit(&self, service: &ServiceName) -> Result<Arc<ServiceName>, SessionLimit> {
-        let mut open = self.places.lock();
+        let mut open = self.slots.lock();
         open.retain(|other| Arc::strong_count(other) > 1);
-        if open.len() >= SESSIONS {
+        if open.len() >= MAX_SESSIONS {
             return Err(SessionLimit::Node);
         }
         let team = self.teams.of(service);
         let own = open.iter().filter(|other| self.teams.of(other) == team).count();
-        if team.is_some() && own >= SESSIONS / 2 {
+        if team.is_some() && own >= MAX_SESSIONS / 2 {
             return Err(SessionLimit::Team(own));
         }
-        let place = Arc::new(service.clone());
-        open.push(Arc::clone(&place));
-        Ok(place)
+        let slot = Arc::new(service.clone());
+        open.push(Arc::clone(&slot));
+        Ok(slot)
     }
 }
 
 /// Returns the route that opens sessions.
-pub(crate) fn router(home: DataDir, shim: Vec<OsString>, holds: VolumeHolds, teams: Teams) -> Router {
-    let sessions = Arc::new(Sessions { home, shim, places: Mutex::default(), holds, teams });
+pub(crate) fn router(dirs: DataDir, shim: Vec<OsString>, holds: VolumeHolds, teams: Teams) -> Router {
+    let sessions = Arc::new(Sessions { dirs, shim, slots: Mutex::default(), holds, teams });
     Router::new().route("/v1/replicas/{service}/{index}/session", post(open)).with_state(sessions)
 }
 
@@ -119,27 +119,27 @@ async fn open(
     let (Ok(service), Ok(index)) = (ServiceName::from_file_name(&service), index.parse()) else {
         return error_response(ErrorCode::Invalid, "a replica is named like /v1/replicas/web/3/session");
     };
-    let place = match sessions.admit(&service) {
-        Ok(place) => place,
+    let slot = match sessions.admit(&service) {
+        Ok(slot) => slot,
         Err(limit) => return error_response(ErrorCode::Conflict, limit.to_string()),
     };
     let mut body = StreamReader::new(body.into_data_stream().map_err(io::Error::other));
-    let request = match tokio::time::timeout(FIRST_LINE, first_line(&mut body)).await {
+    let request = match tokio::time::timeout(FIRST_LINE_TIMEOUT, first_line(&mut body)).await {
         Ok(Ok(request)) => request,
         Ok(Err(error)) => return error_response(ErrorCode::Invalid, format!("it does not know this session: {error}")),
         Err(_) => return error_response(ErrorCode::Invalid, "the session did not begin"),
     };
-    let (near, far) = tokio::io::duplex(BUFFER);
+    let (near, far) = tokio::io::duplex(BUFFER_SIZE);
     let connection = tokio::io::join(body, near);
     match begin(&sessions, ReplicaId::new(service, index), request) {
         Ok(Session::Command(command)) => {
-            tokio::spawn(serve_command(command, connection, place));
+            tokio::spawn(serve_command(command, connection, slot));
         }
         Ok(Session::Port(port)) => {
-            tokio::spawn(serve_port(port, connection, place));
+            tokio::spawn(serve_port(port, connection, slot));
         }
         Ok(Session::Volumes(transfer)) => {
-            tokio::spawn(serve_volumes(transfer, connection, place));
+            tokio::spawn(serve_volumes(transfer, connection, slot));
         }
         Err(error) => return error_response(ErrorCode::Conflict, error.to_string()),
     }
@@ -160,9 +160,9 @@ fn begin(sessions: &Sessions, id: ReplicaId, request: SessionRequest) -> Result<
         _ => None,
     };
     if let Some(action) = action {
-        return Ok(Session::Volumes(VolumeTransfer::new(sessions.home.clone(), sessions.holds.clone(), id, action)));
+        return Ok(Session::Volumes(VolumeTransfer::new(sessions.dirs.clone(), sessions.holds.clone(), id, action)));
     }
-    let replica = RunningReplica::find(&sessions.home, id)?;
+    let replica = RunningReplica::find(&sessions.dirs, id)?;
     match request {
         SessionRequest::Forward { port } => ForwardedPort::find(replica, &port).map(Session::Port),
         request => Command::start(replica, &sessions.shim, request).map(Session::Command),
@@ -179,13 +179,13 @@ async fn first_line(body: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Sessio
 async fn serve_command(
     mut command: Command,
     connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    _place: Arc<ServiceName>,
+    _slot: Arc<ServiceName>,
 ) {
     let mut served = std::pin::pin!(exchange(connection, streams::router(command.streams())));
     tokio::select! {
         () = served.as_mut() => command.end().await,
         () = command.ended() => {
-            let _ = tokio::time::timeout(REST, served).await;
+            let _ = tokio::time::timeout(OUTPUT_DRAIN_TIMEOUT, served).await;
         }
     }
 }
@@ -193,7 +193,7 @@ async fn serve_command(
 async fn serve_port(
     port: ForwardedPort,
     connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    _place: Arc<ServiceName>,
+    _slot: Arc<ServiceName>,
 ) {
     exchange(connection, ports::router(port)).await;
 }
@@ -202,14 +202,14 @@ async fn serve_port(
 async fn serve_volumes(
     transfer: VolumeTransfer,
     connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    _place: Arc<ServiceName>,
+    _slot: Arc<ServiceName>,
 ) {
     let router = transfer.router();
     let mut served = std::pin::pin!(exchange(connection, router));
     tokio::select! {
         () = served.as_mut() => {}
         () = transfer.run() => {
-            let _ = tokio::time::timeout(REST, served).await;
+            let _ = tokio::time::timeout(OUTPUT_DRAIN_TIMEOUT, served).await;
         }
     }
 }
@@ -219,12 +219,12 @@ async fn exchange(connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'stat
     let mut builder = http2::Builder::new(TokioExecutor::new());
     builder
         .timer(TokioTimer::new())
-        .initial_stream_window_size(WINDOW)
-        .initial_connection_window_size(4 * WINDOW)
+        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(4 * STREAM_WINDOW)
         .max_header_list_size(16 << 10)
         .max_concurrent_streams(128)
-        .keep_alive_interval(PING.0)
-        .keep_alive_timeout(PING.1);
+        .keep_alive_interval(KEEPALIVE.0)
+        .keep_alive_timeout(KEEPALIVE.1);
     let served = builder.serve_connection(TokioIo::new(connection), TowerToHyperService::new(router)).await;
     if let Err(error) = served {
         tracing::debug!(%error, "the client of a session has left without a word");

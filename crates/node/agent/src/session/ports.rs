@@ -19,13 +19,13 @@ use super::replica::{RunningReplica, SessionError};
 use crate::probe::Target;
 
 /// The time that a replica has to accept a connection.
-const CONNECT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A port of a replica to which connections are forwarded.
 #[derive(Debug)]
 pub(super) struct ForwardedPort {
     process: Process,
-    order: Box<LaunchSpec>,
+    spec: Box<LaunchSpec>,
     name: Name,
 }
 
@@ -33,17 +33,17 @@ impl ForwardedPort {
     /// Finds a port by its name or number. All replicas of a node share its address, so a port that the replica has not declared may
     /// be that of any other program.
     pub(super) fn find(replica: RunningReplica, wanted: &str) -> Result<Self, SessionError> {
-        let RunningReplica { order, process, .. } = replica;
-        let found = order.tcp_ports().find(|(name, number)| name.as_str() == wanted || number.to_string() == wanted);
+        let RunningReplica { spec, process, .. } = replica;
+        let found = spec.tcp_ports().find(|(name, number)| name.as_str() == wanted || number.to_string() == wanted);
         let Some(name) = found.map(|(name, _)| name.clone()) else {
-            let known: Vec<String> = order.tcp_ports().map(|(name, number)| format!("{name} ({number})")).collect();
+            let known: Vec<String> = spec.tcp_ports().map(|(name, number)| format!("{name} ({number})")).collect();
             return Err(SessionError::NoPort {
-                replica: order.replica,
+                replica: spec.replica,
                 port: wanted.to_owned(),
                 known: known.join(", "),
             });
         };
-        Ok(Self { process, order: Box::new(order), name })
+        Ok(Self { process, spec: Box::new(spec), name })
     }
 }
 
@@ -58,8 +58,8 @@ async fn connect(State(port): State<Arc<ForwardedPort>>, body: Body) -> Response
     if port.process.pid().is_some() && !port.process.is_alive() {
         return (StatusCode::GONE, "the replica has ended").into_response();
     }
-    let connected = async { Target::new(&port.order, &port.name).await?.connect().await };
-    match tokio::time::timeout(CONNECT, connected).await {
+    let connected = async { Target::new(&port.spec, &port.name).await?.connect().await };
+    match tokio::time::timeout(CONNECT_TIMEOUT, connected).await {
         Ok(Ok(connection)) => {
             let (reader, writer) = connection.into_split();
             tokio::spawn(send(body, writer));

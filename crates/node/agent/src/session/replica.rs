@@ -6,9 +6,9 @@ use icefield_runtime::process::Process;
 /// A replica that runs on this node.
 #[derive(Debug)]
 pub(super) struct RunningReplica {
-    pub(super) home: ReplicaDir,
+    pub(super) dirs: ReplicaDir,
     /// The order of its run, with the user that commands beside it get.
-    pub(super) order: LaunchSpec,
+    pub(super) spec: LaunchSpec,
     pub(super) process: Process,
 }
 
@@ -30,14 +30,14 @@ pub(super) enum SessionError {
 
 impl RunningReplica {
     /// Finds a replica by the records in its directory.
-    pub(super) fn find(home: &DataDir, id: ReplicaId) -> Result<Self, SessionError> {
-        let home = home.replica(&id);
-        let record = record::read::<ProcessRecord>(&home.process()).ok().flatten();
+    pub(super) fn find(dirs: &DataDir, id: ReplicaId) -> Result<Self, SessionError> {
+        let dirs = dirs.replica(&id);
+        let record = record::read::<ProcessRecord>(&dirs.process()).ok().flatten();
         // Some replicas consist only of units that wait for an event, and have no process.
         let process =
             record.map(|record| record.process).filter(|process| process.pid().is_none() || process.is_alive());
-        match (process, read_spec(&home)) {
-            (Some(process), Ok(order)) => Ok(Self { home, order, process }),
+        match (process, read_spec(&dirs)) {
+            (Some(process), Ok(spec)) => Ok(Self { dirs, spec, process }),
             _ => Err(SessionError::NotRunning(id)),
         }
     }
@@ -46,11 +46,11 @@ impl RunningReplica {
     /// has them.
     pub(super) fn environment(&self) -> Vec<(String, String)> {
         // A sandbox has its variables already.
-        if self.order.sandbox.is_some() {
+        if self.spec.sandbox.is_some() {
             return Vec::new();
         }
-        let secret = self.order.secret.as_ref().map(|secret| self.process.variables(&secret.names)).unwrap_or_default();
-        let plain = self.order.program.environment.iter().map(|(name, value)| (name.clone(), value.clone()));
+        let secret = self.spec.secret.as_ref().map(|secret| self.process.variables(&secret.names)).unwrap_or_default();
+        let plain = self.spec.program.environment.iter().map(|(name, value)| (name.clone(), value.clone()));
         plain.chain(secret).collect()
     }
 }

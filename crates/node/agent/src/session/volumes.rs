@@ -26,14 +26,14 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio_util::io::{ReaderStream, StreamReader, SyncIoBridge};
 
-use crate::volumes::removal::{delete_removed, set_aside};
+use crate::volumes::removal::{delete_removed, move_to_trash};
 use crate::volumes::{HoldError, ReplicaVolumes, SpaceLimitedReader, VolumeHolds};
 
 /// The bytes that may wait between the client and the files.
-const BUFFER: usize = 256 << 10;
+const BUFFER_SIZE: usize = 256 << 10;
 
 /// The time in which a client must take some bytes. The replica does not run meanwhile.
-const STALLED: Duration = Duration::from_secs(60);
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The direction of a transfer.
 #[derive(Debug, Clone, Copy)]
@@ -47,7 +47,7 @@ pub(super) enum VolumeAction {
 
 /// A transfer of all volumes of a replica from or to a client.
 pub(super) struct VolumeTransfer {
-    home: DataDir,
+    dirs: DataDir,
     holds: VolumeHolds,
     id: ReplicaId,
     action: VolumeAction,
@@ -83,10 +83,10 @@ enum TransferError {
 }
 
 impl VolumeTransfer {
-    pub(super) fn new(home: DataDir, holds: VolumeHolds, id: ReplicaId, action: VolumeAction) -> Self {
-        let (archive, far) = tokio::io::duplex(BUFFER);
+    pub(super) fn new(dirs: DataDir, holds: VolumeHolds, id: ReplicaId, action: VolumeAction) -> Self {
+        let (archive, far) = tokio::io::duplex(BUFFER_SIZE);
         let client = ClientSide { archive: Mutex::new(Some(far)), outcome: watch::Sender::new(None) };
-        Self { home, holds, id, action, archive, client: Arc::new(client) }
+        Self { dirs, holds, id, action, archive, client: Arc::new(client) }
     }
 
     /// Returns the requests that the client can make within the session, like those for a command.
@@ -101,10 +101,10 @@ impl VolumeTransfer {
 
     /// Carries out the transfer. The replica starts again at its end, also if this is cancelled.
     pub(super) async fn run(self) {
-        let Self { home, holds, id, action, archive, client } = self;
+        let Self { dirs, holds, id, action, archive, client } = self;
         let done = match action {
-            VolumeAction::Export => export(&home, &holds, &id, archive).await,
-            VolumeAction::Import { replace } => import(&home, &holds, &id, archive, replace).await,
+            VolumeAction::Export => export(&dirs, &holds, &id, archive).await,
+            VolumeAction::Import { replace } => import(&dirs, &holds, &id, archive, replace).await,
         };
         let outcome = done
             .map(|down| format!("{id} was stopped for {down}, and is starting again"))
@@ -119,28 +119,28 @@ impl VolumeTransfer {
 /// Writes the volumes of a replica to `archive`. Returns the time for which the replica was stopped.
 #[tracing::instrument(name = "export_volumes", skip_all, fields(replica = %id))]
 async fn export(
-    home: &DataDir,
+    dirs: &DataDir,
     holds: &VolumeHolds,
     id: &ReplicaId,
     mut archive: DuplexStream,
 ) -> Result<Millis, TransferError> {
     let hold = holds.hold(id, "waits until its volumes are exported").await?;
     let begin = Instant::now();
-    let own = still_volumes(holds, id)?;
-    let (near, mut far) = tokio::io::duplex(BUFFER);
+    let own = quiesced_volumes(holds, id)?;
+    let (near, mut far) = tokio::io::duplex(BUFFER_SIZE);
     let near = SyncIoBridge::new(near);
-    let paths: Vec<_> = own.ids.into_iter().map(|(key, volume)| (key, home.volume(volume).data())).collect();
+    let paths: Vec<_> = own.ids.into_iter().map(|(key, volume)| (key, dirs.volume(volume).data())).collect();
     let packing = spawn_blocking(move || {
         let directories: Vec<(&str, &Path)> = paths.iter().map(|(key, path)| (key.as_str(), path.as_path())).collect();
         pack_exactly(&directories, near)
     });
-    let mut buffer = vec![0; BUFFER / 4];
+    let mut buffer = vec![0; BUFFER_SIZE / 4];
     loop {
         let read = far.read(&mut buffer).await?;
         if read == 0 {
             break;
         }
-        let sent = tokio::time::timeout(STALLED, archive.write_all(&buffer[..read])).await;
+        let sent = tokio::time::timeout(STALL_TIMEOUT, archive.write_all(&buffer[..read])).await;
         sent.map_err(|_| io::Error::other("the client took nothing for a minute, so the replica goes on"))??;
     }
     drop(far);
@@ -153,15 +153,15 @@ async fn export(
 /// Replaces the volumes of a replica by those in `archive`, once that is complete. Returns the time for which the replica was stopped.
 #[tracing::instrument(name = "import_volumes", skip_all, fields(replica = %id))]
 async fn import(
-    home: &DataDir,
+    dirs: &DataDir,
     holds: &VolumeHolds,
     id: &ReplicaId,
     archive: DuplexStream,
     replace: bool,
 ) -> Result<Millis, TransferError> {
     let own = holds.volumes().replicas.get(id).cloned().ok_or_else(|| HoldError::NoVolumes(id.clone()))?;
-    check_empty(home, id, &own, replace)?;
-    let staged = Staged::create(home, id)?;
+    check_empty(dirs, id, &own, replace)?;
+    let staged = StagingDir::create(dirs, id)?;
     let archive = SyncIoBridge::new(archive);
     let to = staged.directory.clone();
     let names: Vec<String> = own.ids.keys().map(ToString::to_string).collect();
@@ -175,9 +175,9 @@ async fn import(
     unpacked.await.map_err(io::Error::other)??;
     let hold = holds.hold(id, "waits until its volumes are replaced").await?;
     let begin = Instant::now();
-    let own = still_volumes(holds, id)?;
+    let own = quiesced_volumes(holds, id)?;
     // The replica may have written something meanwhile.
-    check_empty(home, id, &own, replace)?;
+    check_empty(dirs, id, &own, replace)?;
     let directory = staged.directory.clone();
     let store = holds.store().clone();
     spawn_blocking(move || store.import(&directory, &own.ids)).await.map_err(io::Error::other)??;
@@ -186,18 +186,18 @@ async fn import(
 }
 
 /// Returns the volumes of a replica that is held.
-fn still_volumes(holds: &VolumeHolds, id: &ReplicaId) -> Result<ReplicaVolumes, TransferError> {
+fn quiesced_volumes(holds: &VolumeHolds, id: &ReplicaId) -> Result<ReplicaVolumes, TransferError> {
     let own = holds.volumes().replicas.get(id).cloned().ok_or_else(|| HoldError::NoVolumes(id.clone()))?;
     for volume in own.ids.values() {
-        if lock_holder(&holds.store().home().volume(*volume).lock())?.is_some() {
+        if lock_holder(&holds.store().dirs().volume(*volume).lock())?.is_some() {
             return Err(TransferError::InUse(id.clone()));
         }
     }
     Ok(own)
 }
 
-fn check_empty(home: &DataDir, id: &ReplicaId, own: &ReplicaVolumes, replace: bool) -> Result<(), TransferError> {
-    let has_files = |volume| fs::read_dir(home.volume(volume).data()).is_ok_and(|mut files| files.next().is_some());
+fn check_empty(dirs: &DataDir, id: &ReplicaId, own: &ReplicaVolumes, replace: bool) -> Result<(), TransferError> {
+    let has_files = |volume| fs::read_dir(dirs.volume(volume).data()).is_ok_and(|mut files| files.next().is_some());
     match !replace && own.ids.values().copied().any(has_files) {
         true => Err(TransferError::NotEmpty(id.clone())),
         false => Ok(()),
@@ -205,28 +205,28 @@ fn check_empty(home: &DataDir, id: &ReplicaId, own: &ReplicaVolumes, replace: bo
 }
 
 /// A directory for volumes that are not complete yet. It is deleted in the end, with whatever is in it then.
-struct Staged {
-    home: DataDir,
+struct StagingDir {
+    dirs: DataDir,
     directory: PathBuf,
 }
 
-impl Staged {
-    fn create(home: &DataDir, id: &ReplicaId) -> io::Result<Self> {
-        let directory = home.incomplete_volumes().join(format!("import-{}", id.file_name()));
-        DirBuilder::new().recursive(true).mode(0o700).create(home.incomplete_volumes())?;
+impl StagingDir {
+    fn create(dirs: &DataDir, id: &ReplicaId) -> io::Result<Self> {
+        let directory = dirs.incomplete_volumes().join(format!("import-{}", id.file_name()));
+        DirBuilder::new().recursive(true).mode(0o700).create(dirs.incomplete_volumes())?;
         match DirBuilder::new().mode(0o700).create(&directory) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 Err(io::Error::other(format!("another import into {id} is under way")))
             }
-            created => created.map(|()| Self { home: home.clone(), directory }),
+            created => created.map(|()| Self { dirs: dirs.clone(), directory }),
         }
     }
 }
 
-impl Drop for Staged {
+impl Drop for StagingDir {
     fn drop(&mut self) {
-        match set_aside(&self.home, Path::new(&self.directory)) {
-            Ok(()) => delete_removed(&self.home),
+        match move_to_trash(&self.dirs, Path::new(&self.directory)) {
+            Ok(()) => delete_removed(&self.dirs),
             // The import has taken it.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {
@@ -238,7 +238,7 @@ impl Drop for Staged {
 
 async fn read_archive(State(client): State<Arc<ClientSide>>) -> Response {
     match take(&client) {
-        Some(archive) => Body::from_stream(ReaderStream::with_capacity(archive, BUFFER)).into_response(),
+        Some(archive) => Body::from_stream(ReaderStream::with_capacity(archive, BUFFER_SIZE)).into_response(),
         None => StatusCode::GONE.into_response(),
     }
 }

@@ -15,31 +15,31 @@ pub(crate) struct Drift {
 
 impl Drift {
     /// The interval between checks of systemd's unit directory.
-    const EVERY: Duration = Duration::from_secs(5);
+    const CHECK_INTERVAL: Duration = Duration::from_secs(5);
     /// The time for which a finding is reported.
-    const REPORTED_FOR: Duration = Duration::from_secs(600);
+    const REPORT_TTL: Duration = Duration::from_secs(600);
     /// The maximum number of findings that are reported.
-    const LIMIT: usize = 10;
+    const MAX_FINDINGS: usize = 10;
 
     /// Returns true if a check is due. That is never so if no replica runs as units (`any` is false).
     pub(crate) fn is_due(&mut self, any: bool, now: Moment) -> bool {
-        while self.findings.front().is_some_and(|(at, _)| *at + Self::REPORTED_FOR <= now) {
+        while self.findings.front().is_some_and(|(at, _)| *at + Self::REPORT_TTL <= now) {
             self.findings.pop_front();
         }
         if !any {
             self.due = None;
             return false;
         }
-        let due = *self.due.get_or_insert(now + Self::EVERY) <= now;
+        let due = *self.due.get_or_insert(now + Self::CHECK_INTERVAL) <= now;
         if due {
-            self.due = Some(now + Self::EVERY);
+            self.due = Some(now + Self::CHECK_INTERVAL);
         }
         due
     }
 
     /// Returns the time of the next check, or of the next finding to forget.
     pub(crate) fn next(&self) -> Option<Moment> {
-        let forgotten = self.findings.front().map(|(at, _)| *at + Self::REPORTED_FOR);
+        let forgotten = self.findings.front().map(|(at, _)| *at + Self::REPORT_TTL);
         [self.due, forgotten].into_iter().flatten().min()
     }
 
@@ -49,7 +49,7 @@ impl Drift {
         match units.install(None) {
             Ok(changed) if changed.is_empty() => {}
             Ok(changed) => {
-                units.manager.reload_soon();
+                units.manager.request_reload();
                 self.record(
                     format!(
                         "{id}: {} in {directory} was changed by someone, and is as declared again",
@@ -72,7 +72,7 @@ impl Drift {
     fn record(&mut self, text: String, now: Moment) {
         tracing::warn!("{text}");
         self.findings.push_back((now, text));
-        if self.findings.len() > Self::LIMIT {
+        if self.findings.len() > Self::MAX_FINDINGS {
             self.findings.pop_front();
         }
     }

@@ -21,10 +21,10 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 const SHOW_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The first and the longest pause between two queries while units change.
-const SOON: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
+const POLL_BACKOFF: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
 
 /// The longest pause between two queries if changes cannot be watched.
-const SELDOM: Duration = Duration::from_secs(10);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Notices when the service has ended.
 pub(crate) struct UnitWatch {
@@ -35,8 +35,8 @@ pub(crate) struct UnitWatch {
 
 /// Installs and starts the units of a run, and removes the files of the run `before`.
 pub(crate) async fn launch(
-    home: &ReplicaDir,
-    order: &LaunchSpec,
+    dirs: &ReplicaDir,
+    spec: &LaunchSpec,
     units: &SystemdUnits,
     before: Option<&SystemdUnits>,
 ) -> Result<(Process, RunWatch), StartError> {
@@ -47,21 +47,21 @@ pub(crate) async fn launch(
     manager.reload().await.map_err(StartError::retryable)?;
     manager.reset_failed(&units.all()).await;
     if let Err(error) = manager.start(&units.target).await {
-        end(order, units).await;
+        end(spec, units).await;
         return Err(StartError::retryable(error));
     }
-    await_start(home, order, units).await
+    await_start(dirs, spec, units).await
 }
 
 /// Waits until the units of a run have started. This agent or an earlier one has begun to start them.
 pub(crate) async fn await_start(
-    home: &ReplicaDir,
-    order: &LaunchSpec,
+    dirs: &ReplicaDir,
+    spec: &LaunchSpec,
     units: &SystemdUnits,
 ) -> Result<(Process, RunWatch), StartError> {
-    let started = first_process(order, units).await.and_then(|(process, invocation)| {
-        let record = ProcessRecord { run: order.run, process: process.clone(), started_at: unix_time() };
-        record::write(&home.process(), &record, Durability::ThisBoot).map_err(StartError::retryable)?;
+    let started = first_process(spec, units).await.and_then(|(process, invocation)| {
+        let record = ProcessRecord { run: spec.run, process: process.clone(), started_at: unix_time() };
+        record::write(&dirs.process(), &record, Durability::ThisBoot).map_err(StartError::retryable)?;
         Ok((process, invocation))
     });
     match started {
@@ -71,22 +71,22 @@ pub(crate) async fn await_start(
             Ok((process, RunWatch::Units(UnitWatch::of(units, invocation))))
         }
         Err(error) => {
-            end(order, units).await;
+            end(spec, units).await;
             Err(error)
         }
     }
 }
 
 /// Waits until the service is active or has failed; systemd limits the time. Returns its main process and its invocation id.
-async fn first_process(order: &LaunchSpec, units: &SystemdUnits) -> Result<(Process, Option<String>), StartError> {
+async fn first_process(spec: &LaunchSpec, units: &SystemdUnits) -> Result<(Process, Option<String>), StartError> {
     let begun = Instant::now();
     loop {
         let state = show(units).await;
         if state.has_ended() {
-            return match state.outcome(order.memory) {
+            return match state.outcome(spec.memory) {
                 Outcome::NotStarted { message } => Err(StartError::retryable(message)),
                 // The program has already ended. This is reported as its end, and not as a failed start.
-                _ if state.last_pid > 0 => Ok((Process::of_ended(state.last_pid), None)),
+                _ if state.last_pid > 0 => Ok((Process::of_exited(state.last_pid), None)),
                 outcome => Err(StartError::retryable(outcome)),
             };
         }
@@ -94,7 +94,7 @@ async fn first_process(order: &LaunchSpec, units: &SystemdUnits) -> Result<(Proc
             return Ok((process, invocation(&state)));
         }
         // A slow start costs few queries, and a fast one is noticed quickly.
-        sleep((begun.elapsed() / 10).clamp(SOON.0, SELDOM)).await;
+        sleep((begun.elapsed() / 10).clamp(POLL_BACKOFF.0, MAX_POLL_INTERVAL)).await;
     }
 }
 
@@ -110,14 +110,14 @@ fn invocation(state: &UnitState) -> Option<String> {
 
 /// Returns the state of the service. If systemd does not answer, it is asked again until it does.
 async fn show(units: &SystemdUnits) -> UnitState {
-    let mut pause = SOON.0;
+    let mut pause = POLL_BACKOFF.0;
     loop {
         match units.manager.show(&[&units.service]).await {
             Ok(mut states) => return states.remove(0),
             Err(error) => tracing::warn!("systemd does not show {}, and is asked again: {error}", units.target),
         }
         sleep(pause).await;
-        pause = (pause * 2).min(SELDOM);
+        pause = (pause * 2).min(MAX_POLL_INTERVAL);
     }
 }
 
@@ -128,7 +128,7 @@ impl UnitWatch {
 
     /// Returns when the service has ended, or when somebody else has restarted it.
     pub(crate) async fn ended(&mut self) {
-        let mut pause = SOON.0;
+        let mut pause = POLL_BACKOFF.0;
         loop {
             let state = show(&self.units).await;
             if state.has_ended() || self.was_restarted(&state) {
@@ -138,7 +138,7 @@ impl UnitWatch {
                 Ok(Some(process)) if state.is_up() && !state.has_job => drop(process.readable().await),
                 _ => {
                     sleep(pause).await;
-                    pause = (pause * 2).min(SOON.1);
+                    pause = (pause * 2).min(POLL_BACKOFF.1);
                 }
             }
         }
@@ -151,29 +151,29 @@ impl UnitWatch {
 }
 
 /// Waits until a run has ended and all of its units have stopped.
-pub(crate) async fn await_end(
-    home: &ReplicaDir,
-    order: &LaunchSpec,
+pub(crate) async fn wait_for_exit(
+    dirs: &ReplicaDir,
+    spec: &LaunchSpec,
     units: &SystemdUnits,
     watch: &mut RunWatch,
 ) -> (Outcome, Exit) {
     if let Err(error) = watch.ended().await {
-        tracing::error!(replica = %order.replica, %error, "lost sight of its units");
+        tracing::error!(replica = %spec.replica, %error, "lost sight of its units");
     }
-    let outcome = outcome(order, &show(units).await);
-    end(order, units).await;
-    let started = record::read::<ProcessRecord>(&home.process()).ok().flatten().map(|record| record.started_at);
+    let outcome = outcome(spec, &show(units).await);
+    end(spec, units).await;
+    let started = record::read::<ProcessRecord>(&dirs.process()).ok().flatten().map(|record| record.started_at);
     let took = started.map_or(Millis::default(), |started| unix_time() - started);
     let exit = Exit { code: outcome.code(), took: took.min(Millis::MAX) };
     (outcome, exit)
 }
 
 /// Returns how the run ended.
-fn outcome(order: &LaunchSpec, state: &UnitState) -> Outcome {
+fn outcome(spec: &LaunchSpec, state: &UnitState) -> Outcome {
     if !state.has_ended() {
         Outcome::Unknown { message: "it has ended, and runs again: someone else started it".into() }
     } else if state.was_tried {
-        state.outcome(order.memory)
+        state.outcome(spec.memory)
     } else {
         // It has run, but systemd forgets the result if somebody stops the target by hand.
         Outcome::Unknown { message: "systemd was told to stop it".into() }
@@ -181,13 +181,13 @@ fn outcome(order: &LaunchSpec, state: &UnitState) -> Outcome {
 }
 
 /// Stops all units that are left of a run, and kills those that do not stop.
-async fn end(order: &LaunchSpec, units: &SystemdUnits) {
+async fn end(spec: &LaunchSpec, units: &SystemdUnits) {
     let all = units.all();
-    let patience = order.stop_grace.duration() + STOP_TIMEOUT;
+    let patience = spec.stop_grace.duration() + STOP_TIMEOUT;
     let begun = Instant::now();
-    let mut pause = SOON.0;
+    let mut pause = POLL_BACKOFF.0;
     while let Err(error) = units.manager.stop(&all, patience).await {
-        tracing::warn!(replica = %order.replica, "{error}; its units are killed");
+        tracing::warn!(replica = %spec.replica, "{error}; its units are killed");
         units.manager.kill(&all);
         // Units that are already gone cannot be stopped, and need not be.
         let gone = units.manager.show(&all).await.is_ok_and(|states| states.iter().all(UnitState::has_ended));
@@ -195,73 +195,73 @@ async fn end(order: &LaunchSpec, units: &SystemdUnits) {
             break;
         }
         sleep(pause).await;
-        pause = (pause * 2).min(SELDOM);
+        pause = (pause * 2).min(MAX_POLL_INTERVAL);
     }
 
     units.delete_secrets();
 }
 
 /// Adopts a replica that runs as units.
-pub(crate) async fn adopt(home: &ReplicaDir, order: &LaunchSpec, units: &SystemdUnits) -> Adopted {
-    let record = record::read::<ProcessRecord>(&home.process()).ok().flatten();
-    let record = record.filter(|record| record.run == order.run);
+pub(crate) async fn adopt(dirs: &ReplicaDir, spec: &LaunchSpec, units: &SystemdUnits) -> Adopted {
+    let record = record::read::<ProcessRecord>(&dirs.process()).ok().flatten();
+    let record = record.filter(|record| record.run == spec.run);
     let state = timeout(SHOW_TIMEOUT, show(units)).await.ok();
     if let Some(state) = state.as_ref().filter(|state| state.has_ended()) {
-        return ended(order, units, record, state).await;
+        return ended(spec, units, record, state).await;
     }
     let process = match (&state, &record) {
         (Some(state), Some(_)) => up(state),
         // It is assumed to run. If that is wrong, its watch notices as soon as systemd answers.
         (None, Some(record)) => {
-            tracing::warn!(replica = %order.replica, "assumed to run until systemd answers");
+            tracing::warn!(replica = %spec.replica, "assumed to run until systemd answers");
             Some(record.process.clone()).filter(Process::is_alive).or_else(|| Some(Process::none()))
         }
         (_, None) => None,
     };
     let Some(process) = process else {
         let found = InitialState::Starting {
-            incarnation: order.incarnation.clone(),
-            grace: order.stop_grace,
-            drain: order.drain,
-            restarts: order.restarts,
-            failures: order.failures,
+            incarnation: spec.incarnation.clone(),
+            grace: spec.stop_grace,
+            drain: spec.drain,
+            restarts: spec.restarts,
+            failures: spec.failures,
         };
-        return Adopted { found, order: Some(order.clone()), running: None };
+        return Adopted { found, spec: Some(spec.clone()), running: None };
     };
     let ran_for = record.map_or(Duration::ZERO, |record| (unix_time() - record.started_at).duration());
     let found = InitialState::Running {
-        incarnation: order.incarnation.clone(),
-        grace: order.stop_grace,
-        drain: order.drain,
-        restarts: order.restarts,
-        failures: order.failures,
+        incarnation: spec.incarnation.clone(),
+        grace: spec.stop_grace,
+        drain: spec.drain,
+        restarts: spec.restarts,
+        failures: spec.failures,
         pid: process.pid(),
         ran_for,
-        was_healthy: record::read::<u64>(&home.healthy()).ok().flatten() == Some(order.run),
-        once: order.once,
+        was_healthy: record::read::<u64>(&dirs.healthy()).ok().flatten() == Some(spec.run),
+        once: spec.once,
     };
     let invocation = state.as_ref().and_then(invocation);
     let watch = RunWatch::Units(UnitWatch::of(units, invocation));
-    Adopted { found, order: Some(order.clone()), running: Some((process, watch)) }
+    Adopted { found, spec: Some(spec.clone()), running: Some((process, watch)) }
 }
 
 /// Adopts a replica whose units have ended.
-async fn ended(order: &LaunchSpec, units: &SystemdUnits, record: Option<ProcessRecord>, state: &UnitState) -> Adopted {
+async fn ended(spec: &LaunchSpec, units: &SystemdUnits, record: Option<ProcessRecord>, state: &UnitState) -> Adopted {
     let how = match &record {
-        Some(record) if !record.process.is_of_this_boot() => "the machine was restarted".to_owned(),
-        _ => outcome(order, state).to_string(),
+        Some(record) if !record.process.is_from_current_boot() => "the machine was restarted".to_owned(),
+        _ => outcome(spec, state).to_string(),
     };
-    end(order, units).await;
+    end(spec, units).await;
     let found = match record {
         Some(_) => InitialState::Ended {
-            incarnation: order.incarnation.clone(),
-            restarts: order.restarts,
-            failures: order.failures,
+            incarnation: spec.incarnation.clone(),
+            restarts: spec.restarts,
+            failures: spec.failures,
             how: format!("{how}, while no agent was there"),
             exit: Exit { code: None, took: Millis::default() },
-            once: order.once,
+            once: spec.once,
         },
         None => InitialState::NoRecord,
     };
-    Adopted { found, order: Some(order.clone()), running: None }
+    Adopted { found, spec: Some(spec.clone()), running: None }
 }

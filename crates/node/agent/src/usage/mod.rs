@@ -34,9 +34,9 @@ struct Resources {
 }
 
 /// Returns the route that measures all running replicas.
-pub(crate) fn router(home: DataDir, node: Name) -> Router {
+pub(crate) fn router(dirs: DataDir, node: Name) -> Router {
     let measured = async move || {
-        let measuring = tokio::task::spawn_blocking(move || measure(&home, node));
+        let measuring = tokio::task::spawn_blocking(move || measure(&dirs, node));
         measuring.await.map(Json).map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)
     };
     Router::new().route("/v1/usage", get(measured))
@@ -44,9 +44,9 @@ pub(crate) fn router(home: DataDir, node: Name) -> Router {
 
 /// A running replica, and what it uses.
 #[derive(Debug, Clone)]
-pub(crate) struct Measured {
+pub(crate) struct ReplicaMeasurement {
     pub(crate) at: Instant,
-    pub(crate) order: Arc<LaunchSpec>,
+    pub(crate) spec: Arc<LaunchSpec>,
     /// The cgroups that were read.
     pub(crate) groups: Vec<PathBuf>,
     /// The CPU time since its start, in microseconds.
@@ -58,18 +58,18 @@ pub(crate) struct Measured {
     is_summed: bool,
 }
 
-impl Measured {
+impl ReplicaMeasurement {
     /// Returns the time for which a limit has held it back, in microseconds.
     pub(crate) fn throttled_time(&self) -> u64 {
         cgroups::throttled_time(&self.groups)
     }
 }
 
-fn measure(home: &DataDir, node: Name) -> NodeUsage {
-    let replicas = KnownRuns::default().measure(home, Duration::ZERO).into_iter().map(
-        |(replica, Measured { order, cpu_time, memory, memory_limit, .. })| ReplicaUsage {
+fn measure(dirs: &DataDir, node: Name) -> NodeUsage {
+    let replicas = KnownRuns::default().measure(dirs, Duration::ZERO).into_iter().map(
+        |(replica, ReplicaMeasurement { spec, cpu_time, memory, memory_limit, .. })| ReplicaUsage {
             replica,
-            run: order.run,
+            run: spec.run,
             cpu_time,
             memory: Bytes::new(memory),
             memory_limit,
@@ -85,25 +85,25 @@ pub(crate) struct KnownRuns(Mutex<BTreeMap<ReplicaId, KnownRun>>);
 
 #[derive(Debug)]
 struct KnownRun {
-    order: Arc<LaunchSpec>,
+    spec: Arc<LaunchSpec>,
     process: Process,
     /// The process that all others of the replica descend from.
     root: Option<u32>,
-    last: Option<Measured>,
+    last: Option<ReplicaMeasurement>,
 }
 
 impl KnownRuns {
     /// Measures all running replicas of this node, unless their last measurement is younger than `max_age`. It blocks.
-    pub(crate) fn measure(&self, home: &DataDir, max_age: Duration) -> BTreeMap<ReplicaId, Measured> {
+    pub(crate) fn measure(&self, dirs: &DataDir, max_age: Duration) -> BTreeMap<ReplicaId, ReplicaMeasurement> {
         let mut runs = self.0.lock();
         let mut before = std::mem::take(&mut *runs);
-        for (replica, home) in home.known_replicas().unwrap_or_default() {
+        for (replica, dirs) in dirs.known_replicas().unwrap_or_default() {
             // A run of systemd's may have no process, or get another one.
-            let known = before.remove(&replica).filter(|run| run.order.units.is_none() && run.process.is_alive());
+            let known = before.remove(&replica).filter(|run| run.spec.units.is_none() && run.process.is_alive());
             let run = known.or_else(|| {
-                let (order, process) = running(&home)?;
-                let root = lock_holder(&home.lock()).ok().flatten().or(process.pid());
-                Some(KnownRun { order: Arc::new(order), process, root, last: None })
+                let (spec, process) = running(&dirs)?;
+                let root = lock_holder(&dirs.lock()).ok().flatten().or(process.pid());
+                Some(KnownRun { spec: Arc::new(spec), process, root, last: None })
             });
             runs.extend(run.map(|run| (replica, run)));
         }
@@ -116,8 +116,8 @@ impl KnownRuns {
 }
 
 impl KnownRun {
-    fn measure(&self, table: &mut Option<processes::ProcessTree>) -> Option<Measured> {
-        let (groups, memory_limit) = limited_part(&self.order, &self.process);
+    fn measure(&self, table: &mut Option<processes::ProcessTree>) -> Option<ReplicaMeasurement> {
+        let (groups, memory_limit) = measured_cgroups(&self.spec, &self.process);
         let mut used = match &self.last {
             Some(last) if last.is_summed && last.groups == groups => {
                 Resources { cpu_time: None, memory: cgroups::memory(&groups) }
@@ -132,9 +132,9 @@ impl KnownRun {
         }
         let cpu_time = used.cpu_time.unwrap_or(0);
         let memory = used.memory.unwrap_or(0);
-        Some(Measured {
+        Some(ReplicaMeasurement {
             at: Instant::now(),
-            order: Arc::clone(&self.order),
+            spec: Arc::clone(&self.spec),
             groups,
             cpu_time,
             memory,
@@ -145,23 +145,23 @@ impl KnownRun {
 }
 
 /// Returns the cgroups that are measured for a replica, and their limit.
-fn limited_part(order: &LaunchSpec, process: &Process) -> (Vec<PathBuf>, Bytes) {
-    match (&order.units, &order.sandbox, process.pid()) {
-        (Some(_), _, Some(pid)) => (groups_of(pid), order.memory),
-        (_, Some(sandbox), _) => match groups_of_container(&order.groups) {
+fn measured_cgroups(spec: &LaunchSpec, process: &Process) -> (Vec<PathBuf>, Bytes) {
+    match (&spec.units, &spec.sandbox, process.pid()) {
+        (Some(_), _, Some(pid)) => (groups_of(pid), spec.memory),
+        (_, Some(sandbox), _) => match groups_of_container(&spec.groups) {
             // The node cannot tell the memory of a guest from that of its machine.
             own if own.is_empty() => {
-                (order.groups.clone(), Bytes::new(order.memory.get().saturating_add(sandbox.overhead.get())))
+                (spec.groups.clone(), Bytes::new(spec.memory.get().saturating_add(sandbox.overhead.get())))
             }
-            own => (own, order.memory),
+            own => (own, spec.memory),
         },
-        _ => (order.groups.clone(), order.memory),
+        _ => (spec.groups.clone(), spec.memory),
     }
 }
 
 /// Returns the run and the process of a replica that runs.
-pub(crate) fn running(home: &ReplicaDir) -> Option<(LaunchSpec, Process)> {
-    let process = record::read::<ProcessRecord>(&home.process()).ok()??.process;
-    let order = record::read::<LaunchSpec>(&home.run()).ok()??;
-    process.is_alive().then_some((order, process))
+pub(crate) fn running(dirs: &ReplicaDir) -> Option<(LaunchSpec, Process)> {
+    let process = record::read::<ProcessRecord>(&dirs.process()).ok()??.process;
+    let spec = record::read::<LaunchSpec>(&dirs.run()).ok()??;
+    process.is_alive().then_some((spec, process))
 }

@@ -10,7 +10,7 @@ use tokio::task::JoinHandle;
 
 use super::VolumeStore;
 use super::fetch::{fetch, staging_directory};
-use super::removal::{delete_removed, set_aside};
+use super::removal::{delete_removed, move_to_trash};
 use crate::Security;
 use crate::agent_loop::AgentEvent;
 
@@ -33,36 +33,36 @@ impl Copies {
     /// Creates an empty set, and deletes what an earlier agent did not complete.
     pub(crate) fn new(store: VolumeStore, security: Security, events: mpsc::UnboundedSender<AgentEvent>) -> Self {
         let copies = Self { store, security, events, copies: BTreeMap::new() };
-        if let Ok(left) = std::fs::read_dir(copies.store.home().incomplete_volumes()) {
+        if let Ok(left) = std::fs::read_dir(copies.store.dirs().incomplete_volumes()) {
             left.flatten().for_each(|entry| copies.discard(&entry.path()));
         }
         copies
     }
 
     /// Begins with the copies that a new plan has, and ends those that it no longer has.
-    pub(crate) fn follow(&mut self, fetches: &BTreeMap<VolumeId, VolumeFetch>) {
+    pub(crate) fn sync(&mut self, fetches: &BTreeMap<VolumeId, VolumeFetch>) {
         let over = self.copies.extract_if(.., |(id, epoch), _| fetches.get(id).is_none_or(|own| own.epoch != *epoch));
         for (id, epoch) in over.map(|(key, _)| key).collect::<Vec<_>>() {
-            self.discard(&staging_directory(self.store.home(), id, epoch));
+            self.discard(&staging_directory(self.store.dirs(), id, epoch));
         }
-        for (id, wanted) in fetches {
-            if !self.copies.contains_key(&(*id, wanted.epoch)) {
-                self.copies.insert((*id, wanted.epoch), self.begin(*id, wanted.clone()));
+        for (id, desired) in fetches {
+            if !self.copies.contains_key(&(*id, desired.epoch)) {
+                self.copies.insert((*id, desired.epoch), self.begin(*id, desired.clone()));
             }
         }
     }
 
-    fn begin(&self, id: VolumeId, wanted: VolumeFetch) -> Copy {
+    fn begin(&self, id: VolumeId, desired: VolumeFetch) -> Copy {
         let store = self.store.clone();
         let security = self.security.clone();
         let events = self.events.clone();
         let copy = async move {
-            let epoch = wanted.epoch;
+            let epoch = desired.epoch;
             let publish = |state| {
                 // Sending fails only if the agent has ended.
                 let _ = events.send(AgentEvent::VolumeCopied(VolumeCopy { id, epoch, state }));
             };
-            let last = fetch(id, wanted, store, security, |progress| publish(CopyState::Copying(progress))).await;
+            let last = fetch(id, desired, store, security, |progress| publish(CopyState::Copying(progress))).await;
             publish(last);
         };
         Copy { state: None, task: tokio::spawn(copy.in_current_span()) }
@@ -85,8 +85,8 @@ impl Copies {
 
     /// Deletes an incomplete copy.
     fn discard(&self, directory: &Path) {
-        match set_aside(self.store.home(), directory) {
-            Ok(()) => delete_removed(self.store.home()),
+        match move_to_trash(self.store.dirs(), directory) {
+            Ok(()) => delete_removed(self.store.dirs()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => tracing::warn!(%error, "{} stays until the next start", directory.display()),
         }

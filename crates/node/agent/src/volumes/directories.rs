@@ -23,16 +23,16 @@ pub(crate) struct VolumeDirectories {
 
 impl VolumeDirectories {
     /// Returns the directories of the volumes of `unit`. Those on the node's disk are left out unless `ids` has them.
-    pub(crate) fn of(home: &DataDir, replica: &ReplicaId, unit: &Unit, ids: &BTreeMap<Name, VolumeId>) -> Self {
+    pub(crate) fn of(dirs: &DataDir, replica: &ReplicaId, unit: &Unit, ids: &BTreeMap<Name, VolumeId>) -> Self {
         let mut all = Self::default();
         for (key, volume) in &unit.volumes {
             if !volume.source.is_host() {
-                let target = home.mounts_of(replica, unit.once).join(key.as_str());
+                let target = dirs.mounts_of(replica, unit.once).join(key.as_str());
                 all.paths.insert(key.clone(), target.clone());
                 all.mounts.push(Mount { target, source: volume.source.clone() });
             } else if let Some(id) = ids.get(key) {
-                all.paths.insert(key.clone(), home.volume(*id).data());
-                all.locks.push(home.volume(*id).lock());
+                all.paths.insert(key.clone(), dirs.volume(*id).data());
+                all.locks.push(dirs.volume(*id).lock());
             }
         }
         all
@@ -48,7 +48,7 @@ impl VolumeDirectories {
             let Some((parent, shared)) = path.parent().and_then(|parent| Some((parent, parent.parent()?))) else {
                 continue;
             };
-            open_to_services(shared).and_then(|()| access.ensure_passable(parent)).map_err(failed)?;
+            open_to_services(shared).and_then(|()| access.ensure_traversable(parent)).map_err(failed)?;
             if self.mounts.iter().any(|mount| mount.target == *path) {
                 DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed)?;
             }

@@ -21,24 +21,24 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
 use super::VolumeStore;
-use super::routes::SIZE;
+use super::routes::SIZE_HEADER;
 use super::space::{SpaceLimitedReader, free_for_copies};
 use crate::Security;
 
 /// The time in which the other node must send something. After that, the replica goes on there.
-const SILENCE: Duration = Duration::from_secs(20);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The time for the beginning of its response. Before that, it adds up the sizes of all files.
-const ANSWER: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time that the replica may take to end there.
-const ENDING: Duration = Duration::from_secs(3600);
+const STOP_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The pause between two attempts.
-const PAUSE: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// The number of copies that may break off.
-const BREAKS: u32 = 5;
+const MAX_INTERRUPTIONS: u32 = 5;
 /// The time between two reports of the progress.
-const REPORTS: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// The bytes that may wait to be written.
-const BUFFER: usize = 256 << 10;
+const BUFFER_SIZE: usize = 256 << 10;
 
 /// The result of an attempt that did not complete the copy.
 enum FailedAttempt {
@@ -47,14 +47,14 @@ enum FailedAttempt {
     /// The other node asks for patience.
     NotReady,
     /// The copy broke off, or was damaged on its way.
-    Broken(String),
+    Interrupted(String),
     /// This node cannot take the copy.
     Failed(CopyFailure, String),
 }
 
 /// Returns the directory that a copy is in until it is complete.
-pub(super) fn staging_directory(home: &DataDir, id: VolumeId, epoch: Epoch) -> PathBuf {
-    home.incomplete_volumes().join(format!("{id}-{epoch}"))
+pub(super) fn staging_directory(dirs: &DataDir, id: VolumeId, epoch: Epoch) -> PathBuf {
+    dirs.incomplete_volumes().join(format!("{id}-{epoch}"))
 }
 
 /// Copies a volume, and returns the state of the copy at the end. `report` is called with its progress.
@@ -74,20 +74,20 @@ pub(super) async fn fetch(
     }
     let begin = Instant::now();
     let mut heard = Instant::now();
-    let mut breaks = 0;
+    let mut interruptions = 0;
     loop {
         let gives_up = match attempt(id, &fetch, &store, &security, &report).await {
             Ok(()) => return CopyState::Done,
-            Err(FailedAttempt::Unreachable(error)) => (heard.elapsed() > SILENCE).then_some(error),
+            Err(FailedAttempt::Unreachable(error)) => (heard.elapsed() > IDLE_TIMEOUT).then_some(error),
             Err(FailedAttempt::NotReady) => {
                 heard = Instant::now();
-                (begin.elapsed() > ENDING).then(|| "their replica has not ended".to_owned())
+                (begin.elapsed() > STOP_TIMEOUT).then(|| "their replica has not ended".to_owned())
             }
-            Err(FailedAttempt::Broken(error)) => {
+            Err(FailedAttempt::Interrupted(error)) => {
                 heard = Instant::now();
-                breaks += 1;
+                interruptions += 1;
                 tracing::warn!(from = %fetch.from, error, "the copy of volumes broke off");
-                (breaks >= BREAKS).then_some(error)
+                (interruptions >= MAX_INTERRUPTIONS).then_some(error)
             }
             Err(FailedAttempt::Failed(reason, error)) => {
                 tracing::error!(from = %fetch.from, error, "volumes cannot be copied to this node");
@@ -98,7 +98,7 @@ pub(super) async fn fetch(
             tracing::error!(from = %fetch.from, url = fetch.url, error, "volumes could not be fetched");
             return CopyState::Failed { reason: CopyFailure::Unreachable };
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
@@ -117,7 +117,7 @@ async fn attempt(
             Http::new(options, Some(keyring.client_config(ExpectedPeer::Node(fetch.from.clone()))))
         }
     };
-    let answer = timeout(ANSWER, send_untrusted(http.client().get(url))).await;
+    let answer = timeout(RESPONSE_TIMEOUT, send_untrusted(http.client().get(url))).await;
     let answer = answer.map_err(|_| FailedAttempt::Unreachable("it does not answer in time".into()))?;
     let answer = answer.map_err(|error| FailedAttempt::Unreachable(error.to_string()))?;
     match answer.status().as_u16() {
@@ -126,13 +126,13 @@ async fn attempt(
         // The other agent may not have the plan yet that lets this node copy.
         status => return Err(FailedAttempt::Unreachable(format!("it answers with status {status}"))),
     }
-    let size = answer.headers().get(&SIZE).and_then(|size| size.to_str().ok()?.parse().ok());
-    let total = size.ok_or_else(|| FailedAttempt::Broken("it does not say how large they are".into()))?;
-    let staged = staging_directory(store.home(), id, fetch.epoch);
+    let size = answer.headers().get(&SIZE_HEADER).and_then(|size| size.to_str().ok()?.parse().ok());
+    let total = size.ok_or_else(|| FailedAttempt::Interrupted("it does not say how large they are".into()))?;
+    let staged = staging_directory(store.dirs(), id, fetch.epoch);
     let metadata = VolumeMetadata::new(id, fetch.epoch, VolumeOwner::of(&fetch.replica, false), fetch.key.clone());
-    check_space(&store.home().volumes(), total)?;
+    check_space(&store.dirs().volumes(), total)?;
 
-    let (near, far) = tokio::io::duplex(BUFFER);
+    let (near, far) = tokio::io::duplex(BUFFER_SIZE);
     let body = StreamReader::new(answer.bytes_stream().map_err(io::Error::other));
     // If this task is cancelled, the archive ends early, and so does the thread that unpacks it.
     let far = SyncIoBridge::new(far);
@@ -142,10 +142,10 @@ async fn attempt(
         report(CopyProgress { copied: Bytes::new(copied.min(total)), total: Bytes::new(total) });
     });
     let (pumped, unpacked) = tokio::join!(pumped, unpacking);
-    let unpacked = unpacked.map_err(|error| FailedAttempt::Broken(error.to_string()))?;
+    let unpacked = unpacked.map_err(|error| FailedAttempt::Interrupted(error.to_string()))?;
     match (pumped, unpacked) {
         (_, Err(error @ FailedAttempt::Failed(..))) => Err(error),
-        (Err(error), _) => Err(FailedAttempt::Broken(error.to_string())),
+        (Err(error), _) => Err(FailedAttempt::Interrupted(error.to_string())),
         (Ok(()), unpacked) => unpacked,
     }
 }
@@ -156,15 +156,15 @@ async fn pump(
     mut to: impl tokio::io::AsyncWrite + Unpin,
     report: impl Fn(u64),
 ) -> io::Result<()> {
-    let mut buffer = vec![0; BUFFER / 4];
+    let mut buffer = vec![0; BUFFER_SIZE / 4];
     let mut copied = 0;
     let mut reported = None::<Instant>;
     loop {
-        if reported.is_none_or(|reported| reported.elapsed() >= REPORTS) {
+        if reported.is_none_or(|reported| reported.elapsed() >= PROGRESS_INTERVAL) {
             report(copied);
             reported = Some(Instant::now());
         }
-        let read = timeout(SILENCE, from.read(&mut buffer)).await.map_err(|_| io::ErrorKind::TimedOut)??;
+        let read = timeout(IDLE_TIMEOUT, from.read(&mut buffer)).await.map_err(|_| io::ErrorKind::TimedOut)??;
         if read == 0 {
             return Ok(());
         }
@@ -205,10 +205,10 @@ fn unpack(
     let unpacked = icefield_archive::unpack_exactly(archive, staged, Some(&names)).map_err(|error| match error {
         ExactUnpackError::Read(source) if source.kind() == io::ErrorKind::StorageFull => failed(source),
         ExactUnpackError::Write { path, source } => failed(io::Error::new(source.kind(), format!("{path}: {source}"))),
-        error => FailedAttempt::Broken(error.to_string()),
+        error => FailedAttempt::Interrupted(error.to_string()),
     })?;
     if !unpacked.has_checksum {
-        return Err(FailedAttempt::Broken("its end is missing".into()));
+        return Err(FailedAttempt::Interrupted("its end is missing".into()));
     }
     store.add_copy(staged, metadata).map_err(failed)
 }

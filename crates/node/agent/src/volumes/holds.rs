@@ -13,7 +13,7 @@ use super::VolumeStore;
 use crate::agent_loop::AgentEvent;
 
 /// The time that a replica may take to end.
-const ENDING: Duration = Duration::from_secs(900);
+const STOP_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// The volumes on this node's own disk, as far as others may ask for them.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -30,7 +30,7 @@ pub(crate) struct ReplicaVolumes {
     /// Those on the node's disk, by key.
     pub(crate) ids: BTreeMap<Name, VolumeId>,
     /// True if the replica is held, and its process has ended.
-    pub(crate) is_still: bool,
+    pub(crate) is_quiesced: bool,
 }
 
 /// A volume that moves to another node.
@@ -38,7 +38,7 @@ pub(crate) struct ReplicaVolumes {
 pub(crate) struct SentVolume {
     pub(crate) send: VolumeSend,
     /// True if its replica does not run, and will not.
-    pub(crate) is_still: bool,
+    pub(crate) is_quiesced: bool,
 }
 
 /// The connection between the agent's loop, which starts and stops replicas, and those who copy their volumes.
@@ -66,7 +66,7 @@ pub(crate) enum HoldError {
     #[error("the volumes of {0} are being copied or replaced already; try again later")]
     Busy(ReplicaId),
     #[error("{0} has not ended in time")]
-    NotEnded(ReplicaId),
+    StopTimeout(ReplicaId),
 }
 
 impl VolumeHolds {
@@ -113,11 +113,11 @@ impl VolumeHolds {
         }
         let hold = Hold { holds: self.clone(), replica: replica.clone() };
         self.notify();
-        let is_still = |volumes: &NodeVolumes| volumes.replicas.get(replica).is_none_or(|own| own.is_still);
-        match tokio::time::timeout(ENDING, volumes.wait_for(is_still)).await {
+        let is_quiesced = |volumes: &NodeVolumes| volumes.replicas.get(replica).is_none_or(|own| own.is_quiesced);
+        match tokio::time::timeout(STOP_TIMEOUT, volumes.wait_for(is_quiesced)).await {
             Ok(Ok(volumes)) if volumes.replicas.contains_key(replica) => {}
             Ok(_) => return Err(HoldError::NoVolumes(replica.clone())),
-            Err(_) => return Err(HoldError::NotEnded(replica.clone())),
+            Err(_) => return Err(HoldError::StopTimeout(replica.clone())),
         }
         Ok(hold)
     }

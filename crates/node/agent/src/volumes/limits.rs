@@ -14,7 +14,7 @@ use icefield_spec::{Bytes, Name};
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 
-use super::MEASURING;
+use super::MEASURE_TIMEOUT;
 use crate::agent_loop::AgentEvent;
 
 /// The time between two checks of the free space.
@@ -42,7 +42,7 @@ pub(crate) struct Oversized {
 
 impl VolumeLimit {
     /// Returns the limits of a plan. The volume of a virtual machine is a disk image, which cannot outgrow its size.
-    pub(crate) fn all(home: &DataDir, plan: &NodeConfig) -> Vec<Self> {
+    pub(crate) fn all(dirs: &DataDir, plan: &NodeConfig) -> Vec<Self> {
         let mut limits = Vec::new();
         for (id, replica) in &plan.replicas {
             let Some(planned) = plan.unit(id).filter(|planned| planned.unit.run.vm().is_none()) else { continue };
@@ -51,7 +51,7 @@ impl VolumeLimit {
                 limits.push(Self {
                     replica: id.clone(),
                     key: key.clone(),
-                    directory: home.volume(volume.id).data(),
+                    directory: dirs.volume(volume.id).data(),
                     size,
                 });
             }
@@ -61,7 +61,7 @@ impl VolumeLimit {
 
     /// Returns the bytes that the volume takes beyond its size.
     fn excess(&self) -> u64 {
-        match disk_usage(&self.directory, MEASURING) {
+        match disk_usage(&self.directory, MEASURE_TIMEOUT) {
             Ok(used) => used.saturating_sub(self.size.get()),
             // Directories that are too deep to measure could hide any amount.
             Err(error) if error.kind() == ErrorKind::QuotaExceeded => u64::MAX,
@@ -90,7 +90,7 @@ impl Oversized {
 
 /// Measures the volumes of `limits`, and reports each change to the agent's loop until that exits.
 pub(crate) async fn watch_limits(
-    home: DataDir,
+    dirs: DataDir,
     mut limits: watch::Receiver<Vec<VolumeLimit>>,
     events: mpsc::UnboundedSender<AgentEvent>,
 ) -> Option<()> {
@@ -100,7 +100,7 @@ pub(crate) async fn watch_limits(
     let mut measured = Vec::new();
     loop {
         let current = limits.wait_for(|limits| !limits.is_empty() || !measured.is_empty()).await.ok()?.clone();
-        let disk = home.volumes();
+        let disk = dirs.volumes();
         let free = spawn_blocking(move || free_under_pressure(&disk)).await.ok()?;
         let is_disk_low = free.is_some();
         let start = Instant::now();

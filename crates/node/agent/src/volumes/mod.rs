@@ -23,4 +23,4 @@ pub(crate) use space::SpaceLimitedReader;
 pub(crate) use store::{DesiredVolume, Scan, VolumeStore};
 
 /// The time for adding up the sizes of files. If there are so many that it takes longer, the result is too small.
-pub(crate) const MEASURING: std::time::Duration = std::time::Duration::from_secs(20);
+pub(crate) const MEASURE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(20);

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use icefield_runtime::driver::find_program;
+use icefield_runtime::driver::find_executable;
 use icefield_runtime::launch::Mount;
 use icefield_spec::VolumeSource;
 use tokio::process::Command;
@@ -136,7 +136,7 @@ impl Mounter {
     }
 
     fn find(&self, program: &'static str, package: &'static str) -> Result<PathBuf, ProgramError> {
-        find_program(program, &self.path, Path::new("/")).map_err(|_| ProgramError::Missing { program, package })
+        find_executable(program, &self.path, Path::new("/")).map_err(|_| ProgramError::Missing { program, package })
     }
 }
 

@@ -20,13 +20,13 @@ use rustix::fs::{XattrFlags, getxattr, getxattr_query, setxattr};
 ///
 /// # Errors
 /// The owner of a path cannot be changed.
-pub(crate) async fn change_owner_of_directories(order: &LaunchSpec) -> Result<(), OwnerError> {
-    let Some(account) = order.account.clone() else { return Ok(()) };
-    if order.directories.is_empty() {
+pub(crate) async fn change_owner_of_directories(spec: &LaunchSpec) -> Result<(), OwnerError> {
+    let Some(account) = spec.account.clone() else { return Ok(()) };
+    if spec.directories.is_empty() {
         return Ok(());
     }
-    let directories = order.directories.clone().into_iter().map(|directory| {
-        let mount = order.mounts.iter().find(|mount| mount.target == directory);
+    let directories = spec.directories.clone().into_iter().map(|directory| {
+        let mount = spec.mounts.iter().find(|mount| mount.target == directory);
         let shared = match mount.map(|mount| &mount.source) {
             Some(VolumeSource::Nfs { shared, .. }) => Some(*shared),
             _ => None,
@@ -36,8 +36,8 @@ pub(crate) async fn change_owner_of_directories(order: &LaunchSpec) -> Result<()
     let directories: Vec<(PathBuf, Option<bool>)> = directories.collect();
     let task = tokio::task::spawn_blocking(move || {
         for (directory, nfs) in directories {
-            let is_roots = || std::fs::metadata(&directory).is_ok_and(|data| data.uid() == 0);
-            if nfs == Some(true) && !is_roots() {
+            let is_root_owned = || std::fs::metadata(&directory).is_ok_and(|data| data.uid() == 0);
+            if nfs == Some(true) && !is_root_owned() {
                 continue;
             }
             if account.is_root() {
@@ -178,7 +178,7 @@ mod system {
     use super::*;
 
     fn account(uid: u32) -> Account {
-        Account { name: "web".into(), uid, gid: uid, group: None, groups: Vec::new(), home_directory: "/".into(), names: None }
+        Account { name: "web".into(), uid, gid: uid, group: None, groups: Vec::new(), home: "/".into(), names: None }
     }
 
     fn owner(path: &Path) -> u32 {
@@ -231,7 +231,7 @@ mod system {
         let volume = tempfile::tempdir().unwrap();
         let file = volume.path().join("added");
         let first = *ContainerIds::ALL.start();
-        let second = first + ContainerIds::SIZE;
+        let second = first + ContainerIds::SIZE_HEADER;
         // The version, and entries for the owner, `user`, the group, the mask and the others.
         let acl =
             |user| [2, 0x6_0001, !0, 0x4_0002, user, 0x4, !0, 0x4_0010, !0, 0x20, !0].map(u32::to_le_bytes).concat();

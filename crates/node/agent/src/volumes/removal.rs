@@ -16,8 +16,8 @@ use super::mounts::has_mounts;
 ///
 /// # Errors
 /// A process still uses it, or something is mounted there: those files may be on another machine, and in use by others.
-pub(crate) fn remove(home: &DataDir, id: VolumeId) -> Result<(), RemovalError> {
-    let volume = home.volume(id);
+pub(crate) fn remove(dirs: &DataDir, id: VolumeId) -> Result<(), RemovalError> {
+    let volume = dirs.volume(id);
     let directory = volume.root().to_owned();
     let failed = |source: io::Error| RemovalError::Failed { directory: directory.clone(), source };
     match fs::symlink_metadata(&directory) {
@@ -30,14 +30,14 @@ pub(crate) fn remove(home: &DataDir, id: VolumeId) -> Result<(), RemovalError> {
     if has_mounts(&directory) {
         return Err(RemovalError::Mounted { directory });
     }
-    set_aside(home, &directory).map_err(failed)?;
-    delete_removed(home);
+    move_to_trash(dirs, &directory).map_err(failed)?;
+    delete_removed(dirs);
     Ok(())
 }
 
 /// Moves a directory to those that [`delete_removed`] deletes.
-pub(crate) fn set_aside(home: &DataDir, directory: &Path) -> io::Result<()> {
-    let removed = home.removed_volumes();
+pub(crate) fn move_to_trash(dirs: &DataDir, directory: &Path) -> io::Result<()> {
+    let removed = dirs.removed_volumes();
     fs::create_dir_all(&removed)?;
     let name = directory.file_name().unwrap_or_default().to_string_lossy();
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
@@ -56,8 +56,8 @@ pub(crate) enum RemovalError {
 }
 
 /// Deletes the files of removed volumes in a separate thread, including those that an earlier agent did not finish.
-pub(crate) fn delete_removed(home: &DataDir) {
-    let Ok(removed) = fs::read_dir(home.removed_volumes()) else { return };
+pub(crate) fn delete_removed(dirs: &DataDir) {
+    let Ok(removed) = fs::read_dir(dirs.removed_volumes()) else { return };
     trash::delete_in_background(removed.flatten().map(|entry| entry.path()).collect());
 }
 
@@ -70,17 +70,17 @@ mod tests {
     #[test]
     fn what_is_removed_is_gone_at_once_and_then_deleted() {
         let root = tempfile::tempdir().unwrap();
-        let home = DataDir::new(root.path());
+        let dirs = DataDir::new(root.path());
         let [removed, kept] = [0, 1].map(|number| VolumeId::derive(&number));
-        remove(&home, removed).unwrap();
+        remove(&dirs, removed).unwrap();
         for id in [removed, kept] {
-            fs::create_dir_all(home.volume(id).data().join("deep")).unwrap();
+            fs::create_dir_all(dirs.volume(id).data().join("deep")).unwrap();
         }
-        remove(&home, removed).unwrap();
-        assert!(!home.volume(removed).root().exists());
-        assert!(home.volume(kept).data().join("deep").exists());
+        remove(&dirs, removed).unwrap();
+        assert!(!dirs.volume(removed).root().exists());
+        assert!(dirs.volume(kept).data().join("deep").exists());
         let start = Instant::now();
-        while fs::read_dir(home.removed_volumes()).unwrap().next().is_some() {
+        while fs::read_dir(dirs.removed_volumes()).unwrap().next().is_some() {
             assert!(start.elapsed() < Duration::from_secs(10));
             std::thread::sleep(Duration::from_millis(5));
         }

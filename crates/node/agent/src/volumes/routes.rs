@@ -20,14 +20,14 @@ use rustix::fs::statvfs;
 use tokio::task::spawn_blocking;
 use tokio_util::io::{ReaderStream, SyncIoBridge};
 
-use super::{MEASURING, VolumeHolds, removal};
+use super::{MEASURE_TIMEOUT, VolumeHolds, removal};
 use crate::api::error_response;
 
 /// The header with the size of a volume, in bytes.
-pub(super) const SIZE: HeaderName = HeaderName::from_static("icefield-size");
+pub(super) const SIZE_HEADER: HeaderName = HeaderName::from_static("icefield-size");
 
 /// The bytes that may wait on their way to the other node.
-const BUFFER: usize = 256 << 10;
+const BUFFER_SIZE: usize = 256 << 10;
 
 /// The node that sends a request; `None` in a cluster without certificates.
 #[derive(Debug, Clone)]
@@ -46,9 +46,9 @@ pub(crate) fn for_nodes(holds: VolumeHolds) -> Router {
 /// Returns the size of a volume, which is 0 if this node has no copy, and the free space for volumes.
 async fn measure(State(holds): State<VolumeHolds>, Path(id): Path<VolumeId>) -> Response {
     let measure = move || {
-        let home = holds.store().home();
-        let disk = statvfs(home.volumes()).or_else(|_| statvfs(home.root()))?;
-        let size = disk_usage(&home.volume(id).data(), MEASURING)?;
+        let dirs = holds.store().dirs();
+        let disk = statvfs(dirs.volumes()).or_else(|_| statvfs(dirs.root()))?;
+        let size = disk_usage(&dirs.volume(id).data(), MEASURE_TIMEOUT)?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
         Ok::<_, io::Error>(VolumeSize { size: Bytes::new(size), free: Bytes::new(free) })
     };
@@ -59,8 +59,8 @@ async fn measure(State(holds): State<VolumeHolds>, Path(id): Path<VolumeId>) -> 
 }
 
 async fn remove(State(holds): State<VolumeHolds>, Path(id): Path<VolumeId>) -> Response {
-    let home = holds.store().home().clone();
-    let removed = spawn_blocking(move || removal::remove(&home, id)).await;
+    let dirs = holds.store().dirs().clone();
+    let removed = spawn_blocking(move || removal::remove(&dirs, id)).await;
     holds.notify();
     match removed {
         Ok(Ok(())) => StatusCode::NO_CONTENT.into_response(),
@@ -79,18 +79,18 @@ async fn send(
     else {
         return error_response(ErrorCode::NotFound, "no such volume moves to your node");
     };
-    let volume = holds.store().home().volume(id);
+    let volume = holds.store().dirs().volume(id);
     // A process that is none of this agent's could still write.
-    if !sent.is_still || !matches!(lock_holder(&volume.lock()), Ok(None)) {
+    if !sent.is_quiesced || !matches!(lock_holder(&volume.lock()), Ok(None)) {
         return error_response(ErrorCode::Unavailable, "its replica has not exited yet");
     }
     let to = sent.send.to.clone();
     let data = volume.data();
-    let prepared = spawn_blocking(move || holds.store().seal(&sent.send).and_then(|()| disk_usage(&data, MEASURING)));
+    let prepared = spawn_blocking(move || holds.store().seal(&sent.send).and_then(|()| disk_usage(&data, MEASURE_TIMEOUT)));
     match prepared.await.map_err(io::Error::other).flatten() {
         Ok(size) => {
             tracing::info!(volume = %id, %to, size, "copying a volume to another node");
-            ([(SIZE, size.to_string())], archive(volume.data())).into_response()
+            ([(SIZE_HEADER, size.to_string())], archive(volume.data())).into_response()
         }
         Err(error) => {
             tracing::warn!(volume = %id, %error, "cannot send a volume");
@@ -101,12 +101,12 @@ async fn send(
 
 /// Returns an archive of a volume's data as it is made. It breaks off if a file cannot be read.
 fn archive(data: PathBuf) -> Body {
-    let (near, far) = tokio::io::duplex(BUFFER);
+    let (near, far) = tokio::io::duplex(BUFFER_SIZE);
     let near = SyncIoBridge::new(near);
     spawn_blocking(move || {
         if let Err(error) = pack_exactly(&[(VolumeDir::DATA, &data)], near) {
             tracing::warn!(directory = %data.display(), %error, "a volume was not copied to another node");
         }
     });
-    Body::from_stream(ReaderStream::with_capacity(far, BUFFER))
+    Body::from_stream(ReaderStream::with_capacity(far, BUFFER_SIZE))
 }

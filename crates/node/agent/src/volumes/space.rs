@@ -6,16 +6,16 @@ use icefield_spec::Bytes;
 use rustix::fs::statvfs;
 
 /// The space that a copy leaves on the disk, in bytes. With less, the node would get no new replicas.
-const RESERVE: u64 = 256 << 20;
+const RESERVED_BYTES: u64 = 256 << 20;
 
 /// The bytes after which the space is looked at again.
-const STEP: u64 = 32 << 20;
+const CHECK_EVERY_BYTES: u64 = 32 << 20;
 
 /// Returns the free space for volumes in `directory`, without the reserve. Creates the directory if it does not exist.
 pub(super) fn free_for_copies(directory: &Path) -> io::Result<u64> {
     fs::create_dir_all(directory)?;
     let disk = statvfs(directory)?;
-    Ok(disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(RESERVE))
+    Ok(disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(RESERVED_BYTES))
 }
 
 /// Reads an archive whose files go to the disk of `directory`, as long as that has space. An archive may be larger than its sender says.
@@ -27,16 +27,16 @@ pub(crate) struct SpaceLimitedReader<R> {
 
 impl<R> SpaceLimitedReader<R> {
     pub(crate) fn new(from: R, directory: &Path) -> Self {
-        Self { from, directory: directory.to_owned(), unchecked: STEP }
+        Self { from, directory: directory.to_owned(), unchecked: CHECK_EVERY_BYTES }
     }
 }
 
 impl<R: Read> Read for SpaceLimitedReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.unchecked >= STEP {
+        if self.unchecked >= CHECK_EVERY_BYTES {
             self.unchecked = 0;
-            if free_for_copies(&self.directory)? < STEP {
-                let message = format!("the disk has too little space; {} stay free", Bytes::new(RESERVE));
+            if free_for_copies(&self.directory)? < CHECK_EVERY_BYTES {
+                let message = format!("the disk has too little space; {} stay free", Bytes::new(RESERVED_BYTES));
                 return Err(io::Error::new(io::ErrorKind::StorageFull, message));
             }
         }

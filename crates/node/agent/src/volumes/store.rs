@@ -15,12 +15,12 @@ use icefield_spec::Name;
 use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx, syncfs};
 
-use super::removal::{delete_removed, set_aside};
+use super::removal::{delete_removed, move_to_trash};
 
 /// The volumes on the node's disk. All methods block.
 #[derive(Debug, Clone)]
 pub(crate) struct VolumeStore {
-    home: DataDir,
+    dirs: DataDir,
     /// Held while metadata is read in order to change it.
     changes: Arc<Mutex<()>>,
 }
@@ -43,23 +43,23 @@ pub(crate) struct Scan {
 }
 
 impl VolumeStore {
-    pub(crate) fn new(home: DataDir) -> Self {
-        Self { home, changes: Arc::default() }
+    pub(crate) fn new(dirs: DataDir) -> Self {
+        Self { dirs, changes: Arc::default() }
     }
 
-    pub(crate) const fn home(&self) -> &DataDir {
-        &self.home
+    pub(crate) const fn dirs(&self) -> &DataDir {
+        &self.dirs
     }
 
-    /// Prepares the `wanted` volumes as their plan says, and returns all volumes.
+    /// Prepares the `desired` volumes as their plan says, and returns all volumes.
     ///
     /// # Errors
     /// The volumes cannot be listed, or an import cannot be finished.
-    pub(crate) fn sync(&self, wanted: &[DesiredVolume]) -> io::Result<Scan> {
+    pub(crate) fn sync(&self, desired: &[DesiredVolume]) -> io::Result<Scan> {
         let _changes = self.lock();
         self.finish_imports()?;
         let mut scan = Scan::default();
-        for DesiredVolume { planned, owner, key } in wanted {
+        for DesiredVolume { planned, owner, key } in desired {
             let stored = self.inspect(planned.id);
             if let Some(metadata) = VolumeMetadata::update(planned, owner, key, stored.as_ref())
                 && let Err(error) = self.write(&metadata, stored.is_none())
@@ -68,8 +68,8 @@ impl VolumeStore {
             }
         }
         // The planned ones come first, in case there are too many to report.
-        let planned = wanted.iter().map(|volume| volume.planned.id);
-        for id in planned.chain(volume_ids(&self.home.volumes())?) {
+        let planned = desired.iter().map(|volume| volume.planned.id);
+        for id in planned.chain(volume_ids(&self.dirs.volumes())?) {
             if scan.volumes.len() < VolumeInventory::MAX {
                 scan.volumes.extend(self.inspect(id).map(|stored| (id, stored)));
             }
@@ -80,7 +80,7 @@ impl VolumeStore {
     /// Returns what the disk has of a volume; `None` if it has no data directory. A symbolic link is none: the agent would hand its
     /// target over to the replica's user.
     pub(crate) fn inspect(&self, id: VolumeId) -> Option<StoredVolume> {
-        let volume = self.home.volume(id);
+        let volume = self.dirs.volume(id);
         fs::symlink_metadata(volume.data()).ok().filter(fs::Metadata::is_dir)?;
         let metadata = record::read::<VolumeMetadata>(&volume.metadata()).ok().flatten();
         Some(StoredVolume { metadata: metadata.filter(|own| own.id == id), mounted: is_mount_point(&volume.data()) })
@@ -104,8 +104,8 @@ impl VolumeStore {
     pub(crate) fn add_copy(&self, staged: &Path, metadata: &VolumeMetadata) -> io::Result<()> {
         write_metadata(&VolumeDir::new(staged), metadata)?;
         syncfs(File::open(staged)?)?;
-        fs::rename(staged, self.home.volume(metadata.id).root())?;
-        sync_directory(&self.home.volumes())
+        fs::rename(staged, self.dirs.volume(metadata.id).root())?;
+        sync_directory(&self.dirs.volumes())
     }
 
     /// Replaces the data of `volumes` by the subdirectories of `staged` that are named by their keys. A volume without one becomes
@@ -115,7 +115,7 @@ impl VolumeStore {
     /// A volume is missing or on another file system, or the disk cannot be written.
     pub(crate) fn import(&self, staged: &Path, volumes: &BTreeMap<Name, VolumeId>) -> io::Result<()> {
         for (key, id) in volumes {
-            let data = self.home.volume(*id).data();
+            let data = self.dirs.volume(*id).data();
             let device = fs::metadata(&data).map_err(|error| io::Error::other(format!("volume {key}: {error}")))?.dev();
             if is_mount_point(&data) || device != fs::metadata(staged)?.dev() {
                 return Err(io::Error::other(format!("the volume {key} is on a file system of its own")));
@@ -127,35 +127,35 @@ impl VolumeStore {
         syncfs(File::open(staged)?)?;
         let _changes = self.lock();
         self.finish_imports()?;
-        fs::rename(staged, self.home.imported_volumes())?;
-        sync_directory(&self.home.volumes())?;
+        fs::rename(staged, self.dirs.imported_volumes())?;
+        sync_directory(&self.dirs.volumes())?;
         self.finish_imports()
     }
 
     fn finish_imports(&self) -> io::Result<()> {
-        let imported = self.home.imported_volumes();
+        let imported = self.dirs.imported_volumes();
         if !imported.exists() {
             return Ok(());
         }
         for id in volume_ids(&imported)? {
-            let volume = self.home.volume(id);
+            let volume = self.dirs.volume(id);
             if volume.data().exists() {
-                set_aside(&self.home, &volume.data())?;
+                move_to_trash(&self.dirs, &volume.data())?;
             }
             fs::rename(imported.join(id.to_string()), volume.data())?;
             sync_directory(volume.root())?;
         }
         fs::remove_dir(&imported)?;
-        delete_removed(&self.home);
-        sync_directory(&self.home.volumes())
+        delete_removed(&self.dirs);
+        sync_directory(&self.dirs.volumes())
     }
 
     fn write(&self, metadata: &VolumeMetadata, is_new: bool) -> io::Result<()> {
-        let volume = self.home.volume(metadata.id);
+        let volume = self.dirs.volume(metadata.id);
         if is_new {
             create_directory(&volume.data())?;
-            sync_directory(&self.home.volumes())?;
-            sync_directory(self.home.root())?;
+            sync_directory(&self.dirs.volumes())?;
+            sync_directory(self.dirs.root())?;
         }
         write_metadata(&volume, metadata)
     }
@@ -199,7 +199,7 @@ mod tests {
 
     use super::*;
 
-    fn wanted(key: &str, preparation: Option<Preparation>) -> DesiredVolume {
+    fn desired(key: &str, preparation: Option<Preparation>) -> DesiredVolume {
         let planned = PlannedVolume { id: VolumeId::derive(&key), epoch: Epoch::FIRST, preparation };
         DesiredVolume { planned, owner: "db/0".parse().unwrap(), key: key.parse().unwrap() }
     }
@@ -209,37 +209,37 @@ mod tests {
         let root = TempDir::new().unwrap();
         let store = VolumeStore::new(DataDir::new(root.path()));
         for key in keys {
-            store.sync(&[wanted(key, Some(Preparation::Create))]).unwrap();
+            store.sync(&[desired(key, Some(Preparation::Create))]).unwrap();
             fs::write(data(&store, key).join("rows"), key).unwrap();
         }
         (root, store)
     }
 
     fn data(store: &VolumeStore, key: &str) -> std::path::PathBuf {
-        store.home.volume(VolumeId::derive(&key)).data()
+        store.dirs.volume(VolumeId::derive(&key)).data()
     }
 
     fn fault(store: &VolumeStore, key: &str) -> Option<VolumeFault> {
-        let wanted = wanted(key, None);
-        let scan = store.sync(std::slice::from_ref(&wanted)).unwrap();
-        VolumeFault::of(&wanted.planned, scan.volumes.get(&wanted.planned.id))
+        let desired = desired(key, None);
+        let scan = store.sync(std::slice::from_ref(&desired)).unwrap();
+        VolumeFault::of(&desired.planned, scan.volumes.get(&desired.planned.id))
     }
 
     #[test]
     fn a_missing_volume_is_not_created_again() {
         let (root, store) = store_with(&["data"]);
         assert_eq!(fault(&store, "data"), None);
-        fs::rename(store.home.volumes(), root.path().join("away")).unwrap();
+        fs::rename(store.dirs.volumes(), root.path().join("away")).unwrap();
         assert_eq!(fault(&store, "data"), Some(VolumeFault::Missing));
-        assert!(!store.home.volumes().exists());
-        fs::rename(root.path().join("away"), store.home.volumes()).unwrap();
+        assert!(!store.dirs.volumes().exists());
+        fs::rename(root.path().join("away"), store.dirs.volumes()).unwrap();
         assert_eq!(fault(&store, "data"), None);
     }
 
     #[test]
     fn neither_a_link_nor_another_volume_passes_for_the_data() {
         let (_root, store) = store_with(&["data", "logs"]);
-        let [own, other] = ["data", "logs"].map(|key| store.home.volume(VolumeId::derive(&key)));
+        let [own, other] = ["data", "logs"].map(|key| store.dirs.volume(VolumeId::derive(&key)));
         fs::copy(other.metadata(), own.metadata()).unwrap();
         assert_eq!(fault(&store, "data"), Some(VolumeFault::Damaged));
         fs::remove_dir_all(other.data()).unwrap();
@@ -251,11 +251,11 @@ mod tests {
     fn an_import_that_a_crash_has_interrupted_is_finished() {
         let (_root, store) = store_with(&["data", "logs"]);
         for key in ["data", "logs"] {
-            let imported = store.home.imported_volumes().join(VolumeId::derive(&key).to_string());
+            let imported = store.dirs.imported_volumes().join(VolumeId::derive(&key).to_string());
             fs::create_dir_all(&imported).unwrap();
             fs::write(imported.join("rows"), "imported").unwrap();
         }
-        set_aside(&store.home, &data(&store, "data")).unwrap();
+        move_to_trash(&store.dirs, &data(&store, "data")).unwrap();
         assert_eq!(fault(&store, "data"), None);
         for key in ["data", "logs"] {
             assert_eq!(fs::read_to_string(data(&store, key).join("rows")).unwrap(), "imported");

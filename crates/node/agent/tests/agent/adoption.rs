@@ -58,7 +58,7 @@ async fn an_end_without_an_agent_is_told_later() {
     let mut fixture = Fixture::running().await;
     fixture.want(1, &[("web/0", &sh("trap 'exit 7' USR1; while :; do sleep 0.02; done"))]);
     let pid = fixture.healthy("web/0").await;
-    fixture.lose_agent();
+    fixture.kill_agent();
     signal(pid, "USR1");
     until("it ended", || fixture.replica_path("web/0", "exit.json").exists()).await;
     fixture.start().await;
@@ -74,7 +74,7 @@ async fn what_changed_meanwhile_is_made_true() {
     let new = exec(&["sleep", "2000"]);
     fixture.want(1, &[("web/0", &old), ("web/1", &old), ("web/2", &old)]);
     let pids = [fixture.healthy("web/0").await, fixture.healthy("web/1").await, fixture.healthy("web/2").await];
-    fixture.lose_agent();
+    fixture.kill_agent();
     fixture.want(2, &[("web/1", &new), ("web/2", &old)]);
     fixture.start().await;
     fixture.gone("web/0").await;
@@ -110,7 +110,7 @@ async fn a_pulled_plug_leaves_nothing() {
     fixture.want(1, &[("web/0", &unit), ("web/1", &exec(&["sleep", "1000"]))]);
     let pids = [fixture.healthy("web/0").await, fixture.healthy("web/1").await];
     let child = number_in(&child).await;
-    fixture.lose_agent();
+    fixture.kill_agent();
     assert_eq!(kill_all(&fixture.data()).unwrap(), 2);
     assert!(pids.iter().all(|pid| !runs(*pid)));
     until("the child has exited", || !runs(child)).await;

@@ -17,7 +17,7 @@ async fn a_number_that_another_process_has_is_not_mistaken() {
     let mut fixture = Fixture::running().await;
     fixture.want(1, &[("web/0", &exec(&["sleep", "1000"]))]);
     let pid = fixture.healthy("web/0").await;
-    fixture.lose_agent();
+    fixture.kill_agent();
     let mut innocent = std::process::Command::new("sleep").arg("1000").spawn().unwrap();
     let record = fixture.replica_path("web/0", "process.json");
     let text = std::fs::read_to_string(&record).unwrap();
@@ -42,7 +42,7 @@ async fn junk_records_of_a_running_replica_end_it() {
         let mut fixture = Fixture::running().await;
         fixture.want(1, &[("web/0", &exec(&["sleep", "1000"]))]);
         let pid = fixture.healthy("web/0").await;
-        fixture.lose_agent();
+        fixture.kill_agent();
         std::fs::write(fixture.replica_path("web/0", file), b"{\"run\": \xff\x00").unwrap();
         fixture.start().await;
         let report = fixture.report("web/0", |report| report.pid.is_some_and(|now| now != pid)).await;
@@ -56,7 +56,7 @@ async fn junk_records_of_an_ended_replica_are_passed_over() {
         let mut fixture = Fixture::running().await;
         fixture.want(1, &[("web/0", &exec(&["sleep", "1000"]))]);
         let pid = fixture.healthy("web/0").await;
-        fixture.lose_agent();
+        fixture.kill_agent();
         crate::fixture::signal(pid, "KILL");
         until("it ended", || fixture.replica_path("web/0", "exit.json").exists()).await;
         std::fs::write(fixture.replica_path("web/0", file), b"[]junk\xff").unwrap();
@@ -69,7 +69,7 @@ async fn a_junk_generation_is_asked_for_anew() {
     let mut fixture = Fixture::running().await;
     fixture.want(4, &[("web/0", &exec(&["sleep", "1000"]))]);
     let pid = fixture.healthy("web/0").await;
-    fixture.lose_agent();
+    fixture.kill_agent();
     std::fs::write(fixture.data().join("generation.json"), b"{\"number\": 4, ").unwrap();
     fixture.start().await;
     let complaint =

@@ -8,7 +8,7 @@ use std::time::Duration;
 use icefield_lab::require;
 
 /// A cgroup in every hierarchy. Dropping this kills its processes and removes it.
-pub(crate) struct ControlGroup(String);
+pub(crate) struct Cgroup(String);
 
 /// Moves the shell into the group that `GROUP` names. Hierarchies in which a new group needs settings first are skipped.
 const ENTER: &str = r#"
@@ -24,7 +24,7 @@ pub(crate) fn manager() -> PathBuf {
     require::program("/lib/systemd/systemd")
 }
 
-impl ControlGroup {
+impl Cgroup {
     /// Returns a group whose name is unique, because it comes from a unique `directory`.
     pub(crate) fn of(directory: &Path) -> Self {
         Self(format!("icefield-test-{}", directory.file_name().unwrap().to_str().unwrap().replace('.', "")))
@@ -53,7 +53,7 @@ impl ControlGroup {
     }
 }
 
-impl Drop for ControlGroup {
+impl Drop for Cgroup {
     fn drop(&mut self) {
         for _ in 0..200 {
             let left: usize = self.groups().iter().map(|group| clear(group)).sum();

@@ -37,7 +37,7 @@ async fn a_newer_generation_comes_before_the_one_that_an_agent_ended_over() {
     fixture.want(1, &[("web/0", &counted(&count)), ("api/0", &counted(&other))]);
     let web = fixture.healthy("web/0").await;
     let api = fixture.healthy("api/0").await;
-    fixture.lose_agent();
+    fixture.kill_agent();
     signal(web, "KILL");
     fixture.want(2, &[("api/0", &counted(&other))]);
     fixture.start().await;
@@ -52,7 +52,7 @@ async fn without_a_server_the_old_one_is_taken_up_after_a_while() {
     let count = fixture.path("count");
     fixture.want(1, &[("web/0", &counted(&count))]);
     let web = fixture.healthy("web/0").await;
-    fixture.lose_agent();
+    fixture.kill_agent();
     signal(web, "KILL");
     fixture.cluster.stop();
     let start = Instant::now();
@@ -69,7 +69,7 @@ async fn an_agent_that_ends_long_after_it_took_up_its_generation_delays_nothing(
     let web = fixture.healthy("web/0").await;
     let note = fixture.data().join("taking-up.json");
     until("the agent goes by it for long enough", || !note.exists()).await;
-    fixture.lose_agent();
+    fixture.kill_agent();
     signal(web, "KILL");
     fixture.cluster.stop();
     fixture.start_with(with(&fixture, 50, 60_000)).await;

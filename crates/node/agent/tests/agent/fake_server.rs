@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 #[derive(Clone)]
-pub(crate) struct StandIn {
+pub(crate) struct FakeServer {
     pub(crate) url: String,
     generation: watch::Sender<Option<Generation>>,
     heartbeat: watch::Sender<Option<Heartbeat>>,
@@ -36,7 +36,7 @@ struct Wait {
     wait: Option<u64>,
 }
 
-impl StandIn {
+impl FakeServer {
     pub(crate) async fn start() -> Self {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
@@ -72,12 +72,12 @@ impl StandIn {
     }
 
     /// Sets the time for which singletons may run after each heartbeat.
-    pub(crate) fn promise(&self, fence: Option<Millis>) {
+    pub(crate) fn grant_lease(&self, fence: Option<Millis>) {
         self.fence.send_replace(fence);
     }
 
     /// Sets the time between heartbeats.
-    pub(crate) fn set_pace(&self, every: Millis) {
+    pub(crate) fn set_interval(&self, every: Millis) {
         self.every.send_replace(every);
     }
 

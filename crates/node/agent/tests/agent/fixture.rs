@@ -21,7 +21,7 @@ use icefield_plan::{
 use icefield_spec::{Bytes, Cpu, Health, Millis, Name, Probe, Run, Unit};
 use icefield_worker::TemplateWorker;
 
-use crate::fake_server::StandIn;
+use crate::fake_server::FakeServer;
 
 pub(crate) fn block_on(test: impl Future<Output = ()>) {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(test);
@@ -53,11 +53,11 @@ pub(crate) fn check(script: &str) -> Health {
 }
 
 /// The id of a replica, its unit and its ports.
-pub(crate) type Wanted<'a> = (&'a str, &'a Unit, &'a [(&'a str, u16)]);
+pub(crate) type DesiredReplica<'a> = (&'a str, &'a Unit, &'a [(&'a str, u16)]);
 
 pub(crate) struct Fixture {
     directory: tempfile::TempDir,
-    pub(crate) cluster: StandIn,
+    pub(crate) cluster: FakeServer,
     agent: Option<Agent>,
     pub(crate) log: LogLimits,
 }
@@ -65,7 +65,7 @@ pub(crate) struct Fixture {
 impl Fixture {
     pub(crate) async fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
-        Self { directory, cluster: StandIn::start().await, agent: None, log: LogLimits::default() }
+        Self { directory, cluster: FakeServer::start().await, agent: None, log: LogLimits::default() }
     }
 
     /// Returns a node with a running agent.
@@ -106,7 +106,7 @@ impl Fixture {
     }
 
     /// Ends the agent immediately, as if it were killed.
-    pub(crate) fn lose_agent(&mut self) {
+    pub(crate) fn kill_agent(&mut self) {
         self.agent = None;
     }
 
@@ -132,7 +132,7 @@ impl Fixture {
         self.want_with_ports(number, &with_ports);
     }
 
-    pub(crate) fn want_with_ports(&self, number: u64, replicas: &[Wanted<'_>]) {
+    pub(crate) fn want_with_ports(&self, number: u64, replicas: &[DesiredReplica<'_>]) {
         let generation = generation(number, replicas);
         self.create_volumes(&generation.config);
         self.cluster.offer(generation);
@@ -190,7 +190,7 @@ fn planned_volume(replica: &str, key: &Name) -> PlannedVolume {
     PlannedVolume { id: VolumeId::derive(&(replica, key)), epoch: Epoch::FIRST, preparation: None }
 }
 
-pub(crate) fn generation(number: u64, replicas: &[Wanted<'_>]) -> Generation {
+pub(crate) fn generation(number: u64, replicas: &[DesiredReplica<'_>]) -> Generation {
     let mut plan = NodeConfig {
         schema: NODE_CONFIG_SCHEMA,
         cluster: name("test"),

@@ -8,13 +8,13 @@ use tokio::net::TcpStream;
 use crate::fixture::token;
 
 /// Sends a request for `path` and returns the connection.
-pub(crate) async fn ask(target: SocketAddr, path: &str) -> TcpStream {
+pub(crate) async fn send_request(target: SocketAddr, path: &str) -> TcpStream {
     let authorization = format!("Authorization: Bearer {}\r\n", token().of_node("n1").reveal());
-    ask_with(target, path, &authorization).await
+    send_request_with(target, path, &authorization).await
 }
 
 /// Sends a request for `path` with other lines in its head.
-pub(crate) async fn ask_with(target: SocketAddr, path: &str, head: &str) -> TcpStream {
+pub(crate) async fn send_request_with(target: SocketAddr, path: &str, head: &str) -> TcpStream {
     let mut stream = TcpStream::connect(target).await.unwrap();
     let request = format!("GET {path} HTTP/1.1\r\nHost: {target}\r\nConnection: close\r\n{head}\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
@@ -24,7 +24,7 @@ pub(crate) async fn ask_with(target: SocketAddr, path: &str, head: &str) -> TcpS
 /// Returns the status and the body of a response, with its chunks joined.
 pub(crate) async fn get(target: SocketAddr, path: &str) -> (u16, Vec<u8>) {
     let mut answer = Vec::new();
-    ask(target, path).await.read_to_end(&mut answer).await.unwrap();
+    send_request(target, path).await.read_to_end(&mut answer).await.unwrap();
     let end = answer.windows(4).position(|window| window == b"\r\n\r\n").unwrap();
     let head = String::from_utf8_lossy(&answer[..end]).to_ascii_lowercase();
     let status = head.split(' ').nth(1).unwrap().parse().unwrap();

@@ -20,9 +20,9 @@ fn once(script: &str) -> Unit {
     Unit { once: true, singleton: true, ..sh(script) }
 }
 
-async fn promised() -> Fixture {
+async fn with_lease() -> Fixture {
     let fixture = Fixture::running().await;
-    fixture.cluster.promise(Some(Millis::new(10_000)));
+    fixture.cluster.grant_lease(Some(Millis::new(10_000)));
     fixture
 }
 
@@ -31,7 +31,7 @@ fn lines(file: &Path) -> usize {
 }
 
 async fn it_ends_and_is_told_of() {
-    let fixture = promised().await;
+    let fixture = with_lease().await;
     let starts = fixture.path("starts");
     let script = |then: &str| once(&format!("echo x >> {}; {then}", starts.display()));
     fixture.want(1, &[("move/0", &script("exit 0")), ("move/1", &script("exit 3"))]);
@@ -44,7 +44,7 @@ async fn it_ends_and_is_told_of() {
 }
 
 async fn the_next_agent_tells_of_an_end_that_none_has_seen() {
-    let mut fixture = promised().await;
+    let mut fixture = with_lease().await;
     let starts = fixture.path("starts");
     let go = fixture.path("go");
     let unit = once(&format!("echo x >> {}; while [ ! -e {} ]; do sleep 0.02; done", starts.display(), go.display()));
@@ -61,7 +61,7 @@ async fn the_next_agent_tells_of_an_end_that_none_has_seen() {
 
 async fn without_its_records_it_is_not_run_again() {
     for lost in [&["process.json", "exit.json"][..], &["run.json", "process.json", "exit.json"]] {
-        let mut fixture = promised().await;
+        let mut fixture = with_lease().await;
         let starts = fixture.path("starts");
         fixture.want(1, &[("move/0", &once(&format!("echo x >> {}", starts.display())))]);
         fixture.report("move/0", |report| report.state == ReplicaState::Completed).await;
@@ -76,7 +76,7 @@ async fn without_its_records_it_is_not_run_again() {
 }
 
 async fn what_it_wrote_stays_when_it_goes() {
-    let fixture = promised().await;
+    let fixture = with_lease().await;
     fixture.want(1, &[("move/0", &once("echo moved"))]);
     fixture.report("move/0", |report| report.state == ReplicaState::Completed).await;
     fixture.want(2, &[]);

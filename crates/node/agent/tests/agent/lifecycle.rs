@@ -37,11 +37,11 @@ async fn running_with(timings: Timings) -> Fixture {
 
 async fn only_the_agent_of_a_small_fleet_asks_for_a_stream() {
     let mut fixture = Fixture::new().await;
-    fixture.cluster.set_pace(Millis::new(600));
+    fixture.cluster.set_interval(Millis::new(600));
     fixture.start().await;
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert!(!fixture.cluster.was_asked_for_stream());
-    fixture.cluster.set_pace(Millis::new(500));
+    fixture.cluster.set_interval(Millis::new(500));
     until("a stream", || fixture.cluster.was_asked_for_stream()).await;
 }
 
@@ -103,7 +103,7 @@ async fn what_is_not_wanted_is_asked_to_stop() {
 }
 
 async fn a_stubborn_replica_is_killed() {
-    let fixture = running_with(Timings { kill_again: NEVER, ..Timings::default() }).await;
+    let fixture = running_with(Timings { kill_retry_interval: NEVER, ..Timings::default() }).await;
     let ready = fixture.path("ready");
     let stubborn = sh(&format!("trap '' TERM; : > {}; while :; do sleep 0.05; done", ready.display()));
     fixture.want(1, &[("web/0", &stubborn)]);

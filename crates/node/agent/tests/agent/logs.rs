@@ -7,7 +7,7 @@ use icefield_api::{ErrorBody, ErrorCode};
 use tokio::io::AsyncReadExt as _;
 
 use crate::fixture::{Fixture, exec, sh, token, until};
-use crate::http::{ask, ask_with, get};
+use crate::http::{send_request, send_request_with, get};
 use crate::runner::tests;
 
 tests![
@@ -57,7 +57,7 @@ async fn logs_are_read_and_followed() {
     fixture.healthy("web/0").await;
     let (status, body) = get(fixture.api(), "/v1/replicas/web/0/logs?tail=2").await;
     assert_eq!((status, String::from_utf8(body).unwrap().as_str()), (200, "4\n5\n"));
-    let mut follow = ask(fixture.api(), "/v1/replicas/web/0/logs?tail=1&follow=true").await;
+    let mut follow = send_request(fixture.api(), "/v1/replicas/web/0/logs?tail=1&follow=true").await;
     let mut read = Vec::new();
     let mut wait = async |what: &str| {
         let reading = async {
@@ -98,7 +98,7 @@ async fn bad_requests_are_answered() {
     let of_cluster = format!("Authorization: Bearer {}\r\n", token().reveal());
     for head in ["", &of_cluster] {
         let mut answer = String::new();
-        let mut stream = ask_with(fixture.api(), "/v1/replicas/web/0/logs", head).await;
+        let mut stream = send_request_with(fixture.api(), "/v1/replicas/web/0/logs", head).await;
         stream.read_to_string(&mut answer).await.unwrap();
         assert!(answer.starts_with("HTTP/1.1 401 "), "{answer}");
     }

@@ -77,7 +77,7 @@ async fn what_took_the_port_of_a_restarting_agent_is_killed() {
     fixture.start_with(config(&fixture)).await;
     fixture.want(1, &[("thief/0", &listener(listen.port(), &fixture.path("taken")))]);
     let thief = fixture.healthy("thief/0").await;
-    fixture.lose_agent();
+    fixture.kill_agent();
     until("it has the port", || fixture.path("taken").exists()).await;
     fixture.start_with(config(&fixture)).await;
     assert_eq!(fixture.api(), listen);
@@ -113,7 +113,7 @@ async fn failures_count_on_when_another_agent_takes_over() {
     let unit = Unit { restart: RestartPolicy { attempts: Some(3), ..RestartPolicy::default() }, ..sh("exit 1") };
     fixture.want(1, &[("web/0", &unit)]);
     fixture.report("web/0", |report| report.restarts >= 2).await;
-    fixture.lose_agent();
+    fixture.kill_agent();
     fixture.start().await;
     let last = |report: &icefield_api::ReplicaReport| {
         report.message.as_ref().is_some_and(|message| message.contains("is not restarted any more"))

@@ -19,9 +19,9 @@ pub(crate) use tests;
 /// Runs the tests that the arguments of `cargo test` select.
 pub(crate) fn run(tests: &[Test]) -> ExitCode {
     /// The number of tests that run at once. It may exceed the number of CPUs, because tests mostly wait.
-    const AT_ONCE: usize = 4;
+    const TEST_THREADS: usize = 4;
     let mut arguments = Arguments::from_args();
-    arguments.test_threads.get_or_insert(AT_ONCE);
+    arguments.test_threads.get_or_insert(TEST_THREADS);
     let trial = |&(name, test): &Test| {
         Trial::test(name, move || {
             test();

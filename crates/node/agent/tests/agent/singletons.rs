@@ -19,12 +19,12 @@ tests![
 ];
 
 /// The lease that the stand-in grants to singletons. An agent on a busy machine must be able to restart within it.
-const PROMISE: Duration = Duration::from_secs(3);
+const LEASE: Duration = Duration::from_secs(3);
 /// The servers' `fence_margin`. This bound is one of safety, not of speed: after it, the singleton starts on another node.
-const SLACK: Duration = Duration::from_millis(500);
+const FENCE_MARGIN: Duration = Duration::from_millis(500);
 
-fn promise(fixture: &Fixture) {
-    fixture.cluster.promise(Some(PROMISE.into()));
+fn grant_lease(fixture: &Fixture) {
+    fixture.cluster.grant_lease(Some(LEASE.into()));
 }
 
 fn singleton() -> Unit {
@@ -35,7 +35,7 @@ fn singleton() -> Unit {
 async fn gone_in_time(pid: u32, since: Instant) {
     until("the singleton is gone", || !runs(pid)).await;
     let took = since.elapsed();
-    assert!(took <= PROMISE + SLACK, "it ran on for {took:?}");
+    assert!(took <= LEASE + FENCE_MARGIN, "it ran on for {took:?}");
 }
 
 async fn a_singleton_starts_only_with_a_promise() {
@@ -45,36 +45,36 @@ async fn a_singleton_starts_only_with_a_promise() {
     tokio::time::sleep(Duration::from_millis(300)).await;
     let beat = fixture.cluster.heartbeat(|_| true).await;
     assert!(!beat.replicas.iter().any(|report| report.replica.to_string() == "one/0" && report.pid.is_some()));
-    promise(&fixture);
+    grant_lease(&fixture);
     let pid = fixture.healthy("one/0").await;
-    tokio::time::sleep(PROMISE + SLACK * 2).await;
+    tokio::time::sleep(LEASE + FENCE_MARGIN * 2).await;
     assert!(runs(pid), "it is put off over and over");
-    fixture.cluster.promise(None);
+    fixture.cluster.grant_lease(None);
     gone_in_time(pid, Instant::now()).await;
     let report = fixture.report("one/0", |report| report.state == ReplicaState::Failed).await;
     assert_eq!(report.message.as_deref(), Some("killed: a singleton, and its node could not renew its lease"));
-    promise(&fixture);
+    grant_lease(&fixture);
     fixture.healthy("one/0").await;
 }
 
 /// The servers stop renewing the lease when a node has no singleton, as between two attempts of a job.
 async fn a_singleton_does_not_start_on_the_rest_of_an_old_lease() {
     let fixture = Fixture::running().await;
-    promise(&fixture);
+    grant_lease(&fixture);
     fixture.want(1, &[("one/0", &singleton())]);
     fixture.healthy("one/0").await;
-    fixture.cluster.promise(None);
-    tokio::time::sleep(PROMISE * 2 / 3).await;
+    fixture.cluster.grant_lease(None);
+    tokio::time::sleep(LEASE * 2 / 3).await;
     fixture.want(2, &[("two/0", &singleton())]);
-    tokio::time::sleep(PROMISE / 2).await;
-    promise(&fixture);
+    tokio::time::sleep(LEASE / 2).await;
+    grant_lease(&fixture);
     let report = fixture.report("two/0", |report| report.state == ReplicaState::Healthy).await;
     assert_eq!(report.restarts, 0, "{report:?}");
 }
 
 async fn a_killed_agent_takes_its_singletons_along_in_time() {
     let fixture = Fixture::new().await;
-    promise(&fixture);
+    grant_lease(&fixture);
     fixture.want(1, &[("one/0", &singleton()), ("web/0", &exec(&["sleep", "1000"]))]);
     let mut agent = fixture.start_process();
     let one = fixture.healthy("one/0").await;
@@ -87,7 +87,7 @@ async fn a_killed_agent_takes_its_singletons_along_in_time() {
 
 async fn an_agent_that_stands_still_takes_its_singletons_along_in_time() {
     let fixture = Fixture::new().await;
-    promise(&fixture);
+    grant_lease(&fixture);
     fixture.want(1, &[("one/0", &singleton()), ("web/0", &exec(&["sleep", "1000"]))]);
     let mut agent = fixture.start_process();
     let one = fixture.healthy("one/0").await;
@@ -103,7 +103,7 @@ async fn an_agent_that_stands_still_takes_its_singletons_along_in_time() {
 
 async fn an_agent_that_is_cut_off_takes_its_singletons_along_in_time() {
     let fixture = Fixture::running().await;
-    promise(&fixture);
+    grant_lease(&fixture);
     fixture.want(1, &[("one/0", &singleton()), ("web/0", &exec(&["sleep", "1000"]))]);
     let one = fixture.healthy("one/0").await;
     let web = fixture.healthy("web/0").await;
@@ -114,27 +114,27 @@ async fn an_agent_that_is_cut_off_takes_its_singletons_along_in_time() {
 
 async fn a_quick_restart_of_the_agent_does_a_singleton_no_harm() {
     let mut fixture = Fixture::running().await;
-    promise(&fixture);
+    grant_lease(&fixture);
     fixture.want(1, &[("one/0", &singleton())]);
     let pid = fixture.healthy("one/0").await;
     for _ in 0..3 {
-        fixture.lose_agent();
+        fixture.kill_agent();
         fixture.start().await;
         assert_eq!(fixture.healthy("one/0").await, pid);
-        tokio::time::sleep(PROMISE / 2).await;
+        tokio::time::sleep(LEASE / 2).await;
     }
     assert!(runs(pid));
 }
 
 async fn a_singleton_takes_its_descendants_along() {
     let mut fixture = Fixture::running().await;
-    promise(&fixture);
+    grant_lease(&fixture);
     let child = fixture.path("child");
     let script = format!("trap '' TERM; setsid sleep 1000 & echo $$! > {}; wait", child.display());
     fixture.want(1, &[("one/0", &Unit { singleton: true, ..sh(&script) })]);
     let pid = fixture.healthy("one/0").await;
     let child = crate::fixture::number_in(&child).await;
-    fixture.lose_agent();
+    fixture.kill_agent();
     let since = Instant::now();
     gone_in_time(pid, since).await;
     gone_in_time(child, since).await;

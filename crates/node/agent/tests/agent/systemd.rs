@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use icefield_agent::SystemdConfig;
 
-use crate::cgroup::{ControlGroup, manager};
+use crate::cgroup::{Cgroup, manager};
 
 /// The targets that a user's manager needs. They are created here, because it cannot see the machine's own units.
 const TARGETS: [&str; 8] = ["basic", "default", "exit", "paths", "shutdown", "slices", "sockets", "timers"];
@@ -22,7 +22,7 @@ exec unshare --mount sh -c 'mount -t tmpfs tmpfs /run/systemd && mkdir /run/syst
 
 pub(crate) struct Systemd {
     directory: tempfile::TempDir,
-    _group: ControlGroup,
+    _group: Cgroup,
     child: Child,
 }
 
@@ -40,7 +40,7 @@ impl Systemd {
             let text = format!("[Unit]\nDescription={target}\nDefaultDependencies=no\n");
             fs::write(own.join(format!("{target}.target")), text).unwrap();
         }
-        let group = ControlGroup::of(directory.path());
+        let group = Cgroup::of(directory.path());
         let child = group
             .command(START, &directory.path().join("log"))
             .env("HOME", directory.path())
@@ -51,7 +51,7 @@ impl Systemd {
             .unwrap();
         let systemd = Self { directory, _group: group, child };
         let begun = Instant::now();
-        while systemd.ask(&["show", "--property=Version", "--value"]).is_err() {
+        while systemd.systemctl(&["show", "--property=Version", "--value"]).is_err() {
             let log = fs::read_to_string(systemd.directory.path().join("log")).unwrap();
             assert!(begun.elapsed() < Duration::from_secs(30), "systemd does not come up: {log}");
             std::thread::sleep(Duration::from_millis(50));
@@ -64,7 +64,7 @@ impl Systemd {
     }
 
     /// Returns the output of `systemctl`, or its error.
-    pub(crate) fn ask(&self, arguments: &[&str]) -> Result<String, String> {
+    pub(crate) fn systemctl(&self, arguments: &[&str]) -> Result<String, String> {
         let mut command = Command::new("systemctl");
         command.args(["--user", "--no-pager"]).args(arguments);
         let output = command.env("XDG_RUNTIME_DIR", self.directory.path().join("run")).output().unwrap();
@@ -76,7 +76,7 @@ impl Systemd {
 
     /// Returns a property of a unit.
     pub(crate) fn property(&self, unit: &str, name: &str) -> String {
-        self.ask(&["show", &format!("--property={name}"), "--value", "--", unit]).unwrap()
+        self.systemctl(&["show", &format!("--property={name}"), "--value", "--", unit]).unwrap()
     }
 
     /// Returns a path in the directory that units are linked into.

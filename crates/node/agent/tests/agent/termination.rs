@@ -37,7 +37,7 @@ fn wrapped(fixture: &Fixture, launcher: &str) -> (Unit, PathBuf) {
     (Unit { stop_grace: Millis::new(15_000), ..exec(&["sh", outer.to_str().unwrap()]) }, notes)
 }
 
-async fn ends_well(launcher: &str) {
+async fn exits_gracefully(launcher: &str) {
     let fixture = Fixture::running().await;
     let (unit, notes) = wrapped(&fixture, launcher);
     fixture.want(1, &[("web/0", &unit)]);
@@ -50,11 +50,11 @@ async fn ends_well(launcher: &str) {
 }
 
 async fn what_a_start_script_started_has_the_grace_period() {
-    ends_well("").await;
+    exits_gracefully("").await;
 }
 
 async fn what_has_left_its_session_has_the_grace_period() {
-    ends_well("setsid --wait").await;
+    exits_gracefully("setsid --wait").await;
 }
 
 async fn a_program_is_asked_to_end_though_its_supervisor_cannot_be_told() {

@@ -61,7 +61,7 @@ async fn a_replica_starts_only_after_its_volume_is_recorded_and_never_on_a_repla
 
 async fn a_mount_that_cannot_be_made_says_what_is_missing() {
     let fixture = Fixture::running().await;
-    fixture.cluster.promise(Some(Millis::new(10_000)));
+    fixture.cluster.grant_lease(Some(Millis::new(10_000)));
     let mut unit = exec(&["sleep", "1000"]);
     let source = VolumeSource::Rbd { pool: "data".into(), image: "db".into(), filesystem: VolumeSource::ext4() };
     unit.volumes.insert(name("data"), Volume { size: None, source });

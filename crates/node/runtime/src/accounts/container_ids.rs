@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use icefield_spec::{Revision};
 use serde::{Deserialize, Serialize};
 
-use super::uids::{NumberError, owners};
+use super::uids::{UidError, owners};
 use crate::data::{DataDir};
 use crate::data::record::{self, Durability};
 
@@ -43,15 +43,15 @@ impl ContainerIds {
     ///
     /// # Errors
     /// All ranges are in use, or the allocation cannot be saved.
-    pub(super) fn of(home: &DataDir, namespace: Option<&str>) -> Result<Self, NumberError> {
+    pub(super) fn of(dirs: &DataDir, namespace: Option<&str>) -> Result<Self, UidError> {
         let namespace = namespace.unwrap_or_default();
-        let file = home.container_ids();
+        let file = dirs.container_ids();
         let mut known: BTreeMap<String, Self> = match record::read(&file) {
             Ok(known) => known.unwrap_or_default(),
             Err(error) => {
                 tracing::warn!(%error, "namespaces get new user IDs for containers; their files change owners");
                 // No namespace can have such a name, so these ranges stay reserved for as long as they own files.
-                owners(home)
+                owners(dirs)
                     .into_iter()
                     .filter_map(Self::containing)
                     .map(|ids| (format!("?{}", ids.first), ids))
@@ -62,8 +62,8 @@ impl ContainerIds {
             return Ok(*ids);
         }
         // Each branch of a repository has a namespace, so they come and go.
-        let with_files: BTreeSet<Self> = owners(home).into_iter().filter_map(Self::containing).collect();
-        if let Ok(replicas) = home.known_replicas() {
+        let with_files: BTreeSet<Self> = owners(dirs).into_iter().filter_map(Self::containing).collect();
+        if let Ok(replicas) = dirs.known_replicas() {
             let present: BTreeSet<&str> =
                 replicas.iter().map(|(id, _)| id.service.namespace().unwrap_or_default()).collect();
             known.retain(|other, ids| with_files.contains(ids) || present.contains(other.as_str()));
@@ -72,9 +72,9 @@ impl ContainerIds {
         let hash = u32::from_str_radix(&Revision::of(namespace).to_string()[..7], 16).unwrap_or(0);
         let mut candidates = (hash..hash + Self::RANGES)
             .map(|slot| Self { first: Self::ALL.start() + slot % Self::RANGES * Self::SIZE });
-        let ids = candidates.find(|ids| !taken.contains(ids)).ok_or(NumberError::NoneLeft)?;
+        let ids = candidates.find(|ids| !taken.contains(ids)).ok_or(UidError::Exhausted)?;
         known.insert(namespace.to_owned(), ids);
-        record::write(&file, &known, Durability::PowerLoss).map_err(NumberError::NotSaved)?;
+        record::write(&file, &known, Durability::PowerLoss).map_err(UidError::NotSaved)?;
         Ok(ids)
     }
 }

@@ -11,12 +11,12 @@ use icefield_spec::{Privilege, Run, ServiceName, SystemGroup, SystemUser, Unit};
 use parking_lot::{Mutex};
 
 pub use container_ids::ContainerIds;
-use uids::{Numbers};
+use uids::{UidAllocator};
 pub use uids::{SERVICE_UIDS};
 use passwd::{Passwd};
 
 use crate::data::{DataDir};
-use crate::data::access::{closed_ancestor};
+use crate::data::access::{inaccessible_ancestor};
 use crate::{Account, StartError};
 
 /// The user that owns the sockets of requests which the agent makes for a tenant.
@@ -41,17 +41,17 @@ pub enum ServiceUsers {
 #[derive(Debug)]
 pub struct Accounts {
     users: ServiceUsers,
-    numbers: Mutex<Numbers>,
+    uids: Mutex<UidAllocator>,
     /// The agent's data directory.
-    home: DataDir,
+    dirs: DataDir,
     /// The error that [`Accounts::check_access`] found at the start.
     closed: Option<InaccessibleDirectory>,
 }
 
 impl Accounts {
-    /// Loads the user IDs that earlier agents have allocated in `home`.
-    pub fn open(users: ServiceUsers, home: &DataDir) -> Self {
-        let mut accounts = Self { users, numbers: Mutex::new(Numbers::open(home)), home: home.clone(), closed: None };
+    /// Loads the user IDs that earlier agents have allocated in `dirs`.
+    pub fn open(users: ServiceUsers, dirs: &DataDir) -> Self {
+        let mut accounts = Self { users, uids: Mutex::new(UidAllocator::open(dirs)), dirs: dirs.clone(), closed: None };
         accounts.closed = accounts.check_access().err();
         accounts
     }
@@ -61,7 +61,7 @@ impl Accounts {
     /// # Errors
     /// They cannot.
     fn check_access(&self) -> Result<(), InaccessibleDirectory> {
-        match closed_ancestor(self.home.root()) {
+        match inaccessible_ancestor(self.dirs.root()) {
             Some(directory) if matches!(self.users, ServiceUsers::Own { .. }) => {
                 Err(InaccessibleDirectory(directory.to_owned()))
             }
@@ -104,18 +104,18 @@ impl Accounts {
             gid: number,
             group: None,
             groups: Vec::new(),
-            home_directory: work.to_owned(),
+            home: work.to_owned(),
             names: Some(names.to_owned()),
         };
         let mut account = match user {
             // Images expect to start as root, and to have other users.
             None if is_nixos || matches!(&unit.run, Run::Container(container) if container.vm.is_none()) => {
-                let ids = ContainerIds::of(&self.home, service.namespace()).map_err(StartError::retryable)?;
+                let ids = ContainerIds::of(&self.dirs, service.namespace()).map_err(StartError::retryable)?;
                 Account { names: None, ..unlisted(ids.first) }
             }
             None => {
-                let mut numbers = self.numbers.lock();
-                let number = numbers.of(service, &passwd);
+                let mut uids = self.uids.lock();
+                let number = uids.of(service, &passwd);
                 unlisted(number.map_err(StartError::retryable)?)
             }
             Some(user) => {
@@ -132,7 +132,7 @@ impl Accounts {
                 account
             }
         };
-        permissions::give(&mut account, &unit.process, &passwd, allowed)?;
+        permissions::grant(&mut account, &unit.process, &passwd, allowed)?;
         if !account.is_root() {
             self.check_access().map_err(StartError::retryable)?;
         }
@@ -149,14 +149,14 @@ impl Accounts {
         match &unit.user {
             Some(user) => passwd.find(user).map(|account| account.uid).or_else(|| user.number()),
             None => {
-                let mut numbers = self.numbers.lock();
-                numbers.of(service, &passwd).ok()
+                let mut uids = self.uids.lock();
+                uids.of(service, &passwd).ok()
             }
         }
     }
 
     /// True if the agent can give services the settings that only root can give.
-    pub fn have_rights(&self) -> bool {
+    pub fn is_privileged(&self) -> bool {
         self.users != ServiceUsers::Agent
     }
 
@@ -210,7 +210,7 @@ impl Accounts {
 pub struct InaccessibleDirectory(PathBuf);
 
 /// True if `number` is in the range for services' own users.
-pub fn is_own(number: u32) -> bool {
+pub fn is_service_uid(number: u32) -> bool {
     SERVICE_UIDS.contains(&number)
 }
 
@@ -225,7 +225,7 @@ fn user_of(privilege: &Privilege) -> Option<&SystemUser> {
 fn is_user_of(allowed: &Privilege, account: &Account, passwd: &Passwd) -> bool {
     let Some(user) = user_of(allowed) else { return false };
     let number = user.number().or_else(|| passwd.find(user).map(|found| found.uid));
-    number == Some(account.uid) && !is_own(account.uid) && !ContainerIds::ALL.contains(&account.uid)
+    number == Some(account.uid) && !is_service_uid(account.uid) && !ContainerIds::ALL.contains(&account.uid)
 }
 
 #[cfg(test)]

@@ -56,7 +56,7 @@ impl Passwd {
     }
 
     /// True if a user or a group has this number.
-    pub(super) fn has_number(&self, number: u32) -> bool {
+    pub(super) fn has_id(&self, number: u32) -> bool {
         let field = |line: &str| line.split(':').nth(2)?.parse::<u32>().ok();
         self.users.lines().chain(self.groups.lines()).filter_map(field).any(|taken| taken == number)
     }
@@ -125,7 +125,7 @@ mod tests {
         assert_eq!((postgres.uid, postgres.gid, postgres.groups.as_slice()), (105, 110, &[109][..]));
         assert_eq!(find("105"), Some(postgres));
         assert!(find("root").unwrap().is_root() && find("broken").is_none() && find("7").is_none());
-        assert!(passwd.has_number(109) && !passwd.has_number(70_000));
+        assert!(passwd.has_id(109) && !passwd.has_id(70_000));
     }
 
     #[test]

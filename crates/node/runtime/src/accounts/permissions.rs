@@ -13,7 +13,7 @@ use crate::{Account, StartError};
 ///
 /// # Errors
 /// A group or a capability is not allowed, or the machine has no such group.
-pub(super) fn give(
+pub(super) fn grant(
     account: &mut Account,
     process: &ProcessSettings,
     passwd: &Passwd,
@@ -26,7 +26,7 @@ pub(super) fn give(
             StartError::retryable(format!("this node has no group {group}; its base can declare one"))
         })?;
         match &allowed_groups {
-            Some(allowed) if !allowed.contains(&number) => Err(refusal(&Privilege::Group(group.clone()))),
+            Some(allowed) if !allowed.contains(&number) => Err(denied(&Privilege::Group(group.clone()))),
             _ => Ok(number),
         }
     };
@@ -39,7 +39,7 @@ pub(super) fn give(
     }
     let capabilities = process.capabilities.iter().copied().map(Privilege::Capability);
     match capabilities.into_iter().find(|one| allowed.is_some_and(|allowed| !allowed.contains(one))) {
-        Some(missing) => Err(refusal(&missing)),
+        Some(missing) => Err(denied(&missing)),
         None => Ok(()),
     }
 }
@@ -57,7 +57,7 @@ pub(super) fn groups(allowed: &[Privilege], passwd: &Passwd) -> BTreeSet<u32> {
     allowed.iter().flat_map(of).filter(|number| !SERVICE_UIDS.contains(number)).collect()
 }
 
-fn refusal(privilege: &Privilege) -> StartError {
+fn denied(privilege: &Privilege) -> StartError {
     let option = privilege.option();
     StartError::permanent(format!(
         "this node gives no service the {privilege}: leave it out of process(), or start its agent with {option}"
@@ -68,14 +68,14 @@ fn refusal(privilege: &Privilege) -> StartError {
 mod tests {
     use super::*;
 
-    fn given(uid: u32, process: &ProcessSettings, allowed: &[Privilege]) -> Result<(Option<u32>, Vec<u32>), String> {
+    fn granted(uid: u32, process: &ProcessSettings, allowed: &[Privilege]) -> Result<(Option<u32>, Vec<u32>), String> {
         let passwd = Passwd::of(
             "postgres:x:105:110::/:/bin/sh\nroot:x:0:0::/:/bin/sh\n",
             "ssl-cert:x:109:postgres\npostgres:x:110:\ndisk:x:6:\nodd:x:70007:\n",
         );
         let mut account =
             Account { name: "web".into(), uid, gid: uid, group: None, groups: vec![5], home: "/".into(), names: None };
-        match give(&mut account, process, &passwd, Some(allowed)) {
+        match grant(&mut account, process, &passwd, Some(allowed)) {
             Ok(()) => Ok((account.group, account.groups)),
             Err(error) => Err(error.message),
         }
@@ -92,24 +92,24 @@ mod tests {
             ..ProcessSettings::default()
         };
         let disk = [Privilege::Group(group("disk"))];
-        assert_eq!(given(70_001, &in_groups(&["6"]), &disk), Ok((None, vec![5, 6])));
-        let refused = given(70_001, &in_groups(&["disk"]), &[]).unwrap_err();
+        assert_eq!(granted(70_001, &in_groups(&["6"]), &disk), Ok((None, vec![5, 6])));
+        let refused = granted(70_001, &in_groups(&["disk"]), &[]).unwrap_err();
         assert!(refused.ends_with("start its agent with --allow-group disk"), "{refused}");
-        assert_eq!(given(0, &in_groups(&["disk"]), &[]), Ok((None, vec![5, 6])), "root may read all disks anyway");
+        assert_eq!(granted(0, &in_groups(&["disk"]), &[]), Ok((None, vec![5, 6])), "root may read all disks anyway");
         let postgres = [Privilege::User("postgres".parse().unwrap())];
         let settings = ProcessSettings { group: Some(group("postgres")), ..in_groups(&["ssl-cert"]) };
-        assert_eq!(given(70_001, &settings, &postgres), Ok((Some(110), vec![5, 109])), "any service may be postgres");
-        let own = given(70_001, &in_groups(&["70007"]), &[Privilege::Group(group("70007"))]);
+        assert_eq!(granted(70_001, &settings, &postgres), Ok((Some(110), vec![5, 109])), "any service may be postgres");
+        let own = granted(70_001, &in_groups(&["70007"]), &[Privilege::Group(group("70007"))]);
         assert!(own.is_err(), "that is another service's");
-        assert!(given(70_001, &in_groups(&["none"]), &[]).unwrap_err().contains("has no group none"));
+        assert!(granted(70_001, &in_groups(&["none"]), &[]).unwrap_err().contains("has no group none"));
     }
 
     #[test]
     fn a_service_has_only_capabilities_that_the_operator_allows() {
         let raw = "NET_RAW".parse().unwrap();
         let settings = ProcessSettings { capabilities: [raw].into(), ..ProcessSettings::default() };
-        let refused = given(70_001, &settings, &[]).unwrap_err();
+        let refused = granted(70_001, &settings, &[]).unwrap_err();
         assert!(refused.ends_with("start its agent with --allow-capability NET_RAW"), "{refused}");
-        assert!(given(70_001, &settings, &[Privilege::Capability(raw)]).is_ok() && given(0, &settings, &[]).is_ok());
+        assert!(granted(70_001, &settings, &[Privilege::Capability(raw)]).is_ok() && granted(0, &settings, &[]).is_ok());
     }
 }

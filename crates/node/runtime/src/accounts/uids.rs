@@ -21,25 +21,25 @@ pub const SERVICE_UIDS: RangeInclusive<u32> = 70_000..=79_999;
 ///
 /// A service keeps its number as long as the agent's directory exists, so no other service can access the files that it leaves behind.
 #[derive(Debug)]
-pub(super) struct Numbers {
-    home: DataDir,
+pub(super) struct UidAllocator {
+    dirs: DataDir,
     known: BTreeMap<ServiceName, u32>,
     /// Numbers that own files in the agent's directory, but belong to no known service.
     unknown: BTreeSet<u32>,
 }
 
-impl Numbers {
+impl UidAllocator {
     /// Reads the numbers that the previous agent recorded.
-    pub(super) fn open(home: &DataDir) -> Self {
-        let read = record::read::<BTreeMap<ServiceName, u32>>(&home.users()).unwrap_or_else(|error| {
+    pub(super) fn open(dirs: &DataDir) -> Self {
+        let read = record::read::<BTreeMap<ServiceName, u32>>(&dirs.users()).unwrap_or_else(|error| {
             tracing::warn!(%error, "services may get new users; their directories are handed over to these");
             None
         });
         let known = read.unwrap_or_default();
-        let unknown = owners(home)
+        let unknown = owners(dirs)
             .into_iter()
             .filter(|owner| SERVICE_UIDS.contains(owner) && !known.values().any(|own| own == owner));
-        Self { home: home.clone(), unknown: unknown.collect(), known }
+        Self { dirs: dirs.clone(), unknown: unknown.collect(), known }
     }
 
     /// Returns the number of `service`. A new number is on disk before this returns.
@@ -49,7 +49,7 @@ impl Numbers {
     ///
     /// # Errors
     /// All numbers are taken, or the new one cannot be written to disk.
-    pub(super) fn of(&mut self, service: &ServiceName, passwd: &Passwd) -> Result<u32, NumberError> {
+    pub(super) fn of(&mut self, service: &ServiceName, passwd: &Passwd) -> Result<u32, UidError> {
         if let Some(number) = self.known.get(service) {
             return Ok(*number);
         }
@@ -57,13 +57,13 @@ impl Numbers {
             Some(number) => number,
             None => {
                 self.forget_unused();
-                self.free(service, passwd).ok_or(NumberError::NoneLeft)?
+                self.free(service, passwd).ok_or(UidError::Exhausted)?
             }
         };
         self.known.insert(service.clone(), number);
-        if let Err(error) = record::write(&self.home.users(), &self.known, Durability::PowerLoss) {
+        if let Err(error) = record::write(&self.dirs.users(), &self.known, Durability::PowerLoss) {
             self.known.remove(service);
-            return Err(NumberError::NotSaved(error));
+            return Err(UidError::NotSaved(error));
         }
         Ok(number)
     }
@@ -74,13 +74,13 @@ impl Numbers {
         let count = SERVICE_UIDS.end() - SERVICE_UIDS.start() + 1;
         let hash = u32::from_str_radix(&Revision::of(service.name()).to_string()[..7], 16).unwrap_or(0);
         let mut candidates = (0..count).map(|step| first + (hash % count + step) % count);
-        candidates.find(|number| !taken.contains(number) && !passwd.has_number(*number))
+        candidates.find(|number| !taken.contains(number) && !passwd.has_id(*number))
     }
 
     /// Forgets the services that have left nothing on this node.
     fn forget_unused(&mut self) {
-        let owners = owners(&self.home);
-        let replicas = self.home.known_replicas().unwrap_or_default();
+        let owners = owners(&self.dirs);
+        let replicas = self.dirs.known_replicas().unwrap_or_default();
         let present: BTreeSet<&ServiceName> = replicas.iter().map(|(id, _)| &id.service).collect();
         self.known.retain(|service, number| owners.contains(number) || present.contains(service));
     }
@@ -88,18 +88,18 @@ impl Numbers {
 
 /// An error of choosing a service's user number.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum NumberError {
+pub(super) enum UidError {
     #[error("all users for services are taken on this node")]
-    NoneLeft,
+    Exhausted,
     #[error("its user cannot be noted: {0}")]
     NotSaved(#[source] RecordError),
 }
 
 /// Returns the users that own the directories of replicas and volumes, or their direct entries. These are all paths that a
 /// service's user can own for long.
-pub(super) fn owners(home: &DataDir) -> BTreeSet<u32> {
+pub(super) fn owners(dirs: &DataDir) -> BTreeSet<u32> {
     let within = |directory: PathBuf| fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
-    let own: Vec<PathBuf> = [home.replicas(), home.volumes()].into_iter().flat_map(within).collect();
+    let own: Vec<PathBuf> = [dirs.replicas(), dirs.volumes()].into_iter().flat_map(within).collect();
     let inner: Vec<PathBuf> = own.iter().cloned().flat_map(within).collect();
     own.into_iter().chain(inner).filter_map(|path| Some(fs::symlink_metadata(path).ok()?.uid())).collect()
 }
@@ -108,37 +108,37 @@ pub(super) fn owners(home: &DataDir) -> BTreeSet<u32> {
 mod tests {
     use super::*;
 
-    fn of(numbers: &mut Numbers, service: &str) -> Result<u32, String> {
-        let number = numbers.of(&service.parse().unwrap(), &Passwd::default());
+    fn of(uids: &mut UidAllocator, service: &str) -> Result<u32, String> {
+        let number = uids.of(&service.parse().unwrap(), &Passwd::default());
         number.map_err(|error| error.to_string())
     }
 
     #[test]
     fn a_service_keeps_its_number_and_no_other_gets_it() {
         let directory = tempfile::tempdir().unwrap();
-        let home = DataDir::new(directory.path());
-        let mut numbers = Numbers::open(&home);
-        let all: Vec<u32> = (0..300).map(|index| of(&mut numbers, &format!("s{index}")).unwrap()).collect();
+        let dirs = DataDir::new(directory.path());
+        let mut uids = UidAllocator::open(&dirs);
+        let all: Vec<u32> = (0..300).map(|index| of(&mut uids, &format!("s{index}")).unwrap()).collect();
         assert_eq!(all.iter().collect::<BTreeSet<_>>().len(), all.len());
         assert!(all.iter().all(|number| SERVICE_UIDS.contains(number)));
-        let mut next = Numbers::open(&home);
+        let mut next = UidAllocator::open(&dirs);
         assert_eq!(of(&mut next, "s299"), Ok(all[299]));
         let elsewhere = tempfile::tempdir().unwrap();
-        assert_eq!(of(&mut Numbers::open(&DataDir::new(elsewhere.path())), "s0"), Ok(all[0]));
+        assert_eq!(of(&mut UidAllocator::open(&DataDir::new(elsewhere.path())), "s0"), Ok(all[0]));
     }
 
     #[test]
     fn numbers_are_used_again_only_when_nothing_is_left_of_a_service() {
         let directory = tempfile::tempdir().unwrap();
-        let home = DataDir::new(directory.path());
-        let mut numbers = Numbers::open(&home);
-        numbers.known = SERVICE_UIDS.map(|number| (format!("bank/s{number}").parse().unwrap(), number)).collect();
+        let dirs = DataDir::new(directory.path());
+        let mut uids = UidAllocator::open(&dirs);
+        uids.known = SERVICE_UIDS.map(|number| (format!("bank/s{number}").parse().unwrap(), number)).collect();
         for kept in SERVICE_UIDS.skip(2) {
-            fs::create_dir_all(home.replicas().join(format!("bank.s{kept}-0"))).unwrap();
+            fs::create_dir_all(dirs.replicas().join(format!("bank.s{kept}-0"))).unwrap();
         }
         let mut start = |service: &str| {
-            fs::create_dir_all(home.replicas().join(format!("{service}-0"))).unwrap();
-            of(&mut numbers, service)
+            fs::create_dir_all(dirs.replicas().join(format!("{service}-0"))).unwrap();
+            of(&mut uids, service)
         };
         assert_eq!(BTreeSet::from(["a", "b"].map(|service| start(service).unwrap())), BTreeSet::from([70_000, 70_001]));
         assert!(start("c").unwrap_err().contains("all users for services are taken"));
@@ -151,13 +151,13 @@ mod tests {
         fn without_the_record_numbers_that_own_something_are_left_alone() {
             icefield_lab::require::root();
             let directory = tempfile::tempdir().unwrap();
-            let home = DataDir::new(directory.path());
-            let number = of(&mut Numbers::open(&home), "db").unwrap();
-            let volume = home.volume(icefield_plan::VolumeId::derive(&0)).data();
+            let dirs = DataDir::new(directory.path());
+            let number = of(&mut UidAllocator::open(&dirs), "db").unwrap();
+            let volume = dirs.volume(icefield_plan::VolumeId::derive(&0)).data();
             fs::create_dir_all(&volume).unwrap();
             std::os::unix::fs::chown(&volume, Some(number), None).unwrap();
-            fs::write(home.users(), "junk").unwrap();
-            assert_ne!(of(&mut Numbers::open(&home), "db"), Ok(number));
+            fs::write(dirs.users(), "junk").unwrap();
+            assert_ne!(of(&mut UidAllocator::open(&dirs), "db"), Ok(number));
         }
     }
 }

@@ -43,14 +43,14 @@ impl Access {
     }
 
     /// Ensures that a directory on the way to the replica's files exists. Users may pass through it, but not list it.
-    pub fn ensure_passable(self, directory: &Path) -> io::Result<()> {
-        self.make(directory, 0o710, 0o711)
+    pub fn ensure_traversable(self, directory: &Path) -> io::Result<()> {
+        self.create(directory, 0o710, 0o711)
     }
 
     /// Ensures that a directory of files exists, which users may list. Nobody else may write to it: the agent does, and a link in it
     /// could make the agent write anywhere.
     pub fn ensure_listable(self, directory: &Path) -> io::Result<()> {
-        self.make(directory, 0o750, 0o755)
+        self.create(directory, 0o750, 0o755)
     }
 
     /// Ensures that a file exists which the replica can open for writing.
@@ -62,7 +62,7 @@ impl Access {
         }
     }
 
-    fn make(self, directory: &Path, own: u32, everyone: u32) -> io::Result<()> {
+    fn create(self, directory: &Path, own: u32, everyone: u32) -> io::Result<()> {
         match DirBuilder::new().mode(0o700).create(directory) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
             _ if !fs::symlink_metadata(directory)?.is_dir() => return Err(io::ErrorKind::NotADirectory.into()),
@@ -85,7 +85,7 @@ fn open(directory: &Path, mode: u32) -> io::Result<()> {
 
 /// Lets the users of services pass through a directory of the agent, if the agent can run services as other users.
 pub fn open_to_services(directory: &Path) -> io::Result<()> {
-    access_of_services().ensure_passable(directory)
+    access_of_services().ensure_traversable(directory)
 }
 
 /// Ensures that a directory of files exists which all services may list.
@@ -99,13 +99,13 @@ fn access_of_services() -> Access {
 }
 
 /// Lets the users with `access` reach the replica's own directory and its files.
-pub fn open_paths(home: &DataDir, id: &ReplicaId, access: Access) -> Result<(), AccessError> {
-    let directory = home.replica(id).root().to_owned();
-    let opened = open_to_services(&home.replicas()).and_then(|()| access.ensure_passable(&directory));
+pub fn open_paths(dirs: &DataDir, id: &ReplicaId, access: Access) -> Result<(), AccessError> {
+    let directory = dirs.replica(id).root().to_owned();
+    let opened = open_to_services(&dirs.replicas()).and_then(|()| access.ensure_traversable(&directory));
     opened.map_err(|source| AccessError { directory, source })?;
     if access == Access::Everyone {
-        let directory = home.replica(id).work();
-        access.ensure_passable(&directory).map_err(|source| AccessError { directory, source })?;
+        let directory = dirs.replica(id).work();
+        access.ensure_traversable(&directory).map_err(|source| AccessError { directory, source })?;
     }
     Ok(())
 }
@@ -121,12 +121,12 @@ pub struct AccessError {
 /// Returns the directories of `path` (a `PATH`) that every user can enter. If a program is in several directories, a service's user must
 /// find one that it can execute.
 pub fn path_for_services(path: &str) -> String {
-    let open = path.split(':').filter(|directory| closed_ancestor(Path::new(directory)).is_none());
+    let open = path.split(':').filter(|directory| inaccessible_ancestor(Path::new(directory)).is_none());
     open.collect::<Vec<_>>().join(":")
 }
 
 /// Returns the outermost directory on the path to `directory`, itself included, that not every user can pass through.
-pub(crate) fn closed_ancestor(directory: &Path) -> Option<&Path> {
+pub(crate) fn inaccessible_ancestor(directory: &Path) -> Option<&Path> {
     let is_closed = |above: &&Path| fs::metadata(above).is_ok_and(|data| data.permissions().mode() & 0o001 == 0);
     directory.ancestors().filter(is_closed).last()
 }

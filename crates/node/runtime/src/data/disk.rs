@@ -6,15 +6,15 @@ use tokio::sync::watch;
 use tokio::task::{JoinSet, spawn_blocking};
 
 /// Watches the free space on the disk of the agent's directory. Replicas write their logs and volumes there, and the agent its plans.
-pub struct DiskWatch {
+pub struct DiskMonitor {
     full: watch::Receiver<Option<FullDisk>>,
     _task: JoinSet<()>,
 }
 
 /// The free space in bytes below which a disk counts as full. For a small disk, it is a twentieth of the disk's size.
-const LOW: u64 = 64 << 20;
+const LOW_SPACE_BYTES: u64 = 64 << 20;
 
-impl DiskWatch {
+impl DiskMonitor {
     /// Starts to poll the free space of the file system with `directory`. It needs a Tokio runtime.
     pub fn start(directory: PathBuf) -> Self {
         let (sender, full) = watch::channel(None);
@@ -35,11 +35,11 @@ impl DiskWatch {
 }
 
 /// The bytes that a fast disk can write in a second. The more of them are free, the later the next check can be.
-const FASTEST: u64 = 1 << 30;
+const MAX_WRITE_RATE: u64 = 1 << 30;
 
 /// The bounds of the time between two checks.
-const SHORTEST_PAUSE: Duration = Duration::from_secs(2);
-const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+const MIN_POLL_INTERVAL: Duration = Duration::from_secs(2);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 async fn watch(directory: PathBuf, full: watch::Sender<Option<FullDisk>>) {
     loop {
@@ -47,10 +47,10 @@ async fn watch(directory: PathBuf, full: watch::Sender<Option<FullDisk>>) {
         let was_full = full.borrow().is_some();
         // A file system that hangs must not block the heartbeats.
         let Ok(checked) = spawn_blocking(move || check(&path, was_full)).await else { return };
-        let mut pause = LONGEST_PAUSE;
+        let mut pause = MAX_POLL_INTERVAL;
         match checked {
             Ok((free, now)) => {
-                pause = pause_at(free);
+                pause = poll_interval(free);
                 if now.is_some() != was_full {
                     match &now {
                         Some(disk) => tracing::warn!(free = %disk.free, path = %disk.path, "the disk is nearly full"),
@@ -66,8 +66,8 @@ async fn watch(directory: PathBuf, full: watch::Sender<Option<FullDisk>>) {
 }
 
 /// Returns the time until the next check of a disk with `free` free bytes.
-fn pause_at(free: u64) -> Duration {
-    Duration::from_secs(free / FASTEST).clamp(SHORTEST_PAUSE, LONGEST_PAUSE)
+fn poll_interval(free: u64) -> Duration {
+    Duration::from_secs(free / MAX_WRITE_RATE).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)
 }
 
 /// Returns the free bytes on the disk that contains `directory`, and a report if that disk is nearly full.
@@ -107,7 +107,7 @@ impl Space {
 
 /// Returns true if a disk counts as full. One that `was_full` needs half as much free space again, so that its state does not flap.
 fn is_full(free: u64, size: u64, was_full: bool) -> bool {
-    let low = LOW.min(size / 20);
+    let low = LOW_SPACE_BYTES.min(size / 20);
     free < if was_full { low + low / 2 } else { low }
 }
 
@@ -125,7 +125,7 @@ mod tests {
     #[test]
     fn a_disk_is_looked_at_again_before_it_can_be_full() {
         for (gibibytes, seconds) in [(0, 2), (12, 12), (4000, 30)] {
-            assert_eq!(pause_at(gibibytes << 30), Duration::from_secs(seconds), "{gibibytes} GiB");
+            assert_eq!(poll_interval(gibibytes << 30), Duration::from_secs(seconds), "{gibibytes} GiB");
         }
     }
 

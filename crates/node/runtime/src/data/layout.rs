@@ -257,8 +257,8 @@ impl DataDir {
                 continue;
             }
             if let Some(id) = entry.file_name().to_str().and_then(replica_of) {
-                let home = self.replica(&id);
-                known.push((id, home));
+                let dirs = self.replica(&id);
+                known.push((id, dirs));
             }
         }
         known.sort_by(|a, b| a.0.cmp(&b.0));
@@ -376,10 +376,10 @@ mod tests {
 
     #[test]
     fn a_directory_names_its_replica() {
-        let home = DataDir::new("/data");
+        let dirs = DataDir::new("/data");
         for text in ["web/0", "web-3/12", "0/7", "shop/web/0"] {
             let id: ReplicaId = text.parse().unwrap();
-            let directory = home.replica(&id).root().file_name().unwrap().to_str().unwrap().to_owned();
+            let directory = dirs.replica(&id).root().file_name().unwrap().to_str().unwrap().to_owned();
             assert_eq!(replica_of(&directory), Some(id));
         }
         for junk in ["", "web", "web-", "-1", "web-x", "web-01", "Web-1", "lost+found", "a.b.c-1", ".web-1"] {

@@ -13,7 +13,7 @@ use rustix::process::geteuid;
 use crate::data::{DataDir, access};
 
 /// The usual places of file systems in memory.
-pub(crate) const IN_MEMORY: [&str; 2] = ["/run", "/dev/shm"];
+pub(crate) const TMPFS_PATHS: [&str; 2] = ["/run", "/dev/shm"];
 
 /// The types that `statfs` reports for file systems that keep nothing on disk: tmpfs and ramfs.
 const TMPFS: u64 = 0x0102_1994;
@@ -24,15 +24,15 @@ const RAMFS: u64 = 0x8584_58f6;
 ///
 /// It is a real directory if that is in memory: somebody has mounted a tmpfs there, or the agent's whole directory is on one. Otherwise
 /// it is a link to a directory on one of the machine's tmpfs. `on_disk` allows a directory on disk if there is none.
-pub fn open(home: &DataDir, on_disk: bool) -> Result<(), PrivateDirectoryError> {
-    open_within(home, &IN_MEMORY, on_disk)?;
-    let path = home.private();
+pub fn open(dirs: &DataDir, on_disk: bool) -> Result<(), PrivateDirectoryError> {
+    open_within(dirs, &TMPFS_PATHS, on_disk)?;
+    let path = dirs.private();
     let opened = fs::canonicalize(&path).and_then(|directory| access::open_to_services(&directory));
     opened.map_err(|source| PrivateDirectoryError::Open { path, source })
 }
 
-fn open_within(home: &DataDir, in_memory: &[&str], on_disk: bool) -> Result<(), PrivateDirectoryError> {
-    let path = home.private();
+fn open_within(dirs: &DataDir, in_memory: &[&str], on_disk: bool) -> Result<(), PrivateDirectoryError> {
+    let path = dirs.private();
     let fail = |source: io::Error| PrivateDirectoryError::Create { path: path.clone(), source };
     if let Some(target) = linked(&path).map_err(fail)? {
         if is_ours(&target) && is_in_memory(&target) {
@@ -42,25 +42,25 @@ fn open_within(home: &DataDir, in_memory: &[&str], on_disk: bool) -> Result<(), 
         fs::remove_file(&path).map_err(fail)?;
     }
     let is_there = fs::symlink_metadata(&path).is_ok();
-    if is_there || is_in_memory(home.root()) {
-        make(&path).map_err(fail)?;
+    if is_there || is_in_memory(dirs.root()) {
+        create(&path).map_err(fail)?;
         if is_in_memory(&path) || on_disk {
             return Ok(());
         }
         fs::remove_dir(&path).map_err(|source| PrivateDirectoryError::OnDisk { path: path.clone(), source })?;
     }
-    let name = format!("icefield-{}", Revision::of(&home.root().to_string_lossy()).short());
+    let name = format!("icefield-{}", Revision::of(&dirs.root().to_string_lossy()).short());
     for directory in in_memory.iter().map(Path::new).filter(|directory| is_in_memory(directory)) {
         let directory = directory.join(&name);
-        if make(&directory).is_ok() {
+        if create(&directory).is_ok() {
             return symlink(&directory, &path).map_err(fail);
         }
     }
     if on_disk {
         tracing::warn!("there is no file system in memory, so secrets are kept on a disk, in {}", path.display());
-        return make(&path).map_err(fail);
+        return create(&path).map_err(fail);
     }
-    Err(PrivateDirectoryError::NoneInMemory { tried: in_memory.join(" nor "), path })
+    Err(PrivateDirectoryError::NoTmpfs { tried: in_memory.join(" nor "), path })
 }
 
 /// An error of providing the directory for secrets.
@@ -77,12 +77,12 @@ pub enum PrivateDirectoryError {
         "no secret is written to a disk, and neither {tried} is a file system in memory that this agent may write to; mount one: \
          mount -t tmpfs -o mode=0700,nosuid,nodev tmpfs {}", path.display()
     )]
-    NoneInMemory { tried: String, path: PathBuf },
+    NoTmpfs { tried: String, path: PathBuf },
 }
 
 /// Deletes the directory and everything in it.
-pub fn clear(home: &DataDir) {
-    let path = home.private();
+pub fn clear(dirs: &DataDir) {
+    let path = dirs.private();
     let cleared = match linked(&path) {
         Ok(Some(target)) => remove_tree(&target).and_then(|()| fs::remove_file(&path)),
         Ok(None) if is_mount_point(&path) => delete_within(&path),
@@ -114,7 +114,7 @@ fn is_mount_point(directory: &Path) -> bool {
 }
 
 /// Creates a directory that only its owner can access, or checks that an existing one is like that.
-fn make(directory: &Path) -> io::Result<()> {
+fn create(directory: &Path) -> io::Result<()> {
     match DirBuilder::new().mode(0o700).create(directory) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => match is_ours(directory) {
             true => Ok(()),
@@ -147,40 +147,40 @@ mod tests {
     #[test]
     fn is_in_memory_and_for_the_agent_alone() {
         let root = tempfile::tempdir().unwrap();
-        let home = DataDir::new(root.path());
-        open(&home, false).unwrap();
-        let target = fs::canonicalize(home.private()).unwrap();
+        let dirs = DataDir::new(root.path());
+        open(&dirs, false).unwrap();
+        let target = fs::canonicalize(dirs.private()).unwrap();
         assert!(is_in_memory(&target), "{}", target.display());
         assert_eq!(fs::metadata(&target).unwrap().permissions().mode() & 0o766, 0o700);
-        fs::write(home.private().join("kept"), "x").unwrap();
-        open(&home, false).unwrap();
-        assert!(home.private().join("kept").exists(), "the next agent finds what is there");
-        clear(&home);
-        assert!(!target.exists() && fs::symlink_metadata(home.private()).is_err());
+        fs::write(dirs.private().join("kept"), "x").unwrap();
+        open(&dirs, false).unwrap();
+        assert!(dirs.private().join("kept").exists(), "the next agent finds what is there");
+        clear(&dirs);
+        assert!(!target.exists() && fs::symlink_metadata(dirs.private()).is_err());
     }
 
     #[test]
     fn a_link_from_before_the_machine_was_restarted_is_made_anew() {
         let root = tempfile::tempdir().unwrap();
-        let home = DataDir::new(root.path());
-        symlink("/dev/shm/icefield-that-is-gone", home.private()).unwrap();
-        open(&home, false).unwrap();
-        assert!(fs::canonicalize(home.private()).is_ok());
-        clear(&home);
+        let dirs = DataDir::new(root.path());
+        symlink("/dev/shm/icefield-that-is-gone", dirs.private()).unwrap();
+        open(&dirs, false).unwrap();
+        assert!(fs::canonicalize(dirs.private()).is_ok());
+        clear(&dirs);
     }
 
     #[test]
     fn nothing_is_written_to_a_disk_unless_that_is_allowed() {
         let root = tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).unwrap();
-        let home = DataDir::new(root.path());
+        let dirs = DataDir::new(root.path());
         assert!(!is_in_memory(root.path()), "the sources are on a disk");
-        let refused = open_within(&home, &["/proc"], false).unwrap_err().to_string();
+        let refused = open_within(&dirs, &["/proc"], false).unwrap_err().to_string();
         assert!(refused.starts_with("no secret is written to a disk"), "{refused}");
-        assert!(fs::symlink_metadata(home.private()).is_err());
-        open_within(&home, &["/proc"], true).unwrap();
-        assert_eq!(fs::metadata(home.private()).unwrap().permissions().mode() & 0o777, 0o700);
-        fs::write(home.private().join("kept"), "x").unwrap();
-        assert!(open_within(&home, &["/proc"], false).is_err(), "it is not allowed any more");
+        assert!(fs::symlink_metadata(dirs.private()).is_err());
+        open_within(&dirs, &["/proc"], true).unwrap();
+        assert_eq!(fs::metadata(dirs.private()).unwrap().permissions().mode() & 0o777, 0o700);
+        fs::write(dirs.private().join("kept"), "x").unwrap();
+        assert!(open_within(&dirs, &["/proc"], false).is_err(), "it is not allowed any more");
     }
 
     #[test]
@@ -189,6 +189,6 @@ mod tests {
         let directory = root.path().join("open");
         fs::create_dir(&directory).unwrap();
         fs::set_permissions(&directory, fs::Permissions::from_mode(0o755)).unwrap();
-        assert!(make(&directory).is_err());
+        assert!(create(&directory).is_err());
     }
 }

@@ -11,23 +11,23 @@ use icefield_plan::ReplicaId;
 use super::DataDir;
 
 /// Discards the directories that a replica's program could write to.
-pub fn discard_writable(home: &DataDir, id: &ReplicaId) {
-    let replica = home.replica(id);
+pub fn discard_writable(dirs: &DataDir, id: &ReplicaId) {
+    let replica = dirs.replica(id);
     for directory in [replica.work(), replica.tmp()] {
-        if let Err(error) = discard(home, &directory) {
+        if let Err(error) = discard(dirs, &directory) {
             tracing::warn!(replica = %id, %error, "cannot delete {}", directory.display());
         }
     }
 }
 
 /// Removes a directory from its place at once. One that does not exist is no error.
-fn discard(home: &DataDir, directory: &Path) -> io::Result<()> {
+fn discard(dirs: &DataDir, directory: &Path) -> io::Result<()> {
     match fs::remove_dir(directory) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {}
         _ => return Ok(()),
     }
-    let target = home.trash().join(UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos().to_string());
-    let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(home.trash());
+    let target = dirs.trash().join(UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos().to_string());
+    let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(dirs.trash());
     if created.and_then(|()| fs::rename(directory, &target)).is_err() {
         // The disk may be full.
         return remove_tree(directory);
@@ -37,9 +37,9 @@ fn discard(home: &DataDir, directory: &Path) -> io::Result<()> {
 }
 
 /// Deletes what an earlier agent has discarded.
-pub fn empty(home: &DataDir) {
+pub fn empty(dirs: &DataDir) {
     delete_in_background(
-        fs::read_dir(home.trash()).into_iter().flatten().flatten().map(|entry| entry.path()).collect(),
+        fs::read_dir(dirs.trash()).into_iter().flatten().flatten().map(|entry| entry.path()).collect(),
     );
 }
 

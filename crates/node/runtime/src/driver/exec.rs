@@ -2,7 +2,7 @@ use std::path::PathBuf;
 
 use icefield_spec::expand_all;
 
-use super::{Driver, DriverHost, DriverSpec, Launch, find_program};
+use super::{Driver, DriverHost, DriverSpec, Launch, find_executable};
 use crate::StartError;
 use crate::launch::ProgramSpec;
 
@@ -15,7 +15,7 @@ impl Driver for ExecDriver {
     }
 
     fn build_spec(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
-        let directory = host.exec_dir.clone().unwrap_or_else(|| launch.home.work());
+        let directory = host.exec_dir.clone().unwrap_or_else(|| launch.dirs.work());
         program(host, launch, None, directory).map(DriverSpec::from)
     }
 }
@@ -39,7 +39,7 @@ pub(super) fn program(
     }
     let name = arguments.first().ok_or_else(|| StartError::permanent("the command is empty"))?;
     let path = environment.get("PATH").map_or("", String::as_str);
-    let program = find_program(name, path, &directory).map_err(StartError::retryable)?;
+    let program = find_executable(name, path, &directory).map_err(StartError::retryable)?;
     Ok(ProgramSpec { program, arguments, environment, directory })
 }
 

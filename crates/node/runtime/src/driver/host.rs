@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use icefield_nix::NixConfig;
 use icefield_spec::Revision;
 
-use super::find_program;
+use super::find_executable;
 use crate::data::DataDir;
 
 /// The settings of a node for virtual machines.
@@ -27,7 +27,7 @@ pub struct GuestConfig {
 #[derive(Debug)]
 pub struct DriverHost {
     /// The agent's data directory.
-    pub home: DataDir,
+    pub dirs: DataDir,
     /// The variables that every program without a sandbox gets. The agent's own environment is not passed on.
     pub base_env: BTreeMap<String, String>,
     /// The directories in which programs such as Podman are searched, like `PATH`.
@@ -71,7 +71,7 @@ impl HostFile {
 
 impl DriverHost {
     /// Inspects the machine for KVM and for the kernel of guests.
-    pub fn new(home: DataDir, base_env: BTreeMap<String, String>, nix: NixConfig, guests: &GuestConfig) -> Self {
+    pub fn new(dirs: DataDir, base_env: BTreeMap<String, String>, nix: NixConfig, guests: &GuestConfig) -> Self {
         // Users other than root often lack the directories with mke2fs and ip.
         let tool_path = format!("{}:/usr/sbin:/sbin", base_env.get("PATH").map_or("", String::as_str));
         let (kernel, initrd) = match &guests.kernel {
@@ -81,7 +81,7 @@ impl DriverHost {
         let kernel = if guests.initrd.is_none() || initrd.is_some() { kernel } else { None };
         let kvm = File::options().read(true).write(true).open("/dev/kvm").and_then(|device| device.metadata());
         Self {
-            home,
+            dirs,
             base_env,
             tool_path,
             exec_dir: None,
@@ -99,7 +99,7 @@ impl DriverHost {
 
     /// Finds a program that a driver needs.
     pub fn tool(&self, name: &str) -> io::Result<PathBuf> {
-        find_program(name, &self.tool_path, Path::new("/")).map_err(io::Error::other)
+        find_executable(name, &self.tool_path, Path::new("/")).map_err(io::Error::other)
     }
 
     /// True if all of these programs are installed.
@@ -110,7 +110,7 @@ impl DriverHost {
     /// True if Nix is installed.
     pub fn has_nix(&self) -> bool {
         let path = self.base_env.get("PATH").map_or("", String::as_str);
-        find_program(&self.nix.program.to_string_lossy(), path, Path::new("/")).is_ok()
+        find_executable(&self.nix.program.to_string_lossy(), path, Path::new("/")).is_ok()
     }
 
     /// Returns the environment of a program without a sandbox.

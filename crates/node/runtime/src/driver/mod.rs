@@ -23,7 +23,7 @@ pub use container::bridge_address;
 pub(crate) use container::network_hook;
 pub use host::DriverHost;
 pub use host::GuestConfig;
-pub use search::{NoProgram, find_program};
+pub use search::{ExecutableNotFound, find_executable};
 
 use crate::data::{DataDir, ReplicaDir};
 use crate::launch::{ExecError, Incarnation, LaunchSpec, ProgramSpec, SandboxSpec, Task, exec_program, run_task};
@@ -55,7 +55,7 @@ const DRIVERS: &[&dyn Driver] = &[
 /// | exec | [`exec`](Self::exec), also for health checks and copies | a process of its own |
 /// | usage | the replica's cgroups, else the descendants of the supervisor | the agent |
 /// | adopt | the supervisor's lock and the records in the replica's directory | the next agent |
-/// | clean up | [`clean_up`](Self::clean_up) after a run, [`tidy`](Self::tidy), [`shut_down`](Self::shut_down) | the agent |
+/// | clean up | [`clean_up`](Self::clean_up) after a run, [`prune`](Self::tidy), [`shut_down`](Self::shut_down) | the agent |
 ///
 /// So stopping, observing, measuring and adopting are the same for all drivers, and a driver keeps no state in the agent's memory.
 /// Where systemd runs a replica, it takes the place of the supervisor.
@@ -83,20 +83,20 @@ pub trait Driver: Sync {
     fn build_spec(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError>;
 
     /// Becomes the program, or stands for it until it has ended. `supervisor` is the id of the parent process.
-    fn start(&self, order: &LaunchSpec, home: &ReplicaDir, supervisor: &str) -> Result<(), ExecError> {
-        Err(exec_program(order, home, supervisor))
+    fn start(&self, spec: &LaunchSpec, dirs: &ReplicaDir, supervisor: &str) -> Result<(), ExecError> {
+        Err(exec_program(spec, dirs, supervisor))
     }
 
     /// Does a task in the surroundings of a running replica, with the streams of this process. Returns the exit status.
-    fn exec(&self, order: &LaunchSpec, home: &ReplicaDir, task: &Task) -> i32 {
-        run_task(order, home, task)
+    fn exec(&self, spec: &LaunchSpec, dirs: &ReplicaDir, task: &Task) -> i32 {
+        run_task(spec, dirs, task)
     }
 
     /// Removes what a run has left besides processes, however it has ended. It blocks, and may be called again.
     fn clean_up(&self, _order: &LaunchSpec, _home: &ReplicaDir) {}
 
     /// Removes the results of [`Self::prepare`] whose packages are gone. It blocks, and is never called beside that.
-    fn tidy(&self, _host: &DriverHost) {}
+    fn prune(&self, _host: &DriverHost) {}
 
     /// Removes everything that the driver has on the machine, when no replica runs any more. It blocks.
     fn shut_down(&self, _home: &DataDir) {}
@@ -122,7 +122,7 @@ pub struct Launch<'a> {
     /// The user that it runs as; `None` for the agent's.
     pub account: Option<&'a Account>,
     /// The replica's directory.
-    pub home: &'a ReplicaDir,
+    pub dirs: &'a ReplicaDir,
     /// The directory of each of its volumes, by key.
     pub volumes: &'a BTreeMap<Name, PathBuf>,
     /// The directory with its rendered configuration files.
@@ -167,14 +167,14 @@ fn not_built(system: &str) -> StartError {
 }
 
 /// Returns the driver of a run. Programs without a sandbox are all started and entered in the same way.
-pub fn driver_of(order: &LaunchSpec) -> &'static dyn Driver {
-    let name = order.sandbox.as_ref().map(|sandbox| sandbox.driver.as_str());
+pub fn driver_of(spec: &LaunchSpec) -> &'static dyn Driver {
+    let name = spec.sandbox.as_ref().map(|sandbox| sandbox.driver.as_str());
     DRIVERS.iter().copied().find(|driver| Some(driver.name()) == name).unwrap_or(&exec::ExecDriver)
 }
 
 /// Calls [`Driver::shut_down`] of all drivers.
-pub fn shut_down_drivers(home: &DataDir) {
-    DRIVERS.iter().for_each(|driver| driver.shut_down(home));
+pub fn shut_down_drivers(dirs: &DataDir) {
+    DRIVERS.iter().for_each(|driver| driver.shut_down(dirs));
 }
 
 /// The drivers that work on a machine.
@@ -205,9 +205,9 @@ impl Drivers {
         })
     }
 
-    /// Calls [`Driver::tidy`] of the available drivers.
-    pub fn tidy(&self) {
-        self.available.iter().for_each(|driver| driver.tidy(&self.host));
+    /// Calls [`Driver::prune`] of the available drivers.
+    pub fn prune(&self) {
+        self.available.iter().for_each(|driver| driver.prune(&self.host));
     }
 }
 

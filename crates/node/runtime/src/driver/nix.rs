@@ -18,6 +18,6 @@ impl Driver for NixDriver {
     fn build_spec(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
         let closure = host.nix.physical(built_closure(launch.unit, launch.system)?.as_str());
         let found = program(host, launch, Some(format!("{closure}/bin")), closure.into())?;
-        Ok(ProgramSpec { directory: launch.home.work(), ..found }.into())
+        Ok(ProgramSpec { directory: launch.dirs.work(), ..found }.into())
     }
 }

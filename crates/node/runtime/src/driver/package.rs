@@ -11,7 +11,7 @@ impl Driver for PackageDriver {
     }
 
     fn build_spec(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
-        let directory = host.home.packages().path(built_closure(launch.unit, launch.system)?.base_name());
+        let directory = host.dirs.packages().path(built_closure(launch.unit, launch.system)?.base_name());
         let path = format!("{0}/bin:{0}", directory.display());
         program(host, launch, Some(path), directory).map(DriverSpec::from)
     }

@@ -21,7 +21,7 @@ impl Driver for ProxyDriver {
     fn build_spec(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
         let (config, endpoints) = match self {
             Self::Gateway => (launch.files.join(ProxyConfig::FILE), launch.endpoints.to_owned()),
-            Self::Mesh => (host.home.mesh().join(ProxyConfig::FILE), host.home.mesh_endpoints()),
+            Self::Mesh => (host.dirs.mesh().join(ProxyConfig::FILE), host.dirs.mesh_endpoints()),
         };
         let address = launch.variables.get("ICEFIELD_ADDRESS").cloned().unwrap_or_default();
         let mut arguments = vec!["icefield".into(), "proxy".into()];
@@ -37,6 +37,6 @@ impl Driver for ProxyDriver {
         // A shim starts it, which is the same program. The service's user may have no access to the directory that this is in.
         let program = "/proc/self/exe".into();
         let environment = host.environment(launch.variables);
-        Ok(ProgramSpec { program, arguments, environment, directory: launch.home.work() }.into())
+        Ok(ProgramSpec { program, arguments, environment, directory: launch.dirs.work() }.into())
     }
 }

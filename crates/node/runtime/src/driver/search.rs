@@ -8,14 +8,14 @@ use rustix::time::{ClockId, clock_gettime};
 const SEARCH_BUDGET: Duration = Duration::from_millis(50);
 
 /// Finds the file of a program. A name with a slash is relative to `workdir`. Any other name is searched in `path`, as by a shell.
-pub fn find_program(name: &str, path: &str, workdir: &Path) -> Result<PathBuf, NoProgram> {
+pub fn find_executable(name: &str, path: &str, workdir: &Path) -> Result<PathBuf, ExecutableNotFound> {
     if name.contains('/') {
         let file = workdir.join(name);
         let name = name.to_owned();
         return match (file.is_file(), is_executable(&file)) {
             (_, true) => Ok(file),
-            (true, false) => Err(NoProgram::NotExecutable { name, file }),
-            (false, _) => Err(NoProgram::NoFile { name, file }),
+            (true, false) => Err(ExecutableNotFound::NotExecutable { name, file }),
+            (false, _) => Err(ExecutableNotFound::NoFile { name, file }),
         };
     }
     let cpu_time = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default();
@@ -23,20 +23,20 @@ pub fn find_program(name: &str, path: &str, workdir: &Path) -> Result<PathBuf, N
     for (number, directory) in path.split(':').filter(|directory| !directory.is_empty()).enumerate() {
         // An ordinary PATH is searched whole, however slow the machine.
         if number >= 16 && cpu_time() > deadline {
-            return Err(NoProgram::Timeout { name: name.into() });
+            return Err(ExecutableNotFound::Timeout { name: name.into() });
         }
         let file = workdir.join(directory).join(name);
         if is_executable(&file) {
             return Ok(file);
         }
     }
-    Err(NoProgram::NotInPath { name: name.into(), path: path.into() })
+    Err(ExecutableNotFound::NotInPath { name: name.into(), path: path.into() })
 }
 
 /// The reason why a program was not found.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
-pub enum NoProgram {
+pub enum ExecutableNotFound {
     #[error("{name}: {} is not executable", file.display())]
     NotExecutable { name: String, file: PathBuf },
     #[error("{name}: there is no file {}", file.display())]
@@ -59,21 +59,21 @@ mod tests {
     fn a_path_is_relative_to_the_directory() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("run.sh");
-        let find = || find_program("./run.sh", "/bin", directory.path());
+        let find = || find_executable("./run.sh", "/bin", directory.path());
         assert!(find().unwrap_err().to_string().contains("there is no file"));
         std::fs::write(&file, "#!/bin/sh\n").unwrap();
         assert!(find().unwrap_err().to_string().contains("is not executable"));
         std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o755)).unwrap();
         assert_eq!(find().unwrap(), directory.path().join("./run.sh"));
-        assert!(find_program("run.sh", "/bin", directory.path()).is_err(), "not by its bare name");
-        assert!(find_program("run.sh", ".:/bin", directory.path()).is_ok(), "unless PATH says so");
+        assert!(find_executable("run.sh", "/bin", directory.path()).is_err(), "not by its bare name");
+        assert!(find_executable("run.sh", ".:/bin", directory.path()).is_ok(), "unless PATH says so");
     }
 
     #[test]
     fn a_path_of_symlink_loops_times_out() {
         let directory = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink("./".repeat(2_000) + "a", directory.path().join("a")).unwrap();
-        let result = find_program("x", &"a:".repeat(60_000), directory.path());
-        assert!(matches!(result, Err(NoProgram::Timeout { .. })));
+        let result = find_executable("x", &"a:".repeat(60_000), directory.path());
+        assert!(matches!(result, Err(ExecutableNotFound::Timeout { .. })));
     }
 }

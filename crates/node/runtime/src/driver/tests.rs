@@ -33,7 +33,7 @@ fn build_spec(host: DriverHost, run: Run, system: &str) -> Result<ProgramSpec, S
         system,
         variables: &BTreeMap::from([("PORT_HTTP".to_owned(), "8080".to_owned())]),
         account: None,
-        home: &ReplicaDir::new("/r"),
+        dirs: &ReplicaDir::new("/r"),
         volumes: &unit.volume_paths("/v").into_iter().map(|(key, path)| (key, path.into())).collect(),
         files: Path::new("/f"),
         endpoints: Path::new("/e"),
@@ -58,11 +58,11 @@ fn write_program(file: &Path) {
 
 #[test]
 fn a_command_is_expanded_and_found() {
-    let order = exec(&["sh", "-c", "echo ${PORT_HTTP} $$x"]).unwrap();
-    assert_eq!(order.program, Path::new("/bin/sh"));
-    assert_eq!(order.arguments, ["sh", "-c", "echo 8080 $x"]);
-    assert_eq!(order.directory, Path::new("/r/work"));
-    let environment: Vec<&str> = order.environment.keys().map(String::as_str).collect();
+    let spec = exec(&["sh", "-c", "echo ${PORT_HTTP} $$x"]).unwrap();
+    assert_eq!(spec.program, Path::new("/bin/sh"));
+    assert_eq!(spec.arguments, ["sh", "-c", "echo 8080 $x"]);
+    assert_eq!(spec.directory, Path::new("/r/work"));
+    let environment: Vec<&str> = spec.environment.keys().map(String::as_str).collect();
     assert_eq!(environment, ["PATH", "PORT_HTTP"]);
 }
 
@@ -83,7 +83,7 @@ fn a_program_comes_from_its_closure_first() {
     let at = |name: &str| root.path().join(&CLOSURE[1..]).join(name);
     write_program(&at("bin/sh"));
     write_program(&at("share/tool"));
-    let order = |command: &[&str], system| {
+    let spec = |command: &[&str], system| {
         let closures = Closures::from([("x86_64-linux".to_owned(), CLOSURE.parse().unwrap())]);
         let run = Run::Nix { package: NixSource::Reference("web".into()), command: words(command), closures };
         build_spec(host(root.path()), run, system)
@@ -106,7 +106,7 @@ fn a_program_comes_from_its_package_first() {
     let directory = DataDir::new(root.path()).packages().path(name);
     write_program(&directory.join("bin/sh"));
     write_program(&directory.join("tool"));
-    let order = |program: &str| {
+    let spec = |program: &str| {
         let package = Package::Stored { path: format!("{}/{name}", StorePath::PACKAGES).parse().unwrap() };
         build_spec(host(root.path()), Run::Package { package, command: words(&[program]) }, "x86_64-linux")
     };

@@ -9,7 +9,7 @@ use rustix::fs::{Gid, Uid};
 use rustix::process::{Pid, Signal, chroot, ioctl_tiocsctty, kill_process_group, setsid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
-use super::{GuestProgram, GuestSpec, GuestTask, ROOT, read_order};
+use super::{GuestProgram, GuestSpec, GuestTask, ROOT, read_spec};
 use crate::context::Context as _;
 use crate::launch::{pack, unpack};
 
@@ -18,23 +18,23 @@ const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 
 /// Does a task with the root, the user and the variables of the replica. Returns the exit status, unless it becomes a program.
 pub(super) fn enter(task: GuestTask) -> io::Result<i32> {
-    let order = read_order()?;
+    let spec = read_spec()?;
     setsid()?;
     let _ = fs::write("/proc/self/oom_score_adj", "0");
     if io::stdin().is_terminal() {
         ioctl_tiocsctty(io::stdin())?;
     }
-    let join = || order.program.as_ref().map(join_image).transpose();
+    let join = || spec.program.as_ref().map(join_image).transpose();
     match task {
         GuestTask::Program => {
             // The copy closes when the program runs; see `init::start`.
             let mut errors = File::from(io::stdin().as_fd().try_clone_to_owned()?);
-            let arguments = order.program.as_ref().map_or(&[][..], |program| &program.arguments);
-            let Err(error) = join().and_then(|user| exec_program(&order, user, arguments, Stdio::null()));
+            let arguments = spec.program.as_ref().map_or(&[][..], |program| &program.arguments);
+            let Err(error) = join().and_then(|user| exec_program(&spec, user, arguments, Stdio::null()));
             write!(errors, "{error}").map(|()| 1)
         }
         GuestTask::Command(words) => {
-            exec_program(&order, join()?, &words, Stdio::inherit()).map(|never| match never {})
+            exec_program(&spec, join()?, &words, Stdio::inherit()).map(|never| match never {})
         }
         GuestTask::Pack(path) => join().map(|_| pack(path.as_ref())),
         GuestTask::Unpack(path) => join().map(|_| unpack(path.as_ref())),
@@ -49,10 +49,10 @@ pub(super) fn signal_all(signal: Signal) {
 
 fn join_image(program: &GuestProgram) -> io::Result<ImageUser> {
     chroot(ROOT)?;
-    let directory = Path::new("/").join(program.surroundings.workdir().unwrap_or(program.workdir.as_ref()));
+    let directory = Path::new("/").join(program.exec_context.workdir().unwrap_or(program.workdir.as_ref()));
     std::env::set_current_dir(&directory).context(format_args!("enter {}", directory.display()))?;
     // The limits of the guest's kernel are not the operator's, so the declared ones can be higher.
-    program.surroundings.apply_without_ceiling().map_err(io::Error::other)?;
+    program.exec_context.apply_without_ceiling().map_err(io::Error::other)?;
     let user = ImageUser::find(&program.user)?;
     let uid = Uid::from_raw(user.uid);
     let gid = Gid::from_raw(user.gid);
@@ -66,15 +66,15 @@ fn join_image(program: &GuestProgram) -> io::Result<ImageUser> {
 }
 
 fn exec_program(
-    order: &GuestSpec,
+    spec: &GuestSpec,
     user: Option<ImageUser>,
     words: &[String],
     input: Stdio,
 ) -> io::Result<std::convert::Infallible> {
     let (name, arguments) = words.split_first().ok_or_else(|| io::Error::other("the command is empty"))?;
     let mut command = Command::new(name);
-    if let (Some(program), Some(user)) = (&order.program, user) {
-        command.env_clear().env("PATH", PATH).env("HOME", user.home).env("HOSTNAME", &order.host_name);
+    if let (Some(program), Some(user)) = (&spec.program, user) {
+        command.env_clear().env("PATH", PATH).env("HOME", user.home).env("HOSTNAME", &spec.host_name);
         if io::stdin().is_terminal()
             && let Ok(term) = std::env::var("TERM")
         {
@@ -82,7 +82,7 @@ fn exec_program(
         }
         command.envs(program.image_env.iter().filter_map(|line| line.split_once('=')));
     }
-    command.envs(order.variables.iter().map(|(name, value)| (name, value.as_str())));
+    command.envs(spec.variables.iter().map(|(name, value)| (name, value.as_str())));
     Err(command.args(arguments).stdin(input).exec()).context(format_args!("execute {name}"))
 }
 

@@ -3,7 +3,7 @@ use std::io::{self, Read, Write};
 /// The most bytes of a stream in one frame.
 pub(crate) const CHUNK_SIZE: usize = 32 << 10;
 /// The most bytes in any frame. Linux passes no longer argument to a program.
-const LARGEST: usize = 128 << 10;
+const MAX_MESSAGE_BYTES: usize = 128 << 10;
 
 /// A message between a node and `guest serve`: a byte for its kind, four for its length (big-endian), and its content.
 ///
@@ -13,12 +13,12 @@ pub(crate) enum Frame {
     /// A [`super::GuestRequest`] as JSON.
     Request(Vec<u8>),
     Accepted,
-    Input(Vec<u8>),
-    InputEnd,
+    Stdin(Vec<u8>),
+    StdinEof,
     /// The new rows and columns of the terminal.
     Resize([u16; 2]),
-    Output(Vec<u8>),
-    Errors(Vec<u8>),
+    Stdout(Vec<u8>),
+    Stderr(Vec<u8>),
     Exit(u8),
 }
 
@@ -27,11 +27,11 @@ impl Frame {
         let (kind, content) = match self {
             Self::Request(bytes) => (0, bytes),
             Self::Accepted => (1, Vec::new()),
-            Self::Input(bytes) => (2, bytes),
-            Self::InputEnd => (3, Vec::new()),
+            Self::Stdin(bytes) => (2, bytes),
+            Self::StdinEof => (3, Vec::new()),
             Self::Resize(size) => (4, size.map(u16::to_be_bytes).concat()),
-            Self::Output(bytes) => (5, bytes),
-            Self::Errors(bytes) => (6, bytes),
+            Self::Stdout(bytes) => (5, bytes),
+            Self::Stderr(bytes) => (6, bytes),
             Self::Exit(status) => (7, vec![status]),
         };
         let length = u32::try_from(content.len()).map_err(io::Error::other)?;
@@ -43,7 +43,7 @@ impl Frame {
         from.read_exact(&mut head)?;
         let [kind, length @ ..] = head;
         let length = u32::from_be_bytes(length) as usize;
-        if length > LARGEST {
+        if length > MAX_MESSAGE_BYTES {
             return Err(io::ErrorKind::InvalidData.into());
         }
         let mut content = vec![0; length];
@@ -51,11 +51,11 @@ impl Frame {
         Ok(match (kind, &content[..]) {
             (0, _) => Self::Request(content),
             (1, []) => Self::Accepted,
-            (2, _) => Self::Input(content),
-            (3, []) => Self::InputEnd,
+            (2, _) => Self::Stdin(content),
+            (3, []) => Self::StdinEof,
             (4, &[a, b, c, d]) => Self::Resize([[a, b], [c, d]].map(u16::from_be_bytes)),
-            (5, _) => Self::Output(content),
-            (6, _) => Self::Errors(content),
+            (5, _) => Self::Stdout(content),
+            (6, _) => Self::Stderr(content),
             (7, &[status]) => Self::Exit(status),
             _ => return Err(io::ErrorKind::InvalidData.into()),
         })

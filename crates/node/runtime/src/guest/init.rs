@@ -17,7 +17,7 @@ use rustix::time::{ClockId, Timespec, clock_settime};
 
 use super::enter::{ImageUser, signal_all};
 use super::serve::Server;
-use super::setup::{PAUSE, identity_disk, make_directory, mount_disk, mount_new, set_up_identity};
+use super::setup::{POLL_INTERVAL, identity_disk, create_directory, mount_disk, mount_new, set_up_identity};
 use super::{GuestMessage, GuestProgram, GuestSpec, GuestTask, IDENTITY, ROOT, enter_command, own_command};
 use crate::console::Console;
 use crate::context::Context as _;
@@ -43,7 +43,7 @@ pub(super) fn run_image() -> io::Result<i32> {
     fs::write("/proc/self/oom_score_adj", "-1000")?;
     let end =
         run_program().unwrap_or_else(|error| GuestMessage::Failed(format!("{error:.400}", error = error.to_string())));
-    tell(&end)?;
+    notify_monitor(&end)?;
     loop {
         std::thread::park();
     }
@@ -51,19 +51,19 @@ pub(super) fn run_image() -> io::Result<i32> {
 
 fn run_program() -> io::Result<GuestMessage> {
     await_identity()?;
-    let order = set_up_identity()?;
-    if let Some((seed, now)) = order.resumed {
-        part_from_snapshot(&seed, now)?;
+    let spec = set_up_identity()?;
+    if let Some((seed, now)) = spec.resumed {
+        reseed_after_restore(&seed, now)?;
     }
-    let program = order.program.as_ref().ok_or_else(|| io::Error::other("the guest has no program"))?;
-    mount_root(&order, program)?;
-    let server = Server::start(order)?;
+    let program = spec.program.as_ref().ok_or_else(|| io::Error::other("the guest has no program"))?;
+    mount_root(&spec, program)?;
+    let server = Server::start(spec)?;
     let (output, input) = io::pipe()?;
     // Programs may open /dev/stderr again after they have changed their user.
     fchmod(&input, Mode::from_raw_mode(0o666))?;
     let mut child = start(input)?;
     server.set_program(Pid::from_child(&child));
-    tell(&GuestMessage::Ready)?;
+    notify_monitor(&GuestMessage::Ready)?;
     std::thread::spawn(move || server.accept());
     let copying = std::thread::spawn(move || copy_to_console(output));
     let status = child.wait()?;
@@ -102,7 +102,7 @@ fn copy_to_console(mut output: io::PipeReader) -> io::Result<()> {
     if last == b'\n' { Ok(()) } else { io::stdout().write_all(b"\n") }
 }
 
-fn tell(message: &GuestMessage) -> io::Result<()> {
+fn notify_monitor(message: &GuestMessage) -> io::Result<()> {
     writeln!(io::stdout(), "{}{}", Console::MESSAGE, serde_json::to_string(message)?)
 }
 
@@ -114,17 +114,17 @@ fn await_identity() -> io::Result<()> {
         File::open(&disk)?.read_exact(&mut first).map(|()| first == [0])
     };
     if is_blank()? {
-        tell(&GuestMessage::Waiting)?;
+        notify_monitor(&GuestMessage::Waiting)?;
     }
     while is_blank()? {
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(POLL_INTERVAL);
     }
     Ok(())
 }
 
 /// Gives this guest other random numbers than all others from the same snapshot, and the present time.
 #[expect(unsafe_code, reason = "no library offers this request to the kernel")]
-fn part_from_snapshot(seed: &[u8], now: Timestamp) -> io::Result<()> {
+fn reseed_after_restore(seed: &[u8], now: Timestamp) -> io::Result<()> {
     const RNDRESEEDCRNG: Opcode = opcode::none(b'R', 0x07);
     let mut random = File::options().write(true).open("/dev/urandom")?;
     random.write_all(seed)?;
@@ -135,9 +135,9 @@ fn part_from_snapshot(seed: &[u8], now: Timestamp) -> io::Result<()> {
 }
 
 /// Mounts the image at [`ROOT`], with everything that a program expects in it.
-fn mount_root(order: &GuestSpec, program: &GuestProgram) -> io::Result<()> {
+fn mount_root(spec: &GuestSpec, program: &GuestProgram) -> io::Result<()> {
     let root = Path::new(ROOT);
-    make_directory(root)?;
+    create_directory(root)?;
     mount("/dev/vda", root, "ext4", MountFlags::NOATIME, c"noinit_itable").context("mount its image")?;
     let _ = fs::remove_dir(root.join("lost+found"));
     // An initrd may have mounted the first.
@@ -149,18 +149,18 @@ fn mount_root(order: &GuestSpec, program: &GuestProgram) -> io::Result<()> {
     for directory in ["/dev", "/proc", "/sys", IDENTITY] {
         bind(directory.as_ref(), &root.join(&directory[1..]))?;
     }
-    fs::write(format!("{IDENTITY}/hosts"), format!("127.0.0.1 localhost {}\n::1 localhost\n", order.host_name))?;
+    fs::write(format!("{IDENTITY}/hosts"), format!("127.0.0.1 localhost {}\n::1 localhost\n", spec.host_name))?;
     fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0")?;
     // Links in the image must lead to its own files.
     let outside = File::open("/")?;
     chroot(root)?;
-    let mounted = mount_within(order, program);
+    let mounted = mount_within(spec, program);
     fchdir(outside)?;
     chroot(".")?;
     mounted
 }
 
-fn mount_within(order: &GuestSpec, program: &GuestProgram) -> io::Result<()> {
+fn mount_within(spec: &GuestSpec, program: &GuestProgram) -> io::Result<()> {
     let user = ImageUser::find(&program.user)?;
     let usual: &[&str] = if program.read_only_root { &["/tmp", "/var/tmp"] } else { &[] };
     let usual = usual.iter().copied();
@@ -170,7 +170,7 @@ fn mount_within(order: &GuestSpec, program: &GuestProgram) -> io::Result<()> {
             mount_new("tmpfs", directory.as_ref(), c"mode=1777")?;
         }
     }
-    order.disks.iter().try_for_each(|disk| mount_disk(disk, Some((user.uid, user.gid))))?;
+    spec.disks.iter().try_for_each(|disk| mount_disk(disk, Some((user.uid, user.gid))))?;
     for name in ["resolv.conf", "hosts"] {
         let target = Path::new("/etc").join(name);
         // It may be a link that leads nowhere.
@@ -178,7 +178,7 @@ fn mount_within(order: &GuestSpec, program: &GuestProgram) -> io::Result<()> {
         bind(&Path::new(IDENTITY).join(name), &target)?;
     }
     program.binds.iter().try_for_each(|(from, to)| bind(from.as_ref(), to.as_ref()))?;
-    make_directory(&Path::new("/").join(program.surroundings.workdir().unwrap_or(program.workdir.as_ref())))?;
+    create_directory(&Path::new("/").join(program.exec_context.workdir().unwrap_or(program.workdir.as_ref())))?;
     if program.read_only_root {
         mount_remount("/", MountFlags::BIND | MountFlags::RDONLY, c"").context("make its root read-only")?;
     }
@@ -188,10 +188,10 @@ fn mount_within(order: &GuestSpec, program: &GuestProgram) -> io::Result<()> {
 /// Shows a file or directory at `to`, which is created if necessary.
 fn bind(from: &Path, to: &Path) -> io::Result<()> {
     let bound = if from.is_dir() {
-        make_directory(to)?;
+        create_directory(to)?;
         mount_bind_recursive(from, to)
     } else {
-        to.parent().map_or(Ok(()), make_directory)?;
+        to.parent().map_or(Ok(()), create_directory)?;
         if !to.exists() {
             File::create(to).context(format_args!("make {}", to.display()))?;
         }

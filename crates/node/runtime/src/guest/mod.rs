@@ -31,7 +31,7 @@ use crate::network::resolver::Resolver;
 /// The port in the guest on which `guest serve` listens. It is below those that a node gives to replicas.
 pub(crate) const CHANNEL_PORT: u16 = 19_999;
 /// The size of the disk with the identity, in bytes.
-pub(crate) const LARGEST_IDENTITY: usize = 16 << 20;
+pub(crate) const MAX_IDENTITY_BYTES: usize = 16 << 20;
 /// The name of the [`GuestSpec`] on that disk.
 pub(crate) const SPEC_FILE: &str = "machine.json";
 
@@ -82,7 +82,7 @@ pub(crate) struct GuestProgram {
     pub(crate) user: String,
     /// The image's working directory; empty for the root.
     pub(crate) workdir: String,
-    pub(crate) surroundings: ExecContext,
+    pub(crate) exec_context: ExecContext,
     pub(crate) read_only_root: bool,
     pub(crate) tmpfs: Vec<String>,
     /// The files and directories that also appear at another path.
@@ -152,14 +152,14 @@ pub(crate) fn guest_main(arguments: &[OsString]) -> i32 {
         ["init", ..] => init::first_process(),
         ["main"] => init::run_image(),
         ["setup"] => setup::set_up_system().map(|()| 0),
-        ["serve"] => read_order().and_then(|order| serve::Server::start(order)?.accept()),
+        ["serve"] => read_spec().and_then(|spec| serve::Server::start(spec)?.accept()),
         ["enter", task] => serde_json::from_str(task).map_err(io::Error::other).and_then(enter::enter),
         _ => Err(io::Error::other("usage: guest setup | guest serve")),
     };
     done.unwrap_or_else(|error| fail(&error))
 }
 
-fn read_order() -> io::Result<GuestSpec> {
+fn read_spec() -> io::Result<GuestSpec> {
     let text =
         std::fs::read(format!("{IDENTITY}/{SPEC_FILE}")).context("read the identity; `guest setup` unpacks it")?;
     Ok(serde_json::from_slice(&Zeroizing::new(text))?)

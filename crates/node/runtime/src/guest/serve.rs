@@ -19,7 +19,7 @@ use rustix::termios::{Winsize, tcsetwinsize};
 use super::enter::signal_all;
 use super::setup::unpack_files;
 use super::{
-    CHANNEL_PORT, CHUNK_SIZE, Frame, GuestAction, GuestRequest, GuestSpec, GuestTask, LARGEST_IDENTITY, enter_command,
+    CHANNEL_PORT, CHUNK_SIZE, Frame, GuestAction, GuestRequest, GuestSpec, GuestTask, MAX_IDENTITY_BYTES, enter_command,
 };
 use crate::context::Context as _;
 use crate::network::GUEST_ADDRESS;
@@ -27,10 +27,10 @@ use crate::network::resolver::Resolver;
 use crate::process::signal_number;
 
 /// The most connections at once, and the time in which each must have shown its token.
-const CONNECTIONS: usize = 128;
-const FIRST_FRAME: Duration = Duration::from_secs(5);
+const MAX_CONNECTIONS: usize = 128;
+const AUTH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time for which output is awaited from processes that a command has left.
-const REST: Duration = Duration::from_secs(2);
+const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Does what the node asks for.
 pub(super) struct Server {
@@ -39,22 +39,22 @@ pub(super) struct Server {
 }
 
 struct Shared {
-    order: GuestSpec,
+    spec: GuestSpec,
     /// The process of the image's program.
     program: OnceLock<Pid>,
 }
 
 impl Server {
     /// Listens for the node, and starts the name server.
-    pub(super) fn start(order: GuestSpec) -> io::Result<Self> {
-        if let Some(resolver) = order.resolver.clone() {
+    pub(super) fn start(spec: GuestSpec) -> io::Result<Self> {
+        if let Some(resolver) = spec.resolver.clone() {
             let (udp, tcp) = Resolver::bind().context("answer DNS")?;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             runtime.block_on(async { resolver.serve(udp, tcp) })?;
             thread::spawn(move || runtime.block_on(std::future::pending::<()>()));
         }
         let listener = TcpListener::bind((GUEST_ADDRESS, CHANNEL_PORT)).context("listen for the node")?;
-        Ok(Self { listener, shared: Arc::new(Shared { order, program: OnceLock::new() }) })
+        Ok(Self { listener, shared: Arc::new(Shared { spec, program: OnceLock::new() }) })
     }
 
     pub(super) fn set_program(&self, program: Pid) {
@@ -69,23 +69,23 @@ impl Server {
                 continue;
             };
             // Each connection holds one reference.
-            if Arc::strong_count(&self.shared) <= CONNECTIONS {
+            if Arc::strong_count(&self.shared) <= MAX_CONNECTIONS {
                 let shared = Arc::clone(&self.shared);
                 // Without a thread, the connection closes, and the node reports that.
-                let _ = thread::Builder::new().spawn(move || shared.answer(stream));
+                let _ = thread::Builder::new().spawn(move || shared.handle(stream));
             }
         }
     }
 }
 
 impl Shared {
-    fn answer(&self, mut stream: TcpStream) -> io::Result<()> {
+    fn handle(&self, mut stream: TcpStream) -> io::Result<()> {
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(FIRST_FRAME))?;
+        stream.set_read_timeout(Some(AUTH_TIMEOUT))?;
         let Frame::Request(request) = Frame::read(&mut stream)? else { return Ok(()) };
         let GuestRequest { token, action } = serde_json::from_slice(&request)?;
         // The time for comparing hashes tells nothing about the token.
-        if Hash::of(token.as_bytes()) != Hash::of(self.order.token.as_bytes()) {
+        if Hash::of(token.as_bytes()) != Hash::of(self.spec.token.as_bytes()) {
             return Ok(());
         }
         stream.set_read_timeout(None)?;
@@ -93,15 +93,15 @@ impl Shared {
         match action {
             GuestAction::Run { task, terminal } => return run(stream, &task, terminal),
             GuestAction::Stop => {
-                let stop = self.order.program.as_ref().map(|program| program.stop).unwrap_or_default();
+                let stop = self.spec.program.as_ref().map(|program| program.stop).unwrap_or_default();
                 for signal in [signal_number(stop.signal), Signal::CONT] {
                     if stop.to == StopTarget::All { signal_all(signal) } else { self.signal(signal) }
                 }
             }
             GuestAction::Update { signal } => {
                 let mut archive = Vec::new();
-                while let Frame::Input(piece) = Frame::read(&mut stream)?
-                    && archive.len() < LARGEST_IDENTITY
+                while let Frame::Stdin(piece) = Frame::read(&mut stream)?
+                    && archive.len() < MAX_IDENTITY_BYTES
                 {
                     archive.extend(piece);
                 }
@@ -175,7 +175,7 @@ fn run(stream: TcpStream, task: &GuestTask, terminal: Option<([u16; 2], Option<S
 fn await_output(copied: &mpsc::Receiver<bool>) {
     let mut sending = 0_i32;
     loop {
-        match copied.recv_timeout(REST) {
+        match copied.recv_timeout(OUTPUT_DRAIN_TIMEOUT) {
             Ok(begins) => sending += if begins { 1 } else { -1 },
             Err(mpsc::RecvTimeoutError::Timeout) if sending > 0 => {}
             Err(_) => return,
@@ -189,9 +189,9 @@ fn receive(mut stream: TcpStream, input: File) {
     while let Ok(frame) = Frame::read(&mut stream) {
         match (frame, &mut input) {
             // A program need not read its input.
-            (Frame::Input(bytes), Some(input)) => drop(input.write_all(&bytes)),
+            (Frame::Stdin(bytes), Some(input)) => drop(input.write_all(&bytes)),
             (Frame::Resize(size), Some(terminal)) => drop(resize(terminal, size)),
-            (Frame::InputEnd, _) => input = None,
+            (Frame::StdinEof, _) => input = None,
             _ => {}
         }
     }
@@ -208,7 +208,7 @@ fn start_with_pipes(task: &GuestTask) -> io::Result<(Child, CommandStreams)> {
     let (output, stdout) = pipe()?;
     let (errors, stderr) = pipe()?;
     let child = enter_command(task)?.stdin(stdin).stdout(stdout).stderr(stderr).spawn()?;
-    Ok((child, CommandStreams { input, outputs: vec![(output, Frame::Output), (errors, Frame::Errors)] }))
+    Ok((child, CommandStreams { input, outputs: vec![(output, Frame::Stdout), (errors, Frame::Stderr)] }))
 }
 
 fn start_in_terminal(task: &GuestTask, size: [u16; 2], term: Option<String>) -> io::Result<(Child, CommandStreams)> {
@@ -220,7 +220,7 @@ fn start_in_terminal(task: &GuestTask, size: [u16; 2], term: Option<String>) -> 
     let mut command = enter_command(task)?;
     command.envs(term.map(|term| ("TERM", term)));
     let child = command.stdin(end.try_clone()?).stdout(end.try_clone()?).stderr(Stdio::from(end)).spawn()?;
-    Ok((child, CommandStreams { input: own.try_clone()?, outputs: vec![(own, Frame::Output)] }))
+    Ok((child, CommandStreams { input: own.try_clone()?, outputs: vec![(own, Frame::Stdout)] }))
 }
 
 fn resize(terminal: &File, [rows, columns]: [u16; 2]) -> io::Result<()> {

@@ -8,43 +8,43 @@ use std::time::{Duration, Instant};
 use rustix::fs::Mode;
 use rustix::mount::{MountFlags, mount};
 
-use super::{GuestDisk, GuestSpec, IDENTITY, read_order};
+use super::{GuestDisk, GuestSpec, IDENTITY, read_spec};
 use crate::context::Context as _;
 use crate::network::resolver::Resolver;
 use crate::network::{GATEWAY, GUEST_ADDRESS, NAME_SERVER, netlink};
 
 /// The time that the kernel may take to find a device.
 const DEVICE_TIMEOUT: Duration = Duration::from_secs(30);
-pub(super) const PAUSE: Duration = Duration::from_millis(10);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Sets up a guest that has a system of its own.
 pub(super) fn set_up_system() -> io::Result<()> {
-    make_directory(IDENTITY.as_ref())?;
+    create_directory(IDENTITY.as_ref())?;
     // The secrets must not reach the root's disk.
     mount_new("tmpfs", IDENTITY.as_ref(), c"mode=755")?;
-    let order = set_up_identity()?;
+    let spec = set_up_identity()?;
     // A system that has a link there manages the file itself.
     if !Path::new("/etc/resolv.conf").is_symlink() {
         let _ = fs::copy(format!("{IDENTITY}/resolv.conf"), "/etc/resolv.conf");
     }
-    order.disks.iter().try_for_each(|disk| mount_disk(disk, None))
+    spec.disks.iter().try_for_each(|disk| mount_disk(disk, None))
 }
 
 /// Unpacks the identity, and sets up the host name and the network.
 pub(super) fn set_up_identity() -> io::Result<GuestSpec> {
     rustix::process::umask(Mode::from_raw_mode(0o022));
     unpack_files(File::open(identity_disk()?)?).context("read the identity")?;
-    let order = read_order()?;
-    fs::write("/proc/sys/kernel/hostname", &order.host_name)?;
+    let spec = read_spec()?;
+    fs::write("/proc/sys/kernel/hostname", &spec.host_name)?;
     // The second server answers if the guest does not run `guest serve`.
-    let resolver = order.resolver.as_ref().map(Resolver::configuration).unwrap_or_default();
+    let resolver = spec.resolver.as_ref().map(Resolver::configuration).unwrap_or_default();
     fs::write(format!("{IDENTITY}/resolv.conf"), format!("{resolver}nameserver {NAME_SERVER}\n"))?;
     let device = wait_for("a network device; its kernel needs virtio_net", network_device)?;
     netlink::share_loopback()?;
     netlink::set_up(device)?;
     netlink::add_address(device, GUEST_ADDRESS)?;
     netlink::add_default_route(GATEWAY)?;
-    Ok(order)
+    Ok(spec)
 }
 
 /// Returns the path of the disk with the identity, which the kernel's command line names.
@@ -65,7 +65,7 @@ pub(super) fn unpack_files(archive: impl Read) -> io::Result<()> {
             return Err(io::ErrorKind::InvalidData.into());
         }
         let path = Path::new(IDENTITY).join(name);
-        path.parent().map_or(Ok(()), make_directory)?;
+        path.parent().map_or(Ok(()), create_directory)?;
         let mut content = Vec::new();
         entry.read_to_end(&mut content)?;
         if fs::read(&path).is_ok_and(|known| known == content) {
@@ -84,7 +84,7 @@ pub(super) fn unpack_files(archive: impl Read) -> io::Result<()> {
 pub(super) fn mount_disk(disk: &GuestDisk, owner: Option<(u32, u32)>) -> io::Result<()> {
     let target = Path::new(&disk.target);
     wait_for(&disk.device, || Path::new(&disk.device).exists().then_some(()))?;
-    make_directory(target)?;
+    create_directory(target)?;
     let flags = if disk.is_volume { MountFlags::empty() } else { MountFlags::RDONLY };
     mount(&disk.device, target, "ext4", flags, None).context(format_args!("mount {}", disk.target))?;
     // Only a new disk has this directory, and some databases refuse a volume that is not empty.
@@ -99,11 +99,11 @@ pub(super) fn mount_disk(disk: &GuestDisk, owner: Option<(u32, u32)>) -> io::Res
 
 /// Mounts a file system that has no device.
 pub(super) fn mount_new(kind: &str, target: &Path, options: &CStr) -> io::Result<()> {
-    make_directory(target)?;
+    create_directory(target)?;
     mount(kind, target, kind, MountFlags::empty(), options).context(format_args!("mount {}", target.display()))
 }
 
-pub(super) fn make_directory(directory: &Path) -> io::Result<()> {
+pub(super) fn create_directory(directory: &Path) -> io::Result<()> {
     DirBuilder::new()
         .recursive(true)
         .mode(0o755)
@@ -125,7 +125,7 @@ fn wait_for<T>(what: &str, find: impl Fn() -> Option<T>) -> io::Result<T> {
             None if started.elapsed() > DEVICE_TIMEOUT => {
                 return Err(io::Error::other(format!("the guest lacks {what}")));
             }
-            None => std::thread::sleep(PAUSE),
+            None => std::thread::sleep(POLL_INTERVAL),
         }
     }
 }

@@ -23,17 +23,17 @@ pub(crate) fn die_with_parent(parent: &str) -> bool {
 }
 
 /// Executes the program. Only returns if that fails.
-pub(crate) fn exec_program(order: &LaunchSpec, home: &ReplicaDir, parent: &str) -> ExecError {
-    if let Err(error) = join_groups(order) {
+pub(crate) fn exec_program(spec: &LaunchSpec, dirs: &ReplicaDir, parent: &str) -> ExecError {
+    if let Err(error) = join_cgroups(spec) {
         return error;
     }
-    let program = &order.program;
+    let program = &spec.program;
     let name = program.arguments.first().cloned().unwrap_or_default();
-    let secret = match secrets_of(order) {
+    let secret = match secrets_of(spec) {
         Ok(secret) => secret,
         Err(error) => return error,
     };
-    if let Err(error) = apply_context(order, home) {
+    if let Err(error) = apply_context(spec, dirs) {
         return error;
     }
     // The kernel drops the request when a process changes its user.
@@ -41,9 +41,9 @@ pub(crate) fn exec_program(order: &LaunchSpec, home: &ReplicaDir, parent: &str) 
         return ExecError::NoSupervisor;
     }
     if let Err(source) = std::env::set_current_dir(&program.directory) {
-        return ExecError::Directory { directory: program.directory.clone(), source, user: order.user_suffix() };
+        return ExecError::Directory { directory: program.directory.clone(), source, user: spec.user_suffix() };
     }
-    if let Err(error) = order.surroundings.enter_workdir(order, home) {
+    if let Err(error) = spec.exec_context.enter_workdir(spec, dirs) {
         return error;
     }
     let source = Command::new(&program.program)
@@ -56,15 +56,15 @@ pub(crate) fn exec_program(order: &LaunchSpec, home: &ReplicaDir, parent: &str) 
     if source.kind() == io::ErrorKind::ArgumentListTooLong {
         return ExecError::TooLong { name, problem: too_long::explain(program, &secret) };
     }
-    ExecError::Execute { name: format!("{name}: "), file: program.program.clone(), source, user: order.user_suffix() }
+    ExecError::Execute { name: format!("{name}: "), file: program.program.clone(), source, user: spec.user_suffix() }
 }
 
 /// The values of secret variables, by name.
 pub(crate) type SecretValues = BTreeMap<String, Zeroizing<String>>;
 
 /// Reads the secret variables of a run, and deletes the file that contains them.
-pub(crate) fn secrets_of(order: &LaunchSpec) -> Result<SecretValues, ExecError> {
-    let Some(secret) = &order.secret else { return Ok(SecretValues::new()) };
+pub(crate) fn secrets_of(spec: &LaunchSpec) -> Result<SecretValues, ExecError> {
+    let Some(secret) = &spec.secret else { return Ok(SecretValues::new()) };
     let read = record::read::<BTreeMap<String, String>>(&secret.file);
     record::delete(&secret.file)?;
     let read = read.map_err(|_| ExecError::UnreadableSecrets(secret.file.clone()))?;
@@ -73,25 +73,25 @@ pub(crate) fn secrets_of(order: &LaunchSpec) -> Result<SecretValues, ExecError> 
 }
 
 /// Moves this process into the cgroups of the replica. It must have only one thread.
-pub(super) fn join_groups(order: &LaunchSpec) -> Result<(), ExecError> {
-    order.groups.iter().try_for_each(|group| join_group(group))
+pub(super) fn join_cgroups(spec: &LaunchSpec) -> Result<(), ExecError> {
+    spec.groups.iter().try_for_each(|group| join_cgroup(group))
 }
 
 /// Moves this process under the limits of the replica, and leaves room for the groups of a container.
-pub(crate) fn join_beside_container(order: &LaunchSpec) -> Result<(), ExecError> {
-    for group in &order.groups {
-        let own = group_for_monitor(group).map_err(|source| ExecError::JoinGroup { group: group.clone(), source })?;
-        join_group(&own)?;
+pub(crate) fn join_beside_container(spec: &LaunchSpec) -> Result<(), ExecError> {
+    for group in &spec.groups {
+        let own = group_for_monitor(group).map_err(|source| ExecError::JoinCgroup { group: group.clone(), source })?;
+        join_cgroup(&own)?;
     }
     Ok(())
 }
 
-fn join_group(group: &Path) -> Result<(), ExecError> {
+fn join_cgroup(group: &Path) -> Result<(), ExecError> {
     // Version 1 can move a single thread. To move a process, the kernel waits for all CPUs, which takes 10 ms and more.
     let tasks = group.join("tasks");
     let file = if tasks.exists() { tasks } else { group.join("cgroup.procs") };
     // `0` stands for the writer.
-    std::fs::write(file, "0").map_err(|source| ExecError::JoinGroup { group: group.to_owned(), source })
+    std::fs::write(file, "0").map_err(|source| ExecError::JoinCgroup { group: group.to_owned(), source })
 }
 
 /// Something that is done beside a running replica.
@@ -109,14 +109,14 @@ pub enum Task {
 ///
 /// A command keeps the streams of this process, and its working directory if the service declares none. It also keeps the environment,
 /// in which the program's own variables have the prefix [`DEFERRED_ENV_PREFIX`]. This only returns from a command that cannot be executed.
-pub(crate) fn run_task(order: &LaunchSpec, home: &ReplicaDir, task: &Task) -> i32 {
-    if let Err(error) = enter_replica(order, home) {
+pub(crate) fn run_task(spec: &LaunchSpec, dirs: &ReplicaDir, task: &Task) -> i32 {
+    if let Err(error) = enter_replica(spec, dirs) {
         return fail(&error);
     }
     match task {
         Task::Command(program, arguments) => {
             let source = Command::new(program).args(arguments).env_clear().envs(variables()).exec();
-            fail(&ExecError::Execute { name: String::new(), file: program.clone(), source, user: order.user_suffix() })
+            fail(&ExecError::Execute { name: String::new(), file: program.clone(), source, user: spec.user_suffix() })
         }
         Task::Pack(path) => pack(path),
         Task::Unpack(path) => unpack(path),
@@ -124,15 +124,15 @@ pub(crate) fn run_task(order: &LaunchSpec, home: &ReplicaDir, task: &Task) -> i3
 }
 
 /// Reads the replica's order.
-pub fn read_spec(home: &ReplicaDir) -> Result<LaunchSpec, ExecError> {
-    record::read(&home.run())?.ok_or_else(|| ExecError::NoLaunchSpec(home.run()))
+pub fn read_spec(dirs: &ReplicaDir) -> Result<LaunchSpec, ExecError> {
+    record::read(&dirs.run())?.ok_or_else(|| ExecError::NoLaunchSpec(dirs.run()))
 }
 
 /// Gives this process the cgroups, the user and the surroundings of a replica.
-pub(crate) fn enter_replica(order: &LaunchSpec, home: &ReplicaDir) -> Result<(), ExecError> {
-    join_groups(order)?;
-    apply_context(order, home)?;
-    order.surroundings.enter_workdir(order, home)
+pub(crate) fn enter_replica(spec: &LaunchSpec, dirs: &ReplicaDir) -> Result<(), ExecError> {
+    join_cgroups(spec)?;
+    apply_context(spec, dirs)?;
+    spec.exec_context.enter_workdir(spec, dirs)
 }
 
 /// Returns the program's environment: the variables of this process, then those that were held back from it.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{LaunchSpec};
 use super::exec_error::{ExecError};
-use super::mount_namespace::{change_file_view};
+use super::mount_namespace::{set_up_mount_namespace};
 use super::privileges::{switch_user};
 use crate::data::{ReplicaDir};
 
@@ -36,7 +36,7 @@ pub struct ExecContext {
 }
 
 impl ExecContext {
-    /// Returns the surroundings of a replica with these `variables`, whose volumes are directories of `volumes`. If `by_root` is false,
+    /// Returns the surroundings of a replica with these `variables`, whose volumes are directories of `volumes`. If `is_privileged` is false,
     /// it has none that only root can give.
     ///
     /// # Errors
@@ -45,19 +45,19 @@ impl ExecContext {
         unit: &Unit,
         variables: &BTreeMap<String, String>,
         volumes: &BTreeMap<Name, PathBuf>,
-        by_root: bool,
+        is_privileged: bool,
     ) -> Result<Self, InvalidReference> {
         let declared = &unit.process;
         let lookup = |name: &str| variables.get(name).cloned();
-        let changes_files = by_root && (declared.read_only_root || declared.private_tmp);
+        let changes_files = is_privileged && (declared.read_only_root || declared.private_tmp);
         Ok(Self {
             workdir: declared.workdir.as_ref().map(|text| expand(text, &lookup)).transpose()?.map(PathBuf::from),
             umask: declared.umask,
             limits: declared.limits.clone(),
             nice: declared.nice,
-            capabilities: if by_root { declared.capabilities.clone() } else { BTreeSet::new() },
-            read_only_root: by_root && declared.read_only_root,
-            private_tmp: by_root && declared.private_tmp,
+            capabilities: if is_privileged { declared.capabilities.clone() } else { BTreeSet::new() },
+            read_only_root: is_privileged && declared.read_only_root,
+            private_tmp: is_privileged && declared.private_tmp,
             volumes: if changes_files { volumes.values().cloned().collect() } else { Vec::new() },
             hidden: Vec::new(),
             secret_files: None,
@@ -76,14 +76,14 @@ impl ExecContext {
     }
 
     /// Enters the working directory, if one was declared. Creates one that is below the replica's own directory.
-    pub(super) fn enter_workdir(&self, order: &LaunchSpec, home: &ReplicaDir) -> Result<(), ExecError> {
+    pub(super) fn enter_workdir(&self, spec: &LaunchSpec, dirs: &ReplicaDir) -> Result<(), ExecError> {
         let Some(workdir) = &self.workdir else { return Ok(()) };
-        let directory = home.work().join(workdir);
+        let directory = dirs.work().join(workdir);
         let created = if workdir.is_absolute() { Ok(()) } else { fs::create_dir_all(&directory) };
         created.and_then(|()| std::env::set_current_dir(&directory)).map_err(|source| ExecError::Directory {
             directory,
             source,
-            user: order.user_suffix(),
+            user: spec.user_suffix(),
         })
     }
 
@@ -115,10 +115,10 @@ impl ExecContext {
 /// Gives this process the user and the surroundings of a replica's programs. Only its working directory stays.
 ///
 /// The process must have only one thread, because the kernel changes nothing but the calling thread.
-pub(super) fn apply_context(order: &LaunchSpec, home: &ReplicaDir) -> Result<(), ExecError> {
-    change_file_view(order, home)?;
-    switch_user(order).map_err(|source| ExecError::User { source, user: order.user_suffix() })?;
-    order.surroundings.apply()
+pub(super) fn apply_context(spec: &LaunchSpec, dirs: &ReplicaDir) -> Result<(), ExecError> {
+    set_up_mount_namespace(spec, dirs)?;
+    switch_user(spec).map_err(|source| ExecError::User { source, user: spec.user_suffix() })?;
+    spec.exec_context.apply()
 }
 
 /// Checks that a limit is not higher than that of this process.
@@ -178,12 +178,12 @@ mod tests {
         };
         let variables = BTreeMap::from([("A".to_owned(), "/a".to_owned())]);
         let volumes = [("data".parse().unwrap(), "/volumes/data".into())].into();
-        let surroundings = |by_root| ExecContext::new(&unit, &variables, &volumes, by_root).unwrap();
-        let whole = surroundings(true);
+        let exec_context = |is_privileged| ExecContext::new(&unit, &variables, &volumes, is_privileged).unwrap();
+        let whole = exec_context(true);
         assert_eq!(whole.volumes, [PathBuf::from("/volumes/data")]);
         assert_eq!(whole.capability_set(), CapabilitySet::NET_RAW | CapabilitySet::CHOWN);
         let reduced = ExecContext { workdir: Some("/a/x".into()), nice: 3, ..ExecContext::default() };
-        assert_eq!(surroundings(false), reduced);
+        assert_eq!(exec_context(false), reduced);
         assert!(ExecContext::new(&unit, &BTreeMap::new(), &volumes, true).is_err());
     }
 

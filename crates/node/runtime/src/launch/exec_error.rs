@@ -14,7 +14,7 @@ pub enum ExecError {
     #[error("{} is gone", .0.display())]
     NoLaunchSpec(PathBuf),
     #[error("cannot join the cgroup {}: {source}", group.display())]
-    JoinGroup { group: PathBuf, source: io::Error },
+    JoinCgroup { group: PathBuf, source: io::Error },
     /// The cause is left out, because it could reveal some of the content.
     #[error("{} cannot be read", .0.display())]
     UnreadableSecrets(PathBuf),
@@ -27,7 +27,7 @@ pub enum ExecError {
     #[error("cannot take on its user: {source}{user}")]
     User { source: io::Error, user: String },
     #[error("cannot have {what}: {source}")]
-    FileView { what: &'static str, source: io::Error },
+    MountNamespace { what: &'static str, source: io::Error },
     #[error("cannot give way to other programs: {0}")]
     Nice(#[source] io::Error),
     #[error(

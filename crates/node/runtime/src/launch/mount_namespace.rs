@@ -21,30 +21,30 @@ use super::exec_error::ExecError;
 use crate::data::ReplicaDir;
 
 /// The directories that a private `/tmp` replaces.
-const TEMPORARY: [&str; 2] = ["/tmp", "/var/tmp"];
+const TMP_DIRS: [&str; 2] = ["/tmp", "/var/tmp"];
 
 /// The directories of the kernel, which stay as they are in a read-only root.
-const KERNELS: [&str; 3] = ["/dev", "/proc", "/sys"];
+const KERNEL_DIRS: [&str; 3] = ["/dev", "/proc", "/sys"];
 
 /// Shows this process and its children the file system as the replica's programs see it.
-pub(super) fn change_file_view(order: &LaunchSpec, home: &ReplicaDir) -> Result<(), ExecError> {
-    let names = order.account.as_ref().filter(|account| !account.is_root()).and_then(|account| account.names.as_ref());
-    let surroundings = &order.surroundings;
-    let is_declared = surroundings.private_tmp || surroundings.read_only_root;
-    if !is_declared && names.is_none() && surroundings.hidden.is_empty() {
+pub(super) fn set_up_mount_namespace(spec: &LaunchSpec, dirs: &ReplicaDir) -> Result<(), ExecError> {
+    let names = spec.account.as_ref().filter(|account| !account.is_root()).and_then(|account| account.names.as_ref());
+    let exec_context = &spec.exec_context;
+    let is_declared = exec_context.private_tmp || exec_context.read_only_root;
+    if !is_declared && names.is_none() && exec_context.hidden.is_empty() {
         return Ok(());
     }
-    let failed = |what| move |source| ExecError::FileView { what, source };
+    let failed = |what| move |source| ExecError::MountNamespace { what, source };
     let current = std::env::current_dir();
     match unshare_mounts() {
         // The agent may run in a container that forbids mounts.
         Err(error) if !is_declared && error.kind() == io::ErrorKind::PermissionDenied => return Ok(()),
         unshared => unshared.map_err(failed("own mounts"))?,
     }
-    for directory in &surroundings.hidden {
-        hide(directory, &order.program.directory).map_err(failed("a view without other tenants' files"))?;
+    for directory in &exec_context.hidden {
+        hide(directory, &spec.program.directory).map_err(failed("a view without other tenants' files"))?;
     }
-    if let Some(directory) = surroundings.secret_files.as_ref().filter(|directory| directory.exists()) {
+    if let Some(directory) = exec_context.secret_files.as_ref().filter(|directory| directory.exists()) {
         let flags = MountFlags::BIND | MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV;
         // A user namespace cannot clear `noexec`, which /run often has.
         let remount = |()| {
@@ -55,14 +55,14 @@ pub(super) fn change_file_view(order: &LaunchSpec, home: &ReplicaDir) -> Result<
             .map_err(io::Error::from)
             .map_err(failed("read-only secrets"))?;
     }
-    if surroundings.private_tmp {
-        cover_temporary(order, home).map_err(failed("a private /tmp"))?;
+    if exec_context.private_tmp {
+        mount_private_tmp(spec, dirs).map_err(failed("a private /tmp"))?;
     }
     if let Some(names) = names {
-        let _ = show_names(names);
+        let _ = mount_passwd(names);
     }
-    if surroundings.read_only_root {
-        make_read_only(order, home).map_err(failed("a read-only root"))?;
+    if exec_context.read_only_root {
+        make_read_only(spec, dirs).map_err(failed("a read-only root"))?;
     }
     // The working directory is still that below the new mounts. It may not be visible any more.
     let _ = current.and_then(std::env::set_current_dir);
@@ -84,7 +84,7 @@ fn unshare_namespace() -> io::Result<()> {
 }
 
 /// Replaces the machine's `passwd` and `group` files by those in `directory`.
-fn show_names(directory: &Path) -> io::Result<()> {
+fn mount_passwd(directory: &Path) -> io::Result<()> {
     mount_bind(directory.join("passwd"), "/etc/passwd")?;
     mount_bind(directory.join("group"), "/etc/group")?;
     // A name service cache would answer from the machine's files. Without its socket, programs read the files themselves.
@@ -96,16 +96,16 @@ fn show_names(directory: &Path) -> io::Result<()> {
 ///
 /// The agent's directory or the program may be below `/tmp`, above all on the machines of developers. Then the entry of `/tmp` that
 /// contains it stays visible.
-fn cover_temporary(order: &LaunchSpec, home: &ReplicaDir) -> io::Result<()> {
-    let program = &order.program;
-    let needed = [home.root(), &program.program, &program.directory].into_iter();
+fn mount_private_tmp(spec: &LaunchSpec, dirs: &ReplicaDir) -> io::Result<()> {
+    let program = &spec.program;
+    let needed = [dirs.root(), &program.program, &program.directory].into_iter();
     let needed: Vec<PathBuf> = needed.filter_map(|path| path.canonicalize().ok()).collect();
-    for directory in TEMPORARY.map(Path::new) {
+    for directory in TMP_DIRS.map(Path::new) {
         // One may be missing, or a link to the other.
         if directory.canonicalize().ok().as_deref() != Some(directory) {
             continue;
         }
-        let own = own_temporary(home, directory);
+        let own = private_tmp_path(dirs, directory);
         for path in &needed {
             let Some(entry) = path.strip_prefix(directory).ok().and_then(|within| within.iter().next()) else {
                 continue;
@@ -142,23 +142,23 @@ fn keep_visible(source: &Handle, mount_point: &Path) -> io::Result<()> {
     Ok(mount_bind_recursive(source.proc_path(), target.proc_path())?)
 }
 
-/// Returns the directory that a replica sees as `directory`, which is one of [`TEMPORARY`].
-fn own_temporary(home: &ReplicaDir, directory: &Path) -> PathBuf {
-    home.tmp().join(directory.strip_prefix("/").unwrap_or(directory).to_string_lossy().replace('/', "-"))
+/// Returns the directory that a replica sees as `directory`, which is one of [`TMP_DIRS`].
+fn private_tmp_path(dirs: &ReplicaDir, directory: &Path) -> PathBuf {
+    dirs.tmp().join(directory.strip_prefix("/").unwrap_or(directory).to_string_lossy().replace('/', "-"))
 }
 
 /// Deletes what the last run of a replica has left in its private `/tmp`. Creates the directories for the next run if `is_wanted`.
 ///
 /// # Errors
 /// Something cannot be deleted or created.
-pub fn renew_private_tmp(home: &ReplicaDir, is_wanted: bool) -> io::Result<()> {
+pub fn renew_private_tmp(dirs: &ReplicaDir, is_wanted: bool) -> io::Result<()> {
     use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
-    remove_tree(&home.tmp())?;
+    remove_tree(&dirs.tmp())?;
     if !is_wanted {
         return Ok(());
     }
-    fs::DirBuilder::new().mode(0o700).create(home.tmp())?;
-    for directory in TEMPORARY.map(|directory| own_temporary(home, Path::new(directory))) {
+    fs::DirBuilder::new().mode(0o700).create(dirs.tmp())?;
+    for directory in TMP_DIRS.map(|directory| private_tmp_path(dirs, Path::new(directory))) {
         fs::create_dir(&directory)?;
         fs::set_permissions(&directory, fs::Permissions::from_mode(0o1777))?;
     }
@@ -166,20 +166,20 @@ pub fn renew_private_tmp(home: &ReplicaDir, is_wanted: bool) -> io::Result<()> {
 }
 
 /// Makes all mounts read-only, except those of the kernel, the replica's own directory, its volumes and its private `/tmp`.
-fn make_read_only(order: &LaunchSpec, home: &ReplicaDir) -> io::Result<()> {
-    let work = home.work();
-    let writable = std::iter::once(&work).chain(&order.surroundings.volumes).map(|directory| directory.canonicalize());
+fn make_read_only(spec: &LaunchSpec, dirs: &ReplicaDir) -> io::Result<()> {
+    let work = dirs.work();
+    let writable = std::iter::once(&work).chain(&spec.exec_context.volumes).map(|directory| directory.canonicalize());
     let writable: Vec<PathBuf> = writable.collect::<io::Result<_>>()?;
     for directory in &writable {
         // As a mount of its own, it can be left out below.
         mount_bind_recursive(directory, directory)?;
     }
     let is_temporary =
-        |path: &Path| order.surroundings.private_tmp && TEMPORARY.iter().any(|own| path == Path::new(own));
+        |path: &Path| spec.exec_context.private_tmp && TMP_DIRS.iter().any(|own| path == Path::new(own));
     for mount in Process::myself().and_then(|own| own.mountinfo()).map_err(io::Error::other)? {
         let path = unescaped(&mount.mount_point);
         let stays = writable.iter().any(|directory| path.starts_with(directory))
-            || KERNELS.iter().any(|directory| path.starts_with(directory))
+            || KERNEL_DIRS.iter().any(|directory| path.starts_with(directory))
             || is_temporary(&path);
         if stays || mount.mount_options.contains_key("ro") {
             continue;
@@ -235,13 +235,13 @@ mod tests {
     #[test]
     fn a_private_tmp_is_empty_at_each_start() {
         let directory = tempfile::tempdir().unwrap();
-        let home = ReplicaDir::new(directory.path());
-        renew_private_tmp(&home, true).unwrap();
-        let own = own_temporary(&home, Path::new("/var/tmp"));
+        let dirs = ReplicaDir::new(directory.path());
+        renew_private_tmp(&dirs, true).unwrap();
+        let own = private_tmp_path(&dirs, Path::new("/var/tmp"));
         fs::write(own.join("left"), "").unwrap();
-        renew_private_tmp(&home, true).unwrap();
+        renew_private_tmp(&dirs, true).unwrap();
         assert!(own.ends_with("tmp/var-tmp") && fs::read_dir(&own).unwrap().count() == 0);
-        renew_private_tmp(&home, false).unwrap();
-        assert!(!home.tmp().exists());
+        renew_private_tmp(&dirs, false).unwrap();
+        assert!(!dirs.tmp().exists());
     }
 }

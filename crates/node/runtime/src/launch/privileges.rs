@@ -1,6 +1,6 @@
 use std::io;
 
-use icefield_cgroup::most_tasks;
+use icefield_cgroup::max_tasks;
 use rustix::fs::{Gid, Mode, Uid};
 use rustix::process::{Resource, getrlimit, setrlimit, umask};
 use rustix::thread::{
@@ -13,18 +13,18 @@ use super::LaunchSpec;
 use crate::Account;
 
 /// The first port that every user may listen on.
-const FIRST_FREE_PORT: u16 = 1024;
+const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
 
 /// Makes this process run as the replica's user, if that is not the agent's. It gets that user's groups, cannot gain privileges,
 /// and its number of processes is limited. It loses all capabilities, except the declared ones and the one that a declared port
 /// below 1024 needs. Root keeps its privileges, unless the service declares which capabilities it has.
 ///
 /// The process must have only one thread, because the kernel changes nothing but the calling thread.
-pub(super) fn switch_user(order: &LaunchSpec) -> io::Result<()> {
-    let Some(account) = &order.account else { return Ok(()) };
+pub(super) fn switch_user(spec: &LaunchSpec) -> io::Result<()> {
+    let Some(account) = &spec.account else { return Ok(()) };
     // The agent's umask protects its own secrets, and is too strict for other programs.
     umask(Mode::from_raw_mode(0o022));
-    let declared = order.surroundings.capability_set();
+    let declared = spec.exec_context.capability_set();
     if account.is_root() && declared.is_empty() {
         let has_groups = account.group.is_some() || !account.groups.is_empty();
         return if has_groups { become_user(account) } else { Ok(()) };
@@ -32,7 +32,7 @@ pub(super) fn switch_user(order: &LaunchSpec) -> io::Result<()> {
     if !account.is_root() {
         limit_processes()?;
     }
-    let kept = declared | kept_capabilities(order.incarnation.ports.values().copied());
+    let kept = declared | kept_capabilities(spec.incarnation.ports.values().copied());
     let missing = declared.difference(capabilities(None)?.permitted);
     if !missing.is_empty() {
         return Err(io::Error::other(format!("the agent itself lacks capabilities that it needs: {missing:?}")));
@@ -67,7 +67,7 @@ fn become_user(account: &Account) -> io::Result<()> {
 
 /// Returns the capabilities that a program needs to listen on `ports`.
 fn kept_capabilities(mut ports: impl Iterator<Item = u16>) -> CapabilitySet {
-    match ports.any(|port| port < FIRST_FREE_PORT) {
+    match ports.any(|port| port < FIRST_UNPRIVILEGED_PORT) {
         true => CapabilitySet::NET_BIND_SERVICE,
         false => CapabilitySet::empty(),
     }
@@ -76,7 +76,7 @@ fn kept_capabilities(mut ports: impl Iterator<Item = u16>) -> CapabilitySet {
 /// Limits the number of processes of this user on the whole machine, because not every cgroup can do that.
 fn limit_processes() -> io::Result<()> {
     let mut limit = getrlimit(Resource::Nproc);
-    limit.maximum = [limit.maximum, most_tasks()].into_iter().flatten().min();
+    limit.maximum = [limit.maximum, max_tasks()].into_iter().flatten().min();
     limit.current = limit.maximum;
     Ok(setrlimit(Resource::Nproc, limit)?)
 }

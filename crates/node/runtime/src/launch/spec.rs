@@ -59,7 +59,7 @@ pub struct LaunchSpec {
     pub account: Option<Account>,
     /// The surroundings of its programs besides that user.
     #[serde(default, skip_serializing_if = "ExecContext::is_default")]
-    pub surroundings: ExecContext,
+    pub exec_context: ExecContext,
     /// The directories that must belong to that user before it starts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub directories: Vec<PathBuf>,

@@ -5,7 +5,7 @@ use zeroize::Zeroizing;
 use super::ProgramSpec;
 
 /// The most bytes that Linux passes on as one argument or variable, with the zero at its end (`MAX_ARG_STRLEN`).
-const LONGEST: usize = 128 << 10;
+const MAX_ARG_STRLEN: usize = 128 << 10;
 
 /// Explains why the kernel refuses to execute a program with "Argument list too long": it names the largest argument or variable.
 pub(super) fn explain(program: &ProgramSpec, secret: &BTreeMap<String, Zeroizing<String>>) -> String {
@@ -17,8 +17,8 @@ pub(super) fn explain(program: &ProgramSpec, secret: &BTreeMap<String, Zeroizing
     let all: Vec<(String, usize)> = arguments.chain(variables).chain(secret).collect();
     let total: usize = all.iter().map(|(_, size)| size).sum();
     let (largest, size) = all.into_iter().max_by_key(|(_, size)| *size).unwrap_or_default();
-    let problem = match size > LONGEST {
-        true => format!("{largest} has {size} bytes, and Linux allows {LONGEST}"),
+    let problem = match size > MAX_ARG_STRLEN {
+        true => format!("{largest} has {size} bytes, and Linux allows {MAX_ARG_STRLEN}"),
         false => format!("its arguments and variables have {total} bytes, most of them {largest} ({size} bytes)"),
     };
     format!("{problem}; put the text into a file of the service instead, with file()")

@@ -3,5 +3,5 @@
 mod rotation;
 mod times;
 
-pub use rotation::{LogLimits, RotatingLog, make_room, rotated};
-pub use times::{LineTimes, record_time};
+pub use rotation::{LogLimits, RotatingLog, copy_truncate, rotated};
+pub use times::{TimestampReader, record_time};

@@ -7,7 +7,7 @@ use icefield_fs::untrusted::nonblocking;
 use icefield_spec::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::times::{TimesWriter, copy_times, record_time, times_path};
+use super::times::{TimestampWriter, copy_times, record_time, times_path};
 use crate::time::unix_time;
 
 /// The limits for the output that is kept of a replica.
@@ -33,7 +33,7 @@ pub struct RotatingLog {
     path: PathBuf,
     limits: LogLimits,
     file: Option<File>,
-    times: Option<TimesWriter>,
+    times: Option<TimestampWriter>,
     size: u64,
     /// True if the last byte ended a line.
     line_start: bool,
@@ -41,9 +41,9 @@ pub struct RotatingLog {
 
 impl RotatingLog {
     /// The number of bytes by which a line may exceed a full file.
-    const OVERRUN: u64 = 64 << 10;
+    const MAX_OVERRUN: u64 = 64 << 10;
     /// The size in bytes that the times of a file may always reach. Beyond that, they may be as large as the file itself.
-    const TIMES: u64 = 64 << 10;
+    const MIN_INDEX_LIMIT: u64 = 64 << 10;
 
     /// Continues the file at `path`.
     pub const fn new(path: PathBuf, limits: LogLimits) -> Self {
@@ -58,13 +58,13 @@ impl RotatingLog {
     /// Appends output with the timestamp `now`, and rotates the files as they fill up.
     pub fn write_at(&mut self, now: Timestamp, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            let Ok(room) = self.room() else { return };
-            let times = self.times.as_ref().map_or(0, TimesWriter::size);
-            if self.line_start && times > self.limits.file_bytes.max(Self::TIMES) {
+            let Ok(remaining) = self.remaining() else { return };
+            let times = self.times.as_ref().map_or(0, TimestampWriter::size);
+            if self.line_start && times > self.limits.file_bytes.max(Self::MIN_INDEX_LIMIT) {
                 self.rotate();
                 continue;
             }
-            let take = self.take(bytes, room);
+            let take = self.take(bytes, remaining);
             if take == 0 {
                 self.rotate();
                 continue;
@@ -86,19 +86,19 @@ impl RotatingLog {
     }
 
     /// Returns the number of bytes that still fit into the file, including the overrun for a line.
-    fn room(&mut self) -> io::Result<u64> {
+    fn remaining(&mut self) -> io::Result<u64> {
         if self.file.is_none() {
             let file = OpenOptions::new().create(true).append(true).open(&self.path)?;
             self.size = file.metadata()?.len();
-            self.times = Some(TimesWriter::open(&self.path, &file));
+            self.times = Some(TimestampWriter::open(&self.path, &file));
             self.file = Some(file);
         }
-        Ok((self.limits.file_bytes.max(1) + Self::OVERRUN).saturating_sub(self.size))
+        Ok((self.limits.file_bytes.max(1) + Self::MAX_OVERRUN).saturating_sub(self.size))
     }
 
     /// Returns how many of `bytes` belong into the current file; none if that is full.
-    fn take(&self, bytes: &[u8], room: u64) -> usize {
-        let soft = usize::try_from(room.saturating_sub(Self::OVERRUN)).unwrap_or(usize::MAX);
+    fn take(&self, bytes: &[u8], remaining: u64) -> usize {
+        let soft = usize::try_from(remaining.saturating_sub(Self::MAX_OVERRUN)).unwrap_or(usize::MAX);
         if bytes.len() <= soft {
             return bytes.len();
         }
@@ -108,7 +108,7 @@ impl RotatingLog {
         if self.line_start && self.size > 0 {
             return 0;
         }
-        let hard = bytes.len().min(usize::try_from(room).unwrap_or(usize::MAX));
+        let hard = bytes.len().min(usize::try_from(remaining).unwrap_or(usize::MAX));
         bytes[..hard].iter().position(|byte| *byte == b'\n').map_or(hard, |end| end + 1)
     }
 
@@ -140,7 +140,7 @@ fn move_file(path: &Path, number: u32) -> io::Result<()> {
 
 /// Rotates the log at `path` if it is full. This is for a writer that always appends and keeps the same file open, so the file is
 /// copied and then truncated. Output that is written in between is lost. Also records the time for what is written next.
-pub fn make_room(path: &Path, limits: LogLimits) {
+pub fn copy_truncate(path: &Path, limits: LogLimits) {
     if std::fs::metadata(path).is_ok_and(|data| data.len() > limits.file_bytes.max(1)) {
         let last = limits.files.max(1) - 1;
         for number in (1..last).rev() {
@@ -212,7 +212,7 @@ mod tests {
             log.write(&[b'x'; 8192]);
         }
         let sizes: Vec<usize> = files(directory.path()).iter().map(String::len).collect();
-        assert!(sizes.len() == 2 && sizes.iter().all(|size| *size as u64 <= 1000 + RotatingLog::OVERRUN), "{sizes:?}");
+        assert!(sizes.len() == 2 && sizes.iter().all(|size| *size as u64 <= 1000 + RotatingLog::MAX_OVERRUN), "{sizes:?}");
     }
 
     #[test]
@@ -249,7 +249,7 @@ mod tests {
         let path = directory.path().join("log");
         let mut writer = OpenOptions::new().create(true).append(true).open(&path).unwrap();
         for text in ["first line\n", "second line\n", "third line\n", "x\n"] {
-            make_room(&path, LogLimits { file_bytes: 5, files: 3 });
+            copy_truncate(&path, LogLimits { file_bytes: 5, files: 3 });
             writer.write_all(text.as_bytes()).unwrap();
         }
         assert_eq!(files(directory.path()), ["x\n", "third line\n", "second line\n"].map(str::to_owned));
@@ -268,7 +268,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("log");
         File::create(&path).unwrap().set_len(1 << 30).unwrap();
-        make_room(&path, LogLimits { file_bytes: 5, files: 3 });
+        copy_truncate(&path, LogLimits { file_bytes: 5, files: 3 });
         assert_eq!(rotated(&path, 1).metadata().unwrap().len(), 32 << 20);
     }
 }

@@ -18,8 +18,8 @@ use icefield_spec::Timestamp;
 use super::rotation::rotated;
 
 /// The sizes of the inode at the beginning, and of each entry, in bytes.
-const HEAD: u64 = 8;
-const ENTRY: u64 = 12;
+const HEADER_BYTES: u64 = 8;
+const ENTRY_BYTES: u64 = 12;
 
 /// Returns the path of the times of the log file at `path`.
 pub(crate) fn times_path(path: &Path) -> PathBuf {
@@ -28,14 +28,14 @@ pub(crate) fn times_path(path: &Path) -> PathBuf {
 
 /// Writes the times of a log file. Errors are ignored, because a log without times can still be read.
 #[derive(Debug)]
-pub(crate) struct TimesWriter {
+pub(crate) struct TimestampWriter {
     file: Option<File>,
     /// The size of the file in bytes.
     size: u64,
     last: Option<(u64, Timestamp)>,
 }
 
-impl TimesWriter {
+impl TimestampWriter {
     /// Continues the times of `log`, the open file at `path`. Begins again if they belong to another file or to former content.
     pub(crate) fn open(path: &Path, log: &File) -> Self {
         let none = Self { file: None, size: 0, last: None };
@@ -46,13 +46,13 @@ impl TimesWriter {
         let file = OpenOptions::new().create(true).truncate(false).read(true).write(true).open(times_path(path))?;
         let log = log.metadata()?;
         // A power cut may have left a part of an entry.
-        let entries = file.metadata()?.len().saturating_sub(HEAD) / ENTRY;
-        let size = HEAD + entries * ENTRY;
+        let entries = file.metadata()?.len().saturating_sub(HEADER_BYTES) / ENTRY_BYTES;
+        let size = HEADER_BYTES + entries * ENTRY_BYTES;
         let last = match entries {
             0 => None,
             _ => {
-                let mut entry = [0; ENTRY as usize];
-                file.read_exact_at(&mut entry, size - ENTRY)?;
+                let mut entry = [0; ENTRY_BYTES as usize];
+                file.read_exact_at(&mut entry, size - ENTRY_BYTES)?;
                 Some(parse(&entry))
             }
         };
@@ -61,7 +61,7 @@ impl TimesWriter {
         if log.len() == 0 || is_former || read_inode(&file).ok() != Some(log.ino()) {
             file.set_len(0)?;
             file.write_all_at(&log.ino().to_le_bytes(), 0)?;
-            return Ok(Self { file: Some(file), size: HEAD, last: None });
+            return Ok(Self { file: Some(file), size: HEADER_BYTES, last: None });
         }
         Ok(Self { file: Some(file), size, last })
     }
@@ -74,15 +74,15 @@ impl TimesWriter {
         }
         // Nothing was written at the last recorded time.
         if self.last.is_some_and(|(last, _)| last == position) {
-            self.size -= ENTRY;
+            self.size -= ENTRY_BYTES;
         }
-        let mut entry = [0; ENTRY as usize];
+        let mut entry = [0; ENTRY_BYTES as usize];
         entry[..6].copy_from_slice(&position.to_le_bytes()[..6]);
         entry[6..].copy_from_slice(&now.millis().to_le_bytes()[..6]);
         if file.write_all_at(&entry, self.size).is_err() {
             self.file = None;
         }
-        self.size += ENTRY;
+        self.size += ENTRY_BYTES;
         self.last = Some((position, now));
     }
 
@@ -97,7 +97,7 @@ pub fn record_time(path: &Path, now: Timestamp) {
     if let Ok(log) = nonblocking().read(true).open(path)
         && let Ok(data) = log.metadata()
     {
-        TimesWriter::open(path, &log).record(data.len(), now);
+        TimestampWriter::open(path, &log).record(data.len(), now);
     }
 }
 
@@ -110,7 +110,7 @@ pub(crate) fn copy_times(path: &Path, copy: &Path) -> io::Result<()> {
 
 /// Reads the times of a log file from its beginning to its end.
 #[derive(Debug, Default)]
-pub struct LineTimes {
+pub struct TimestampReader {
     file: Option<File>,
     /// The number of bytes that were read.
     read: u64,
@@ -120,14 +120,14 @@ pub struct LineTimes {
     current: Option<(u64, Timestamp)>,
 }
 
-impl LineTimes {
+impl TimestampReader {
     /// Finds the times of the log file with this inode. `path` is the path of the newest file; others may have been rotated.
     pub fn find(path: &Path, inode: u64) -> Self {
         for number in 0.. {
             let path = rotated(path, number);
             match File::open(times_path(&path)) {
                 Ok(file) if read_inode(&file).is_ok_and(|found| found == inode) => {
-                    return Self { file: Some(file), read: HEAD, ..Self::default() };
+                    return Self { file: Some(file), read: HEADER_BYTES, ..Self::default() };
                 }
                 // In the middle of a rotation, the newest file does not exist.
                 Err(_) if number > 0 && !path.exists() => break,
@@ -139,17 +139,17 @@ impl LineTimes {
 
     /// Reads the times of the output from `start` to `end`. These were written before the output.
     pub fn read(&mut self, start: u64, end: u64) {
-        let mut buffer = [0; (ENTRY * 256) as usize];
+        let mut buffer = [0; (ENTRY_BYTES * 256) as usize];
         while self.ahead.back().is_none_or(|(position, _)| *position < end) {
             self.at(start);
             let Some(file) = &self.file else { return };
             let length = file.read_at(&mut buffer, self.read).unwrap_or(0);
-            let (entries, _) = buffer[..length].as_chunks::<{ ENTRY as usize }>();
+            let (entries, _) = buffer[..length].as_chunks::<{ ENTRY_BYTES as usize }>();
             if entries.is_empty() {
                 return;
             }
             self.ahead.extend(entries.iter().map(parse));
-            self.read += entries.len() as u64 * ENTRY;
+            self.read += entries.len() as u64 * ENTRY_BYTES;
         }
     }
 
@@ -168,26 +168,26 @@ impl LineTimes {
 
     /// Returns the time of the first output.
     pub fn first(&self) -> Option<Timestamp> {
-        let mut entry = [0; ENTRY as usize];
-        self.file.as_ref()?.read_exact_at(&mut entry, HEAD).ok()?;
+        let mut entry = [0; ENTRY_BYTES as usize];
+        self.file.as_ref()?.read_exact_at(&mut entry, HEADER_BYTES).ok()?;
         Some(parse(&entry).1)
     }
 
     /// Returns the position of the first output that was written at `time` or later; `None` if there is none.
     pub fn position_since(&self, time: Timestamp) -> Option<u64> {
         let file = self.file.as_ref()?;
-        let mut buffer = [0; (ENTRY * 256) as usize];
-        let mut read = HEAD;
+        let mut buffer = [0; (ENTRY_BYTES * 256) as usize];
+        let mut read = HEADER_BYTES;
         loop {
             let length = file.read_at(&mut buffer, read).ok()?;
-            let (entries, _) = buffer[..length].as_chunks::<{ ENTRY as usize }>();
+            let (entries, _) = buffer[..length].as_chunks::<{ ENTRY_BYTES as usize }>();
             if let Some((position, _)) = entries.iter().map(parse).find(|(_, written)| *written >= time) {
                 return Some(position);
             }
             if entries.is_empty() {
                 return None;
             }
-            read += entries.len() as u64 * ENTRY;
+            read += entries.len() as u64 * ENTRY_BYTES;
         }
     }
 
@@ -198,12 +198,12 @@ impl LineTimes {
 }
 
 fn read_inode(file: &File) -> io::Result<u64> {
-    let mut inode = [0; HEAD as usize];
+    let mut inode = [0; HEADER_BYTES as usize];
     file.read_exact_at(&mut inode, 0)?;
     Ok(u64::from_le_bytes(inode))
 }
 
-fn parse(entry: &[u8; ENTRY as usize]) -> (u64, Timestamp) {
+fn parse(entry: &[u8; ENTRY_BYTES as usize]) -> (u64, Timestamp) {
     let number = |bytes: &[u8]| bytes.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte));
     (number(&entry[..6]), Timestamp::from_millis(number(&entry[6..])))
 }
@@ -235,7 +235,7 @@ mod tests {
         }
 
         fn times(&self, positions: &[u64]) -> Vec<Option<Timestamp>> {
-            let mut times = LineTimes::find(&self.path(), self.log.metadata().unwrap().ino());
+            let mut times = TimestampReader::find(&self.path(), self.log.metadata().unwrap().ino());
             times.read(0, u64::MAX);
             positions.iter().map(|position| times.at(*position)).collect()
         }
@@ -245,7 +245,7 @@ mod tests {
     fn each_position_has_the_time_of_its_output() {
         let mut written = Written::new();
         written.log.write_all(&[b'x'; 40]).unwrap();
-        let mut times = TimesWriter::open(&written.path(), &written.log);
+        let mut times = TimestampWriter::open(&written.path(), &written.log);
         for (position, time) in [(0, 0), (10, 5), (20, 5), (30, 900), (30, 1000)] {
             times.record(position, at(time));
         }
@@ -253,20 +253,20 @@ mod tests {
         assert_eq!(written.times(&[0, 9, 10, 29, 30, 1 << 40]), expected);
         // The next run continues, also after a part of an entry.
         File::options().append(true).open(times_path(&written.path())).unwrap().write_all(b"part").unwrap();
-        TimesWriter::open(&written.path(), &written.log).record(40, at(2000));
+        TimestampWriter::open(&written.path(), &written.log).record(40, at(2000));
         assert_eq!(written.times(&[39, 40]), [at(1000), at(2000)].map(Some));
     }
 
     #[test]
     fn times_of_another_file_are_not_used() {
         let mut written = Written::new();
-        TimesWriter::open(&written.path(), &written.log).record(0, at(0));
+        TimestampWriter::open(&written.path(), &written.log).record(0, at(0));
         // The log is rotated without its times.
         std::fs::rename(written.path(), rotated(&written.path(), 1)).unwrap();
         let new = File::create(written.path()).unwrap();
         let old = std::mem::replace(&mut written.log, new);
         assert_eq!(written.times(&[0]), [None]);
-        TimesWriter::open(&written.path(), &written.log).record(0, at(7));
+        TimestampWriter::open(&written.path(), &written.log).record(0, at(7));
         assert_eq!(written.times(&[0]), [Some(at(7))]);
         drop(old);
     }

@@ -78,9 +78,9 @@ fn request(kind: u16, flags: u16, body: &[u8]) -> io::Result<()> {
     let message = [&length.to_ne_bytes()[..], &kind.to_ne_bytes(), &flags.to_ne_bytes(), &[0; 8], body].concat();
     send(&socket, &message, SendFlags::empty())?;
     // The response has a header of 16 bytes, then the negated number of an error.
-    let mut answer = [0; 20];
-    recv(&socket, &mut answer, RecvFlags::empty())?;
-    match i32::from_ne_bytes([answer[16], answer[17], answer[18], answer[19]]) {
+    let mut response = [0; 20];
+    recv(&socket, &mut response, RecvFlags::empty())?;
+    match i32::from_ne_bytes([response[16], response[17], response[18], response[19]]) {
         0 => Ok(()),
         error => Err(io::Error::from_raw_os_error(-error)),
     }

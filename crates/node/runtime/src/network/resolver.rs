@@ -13,11 +13,11 @@ use tokio::time::timeout;
 /// The address within the sandbox. It is Docker's, which some configurations name.
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 /// The most queries and connections at once. Further ones are dropped, and clients repeat them.
-const AT_ONCE: usize = 64;
+const MAX_CONCURRENT: usize = 64;
 /// The time for one query, or for all queries of one connection.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The largest message over UDP, in bytes.
-const LARGEST: usize = 4_096;
+const MAX_MESSAGE_BYTES: usize = 4_096;
 
 /// The settings of the name server in a sandbox.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,11 +50,11 @@ impl Resolver {
 }
 
 async fn relay_datagrams(socket: Arc<UdpSocket>, upstream: SocketAddr) {
-    let places = Arc::new(Semaphore::new(AT_ONCE));
+    let places = Arc::new(Semaphore::new(MAX_CONCURRENT));
     let own: SocketAddr =
         if upstream.is_ipv4() { (Ipv4Addr::UNSPECIFIED, 0).into() } else { (Ipv6Addr::UNSPECIFIED, 0).into() };
     loop {
-        let mut message = vec![0; LARGEST];
+        let mut message = vec![0; MAX_MESSAGE_BYTES];
         let Ok((length, client)) = socket.recv_from(&mut message).await else { continue };
         let Ok(place) = Arc::clone(&places).try_acquire_owned() else { continue };
         let socket = Arc::clone(&socket);
@@ -70,7 +70,7 @@ async fn relay_datagrams(socket: Arc<UdpSocket>, upstream: SocketAddr) {
 }
 
 async fn relay_connections(listener: TcpListener, upstream: SocketAddr) {
-    let places = Arc::new(Semaphore::new(AT_ONCE));
+    let places = Arc::new(Semaphore::new(MAX_CONCURRENT));
     while let Ok(place) = Arc::clone(&places).acquire_owned().await {
         let Ok((mut client, _)) = listener.accept().await else {
             tokio::time::sleep(Duration::from_millis(100)).await;

@@ -26,13 +26,13 @@ impl Process {
     }
 
     /// Returns a process that had the process id `pid`, and has ended.
-    pub fn of_ended(pid: u32) -> Self {
+    pub fn of_exited(pid: u32) -> Self {
         Self { pid, start: u64::MAX, boot: boot_id().unwrap_or_default() }
     }
 
     /// Returns a value that stands for no process: a replica may consist of timers, sockets and the like.
     pub fn none() -> Self {
-        Self::of_ended(0)
+        Self::of_exited(0)
     }
 
     /// Returns its process id; `None` if this stands for no process.
@@ -43,7 +43,7 @@ impl Process {
     /// True if it still runs.
     pub fn is_alive(&self) -> bool {
         let same = |entry: &Entry| entry.start == self.start && !entry.has_ended();
-        self.is_of_this_boot() && Entry::read(self.pid).is_ok_and(|entry| same(&entry))
+        self.is_from_current_boot() && Entry::read(self.pid).is_ok_and(|entry| same(&entry))
     }
 
     /// Returns the variables among `names` from the environment that its program was started with.
@@ -63,7 +63,7 @@ impl Process {
     }
 
     /// True if the machine has not restarted since the process started.
-    pub fn is_of_this_boot(&self) -> bool {
+    pub fn is_from_current_boot(&self) -> bool {
         boot_id().is_ok_and(|boot| boot == self.boot)
     }
 
@@ -100,7 +100,7 @@ mod tests {
         assert!(!Process { boot: "another".into(), ..own.clone() }.is_alive(), "another boot");
         assert!(!Process { pid: u32::MAX, ..own.clone() }.is_alive(), "no such number");
         let none = Process::none();
-        assert!(none.pid().is_none() && !none.is_alive() && !none.is_older_than(0) && none.is_of_this_boot());
+        assert!(none.pid().is_none() && !none.is_alive() && !none.is_older_than(0) && none.is_from_current_boot());
         assert_eq!(own.pid(), Some(std::process::id()));
     }
 }

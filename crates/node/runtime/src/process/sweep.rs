@@ -19,7 +19,7 @@ pub fn signal_group(process: &Process, signal: Signal) {
 }
 
 /// Sends `signal` to `process` alone, if it still runs.
-pub fn signal_alone(process: &Process, signal: Signal) {
+pub fn signal_process(process: &Process, signal: Signal) {
     if process.is_alive()
         && let Some(pid) = number(process.pid)
     {
@@ -102,7 +102,7 @@ fn descendants(ancestor: u32, all: Vec<Entry>) -> Vec<Entry> {
 /// The kernel does not reuse a session's id while any of its processes exists. So every process with this session id belongs to
 /// `leader`, unless all of them had ended and another process took the id.
 pub fn kill_session(leader: &Process) -> usize {
-    if !leader.is_of_this_boot() || leader.is_replaced() {
+    if !leader.is_from_current_boot() || leader.is_replaced() {
         return 0;
     }
     let of_it = |entry: &Entry| entry.session == leader.pid && leader.is_older_than(entry.start) && !entry.has_ended();

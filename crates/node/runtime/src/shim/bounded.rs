@@ -8,7 +8,7 @@ use icefield_cgroup::OrphanProcesses;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, getpid, pidfd_open, set_child_subreaper};
 
-use super::supervise::end_leftovers;
+use super::supervise::kill_orphans;
 use crate::launch::{FAILED, fail};
 
 /// Runs a program that belongs to no replica for at most `limit` milliseconds; see [`run_until`]. `user` is the number of its user
@@ -42,7 +42,7 @@ pub(super) fn run_until(command: &mut Command, deadline: Instant) -> i32 {
     };
     let ended = wait(&child, deadline);
     let status = if ended.is_ok() { child.try_wait() } else { Ok(None) };
-    end_leftovers(&OrphanProcesses::new(&[]));
+    kill_orphans(&OrphanProcesses::new(&[]));
     match status {
         Ok(Some(status)) => status.code().or(status.signal().map(|signal| 128 + signal)).unwrap_or(FAILED),
         // The agent has measured the time itself.

@@ -14,16 +14,16 @@ use crate::process::Process;
 /// As soon as `program` has ended, or after `limit` milliseconds, everything that it has started is killed.
 pub(super) fn run(directory: &Path, limit: &str, program: &Path, arguments: &[OsString]) -> i32 {
     let Some(deadline) = deadline(limit) else { return FAILED };
-    let home = ReplicaDir::new(directory);
-    let joined = read_spec(&home).and_then(|order| {
+    let dirs = ReplicaDir::new(directory);
+    let joined = read_spec(&dirs).and_then(|spec| {
         // `program` is the shim again, which enters the sandbox. This process stays outside to end it.
-        if order.sandbox.is_some() {
+        if spec.sandbox.is_some() {
             return Ok(());
         }
-        if order.units.is_some() {
-            join_unit(&home);
+        if spec.units.is_some() {
+            join_unit(&dirs);
         }
-        enter_replica(&order, &home)
+        enter_replica(&spec, &dirs)
     });
     if let Err(error) = joined {
         return fail(&error);
@@ -33,8 +33,8 @@ pub(super) fn run(directory: &Path, limit: &str, program: &Path, arguments: &[Os
 
 /// Moves this process into the cgroups of the unit that systemd runs for a replica, so that its limits hold here, too. A
 /// user's manager may forbid that.
-pub(super) fn join_unit(home: &ReplicaDir) {
-    let record = record::read::<ProcessRecord>(&home.process()).ok().flatten();
+pub(super) fn join_unit(dirs: &ReplicaDir) {
+    let record = record::read::<ProcessRecord>(&dirs.process()).ok().flatten();
     let process = record.map(|record| record.process).filter(Process::is_alive);
     for group in process.and_then(|process| process.pid()).map(groups_of).unwrap_or_default() {
         let _ = std::fs::write(group.join("cgroup.procs"), "0");

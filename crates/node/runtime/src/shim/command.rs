@@ -6,6 +6,6 @@ use crate::launch::{Task, fail, read_spec};
 
 /// Has the driver do a task beside the replica in `directory`, and returns the exit status.
 pub(super) fn run(directory: &Path, task: &Task) -> i32 {
-    let home = ReplicaDir::new(directory);
-    read_spec(&home).map_or_else(|error| fail(&error), |order| driver_of(&order).exec(&order, &home, task))
+    let dirs = ReplicaDir::new(directory);
+    read_spec(&dirs).map_or_else(|error| fail(&error), |spec| driver_of(&spec).exec(&spec, &dirs, task))
 }

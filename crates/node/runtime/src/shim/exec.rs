@@ -11,18 +11,18 @@ use crate::launch::{ExecError, FAILED, LaunchSpec, NOT_EXECUTED, die_with_parent
 
 /// Has the driver start the program of the replica in `directory`, and returns the exit status unless this process becomes the program.
 pub(super) fn run(directory: &Path, parent: &str) -> i32 {
-    let home = ReplicaDir::new(directory);
+    let dirs = ReplicaDir::new(directory);
     if setsid().is_err() || !die_with_parent(parent) {
         return FAILED;
     }
     // This is opened now because the replica's user may not write there. It stays empty if the program starts.
-    let start_error = OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(home.start_error());
-    let error = match record::read::<LaunchSpec>(&home.run()) {
-        Ok(Some(order)) => match driver_of(&order).start(&order, &home, parent) {
+    let start_error = OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(dirs.start_error());
+    let error = match record::read::<LaunchSpec>(&dirs.run()) {
+        Ok(Some(spec)) => match driver_of(&spec).start(&spec, &dirs, parent) {
             Ok(()) => return 0,
             Err(error) => error,
         },
-        Ok(None) => ExecError::NoLaunchSpec(home.run()),
+        Ok(None) => ExecError::NoLaunchSpec(dirs.run()),
         Err(error) => error.into(),
     };
     // If this cannot be written, the exit status alone must report the failure.

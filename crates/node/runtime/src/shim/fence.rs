@@ -23,7 +23,7 @@ impl Fence {
     }
 
     /// True if the deadline has passed.
-    pub(super) fn is_over(&mut self) -> bool {
+    pub(super) fn is_expired(&mut self) -> bool {
         if Uptime::now() >= self.until {
             self.update();
         }
@@ -31,8 +31,8 @@ impl Fence {
     }
 
     /// Returns when the deadline has passed. It reads the file only when the known deadline is reached.
-    pub(super) async fn run_out(&mut self) -> io::Result<()> {
-        while !self.is_over() {
+    pub(super) async fn expired(&mut self) -> io::Result<()> {
+        while !self.is_expired() {
             self.timer.set(TimerfdTimerFlags::ABSTIME, self.until.timespec())?;
             self.timer.fired().await?;
         }
@@ -89,11 +89,11 @@ mod tests {
         let path = directory.path().join("fence");
         let start = Uptime::now();
         let mut fence = Fence::new(path.clone(), start + Millis::new(100)).unwrap();
-        assert!(!Fence::new(path.clone(), start + Millis::new(3_600_000)).unwrap().is_over());
+        assert!(!Fence::new(path.clone(), start + Millis::new(3_600_000)).unwrap().is_expired());
         extend_deadline(&path, start + Millis::new(250)).unwrap();
-        fence.run_out().await.unwrap();
+        fence.expired().await.unwrap();
         assert!(Uptime::now() >= start + Millis::new(250));
-        assert!(fence.is_over());
-        assert!(Fence::new(path, start).unwrap().is_over(), "what is over is over from the start");
+        assert!(fence.is_expired());
+        assert!(Fence::new(path, start).unwrap().is_expired(), "what is over is over from the start");
     }
 }

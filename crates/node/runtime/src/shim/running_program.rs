@@ -11,15 +11,15 @@ use super::fence::Fence;
 use crate::data::{ReplicaDir, record};
 use crate::launch::{LaunchSpec, StopRequest};
 use crate::log::RotatingLog;
-use crate::process::{Process, first_descendant, signal_alone, signal_descendants, signal_number};
+use crate::process::{Process, first_descendant, signal_process, signal_descendants, signal_number};
 use crate::time::{Timer, Uptime, unix_time};
 
 /// A program that runs, with everything that it has started. The calling process must be its parent and a child subreaper.
 pub(super) struct RunningProgram<'a> {
     pub(super) pid: Pid,
     pub(super) process: &'a Process,
-    pub(super) order: &'a LaunchSpec,
-    pub(super) home: &'a ReplicaDir,
+    pub(super) spec: &'a LaunchSpec,
+    pub(super) dirs: &'a ReplicaDir,
     /// Its cgroups, which may contain more processes, such as health checks.
     pub(super) groups: &'a OrphanProcesses,
     /// The deadline, if it is a singleton.
@@ -47,7 +47,7 @@ pub(super) struct ProgramOutput {
 
 /// The end of a program. Processes that it has started may still run.
 #[derive(Debug)]
-pub(super) struct ProgramEnd {
+pub(super) struct ProgramExit {
     pub(super) status: WaitStatus,
     pub(super) at: Timestamp,
     /// True if it was killed because the deadline of a singleton had passed.
@@ -63,7 +63,7 @@ enum Stage {
     /// Nobody has asked them to end.
     Running,
     /// They were asked to end, and will be killed at this time.
-    Asked(Uptime),
+    Terminating(Uptime),
     Killed,
 }
 
@@ -80,8 +80,8 @@ impl RunningProgram<'_> {
     /// that are left after that must be killed.
     ///
     /// If the program ends by itself, the others are asked to end.
-    pub(super) async fn ended(&mut self) -> io::Result<ProgramEnd> {
-        let stop = self.order.stop;
+    pub(super) async fn ended(&mut self) -> io::Result<ProgramExit> {
+        let stop = self.spec.stop;
         let timer = Timer::new(TimerfdClockId::Boottime)?;
         let mut stage = Stage::Running;
         let mut fenced = false;
@@ -90,22 +90,22 @@ impl RunningProgram<'_> {
             let (status, is_childless) = reap(self.pid);
             if let Some(status) = status {
                 let left = if stage == Stage::Running && !is_childless { first_descendant() } else { None };
-                let out_of_memory = self.groups.ran_out_of_memory();
-                end = Some(ProgramEnd { status, at: unix_time(), fenced, out_of_memory, left });
+                let out_of_memory = self.groups.was_oom_killed();
+                end = Some(ProgramExit { status, at: unix_time(), fenced, out_of_memory, left });
                 if stage == Stage::Running && !is_childless && stop.to == StopTarget::All {
                     signal_descendants(&[signal_number(stop.signal), Signal::CONT]);
-                    stage = kill_later(&timer, Uptime::now() + self.order.stop_grace)?;
+                    stage = kill_later(&timer, Uptime::now() + self.spec.stop_grace)?;
                 }
             }
-            let is_over = is_childless || stage == Stage::Killed || stop.to == StopTarget::Main;
-            if let Some(end) = end.take_if(|_| is_over) {
+            let is_expired = is_childless || stage == Stage::Killed || stop.to == StopTarget::Main;
+            if let Some(end) = end.take_if(|_| is_expired) {
                 return Ok(end);
             }
             let has_expired = tokio::select! {
                 _ = self.signals.children.recv() => false,
                 _ = self.signals.requests.recv() => {
                     if stage == Stage::Running && let Some(request) = self.stop_request() {
-                        self.ask_to_end();
+                        self.send_stop_signal();
                         stage = kill_later(&timer, request.kill_at)?;
                     }
                     false
@@ -115,14 +115,14 @@ impl RunningProgram<'_> {
                     self.output.copy();
                     false
                 }
-                over = run_out(self.fence.as_mut()), if stage != Stage::Killed => {
+                over = expired(self.fence.as_mut()), if stage != Stage::Killed => {
                     over?;
                     fenced = true;
                     true
                 }
                 fired = timer.fired() => {
                     fired?;
-                    matches!(stage, Stage::Asked(kill_at) if Uptime::now() >= kill_at)
+                    matches!(stage, Stage::Terminating(kill_at) if Uptime::now() >= kill_at)
                 }
             };
             if has_expired {
@@ -135,17 +135,17 @@ impl RunningProgram<'_> {
 
     /// Returns the agent's request to end this run, if there is one.
     fn stop_request(&self) -> Option<StopRequest> {
-        let request = record::read::<StopRequest>(&self.home.stop()).ok().flatten()?;
-        Some(request).filter(|request| request.run == self.order.run)
+        let request = record::read::<StopRequest>(&self.dirs.stop()).ok().flatten()?;
+        Some(request).filter(|request| request.run == self.spec.run)
     }
 
     /// Asks the program to end. SIGCONT follows, because a stopped process does not handle other signals.
-    fn ask_to_end(&self) {
-        let stop = self.order.stop;
+    fn send_stop_signal(&self) {
+        let stop = self.spec.stop;
         let signals = [signal_number(stop.signal), Signal::CONT];
         match stop.to {
             StopTarget::All => signal_descendants(&signals),
-            StopTarget::Main => signals.into_iter().for_each(|signal| signal_alone(self.process, signal)),
+            StopTarget::Main => signals.into_iter().for_each(|signal| signal_process(self.process, signal)),
         }
     }
 }
@@ -162,7 +162,7 @@ impl ProgramOutput {
     }
 
     /// Copies all that is in the pipe after the program has ended.
-    pub(super) fn copy_rest(&mut self) {
+    pub(super) fn drain_output(&mut self) {
         let mut buffer = [0; 64 << 10];
         // `try_read` would miss the last words of a program, if the runtime has not yet seen them arrive.
         while let Ok(length @ 1..) = rustix::io::retry_on_intr(|| rustix::io::read(&self.pipe, &mut buffer)) {
@@ -176,13 +176,13 @@ fn kill_later(timer: &Timer, at: Uptime) -> io::Result<Stage> {
     // The number zero would stop the timer.
     let at = at.max(Uptime::from_millis(1));
     timer.set(TimerfdTimerFlags::ABSTIME, at.timespec())?;
-    Ok(Stage::Asked(at))
+    Ok(Stage::Terminating(at))
 }
 
 /// Returns when the deadline of a singleton has passed; never for other replicas.
-async fn run_out(fence: Option<&mut Fence>) -> io::Result<()> {
+async fn expired(fence: Option<&mut Fence>) -> io::Result<()> {
     match fence {
-        Some(fence) => fence.run_out().await,
+        Some(fence) => fence.expired().await,
         None => std::future::pending().await,
     }
 }

@@ -13,7 +13,7 @@ use tokio::io::unix::AsyncFd;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::check::join_unit;
-use super::supervise::end_leftovers;
+use super::supervise::kill_orphans;
 use crate::data::{ReplicaDir, record};
 use crate::launch::{FAILED, NOT_EXECUTED, ProcessRecord, read_spec};
 use crate::process::{pidfd, signal_descendants};
@@ -31,14 +31,14 @@ const KILLED: i32 = 128 + 9;
 pub(super) fn run(directory: &Path, agent: &str, words: &[OsString]) -> i32 {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let status = runtime.and_then(|runtime| runtime.block_on(supervise(&ReplicaDir::new(directory), agent, words)));
-    end_leftovers(&OrphanProcesses::new(&[]));
+    kill_orphans(&OrphanProcesses::new(&[]));
     status.unwrap_or_else(|error| {
         let _ = writeln!(io::stderr(), "{error}");
         FAILED
     })
 }
 
-async fn supervise(home: &ReplicaDir, agent: &str, words: &[OsString]) -> io::Result<i32> {
+async fn supervise(dirs: &ReplicaDir, agent: &str, words: &[OsString]) -> io::Result<i32> {
     let mut terminated = signal(SignalKind::terminate())?;
     let mut hung_up = signal(SignalKind::hangup())?;
     set_child_subreaper(Some(getpid()))?;
@@ -47,7 +47,7 @@ async fn supervise(home: &ReplicaDir, agent: &str, words: &[OsString]) -> io::Re
     if parent.is_none() || getppid().is_none_or(|pid| pid.as_raw_nonzero().to_string() != agent) {
         return Ok(FAILED);
     }
-    let record = record::read::<ProcessRecord>(&home.process()).map_err(io::Error::other)?;
+    let record = record::read::<ProcessRecord>(&dirs.process()).map_err(io::Error::other)?;
     let replica = record.map(|record| record.process).and_then(|process| process.pid().map(|pid| (process, pid)));
     let replica = match replica {
         Some((process, pid)) => {
@@ -59,8 +59,8 @@ async fn supervise(home: &ReplicaDir, agent: &str, words: &[OsString]) -> io::Re
         }
         None => None,
     };
-    if read_spec(home).is_ok_and(|order| order.units.is_some()) {
-        join_unit(home);
+    if read_spec(dirs).is_ok_and(|spec| spec.units.is_some()) {
+        join_unit(dirs);
     }
     let mut child = Command::new(&words[0]).args(&words[1..]).spawn()?;
     let mut ends = std::pin::pin!(ended(watch(Some(child.id()))?));

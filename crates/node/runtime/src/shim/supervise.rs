@@ -10,7 +10,7 @@ use rustix::process::{Pid, WaitOptions, WaitStatus, getpid, set_child_subreaper,
 use tokio::net::unix::pipe::Receiver;
 
 use super::fence::Fence;
-use super::running_program::{ProgramEnd, ProgramOutput, RunningProgram, Signals};
+use super::running_program::{ProgramExit, ProgramOutput, RunningProgram, Signals};
 use crate::data::ReplicaDir;
 use crate::data::record::{self, Durability};
 use crate::driver::sandbox::RunProgress;
@@ -24,7 +24,7 @@ use crate::time::unix_time;
 pub const STARTED: &str = "started";
 
 /// The time that killed processes of a program may take to end. They only take longer if the kernel is stuck.
-const LEFTOVERS: Duration = Duration::from_secs(10);
+const ORPHAN_KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs the replica in `directory` until its end.
 pub(super) fn run(directory: &Path, shim: &[OsString]) -> i32 {
@@ -38,62 +38,62 @@ pub(super) fn run(directory: &Path, shim: &[OsString]) -> i32 {
     }
 }
 
-async fn supervise(home: &ReplicaDir, shim: &[OsString]) -> io::Result<()> {
+async fn supervise(dirs: &ReplicaDir, shim: &[OsString]) -> io::Result<()> {
     // A new session detaches this process from the agent's terminal. An error only means that it already has one.
     let _ = setsid();
     let fail = |message: String| io::Error::other(message);
-    let Some(_lock) = RunLock::take(&home.lock())? else {
+    let Some(_lock) = RunLock::take(&dirs.lock())? else {
         return Err(fail("the replica's last run has not ended yet".into()));
     };
-    let order: LaunchSpec = record::read(&home.run())
+    let spec: LaunchSpec = record::read(&dirs.run())
         .map_err(|error| fail(error.to_string()))?
-        .ok_or_else(|| fail(format!("{} is gone", home.run().display())))?;
+        .ok_or_else(|| fail(format!("{} is gone", dirs.run().display())))?;
     let mut volume_locks = Vec::new();
-    for lock in &order.locks {
+    for lock in &spec.locks {
         let in_use = || fail(format!("its volumes are in use: another process holds {}", lock.display()));
         volume_locks.push(RunLock::take(lock)?.ok_or_else(in_use)?);
     }
     set_child_subreaper(Some(getpid()))?;
     let signals = Signals::receive()?;
-    let groups = OrphanProcesses::new(&order.groups);
-    let mut fence = order.fence.map(|until| Fence::new(home.fence(), until)).transpose()?;
-    if fence.as_mut().is_some_and(Fence::is_over) {
+    let groups = OrphanProcesses::new(&spec.groups);
+    let mut fence = spec.fence.map(|until| Fence::new(dirs.fence(), until)).transpose()?;
+    if fence.as_mut().is_some_and(Fence::is_expired) {
         return Err(fail("the node's lease has run out, so a singleton is not started".into()));
     }
-    let (pid, pipe) = spawn(home, shim)?;
+    let (pid, pipe) = spawn(dirs, shim)?;
     let process = Process::of(pid.as_raw_nonzero().get().unsigned_abs())?;
-    let record = ProcessRecord { run: order.run, process, started_at: unix_time() };
-    record::write(&home.process(), &record, Durability::ThisBoot).map_err(|error| fail(error.to_string()))?;
+    let record = ProcessRecord { run: spec.run, process, started_at: unix_time() };
+    record::write(&dirs.process(), &record, Durability::ThisBoot).map_err(|error| fail(error.to_string()))?;
     write_line(STARTED);
 
-    let output = ProgramOutput { pipe, log: RotatingLog::new(home.log(), order.log), is_open: true };
+    let output = ProgramOutput { pipe, log: RotatingLog::new(dirs.log(), spec.log), is_open: true };
     let mut program =
-        RunningProgram { pid, process: &record.process, order: &order, home, groups: &groups, fence, output, signals };
+        RunningProgram { pid, process: &record.process, spec: &spec, dirs, groups: &groups, fence, output, signals };
     let end = program.ended().await?;
-    end_leftovers(&groups);
-    program.output.copy_rest();
+    kill_orphans(&groups);
+    program.output.drain_output();
     let at = end.at;
-    let outcome = match std::fs::read_to_string(home.start_error()) {
+    let outcome = match std::fs::read_to_string(dirs.start_error()) {
         Ok(message) if !message.is_empty() => Outcome::NotStarted { message },
         _ if end.fenced => Outcome::Fenced,
-        _ if let Some(outcome) = order.sandbox.as_ref().and_then(|_| RunProgress::outcome(home)) => outcome,
-        _ if end.out_of_memory && was_killed(end.status) => Outcome::OutOfMemory { limit: order.memory },
+        _ if let Some(outcome) = spec.sandbox.as_ref().and_then(|_| RunProgress::outcome(dirs)) => outcome,
+        _ if end.out_of_memory && was_killed(end.status) => Outcome::OutOfMemory { limit: spec.memory },
         _ => outcome(end),
     };
-    let record = ExitRecord { run: order.run, outcome, at };
-    let keep = if order.once { Durability::PowerLoss } else { Durability::ThisBoot };
-    record::write(&home.exit(), &record, keep).map_err(|error| fail(error.to_string()))
+    let record = ExitRecord { run: spec.run, outcome, at };
+    let keep = if spec.once { Durability::PowerLoss } else { Durability::ThisBoot };
+    record::write(&dirs.exit(), &record, keep).map_err(|error| fail(error.to_string()))
 }
 
 /// Starts the process that becomes the program, with one pipe for all of its output.
-fn spawn(home: &ReplicaDir, shim: &[OsString]) -> io::Result<(Pid, Receiver)> {
+fn spawn(dirs: &ReplicaDir, shim: &[OsString]) -> io::Result<(Pid, Receiver)> {
     let (output, input) = io::pipe()?;
     // Programs may open /dev/stderr again after they have changed their user. Nobody else has a path to the pipe.
     fchmod(&input, Mode::from_raw_mode(0o666))?;
     let child = Command::new(&shim[0])
         .args(&shim[1..])
         .arg("exec")
-        .arg(home.root())
+        .arg(dirs.root())
         .arg(std::process::id().to_string())
         .env_clear()
         .stdin(Stdio::null())
@@ -106,10 +106,10 @@ fn spawn(home: &ReplicaDir, shim: &[OsString]) -> io::Result<(Pid, Receiver)> {
 }
 
 /// Kills everything that a program leaves behind, and waits until it is gone, so that its ports and files are free.
-pub(super) fn end_leftovers(leftovers: &OrphanProcesses) {
-    let deadline = Instant::now() + LEFTOVERS;
+pub(super) fn kill_orphans(orphans: &OrphanProcesses) {
+    let deadline = Instant::now() + ORPHAN_KILL_TIMEOUT;
     loop {
-        let left = leftovers.kill();
+        let left = orphans.kill();
         // All orphaned descendants become children of this process, so without children nothing is left.
         let childless = is_childless();
         if (left == 0 && childless) || Instant::now() > deadline {
@@ -138,7 +138,7 @@ fn was_killed(status: WaitStatus) -> bool {
     status.terminating_signal() == Some(9) || status.exit_status() == Some(137)
 }
 
-fn outcome(end: ProgramEnd) -> Outcome {
+fn outcome(end: ProgramExit) -> Outcome {
     match (end.status.exit_status(), end.status.terminating_signal()) {
         // The parent of a program that puts itself into the background reports success.
         (Some(0), _) => Outcome::Exited { code: 0, left: end.left },

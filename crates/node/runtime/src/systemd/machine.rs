@@ -38,7 +38,7 @@ pub struct UnitReplica<'a> {
     /// The definition of the replica.
     pub unit: &'a Unit,
     /// The replica's directory.
-    pub home: &'a ReplicaDir,
+    pub dirs: &'a ReplicaDir,
     /// The user that it runs as; `None` for the manager's user.
     pub account: Option<&'a Account>,
     /// The program that it executes, with its environment.
@@ -61,7 +61,7 @@ impl Systemd {
         let version = loop {
             match config.version().await {
                 Err(_) if begun.elapsed() < RESPONSE_TIMEOUT => sleep(RESPONSE_TIMEOUT / 20).await,
-                answer => break answer.map_err(|source| SystemdError::NoAnswer { manager, source })?,
+                answer => break answer.map_err(|source| SystemdError::NoResponse { manager, source })?,
             }
         };
         if let Err(source) = fs::create_dir_all(&config.unit_dir) {
@@ -81,11 +81,11 @@ impl Systemd {
 
     /// Returns the units that make up a replica.
     pub fn build_spec(&self, replica: &UnitReplica<'_>) -> SystemdUnits {
-        let UnitReplica { plan, id, incarnation, unit, home, account, program, secrets } = *replica;
+        let UnitReplica { plan, id, incarnation, unit, dirs, account, program, secrets } = *replica;
         // systemd only accepts users that the machine lists, so the program is started through the shim, which becomes its user.
         // The shim also gives it its surroundings.
         let needs_shim = account.is_some() || !unit.process.is_default();
-        let through = needs_shim.then(|| program.through_shim(&self.shim, home.root()));
+        let through = needs_shim.then(|| program.through_shim(&self.shim, dirs.root()));
         // Several nodes may share a manager, so the names contain the node's.
         let revision = incarnation.revision.short();
         let target = format!("icefield-{}-{}-{revision}.target", plan.node, id.file_name());
@@ -98,7 +98,7 @@ impl Systemd {
             unit,
             has_own_user: account.is_some(),
             secrets,
-            log: &home.log(),
+            log: &dirs.log(),
         };
         let files = BTreeMap::from([
             (service.clone(), drop_in::service(&mark, id)),
@@ -114,7 +114,7 @@ impl Systemd {
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum SystemdError {
     #[error("no service runs under systemd here (--systemd {manager}): {source}")]
-    NoAnswer { manager: &'static str, source: SystemctlError },
+    NoResponse { manager: &'static str, source: SystemctlError },
     #[error("no service runs under systemd here (--systemd {manager}): cannot make {}: {source}", directory.display())]
     Directory { manager: &'static str, directory: PathBuf, source: io::Error },
 }

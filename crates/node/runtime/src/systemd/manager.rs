@@ -44,11 +44,11 @@ impl SystemdConfig {
         self.call(&["start", "--no-block"], &[unit]).await.map(drop)
     }
 
-    /// Stops units. Returns when they have stopped, or when `patience` is over.
-    pub async fn stop(&self, units: &[&str], patience: Duration) -> Result<(), SystemctlError> {
-        match timeout(patience, self.call_unbounded(&["stop"], units)).await {
+    /// Stops units. Returns when they have stopped, or when `time_limit` is over.
+    pub async fn stop(&self, units: &[&str], time_limit: Duration) -> Result<(), SystemctlError> {
+        match timeout(time_limit, self.call_unbounded(&["stop"], units)).await {
             Ok(done) => done.map(drop),
-            Err(_) => Err(SystemctlError::NotStopped { units: units.join(", "), seconds: patience.as_secs() }),
+            Err(_) => Err(SystemctlError::NotStopped { units: units.join(", "), seconds: time_limit.as_secs() }),
         }
     }
 
@@ -69,7 +69,7 @@ impl SystemdConfig {
     }
 
     /// Asks units to stop, without waiting for that.
-    pub fn ask_to_stop(&self, units: &[&str]) {
+    pub fn request_stop(&self, units: &[&str]) {
         self.spawn(&["stop", "--no-block"], units);
     }
 
@@ -79,12 +79,12 @@ impl SystemdConfig {
     }
 
     /// Makes the manager read all unit files again, without waiting for that.
-    pub fn reload_soon(&self) {
+    pub fn request_reload(&self) {
         self.spawn(&["daemon-reload"], &[]);
     }
 
     /// Kills and stops units and clears their failed state. Blocks the thread until that is done.
-    pub fn end_now(&self, units: &[&str]) {
+    pub fn force_stop(&self, units: &[&str]) {
         let run = |arguments: &[&str], units: &[&str]| drop(self.command(arguments, units).output());
         run(&["kill", "--kill-who=all", "--signal=KILL"], units);
         run(&["stop"], units);
@@ -101,7 +101,7 @@ impl SystemdConfig {
     async fn call(&self, arguments: &[&str], units: &[&str]) -> Result<String, SystemctlError> {
         match timeout(RESPONSE_TIMEOUT, self.call_unbounded(arguments, units)).await {
             Ok(done) => done,
-            Err(_) => Err(SystemctlError::NoAnswer { arguments: arguments.join(" ") }),
+            Err(_) => Err(SystemctlError::NoResponse { arguments: arguments.join(" ") }),
         }
     }
 
@@ -138,7 +138,7 @@ pub enum SystemctlError {
     #[error("systemctl cannot be run: {0}")]
     NotRun(#[source] io::Error),
     #[error("systemctl {arguments} did not answer within {} s", RESPONSE_TIMEOUT.as_secs())]
-    NoAnswer { arguments: String },
+    NoResponse { arguments: String },
     #[error("systemctl {arguments}: {message}")]
     Failed { arguments: String, message: String },
     #[error("{units} did not stop within {seconds} s")]

@@ -80,7 +80,7 @@ impl UnitState {
                 Outcome::NotStarted { message: "systemd could not set it up; its journal says why".into() }
             }
             ("timeout", _) => unknown("it did not start or stop in the time that its unit gives it"),
-            ("exit-code", 1) if is_of_systemd(self.status) => {
+            ("exit-code", 1) if is_systemd_exit_code(self.status) => {
                 let message = match self.status {
                     203 => "its program cannot be executed".to_owned(),
                     status => format!("systemd could not prepare its process (status {status}); its journal says why"),
@@ -100,7 +100,7 @@ impl UnitState {
 }
 
 /// True if this is an exit status that systemd gives to a process that could not become its program.
-const fn is_of_systemd(status: i32) -> bool {
+const fn is_systemd_exit_code(status: i32) -> bool {
     status >= 200 && status <= 245
 }
 

@@ -41,14 +41,14 @@ impl SystemdUnits {
             *text = text.replace(&from, &to);
         }
         self.install(None)?;
-        self.manager.reload_soon();
+        self.manager.request_reload();
         Ok(())
     }
 
     /// Removes all files from the manager's directory, and reloads the manager.
     pub fn uninstall(&self) {
         self.remove();
-        self.manager.reload_soon();
+        self.manager.request_reload();
     }
 
     fn remove(&self) {
@@ -67,8 +67,8 @@ impl SystemdUnits {
     }
 
     /// Kills all units and removes their files. Blocks the thread until that is done.
-    pub fn end_now(&self) {
-        self.manager.end_now(&self.all());
+    pub fn force_stop(&self) {
+        self.manager.force_stop(&self.all());
         self.remove();
     }
 

@@ -30,7 +30,7 @@ async fn until(condition: impl Fn() -> bool) {
 }
 
 /// Parses the start of a request as the proxy does. The rest of its body can be written to the returned stream.
-async fn parse(text: &str) -> (Box<Request<Upload>>, DuplexStream) {
+async fn parse(text: &str) -> (Box<Request<RequestBody>>, DuplexStream) {
     let (near, mut client) = duplex(MAX_HEAD);
     let (sender, mut receiver) = mpsc::unbounded_channel();
     let service = service_fn(move |request: Request<Incoming>| {
@@ -40,7 +40,7 @@ async fn parse(text: &str) -> (Box<Request<Upload>>, DuplexStream) {
     tokio::spawn(hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(near), service));
     client.write_all(text.as_bytes()).await.unwrap();
     let (head, body) = receiver.recv().await.unwrap().into_parts();
-    let body = Upload::new(Inflow::new(body, Version::HTTP_11), u64::MAX, false);
+    let body = RequestBody::new(IncomingBody::new(body, Version::HTTP_11), u64::MAX, false);
     let target = head.uri.clone();
     (request_for(head, target, body, false).ok().unwrap(), client)
 }
@@ -238,7 +238,7 @@ fn an_idle_connection_serves_no_other_owner_and_no_retry_and_expires() {
         let mut retry = Lease::new(Load::of(&backend.replica), Instant::now(), true);
         tokio::join!(retry.send(&mut request, None), backend.accept(GET, OK)).0.unwrap();
 
-        backend.replica.pool.sweep(Instant::now() + KEEP);
+        backend.replica.pool.sweep(Instant::now() + IDLE_TIMEOUT);
         assert_eq!(read_rest(&mut socket).await, "");
     });
 }

@@ -72,14 +72,14 @@ impl FakeHost {
     }
 
     fn system(&self, version: &str) -> StorePath {
-        leads_to(&self.path("nix/systems").join(version))
+        resolve_link(&self.path("nix/systems").join(version))
     }
 
-    fn trouble(&self, lines: &str) {
+    fn inject_failure(&self, lines: &str) {
         fs::write(self.path("trouble"), lines).unwrap();
     }
 
-    fn wanted(&self, version: &str, asked: u64) -> PlannedSystem {
+    fn desired(&self, version: &str, asked: u64) -> PlannedSystem {
         PlannedSystem {
             path: self.system(version),
             asked: Timestamp::from_millis(asked),
@@ -107,10 +107,10 @@ impl FakeHost {
     }
 
     /// Asserts that a system is completely active and undamaged: in the profile, running, and used at the machine's next start.
-    fn assert_whole(&self, version: &str) {
+    fn assert_fully_active(&self, version: &str) {
         let expected = self.system(version);
         for link in ["profiles/system", "run/current-system", "boot/default"] {
-            assert_eq!(leads_to(&self.path(link)), expected, "{link}");
+            assert_eq!(resolve_link(&self.path(link)), expected, "{link}");
         }
         let verified = Command::new("nix-store")
             .args(["--verify-path", expected.as_str()])
@@ -121,16 +121,16 @@ impl FakeHost {
     }
 }
 
-fn leads_to(link: &Path) -> StorePath {
+fn resolve_link(link: &Path) -> StorePath {
     StorePath::new(fs::canonicalize(link).unwrap().to_str().unwrap()).unwrap()
 }
 
 impl Running {
-    fn ask(&self, wanted: PlannedSystem) {
+    fn ask(&self, desired: PlannedSystem) {
         let replicas = BTreeSet::from(["web/0".parse().unwrap()]);
         self.input.send_replace(ActivationInput {
             generation: GenerationNumber::new(7),
-            wanted: Some(wanted),
+            desired: Some(desired),
             planned: replicas.clone(),
             healthy: replicas,
         });
@@ -170,16 +170,16 @@ fn is_final(report: &SystemReport) -> bool {
 async fn a_node_comes_to_its_system() {
     let host = FakeHost::with(&["v1", "v2"]);
     let mut running = host.start();
-    running.ask(host.wanted("v2", 1));
+    running.ask(host.desired("v2", 1));
     let report = running.until(true, is_final).await;
     assert_eq!((report.state, report.running), (SystemState::Active, Some(host.system("v2"))), "{}", report.message);
-    host.assert_whole("v2");
+    host.assert_fully_active("v2");
     let number = fs::read_link(host.path("profiles/system")).unwrap();
     assert_eq!(number, Path::new("system-2-link"), "the plain profile, so that others find their way");
     running.end().await;
     // The next agent finds the system active.
     let mut running = host.start();
-    running.ask(host.wanted("v2", 1));
+    running.ask(host.desired("v2", 1));
     running.until(false, is_final).await;
 }
 
@@ -192,14 +192,14 @@ async fn what_is_not_in_the_store_is_fetched() {
     };
     let path = host.system("v2");
     let cache = format!("file://{}", host.path("cache").display());
-    let wanted = host.wanted("v2", 1);
+    let desired = host.desired("v2", 1);
     run("nix", &["--extra-experimental-features", "nix-command", "copy", "--to", &cache, path.as_str()]);
     fs::remove_file(host.path("nix/systems/v2")).unwrap();
     run("nix-store", &["--delete", path.as_str()]);
     assert!(!Path::new(path.as_str()).exists());
     let sources = Sources { substituters: vec![cache], ..Sources::default() };
     let mut running = host.start_with(SystemConfig { sources, ..host.config() });
-    running.ask(wanted);
+    running.ask(desired);
     let report = running.until(true, is_final).await;
     assert_eq!((report.state, report.running), (SystemState::Active, Some(path)), "{}", report.message);
 }
@@ -216,17 +216,17 @@ async fn whatever_fails_or_hangs_the_system_before_stays() {
         ("switch", "hang", SystemState::RolledBack),
     ] {
         let host = FakeHost::with(&["v1", "v2"]);
-        host.trouble(&format!("{step} v2 {how}\n"));
+        host.inject_failure(&format!("{step} v2 {how}\n"));
         let mut running = host.start();
-        running.ask(PlannedSystem { confirm: Millis::new(1_000), ..host.wanted("v2", 1) });
+        running.ask(PlannedSystem { confirm: Millis::new(1_000), ..host.desired("v2", 1) });
         let report = running.until(true, is_final).await;
         assert_eq!(report.state, end, "{step} {how}: {}", report.message);
         let expected = if how == "hang" { "took longer than" } else { "goes wrong, as it was told to" };
         assert!(report.message.contains(expected), "{step} {how}: {}", report.message);
-        host.assert_whole("v1");
+        host.assert_fully_active("v1");
         // A failed system is tried again only if somebody asks again.
-        host.trouble("");
-        running.ask(host.wanted("v2", 2));
+        host.inject_failure("");
+        running.ask(host.desired("v2", 2));
         let report =
             running.until(true, |report| report.asked == Timestamp::from_millis(2) && report.state.is_final()).await;
         assert_eq!(report.state, SystemState::Active, "{}", report.message);
@@ -238,22 +238,22 @@ async fn whatever_fails_or_hangs_the_system_before_stays() {
 async fn a_node_that_loses_the_servers_goes_back_by_itself_also_after_its_agent_was_ended() {
     let host = FakeHost::with(&["v1", "v2"]);
     let mut running = host.start();
-    running.ask(host.wanted("v2", 1));
+    running.ask(host.desired("v2", 1));
     running.until(false, |report| report.state == SystemState::Confirming).await;
     running.end().await;
     let mut running = host.start();
-    running.ask(host.wanted("v2", 1));
+    running.ask(host.desired("v2", 1));
     let report = running.until(false, is_final).await;
     assert_eq!(report.state, SystemState::RolledBack);
     assert_eq!(report.message, "not confirmed within 4s: no server answers");
-    host.assert_whole("v1");
+    host.assert_fully_active("v1");
 }
 
 #[tokio::test]
 async fn a_node_whose_replicas_or_health_fail_goes_back() {
     let host = FakeHost::with(&["v1", "v2"]);
     let mut running = host.start();
-    running.ask(host.wanted("v2", 1));
+    running.ask(host.desired("v2", 1));
     running.until(true, |report| report.state == SystemState::Confirming).await;
     running.input.send_modify(|input| input.healthy.clear());
     let report = running.until(true, is_final).await;
@@ -267,11 +267,11 @@ async fn a_node_whose_replicas_or_health_fail_goes_back() {
         threshold: 1,
         grace: Millis::default(),
     };
-    running.ask(PlannedSystem { health: Some(health), ..host.wanted("v2", 2) });
+    running.ask(PlannedSystem { health: Some(health), ..host.desired("v2", 2) });
     let report =
         running.until(true, |report| report.asked == Timestamp::from_millis(2) && report.state.is_final()).await;
     assert!(report.message.ends_with("sh ended with exit status: 3: no clock"), "{}", report.message);
-    host.assert_whole("v1");
+    host.assert_fully_active("v1");
 }
 
 #[tokio::test]
@@ -288,11 +288,11 @@ async fn a_switch_that_runs_apart_is_waited_for_by_the_next_agent() {
     let turns = || fs::read_to_string(host.path("turns")).unwrap_or_default();
 
     let mut running = start();
-    running.ask(host.wanted("v2", 1));
+    running.ask(host.desired("v2", 1));
     running.until(true, |_| turns() == "begun\n").await;
     running.end().await;
     let mut running = start();
-    running.ask(host.wanted("v2", 1));
+    running.ask(host.desired("v2", 1));
     running.until(true, |report| report.state == SystemState::Switching).await;
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert_eq!(turns(), "begun\n", "it is neither ended nor begun again");
@@ -300,32 +300,32 @@ async fn a_switch_that_runs_apart_is_waited_for_by_the_next_agent() {
     let report = running.until(true, is_final).await;
     assert_eq!(report.state, SystemState::Active, "{}", report.message);
     assert_eq!(turns(), "begun\ndone\nbegun\ndone\n");
-    host.assert_whole("v2");
-    running.ask(host.wanted("v1", 2));
+    host.assert_fully_active("v2");
+    running.ask(host.desired("v1", 2));
     running.until(true, |report| report.asked == Timestamp::from_millis(2) && report.state.is_final()).await;
 
     // A switch that hangs does not get more time because there is a new agent.
     fs::remove_file(host.path("go")).unwrap();
     fs::remove_file(host.path("turns")).unwrap();
-    let wanted = PlannedSystem { confirm: Millis::new(1_000), ..host.wanted("v2", 3) };
-    running.ask(wanted.clone());
+    let desired = PlannedSystem { confirm: Millis::new(1_000), ..host.desired("v2", 3) };
+    running.ask(desired.clone());
     running.until(true, |_| turns() == "begun\n").await;
     running.end().await;
     let mut running = start();
-    running.ask(wanted);
+    running.ask(desired);
     let report = running.until(true, is_final).await;
     assert_eq!(report.state, SystemState::RolledBack, "{}", report.message);
-    host.assert_whole("v1");
+    host.assert_fully_active("v1");
 }
 
 #[tokio::test]
 async fn another_kernel_is_come_to_by_a_restart_of_the_drained_machine() {
     let host = FakeHost::with(&["v1", "v2:other"]);
     let mut running = host.start();
-    running.ask(host.wanted("v2", 1));
+    running.ask(host.desired("v2", 1));
     let report = running.until(true, |report| report.state == SystemState::NeedsReboot).await;
     assert_eq!(report.running, Some(host.system("v1")));
-    let drained = PlannedSystem { drained: true, ..host.wanted("v2", 1) };
+    let drained = PlannedSystem { drained: true, ..host.desired("v2", 1) };
     running.ask(drained.clone());
     running.until(true, |report| report.running == Some(host.system("v2"))).await;
     running.end().await;
@@ -333,8 +333,8 @@ async fn another_kernel_is_come_to_by_a_restart_of_the_drained_machine() {
     running.ask(drained);
     let report = running.until(true, is_final).await;
     assert_eq!(report.state, SystemState::Active, "{}", report.message);
-    assert_eq!(leads_to(&host.path("run/booted-system")), host.system("v2"));
-    host.assert_whole("v2");
+    assert_eq!(resolve_link(&host.path("run/booted-system")), host.system("v2"));
+    host.assert_fully_active("v2");
 }
 
 #[tokio::test]
@@ -344,18 +344,18 @@ async fn what_is_damaged_is_not_switched_to() {
     Command::new("chmod").arg("u+w").arg(&unit).status().unwrap();
     fs::write(&unit, "junk").unwrap();
     let mut running = host.start();
-    running.ask(host.wanted("v2", 1));
+    running.ask(host.desired("v2", 1));
     let report = running.until(true, is_final).await;
     assert_eq!(report.state, SystemState::Failed);
     assert!(report.message.contains("was modified"), "{}", report.message);
-    host.assert_whole("v1");
+    host.assert_fully_active("v1");
 }
 
 #[tokio::test]
 async fn drift_is_told_and_what_is_ours_is_put_right() {
     let host = FakeHost::with(&["v1", "v2"]);
     let mut running = host.start();
-    running.ask(host.wanted("v2", 1));
+    running.ask(host.desired("v2", 1));
     running.until(true, is_final).await;
     let switch = |version: &str| {
         let program = format!("{}/bin/switch-to-configuration", host.system(version));
@@ -364,7 +364,7 @@ async fn drift_is_told_and_what_is_ours_is_put_right() {
     switch("v1");
     let report = running.until(true, |report| !report.drift.is_empty()).await;
     assert!(report.drift[0].ends_with("-nixos-system-v1 ran instead; switched back"), "{:?}", report.drift);
-    host.assert_whole("v2");
+    host.assert_fully_active("v2");
     // If a person sets the profile, that is a decision, which the agent respects.
     let set = Command::new("nix-env")
         .args(["--profile", host.path("profiles/system").to_str().unwrap(), "--set", host.system("v1").as_str()])
@@ -374,5 +374,5 @@ async fn drift_is_told_and_what_is_ours_is_put_right() {
     switch("v1");
     let someone = |report: &SystemReport| report.drift.iter().any(|drift| drift.starts_with("someone has set"));
     running.until(true, someone).await;
-    assert_eq!(leads_to(&host.path("run/current-system")), host.system("v1"));
+    assert_eq!(resolve_link(&host.path("run/current-system")), host.system("v1"));
 }

@@ -16,9 +16,9 @@ fn a_held_replica_ends_and_starts_again_when_it_is_let_go() {
     assert!(world.act().is_empty());
     hold(&mut world, true);
     assert_eq!(world.act(), ["stop web/0"]);
-    assert!(!world.state.is_still(&id), "it has not ended yet");
+    assert!(!world.state.is_quiesced(&id), "it has not ended yet");
     world.on_event("web/0", ended("exit status 0"));
-    assert!(world.state.is_still(&id));
+    assert!(world.state.is_quiesced(&id));
     assert_eq!((world.act(), world.due()), (vec![], None), "the agent sleeps meanwhile");
     assert_eq!(world.report(), "starting 0: waits for a copy");
     hold(&mut world, false);

@@ -16,7 +16,7 @@ enum NodeEvent {
     /// A process ends.
     End(usize),
     /// A health check succeeds or fails.
-    Answer(usize, bool),
+    CheckDone(usize, bool),
 }
 
 fn steps() -> impl Strategy<Value = Vec<NodeEvent>> {
@@ -25,7 +25,7 @@ fn steps() -> impl Strategy<Value = Vec<NodeEvent>> {
         (0u64..4_000).prop_map(NodeEvent::Wait),
         (0usize..3, any::<bool>()).prop_map(|(which, good)| NodeEvent::Launch(which, good)),
         (0usize..3).prop_map(NodeEvent::End),
-        (0usize..3, any::<bool>()).prop_map(|(which, good)| NodeEvent::Answer(which, good)),
+        (0usize..3, any::<bool>()).prop_map(|(which, good)| NodeEvent::CheckDone(which, good)),
     ];
     proptest::collection::vec(step, 0..60)
 }
@@ -42,13 +42,13 @@ const IDS: [&str; 3] = ["web/0", "web/1", "web/2"];
 
 fn versions(versions: [u32; 3]) -> NodeConfig {
     let units = versions.map(|version| unit(version, (version == 2).then(health)));
-    let wanted = IDS.iter().zip(&units).zip(versions).filter(|(_, version)| *version > 0);
-    plan(&wanted.map(|((id, unit), _)| (*id, unit)).collect::<Vec<_>>())
+    let desired = IDS.iter().zip(&units).zip(versions).filter(|(_, version)| *version > 0);
+    plan(&desired.map(|((id, unit), _)| (*id, unit)).collect::<Vec<_>>())
 }
 
 impl RealProcesses {
     /// Carries out the agent's decisions, and asserts that this is possible.
-    fn carry_out(&mut self, world: &mut World) {
+    fn execute(&mut self, world: &mut World) {
         for _ in 0..10 {
             let (actions, due) = world.decide();
             assert!(due.is_none_or(|due| due > world.now) || !actions.is_empty(), "due, and nothing is done");
@@ -112,18 +112,18 @@ proptest! {
         let mut truth = RealProcesses::default();
         for step in steps {
             match step {
-                NodeEvent::Plan(wanted) => world.plan = Some(versions(wanted)),
+                NodeEvent::Plan(desired) => world.plan = Some(versions(desired)),
                 NodeEvent::Wait(millis) => world.now += Duration::from_millis(millis),
                 NodeEvent::Launch(which, good) => truth.launch(&mut world, IDS[which], good),
                 NodeEvent::End(which) => truth.end(&mut world, IDS[which]),
-                NodeEvent::Answer(which, good) => truth.answer(&mut world, IDS[which], good),
+                NodeEvent::CheckDone(which, good) => truth.answer(&mut world, IDS[which], good),
             }
-            truth.carry_out(&mut world);
+            truth.execute(&mut world);
         }
         world.plan = Some(versions(last));
         // From here on, all starts and checks succeed, and processes end when they are asked to.
         for _ in 0..20 {
-            truth.carry_out(&mut world);
+            truth.execute(&mut world);
             for id in IDS {
                 truth.launch(&mut world, id, true);
                 truth.answer(&mut world, id, true);
@@ -136,10 +136,10 @@ proptest! {
             }
             world.now += Duration::from_secs(40);
         }
-        let wanted: BTreeSet<String> = world.plan.iter().flat_map(|plan| plan.replicas.keys()).map(ToString::to_string).collect();
-        prop_assert_eq!(&truth.running, &wanted);
+        let desired: BTreeSet<String> = world.plan.iter().flat_map(|plan| plan.replicas.keys()).map(ToString::to_string).collect();
+        prop_assert_eq!(&truth.running, &desired);
         let report = world.state.report(world.now);
-        prop_assert_eq!(report.len(), wanted.len());
+        prop_assert_eq!(report.len(), desired.len());
         prop_assert!(report.iter().all(|(_, report)| report.state == icefield_api::ReplicaState::Healthy));
     }
 }

@@ -91,12 +91,12 @@ impl World {
     }
 
     fn decide(&mut self) -> (Vec<Action>, Option<Moment>) {
-        let wanted = match &self.plan {
+        let desired = match &self.plan {
             _ if self.stopped => NodeTarget::Stopped,
             Some(plan) => NodeTarget::Plan(plan),
             None => NodeTarget::Unknown,
         };
-        decide(wanted, &mut self.state, self.now)
+        decide(desired, &mut self.state, self.now)
     }
 
     fn on_event(&mut self, id: &str, event: Event) {
@@ -188,19 +188,19 @@ fn incarnation(unit: &Unit) -> Incarnation {
 fn a_good_check_needs_no_decision_only_after_another_good_one() {
     let mut world = World::new(plan(&[("web/0", &unit(1, Some(health())))]));
     let id = "web/0".parse().unwrap();
-    let pass_again = |world: &mut World| {
-        world.state.pass_again(&id, CheckKind::Readiness, &health(), world.now).map(|next| next.as_millis())
+    let record_repeat_pass = |world: &mut World| {
+        world.state.record_repeat_pass(&id, CheckKind::Readiness, &health(), world.now).map(|next| next.as_millis())
     };
     world.act();
     world.on_event("web/0", started());
-    assert_eq!((world.act(), pass_again(&mut world)), (vec!["probe web/0".into()], None), "it becomes healthy");
+    assert_eq!((world.act(), record_repeat_pass(&mut world)), (vec!["probe web/0".into()], None), "it becomes healthy");
     world.on_event("web/0", good());
     assert_eq!(world.at(1_000), ["probe web/0"]);
-    assert_eq!((pass_again(&mut world), world.due()), (Some(2_000), Some(2_000)));
+    assert_eq!((record_repeat_pass(&mut world), world.due()), (Some(2_000), Some(2_000)));
     assert_eq!(world.at(2_000), ["probe web/0"]);
     world.on_event("web/0", bad("refused"));
     assert_eq!(world.at(3_000), ["probe web/0"]);
-    assert_eq!(pass_again(&mut world), None, "its message has to go");
+    assert_eq!(record_repeat_pass(&mut world), None, "its message has to go");
 }
 
 #[test]

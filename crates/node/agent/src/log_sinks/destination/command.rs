@@ -26,9 +26,9 @@ pub(in crate::log_sinks) struct CommandSink {
 
 impl CommandSink {
     /// The time in which the program must end.
-    const END: Duration = Duration::from_secs(30);
+    const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
     /// The number of bytes of its standard error that are read for the message.
-    const OUTPUT: usize = 512;
+    const MAX_STDERR: usize = 512;
 
     /// Runs the program with these lines. It has accepted them if it ends with status 0. Processes that it leaves behind are killed.
     pub(super) async fn send(&self, lines: &[LogLine]) -> Result<(), Failure> {
@@ -39,21 +39,21 @@ impl CommandSink {
         let user = self.user.map(|user| user.to_string()).unwrap_or_default();
         // The shim is not killed with this task, because it still has to kill what the program has started.
         let mut command = Command::new(shim);
-        command.args(shim_arguments).args(["bounded", &Self::END.as_millis().to_string(), &user]).args(&self.command);
+        command.args(shim_arguments).args(["bounded", &Self::EXIT_TIMEOUT.as_millis().to_string(), &user]).args(&self.command);
         command.env_clear().envs(&self.environment).current_dir("/").process_group(0);
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
         let begun = Instant::now();
         let mut child = command.spawn().map_err(|error| failed(error.to_string()))?;
         let mut output = Vec::new();
-        match timeout(Self::END * 2, run(&mut child, &self.encode(lines), &mut output)).await {
+        match timeout(Self::EXIT_TIMEOUT * 2, run(&mut child, &self.encode(lines), &mut output)).await {
             Ok(Err(error)) => Err(failed(error.to_string())),
             Ok(Ok(status)) if status.success() => Ok(()),
-            Ok(Ok(status)) if begun.elapsed() < Self::END => {
+            Ok(Ok(status)) if begun.elapsed() < Self::EXIT_TIMEOUT => {
                 let output = String::from_utf8_lossy(&output);
                 let last = output.trim().lines().next_back().unwrap_or_default();
                 Err(failed(format!("{status} {last}").trim_end().to_owned()))
             }
-            _ => Err(failed(format!("did not end within {} seconds", Self::END.as_secs()))),
+            _ => Err(failed(format!("did not end within {} seconds", Self::EXIT_TIMEOUT.as_secs()))),
         }
     }
 
@@ -88,9 +88,9 @@ async fn run(child: &mut Child, input: &[u8], output: &mut Vec<u8>) -> io::Resul
     };
     let read = async {
         let Some(mut stderr) = stderr else { return };
-        let mut buffer = [0; CommandSink::OUTPUT];
+        let mut buffer = [0; CommandSink::MAX_STDERR];
         while let Ok(length @ 1..) = stderr.read(&mut buffer).await {
-            let room = CommandSink::OUTPUT - output.len();
+            let room = CommandSink::MAX_STDERR - output.len();
             output.extend_from_slice(&buffer[..length.min(room)]);
         }
     };

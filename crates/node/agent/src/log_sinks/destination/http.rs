@@ -21,7 +21,7 @@ pub(in crate::log_sinks) struct HttpSink {
     format: Format,
     node: Name,
     /// The time for a whole request.
-    patience: Duration,
+    request_timeout: Duration,
 }
 
 /// The format of the requests.
@@ -43,10 +43,10 @@ impl Format {
 
 impl HttpSink {
     /// The time for connecting, and the usual time for a whole request.
-    const CONNECT: Duration = Duration::from_secs(5);
-    const REQUEST: Duration = Duration::from_secs(30);
+    const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+    const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
     /// The size of a response that is read, in bytes.
-    const ANSWER: usize = 4 << 10;
+    const MAX_RESPONSE_BYTES: usize = 4 << 10;
 
     pub(super) fn new(
         endpoint: &HttpEndpoint,
@@ -80,18 +80,18 @@ impl HttpSink {
             false => None,
         };
         // Redirects are not followed, because the headers may hold secrets.
-        let options = HttpOptions { connect: Self::CONNECT, ..HttpOptions::default() };
+        let options = HttpOptions { connect: Self::CONNECT_TIMEOUT, ..HttpOptions::default() };
         let mut url = endpoint.url.trim_end_matches('/').to_owned();
         if !url.ends_with(format.path()) {
             url.push_str(format.path());
         }
         let http = Http::new(options, tls);
         let node = context.node.clone();
-        Ok(Self { http, network, url, headers, format, node, patience: Self::REQUEST })
+        Ok(Self { http, network, url, headers, format, node, request_timeout: Self::REQUEST_TIMEOUT })
     }
 
     /// Removes the values of secret headers from a response. Some servers repeat a token that they refuse.
-    fn without_secrets(&self, text: &str) -> String {
+    fn redact_secrets(&self, text: &str) -> String {
         let secrets =
             self.headers.values().filter(|value| value.is_sensitive()).filter_map(|value| value.to_str().ok());
         // The word before a token, such as "Bearer", is no secret, but it does no harm to remove it.
@@ -108,10 +108,10 @@ impl HttpSink {
             true => Failure::new(format!("{} does not answer in time", self.url)),
             false => Failure::new(format!("{}: {}", self.url, root_cause(&error))),
         };
-        let answer = self.network.send(request.timeout(self.patience)).await.map_err(failed)?;
+        let answer = self.network.send(request.timeout(self.request_timeout)).await.map_err(failed)?;
         let status = answer.status();
         let pause = answer.headers().get(RETRY_AFTER).cloned();
-        let text = read_body(answer, Self::ANSWER).await;
+        let text = read_body(answer, Self::MAX_RESPONSE_BYTES).await;
         if status.is_success() {
             // A response that breaks off does not undo the acceptance.
             return Ok(match self.format {
@@ -120,7 +120,7 @@ impl HttpSink {
             });
         }
         let text = text.unwrap_or_default();
-        let text = self.without_secrets(&String::from_utf8_lossy(&text));
+        let text = self.redact_secrets(&String::from_utf8_lossy(&text));
         let reason = format!("{status}: {}", text.lines().next().unwrap_or_default().trim());
         match status {
             StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE | StatusCode::UNPROCESSABLE_ENTITY => {
@@ -162,7 +162,7 @@ mod tests {
     #[test]
     fn secrets_appear_in_no_message() {
         let sink = sink("http://localhost".into());
-        assert_eq!(sink.without_secrets("Bearer hunter2 is wrong: hunter2"), "… … is wrong: …");
+        assert_eq!(sink.redact_secrets("Bearer hunter2 is wrong: hunter2"), "… … is wrong: …");
         assert!(!format!("{sink:?}").contains("hunter2"));
     }
 
@@ -170,7 +170,7 @@ mod tests {
     async fn a_server_that_never_answers_is_given_up() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let sink = HttpSink { patience: Duration::from_millis(200), ..sink(url.clone()) };
+        let sink = HttpSink { request_timeout: Duration::from_millis(200), ..sink(url.clone()) };
         match sink.send(&[]).await {
             Err(SendError::Failed(failure)) => {
                 assert_eq!(failure.reason, format!("{url}/v1/logs does not answer in time"))

@@ -82,7 +82,7 @@ impl From<Failure> for SendError {
 
 impl Destination {
     /// The longest line of messages over HTTP, in bytes. Loki accepts up to 256 KiB by default.
-    const LONGEST_LINE: usize = 64 << 10;
+    const MAX_LINE_LENGTH: usize = 64 << 10;
 
     pub(super) fn new(
         sink: &LogSink,
@@ -121,10 +121,10 @@ impl Destination {
     }
 
     /// Returns the size in bytes above which a line must be divided.
-    pub(super) const fn longest_line(&self) -> usize {
+    pub(super) const fn max_line_length(&self) -> usize {
         match self {
-            Self::Http(_) | Self::Command(_) => Self::LONGEST_LINE,
-            Self::Syslog(_) => SyslogSink::LONGEST_LINE,
+            Self::Http(_) | Self::Command(_) => Self::MAX_LINE_LENGTH,
+            Self::Syslog(_) => SyslogSink::MAX_LINE_LENGTH,
         }
     }
 
@@ -152,7 +152,7 @@ impl Destination {
 /// All lines must be sent again later, and some may come twice then.
 pub(super) async fn deliver(destination: &mut Destination, lines: &[LogLine]) -> Result<Rejections, Failure> {
     /// The bounds for the search. What is refused after that is left out as a whole.
-    const MOST: (u32, Duration) = (64, Duration::from_secs(60));
+    const BISECT_LIMITS: (u32, Duration) = (64, Duration::from_secs(60));
     let begun = Instant::now();
     let mut refusals = Rejections::default();
     let mut parts = vec![lines];
@@ -165,7 +165,7 @@ pub(super) async fn deliver(destination: &mut Destination, lines: &[LogLine]) ->
                 refusals.reason = reason.or(refusals.reason);
             }
             Err(SendError::Refused(reason)) => {
-                if part.len() > 1 && attempts < MOST.0 && begun.elapsed() < MOST.1 {
+                if part.len() > 1 && attempts < BISECT_LIMITS.0 && begun.elapsed() < BISECT_LIMITS.1 {
                     let (first, second) = part.split_at(part.len() / 2);
                     parts.extend([second, first]);
                 } else {

@@ -29,11 +29,11 @@ pub(in crate::log_sinks) struct SyslogSink {
 
 impl SyslogSink {
     /// The longest line in bytes. Many servers accept messages of 8 KiB.
-    pub(super) const LONGEST_LINE: usize = 7 << 10;
+    pub(super) const MAX_LINE_LENGTH: usize = 7 << 10;
     /// The time for a connection with all its messages.
-    const CONNECTION: Duration = Duration::from_secs(30);
+    const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
     /// The time after which the machine of a UDP server has answered that nobody listens there.
-    const UNREACHABLE: Duration = Duration::from_millis(100);
+    const ICMP_WAIT: Duration = Duration::from_millis(100);
 
     pub(super) async fn send(&self, lines: &[LogLine]) -> Result<(), Failure> {
         let failed = |error: &dyn std::error::Error| Failure::new(format!("{}: {}", self.address, root_cause(error)));
@@ -60,7 +60,7 @@ impl SyslogSink {
             }
         };
         let late = || Failure::new(format!("{} does not take the lines in time", self.address));
-        timeout(Self::CONNECTION, sent).await.unwrap_or_else(|_| Err(late()))
+        timeout(Self::CONNECTION_TIMEOUT, sent).await.unwrap_or_else(|_| Err(late()))
     }
 
     /// Sends lines over a connection of their own. Syslog has no responses, but a server that closes its end after the sender's has read
@@ -106,17 +106,17 @@ impl SyslogSink {
         for line in lines {
             socket.send(self.message(line).as_bytes()).await?;
         }
-        sleep(Self::UNREACHABLE).await;
+        sleep(Self::ICMP_WAIT).await;
         socket.take_error()?.map_or(Ok(()), Err)
     }
 
     /// Writes a line as a message of RFC 5424: facility "user", severity "informational".
     fn message(&self, line: &LogLine) -> String {
-        const LONGEST_NAME: usize = 48;
+        const MAX_NAME_LENGTH: usize = 48;
         let time =
             jiff::Timestamp::from_microsecond(i64::try_from(line.nanos / 1_000).unwrap_or(0)).unwrap_or_default();
         let service = line.replica.service.name();
-        let service = &service[..service.len().min(LONGEST_NAME)];
+        let service = &service[..service.len().min(MAX_NAME_LENGTH)];
         format!("<14>1 {time} {} {service} {} - - {}", self.node, line.replica, line.text)
     }
 }

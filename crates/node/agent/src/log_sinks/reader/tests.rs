@@ -2,7 +2,7 @@ use std::fs::{self, OpenOptions};
 use std::io::Write as _;
 use std::time::SystemTime;
 
-use icefield_runtime::log::{LogLimits, RotatingLog, make_room};
+use icefield_runtime::log::{LogLimits, RotatingLog, copy_truncate};
 use icefield_runtime::time::unix_time;
 use icefield_spec::SinkTarget;
 use proptest::prelude::*;
@@ -25,14 +25,14 @@ impl Node {
         Self { directory, reader }
     }
 
-    fn home(&self) -> DataDir {
+    fn dirs(&self) -> DataDir {
         DataDir::new(self.directory.path())
     }
 
     fn log(&self, replica: &str) -> PathBuf {
-        let home = self.home().replica(&id(replica));
-        fs::create_dir_all(home.root()).unwrap();
-        home.log()
+        let dirs = self.dirs().replica(&id(replica));
+        fs::create_dir_all(dirs.root()).unwrap();
+        dirs.log()
     }
 
     fn write(&self, replica: &str, limits: LogLimits, lines: &[&str]) {
@@ -47,7 +47,7 @@ impl Node {
 
     /// Continues with the progress on disk, like the next agent.
     fn restart(&mut self) {
-        self.reader = reader(&self.home());
+        self.reader = reader(&self.dirs());
     }
 
     fn next(&mut self) -> Batch {
@@ -72,9 +72,9 @@ fn id(replica: &str) -> ReplicaId {
     replica.parse().unwrap()
 }
 
-fn reader(home: &DataDir) -> Reader {
+fn reader(dirs: &DataDir) -> Reader {
     let name: ServiceName = "central".parse().unwrap();
-    Reader::new(home.clone(), name.clone(), Progress::open(home, &name, &sink()))
+    Reader::new(dirs.clone(), name.clone(), Checkpoint::open(dirs, &name, &sink()))
 }
 
 fn sink() -> LogSink {
@@ -103,10 +103,10 @@ fn each_line_comes_once_and_in_order() {
 fn output_from_before_the_sink_is_not_sent() {
     let directory = tempfile::tempdir().unwrap();
     let node = Node { reader: reader(&DataDir::new(directory.path())), directory };
-    fs::remove_file(node.home().log_sinks().join("central.json")).unwrap();
+    fs::remove_file(node.dirs().log_sinks().join("central.json")).unwrap();
     node.write("web/0", SMALL, &["early\n"]);
     std::thread::sleep(Duration::from_millis(2));
-    let mut node = Node { reader: reader(&node.home()), ..node };
+    let mut node = Node { reader: reader(&node.dirs()), ..node };
     node.write("web/0", SMALL, &["late\n"]);
     assert_eq!(node.rest(), "late ");
 }
@@ -122,7 +122,7 @@ fn deleted_output_is_counted() {
     node.write("web/0", SMALL, &["987654321\n"; 8]);
     assert_eq!(node.rest(), "987654321 ".repeat(8));
     assert_eq!(node.reader.take_lost(), 30);
-    fs::remove_dir_all(node.home().replicas()).unwrap();
+    fs::remove_dir_all(node.dirs().replicas()).unwrap();
     assert_eq!((node.rest(), node.reader.take_lost()), (String::new(), 0));
 }
 
@@ -132,8 +132,8 @@ fn the_end_of_a_removed_replica_is_sent() {
     node.write("web/0", SMALL, &["a\n"]);
     assert_eq!(node.rest(), "a ");
     node.write("web/0", SMALL, &["bbbbbbbbbbbbbbb\n", "ccccccccccccccc\n"]);
-    let mut ended = ArchivedLogs::open(&node.home(), LogRetention::default());
-    let replica = node.home().replica(&id("web/0"));
+    let mut ended = ArchivedLogs::open(&node.dirs(), LogRetention::default());
+    let replica = node.dirs().replica(&id("web/0"));
     ended.keep(&id("web/0"), &replica, (unix_time(), Duration::ZERO));
     fs::remove_dir_all(replica.root()).unwrap();
     node.write("web/0", SMALL, &["anew\n"]);
@@ -146,12 +146,12 @@ fn a_log_that_systemd_writes_is_followed_when_it_is_truncated() {
     let log = node.log("web/0");
     let mut writer = OpenOptions::new().create(true).append(true).open(&log).unwrap();
     let limits = LogLimits { file_bytes: 5, files: 3 };
-    make_room(&log, limits);
+    copy_truncate(&log, limits);
     writer.write_all(b"first\n").unwrap();
     assert_eq!(node.rest(), "first ");
     writer.write_all(b"second\n").unwrap();
     std::thread::sleep(Duration::from_millis(2));
-    make_room(&log, limits);
+    copy_truncate(&log, limits);
     writer.write_all(b"third, which is longer than the others\n").unwrap();
     assert_eq!(node.rest(), "second third, which is longer than the others ");
 }
@@ -164,7 +164,7 @@ fn a_line_waits_for_its_end_but_not_for_ever() {
     node.write("web/0", SMALL, &["lf\nprompt> "]);
     assert_eq!(node.rest(), "half ");
     let file = OpenOptions::new().append(true).open(node.log("web/0")).unwrap();
-    file.set_modified(SystemTime::now() - Reader::UNFINISHED).unwrap();
+    file.set_modified(SystemTime::now() - Reader::PARTIAL_LINE_TIMEOUT).unwrap();
     assert_eq!(node.rest(), "prompt>  ");
 }
 

@@ -37,7 +37,7 @@ fn process(declared: Value) -> ProcessSettings {
 }
 
 /// Returns a unit that writes the output of `script` to the file that [`result`] reads.
-fn telling(script: &str, declared: Value) -> Unit {
+fn reporting_unit(script: &str, declared: Value) -> Unit {
     let script = format!(
         "({script}) > \"$VOLUME_DATA/new\" 2> /dev/null; echo end >> \"$VOLUME_DATA/new\"\n\
          mv \"$VOLUME_DATA/new\" \"$VOLUME_DATA/result\""
@@ -59,7 +59,7 @@ async fn a_program_and_its_checks_have_what_was_declared() {
         "group": "4321", "groups": ["4322"], "umask": "077", "limits": {"nofile": 100, "core": 0}, "nice": 7,
         "workdir": "data/$ICEFIELD_INDEX", "capabilities": ["CHOWN"],
     });
-    let mut unit = telling(script, declared);
+    let mut unit = reporting_unit(script, declared);
     let tests = "test $$(id -g) = 4321 && test $$(ulimit -n) = 100 && test $$(umask) = 0077 && test $$(nice) = 7 && test -O file";
     unit.health = Some(check(tests));
     fixture.want(1, &[("web/2", &unit)]);
@@ -86,7 +86,7 @@ async fn a_program_writes_only_to_its_own_directories() {
         rm "$PWD/{mark}" "$VOLUME_DATA/{mark}" /dev/shm/{mark}
         echo x > /dev/null && echo x > /dev/stderr && echo streams"#
     );
-    let mut unit = telling(&script, json!({"read_only_root": true, "private_tmp": true}));
+    let mut unit = reporting_unit(&script, json!({"read_only_root": true, "private_tmp": true}));
     unit.user = Some("root".parse().unwrap());
     unit.env = [("FOREIGN".to_owned(), fixture.path("foreign").display().to_string())].into();
     unit.health =
@@ -129,7 +129,7 @@ async fn what_only_root_can_give_is_told_of() {
 async fn root_has_only_the_declared_capabilities() {
     let fixture = node(&[Privilege::User("root".parse().unwrap())]).await;
     let mut unit =
-        telling("id -u; grep -E 'Cap(Eff|Bnd)' /proc/self/status | tr -d '\\t'", json!({"capabilities": ["KILL"]}));
+        reporting_unit("id -u; grep -E 'Cap(Eff|Bnd)' /proc/self/status | tr -d '\\t'", json!({"capabilities": ["KILL"]}));
     unit.user = Some("root".parse().unwrap());
     fixture.want(1, &[("web/0", &unit)]);
     assert_eq!(result(&fixture, "web/0").await, "0\nCapEff:0000000000000020\nCapBnd:0000000000000020\nend\n");

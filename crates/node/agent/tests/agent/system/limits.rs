@@ -101,7 +101,7 @@ async fn a_pulled_plug_kills_what_has_left_its_session() {
     fixture.want(1, &[("web/0", &unit)]);
     fixture.healthy("web/0").await;
     let child = number_in(&child).await;
-    fixture.lose_agent();
+    fixture.kill_agent();
     assert_eq!(icefield_agent::kill_all(&fixture.data()).unwrap(), 1);
     assert!(!runs(child));
 }

@@ -20,7 +20,7 @@ use crate::launch::{DEFERRED_ENV_PREFIX, Task, pack, unpack};
 use crate::process::Process;
 
 /// Does a task in a running container, and returns the exit status.
-pub(super) fn enter(container: &ContainerSpec, home: &ReplicaDir, task: &Task) -> io::Result<i32> {
+pub(super) fn enter(container: &ContainerSpec, dirs: &ReplicaDir, task: &Task) -> io::Result<i32> {
     match task {
         // Only the runtime gives a program all restrictions of the container, such as its filter of system calls.
         Task::Command(program, arguments) => {
@@ -33,16 +33,16 @@ pub(super) fn enter(container: &ContainerSpec, home: &ReplicaDir, task: &Task) -
             Err(podman.arg(&container.name).arg(program).args(arguments).exec()).context("start Podman")
         }
         // The image needs no `tar` for these.
-        Task::Pack(path) => join_file_system(home).map(|()| pack(path)),
-        Task::Unpack(path) => join_file_system(home).map(|()| unpack(path)),
+        Task::Pack(path) => join_file_system(dirs).map(|()| pack(path)),
+        Task::Unpack(path) => join_file_system(dirs).map(|()| unpack(path)),
     }
 }
 
 /// Gives this process the file system, the user and the limits of the container's first process. It stays outside of the container's
 /// process namespace, where no program of the container can see it.
-fn join_file_system(home: &ReplicaDir) -> io::Result<()> {
+fn join_file_system(dirs: &ReplicaDir) -> io::Result<()> {
     let gone = || io::Error::other("its container has ended");
-    let process = record::read::<Process>(&home.root().join(PROCESS)).ok().flatten().ok_or_else(gone)?;
+    let process = record::read::<Process>(&dirs.root().join(PROCESS)).ok().flatten().ok_or_else(gone)?;
     let pid = process.pid().ok_or_else(gone)?;
     let users = File::open(format!("/proc/{pid}/ns/user"))?;
     let mounts = File::open(format!("/proc/{pid}/ns/mnt"))?;

@@ -38,7 +38,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The monitor's side of the hook.
 pub(super) struct NetworkSetup<'a> {
-    order: &'a ContainerNetwork,
+    spec: &'a ContainerNetwork,
     directory: PathBuf,
     forwards: Vec<Forward>,
     is_in_user_space: bool,
@@ -48,15 +48,15 @@ pub(super) struct NetworkSetup<'a> {
 
 impl<'a> NetworkSetup<'a> {
     /// Writes the hook's files. The working directory must be the replica's.
-    pub(super) fn new(order: &'a ContainerNetwork, run: &LaunchSpec, home: &ReplicaDir) -> io::Result<Self> {
+    pub(super) fn new(spec: &'a ContainerNetwork, run: &LaunchSpec, dirs: &ReplicaDir) -> io::Result<Self> {
         use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
-        let mut forwards = order.forwards.clone();
+        let mut forwards = spec.forwards.clone();
         let is_local = listening_address(&run.incarnation.address, &mut forwards)?.is_loopback();
         delete("hook".as_ref())?;
         fs::DirBuilder::new().mode(0o700).create("hook")?;
-        let directory = home.root().to_owned();
+        let directory = dirs.root().to_owned();
         let own = ["hook".to_owned(), text(&directory), if is_local { "local" } else { "" }.to_owned()];
-        let words = [&order.shim[..], &own].concat();
+        let words = [&spec.shim[..], &own].concat();
         let hook = json!({
             "version": "1.0.0",
             "hook": {"path": words[0], "args": words, "timeout": 60},
@@ -64,12 +64,12 @@ impl<'a> NetworkSetup<'a> {
             "stages": ["createRuntime"],
         });
         fs::write("hook/network.json", hook.to_string())?;
-        let resolver = order.resolver.as_ref().map(Resolver::configuration);
+        let resolver = spec.resolver.as_ref().map(Resolver::configuration);
         fs::write("resolv.conf", resolver.unwrap_or_else(|| format!("nameserver {NAME_SERVER}\n")))?;
         fs::set_permissions("resolv.conf", fs::Permissions::from_mode(0o644))?;
         let listener = UnixListener::bind(SOCKET)?;
         Ok(Self {
-            order,
+            spec,
             directory,
             forwards,
             is_in_user_space: is_local || !geteuid().is_root(),
@@ -92,7 +92,7 @@ impl<'a> NetworkSetup<'a> {
     pub(super) fn options(&self) -> Vec<String> {
         // As under Docker, every user of the container may listen on its low ports.
         let mut options = vec!["--sysctl=net.ipv4.ip_unprivileged_port_start=0".to_owned()];
-        if self.is_in_user_space || self.order.resolver.is_some() {
+        if self.is_in_user_space || self.spec.resolver.is_some() {
             options.push(format!("--volume={}:/etc/resolv.conf:ro", self.directory.join("resolv.conf").display()));
         }
         if self.is_in_user_space {
@@ -106,7 +106,7 @@ impl<'a> NetworkSetup<'a> {
     }
 
     /// Returns the connection of the hook when that calls; never without a network.
-    pub(super) async fn hook_calls(setup: Option<&Self>) -> io::Result<UnixStream> {
+    pub(super) async fn accept_hook(setup: Option<&Self>) -> io::Result<UnixStream> {
         match setup {
             Some(setup) => setup.listener.accept().await?.0.into_std(),
             None => std::future::pending().await,
@@ -124,7 +124,7 @@ impl<'a> NetworkSetup<'a> {
             recvmsg(&hook, &mut [IoSliceMut::new(&mut pid)], &mut control, RecvFlags::CMSG_CLOEXEC)
         })?;
         if let (Some(resolver), Some(RecvAncillaryMessage::ScmRights(mut sockets))) =
-            (&self.order.resolver, control.drain().next())
+            (&self.spec.resolver, control.drain().next())
             && let (Some(udp), Some(tcp)) = (sockets.next(), sockets.next())
         {
             resolver.serve(udp.into(), tcp.into())?;

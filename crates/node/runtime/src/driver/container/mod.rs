@@ -4,7 +4,7 @@
 //! `conmon`, which becomes a child of the monitor and exits with the container's status. The container writes to the monitor's
 //! pipe. So no service of Podman runs, and nothing is polled.
 //!
-//! - `order` turns a unit into options of Podman.
+//! - `spec` turns a unit into options of Podman.
 //! - `run` is the monitor's work.
 //! - `hook` runs between the creation of the container's network namespace and the start of its program.
 //! - `enter` does tasks in a running container.
@@ -81,31 +81,31 @@ impl Driver for ContainerDriver {
         spec::build_spec(host, launch)
     }
 
-    fn start(&self, order: &LaunchSpec, home: &ReplicaDir, supervisor: &str) -> Result<(), ExecError> {
-        let secrets = secrets_of(order)?;
-        let container = sandbox::settings(order).map_err(ExecError::Sandbox)?;
+    fn start(&self, spec: &LaunchSpec, dirs: &ReplicaDir, supervisor: &str) -> Result<(), ExecError> {
+        let secrets = secrets_of(spec)?;
+        let container = sandbox::settings(spec).map_err(ExecError::Sandbox)?;
         // Podman needs the agent's privileges. But an image decides how much memory it takes, and a container does for its network.
-        let join_groups = || join_beside_container(order);
-        monitor_main(home, supervisor, join_groups, async |monitor| {
-            run::run(monitor, order, home, container, secrets).await
+        let join_cgroups = || join_beside_container(spec);
+        monitor_main(dirs, supervisor, join_cgroups, async |monitor| {
+            run::run(monitor, spec, dirs, container, secrets).await
         })
     }
 
-    fn exec(&self, order: &LaunchSpec, home: &ReplicaDir, task: &Task) -> i32 {
+    fn exec(&self, spec: &LaunchSpec, dirs: &ReplicaDir, task: &Task) -> i32 {
         // Podman parses the container's /etc/passwd, which can have any size.
         if matches!(task, Task::Command(..))
-            && let Err(error) = join_beside_container(order)
+            && let Err(error) = join_beside_container(spec)
         {
             return fail(&error);
         }
-        let done = sandbox::settings(order).and_then(|container| enter::enter(&container, home, task));
+        let done = sandbox::settings(spec).and_then(|container| enter::enter(&container, dirs, task));
         done.unwrap_or_else(|error| fail(&error))
     }
 
-    fn clean_up(&self, order: &LaunchSpec, home: &ReplicaDir) {
-        let Ok(ContainerSpec { podman, name, .. }) = sandbox::settings(order) else { return };
+    fn clean_up(&self, spec: &LaunchSpec, dirs: &ReplicaDir) {
+        let Ok(ContainerSpec { podman, name, .. }) = sandbox::settings(spec) else { return };
         let remove = |record: &str, words: &[&str]| {
-            let record = home.root().join(record);
+            let record = dirs.root().join(record);
             let Ok(names) = fs::read_to_string(&record) else { return };
             let run = || run_tool(podman.command().args(words).args(names.lines()), Podman::TIMEOUT);
             // Podman fails if a container ends while it is being removed, and finds it ended the next time.
@@ -116,7 +116,7 @@ impl Driver for ContainerDriver {
             if podman.is_set_up()
                 && let Err(error) = run().or_else(again).or_else(again)
             {
-                tracing::warn!(replica = %order.replica, %error, "Podman may keep a part of its container");
+                tracing::warn!(replica = %spec.replica, %error, "Podman may keep a part of its container");
             }
             let _ = fs::remove_file(record);
         };
@@ -125,23 +125,23 @@ impl Driver for ContainerDriver {
         let _ = fs::remove_file(run::variables_file(&podman, &name));
     }
 
-    fn tidy(&self, host: &DriverHost) {
+    fn prune(&self, host: &DriverHost) {
         match self {
             Self::Application => NodeImage::unload_unused(host),
             Self::Nixos => nixos::remove_unused(host),
         }
     }
 
-    fn shut_down(&self, home: &DataDir) {
-        Podman::remove(home);
+    fn shut_down(&self, dirs: &DataDir) {
+        Podman::remove(dirs);
     }
 }
 
 /// Returns the address that Podman has given the running container of a replica, if it is on the bridge.
-pub fn bridge_address(home: &ReplicaDir) -> Option<Ipv4Addr> {
-    let process: Process = record::read(&home.root().join(PROCESS)).ok()??;
+pub fn bridge_address(dirs: &ReplicaDir) -> Option<Ipv4Addr> {
+    let process: Process = record::read(&dirs.root().join(PROCESS)).ok()??;
     if !process.is_alive() {
         return None;
     }
-    fs::read_to_string(home.root().join(ADDRESS)).ok()?.trim().parse().ok()
+    fs::read_to_string(dirs.root().join(ADDRESS)).ok()?.trim().parse().ok()
 }

@@ -36,7 +36,7 @@ const OPTIONS: [&str; 9] = [
 ];
 
 fn roots(host: &DriverHost) -> PathBuf {
-    host.home.containers().join("nixos")
+    host.dirs.containers().join("nixos")
 }
 
 fn store_in(root: &Path, host: &DriverHost) -> PathBuf {
@@ -81,7 +81,7 @@ pub(super) fn prepare(host: &DriverHost, closure: &StorePath) -> io::Result<()> 
 /// Deletes the roots of closures that the agent has released.
 pub(super) fn remove_unused(host: &DriverHost) {
     for root in fs::read_dir(roots(host)).into_iter().flatten().flatten() {
-        if !host.home.closures().join(root.file_name()).is_symlink()
+        if !host.dirs.closures().join(root.file_name()).is_symlink()
             && let Err(error) = delete(&root.path())
         {
             tracing::warn!("{error}");

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use icefield_cgroup::{memory_kills, most_tasks, path_for_runtime, prepare_for_runtime, with_subgroups};
+use icefield_cgroup::{memory_kills, max_tasks, path_for_runtime, prepare_for_runtime, with_subgroups};
 use icefield_spec::{Stop, StopTarget};
 use rustix::mount::{MountPropagationFlags, mount_bind_recursive, mount_change};
 use rustix::process::{Pid, Signal, WaitStatus, pidfd_send_signal, setpriority_process};
@@ -30,7 +30,7 @@ const CONMON_PID: &str = "conmon.pid";
 const FIRST_PID: &str = "container.pid";
 
 /// The longest value in a file of variables, in bytes.
-const LONGEST_LINE: usize = 60_000;
+const MAX_LINE_LENGTH: usize = 60_000;
 
 /// `SIGRTMIN+3` of glibc, on which systemd stops all units and exits.
 #[expect(unsafe_code, reason = "rustix has no constants for real-time signals")]
@@ -40,19 +40,19 @@ const HALT: Signal = unsafe { Signal::from_raw_unchecked(37) };
 /// Runs a container to its end.
 pub(super) async fn run(
     monitor: &mut Monitor,
-    order: &LaunchSpec,
-    home: &ReplicaDir,
+    spec: &LaunchSpec,
+    dirs: &ReplicaDir,
     container: ContainerSpec,
     secrets: SecretValues,
 ) -> io::Result<Outcome> {
     // The paths of sockets must be short.
-    std::env::set_current_dir(home.root())?;
+    std::env::set_current_dir(dirs.root())?;
     [ADDRESS, CONMON_PID, FIRST_PID, PROCESS].iter().try_for_each(|file| delete(file.as_ref()))?;
     if container.nice > 0 {
         // An agent that already gives way to others cannot give more than it has.
         let _ = setpriority_process(None, container.nice.into());
     }
-    let mut network = container.network.as_ref().map(|network| NetworkSetup::new(network, order, home)).transpose()?;
+    let mut network = container.network.as_ref().map(|network| NetworkSetup::new(network, spec, dirs)).transpose()?;
     if network.as_ref().is_some_and(NetworkSetup::is_bridged) {
         share_network_namespaces().context("make /run/netns a shared mount")?;
     }
@@ -60,11 +60,11 @@ pub(super) async fn run(
     network.iter().for_each(|network| network.add_global_options(&mut command));
     command.args(["run", "--detach", "--rm", "--log-driver=passthrough", "--no-healthcheck", "--http-proxy=false"]);
     command.args(["--systemd=false", "--sdnotify=ignore", "--passwd=false", "--name", &container.name]);
-    command.arg("--conmon-pidfile").arg(home.root().join(CONMON_PID)).arg("--pidfile").arg(home.root().join(FIRST_PID));
+    command.arg("--conmon-pidfile").arg(dirs.root().join(CONMON_PID)).arg("--pidfile").arg(dirs.root().join(FIRST_PID));
     command.args(network.as_ref().map_or_else(|| vec!["--network=host".into()], NetworkSetup::options));
-    prepare_for_runtime(&order.groups);
-    command.args(limit_options(order));
-    add_variables(&mut command, &container, order, secrets)?;
+    prepare_for_runtime(&spec.groups);
+    command.args(limit_options(spec));
+    add_variables(&mut command, &container, spec, secrets)?;
     let terminal = container.systemd_user.map(ConsoleTerminal::open).transpose().context("open its console")?;
     command.args(terminal.iter().map(|terminal| format!("--volume={}:/dev/console:dev", terminal.path)));
     command.args(&container.options).args(&container.image);
@@ -92,12 +92,12 @@ pub(super) async fn run(
         network: network.and_then(|network| network.process()),
         stop: container.stop,
         has_systemd: terminal.is_some(),
-        stop_again: None,
+        stop_retry_at: None,
     };
     if is_stopped {
         running.stop();
     }
-    let outcome = running.await_end(monitor, order).await;
+    let outcome = running.wait_for_exit(monitor, spec).await;
     if let Some(terminal) = terminal {
         terminal.drain();
     }
@@ -143,7 +143,7 @@ async fn await_start(
                 MonitorEvent::Stop => is_stopped = true,
                 MonitorEvent::Changed | MonitorEvent::Reload(_) => {}
             },
-            hook = NetworkSetup::hook_calls(network.as_deref()) => {
+            hook = NetworkSetup::accept_hook(network.as_deref()) => {
                 if let Some(network) = &mut network {
                     network.connect(hook?, container).await?;
                 }
@@ -166,12 +166,12 @@ fn reason(line: &str) -> String {
     format!("cannot start the container: {}", line.trim_start_matches("exec: "))
 }
 
-fn limit_options(order: &LaunchSpec) -> Vec<String> {
-    let Some(parent) = path_for_runtime(&order.groups) else { return Vec::new() };
+fn limit_options(spec: &LaunchSpec) -> Vec<String> {
+    let Some(parent) = path_for_runtime(&spec.groups) else { return Vec::new() };
     // The replica's group also has room for Podman, so the container's own group needs the limit.
     let mut options = vec!["--cgroups=no-conmon".to_owned(), format!("--cgroup-parent={}", parent.display())];
-    options.push(format!("--memory={}", order.memory.get()));
-    options.extend(most_tasks().map(|tasks| format!("--pids-limit={tasks}")));
+    options.push(format!("--memory={}", spec.memory.get()));
+    options.extend(max_tasks().map(|tasks| format!("--pids-limit={tasks}")));
     options
 }
 
@@ -185,7 +185,7 @@ pub(super) fn variables_file(podman: &Podman, name: &str) -> PathBuf {
 fn add_variables(
     command: &mut Command,
     container: &ContainerSpec,
-    order: &LaunchSpec,
+    spec: &LaunchSpec,
     secrets: SecretValues,
 ) -> io::Result<()> {
     let path = variables_file(&container.podman, &container.name);
@@ -193,16 +193,16 @@ fn add_variables(
         let mut file = File::options().create(true).truncate(true).write(true).mode(0o600).open(&path)?;
         file.write_all(text.as_bytes())
     };
-    let plain = order.program.environment.iter().map(|(name, value)| (name, value.as_str()));
+    let plain = spec.program.environment.iter().map(|(name, value)| (name, value.as_str()));
     let mut lines = Zeroizing::new(String::new());
     let mut stored = String::new();
     for (number, (name, value)) in plain.chain(secrets.iter().map(|(name, value)| (name, value.as_str()))).enumerate() {
-        if value.len() <= LONGEST_LINE && !value.contains(['\n', '\r']) {
+        if value.len() <= MAX_LINE_LENGTH && !value.contains(['\n', '\r']) {
             lines.extend([name.as_str(), "=", value, "\n"]);
             continue;
         }
         // A line cannot hold it, but a secret of Podman can.
-        let secret = format!("run-{}-{number}", order.run);
+        let secret = format!("run-{}-{number}", spec.run);
         stored.extend([secret.as_str(), "\n"]);
         fs::write(SECRETS, &stored)?;
         write(value)?;
@@ -255,13 +255,13 @@ struct RunningContainer {
     stop: Stop,
     has_systemd: bool,
     /// The time at which the request to stop is repeated.
-    stop_again: Option<Instant>,
+    stop_retry_at: Option<Instant>,
 }
 
 impl RunningContainer {
-    async fn await_end(mut self, monitor: &mut Monitor, order: &LaunchSpec) -> io::Result<Outcome> {
-        let ran_out_of_memory = || memory_kills(&with_subgroups(&order.groups)) > 0;
-        let mut out_of_memory = ran_out_of_memory();
+    async fn wait_for_exit(mut self, monitor: &mut Monitor, spec: &LaunchSpec) -> io::Result<Outcome> {
+        let was_oom_killed = || memory_kills(&with_subgroups(&spec.groups)) > 0;
+        let mut out_of_memory = was_oom_killed();
         let status = loop {
             if let Some(status) = monitor.status(self.conmon) {
                 break status;
@@ -270,25 +270,25 @@ impl RunningContainer {
                 return Err(io::Error::other("slirp4netns, which provides its network, has ended"));
             }
             tokio::select! {
-                event = monitor.next(self.stop_again) => match event? {
+                event = monitor.next(self.stop_retry_at) => match event? {
                     MonitorEvent::Stop | MonitorEvent::Deadline => self.stop(),
                     MonitorEvent::Reload(signal) => self.signal(signal),
                     MonitorEvent::Changed => {}
                 },
                 () = ended(self.first.as_ref()) => {
                     // In version 1, the count is in the container's own group, which Podman is about to remove.
-                    out_of_memory = ran_out_of_memory();
+                    out_of_memory = was_oom_killed();
                     self.first = None;
                 }
             }
         };
-        out_of_memory |= ran_out_of_memory();
-        let outcome = match outcome(status, out_of_memory, order)? {
+        out_of_memory |= was_oom_killed();
+        let outcome = match outcome(status, out_of_memory, spec)? {
             // The kernel reports a reboot or a halt of a PID namespace as SIGHUP or SIGINT.
             Outcome::Exited { code: 129 | 130, left } if self.has_systemd => Outcome::Exited { code: 0, left },
             // systemd outlives the unit that the kernel has killed.
             Outcome::Exited { code: 1.., .. } if self.has_systemd && out_of_memory => {
-                Outcome::OutOfMemory { limit: order.memory }
+                Outcome::OutOfMemory { limit: spec.memory }
             }
             outcome => outcome,
         };
@@ -300,7 +300,7 @@ impl RunningContainer {
     fn stop(&mut self) {
         if self.has_systemd {
             // It is lost while the activation script runs.
-            self.stop_again = Some(Instant::now() + Duration::from_secs(5));
+            self.stop_retry_at = Some(Instant::now() + Duration::from_secs(5));
             return self.signal(HALT);
         }
         let signal = signal_number(self.stop.signal);
@@ -325,11 +325,11 @@ async fn ended(process: Option<&AsyncFd<OwnedFd>>) {
     }
 }
 
-fn outcome(conmon: WaitStatus, out_of_memory: bool, order: &LaunchSpec) -> io::Result<Outcome> {
+fn outcome(conmon: WaitStatus, out_of_memory: bool, spec: &LaunchSpec) -> io::Result<Outcome> {
     /// The status of conmon if SIGKILL has ended the container. Nearly no other signal ends the first process of a namespace.
     const KILLED: i32 = 128 + 9;
     match conmon.exit_status() {
-        Some(KILLED) if out_of_memory => Ok(Outcome::OutOfMemory { limit: order.memory }),
+        Some(KILLED) if out_of_memory => Ok(Outcome::OutOfMemory { limit: spec.memory }),
         Some(KILLED) => Ok(Outcome::Signalled { signal: 9 }),
         Some(code) => Ok(Outcome::Exited { code, left: None }),
         None => Err(io::Error::other("Podman's conmon was killed, and the container with it")),

@@ -19,7 +19,7 @@ use crate::driver::{DriverHost, DriverSpec, Launch, built_closure};
 use crate::network::resolver::Resolver;
 
 /// The memory that the monitor, Podman and the network may use besides that of the container.
-const OVERHEAD: Bytes = Bytes::new(128 << 20);
+const MEMORY_OVERHEAD: Bytes = Bytes::new(128 << 20);
 
 /// The settings of one run of a container.
 #[derive(Debug, Serialize, Deserialize)]
@@ -58,7 +58,7 @@ pub(super) struct Root {
 }
 
 pub(super) fn build_spec(host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
-    let podman = Podman::find(&host.home)
+    let podman = Podman::find(&host.dirs)
         .ok_or_else(|| StartError::retryable("somebody has deleted Podman's directory in memory; restart the agent"))?;
     let (mut root, container) = match &launch.unit.run {
         Run::Nixos(_) => (super::nixos::root(host, launch)?, None),
@@ -96,7 +96,7 @@ pub(super) fn build_spec(host: &DriverHost, launch: &Launch<'_>) -> Result<Drive
         nice: launch.unit.process.nice,
         systemd_user: if container.is_none() { launch.account.map(|account| account.uid) } else { None },
     };
-    sandbox::build_spec(launch, root.closure, OVERHEAD, &settings)
+    sandbox::build_spec(launch, root.closure, MEMORY_OVERHEAD, &settings)
 }
 
 fn image_root(host: &DriverHost, launch: &Launch<'_>, container: &Container) -> Result<Root, StartError> {

@@ -11,7 +11,7 @@ use crate::driver::host::HostFile;
 use crate::driver::sandbox::{NodeImage, package_directory, regular_file};
 use crate::driver::{DriverHost, built_closure};
 
-/// The files that all replicas of a unit boot from. Some are made on the node; see [`Self::make`].
+/// The files that all replicas of a unit boot from. Some are made on the node; see [`Self::generate`].
 pub(super) struct BootFiles {
     pub(super) kernel: PathBuf,
     pub(super) initrd: Option<PathBuf>,
@@ -27,7 +27,7 @@ pub(super) struct BootFiles {
     /// The closure of a NixOS guest.
     pub(super) closure: Option<PathBuf>,
     /// The files that are made, each with what it is made of.
-    made: Vec<(PathBuf, Source)>,
+    generated: Vec<(PathBuf, Source)>,
 }
 
 impl BootFiles {
@@ -43,9 +43,9 @@ impl BootFiles {
             store: None,
             cmdline: String::new(),
             closure: None,
-            made: Vec::new(),
+            generated: Vec::new(),
         };
-        files.tools = files.made_of(host, Source::Tools(program));
+        files.tools = files.generated_from(host, Source::Tools(program));
         let found = match &unit.run {
             Run::Container(container) => files.add_image(host, NodeImage::of(host, unit, system)?, container),
             Run::Microvm(machine) if !machine.is_nixos() => files.add_packages(host, machine),
@@ -55,8 +55,8 @@ impl BootFiles {
     }
 
     /// Makes the files that are not there yet.
-    pub(super) fn make(&self, host: &DriverHost) -> io::Result<()> {
-        self.made.iter().try_for_each(|(file, source)| disks::make(host, file, source))
+    pub(super) fn generate(&self, host: &DriverHost) -> io::Result<()> {
+        self.generated.iter().try_for_each(|(file, source)| disks::generate(host, file, source))
     }
 
     /// Returns the file with the snapshot of the booted kernel, if the unit asks for one.
@@ -64,25 +64,25 @@ impl BootFiles {
         let vm = unit.run.vm().filter(|vm| vm.snapshot)?;
         // A snapshot fits only the same machine in the same version of QEMU.
         let qemu = host.tool(super::qemu::PROGRAM).ok().and_then(HostFile::open).map(|program| program.version);
-        let made: Vec<&PathBuf> = self.made.iter().map(|(file, _)| file).collect();
-        let machine = Revision::of(&(made, vm, unit.cpu, unit.memory, host.kvm, qemu));
+        let generated: Vec<&PathBuf> = self.generated.iter().map(|(file, _)| file).collect();
+        let machine = Revision::of(&(generated, vm, unit.cpu, unit.memory, host.kvm, qemu));
         Some(self.root.as_ref()?.with_extension(format!("{}.snapshot", machine.short())))
     }
 
-    fn made_of(&mut self, host: &DriverHost, source: Source) -> PathBuf {
-        let file = host.home.machines().join(source.name());
-        self.made.push((file.clone(), source));
+    fn generated_from(&mut self, host: &DriverHost, source: Source) -> PathBuf {
+        let file = host.dirs.machines().join(source.name());
+        self.generated.push((file.clone(), source));
         file
     }
 
     fn add_image(&mut self, host: &DriverHost, image: NodeImage, container: &Container) -> io::Result<()> {
         let kernel = host.kernel.clone().ok_or_else(|| io::Error::other("this agent has no kernel for guests"))?;
-        self.kernel = self.made_of(host, Source::Copy("kernel", kernel));
-        self.initrd = host.initrd.clone().map(|initrd| self.made_of(host, Source::Copy("initrd", initrd)));
-        self.root = Some(self.made_of(host, Source::Image(image)));
+        self.kernel = self.generated_from(host, Source::Copy("kernel", kernel));
+        self.initrd = host.initrd.clone().map(|initrd| self.generated_from(host, Source::Copy("initrd", initrd)));
+        self.root = Some(self.generated_from(host, Source::Image(image)));
         for (target, mount) in &container.mounts {
             if let ContainerMount::Package { package } = mount {
-                let disk = self.made_of(host, Source::Package(package_directory(host, package)?));
+                let disk = self.generated_from(host, Source::Package(package_directory(host, package)?));
                 self.packages.push((disk, target.clone()));
             }
         }
@@ -98,7 +98,7 @@ impl BootFiles {
         self.initrd = machine.initrd.as_ref().map(|initrd| single("initrd", initrd)).transpose()?;
         if let Some(root) = &machine.root {
             let directory = package_directory(host, root)?;
-            self.root = Some(only_file(&directory)?.unwrap_or_else(|| self.made_of(host, Source::Package(directory))));
+            self.root = Some(only_file(&directory)?.unwrap_or_else(|| self.generated_from(host, Source::Package(directory))));
             self.cmdline = "root=/dev/vda rw".into();
         }
         Ok(())

@@ -15,10 +15,10 @@ use crate::launch::{DEFERRED_ENV_PREFIX, Task};
 /// The time that a guest has to accept a request.
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// The interval at which the size of a terminal is looked at.
-const RESIZE: Duration = Duration::from_millis(200);
+const RESIZE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Has the guest do a task with the streams of this process, and returns the exit status.
-pub(super) fn do_task(channel: &GuestChannel, task: &Task) -> io::Result<i32> {
+pub(super) fn run_task(channel: &GuestChannel, task: &Task) -> io::Result<i32> {
     let task = match task {
         Task::Command(program, arguments) => {
             let arguments = arguments.iter().map(|word| word.to_string_lossy().into_owned());
@@ -40,19 +40,19 @@ pub(super) fn do_task(channel: &GuestChannel, task: &Task) -> io::Result<i32> {
         settings.make_raw();
         tcsetattr(io::stdin(), OptionalActions::Now, &settings)?;
         let send = send.clone();
-        thread::spawn(move || follow_size(send));
+        thread::spawn(move || forward_resizes(send));
     }
     thread::spawn(move || {
         let mut buffer = vec![0; CHUNK_SIZE];
         while let Ok(length @ 1..) = io::stdin().read(&mut buffer) {
-            send(Frame::Input(buffer[..length].to_vec()))?;
+            send(Frame::Stdin(buffer[..length].to_vec()))?;
         }
-        send(Frame::InputEnd)
+        send(Frame::StdinEof)
     });
     loop {
         match Frame::read(&mut stream).map_err(|_| io::Error::other("the guest has ended"))? {
-            Frame::Output(bytes) => io::stdout().write_all(&bytes).and_then(|()| io::stdout().flush())?,
-            Frame::Errors(bytes) => io::stderr().write_all(&bytes)?,
+            Frame::Stdout(bytes) => io::stdout().write_all(&bytes).and_then(|()| io::stdout().flush())?,
+            Frame::Stderr(bytes) => io::stderr().write_all(&bytes)?,
             Frame::Exit(status) => return Ok(status.into()),
             _ => return Err(io::Error::other("the guest's answer makes no sense")),
         }
@@ -63,8 +63,8 @@ pub(super) fn do_task(channel: &GuestChannel, task: &Task) -> io::Result<i32> {
 pub(super) fn send(channel: &GuestChannel, action: GuestAction, input: &[u8]) -> io::Result<()> {
     let mut stream = open(channel, action)?;
     stream.set_write_timeout(Some(TIMEOUT))?;
-    input.chunks(CHUNK_SIZE).try_for_each(|piece| Frame::Input(piece.to_vec()).write(&mut stream))?;
-    Frame::InputEnd.write(&mut stream)?;
+    input.chunks(CHUNK_SIZE).try_for_each(|piece| Frame::Stdin(piece.to_vec()).write(&mut stream))?;
+    Frame::StdinEof.write(&mut stream)?;
     Frame::read(&mut stream).map(drop)
 }
 
@@ -84,10 +84,10 @@ fn size() -> [u16; 2] {
     tcgetwinsize(io::stdin()).map_or([24, 80], |size| [size.ws_row, size.ws_col])
 }
 
-fn follow_size(send: impl Fn(Frame) -> io::Result<()>) -> io::Result<()> {
+fn forward_resizes(send: impl Fn(Frame) -> io::Result<()>) -> io::Result<()> {
     let mut known = size();
     loop {
-        thread::sleep(RESIZE);
+        thread::sleep(RESIZE_POLL_INTERVAL);
         if size() != known {
             known = size();
             send(Frame::Resize(known))?;

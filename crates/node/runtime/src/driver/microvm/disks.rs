@@ -14,15 +14,15 @@ use crate::context::Context as _;
 use crate::data::access;
 use crate::driver::DriverHost;
 use crate::driver::host::HostFile;
-use crate::driver::sandbox::{NodeImage, Podman, delete, is_of_missing_package, run_tool_on};
+use crate::driver::sandbox::{NodeImage, Podman, delete, is_orphaned, run_tool_on};
 
 /// The size of a disk that is made of files, in bytes. Its file has holes, so only what is written takes space.
-const SIZE: u64 = 8 << 30;
+const DISK_SIZE: u64 = 8 << 30;
 /// The longest time for making a file.
 const TIMEOUT: Duration = Duration::from_secs(1_800);
 
 /// The options of `mke2fs` for a disk that starts afresh with each run, and so needs no journal. The directory with its files follows.
-const FORMAT: [&str; 9] = ["-q", "-F", "-t", "ext4", "-O", "^has_journal", "-m", "0", "-d"];
+const MKE2FS_OPTIONS: [&str; 9] = ["-q", "-F", "-t", "ext4", "-O", "^has_journal", "-m", "0", "-d"];
 
 /// The origin of a shared file.
 pub(super) enum Source {
@@ -49,8 +49,8 @@ impl Source {
 }
 
 /// Makes `file`, unless it is there. After a crash, it is whole or not there.
-pub(super) fn make(host: &DriverHost, file: &Path, source: &Source) -> io::Result<()> {
-    write_whole(host, file, |draft| match source {
+pub(super) fn generate(host: &DriverHost, file: &Path, source: &Source) -> io::Result<()> {
+    write_atomically(host, file, |draft| match source {
         Source::Tools(program) => tools_disk(host, program, draft).context("make the disk with Icefield's program"),
         Source::Copy(what, from) => fs::copy(&from.path, draft).map(drop).context(format_args!("copy the {what}")),
         Source::Package(directory) => directory_disk(host, directory, draft, "").context("make a disk of its files"),
@@ -59,7 +59,7 @@ pub(super) fn make(host: &DriverHost, file: &Path, source: &Source) -> io::Resul
 }
 
 /// Has `write` create a file in an empty directory, and moves it to `file`, unless that exists.
-pub(super) fn write_whole(
+pub(super) fn write_atomically(
     host: &DriverHost,
     file: &Path,
     write: impl FnOnce(&Path) -> io::Result<()>,
@@ -67,8 +67,8 @@ pub(super) fn write_whole(
     if file.exists() {
         return Ok(());
     }
-    access::open_to_services(&host.home.machines())?;
-    let drafts = host.home.machines().join("drafts");
+    access::open_to_services(&host.dirs.machines())?;
+    let drafts = host.dirs.machines().join("drafts");
     delete(&drafts)?;
     fs::create_dir(&drafts)?;
     let draft = drafts.join("draft");
@@ -86,9 +86,9 @@ pub(super) fn write_whole(
 pub(super) fn delete_unused(host: &DriverHost) {
     let current = [&host.program, &host.kernel, &host.initrd].into_iter().flatten();
     let is_current = |name: &str| current.clone().any(|file| name.ends_with(&file.version));
-    for entry in fs::read_dir(host.home.machines()).into_iter().flatten().flatten() {
+    for entry in fs::read_dir(host.dirs.machines()).into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
-        let is_unused = if name.contains('.') { is_of_missing_package(host, &name) } else { !is_current(&name) };
+        let is_unused = if name.contains('.') { is_orphaned(host, &name) } else { !is_current(&name) };
         if is_unused && let Err(error) = delete(&entry.path()) {
             tracing::warn!("{error}");
         }
@@ -96,30 +96,30 @@ pub(super) fn delete_unused(host: &DriverHost) {
 }
 
 fn directory_disk(host: &DriverHost, directory: &Path, disk: &Path, label: &str) -> io::Result<()> {
-    File::create(disk)?.set_len(SIZE)?;
+    File::create(disk)?.set_len(DISK_SIZE)?;
     let mut command = Command::new(host.tool("mke2fs")?);
-    run_tool_on(&host.home.machines(), command.args(["-L", label]).args(FORMAT).arg(directory).arg(disk), TIMEOUT)
+    run_tool_on(&host.dirs.machines(), command.args(["-L", label]).args(MKE2FS_OPTIONS).arg(directory).arg(disk), TIMEOUT)
 }
 
 fn image_disk(host: &DriverHost, image: &NodeImage, disk: &Path) -> io::Result<()> {
     let podman = Podman::open(host)?;
     let is_needed = image.is_loaded(&podman);
     image.load(&podman)?;
-    File::create(disk)?.set_len(SIZE)?;
+    File::create(disk)?.set_len(DISK_SIZE)?;
     // Without root, the image can be mounted only within Podman's user namespace, and only there its files have their owners.
     let script = format!(
         r#"root=$("$@" image mount "$IMAGE") || exit; mke2fs {} "$root" "$DISK"; made=$?; "$@" image unmount "$IMAGE"; exit $made"#,
-        FORMAT.join(" ")
+        MKE2FS_OPTIONS.join(" ")
     );
     let inner = podman.command();
     let words: Vec<OsString> = [inner.get_program()].into_iter().chain(inner.get_args()).map(Into::into).collect();
     let mut command = podman.as_root("sh");
     command.args(["-c", &script, "sh"]).args(words).env("IMAGE", image.tag()).env("DISK", disk);
-    let made = run_tool_on(&host.home.machines(), &mut command, TIMEOUT);
+    let generated = run_tool_on(&host.dirs.machines(), &mut command, TIMEOUT);
     if !is_needed {
         image.unload(&podman);
     }
-    made.context("make a disk of its image")
+    generated.context("make a disk of its image")
 }
 
 /// Makes a disk with the agent's program and its libraries. `guest` there starts it; [`command`] does the same without a shell.

@@ -23,7 +23,7 @@ pub(super) const PROGRAMS: [&str; 4] = ["firecracker", "slirp4netns", "ip", "uns
 pub(super) const ROOT_COPY: &str = "root.disk";
 
 /// Joins the guest's device (`tap1`) to that of slirp4netns (`tap0`), and becomes Firecracker.
-const START: &str = "ip -batch - << END && exec firecracker --api-sock \"$0\" --level Error
+const START_SCRIPT: &str = "ip -batch - << END && exec firecracker --api-sock \"$0\" --level Error
 link add bridge0 type bridge
 tuntap add tap0 mode tap
 tuntap add tap1 mode tap
@@ -40,7 +40,7 @@ const COPY_TIMEOUT: Duration = Duration::from_secs(600);
 pub(super) fn command(hardware: &Hardware) -> Command {
     let mut command = Command::new("unshare");
     command.env_clear().env("PATH", &hardware.path);
-    command.args(["--user", "--map-root-user", "--net", "sh", "-c", START, SOCKET]);
+    command.args(["--user", "--map-root-user", "--net", "sh", "-c", START_SCRIPT, SOCKET]);
     command
 }
 

@@ -10,7 +10,7 @@ use tar::{Builder, Header};
 use zeroize::Zeroizing;
 
 use crate::context::Context as _;
-use crate::guest::{GuestSpec, LARGEST_IDENTITY, SPEC_FILE};
+use crate::guest::{GuestSpec, MAX_IDENTITY_BYTES, SPEC_FILE};
 use crate::launch::environment_text;
 
 /// The disk from which a guest learns who it is: a tar archive in memory. Children of this process inherit it.
@@ -20,15 +20,15 @@ impl IdentityDisk {
     /// Creates a disk of zeros. It always has the same size, because a guest from a snapshot remembers that.
     pub(super) fn blank() -> io::Result<Self> {
         let file = File::from(memfd_create("identity", MemfdFlags::empty())?);
-        file.set_len(LARGEST_IDENTITY as u64)?;
+        file.set_len(MAX_IDENTITY_BYTES as u64)?;
         Ok(Self(file))
     }
 
     /// Creates the disk with a guest's order, its variables as a file for shells and systemd, and `files`.
-    pub(super) fn new(order: &GuestSpec, files: &BTreeMap<String, PathBuf>) -> io::Result<Self> {
-        let variables = environment_text("", order.variables.iter().map(|(name, value)| (name, value.as_str())));
-        let order = Zeroizing::new(serde_json::to_vec(order)?);
-        let archive = archive(&[(SPEC_FILE, &order), ("environment", variables.as_bytes())], files)?;
+    pub(super) fn new(spec: &GuestSpec, files: &BTreeMap<String, PathBuf>) -> io::Result<Self> {
+        let variables = environment_text("", spec.variables.iter().map(|(name, value)| (name, value.as_str())));
+        let spec = Zeroizing::new(serde_json::to_vec(spec)?);
+        let archive = archive(&[(SPEC_FILE, &spec), ("environment", variables.as_bytes())], files)?;
         let mut disk = Self::blank()?;
         disk.0.write_all(&archive)?;
         Ok(disk)
@@ -49,9 +49,9 @@ pub(super) fn archive(texts: &[(&str, &[u8])], files: &BTreeMap<String, PathBuf>
         header.set_size(content.len() as u64);
         header.set_mode(mode & 0o777);
         archive.append_data(&mut header, name, content)?;
-        match archive.get_ref().len() < LARGEST_IDENTITY - 4_096 {
+        match archive.get_ref().len() < MAX_IDENTITY_BYTES - 4_096 {
             true => Ok(()),
-            false => Err(io::Error::other(format!("its files have more than {} MiB", LARGEST_IDENTITY >> 20))),
+            false => Err(io::Error::other(format!("its files have more than {} MiB", MAX_IDENTITY_BYTES >> 20))),
         }
     };
     texts.iter().try_for_each(|(name, text)| add(name, 0o600, text))?;
@@ -61,7 +61,7 @@ pub(super) fn archive(texts: &[(&str, &[u8])], files: &BTreeMap<String, PathBuf>
             opened => opened.context(format_args!("read {}", path.display()))?,
         };
         let mut content = Zeroizing::new(Vec::new());
-        (&file).take(LARGEST_IDENTITY as u64).read_to_end(&mut content)?;
+        (&file).take(MAX_IDENTITY_BYTES as u64).read_to_end(&mut content)?;
         add(name, file.metadata()?.permissions().mode(), &content)?;
     }
     archive.finish()?;

@@ -4,7 +4,7 @@
 //! memory, and Icefield's own program on another one; see [`crate::guest`]. The serial console is the log.
 //!
 //! - `boot` finds or makes the files that a unit boots from, with `disks`.
-//! - `order` describes the machine of one replica.
+//! - `spec` describes the machine of one replica.
 //! - `run` is the monitor's work, and `identity` writes the disk in memory.
 //! - `qemu` and `firecracker` start and control the programs of these names; `snapshot` saves a booted kernel.
 //! - `client` talks to Icefield's program in the guest.
@@ -65,7 +65,7 @@ impl Driver for MicrovmDriver {
 
     fn prepare(&self, host: &DriverHost, unit: &Unit, system: &str) -> io::Result<()> {
         let files = BootFiles::of(host, unit, system).map_err(io::Error::other)?;
-        files.make(host)?;
+        files.generate(host)?;
         match files.snapshot(host, unit) {
             Some(file) if !file.exists() => snapshot::take(host, unit, &files, &file),
             _ => Ok(()),
@@ -83,30 +83,30 @@ impl Driver for MicrovmDriver {
         spec::build_spec(host, launch)
     }
 
-    fn start(&self, order: &LaunchSpec, home: &ReplicaDir, supervisor: &str) -> Result<(), ExecError> {
-        let secrets = secrets_of(order)?;
-        let machine = sandbox::settings(order).map_err(ExecError::Sandbox)?;
+    fn start(&self, spec: &LaunchSpec, dirs: &ReplicaDir, supervisor: &str) -> Result<(), ExecError> {
+        let secrets = secrets_of(spec)?;
+        let machine = sandbox::settings(spec).map_err(ExecError::Sandbox)?;
         // A guest that breaks out of its machine has only the rights of the service's user.
-        let change_user = || enter_replica(order, home);
-        monitor_main(home, supervisor, change_user, async |monitor| run::run(monitor, order, machine, secrets).await)
+        let change_user = || enter_replica(spec, dirs);
+        monitor_main(dirs, supervisor, change_user, async |monitor| run::run(monitor, spec, machine, secrets).await)
     }
 
-    fn exec(&self, order: &LaunchSpec, home: &ReplicaDir, task: &Task) -> i32 {
-        let done = sandbox::settings(order).and_then(|machine: VmSpec| {
-            enter_replica(order, home).map_err(io::Error::other)?;
-            client::do_task(&machine.channel, task)
+    fn exec(&self, spec: &LaunchSpec, dirs: &ReplicaDir, task: &Task) -> i32 {
+        let done = sandbox::settings(spec).and_then(|machine: VmSpec| {
+            enter_replica(spec, dirs).map_err(io::Error::other)?;
+            client::run_task(&machine.channel, task)
         });
         done.unwrap_or_else(|error| fail(&error))
     }
 
-    fn tidy(&self, host: &DriverHost) {
+    fn prune(&self, host: &DriverHost) {
         disks::delete_unused(host);
     }
 
-    fn shut_down(&self, home: &DataDir) {
-        if let Err(error) = sandbox::delete(&home.machines()) {
+    fn shut_down(&self, dirs: &DataDir) {
+        if let Err(error) = sandbox::delete(&dirs.machines()) {
             tracing::warn!("{error}");
         }
-        Podman::remove(home);
+        Podman::remove(dirs);
     }
 }

@@ -32,13 +32,13 @@ pub(super) fn volume_disk(directory: &Path) -> PathBuf {
 /// Runs a virtual machine to its end.
 pub(super) async fn run(
     monitor: &mut Monitor,
-    order: &LaunchSpec,
+    spec: &LaunchSpec,
     mut machine: VmSpec,
     secrets: SecretValues,
 ) -> io::Result<Outcome> {
-    std::env::set_current_dir(&order.program.directory)?;
+    std::env::set_current_dir(&spec.program.directory)?;
     [qemu::SOCKET, firecracker::ROOT_COPY].iter().try_for_each(|file| delete(file.as_ref()))?;
-    listening_address(&order.incarnation.address, &mut machine.forwards)?;
+    listening_address(&spec.incarnation.address, &mut machine.forwards)?;
     machine.forwards.push(machine.channel.forward());
     for disk in &machine.hardware.disks {
         if let Disk::Volume(directory, size) = disk {
@@ -46,7 +46,7 @@ pub(super) async fn run(
                 .context(format_args!("use {}", directory.display()))?;
         }
     }
-    let plain = order.program.environment.iter().map(|(name, value)| (name.clone(), value.clone().into()));
+    let plain = spec.program.environment.iter().map(|(name, value)| (name.clone(), value.clone().into()));
     machine.guest.variables = plain.chain(secrets).collect();
     machine.guest.resumed = machine.snapshot.as_ref().map(|_| random().map(|seed| (seed, unix_time()))).transpose()?;
     let versions = file_versions(&machine);
@@ -58,7 +58,7 @@ pub(super) async fn run(
         Vmm::Firecracker => start_firecracker(monitor, &machine, &identity).await?,
     };
     let running = RunningMachine { machine, vmm, network, versions, is_ready: false, is_stopping: false };
-    let outcome = running.await_end(monitor, order.memory).await;
+    let outcome = running.wait_for_exit(monitor, spec.memory).await;
     let _ = delete(firecracker::ROOT_COPY.as_ref());
     outcome
 }
@@ -142,10 +142,10 @@ struct RunningMachine {
 }
 
 impl RunningMachine {
-    async fn await_end(mut self, monitor: &mut Monitor, memory: Bytes) -> io::Result<Outcome> {
+    async fn wait_for_exit(mut self, monitor: &mut Monitor, memory: Bytes) -> io::Result<Outcome> {
         let mut deadline = Some(Instant::now() + self.machine.boot_timeout.duration());
         loop {
-            let mut is_ready = monitor.console.has_wanted();
+            let mut is_ready = monitor.console.has_ready_marker();
             let messages = monitor.console.take_messages();
             let mut end = None;
             // A guest with a system of its own has no program that could end.
@@ -175,14 +175,14 @@ impl RunningMachine {
             match monitor.next(deadline).await? {
                 MonitorEvent::Changed => continue,
                 MonitorEvent::Stop if !self.is_ready => return Err(io::Error::other("it was stopped while it booted")),
-                MonitorEvent::Deadline if !self.is_ready => return Err(self.too_slow(monitor)),
+                MonitorEvent::Deadline if !self.is_ready => return Err(self.boot_timeout_error(monitor)),
                 MonitorEvent::Reload(_) if !self.is_ready => continue,
                 MonitorEvent::Stop => {
                     self.is_stopping = true;
-                    self.ask_to_stop();
+                    self.request_stop();
                 }
                 MonitorEvent::Reload(signal) => self.update_files(Some(signal)),
-                MonitorEvent::Deadline if self.is_stopping => self.ask_to_stop(),
+                MonitorEvent::Deadline if self.is_stopping => self.request_stop(),
                 MonitorEvent::Deadline => self.update_files(None),
             }
             // A guest that has just booted may not listen to its power button yet. A program is asked only once.
@@ -193,7 +193,7 @@ impl RunningMachine {
     }
 
     /// Asks the guest to end. If that fails, the supervisor kills it after the grace period.
-    fn ask_to_stop(&self) {
+    fn request_stop(&self) {
         let channel = self.machine.channel.clone();
         match (&self.machine.guest.program, self.machine.hardware.vmm) {
             (Some(_), _) => drop(spawn_blocking(move || client::send(&channel, GuestAction::Stop, &[]))),
@@ -218,7 +218,7 @@ impl RunningMachine {
         spawn_blocking(move || client::send(&channel, action, &files));
     }
 
-    fn too_slow(&self, monitor: &Monitor) -> io::Error {
+    fn boot_timeout_error(&self, monitor: &Monitor) -> io::Error {
         let sign = self.machine.ready.as_ref().map(|text| format!(" ({text:?} on its console)")).unwrap_or_default();
         let last = match monitor.console.last_line() {
             line if line.is_empty() => "it has written nothing".to_owned(),

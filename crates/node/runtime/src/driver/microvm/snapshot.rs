@@ -15,7 +15,7 @@ use icefield_spec::{Unit, VmSettings};
 use serde_json::json;
 
 use super::boot::BootFiles;
-use super::disks::write_whole;
+use super::disks::write_atomically;
 use super::identity::IdentityDisk;
 use super::qemu::{self, Qmp};
 use super::spec::Hardware;
@@ -27,7 +27,7 @@ use crate::guest::GuestMessage;
 /// Boots the machine of a unit, and saves it to `file`.
 pub(super) fn take(host: &DriverHost, unit: &Unit, files: &BootFiles, file: &Path) -> io::Result<()> {
     let limit = unit.run.vm().and_then(|vm| vm.boot_timeout).unwrap_or(VmSettings::BOOT_TIMEOUT).duration();
-    let taken = write_whole(host, file, |draft| {
+    let taken = write_atomically(host, file, |draft| {
         let directory = draft.parent().unwrap_or(draft);
         let identity = IdentityDisk::blank()?;
         let mut command = qemu::command(&Hardware::of(host, unit, files), &identity.path(), &[])?;

@@ -16,7 +16,7 @@ use crate::launch::ExecContext;
 use crate::network::GATEWAY;
 
 /// The memory that the monitor and the VMM may use besides that of the guest.
-const OVERHEAD: Bytes = Bytes::new(192 << 20);
+const MEMORY_OVERHEAD: Bytes = Bytes::new(192 << 20);
 /// The size of a volume's disk, unless the volume declares one.
 const VOLUME_SIZE: Bytes = Bytes::new(1 << 30);
 
@@ -167,7 +167,7 @@ pub(super) fn build_spec(host: &DriverHost, launch: &Launch<'_>) -> Result<Drive
         files: guest_files(launch),
         has_changing_files: !unit.peers().is_empty(),
     };
-    sandbox::build_spec(launch, files.closure, OVERHEAD, &settings)
+    sandbox::build_spec(launch, files.closure, MEMORY_OVERHEAD, &settings)
 }
 
 impl GuestChannel {
@@ -200,14 +200,14 @@ fn program(host: &DriverHost, launch: &Launch<'_>, container: &Container) -> Res
     });
     let files = unit.files.keys().map(|path| (format!("{FILES}{path}"), path.clone()));
     let paths = unit.volumes.keys().map(|key| (key.clone(), PathBuf::from(format!("{VOLUMES}/{key}")))).collect();
-    let surroundings = ExecContext::new(unit, launch.variables, &paths, false).map_err(StartError::permanent)?;
+    let exec_context = ExecContext::new(unit, launch.variables, &paths, false).map_err(StartError::permanent)?;
     Ok(GuestProgram {
         arguments: image.arguments(launch, container)?,
         stop: unit.stop.unwrap_or(Stop { signal: image.stop_signal(), to: StopTarget::Main }),
         image_env: image.env.unwrap_or_default(),
         user: container.user.clone().or(image.user).unwrap_or_default(),
         workdir: image.working_dir.unwrap_or_default(),
-        surroundings,
+        exec_context,
         read_only_root: unit.process.read_only_root,
         tmpfs: container.tmpfs.iter().cloned().collect(),
         binds: volumes.chain(files).collect(),

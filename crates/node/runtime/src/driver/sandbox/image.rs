@@ -8,7 +8,7 @@ use icefield_spec::{Container, ImageFiles, Revision, StopSignal, StorePath, Unit
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::tool::check_room;
+use super::tool::check_free_space;
 use super::{Podman, delete, regular_file, run_tool, run_tool_on};
 use crate::StartError;
 use crate::context::Context as _;
@@ -16,15 +16,15 @@ use crate::driver::exec::expanded;
 use crate::driver::{DriverHost, Launch, not_built};
 
 /// The largest configuration of an image, in bytes.
-const LARGEST_CONFIG: u64 = 4 << 20;
+const MAX_CONFIG_BYTES: u64 = 4 << 20;
 /// The most bytes in all layers of an image when they are decompressed.
-const LARGEST_IMAGE: u64 = 32 << 30;
+const MAX_IMAGE_BYTES: u64 = 32 << 30;
 /// The longest time for unpacking an image.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(1_800);
 
 /// An image whose packages are on this node.
 pub(crate) struct NodeImage {
-    /// The name of everything that is made of it: see [`is_of_missing_package`].
+    /// The name of everything that is made of it: see [`is_orphaned`].
     pub(crate) name: String,
     config: PathBuf,
     layers: Vec<PathBuf>,
@@ -43,15 +43,15 @@ pub(crate) struct ImageSettings {
 }
 
 /// True if a file whose name is `PACKAGE.ANYTHING` is not needed any more, because that package is gone.
-pub(crate) fn is_of_missing_package(host: &DriverHost, name: &str) -> bool {
-    name.split_once('.').is_some_and(|(package, _)| !host.home.packages().path(package).exists())
+pub(crate) fn is_orphaned(host: &DriverHost, name: &str) -> bool {
+    name.split_once('.').is_some_and(|(package, _)| !host.dirs.packages().path(package).exists())
 }
 
 impl NodeImage {
     /// Returns the image of a container on nodes of `system`.
     pub(crate) fn of(host: &DriverHost, unit: &Unit, system: &str) -> Result<Self, StartError> {
         let files = unit.run.image_on(system).ok_or_else(|| not_built(system))?;
-        let blob = |path: &StorePath| host.home.packages().path(path.base_name()).join(ImageFiles::BLOB);
+        let blob = |path: &StorePath| host.dirs.packages().path(path.base_name()).join(ImageFiles::BLOB);
         Ok(Self {
             name: format!("{}.{}", files.config.base_name(), Revision::of(files)),
             config: blob(&files.config),
@@ -107,15 +107,15 @@ impl NodeImage {
 
     /// Removes the images from Podman's storage whose packages are gone.
     pub(crate) fn unload_unused(host: &DriverHost) {
-        let Some(podman) = Podman::find(&host.home) else { return };
+        let Some(podman) = Podman::find(&host.dirs) else { return };
         let loaded = fs::read_dir(podman.directory.join("images")).into_iter().flatten().flatten();
         let names = loaded.filter_map(|entry| entry.file_name().into_string().ok());
-        names.filter(|name| is_of_missing_package(host, name)).for_each(|name| unload(&podman, &name));
+        names.filter(|name| is_orphaned(host, name)).for_each(|name| unload(&podman, &name));
     }
 
     fn read_config(&self) -> io::Result<Value> {
         let mut text = Vec::new();
-        File::open(regular_file(self.config.clone())?)?.take(LARGEST_CONFIG).read_to_end(&mut text)?;
+        File::open(regular_file(self.config.clone())?)?.take(MAX_CONFIG_BYTES).read_to_end(&mut text)?;
         let config = serde_json::from_slice::<serde_json::Map<String, Value>>(&text);
         Ok(config.context("read the configuration of its image")?.into())
     }
@@ -133,7 +133,7 @@ impl NodeImage {
             fs::write(blobs.join(hash.hex()), &text).map(|()| (hash, describe(kind, hash, text.len() as u64)))
         };
         let mut layers = Vec::new();
-        let mut room = LARGEST_IMAGE;
+        let mut room = MAX_IMAGE_BYTES;
         let draft = directory.join("layer");
         for layer in &self.layers {
             let from = BufReader::new(File::open(regular_file(layer.clone())?)?);
@@ -174,7 +174,7 @@ struct SpaceLimitedFile<'a> {
 
 impl Write for SpaceLimitedFile<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        check_room(self.disk)?;
+        check_free_space(self.disk)?;
         self.file.write(bytes)
     }
 

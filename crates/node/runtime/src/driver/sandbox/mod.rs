@@ -20,7 +20,7 @@ use icefield_spec::{Bytes, DOMAIN, Name, Package, Unit};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub(super) use self::image::{ImageSettings, NodeImage, is_of_missing_package};
+pub(super) use self::image::{ImageSettings, NodeImage, is_orphaned};
 pub(super) use self::monitor::{Monitor, MonitorEvent, monitor_main};
 pub(crate) use self::podman::Podman;
 pub use self::progress::RunProgress;
@@ -58,14 +58,14 @@ pub(super) fn build_spec(
         program: closure.unwrap_or_default(),
         arguments: Vec::new(),
         environment: launch.variables.clone(),
-        directory: launch.home.work(),
+        directory: launch.dirs.work(),
     };
     Ok(DriverSpec { program, sandbox: Some(sandbox) })
 }
 
 /// Reads the settings that a driver gave to [`build_spec`].
-pub(super) fn settings<T: DeserializeOwned>(order: &LaunchSpec) -> io::Result<T> {
-    let sandbox = order.sandbox.as_ref().ok_or_else(|| io::Error::other("the replica has no sandbox"))?;
+pub(super) fn settings<T: DeserializeOwned>(spec: &LaunchSpec) -> io::Result<T> {
+    let sandbox = spec.sandbox.as_ref().ok_or_else(|| io::Error::other("the replica has no sandbox"))?;
     T::deserialize(&sandbox.settings).context("read the order of its run")
 }
 
@@ -94,7 +94,7 @@ pub(super) fn host_name(launch: &Launch<'_>) -> String {
 /// Returns the directory of a package on this node.
 pub(super) fn package_directory(host: &DriverHost, package: &Package) -> io::Result<PathBuf> {
     let stored = package.stored().ok_or_else(|| io::Error::other("its files are not in the cluster"))?;
-    Ok(host.home.packages().path(stored.base_name()))
+    Ok(host.dirs.packages().path(stored.base_name()))
 }
 
 /// Returns `path` if it is a regular file. A package can contain a link to any file of the node.

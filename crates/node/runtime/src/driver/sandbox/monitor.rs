@@ -18,7 +18,7 @@ use crate::launch::{ExecError, Outcome};
 use crate::process::signal_descendants;
 
 /// The signals that tell a program to read its files again.
-const RELOADS: [Signal; 4] = [Signal::HUP, Signal::USR1, Signal::USR2, Signal::WINCH];
+const RELOAD_SIGNALS: [Signal; 4] = [Signal::HUP, Signal::USR1, Signal::USR2, Signal::WINCH];
 
 /// The process that stands for a container or a virtual machine: the parent of everything that belongs to it.
 pub(crate) struct Monitor {
@@ -53,12 +53,12 @@ pub(crate) enum MonitorEvent {
 ///
 /// `change_user` is called first. It may give up the agent's privileges.
 pub(crate) fn monitor_main(
-    home: &ReplicaDir,
+    dirs: &ReplicaDir,
     supervisor: &str,
     change_user: impl FnOnce() -> Result<(), ExecError>,
     run: impl AsyncFnOnce(&mut Monitor) -> io::Result<Outcome>,
 ) -> Result<(), ExecError> {
-    let progress = RunProgress::open(home).map_err(ExecError::Sandbox)?;
+    let progress = RunProgress::open(dirs).map_err(ExecError::Sandbox)?;
     change_user()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(ExecError::Sandbox)?;
     let watched = runtime.block_on(async {
@@ -66,7 +66,7 @@ pub(crate) fn monitor_main(
         let outcome = run(&mut monitor).await.unwrap_or_else(|error| Outcome::Failed { message: error.to_string() });
         // The supervisor does this too, unless it is gone.
         signal_descendants(&[Signal::KILL]);
-        monitor.copy_rest();
+        monitor.drain_output();
         monitor.console.flush();
         monitor.progress.set_outcome(&outcome)
     });
@@ -78,7 +78,7 @@ pub(crate) fn monitor_main(
 impl Monitor {
     fn new(progress: RunProgress, supervisor: &str) -> io::Result<Self> {
         let listen = |signal: Signal| unix::signal(SignalKind::from_raw(signal.as_raw()));
-        let reloads = RELOADS.into_iter().map(|signal| Ok((signal, listen(signal)?))).collect::<io::Result<_>>()?;
+        let reloads = RELOAD_SIGNALS.into_iter().map(|signal| Ok((signal, listen(signal)?))).collect::<io::Result<_>>()?;
         let abandoned = listen(Signal::QUIT)?;
         // SIGKILL would leave the children running, and a singleton without its fence.
         set_parent_process_death_signal(Some(Signal::QUIT))?;
@@ -141,7 +141,7 @@ impl Monitor {
                 while let Ok(Some((child, status))) = rustix::process::wait(WaitOptions::NOHANG) {
                     self.ended.insert(child.as_raw_nonzero().get(), status);
                 }
-                self.copy_rest();
+                self.drain_output();
             }
             ready = self.output.readable() => {
                 ready?;
@@ -155,7 +155,7 @@ impl Monitor {
     }
 
     /// Copies what is in the pipe now. A program that writes without a pause cannot keep this busy.
-    fn copy_rest(&mut self) {
+    fn drain_output(&mut self) {
         let mut rest = vec![0; rustix::io::ioctl_fionread(&self.output).map_or(0, |length| length as usize)];
         if let Ok(length) = rustix::io::read(&self.output, &mut rest) {
             self.console.write(&rest[..length]);

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use icefield_cgroup::has_version_1;
+use icefield_cgroup::has_cgroup_v1;
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::{Signal, geteuid};
 use serde::{Deserialize, Serialize};
@@ -16,10 +16,10 @@ use crate::data::DataDir;
 use crate::data::private::{IN_MEMORY, is_in_memory};
 use crate::data::record::{self, Durability};
 use crate::driver::DriverHost;
-use crate::process::{Process, boot_id, signal_alone};
+use crate::process::{Process, boot_id, signal_process};
 
 /// The directories of Podman's storage that describe containers. They contain the values of secret variables, so they are in memory.
-const OF_CONTAINERS: [&str; 3] = ["libpod", "overlay-containers", "secrets"];
+const CONTAINER_STATE_DIRS: [&str; 3] = ["libpod", "overlay-containers", "secrets"];
 
 /// The Podman of one agent. It has its own storage, which lasts until the machine restarts: images are loaded again from their
 /// packages then. So neither left-over containers nor a storage that a power cut has damaged can keep a node from working.
@@ -34,7 +34,7 @@ pub(crate) struct Podman {
     boot: String,
     /// The variables `PATH` and `HOME`.
     pub(crate) path: String,
-    user_home: Option<String>,
+    home: Option<String>,
     /// The OCI runtime, if not Podman's default.
     runtime: Option<PathBuf>,
 }
@@ -44,23 +44,23 @@ impl Podman {
     pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 
     /// Returns the agent's Podman, if it was set up since the machine started.
-    pub(crate) fn find(home: &DataDir) -> Option<Self> {
-        Self::recorded(home).filter(Self::is_set_up)
+    pub(crate) fn find(dirs: &DataDir) -> Option<Self> {
+        Self::recorded(dirs).filter(Self::is_set_up)
     }
 
     /// Returns the agent's Podman, and sets it up if necessary.
     pub(crate) fn open(host: &DriverHost) -> io::Result<Self> {
         let program = host.tool("podman")?;
         // Of the runtimes, only runc knows groups that are relative to its own, which version 1 needs.
-        let runtime = if has_version_1() { host.tool("runc").ok() } else { None };
+        let runtime = if has_cgroup_v1() { host.tool("runc").ok() } else { None };
         let path = host.tool_path.clone();
-        let user_home = host.base_env.get("HOME").cloned();
-        let podman = match Self::find(&host.home) {
-            Some(known) => Self { program, path, user_home, runtime, ..known },
+        let home = host.base_env.get("HOME").cloned();
+        let podman = match Self::find(&host.dirs) {
+            Some(known) => Self { program, path, home, runtime, ..known },
             None => {
-                let memory = memory_directory(&host.home)?;
+                let memory = memory_directory(&host.dirs)?;
                 let podman =
-                    Self { program, directory: host.home.podman(), memory, boot: boot_id()?, path, user_home, runtime };
+                    Self { program, directory: host.dirs.podman(), memory, boot: boot_id()?, path, home, runtime };
                 podman.set_up().inspect_err(|_| podman.remove_memory())?;
                 podman
             }
@@ -86,8 +86,8 @@ impl Podman {
     }
 
     /// Deletes all that the agent with this directory has of Podman. No container may run.
-    pub(crate) fn remove(home: &DataDir) {
-        let Some(podman) = Self::find(home) else { return };
+    pub(crate) fn remove(dirs: &DataDir) {
+        let Some(podman) = Self::find(dirs) else { return };
         let removed = run_tool(podman.command().args(["rm", "--all", "--force", "--time=0"]), Self::TIMEOUT);
         if let Err(error) = removed.and_then(|()| podman.delete_directory()) {
             tracing::warn!(%error, "the images in {} stay", podman.directory.display());
@@ -95,8 +95,8 @@ impl Podman {
         podman.remove_memory();
     }
 
-    fn recorded(home: &DataDir) -> Option<Self> {
-        record::read(&home.podman().join("podman.json")).ok().flatten()
+    fn recorded(dirs: &DataDir) -> Option<Self> {
+        record::read(&dirs.podman().join("podman.json")).ok().flatten()
     }
 
     fn set_up(&self) -> io::Result<()> {
@@ -110,7 +110,7 @@ impl Podman {
                 .context(format_args!("make {}", directory.display()))?;
         }
         fs::create_dir(self.directory.join("empty"))?;
-        for name in OF_CONTAINERS {
+        for name in CONTAINER_STATE_DIRS {
             // Without root, Podman has made one of them while it deleted the storage of an earlier boot.
             DirBuilder::new().recursive(true).mode(0o700).create(self.memory.join(name))?;
             symlink(self.memory.join(name), storage.join(name))?;
@@ -125,7 +125,7 @@ impl Podman {
 
     fn command_for(&self, storage: &Path, run: &str) -> Command {
         let mut command = Command::new(&self.program);
-        command.env_clear().env("PATH", &self.path).envs(self.user_home.iter().map(|path| ("HOME", path)));
+        command.env_clear().env("PATH", &self.path).envs(self.home.iter().map(|path| ("HOME", path)));
         command.env("XDG_RUNTIME_DIR", &self.memory).env("TMPDIR", self.directory.join("tmp"));
         command.arg("--root").arg(storage).arg("--runroot").arg(self.memory.join(run));
         command.arg("--tmpdir").arg(self.memory.join("tmp"));
@@ -169,7 +169,7 @@ impl Podman {
             if let Some(process) = pid.and_then(|pid| Process::of(pid).ok())
                 && ["catatonit", "podman"].iter().any(|known| name.starts_with(known))
             {
-                signal_alone(&process, Signal::KILL);
+                signal_process(&process, Signal::KILL);
             }
         }
         if let Err(error) = delete(&self.memory) {
@@ -179,8 +179,8 @@ impl Podman {
 }
 
 /// Creates a directory in memory that only the agent can enter. Its path is short, because Podman puts sockets there.
-fn memory_directory(home: &DataDir) -> io::Result<PathBuf> {
-    if let Some(before) = Podman::recorded(home) {
+fn memory_directory(dirs: &DataDir) -> io::Result<PathBuf> {
+    if let Some(before) = Podman::recorded(dirs) {
         before.remove_memory();
     }
     let name = format!("icefield-{}", random_text::<6>()?);

@@ -15,9 +15,9 @@ pub struct RunProgress {
 }
 
 impl RunProgress {
-    pub(super) fn open(home: &ReplicaDir) -> io::Result<Self> {
+    pub(super) fn open(dirs: &ReplicaDir) -> io::Result<Self> {
         let open = |path: PathBuf| File::options().create(true).truncate(true).write(true).mode(0o600).open(path);
-        Ok(Self { ready: open(home.ready())?, outcome: open(home.outcome())? })
+        Ok(Self { ready: open(dirs.ready())?, outcome: open(dirs.outcome())? })
     }
 
     /// Records that the program runs, or that the guest has booted.
@@ -30,12 +30,12 @@ impl RunProgress {
     }
 
     /// True if the program of the current run has been ready.
-    pub fn is_ready(home: &ReplicaDir) -> bool {
-        fs::metadata(home.ready()).is_ok_and(|file| file.len() > 0)
+    pub fn is_ready(dirs: &ReplicaDir) -> bool {
+        fs::metadata(dirs.ready()).is_ok_and(|file| file.len() > 0)
     }
 
     /// Returns how the program has ended, if its monitor has lived to see that.
-    pub fn outcome(home: &ReplicaDir) -> Option<Outcome> {
-        serde_json::from_slice(&fs::read(home.outcome()).ok()?).ok()
+    pub fn outcome(dirs: &ReplicaDir) -> Option<Outcome> {
+        serde_json::from_slice(&fs::read(dirs.outcome()).ok()?).ok()
     }
 }

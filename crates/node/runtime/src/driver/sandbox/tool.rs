@@ -12,9 +12,9 @@ use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open};
 use crate::context::Context as _;
 
 /// The number of bytes at the end of a program's errors that are kept.
-const KEPT: usize = 4 << 10;
+const MAX_STDERR: usize = 4 << 10;
 /// The free space in bytes that must stay on a disk. Logs, volumes and records need it more.
-const RESERVE: u64 = 256 << 20;
+const RESERVED_BYTES: u64 = 256 << 20;
 /// The interval at which the free space is looked at.
 const INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
 
@@ -33,19 +33,19 @@ pub(crate) fn run_tool_into(command: &mut Command, output: impl Into<Stdio>, lim
 
 /// Runs a program like [`run_tool`], and ends it before it has filled the disk with `directory`.
 pub(crate) fn run_tool_on(directory: &Path, command: &mut Command, limit: Duration) -> io::Result<()> {
-    check_room(directory)?;
-    run(command.stdout(Stdio::null()), limit, || check_room(directory))
+    check_free_space(directory)?;
+    run(command.stdout(Stdio::null()), limit, || check_free_space(directory))
 }
 
 /// Fails if the disk with `directory` is nearly full.
-pub(super) fn check_room(directory: &Path) -> io::Result<()> {
+pub(super) fn check_free_space(directory: &Path) -> io::Result<()> {
     let disk = rustix::fs::statvfs(directory)?;
     match disk.f_bavail.saturating_mul(disk.f_frsize) {
-        RESERVE.. => Ok(()),
+        RESERVED_BYTES.. => Ok(()),
         _ => Err(io::Error::other(format!(
             "the disk with {} is full: less than {} MiB would stay free",
             directory.display(),
-            RESERVE >> 20
+            RESERVED_BYTES >> 20
         ))),
     }
 }
@@ -88,10 +88,10 @@ fn run(command: &mut Command, limit: Duration, may_go_on: impl Fn() -> io::Resul
 
 fn last_line(mut pipe: impl Read) -> String {
     let mut kept = Vec::new();
-    let mut buffer = [0; KEPT];
+    let mut buffer = [0; MAX_STDERR];
     while let Ok(length @ 1..) = pipe.read(&mut buffer) {
         kept.extend_from_slice(&buffer[..length]);
-        kept.drain(..kept.len().saturating_sub(KEPT));
+        kept.drain(..kept.len().saturating_sub(MAX_STDERR));
     }
     String::from_utf8_lossy(&kept).trim().lines().next_back().unwrap_or_default().trim().to_owned()
 }

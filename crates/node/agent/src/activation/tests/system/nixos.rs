@@ -11,10 +11,10 @@ async fn a_failed_unit_counts_only_if_the_system_has_changed_it() {
         let script = format!("\"$@\"; echo 'warning: the following units failed: {unit}' >&2; exit 4");
         let switch = ["sh", "-c", &script, "sh"].map(str::to_owned).to_vec();
         let mut running = host.start_with(SystemConfig { switch, ..host.config() });
-        running.ask(host.wanted("v2", 1));
+        running.ask(host.desired("v2", 1));
         let report = running.until(true, is_final).await;
         assert_eq!(report.state, end, "{}", report.message);
-        host.assert_whole(version);
+        host.assert_fully_active(version);
     }
 }
 
@@ -22,7 +22,7 @@ async fn a_failed_unit_counts_only_if_the_system_has_changed_it() {
 async fn a_changed_inhibitor_needs_a_reboot() {
     let host = FakeHost::with(&["v1", "broker"]);
     let mut running = host.start();
-    running.ask(host.wanted("broker", 1));
+    running.ask(host.desired("broker", 1));
     let report = running.until(true, |report| report.state == SystemState::NeedsReboot).await;
     assert_eq!(report.running, Some(host.system("v1")));
 }
@@ -38,7 +38,7 @@ fn expire_timer(host: &FakeHost) {
         assert!(script.status().unwrap().success());
     };
     tick();
-    host.assert_whole("v2");
+    host.assert_fully_active("v2");
     for entry in fs::read_dir(host.path("run")).unwrap().flatten() {
         if entry.file_name().to_string_lossy().starts_with("icefield-rollback-") {
             fs::write(entry.path(), "-100000\n").unwrap();
@@ -50,22 +50,22 @@ fn expire_timer(host: &FakeHost) {
 #[tokio::test]
 async fn the_timer_rolls_back_without_an_agent_but_never_a_confirmed_system() {
     let host = FakeHost::with(&["v1", "v2"]);
-    let wanted = |asked| PlannedSystem { confirm: Millis::new(50_000), ..host.wanted("v2", asked) };
+    let desired = |asked| PlannedSystem { confirm: Millis::new(50_000), ..host.desired("v2", asked) };
     let mut running = host.start();
-    running.ask(wanted(1));
+    running.ask(desired(1));
     running.until(false, |report| report.state == SystemState::Confirming).await;
     running.end().await;
     expire_timer(&host);
-    host.assert_whole("v1");
+    host.assert_fully_active("v1");
 
     let mut running = host.start();
-    running.ask(wanted(1));
+    running.ask(desired(1));
     assert_eq!(running.until(true, is_final).await.state, SystemState::RolledBack);
-    host.assert_whole("v1");
+    host.assert_fully_active("v1");
 
-    running.ask(wanted(2));
+    running.ask(desired(2));
     running.until(true, |report| report.state == SystemState::Active).await;
     running.end().await;
     expire_timer(&host);
-    host.assert_whole("v2");
+    host.assert_fully_active("v2");
 }

@@ -61,9 +61,9 @@ fn log(fixture: &Fixture, replica: &str) -> String {
 }
 
 /// Makes the manager unreachable as long as this exists.
-struct Silence(PathBuf);
+struct UnreachableManager(PathBuf);
 
-impl Silence {
+impl UnreachableManager {
     fn of(systemd: &Systemd) -> Self {
         let socket = systemd.config().runtime_dir.unwrap().join("systemd/private");
         fs::rename(&socket, socket.with_extension("away")).unwrap();
@@ -71,7 +71,7 @@ impl Silence {
     }
 }
 
-impl Drop for Silence {
+impl Drop for UnreachableManager {
     fn drop(&mut self) {
         let _ = fs::rename(self.0.with_extension("away"), &self.0);
     }

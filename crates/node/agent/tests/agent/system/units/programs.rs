@@ -8,7 +8,7 @@ use icefield_agent::{AgentConfig, ServiceUsers, Shutdown, SystemdConfig};
 use icefield_api::ReplicaState;
 use icefield_lab::require;
 
-use super::{Silence, config, log, node, program};
+use super::{UnreachableManager, config, log, node, program};
 use crate::fixture::{Fixture, check, exec, free_port, runs, signal, until};
 use crate::runner::tests;
 
@@ -104,7 +104,7 @@ async fn units_outlive_their_agent() {
     let unit = program(&fixture, "s", "trap 'exit 7' USR1; while :; do sleep 0.02; done", &["web"]);
     fixture.want(1, &[("web/0", &unit)]);
     let pid = fixture.healthy("web/0").await;
-    fixture.lose_agent();
+    fixture.kill_agent();
     assert!(runs(pid));
     fixture.start_with(config(&fixture, systemd.config())).await;
     assert_eq!(fixture.healthy("web/0").await, pid);
@@ -116,7 +116,7 @@ async fn units_outlive_their_agent() {
     assert_eq!(report.message.as_deref(), Some("restarted after: exited with status 7"));
     let pid = report.pid.unwrap();
     fixture.report("web/0", |report| report.state == ReplicaState::Healthy).await;
-    fixture.lose_agent();
+    fixture.kill_agent();
     signal(pid, "KILL");
     until("it is gone", || !runs(pid)).await;
     fixture.start_with(config(&fixture, systemd.config())).await;
@@ -125,7 +125,7 @@ async fn units_outlive_their_agent() {
     assert_eq!(report.restarts, 2);
 
     // Changes that were made while no agent ran are applied.
-    fixture.lose_agent();
+    fixture.kill_agent();
     fixture.want(2, &[]);
     fixture.start_with(config(&fixture, systemd.config())).await;
     until("nothing is left", || systemd.units().is_empty()).await;
@@ -137,7 +137,7 @@ async fn what_systemd_does_not_tell_of_goes_on() {
     let unit = program(&fixture, "s", "exec sleep 1000", &["web"]);
     fixture.want(1, &[("web/0", &unit)]);
     let pid = fixture.healthy("web/0").await;
-    let silence = Silence::of(&systemd);
+    let silence = UnreachableManager::of(&systemd);
     signal(pid, "KILL");
     tokio::time::sleep(Duration::from_millis(300)).await;
     fixture.report("web/0", |report| report.pid == Some(pid) && report.restarts == 0).await;
@@ -147,8 +147,8 @@ async fn what_systemd_does_not_tell_of_goes_on() {
 
     // An agent that starts while systemd does not answer must not end the replica either.
     let pid = fixture.healthy("web/0").await;
-    let silence = Silence::of(&systemd);
-    fixture.lose_agent();
+    let silence = UnreachableManager::of(&systemd);
+    fixture.kill_agent();
     fixture.start_with(config(&fixture, systemd.config())).await;
     assert_eq!(fixture.healthy("web/0").await, pid);
     drop(silence);
@@ -179,13 +179,13 @@ async fn drift_is_healed_and_told() {
     assert!(runs(pid), "what runs goes on");
 
     // A unit that is stopped by hand counts as ended.
-    systemd.ask(&["stop", &service]).unwrap();
+    systemd.systemctl(&["stop", &service]).unwrap();
     let report =
         fixture.report("web/0", |report| report.restarts == 1 && report.pid.is_some_and(|now| now != pid)).await;
     assert_eq!(report.message.as_deref(), Some("restarted after: killed by SIGTERM"));
 
     // So does one that is restarted by hand.
-    systemd.ask(&["restart", &service]).unwrap();
+    systemd.systemctl(&["restart", &service]).unwrap();
     let report = fixture.report("web/0", |report| report.restarts == 2 && report.pid.is_some()).await;
     let reported = "restarted after: it has ended, and runs again: someone else started it";
     assert_eq!(report.message.as_deref(), Some(reported));
@@ -196,7 +196,7 @@ async fn a_lost_stop_request_is_repeated() {
     let (fixture, systemd) = node().await;
     fixture.want(1, &[("web/0", &program(&fixture, "s", "exec sleep 1000", &["web"]))]);
     fixture.healthy("web/0").await;
-    let silence = Silence::of(&systemd);
+    let silence = UnreachableManager::of(&systemd);
     fixture.want(2, &[]);
     fixture.report("web/0", |report| report.state == ReplicaState::Stopping).await;
     tokio::time::sleep(Duration::from_millis(300)).await;
