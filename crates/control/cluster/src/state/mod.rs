@@ -52,7 +52,7 @@ pub use placement::placed::{Decision, Placed};
 pub use placement::rebalance::{Rebalance};
 pub use rejection::{
     AccessRejection, GitRejection, JobRejection, NodeRejection, PlaceRejection, Rejection, RestartRejection,
-    RolloutRejection, SecretRejection, SpecRejection, TrustRejection, Unknown, VolumeRejection,
+    RolloutRejection, SecretRejection, SpecRejection, TrustRejection, NotFound, VolumeRejection,
 };
 pub use specs::releases::{RetainedReleases};
 pub use commands::request::{Proposal, Request};

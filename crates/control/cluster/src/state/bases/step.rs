@@ -6,7 +6,7 @@ use icefield_plan::{PlannedSystem};
 use icefield_spec::{Base, Millis, Name, Revision, Spec, StorePath, Timestamp, Wait};
 use serde::{Deserialize, Serialize};
 
-use crate::state::{BaseNode, BaseRecord, Effect, NodeRejection, Rejection, RolloutRejection, RolloutSubject, RolloutTarget, State, SwitchProgress, Unknown};
+use crate::state::{BaseNode, BaseRecord, Effect, NodeRejection, Rejection, RolloutRejection, RolloutSubject, RolloutTarget, State, SwitchProgress, NotFound};
 use crate::state::event::{EventBatch, EventDetails, RolloutEvent, SystemEvent};
 use crate::state::services::rollout::{check_step};
 
@@ -169,9 +169,9 @@ impl State {
         to: Option<Revision>,
         step: BaseStep,
     ) -> Result<Effect, Rejection> {
-        let spec = self.spec.clone().ok_or(Unknown::Spec)?;
+        let spec = self.spec.clone().ok_or(NotFound::Spec)?;
         let (Some(base), Some(record)) = (spec.bases.get(name), self.bases.get_mut(name)) else {
-            return Err(Unknown::Base(name.clone()).into());
+            return Err(NotFound::Base(name.clone()).into());
         };
         let rolled = || RolloutSubject::Base(name.clone());
         if let Some(step) = to.filter(|to| *to != record.revision()) {
@@ -227,14 +227,14 @@ impl State {
     }
 
     fn advance_nodes(&mut self, at: Timestamp, name: &Name, nodes: Vec<Name>) -> Result<Effect, Rejection> {
-        let spec = self.spec.clone().ok_or(Unknown::Spec)?;
+        let spec = self.spec.clone().ok_or(NotFound::Spec)?;
         let declared = |node: &Name| {
             spec.fleet_node(node.as_str()).is_some_and(|declared| declared.machine.base.as_ref() == Some(name))
         };
         if let Some(node) = nodes.iter().find(|node| !declared(node) || !self.nodes.contains_key(*node)) {
             return Err(NodeRejection::OtherBase { node: node.clone(), base: name.clone() }.into());
         }
-        let record = self.bases.get_mut(name).ok_or_else(|| Unknown::Base(name.clone()))?;
+        let record = self.bases.get_mut(name).ok_or_else(|| NotFound::Base(name.clone()))?;
         if record.rollout.state == RolloutState::Failed {
             return Err(RolloutRejection::Failed { subject: RolloutSubject::Base(name.clone()) }.into());
         }
@@ -262,8 +262,8 @@ impl State {
     }
 
     fn drain_node(&mut self, at: Timestamp, name: &Name, node: Name) -> Result<Effect, Rejection> {
-        let known = self.nodes.get_mut(&node).ok_or_else(|| Unknown::Node(node.clone()))?;
-        let record = self.bases.get_mut(name).ok_or_else(|| Unknown::Base(name.clone()))?;
+        let known = self.nodes.get_mut(&node).ok_or_else(|| NotFound::Node(node.clone()))?;
+        let record = self.bases.get_mut(name).ok_or_else(|| NotFound::Base(name.clone()))?;
         let asked = of(record, &node)?;
         asked.progress = SwitchProgress::Draining { uncordon: asked.progress.uncordons() || !known.draining };
         asked.since = at;
@@ -273,7 +273,7 @@ impl State {
     }
 
     fn mark_node_ready(&mut self, at: Timestamp, name: &Name, node: Name) -> Result<Effect, Rejection> {
-        let record = self.bases.get_mut(name).ok_or_else(|| Unknown::Base(name.clone()))?;
+        let record = self.bases.get_mut(name).ok_or_else(|| NotFound::Base(name.clone()))?;
         let asked = of(record, &node)?;
         let proven = asked.system.clone();
         let uncordoned = asked.progress.uncordons();
@@ -289,7 +289,7 @@ impl State {
     }
 
     fn skip_node(&mut self, at: Timestamp, name: &Name, node: Name, reason: &str) -> Result<Effect, Rejection> {
-        let record = self.bases.get_mut(name).ok_or_else(|| Unknown::Base(name.clone()))?;
+        let record = self.bases.get_mut(name).ok_or_else(|| NotFound::Base(name.clone()))?;
         let asked = of(record, &node)?;
         let uncordon = asked.progress.uncordons();
         asked.progress = asked.progress.uncordoned();

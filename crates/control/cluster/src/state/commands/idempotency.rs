@@ -101,7 +101,7 @@ fn sorted<S: Serializer>(outcomes: &HashMap<Fingerprint, RequestOutcome>, serial
 mod tests {
     use super::*;
     use crate::state::sample::{time, version};
-    use crate::state::{Rejection, Unknown};
+    use crate::state::{Rejection, NotFound};
 
     fn of(number: u64) -> Fingerprint {
         Fingerprint::of([&number.to_le_bytes()[..]])
@@ -164,7 +164,7 @@ mod tests {
     fn is_read_as_it_is_written() {
         let mut requests = Requests::default();
         requests.remember(request(1, time(5)), Applied::Rejected(Rejection::Spec(crate::state::SpecRejection::NoFleet)));
-        requests.remember(request(3, time(5)), Applied::Rejected(Unknown::Spec.into()));
+        requests.remember(request(3, time(5)), Applied::Rejected(NotFound::Spec.into()));
         requests.remember(request(2, time(90_000)), Applied::Unchanged(version(2)));
         let text = serde_json::to_string(&requests).unwrap();
         assert_eq!(serde_json::from_str::<Requests>(&text).unwrap(), requests);

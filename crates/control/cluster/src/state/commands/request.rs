@@ -44,7 +44,7 @@ mod tests {
 
     use super::*;
     use crate::state::sample::{Sample, name, spec, time, version};
-    use crate::state::{Applied, ExpectedState, Outdated, Unknown};
+    use crate::state::{Applied, ExpectedState, Outdated, NotFound};
 
     fn again(proposal: &Proposal) -> Proposal {
         serde_json::from_str(&serde_json::to_string(proposal).unwrap()).unwrap()
@@ -87,7 +87,7 @@ mod tests {
             let command = Command::Node { at: time(1), node: name("n2"), action: icefield_api::NodeAction::Drain };
             Proposal { command, request: request(key), author: None, clock_error: None }
         };
-        let refused = Applied::Rejected(Unknown::Node(name("n2")).into());
+        let refused = Applied::Rejected(NotFound::Node(name("n2")).into());
         assert_eq!(sample.command(drain("drain")), refused);
         sample.register("n2", "10.0.0.2");
         assert_eq!(sample.command(drain("drain")), refused);

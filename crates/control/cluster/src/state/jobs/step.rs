@@ -8,7 +8,7 @@ use icefield_plan::{PlannedUnit};
 use icefield_spec::{Millis, ReplicaIndex, Revision, ServiceName, Spec, StackName, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::state::{Effect, JobRecord, JobRejection, Rejection, State, Unknown};
+use crate::state::{Effect, JobRecord, JobRejection, Rejection, State, NotFound};
 use crate::state::event::{EventDetails, JobEvent};
 
 /// A step of a job.
@@ -76,7 +76,7 @@ impl State {
         name: &ServiceName,
         step: JobStep,
     ) -> Result<Effect, Rejection> {
-        let Some(record) = self.jobs.get_mut(name) else { return Err(Unknown::Job(name.clone()).into()) };
+        let Some(record) = self.jobs.get_mut(name) else { return Err(NotFound::Job(name.clone()).into()) };
         let declared = self.spec.as_ref().and_then(|spec| spec.jobs.get(name));
         let Some(declared) = declared else { return Err(JobRejection::Undeclared { job: name.clone() }.into()) };
         let same_run = |run: u64| record.run.as_ref().is_some_and(|own| own.number == run);

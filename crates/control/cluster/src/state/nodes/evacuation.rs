@@ -8,7 +8,7 @@ use icefield_spec::{Name, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::state::event::{EventDetails, NodeEvent};
-use crate::state::{Effect, Rejection, State, Unknown};
+use crate::state::{Effect, Rejection, State, NotFound};
 
 /// The replicas that were started elsewhere because their node is unreachable.
 ///
@@ -33,7 +33,7 @@ impl State {
         node: Name,
         changes: Vec<Change>,
     ) -> Result<Effect, Rejection> {
-        self.nodes.get(&node).ok_or_else(|| Unknown::Node(node.clone()))?;
+        self.nodes.get(&node).ok_or_else(|| NotFound::Node(node.clone()))?;
         self.check_basis(seen)?;
         self.check(&changes)?;
         let leaves = |change: &&Change| matches!(&change.kind, ChangeKind::Move { from, .. } if *from == node);

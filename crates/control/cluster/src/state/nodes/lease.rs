@@ -2,7 +2,7 @@ use icefield_spec::{Millis, Name, Spec, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::state::event::{EventDetails, NodeEvent};
-use crate::state::{Effect, Rejection, State, Unknown};
+use crate::state::{Effect, Rejection, State, NotFound};
 
 /// A longer lease that was declared until recently. A leader may have promised it to nodes that run singletons.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,7 +28,7 @@ impl State {
     }
 
     pub(in crate::state) fn lease(&mut self, at: Timestamp, node: &Name, lost: bool, reason: &str) -> Result<Effect, Rejection> {
-        let record = self.nodes.get_mut(node).ok_or_else(|| Unknown::Node(node.clone()))?;
+        let record = self.nodes.get_mut(node).ok_or_else(|| NotFound::Node(node.clone()))?;
         if record.lost == lost {
             return Ok(Effect::Nothing);
         }
@@ -46,7 +46,7 @@ mod tests {
     use icefield_spec::Millis;
 
     use crate::state::sample::{Sample, name, spec, time};
-    use crate::state::{Applied, Command, Unknown};
+    use crate::state::{Applied, Command, NotFound};
 
     fn lease(node: &str, lost: bool) -> Command {
         Command::Lease { at: time(1), node: name(node), lost, reason: "not heard of for 3s".into() }
@@ -82,6 +82,6 @@ mod tests {
     #[test]
     fn an_unknown_node_is_refused() {
         let mut sample = Sample::default();
-        assert_eq!(sample.command(lease("n9", true)), Applied::Rejected(Unknown::Node(name("n9")).into()));
+        assert_eq!(sample.command(lease("n9", true)), Applied::Rejected(NotFound::Node(name("n9")).into()));
     }
 }

@@ -8,7 +8,7 @@ use icefield_plan::{GenerationNumber};
 use icefield_spec::{Name, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::state::{Effect, NodeRejection, Rejection, State, Unknown};
+use crate::state::{Effect, NodeRejection, Rejection, State, NotFound};
 use crate::state::event::{EventDetails, NodeEvent};
 
 /// The cluster's record of a node whose agent has registered.
@@ -69,7 +69,7 @@ impl State {
         let Some(record) = self.nodes.get_mut(node) else {
             return Err(match declared {
                 true => NodeRejection::NotJoined { node: node.clone() }.into(),
-                false => Unknown::Node(node.clone()).into(),
+                false => NotFound::Node(node.clone()).into(),
             });
         };
         let before = (record.cordoned, record.draining);

@@ -31,7 +31,7 @@ pub use self::rollout::RolloutRejection;
 pub use self::secret::SecretRejection;
 pub use self::spec::SpecRejection;
 pub use self::trust::TrustRejection;
-pub use self::not_found::{Unknown};
+pub use self::not_found::{NotFound};
 pub use self::volume::VolumeRejection;
 
 /// The reason for which the state refuses a command.
@@ -43,7 +43,7 @@ pub enum Rejection {
     Access(#[from] AccessRejection),
     /// The command names something that the cluster does not have.
     #[error(transparent)]
-    Unknown(#[from] Unknown),
+    NotFound(#[from] NotFound),
     /// The command was decided from a state that is out of date.
     #[error(
         "the command was decided from version {seen} of the state, and version {basis} changed something that it depends on; \
@@ -103,7 +103,7 @@ impl Rejection {
     pub fn code(&self) -> ErrorCode {
         match self {
             Self::Access(_) => ErrorCode::Forbidden,
-            Self::Unknown(_) => ErrorCode::NotFound,
+            Self::NotFound(_) => ErrorCode::NotFound,
             Self::Spec(refusal) => refusal.code(),
             Self::Rollout(refusal) => refusal.code(),
             Self::Trust(refusal) => refusal.code(),
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn refusals_are_data_in_the_state() {
-        let refusal = Rejection::from(Unknown::Service(name("api")));
+        let refusal = Rejection::from(NotFound::Service(name("api")));
         let text = serde_json::to_string(&refusal).unwrap();
         assert_eq!(text, r#"{"unknown":{"service":"api"}}"#);
         assert_eq!(serde_json::from_str::<Rejection>(&text).unwrap(), refusal);

@@ -7,7 +7,7 @@ use crate::state::SecretId;
 /// Something that a command names and the cluster does not have.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
-pub enum Unknown {
+pub enum NotFound {
     /// No spec was applied yet.
     #[error("no spec is in force yet; `icefield apply` puts one in force")]
     Spec,

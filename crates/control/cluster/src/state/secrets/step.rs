@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{Grant, KeyRecord, SecretId, SecretRecord, Version};
 use crate::state::event::{EventDetails, SecretEvent};
-use crate::state::{Effect, Rejection, SecretRejection, State, Unknown};
+use crate::state::{Effect, Rejection, SecretRejection, State, NotFound};
 
 /// A change of the secrets. Sealed values were sealed by the server that proposed the change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -162,7 +162,7 @@ impl State {
 
     fn remove_secret(&mut self, at: Timestamp, id: &SecretId, force: bool) -> Result<Effect, Rejection> {
         if !self.secrets.records.contains_key(id) {
-            return Err(Unknown::Secret(id.clone()).into());
+            return Err(NotFound::Secret(id.clone()).into());
         }
         let users = self.users_of(id);
         if !users.is_empty() && !force {

@@ -9,7 +9,7 @@ use icefield_spec::{ReplicaIndex, ServiceName, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::state::event::{EventDetails, PlacementEvent, RolloutEvent};
-use crate::state::{Effect, Rejection, RestartRejection, RolloutSubject, ServiceRecord, State, Unknown};
+use crate::state::{Effect, Rejection, RestartRejection, RolloutSubject, ServiceRecord, State, NotFound};
 
 /// A restart of all replicas of a service. It proceeds like a rollout, and is kept in the record of the last rollout,
 /// which is over.
@@ -54,7 +54,7 @@ impl State {
         if placed == 0 {
             return Err(RestartRejection::NonePlaced { service: service.clone() }.into());
         }
-        let record = self.services.get_mut(service).ok_or_else(|| Unknown::Service(service.clone()))?;
+        let record = self.services.get_mut(service).ok_or_else(|| NotFound::Service(service.clone()))?;
         check_rollout(service, record)?;
         record.rollout.begin_restart(at);
         let event = RolloutEvent::RestartStarted { replicas: placed as u64 };

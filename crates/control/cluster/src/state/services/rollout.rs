@@ -6,7 +6,7 @@ use icefield_api::{RolloutPhase, RolloutState, StateVersion};
 use icefield_placement::{Placement, ReplicaId};
 use icefield_spec::{ReplicaIndex, Revision, Service, ServiceName, Strategy, Timestamp, Wait};
 
-use crate::state::{Effect, Rejection, RolloutRejection, RolloutStep, RolloutSubject, RolloutTarget, ServiceRecord, State, Unknown};
+use crate::state::{Effect, Rejection, RolloutRejection, RolloutStep, RolloutSubject, RolloutTarget, ServiceRecord, State, NotFound};
 use crate::state::event::{EventBatch, EventDetails, RolloutEvent};
 use super::record::{begun_phase};
 use super::rollout_actions::{switch_back};
@@ -27,7 +27,7 @@ impl State {
             _ => self.placed.placement().service(service.as_str()).count(),
         };
         let placed = revisions(self.placed.placement(), service);
-        let record = self.services.get_mut(service).ok_or_else(|| Unknown::Service(service.clone()))?;
+        let record = self.services.get_mut(service).ok_or_else(|| NotFound::Service(service.clone()))?;
         let subject = || RolloutSubject::Service(service.clone());
         if record.target != to {
             return Err(RolloutRejection::OtherTarget { subject: subject(), target: record.target, step: to }.into());

@@ -5,7 +5,7 @@ use icefield_spec::{ReplicaIndex, Revision, Service, ServiceName, Timestamp};
 
 use crate::state::event::{EventDetails, RolloutEvent};
 use super::rollout::{revisions};
-use crate::state::{Effect, Rejection, RolloutRejection, RolloutSubject, RolloutTarget, ServiceRecord, State, Unknown};
+use crate::state::{Effect, Rejection, RolloutRejection, RolloutSubject, RolloutTarget, ServiceRecord, State, NotFound};
 
 impl State {
     /// Carries out a user's action on a service's rollout.
@@ -23,7 +23,7 @@ impl State {
         let record = match self.services.get_mut(service) {
             Some(record) if declared.is_some() => record,
             _ => {
-                return Err(Unknown::Service(service.clone()).into());
+                return Err(NotFound::Service(service.clone()).into());
             }
         };
         let subject = || RolloutSubject::Service(service.clone());
@@ -53,7 +53,7 @@ impl State {
             RolloutAction::Restart => return self.restart(at, service),
             RolloutAction::RestartReplica(replica) => return self.restart_replica(version, at, service, replica),
             RolloutAction::Retry => {
-                let declared = declared.ok_or_else(|| Unknown::Service(service.clone()))?;
+                let declared = declared.ok_or_else(|| NotFound::Service(service.clone()))?;
                 let event = retry(record, service, declared, &placed, at)?;
                 record.rollout.start_after(decided);
                 event

@@ -11,7 +11,7 @@ use icefield_spec::{Service, ServiceName, Spec, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::state::event::{EventDetails, SpecEvent};
-use crate::state::{Effect, Rejection, SpecRejection, State, Unknown};
+use crate::state::{Effect, Rejection, SpecRejection, State, NotFound};
 
 /// The services that are scaled. A scale lasts until a file is applied that declares another number than at the time of
 /// the scale.
@@ -79,8 +79,8 @@ impl State {
     /// # Errors
     /// The service does not exist, is a daemon, or is not scaled and so cannot go back to its file.
     pub fn scaled_spec(&self, service: &ServiceName, replicas: Option<u32>) -> Result<Spec, Rejection> {
-        let mut spec = self.spec.as_deref().cloned().ok_or(Unknown::Spec)?;
-        let declared = spec.services.get_mut(service).ok_or_else(|| Unknown::Service(service.clone()))?;
+        let mut spec = self.spec.as_deref().cloned().ok_or(NotFound::Spec)?;
+        let declared = spec.services.get_mut(service).ok_or_else(|| NotFound::Service(service.clone()))?;
         if declared.daemon {
             return Err(SpecRejection::ScaledDaemon { service: service.clone() }.into());
         }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::enrollment::{Report};
 use super::{JoinRecord, Renewal, Secret, SsoSession, Trust, UserRecord};
 use crate::state::event::{EventDetails, TrustEvent};
-use crate::state::{Effect, Rejection, SecretRejection, State, TrustRejection, Unknown};
+use crate::state::{Effect, Rejection, SecretRejection, State, TrustRejection, NotFound};
 
 /// A change of the cluster's CAs, machines or tokens.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -193,7 +193,7 @@ impl Trust {
                 TrustEvent::JoinTokenCreated { id, by, role }
             }
             TrustStep::RevokeJoinToken { id } => {
-                self.join_tokens.remove(&id).ok_or(Unknown::JoinToken(id))?;
+                self.join_tokens.remove(&id).ok_or(NotFound::JoinToken(id))?;
                 TrustEvent::JoinTokenRevoked { id }
             }
             TrustStep::Join { token, request, chain, facts } => {

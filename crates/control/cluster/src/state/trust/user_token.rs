@@ -6,7 +6,7 @@ use icefield_spec::{Millis, Name, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::Trust;
-use crate::state::{Rejection, TrustRejection, Unknown};
+use crate::state::{Rejection, TrustRejection, NotFound};
 
 /// A user, person or program, with its role and its tokens.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -151,7 +151,7 @@ impl Trust {
     pub(super) fn set_ssh_keys(&mut self, name: &Name, keys: BTreeSet<SshKey>) -> Result<(), Rejection> {
         check_permanent(name)?;
         self.check_keys(name, &keys)?;
-        self.users.get_mut(name).ok_or_else(|| Unknown::User(name.clone()))?.ssh_keys = keys;
+        self.users.get_mut(name).ok_or_else(|| NotFound::User(name.clone()))?.ssh_keys = keys;
         Ok(())
     }
 
@@ -171,7 +171,7 @@ impl Trust {
     ) -> Result<(), Rejection> {
         check_permanent(name)?;
         self.check_free(std::slice::from_ref(&next))?;
-        let record = self.users.get_mut(name).ok_or_else(|| Unknown::User(name.clone()))?;
+        let record = self.users.get_mut(name).ok_or_else(|| NotFound::User(name.clone()))?;
         record.secrets.retain(|secret| secret.is_good(at));
         let ends = at + overlap;
         for secret in &mut record.secrets {
@@ -190,7 +190,7 @@ impl Trust {
             return Ok(());
         }
         let admins = self.users.iter().filter(|(other, record)| *other != name && record.role == Role::Admin).count();
-        let record = self.users.get(name).ok_or_else(|| Unknown::User(name.clone()))?;
+        let record = self.users.get(name).ok_or_else(|| NotFound::User(name.clone()))?;
         if record.role == Role::Admin && admins == 0 {
             return Err(TrustRejection::OnlyAdmin(name.clone()).into());
         }
