@@ -225,7 +225,7 @@ impl Agent {
     fn apply(&self, hub: &Hub, generation: Generation) {
         let mut machine = self.machine();
         if machine.is_up() && generation.number > machine.number() {
-            hub.trace.note(format!("{} takes up generation {}", self.node, generation.number));
+            hub.trace.note(format!("{} applies generation {}", self.node, generation.number));
             machine.generation = Some(generation);
             machine.apply_generation(hub.trace.elapsed());
         }

@@ -137,7 +137,7 @@ impl Client {
             self.write(&Command::Secret { at: Timestamp::EPOCH, step }).await;
             return false;
         }
-        let ids = SECRETS.map(|secret| secret.parse::<SecretId>().expect("it is written here, and as a name is to be"));
+        let ids = SECRETS.map(|secret| secret.parse::<SecretId>().expect("hard-coded names are valid"));
         for id in &ids {
             if state.secrets.newest(id).is_none_or(|(_, version)| version.sealed.value.ends_with("bad")) {
                 self.set(id.clone(), "").await;
@@ -152,7 +152,7 @@ impl Client {
     async fn rotate(&mut self) {
         let bad = if self.rng.chance(200) { "bad" } else { "" };
         let secret = SECRETS[self.rng.below(SECRETS.len())];
-        self.set(secret.parse().expect("it is written here, and as a name is to be"), bad).await;
+        self.set(secret.parse().expect("hard-coded names are valid"), bad).await;
     }
 
     async fn set(&mut self, id: SecretId, bad: &str) {
@@ -214,7 +214,7 @@ impl Client {
             }
             WriteResult::Done(Applied::Unchanged(_), _) => true,
             WriteResult::Done(other, _) => {
-                self.hub.fail("specs are taken", format!("{other:?}"));
+                self.hub.fail("specs are accepted", format!("{other:?}"));
                 false
             }
             WriteResult::Refused => {

@@ -166,7 +166,7 @@ pub(crate) fn node_name(at: usize) -> Name {
 pub(crate) fn system(version: &str) -> StorePath {
     let digits: String = version.chars().filter(char::is_ascii_digit).collect();
     let path = format!("/nix/store/{digits:0>32}-nixos-system-{version}");
-    StorePath::new(&path).expect("it is written here, and as a path is to be")
+    StorePath::new(&path).expect("hard-coded paths are valid")
 }
 
 /// Returns the revision of a spec without the versions of its secrets, which servers fill in.
@@ -191,7 +191,7 @@ pub(crate) fn with_versions(spec: &Spec, versions: [SecretVersion; 2]) -> Spec {
 
 /// Converts a constant of this crate to a name.
 pub(crate) fn name<N: std::str::FromStr<Err = icefield_spec::InvalidName>>(text: &str) -> N {
-    text.parse().expect("it is written here, and as a name is to be")
+    text.parse().expect("hard-coded names are valid")
 }
 
 pub(crate) fn unit(version: &str, cpu: u64) -> Unit {

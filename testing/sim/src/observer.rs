@@ -132,7 +132,7 @@ impl Observer {
             versions.push(server.group.state().await.version);
         }
         if !servers.iter().any(|server| server.leads()) {
-            return Err("nobody leads".into());
+            return Err("no leader".into());
         }
         let Some(newest) = self.newest() else { return Err("there is no state".into()) };
         convergence::check(newest, &versions, &running(world), &systems(world))?;

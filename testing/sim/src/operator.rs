@@ -135,7 +135,7 @@ impl Operator {
         let hub = &self.world.hub;
         let until = Instant::now() + Self::WAIT_TIMEOUT;
         let requester = Requester { hub: Arc::clone(hub), site };
-        let mut reason = "no leader answers".to_owned();
+        let mut reason = "no leader is reachable".to_owned();
         while Instant::now() < until {
             let servers: Vec<String> = hub.running().iter().map(|server| hub.address(server.number)).collect();
             match requester.ask_leader(&servers, handle.clone()).await {
@@ -145,7 +145,7 @@ impl Operator {
             }
             sleep(Self::PAUSE).await;
         }
-        Err(format!("the members cannot be changed: {reason}"))
+        Err(format!("cannot change the membership: {reason}"))
     }
 
     /// Waits until all servers run and agree about each other.

@@ -40,7 +40,7 @@ pub struct Failure {
 impl Outcome {
     /// Returns the outcome of a run that has panicked.
     pub(crate) fn panicked(seed: u64) -> Self {
-        let message = "it has panicked; what was printed says where".to_owned();
+        let message = "panicked; see the output for the location".to_owned();
         let failure = Some(Failure { invariant: "the simulation runs", message, at: 0 });
         Self { seed, failure, ..Self::default() }
     }
@@ -51,12 +51,12 @@ impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { seed, trace, .. } = self;
         let Some(Failure { invariant, message, at }) = &self.failure else {
-            return write!(f, "seed {seed}: all is well (trace {trace})");
+            return write!(f, "seed {seed}: passed (trace {trace})");
         };
         writeln!(f, "seed {seed}: broken after {at} ms: {invariant}: {message}")?;
         for line in &self.last {
             writeln!(f, "  {line}")?;
         }
-        write!(f, "trace {trace}; to see it again: icefield-bench sim --seeds 1 --from {seed}")
+        write!(f, "trace {trace}; to reproduce: icefield-bench sim --seeds 1 --from {seed}")
     }
 }

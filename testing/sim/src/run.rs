@@ -64,7 +64,7 @@ impl Default for Setup {
 /// If the async runtime cannot be created.
 pub fn run(seed: u64, setup: Setup) -> Outcome {
     seed_elections(seed);
-    let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().expect("a runtime is made");
+    let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().expect("the runtime starts");
     let outcome = catch_unwind(AssertUnwindSafe(|| runtime.block_on(simulate(seed, setup))));
     outcome.unwrap_or_else(|_| Outcome::panicked(seed))
 }
@@ -149,12 +149,12 @@ impl Watch<'_> {
         let until = bound.map(|bound| Instant::now() + bound);
         while !tasks.iter().all(JoinHandle::is_finished) && self.step().await {
             if until.is_some_and(|until| until <= Instant::now()) {
-                self.world.hub.fail(convergence::NAME, "the servers agree on nothing");
+                self.world.hub.fail(convergence::NAME, "the servers commit nothing");
             }
         }
         for task in tasks {
             if task.is_finished() && task.await.is_err() {
-                self.world.hub.fail("the simulation runs", "a part of it has panicked");
+                self.world.hub.fail("the simulation runs", "a task panicked");
             }
         }
     }

@@ -99,13 +99,13 @@ impl Server {
         let failing = Arc::clone(hub);
         tasks.spawn(async move {
             let reason = watched.failed().await;
-            failing.fail("servers go on", format!("{} has stopped by itself: {reason}", watched.name()));
+            failing.fail("servers keep running", format!("{} stopped unexpectedly: {reason}", watched.name()));
         });
         let watched = Arc::clone(&group);
         let leaving = Arc::clone(hub);
         tasks.spawn(async move {
             watched.removed().await;
-            leaving.trace.note(format!("{} was removed and ends", watched.name()));
+            leaving.trace.note(format!("{} was removed and exits", watched.name()));
             leaving.set_incarnation(number, 0);
             if let Some(server) = leaving.set_server(number, None) {
                 server.end();
@@ -125,7 +125,7 @@ impl Server {
                         let api = api.clone();
                         async move { server.change(server.group.relocate(&name, &api).await) }
                     };
-                    let reply = requester.ask_leader(&others, handle).await.ok_or("no leader answers")?;
+                    let reply = requester.ask_leader(&others, handle).await.ok_or("no leader is reachable")?;
                     reply.map_err(|error| error.to_string())
                 }
             }
@@ -149,7 +149,7 @@ impl Server {
     /// certificates here, so there is no key to compare.
     pub(crate) async fn answer(&self, from: &Name, message: &Message, body: Bytes) -> Result<Bytes, String> {
         if !self.peer_reports.may_speak(&self.group, from, Timestamp::EPOCH, None).await {
-            return Err("this is for the servers of the group alone".into());
+            return Err("restricted to members of the Raft group".into());
         }
         let answer = self.group.answer(message.rpc, &message.group, &message.to.name, body).await;
         answer.map(Bytes::from).map_err(|error| error.to_string())

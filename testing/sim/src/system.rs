@@ -124,7 +124,7 @@ impl System {
                     self.end(SystemState::Active, "", now);
                 } else if now >= self.deadline {
                     let unwell = self.served.iter().find(|replica| is_planned(replica) && !healthy.contains(*replica));
-                    let unwell = unwell.map_or(String::new(), |replica| format!(": {replica} does not do well"));
+                    let unwell = unwell.map_or(String::new(), |replica| format!(": {replica} is unhealthy"));
                     self.roll_back(&format!("not confirmed in time{unwell}"), now);
                 }
             }
@@ -146,7 +146,7 @@ impl System {
         }
         match self.state {
             SystemState::Switching | SystemState::Confirming => {
-                return self.roll_back("another system was asked for", now);
+                return self.roll_back("another system was requested", now);
             }
             SystemState::Rebooting | SystemState::RollingBack => return,
             _ => {}

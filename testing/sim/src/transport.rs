@@ -50,9 +50,9 @@ impl Transport for SimTransport {
                 Ok(Ok(Err(reason))) => Err(failed(&reason)),
                 Ok(Err(_)) => {
                     sleep_until(until).await;
-                    Err(failed("no answer"))
+                    Err(failed("no response"))
                 }
-                Err(_) => Err(failed("no answer in time")),
+                Err(_) => Err(failed("timed out")),
             }
         })
     }

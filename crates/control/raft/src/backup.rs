@@ -24,10 +24,10 @@ use super::types::{Membership, Vote, log_id};
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     /// The file is not a backup, or it is damaged.
-    #[error("this is not a backup that can be restored: {0}")]
+    #[error("invalid backup: {0}")]
     Damaged(String),
     /// The directory already holds a server's data.
-    #[error("{path} holds the data of a server; restore into an empty directory")]
+    #[error("{path} already contains server data; restore into an empty directory")]
     NotEmpty {
         /// The directory.
         path: PathBuf,

@@ -77,8 +77,8 @@ impl Label {
         }
         let logs = log::files(disk).map_err(io)?;
         if !logs.is_empty() || disk.size(SnapshotFile::NAME).map_err(io)?.is_some() {
-            let reason = "it is missing, though there is a log or a snapshot beside it; if `icefield cluster recover` was interrupted \
-                          here, the copy that it made beside this directory has everything";
+            let reason = "the file is missing, but a log or snapshot exists; if `icefield cluster recover` was interrupted here, its backup \
+             copy next to this directory is complete";
             let reason = reason.to_owned();
             return Err(DirectoryError::Damaged { path: disk.path(LABEL), reason });
         }

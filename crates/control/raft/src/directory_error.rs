@@ -43,8 +43,7 @@ pub enum DirectoryError {
     },
     /// The directory belongs to a group that other servers formed.
     #[error(
-        "{path} holds the data of a group of {}, and this server is started in a group of {}; start it with the same \
-         servers as before", before.join(", "), now.join(", ")
+        "{path} belongs to a Raft group of {}, but this server was started with {}; start it with the same servers as before", before.join(", "), now.join(", ")
     )]
     OtherGroup {
         /// The directory.
@@ -56,14 +55,14 @@ pub enum DirectoryError {
     },
     /// The server was told to form or join a group, but its directory already belongs to one.
     #[error(
-        "{path} holds the data of a server; start it without --join and it goes on, or give the new one a directory of its own"
+        "{path} already contains server data; start without --join to resume that server, or use a new data directory"
     )]
     NotEmpty {
         /// The directory.
         path: PathBuf,
     },
     /// The directory is empty, and the server was not told to form or join a group.
-    #[error("{path} holds no server's data; form a new cluster (--new-cluster) or join one (--join URL --token TOKEN)")]
+    #[error("{path} contains no server data; form a new cluster (--new-cluster) or join one (--join URL --token TOKEN)")]
     Empty {
         /// The directory.
         path: PathBuf,
@@ -86,7 +85,7 @@ pub enum DirectoryError {
         reason: String,
     },
     /// The directory or a file in it cannot be read or written.
-    #[error("{path} cannot be used: {source}")]
+    #[error("cannot access {path}: {source}")]
     Io {
         /// The file or directory.
         path: PathBuf,

@@ -56,7 +56,7 @@ pub enum GroupError {
     #[error(transparent)]
     Directory(#[from] DirectoryError),
     /// The server is not among the group's founders.
-    #[error("server {name:?} is not among the servers of the group ({}); name it there too", members.join(", "))]
+    #[error("server {name:?} is not among the initial members ({}); add it to the list", members.join(", "))]
     NotMember {
         /// The server's name.
         name: String,
@@ -64,10 +64,10 @@ pub enum GroupError {
         members: Vec<String>,
     },
     /// The timings contradict each other.
-    #[error("the timings do not fit together: {0}")]
+    #[error("invalid Raft timings: {0}")]
     Timings(String),
     /// The log cannot be used.
-    #[error("the log in {path} cannot be continued: {reason}")]
+    #[error("cannot resume the Raft log in {path}: {reason}")]
     Log {
         /// The directory.
         path: PathBuf,
@@ -315,7 +315,7 @@ impl Group {
         let mut failure = self.failure.clone();
         match failure.wait_for(Option::is_some).await {
             Ok(reason) => reason.clone().unwrap_or_default(),
-            Err(_) => "it is ending".into(),
+            Err(_) => "shutting down".into(),
         }
     }
 
@@ -337,12 +337,12 @@ impl Group {
         let log = self.log.lock().take();
         { tasks }.shutdown().await;
         if let Err(error) = self.raft.shutdown().await {
-            tracing::warn!(%error, "Raft did not end well");
+            tracing::warn!(%error, "Raft did not shut down cleanly");
         }
         if let Some(log) = log
             && tokio::time::timeout(TIMEOUT, log.close()).await.is_err()
         {
-            tracing::warn!("the log is still in use");
+            tracing::warn!("the Raft log is still in use");
         }
     }
 }
@@ -368,7 +368,7 @@ async fn open(disk: Arc<dyn Disk>, name: String, start: Start) -> Result<(Label,
 async fn watch_failure(raft: Raft, failure: watch::Sender<Option<String>>) {
     let stopped = raft.metrics().wait_until(|metrics| metrics.running_state.is_err()).await;
     let error = stopped.ok().and_then(|metrics| metrics.running_state.err());
-    failure.send_replace(Some(error.map_or_else(|| "it is ending".into(), |error| error.to_string())));
+    failure.send_replace(Some(error.map_or_else(|| "shutting down".into(), |error| error.to_string())));
 }
 
 /// Makes a snapshot whenever `every` bytes of commands were applied. Raft only counts entries, which does not keep the
@@ -378,7 +378,7 @@ async fn keep_log_small(raft: Raft, mut applied: watch::Receiver<u64>, every: u6
     while let Ok(now) = applied.wait_for(|applied| applied - last >= every.max(1)).await.map(|now| *now) {
         last = now;
         if let Err(error) = raft.trigger().snapshot().await {
-            tracing::debug!(%error, "no snapshot is made");
+            tracing::debug!(%error, "cannot trigger a Raft snapshot");
             return;
         }
     }

@@ -33,18 +33,18 @@ pub struct MemberInfo {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
     /// This server does not lead.
-    #[error("this server does not lead")]
+    #[error("not the leader")]
     NotLeader,
     /// Another membership change is still in progress.
-    #[error("the servers are just being changed; try again in a moment")]
+    #[error("a membership change is in progress; try again in a moment")]
     InProgress,
     /// There already is a server of this name; the second value is its URL.
     #[error(
-        "there is a server {0} at {1}; give the new one another name, or remove that one first (`icefield cluster member remove {0}`)"
+        "server {0} already exists at {1}; choose another name, or remove it first (`icefield cluster member remove {0}`)"
     )]
     NameTaken(String, String),
     /// There is no server of this name.
-    #[error("there is no server {name:?}; the servers are {}", servers.join(", "))]
+    #[error("server {name:?} not found; the servers are {}", servers.join(", "))]
     Unknown {
         /// The unknown name.
         name: String,
@@ -55,10 +55,11 @@ pub enum MembershipError {
     #[error("the group has {0} servers, and more than {MAX_SERVERS} make it slower and no safer; remove one first")]
     TooMany(usize),
     /// The server is the only one with a vote.
-    #[error("{0} is the only server with a vote; join another one before you remove it")]
+    #[error("{0} is the only voter; join another server before you remove it")]
     Last(String),
     /// Too few of the remaining servers answer to form a majority.
-    #[error("of the servers that would be left, only {} of {needed} needed answer ({}); start the others first, or use --force if they are gone for good", alive.len(), alive.join(", "))]
+    #[error("the remaining servers would have no quorum: only {} of the {needed} needed respond ({}); start the others first, or use \
+     --force if they are permanently gone", alive.len(), alive.join(", "))]
     NoQuorum {
         /// The names of the servers that answer.
         alive: Vec<String>,
@@ -66,7 +67,7 @@ pub enum MembershipError {
         needed: usize,
     },
     /// The servers did not agree on the change.
-    #[error("the servers could not agree on it: {0}")]
+    #[error("cannot commit the membership change: {0}")]
     Failed(String),
 }
 
@@ -233,7 +234,7 @@ impl Group {
         /// for ever.
         const TIMEOUT: Duration = Duration::from_secs(30);
         let changed = tokio::time::timeout(TIMEOUT, self.raft.change_membership(change, false)).await;
-        let silent = |_| MembershipError::Failed("too few of them answer; it may still be done once they do".into());
+        let silent = |_| MembershipError::Failed("no quorum; the change may still commit once quorum is restored".into());
         changed.map_err(silent)?.map(drop).map_err(|error| match error {
             RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => MembershipError::NotLeader,
             RaftError::APIError(ClientWriteError::ChangeMembershipError(

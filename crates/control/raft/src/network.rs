@@ -140,7 +140,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         // Raft repeats the round after an election timeout.
         self.check_not_stepping_down()?;
         if !self.network.contact.is_missing() {
-            return Err(unreachable(AnyError::error("this server was too busy to hear its leader")));
+            return Err(unreachable(AnyError::error("this server was too busy to process the leader's heartbeats")));
         }
         self.call(Rpc::PreVote, &request, option).await
     }

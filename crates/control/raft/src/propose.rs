@@ -19,19 +19,19 @@ use super::types::{Batch, Raft};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// This server does not lead. The command was not applied.
-    #[error("this server does not lead")]
+    #[error("not the leader")]
     NotLeader,
     /// The leader changed, or most servers do not answer. The command may or may not have been applied.
-    #[error("the servers could not agree in time; it may be done or not")]
+    #[error("timed out waiting for the commit; the change may or may not have been applied")]
     Unknown,
     /// Most servers do not answer, so this server does not know whether it still leads. The command was not applied.
-    #[error("most servers do not answer")]
+    #[error("no quorum: most servers are unreachable")]
     Unconfirmed,
     /// This server's disk is nearly full. The command was not applied.
     #[error(transparent)]
     Full(#[from] DiskFull),
     /// Too many commands are already waiting, so this one was refused.
-    #[error("too many commands are waiting")]
+    #[error("the proposal queue is full")]
     Overloaded,
     /// This server's Raft has stopped.
     #[error("this server has stopped: {0}")]
@@ -105,7 +105,7 @@ fn waiting(proposal: &Proposal) -> Result<(PendingProposal, ResponseSender), Pro
 }
 
 fn stopped() -> ProposeError {
-    ProposeError::Stopped("it is ending".into())
+    ProposeError::Stopped("shutting down".into())
 }
 
 async fn run(raft: Raft, shared: Shared, mut proposals: mpsc::Receiver<PendingProposal>) {

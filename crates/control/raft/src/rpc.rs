@@ -53,10 +53,10 @@ pub const TO_HEADER: &str = "icefield-to";
 #[derive(Debug, thiserror::Error)]
 pub enum RpcError {
     /// The message is for another server or another group.
-    #[error("this is another server, or of another group; check the addresses that the servers were started with")]
+    #[error("the message is for another server or Raft group; check the addresses that the servers were started with")]
     Misdirected,
     /// The message cannot be parsed.
-    #[error("not a message of this version: {0}")]
+    #[error("malformed or incompatible Raft message: {0}")]
     Malformed(String),
     /// This server's disk is nearly full.
     #[error(transparent)]
@@ -87,7 +87,7 @@ pub(super) async fn answer(raft: &Raft, contact: &LeaderContact, rpc: Rpc, body:
         Rpc::TransferLeader => write(raft.handle_transfer_leader(read(&body)?).await),
         Rpc::Snapshot => {
             let line = body.iter().position(|byte| *byte == b'\n');
-            let line = line.ok_or_else(|| RpcError::Malformed("it has no first line".into()))?;
+            let line = line.ok_or_else(|| RpcError::Malformed("missing header line".into()))?;
             let SnapshotHead { vote, meta } = read(&body[..line])?;
             contact.note(raft, &vote);
             let snapshot = Snapshot { meta, snapshot: body.slice(line + 1..) };

@@ -170,7 +170,7 @@ impl SnapshotFile {
             let size = bytes.len();
             match blocking(move || file.write(&position, &bytes)).await.map_err(io::Error::other)? {
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => {
-                    tracing::warn!("{} has to wait: there is no room for {size} bytes", self.path().display());
+                    tracing::warn!("postponing the write of {}: not enough disk space for {size} bytes", self.path().display());
                     tokio::time::sleep(POLL_INTERVAL).await;
                 }
                 done => return done,

@@ -28,6 +28,6 @@ pub(super) async fn form(raft: Raft, founders: InitialMembers, number: u64, timi
         }
     }
     if let Err(error) = raft.initialize(founders.numbered()).await {
-        tracing::debug!(%error, "the group is formed already");
+        tracing::debug!(%error, "the Raft group is already initialized");
     }
 }

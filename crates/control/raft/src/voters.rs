@@ -40,7 +40,7 @@ pub(super) async fn promote(raft: Raft, shared: Shared, every: Duration) {
             NextStep::Wait => tokio::time::sleep(every).await,
             NextStep::Change(voters) => {
                 if let Err(error) = raft.change_membership(ChangeMembers::ReplaceAllVoters(voters), false).await {
-                    tracing::debug!(%error, "a server has no vote yet");
+                    tracing::debug!(%error, "cannot promote a learner to voter yet");
                     tokio::time::sleep(every).await;
                 }
             }

@@ -8,7 +8,7 @@ use icefield_spec::{Revision, SecretVersion, Spec, Timestamp};
 
 use crate::declare::{skeleton, with_versions};
 
-pub(crate) const NAME: &str = "acknowledged writes stay";
+pub(crate) const NAME: &str = "acknowledged writes are durable";
 
 /// The results of all writes, as clients were told.
 #[derive(Debug, Default)]
@@ -50,7 +50,7 @@ impl Acknowledged {
         let revision = spec.revision();
         let before = self.specs.insert(version, AppliedSpec { spec, revision });
         if before.is_some_and(|before| before.revision != revision) {
-            return Err(format!("two specs were put in force by version {version}"));
+            return Err(format!("two specs were applied at version {version}"));
         }
         in_order(floor, version)
     }
@@ -86,7 +86,7 @@ impl Acknowledged {
             if !history.get(version).is_some_and(|revision| applied.has_revision(*revision, state.secrets.last.get())) {
                 let found = history.get(version).map_or("nothing".to_owned(), Revision::short);
                 return Err(format!(
-                    "spec {} of version {version} is gone: there is {found}",
+                    "spec {} of version {version} was lost: found {found}",
                     applied.revision.short()
                 ));
             }
@@ -94,7 +94,7 @@ impl Acknowledged {
         let (Some(spec), Some((_, revision))) = (&state.spec, history.last_key_value()) else { return Ok(()) };
         let skeleton = self.skeletons.entry(*revision).or_insert_with(|| skeleton(spec));
         match self.refused.contains(skeleton) {
-            true => Err(format!("spec {} was refused, and is in force all the same", revision.short())),
+            true => Err(format!("spec {} was rejected but applied anyway", revision.short())),
             false => Ok(()),
         }
     }
@@ -118,7 +118,7 @@ fn in_order(floor: StateVersion, version: StateVersion) -> Result<(), String> {
     if version > floor {
         return Ok(());
     }
-    Err(format!("a write became version {version}, and version {floor} was known before it was proposed"))
+    Err(format!("a write got version {version}, but version {floor} was visible before it was proposed"))
 }
 
 #[cfg(test)]

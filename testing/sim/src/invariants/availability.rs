@@ -15,7 +15,7 @@ use icefield_spec::{Name, Revision, Service, ServiceName, Strategy, Timestamp};
 
 use crate::invariants::convergence::Running;
 
-pub(crate) const NAME: &str = "never below the least number by a rollout's doing";
+pub(crate) const NAME: &str = "rollouts respect max_unavailable";
 
 /// The largest age of the leader's information, in milliseconds. A node that is silent for longer is suspect.
 const LATELY: u64 = 8_000;
@@ -91,7 +91,7 @@ impl Availability {
             if let Some(replica) = taken
                 && serving < min_available
             {
-                return Err(format!("{replica} was taken down, and {serving} of {min_available} are left"));
+                return Err(format!("{replica} was taken down, leaving {serving} of {min_available} required replicas"));
             }
         }
         Ok(())

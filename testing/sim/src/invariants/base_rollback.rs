@@ -9,7 +9,7 @@ use icefield_spec::{Name, Revision, Timestamp};
 
 use crate::system::SystemView;
 
-pub(crate) const NAME: &str = "a base goes back to its last good system";
+pub(crate) const NAME: &str = "a base rolls back to its last good system";
 
 /// For each base, the end of its last finished rollout that was checked.
 #[derive(Debug, Default)]
@@ -26,7 +26,7 @@ impl BaseRollbacks {
             let goes_back = matches!(rollout.state, RolloutState::RollingBack | RolloutState::RolledBack);
             if goes_back && done.is_some_and(|done| done.to != Revision::of(&record.target)) {
                 let target = record.target.short();
-                return Err(format!("base {name} goes back to {target}, and the last that was done is {done:?}"));
+                return Err(format!("base {name} rolls back to {target}, but its last completed rollout was {done:?}"));
             }
             let Some(ended) = rollout.ended else { continue };
             if !rollout.is_over() {
@@ -49,7 +49,7 @@ impl BaseRollbacks {
                 if !is_there || !runs_it {
                     let target = record.target.short();
                     let running = view.running.short();
-                    return Err(format!("base {name} has come to {target}, and {node} runs {running}"));
+                    return Err(format!("base {name} reached {target}, but {node} runs {running}"));
                 }
             }
         }

@@ -32,10 +32,10 @@ impl Canaries {
             if matches!(rollout.phase, RolloutPhase::Trial | RolloutPhase::Held) {
                 self.trials.insert(name.clone(), rollout.started);
                 if asked > share {
-                    return Err(format!("of base {name}, {share} were to try it first, and {asked} were asked"));
+                    return Err(format!("base {name} allows {share} canaries, but {asked} nodes were told to switch"));
                 }
             } else if self.trials.remove(name) == Some(rollout.started) && proven < share {
-                return Err(format!("base {name} went on when {proven} of {share} had proved themselves"));
+                return Err(format!("base {name} continued with only {proven} of {share} canaries ready"));
             }
         }
         Ok(())

@@ -12,7 +12,7 @@ const GAP: u64 = 1_000;
 /// is in milliseconds since the start.
 pub(crate) fn check(heard: &[(Name, u64)], now: u64) -> Result<(), String> {
     match heard.iter().find(|(_, last)| last + GAP < now) {
-        Some((node, last)) => Err(format!("the agent of {node} last heard of a leader after {last} ms")),
+        Some((node, last)) => Err(format!("the agent of {node} last reached a leader at {last} ms")),
         None => Ok(()),
     }
 }

@@ -10,7 +10,7 @@ use icefield_spec::{Name, ReplicaIndex, Revision};
 
 use crate::system::SystemView;
 
-pub(crate) const NAME: &str = "it converges";
+pub(crate) const NAME: &str = "the cluster converges";
 
 /// The processes on one node: the replica, its revision, and whether it is healthy.
 pub(crate) type Running = (Name, Vec<(ReplicaId, Revision, bool)>);
@@ -71,7 +71,7 @@ pub(crate) fn check(
         for (replica, revision, well) in replicas {
             let placed = state.placed.get(replica).is_some_and(|assignment| assignment.node == *node);
             if !placed || !well || wanted.remove(replica) != Some(*revision) {
-                return Err(format!("{replica} on {node} is not as it should be"));
+                return Err(format!("{replica} on {node} is not in its desired state"));
             }
         }
     }

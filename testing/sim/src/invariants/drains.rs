@@ -7,7 +7,7 @@ use icefield_spec::{Name, Service, ServiceName};
 
 use super::availability::Availability;
 
-pub(crate) const NAME: &str = "never below the least number by a drain's doing";
+pub(crate) const NAME: &str = "drains respect max_unavailable";
 
 /// Compares a newer state with the last one that `availability` has checked. The declaration may have changed before or
 /// after the drain's step.
@@ -23,7 +23,7 @@ pub(crate) fn check(availability: &Availability, state: &State) -> Result<(), St
         let serving = availability.serving(state, name).count();
         if serving < min_available {
             let reason = state.placed.decision(&replica).map_or("", |decision| &decision.reason);
-            return Err(format!("{replica} had to leave its node ({reason}), and {serving} of {min_available} are left"));
+            return Err(format!("{replica} was evicted ({reason}), leaving {serving} of {min_available} required replicas"));
         }
     }
     Ok(())

@@ -6,7 +6,7 @@ use icefield_cluster::State;
 use icefield_plan::GenerationNumber;
 use icefield_spec::Name;
 
-pub(crate) const NAME: &str = "generations only rise";
+pub(crate) const NAME: &str = "generations are monotonic";
 
 /// The newest generation of each node that each server has shown since its start.
 #[derive(Debug, Default)]

@@ -36,13 +36,13 @@ pub(crate) fn check_past(state: &State) -> Result<(), String> {
             if again && pair[0].outcome == Some(RunOutcome::Succeeded) {
                 let first = pair[0].number;
                 let second = pair[1].number;
-                return Err(format!("run {second} of {name} is of the revision that run {first} succeeded with"));
+                return Err(format!("run {second} of {name} repeats the revision that succeeded in run {first}"));
             }
         }
         for run in runs {
             let mut before = run.attempts.iter().rev().skip(1);
             if before.any(|attempt| matches!(attempt.outcome, None | Some(AttemptOutcome::Succeeded))) {
-                return Err(format!("run {} of {name} made an attempt too many", run.number));
+                return Err(format!("run {} of {name} exceeded its attempt limit", run.number));
             }
         }
     }

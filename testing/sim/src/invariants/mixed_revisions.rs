@@ -4,7 +4,7 @@ use icefield_api::RolloutState;
 use icefield_cluster::State;
 use icefield_spec::ReplicaIndex;
 
-pub(crate) const NAME: &str = "no mixed_revisions without a rollout";
+pub(crate) const NAME: &str = "no mixed revisions without a rollout";
 
 /// Checks that all of a service's own replicas have the same revision, unless a rollout is under way or has stopped.
 pub(crate) fn check(state: &State) -> Result<(), String> {
@@ -23,7 +23,7 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
         if let Some((index, other)) = placed.find(|(_, assignment)| assignment.revision != record.target) {
             let other = other.revision.short();
             let target = record.target.short();
-            return Err(format!("{name}/{index} is of revision {other}, and all of {name} are to be of {target}"));
+            return Err(format!("{name}/{index} is at revision {other}, but the target of {name} is {target}"));
         }
     }
     Ok(())

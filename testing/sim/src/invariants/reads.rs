@@ -49,11 +49,11 @@ impl Reads {
         self.count += 1;
         self.record(state.version);
         if state.version < floor {
-            return Err(format!("version {} was read, and version {floor} was known before", state.version));
+            return Err(format!("stale read: got version {} after version {floor} was visible", state.version));
         }
         match &state.spec {
             Some(spec) if !self.proposed.contains(&skeleton(spec)) => {
-                Err(format!("spec {} was read, and nobody has proposed it", spec.revision().short()))
+                Err(format!("spec {} was read but never proposed", spec.revision().short()))
             }
             _ => Ok(()),
         }

@@ -4,7 +4,7 @@ use icefield_cluster::State;
 use icefield_placement::ReplicaId;
 use icefield_spec::Name;
 
-pub(crate) const NAME: &str = "no restart under replicas";
+pub(crate) const NAME: &str = "nodes are drained before a reboot";
 
 /// Checks that a machine which has just restarted for its system had no replicas. `running` has those that ran on it.
 pub(crate) fn check(state: &State, node: &Name, running: &[ReplicaId]) -> Result<(), String> {
@@ -12,7 +12,7 @@ pub(crate) fn check(state: &State, node: &Name, running: &[ReplicaId]) -> Result
         |replica: &ReplicaId| state.spec.as_ref().is_some_and(|spec| spec.is_interrupted_by_reboots(&replica.service));
     match running.iter().find(|replica| !must_stay(replica)) {
         Some(replica) if state.nodes.get(node).is_some_and(|node| node.draining) => {
-            Err(format!("{node} was restarted for its system while {replica} ran on it"))
+            Err(format!("{node} rebooted into a new system while {replica} ran on it"))
         }
         _ => Ok(()),
     }

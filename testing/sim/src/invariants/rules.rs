@@ -29,7 +29,7 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
         *cpu += size.cpu.millis();
         *memory += size.memory.get();
         if *cpu > fleet.machine.cpu.millis() || *memory > fleet.machine.memory.get() {
-            return Err(format!("{node} has more on it than it can bear, {replica} among it"));
+            return Err(format!("{node} is over capacity with {replica}"));
         }
         if let Some(port) = taken.values().find(|port| !ports.insert((node, **port))) {
             return Err(format!("port {port} of {node} is taken twice, once by {replica}"));

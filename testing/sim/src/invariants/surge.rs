@@ -5,7 +5,7 @@ use icefield_cluster::State;
 use icefield_cluster::state::Rollout;
 use icefield_spec::{Service, Strategy};
 
-pub(crate) const NAME: &str = "no more than surge above";
+pub(crate) const NAME: &str = "rollouts respect the surge limit";
 
 /// Checks the number of replicas of each service in `state`.
 pub(crate) fn check(state: &State) -> Result<(), String> {
@@ -15,14 +15,14 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
         let Rollout { surge, green, retired, .. } = &record.rollout;
         let beside = surge.len() + green.len() + retired.len();
         if beside > max_allowed(service) {
-            return Err(format!("{name} has {beside} replicas beside its own: {surge:?} {green:?} {retired:?}"));
+            return Err(format!("{name} has {beside} extra replicas: {surge:?} {green:?} {retired:?}"));
         }
         if let Some(own) = &record.own {
             if own.len() != service.replicas as usize {
                 return Err(format!("{name} has {} replicas of its own, and declares {}", own.len(), service.replicas));
             }
             if let Some(both) = own.iter().find(|index| [surge, green, retired].iter().any(|set| set.contains(index))) {
-                return Err(format!("{name}/{both} is one of the service's own, and beside them"));
+                return Err(format!("{name}/{both} is both a regular and an extra replica"));
             }
         }
     }

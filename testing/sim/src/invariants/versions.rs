@@ -11,7 +11,7 @@ use icefield_spec::{Name, SecretVersion, ServiceName, Unit};
 
 use crate::declare::skeleton;
 
-pub(crate) const NAME: &str = "the newest version of a secret is taken up";
+pub(crate) const NAME: &str = "the newest version of a secret is used";
 
 /// The last state that was checked.
 #[derive(Debug, Default)]
@@ -29,7 +29,7 @@ impl Versions {
                 let newest = newest(state, secret).map(|(newest, _)| newest.get());
                 if newest != Some(number.get()) {
                     return Err(format!(
-                        "{service} is to run with version {number} of {secret}, and {newest:?} is there"
+                        "{service} targets version {number} of {secret}, but the newest is {newest:?}"
                     ));
                 }
             }
@@ -40,7 +40,7 @@ impl Versions {
         }
         let is_kept = |(name, job): &(&ServiceName, &icefield_spec::Job)| old.jobs.get(*name) == Some(job);
         match spec.jobs.iter().find(|one| !is_kept(one)) {
-            Some((job, _)) => Err(format!("the job {job} is to run again, and only a secret has another value")),
+            Some((job, _)) => Err(format!("job {job} would rerun although only a secret changed")),
             None => Ok(()),
         }
     }

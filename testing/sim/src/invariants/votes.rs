@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use icefield_raft::MemberInfo;
 
-pub(crate) const NAME: &str = "every joined server votes in the end";
+pub(crate) const NAME: &str = "every joined server eventually becomes a voter";
 
 /// Compares the seats that `server` knows with the expected servers, whose URLs `members` has by name.
 pub(crate) fn check(server: &str, member_infos: &[MemberInfo], members: &BTreeMap<String, String>) -> Result<(), String> {
@@ -15,7 +15,7 @@ pub(crate) fn check(server: &str, member_infos: &[MemberInfo], members: &BTreeMa
             Some(seat) if seat.member.api != *url => {
                 return Err(format!("{server} knows {name} at {}, and it is at {url}", seat.member.api));
             }
-            Some(seat) if !seat.votes => return Err(format!("{name} has joined, and has no vote as {server} knows")),
+            Some(seat) if !seat.votes => return Err(format!("{name} has joined, but {server} does not list it as a voter")),
             Some(_) => {}
         }
     }

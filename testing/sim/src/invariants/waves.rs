@@ -10,7 +10,7 @@ use icefield_spec::Name;
 
 use crate::system::SystemView;
 
-pub(crate) const NAME: &str = "no more nodes of a base are changed at once than may be";
+pub(crate) const NAME: &str = "base rollouts respect max_unavailable";
 
 /// The time without contact after which a node may be declared lost, in milliseconds.
 const SILENCE: u64 = 1_500;
@@ -46,7 +46,7 @@ impl Waves {
             let zones: BTreeSet<&str> = nodes.iter().map(|(_, zone)| *zone).collect();
             if nodes.len() > max_allowed as usize || zones.len() > 1 {
                 return Err(format!(
-                    "of base {base}, {max_allowed} of one zone may be changed at once, and these are: {nodes:?}"
+                    "base {base} allows {max_allowed} nodes of one zone to switch at once, but these are switching: {nodes:?}"
                 ));
             }
         }

@@ -47,7 +47,7 @@ impl Zones {
                 is_of && is_there && zone(node) < zone(last) && !has_gone(record, node)
             };
             if let Some(first) = state.nodes.keys().find(waits) {
-                return Err(format!("of base {name}, {last} was begun with before {first}, whose zone comes first"));
+                return Err(format!("base {name} started {last} before {first}, whose zone comes first"));
             }
         }
         Ok(())

@@ -83,10 +83,10 @@ pub enum RunError {
     #[error(transparent)]
     Runtime(#[from] std::io::Error),
     /// The only server does not lead, or has refused a command.
-    #[error("the simulated server has refused a request")]
+    #[error("the simulated server rejected a request")]
     Refused,
     /// Replicas stay missing, or the leader stays wrong about a machine.
-    #[error("the simulated cluster has not come to rest")]
+    #[error("the simulated cluster did not converge")]
     Incomplete,
 }
 

@@ -21,7 +21,7 @@ pub fn check_admission(state: &State, spec: &Spec, namespaces: &BTreeSet<Name>) 
     if details.is_empty() {
         return Ok(());
     }
-    let message = "this reaches beyond your namespaces; a deployer of all namespaces can apply it".to_owned();
+    let message = "permission denied: the spec exceeds what your namespaces allow; a cluster-wide deployer can apply it".to_owned();
     Err(ErrorBody { code: ErrorCode::Forbidden, message, details })
 }
 
@@ -40,7 +40,7 @@ pub fn check_session(state: &State, name: &ServiceName, namespaces: &BTreeSet<Na
     if of_service.chain(of_job).all(|planned| planned.unit.privileges().is_empty()) {
         return Ok(());
     }
-    let message = format!("a revision of {name} has privileges, so a session needs namespace(privileged = True)");
+    let message = format!("a revision of {name} is privileged, so a session needs namespace(privileged = True)");
     Err(ErrorBody::new(ErrorCode::Forbidden, message))
 }
 
@@ -94,17 +94,17 @@ fn violations(state: &State, after: &Spec, namespaces: &BTreeSet<Name>) -> Vec<S
             found.extend(missing_grants(&quota, rules, unit).into_iter().map(|what| format!("{kind} {name} {what}")));
         }
         let before = before.map(|(rules, _)| rules);
-        let kept_away = new_anti_affinities(rules, before).map(|other| (other, "keep away", "anti_affinity"));
+        let kept_away = new_anti_affinities(rules, before).map(|other| (other, "repel", "anti_affinity"));
         let attracted = new_affinities(rules, before).map(|other| (other, "attract", "talks_to"));
         for (other, effect, rule) in kept_away.chain(attracted) {
             let Some(service) = after.services.get(other) else { continue };
             let whose = match &service.namespace {
                 own if is_own(own) => continue,
-                Some(namespace) => format!("of namespace {namespace}"),
-                None => "which is of no namespace".into(),
+                Some(namespace) => format!("in namespace {namespace}"),
+                None => "no namespace".into(),
             };
             // Both rules work in both directions, so they also decide where the other service is placed.
-            found.push(format!("{kind} {name} would {effect} service {other}, {whose}, wherever it is ({rule})"));
+            found.push(format!("{kind} {name} would {effect} service {other} ({whose}) through its {rule} rule"));
         }
     }
     found
@@ -126,7 +126,7 @@ fn too_many_replicas(before: Option<&Spec>, after: &Spec, namespace: &Name) -> O
     let max = quota.map_or(MAX_REPLICAS, |quota| u64::from(quota) + MAX_BEYOND_QUOTA);
     let are_too_many = desired > max && desired > before.map_or(0, count);
     are_too_many
-        .then(|| format!("namespace {namespace} would have {desired} replicas, and at most {max} may be declared"))
+        .then(|| format!("namespace {namespace} would have {desired} replicas; the limit is {max}"))
 }
 
 /// True if two units differ only in the fields that the cluster itself writes: the versions of secrets and the used ports.
@@ -157,7 +157,7 @@ fn missing_grants(quota: &Quota, rules: &Rules, unit: &Unit) -> Vec<String> {
             missing.push(format!("mounts {}, which needs the same entry in namespace(volumes = […])", source.device()));
         }
         if source.is_host() && size.is_none() && quota.resources.contains_key("disk") {
-            missing.push(format!("must give its volume {key} a size, because its namespace has a limit on disk"));
+            missing.push(format!("must give its volume {key} a size, because its namespace has a disk quota"));
         }
     }
     missing

@@ -41,14 +41,14 @@ pub fn allows(caller: &Caller, access: Access, node: Option<&str>) -> Result<(),
             let only = match namespaces.is_empty() {
                 true => String::new(),
                 false => format!(
-                    " for the namespaces {}",
+                    " in namespaces {}",
                     namespaces.iter().map(|n| n.as_str()).collect::<Vec<_>>().join(", ")
                 ),
             };
-            let message = format!("this is for {access}, and {name} has the role {role}{only}");
+            let message = format!("permission denied: restricted to {access}, but {name} has the role {role}{only}");
             Denied { code: ErrorCode::Forbidden, message }
         }
-        other => Denied { code: ErrorCode::Forbidden, message: format!("this is for {access}, and not for {other}") },
+        other => Denied { code: ErrorCode::Forbidden, message: format!("permission denied: restricted to {access}, but the caller is {other}") },
     })
 }
 

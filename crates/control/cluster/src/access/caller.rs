@@ -79,12 +79,11 @@ impl Caller {
             (Credentials::Plain, _) if trust.is_empty() => Self::Local,
             (Credentials::Certificate { identity, starts, key, authority }, _) => match identity {
                 _ if !trust.admits(identity, *starts, *key) => Self::Anonymous(
-                    "this machine's certificate is no longer valid: the machine was removed or replaced, or the certificate is for \
-                     another key than the machine's; join again with a new token, or retire it (SIGINT stops an agent and its \
-                     replicas)",
+                    "this machine's certificate is no longer valid: the machine was removed or replaced, or the certificate does \
+                     not match its key; join again with a new token, or decommission it (SIGINT stops an agent and its replicas)",
                 ),
                 _ if !trust.trusts(*authority) => Self::Anonymous(
-                    "the authority of this machine's certificate was replaced; join again with a new token",
+                    "the CA that issued this machine's certificate was replaced; join again with a new token",
                 ),
                 // A server has the CA's key, so acting for a user gives it no power that it lacks.
                 Identity::Server(name) => match token.and_then(|token| token.strip_prefix(GitUser::IMPERSONATION_HEADER)) {
@@ -93,7 +92,7 @@ impl Caller {
                         Some((name, record)) => {
                             Self::User { name: name.clone(), role: record.role, namespaces: record.namespaces.clone() }
                         }
-                        None => Self::Anonymous("this user has no valid token any more; ask an admin for a new one"),
+                        None => Self::Anonymous("this user no longer has a valid token; ask an admin for a new one"),
                     },
                 },
                 Identity::Node(name) => Self::Node(name.clone()),

@@ -87,7 +87,7 @@ fn settle(sample: &mut Sample) -> Vec<Unplaced> {
         let step = if indexes.is_empty() { RolloutStep::Finish } else { RolloutStep::Advance { indexes } };
         sample.done(Command::Rollout { at: time(1), service, to: record.target, seen: sample.state.version, step });
     }
-    panic!("it does not settle: {:?}", sample.state.events.iter().rev().take(10).collect::<Vec<_>>());
+    panic!("the cluster does not converge: {:?}", sample.state.events.iter().rev().take(10).collect::<Vec<_>>());
 }
 
 /// Returns `spec` with the namespaces in the names of its services, as a server keeps it.
@@ -186,7 +186,7 @@ proptest! {
             prop_assert_eq!(sample.state.services[service].target, then.services[service].target);
             for (index, _) in then.placed.placement().service(service.as_str()) {
                 let lost = sample.state.placed.placement().service(service.as_str()).all(|(other, _)| other != index);
-                prop_assert!(declared.priority < 0 || !lost, "{service}/{index} has lost its place");
+                prop_assert!(declared.priority < 0 || !lost, "{service}/{index} was evicted");
             }
         }
         // The services of others may not be kept away from nodes with room either.

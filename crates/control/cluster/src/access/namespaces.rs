@@ -48,7 +48,7 @@ pub fn changes_outside(before: Option<&Spec>, after: &Spec, namespaces: &BTreeSe
         found.push("the mesh".into());
     }
     if before.push != *push {
-        found.push("the rules for pushes".into());
+        found.push("the push rules".into());
     }
     found.extend(differing(&before.bases, bases).map(|name| format!("base {name}")));
     found.extend(differing(&before.nodes, nodes).map(|name| format!("node {name}")));
@@ -66,7 +66,7 @@ pub fn changes_outside(before: Option<&Spec>, after: &Spec, namespaces: &BTreeSe
             match &service.namespace {
                 Some(namespace) if namespaces.contains(namespace) => continue,
                 Some(_) => found.push(format!("service {name}")),
-                None => found.push(format!("service {name}, which is of no namespace")),
+                None => found.push(format!("service {name}, which has no namespace")),
             }
             break;
         }
@@ -77,7 +77,7 @@ pub fn changes_outside(before: Option<&Spec>, after: &Spec, namespaces: &BTreeSe
             match &job.namespace {
                 Some(namespace) if namespaces.contains(namespace) => continue,
                 Some(_) => found.push(format!("job {name}")),
-                None => found.push(format!("job {name}, which is of no namespace")),
+                None => found.push(format!("job {name}, which has no namespace")),
             }
             break;
         }

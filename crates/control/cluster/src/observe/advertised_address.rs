@@ -9,7 +9,7 @@ use crate::State;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AddressRejection {
     /// A URL is without TLS.
-    #[error("{0} is not secured, and the agents of this cluster are reached over https")]
+    #[error("invalid agent URL {0}: this cluster requires https")]
     Plain(AgentUrl),
     /// Its address is declared for another node.
     #[error("{address} is declared as the address of node {other}; give {node} its own with --address")]
@@ -51,7 +51,7 @@ pub fn check_advertised_address(state: &State, node: &Name, heartbeat: &mut Hear
     let mut elsewhere = Vec::new();
     for (what, url) in [("API", &mut heartbeat.api), ("cache", &mut heartbeat.cache)] {
         if let Some(foreign) = url.take_if(|url| !is_own(url)) {
-            elsewhere.push(format!("its {what} is not used: {foreign} is not at its address {address}"));
+            elsewhere.push(format!("ignoring its {what}: {foreign} does not match the node's address {address}"));
         }
     }
     if !elsewhere.is_empty() {

@@ -43,7 +43,7 @@ impl Budget {
         }
         Some(match std::mem::take(&mut self.dropped) {
             0 => message,
-            dropped => format!("{message} ({dropped} events of this node before this one were left out)"),
+            dropped => format!("{message} ({dropped} earlier events of this node were dropped by the rate limit)"),
         })
     }
 

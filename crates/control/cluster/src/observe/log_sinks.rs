@@ -31,19 +31,19 @@ pub(super) fn events<'o>(
         let mut add = |message: String| events.push((sink.clone(), message));
         match (&was.failure, &is.failure) {
             (None, Some(reason)) if !known(|other| other.failure.is_some()) => {
-                add(format!("gets nothing from {node}: {reason}"));
+                add(format!("delivery from {node} is failing: {reason}"));
             }
             (Some(_), None) if !known(|other| other.failure.is_some()) => {
-                add("gets the output of all nodes again".into())
+                add("delivery recovered on all nodes".into())
             }
             _ => {}
         }
         if was.refused == 0 && is.refused > 0 && !known(|other| other.refused > 0) {
             let reason = is.refusal.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
-            add(format!("refuses lines of {node}{reason}"));
+            add(format!("rejected log lines from {node}{reason}"));
         }
         if was.lost == Bytes::default() && is.lost > Bytes::default() {
-            add(format!("has not got all output of {node}, which keeps it for a limited time"));
+            add(format!("missed log lines from {node}: they expired before delivery"));
         }
     }
     events

@@ -67,7 +67,7 @@ impl Observations {
         }
         if !std::mem::replace(&mut observed.predecessors.reported, true) {
             let message =
-                "two agents run under this name, perhaps because a machine was copied; the earlier one is refused";
+                "two agents use this node name, perhaps because a machine was cloned; the older one is rejected";
             self.add_event(EventKind::Node, format!("node {node}"), message.into());
         }
         true

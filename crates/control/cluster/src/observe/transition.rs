@@ -27,7 +27,7 @@ pub(super) fn describe(node: &Name, before: &ReplicaReport, after: &ReplicaRepor
         _ if after.restarts > before.restarts => {
             Some(format!("restarted on {node} ({} so far){because}", after.restarts))
         }
-        _ if after.memory_kills > before.memory_kills => Some(format!("still runs on {node}{because}")),
+        _ if after.memory_kills > before.memory_kills => Some(format!("still running on {node}{because}")),
         _ => None,
     }
 }

@@ -16,8 +16,8 @@ impl UnmetDependency {
     /// Returns the state of what depends on it, for people.
     pub(crate) fn words(&self) -> String {
         match self {
-            Self::Waits(what) => format!("waits for {what}"),
-            Self::Failed(why) => format!("cannot begin: {why}"),
+            Self::Waits(what) => format!("waiting for {what}"),
+            Self::Failed(why) => format!("cannot start: {why}"),
         }
     }
 }
@@ -45,27 +45,27 @@ pub(crate) fn unmet(state: &State, after: &[Dependency]) -> Option<UnmetDependen
 fn service(state: &State, name: &ServiceName) -> Option<UnmetDependency> {
     let declared = state.spec.as_ref().and_then(|spec| spec.services.get(name));
     let Some((record, declared)) = state.services.get(name).zip(declared) else {
-        return Some(UnmetDependency::Failed(format!("there is no service {name}")));
+        return Some(UnmetDependency::Failed(format!("service {name} not found")));
     };
     let done = record.rollout.state == RolloutState::Done && record.rollout.to == declared.revision();
     let waits = match record.rollout.state {
         _ if done => return None,
         RolloutState::Failed | RolloutState::RolledBack | RolloutState::RollingBack => {
-            format!("the service {name}, whose rollout has failed")
+            format!("service {name}, whose rollout has failed")
         }
-        _ => format!("the service {name}"),
+        _ => format!("service {name}"),
     };
     Some(UnmetDependency::Waits(waits))
 }
 
 /// Checks a job, which is ready when its declared revision has succeeded.
 fn job(state: &State, name: &ServiceName) -> Option<UnmetDependency> {
-    let Some(record) = state.jobs.get(name) else { return Some(UnmetDependency::Waits(format!("the job {name}"))) };
+    let Some(record) = state.jobs.get(name) else { return Some(UnmetDependency::Waits(format!("job {name}"))) };
     if record.is_done() {
         return None;
     }
     if let Some(run) = record.failure() {
-        return Some(UnmetDependency::Failed(format!("the job {name} {}: {}", RunOutcome::Failed, run.message)));
+        return Some(UnmetDependency::Failed(format!("job {name} {}: {}", RunOutcome::Failed, run.message)));
     }
-    Some(UnmetDependency::Waits(format!("the job {name}")))
+    Some(UnmetDependency::Waits(format!("job {name}")))
 }

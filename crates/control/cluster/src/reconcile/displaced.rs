@@ -2,7 +2,7 @@ use icefield_placement::{Change, ChangeKind, Engine, Placement, ReplicaId};
 
 /// A replica that would have to change too, if some changes were made.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{replica} could not stay: {reason}")]
+#[error("{replica} was evicted: {reason}")]
 pub struct Displaced {
     replica: ReplicaId,
     /// The engine's explanation.

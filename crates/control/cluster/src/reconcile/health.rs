@@ -34,9 +34,9 @@ pub(super) fn evaluate(state: &State, seen: &mut Observations, config: &Config, 
     for one in &silent.nodes {
         let node = one.node;
         health.suspects.insert(node.clone());
-        let silence = || format!("not heard of for {}", one.silence);
+        let silence = || format!("no heartbeat for {}", one.silence);
         if one.leaving {
-            health.declare_lost.insert(node.clone(), "its agent has ended, and its replicas with it".into());
+            health.declare_lost.insert(node.clone(), "agent shut down and stopped its replicas".into());
         } else if !one.is_expired() {
             continue;
         } else if !is_storm && silent.together(one, config) <= Config::at_once(silent.count)
@@ -168,7 +168,7 @@ fn declare_lost(health: &mut Health, silent: &UnreachableNodes<'_>, config: &Con
         for (since, node) in due {
             health.held.remove(&node);
             let held = now - since;
-            health.declare_lost.insert(node, format!("silent, and held for {held} because others were silent too"));
+            health.declare_lost.insert(node, format!("still unreachable after failover was held for {held} for a suspected network partition"));
         }
     }
     match health.held.values().min() {
@@ -191,15 +191,14 @@ fn hold_event(before: &Health, after: &Health, nodes: usize, config: &Config) ->
             let silent = after.suspects.len();
             let hold_for = config.hold_for;
             Some(format!(
-                "{silent} of {} went silent together, so the network has probably failed, not they: held for {hold_for}, not \
-                 replaced: {}",
+                "{silent} of {} became unreachable together; suspecting a network partition, so failover is held for {hold_for}: {}",
                 count(nodes as u64, "node"),
                 names.join(", ")
             ))
         }
         (false, true) => Some(match after.declare_lost.len() {
-            0 => "no node is held any more: they answer again".into(),
-            gone => format!("no node is held any more: the last {} lost", if gone == 1 { "node was" } else { "nodes were" }),
+            0 => "failover hold lifted: the nodes are reachable again".into(),
+            gone => format!("failover hold lifted: the remaining {} declared lost", if gone == 1 { "node was" } else { "nodes were" }),
         }),
         _ => None,
     }
@@ -339,7 +338,7 @@ mod tests {
             [
                 "3 of 6 nodes went silent together, so the network has probably failed, not they: held for 30s, not replaced: \
                  n1, n2, n3",
-                "no node is held any more: they answer again",
+                "failover hold lifted: the nodes are reachable again",
             ]
         );
     }

@@ -24,9 +24,9 @@ pub(super) fn due(state: &State, seen: &Observations, config: &Config, now: Time
             .is_some_and(|observed| observed.generation == newest && !observed.replicas.contains_key(replica))
             && !may_run_elsewhere(seen, config, node, now);
         let reason = if has_stopped {
-            "it has stopped it"
+            "the replica has stopped"
         } else if now >= config.guaranteed_expiry(until(seen, inherited, node.as_str()), inherited) {
-            "its lease has run out"
+            "the lease expired"
         } else {
             continue;
         };
@@ -124,7 +124,7 @@ mod tests {
         assert_eq!(hear(&sample, &mut seen, 0, true, time(10_600)), None, "it does not belong there any more");
         assert_eq!(released(&sample, &seen, time(10_600)), None, "and has not stopped it yet");
         hear(&sample, &mut seen, 0, false, time(10_700));
-        assert_eq!(released(&sample, &seen, time(10_700)).unwrap(), "it has stopped it");
+        assert_eq!(released(&sample, &seen, time(10_700)).unwrap(), "the replica has stopped");
     }
 
     #[test]
@@ -134,10 +134,10 @@ mod tests {
         hear(&sample, &mut seen, 0, true, time(10_000));
         sample.remove("web/0");
         assert_eq!(released(&sample, &seen, time(12_619)), None);
-        assert_eq!(released(&sample, &seen, time(12_620)).unwrap(), "its lease has run out");
+        assert_eq!(released(&sample, &seen, time(12_620)).unwrap(), "the lease expired");
         let other = Observations::new(time(12_000));
         assert_eq!(released(&sample, &other, time(18_619)), None, "the promises of the leader before are unknown");
-        assert_eq!(released(&sample, &other, time(18_620)).unwrap(), "its lease has run out");
+        assert_eq!(released(&sample, &other, time(18_620)).unwrap(), "the lease expired");
     }
 
     #[test]

@@ -36,15 +36,15 @@ pub struct Search<'a> {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SearchRejection {
     /// Nothing is declared.
-    #[error("no spec has been applied yet, so there is nothing to lay out better")]
+    #[error("no spec has been applied yet, so there is nothing to rebalance")]
     NoSpec,
     /// This service has a rollout.
-    #[error("a rollout of {0} is under way; try again when it is done")]
+    #[error("a rollout of {0} is in progress; try again when it is done")]
     Rollout(ServiceName),
     /// An earlier rebalancing is not done.
     #[error(
-        "a better layout is being carried out already: {left} of {moves} moves are left; let it end, or stop it by \
-         `icefield cluster rebalance --stop`"
+        "a rebalance is already in progress: {left} of {moves} moves are left; wait for it, or stop it with `icefield cluster \
+         rebalance --stop`"
     )]
     Rebalancing {
         /// The number of its moves that are left.
@@ -161,8 +161,8 @@ fn credit(before: f64, solvers: &[SolverOutcome]) -> Option<String> {
     let cost = winner.cost?;
     let others = solvers.iter().filter(|own| !own.won).filter_map(|own| Some((own.cost?, &own.solver)));
     let lead = match others.min_by(|a, b| a.0.total_cmp(&b.0)) {
-        Some((next, solver)) if next > cost => format!(", {:.2} more than that of {solver}", next - cost),
-        Some((_, solver)) => format!(", as does that of {solver}"),
+        Some((next, solver)) if next > cost => format!(", {:.2} more than {solver}", next - cost),
+        Some((_, solver)) => format!(", tied with {solver}"),
         None => String::new(),
     };
     Some(format!("{} found the layout, which saves {:.2} points{lead}", winner.solver, before - cost))

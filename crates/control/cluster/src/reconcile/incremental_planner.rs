@@ -164,7 +164,7 @@ impl IncrementalPlanner {
                 return None;
             };
             let kind = ChangeKind::Move { from: from.clone(), to: to.clone() };
-            let reason = format!("{from} has no room for its new size");
+            let reason = format!("{from} lacks the capacity for its new size");
             (to.node != *from && !crowded.contains(&to.node)).then(|| Change {
                 replica: change.replica.clone(),
                 kind,

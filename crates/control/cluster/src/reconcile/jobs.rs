@@ -34,9 +34,9 @@ pub(crate) fn run_waits_for(state: &State, name: &ServiceName) -> Option<String>
         return Some(unmet.words());
     }
     if let Some((replica, node)) = state.holders.of_service(name).next() {
-        return Some(format!("waits until {node} has surely stopped {replica}"));
+        return Some(format!("waiting for {node} to stop {replica} or for its lease to expire"));
     }
-    (run.failures > 0).then(|| format!("tries again after a pause of {}", job.backoff_after(run.failures)))
+    (run.failures > 0).then(|| format!("retrying after a backoff of {}", job.backoff_after(run.failures)))
 }
 
 /// Returns the time of a run's next attempt.
@@ -115,7 +115,7 @@ impl JobView<'_> {
         Some(match &self.record.run {
             None => JobStep::Start { cause: RunCause::Schedule, revision, next: Some(due) },
             Some(run) => {
-                let skips = Some(format!("a run that was due is skipped: run {} is still under way", run.number));
+                let skips = Some(format!("scheduled run skipped: run {} is still in progress", run.number));
                 JobStep::Next { due, skips }
             }
         })
@@ -152,5 +152,5 @@ impl JobView<'_> {
 }
 
 fn late(deadline: Millis) -> String {
-    format!("it was not done within {deadline}")
+    format!("deadline of {deadline} exceeded")
 }

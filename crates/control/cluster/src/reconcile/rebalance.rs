@@ -32,6 +32,6 @@ pub(super) fn due(
     if !changes.is_empty() {
         return Some(Command::Place { at: now, seen: state.version, changes });
     }
-    let reason = "there is no room to move them one after the other";
+    let reason = "not enough spare capacity to move the replicas one at a time";
     (!waits).then(|| Command::Rebalance { at: now, step: RebalanceStep::End { reason: reason.into() } })
 }

@@ -37,7 +37,7 @@ fn stranded<'a>(
     replicas.map(move |replica| Change {
         replica: replica.clone(),
         kind: ChangeKind::Remove { from: node.clone() },
-        reason: format!("the disk of {node} is full, and it does not run there"),
+        reason: format!("cannot start on {node}, whose disk is full"),
     })
 }
 

@@ -67,7 +67,7 @@ pub(crate) fn assignment(node: &str, version: &str) -> Assignment {
 pub(crate) fn refusal(applied: Applied) -> String {
     match applied {
         Applied::Rejected(refusal) => refusal.to_string(),
-        other => panic!("it was not refused: {other:?}"),
+        other => panic!("expected a rejection, got {other:?}"),
     }
 }
 

@@ -55,7 +55,7 @@ fn rollout(view: &BaseView<'_>, record: &BaseRecord) -> RolloutStatus {
         RolloutState::Done if held > 0 => {
             let first: Vec<String> =
                 view.left_behind().take(3).map(|(node, reason)| format!("{node} {reason}")).collect();
-            let mut message = format!("{held} of its nodes keep another system: {}", first.join(", "));
+            let mut message = format!("{held} of its nodes remain on another system: {}", first.join(", "));
             if held > view.count(NodeProgress::Away) {
                 message += &format!("; `icefield rollout retry base/{}` switches them", view.name);
             }

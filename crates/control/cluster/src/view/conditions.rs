@@ -68,14 +68,14 @@ pub(super) fn sorted(mut conditions: Vec<Condition>) -> Vec<Condition> {
 pub fn quorum_lost(server: &str) -> Condition {
     let message = format!("quorum lost: {server} cannot reach a leader, so nothing is deployed or rescheduled");
     Condition::new(ConditionKind::QuorumLost, Page, "cluster".into(), message)
-        .hint("running replicas go on; bring a majority of the servers back, or repair the network between them")
+        .hint("running replicas are unaffected; bring a majority of the servers back, or repair the network between them")
 }
 
 /// Returns the condition for a problem that the leader has found with a machine.
 pub fn machine_condition(NodeCondition { machine, since, kind }: &NodeCondition, now: Timestamp) -> Condition {
     let name = machine.name();
     let (role, effect) = match machine {
-        Identity::Server(_) => ("server", "accepts no changes"),
+        Identity::Server(_) => ("server", "rejects writes"),
         Identity::Node(_) => ("node", "gets no new replicas"),
     };
     let new = |kind, severity, what: String| {
@@ -89,7 +89,7 @@ pub fn machine_condition(NodeCondition { machine, since, kind }: &NodeCondition,
                 .hint("free some space there")
         }
         NodeConditionKind::RunawayClock { ppm } => {
-            let what = format!("has a clock that {}, and leases allow for 2%", describe_runaway(*ppm));
+            let what = format!("has a clock that {}, but leases tolerate only 2% drift", describe_runaway(*ppm));
             new(ConditionKind::ClockSkew, Ticket, what)
                 .hint("check its time daemon and hypervisor, or the leader's if many nodes report this")
         }
@@ -153,7 +153,7 @@ fn lost(node: &NodeStatus) -> Option<Condition> {
     let name = &node.name;
     let new = |message| Condition::new(ConditionKind::NodeLost, Ticket, format!("node/{name}"), message);
     Some(match node.returns {
-        Some(_) => new(format!("node {name} is back, but was lost too often")).hint("it gets replicas after a backoff"),
+        Some(_) => new(format!("node {name} is back, but is flapping")).hint("it becomes schedulable after a backoff"),
         None => new(format!("node {name} is lost"))
             .hint(format!("bring it back, or `icefield node remove {name}` if it is gone for good")),
     })
@@ -233,7 +233,7 @@ fn failed_job(job: &JobStatus) -> Option<Condition> {
     // A run of another revision says nothing about a job that runs once.
     let is_current = |revision| revision == job.revision || job.schedule.is_some();
     let run = job.last.as_ref().filter(|run| run.outcome == Some(RunOutcome::Failed) && is_current(run.revision))?;
-    let message = format!("run {} of the job {name} has failed: {}", run.number, run.message);
+    let message = format!("run {} of job {name} has failed: {}", run.number, run.message);
     let condition = Condition::new(ConditionKind::JobFailed, Ticket, format!("job/{name}"), message);
     Some(Condition { since: run.ended, ..condition.hint(format!("see `icefield job history {name}`")) })
 }
@@ -251,10 +251,10 @@ fn overdue_job(job: &JobStatus, now: Timestamp) -> Option<Condition> {
     } else {
         return None;
     };
-    let message = format!("run {} of the job {name} {what}", run.number);
+    let message = format!("run {} of job {name} {what}", run.number);
     Some(
         Condition::new(ConditionKind::JobOverdue, Ticket, format!("job/{name}"), message)
             .since(run.asked)
-            .hint(format!("`icefield job cancel {name}` ends it")),
+            .hint(format!("cancel it with `icefield job cancel {name}`")),
     )
 }

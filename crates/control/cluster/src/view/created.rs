@@ -53,9 +53,9 @@ pub(super) fn service(service: &Service) -> String {
 pub(super) fn log_sink(sink: &LogSink) -> String {
     let services: Vec<String> = sink.services.iter().map(ToString::to_string).collect();
     match (&sink.namespace, services.is_empty()) {
-        (_, false) => format!("gets the output of {}", services.join(", ")),
-        (Some(namespace), true) => format!("gets the output of namespace {namespace}"),
-        (None, true) => "gets all output".into(),
+        (_, false) => format!("receives the logs of {}", services.join(", ")),
+        (Some(namespace), true) => format!("receives the logs of namespace {namespace}"),
+        (None, true) => "receives all logs".into(),
     }
 }
 

@@ -23,7 +23,7 @@ pub(super) fn nodes(state: &State, seen: &Observations) -> Vec<NodeStatus> {
     for name in state.unseen_nodes() {
         let node = nodes.entry(name.clone()).or_insert_with(|| unseen_node(name));
         node.enrolled = true;
-        node.message = Some("has a certificate, and its agent has not been heard of yet".into());
+        node.message = Some("has a certificate, but its agent has not sent a heartbeat yet".into());
     }
     nodes.into_values().collect()
 }
@@ -84,7 +84,7 @@ fn declared_node(state: &State, seen: &Observations, declared: &FleetNode<'_>) -
     };
     let mut node = seen_node(state, seen, record, node);
     if record.is_some_and(|record| record.removed) {
-        node.message = Some("was removed; it is still declared, and waits for another machine of its name".into());
+        node.message = Some("was removed but is still declared; waiting for a machine to join under its name".into());
     }
     node
 }
@@ -124,7 +124,7 @@ fn seen_node(state: &State, seen: &Observations, record: Option<&NodeRecord>, mu
     if let Some(observed) = seen.node(node.name.as_str()) {
         node.applied = Some(observed.generation);
         node.message = match observed.handing_over {
-            true => Some("its agent has ended, and another one is to take over".into()),
+            true => Some("agent exited for a handover; waiting for the new agent".into()),
             false => observed.message.clone().map(Into::into),
         };
         node.clock = observed.clock.as_deref().cloned();
@@ -133,10 +133,10 @@ fn seen_node(state: &State, seen: &Observations, record: Option<&NodeRecord>, mu
     }
     node.returns = seen.health().flapping.get(&node.name).copied();
     if state.unreachable.contains_key(&node.name) || seen.reachability.is_unreachable(&node.name) {
-        node.message = Some("unreachable: its machine does not answer".into());
+        node.message = Some("unreachable: the machine does not respond".into());
     }
     if seen.health().held.contains_key(&node.name) {
-        node.message = Some("silent together with many others: held, so its replicas are not moved yet".into());
+        node.message = Some("suspected network partition: failover is held, so its replicas are not rescheduled yet".into());
     }
     node
 }

@@ -92,13 +92,13 @@ fn placed_row(state: &State, seen: &Observations, replica: &ReplicaId, assignmen
         return pending(format!("{node} is lost"));
     }
     let Some(observed) = seen.node(node.as_str()) else {
-        return pending(format!("{node} has not been heard of since this server leads"));
+        return pending(format!("no heartbeat from {node} since the leader election"));
     };
     let mut row = match seen.report(node.as_str(), replica) {
-        None => pending(format!("{node} has not taken it up yet")),
+        None => pending(format!("{node} has not applied it yet")),
         Some(report) if report.restart != state.restart_of(replica) => ReplicaStatus {
             state: ReplicaState::Stopping,
-            message: Some("is to be restarted".into()),
+            message: Some("restart pending".into()),
             ..reported_row(node, report, assignment.ports.clone())
         },
         Some(report) => reported_row(node, report, assignment.ports.clone()),
@@ -127,7 +127,7 @@ fn waits_for_data(state: &State, replica: &ReplicaId) -> Option<String> {
         return Some(problem.to_string());
     }
     let is_stateful = state.placed_unit(replica).is_some_and(|unit| !unit.volumes.is_empty());
-    (is_stateful && state.recovery.is_some()).then(|| "waits until the cluster has recovered from its restore".into())
+    (is_stateful && state.recovery.is_some()).then(|| "waiting until the cluster has recovered from its restore".into())
 }
 
 fn reported_row(node: &Name, report: &ReplicaReport, ports: BTreeMap<Name, u16>) -> ReplicaStatus {
@@ -154,7 +154,7 @@ fn orphan_row(state: &State, seen: &Observations, node: &Name, report: &ReplicaR
     }
     row.state = ReplicaState::Stopping;
     if state.unreachable.get(node).is_some_and(|evacuation| evacuation.replicas.contains_key(&report.replica)) {
-        row.message = Some(format!("{node} is unreachable; this one may stay if {node} returns within its lease"));
+        row.message = Some(format!("{node} is unreachable; this replica may be kept if {node} returns within its lease"));
     }
     row
 }
@@ -165,7 +165,7 @@ fn unplaced_row(
     replica: &ReplicaId,
     record: Option<&ServiceRecord>,
 ) -> ReplicaStatus {
-    let held = state.holders.get(replica).map(|node| format!("waits until {node} has surely stopped it"));
+    let held = state.holders.get(replica).map(|node| format!("waiting for {node} to stop it or for its lease to expire"));
     let message = waits_for_data(state, replica).or_else(|| fits_nowhere(seen, replica)).or(held);
     ReplicaStatus {
         index: replica.index,

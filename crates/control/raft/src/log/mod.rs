@@ -74,7 +74,7 @@ impl LogFiles {
             && let Err(error) = self.remove_obsolete()
         {
             // The changes are on the disk. If this failed, the caller would write them a second time.
-            tracing::warn!(%error, "old files of the log cannot be removed; the next purge tries again");
+            tracing::warn!(%error, "cannot remove old Raft log files; retrying at the next purge");
         }
         Ok(())
     }

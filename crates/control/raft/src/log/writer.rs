@@ -100,7 +100,7 @@ impl LogWriter {
             },
         };
         if let Err(error) = ended {
-            tracing::warn!(error, "the log's writer did not end well");
+            tracing::warn!(error, "the Raft log writer did not shut down cleanly");
         }
     }
 
@@ -192,7 +192,7 @@ impl Write {
             done.complete(self.result.clone().map_err(io::Error::other));
         }
         if let Err(error) = disk.mark() {
-            tracing::warn!(%error, "the last write's number cannot be recorded; damage to that write may go unnoticed");
+            tracing::warn!(%error, "cannot record the last write's sequence number; corruption of that write may go undetected");
         }
     }
 }

@@ -104,20 +104,20 @@ impl BaseView<'_> {
         if let Some(report) = member.report {
             match report.state {
                 SystemState::RolledBack => {
-                    return Some(format!("{node} went back by itself{}", because(&report.message)));
+                    return Some(format!("{node} rolled back automatically{}", because(&report.message)));
                 }
-                SystemState::Failed => return Some(format!("{node} could not come to it{}", because(&report.message))),
+                SystemState::Failed => return Some(format!("{node} failed to switch{}", because(&report.message))),
                 _ => {}
             }
         }
         self.is_past_deadline(member).then(|| {
             let stands = match member.report {
-                None => "its agent has not taken it up".to_owned(),
+                None => "its agent has not applied it".to_owned(),
                 Some(report) => format!("{}{}", report.state, because(&report.message)),
             };
             let within = self.readiness_deadline();
-            let unhealthy_replica = self.unhealthy_replica(member).map_or(String::new(), |replica| format!("; {replica} does not do well"));
-            format!("{node} did not prove itself within {within} ({stands}{unhealthy_replica})")
+            let unhealthy_replica = self.unhealthy_replica(member).map_or(String::new(), |replica| format!("; {replica} is unhealthy"));
+            format!("{node} did not become ready within {within} ({stands}{unhealthy_replica})")
         })
     }
 

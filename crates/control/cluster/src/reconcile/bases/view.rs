@@ -123,7 +123,7 @@ impl<'a> BaseView<'a> {
             let reason = match member.progress {
                 NodeProgress::Held => "was rolled back",
                 NodeProgress::Away => "is lost",
-                _ if self.has_drifted(member) => "was switched by hand",
+                _ if self.has_drifted(member) => "was switched manually",
                 _ => return None,
             };
             Some((member.node, reason))

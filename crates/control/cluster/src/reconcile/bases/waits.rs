@@ -13,45 +13,45 @@ pub(crate) fn base_waits_for(view: &BaseView<'_>) -> Option<String> {
     if rollout.phase == RolloutPhase::Held {
         return Some(match view.update.kind {
             Strategy::Canary { wait: Wait::Hold(time), .. } => {
-                format!("the trial succeeded; goes on after {time}")
+                format!("canaries are healthy; continuing after {time}")
             }
-            _ => format!("the trial succeeded; `icefield rollout promote base/{name}` continues it"),
+            _ => format!("canaries are healthy; `icefield rollout promote base/{name}` continues it"),
         });
     }
     if view.members.is_empty() {
-        return Some("waits for a node to join".into());
+        return Some("waiting for a node to join".into());
     }
     if let Some(member) = view.members.iter().find(|member| member.progress == NodeProgress::InProgress) {
         let node = member.node;
         let left = view.state.placed.on_node(node.as_str()).count();
         return Some(match member.report {
             Some(report) if report.state == SystemState::NeedsReboot && left > 0 => {
-                format!("waits for {node} to be drained for its reboot: {left} left")
+                format!("waiting for {node} to drain before its reboot: {left} left")
             }
             Some(report) if report.state == SystemState::Active => match view.unhealthy_replica(member) {
                 Some(replica) => {
-                    format!("waits for {replica} on {node} to have been healthy for {}", view.update.healthy_for)
+                    format!("waiting for {replica} on {node} to stay healthy for {}", view.update.healthy_for)
                 }
-                None => format!("waits for {node}"),
+                None => format!("waiting for {node}"),
             },
-            Some(report) if report.message.is_empty() => format!("waits for {node} ({})", report.state),
-            Some(report) => format!("waits for {node} ({}: {})", report.state, report.message),
-            None => format!("waits for {node} to take it up"),
+            Some(report) if report.message.is_empty() => format!("waiting for {node} ({})", report.state),
+            Some(report) => format!("waiting for {node} ({}: {})", report.state, report.message),
+            None => format!("waiting for {node} to apply the new system"),
         });
     }
     if let Some(other) = view.stopped_by() {
-        return Some(format!("waits for base {other}, which was changed together with it"));
+        return Some(format!("waiting for base {other}, which changed in the same apply"));
     }
     if let Some(node) = view.fleet.moving.keys().next() {
-        return Some(format!("waits for {node} to finish its switch"));
+        return Some(format!("waiting for {node} to finish its switch"));
     }
     let mut old = view.members.iter().filter(|member| member.progress == NodeProgress::Old);
     if let Some(member) = old.find(|member| !view.keeps_quorum(member.node, &[])) {
-        return Some(format!("waits for more servers: without {}, they would lose their quorum", member.node));
+        return Some(format!("waiting for more servers: without {}, quorum would be lost", member.node));
     }
     if !view.seen.health().held.is_empty() {
-        return Some("waits for the nodes that went silent together to answer or to be declared lost".into());
+        return Some("waiting for the partitioned nodes to reconnect or be declared lost".into());
     }
     let unknown = view.members.iter().find(|member| member.progress == NodeProgress::Unknown)?;
-    Some(format!("waits to hear of {}", unknown.node))
+    Some(format!("waiting for a heartbeat from {}", unknown.node))
 }

@@ -20,7 +20,7 @@ pub enum LayoutError {
     #[error(transparent)]
     Refused(#[from] SearchRejection),
     /// The problem of this state version is not the current one.
-    #[error("the layout is stale: the spec, the nodes or the placement are not those of version {0}; search again")]
+    #[error("the layout is stale: the spec, the nodes or the placement changed since version {0}; search again")]
     Stale(StateVersion),
     /// It has the wrong length, or names a node that does not exist.
     #[error("malformed layout: {0}")]

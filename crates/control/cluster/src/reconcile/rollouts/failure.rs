@@ -30,7 +30,7 @@ impl RolloutView<'_> {
         let node = |replica: &ReplicaView<'_>| replica.assignment.map(|assignment| assignment.node.clone());
         let shares_node = self.own.iter().any(|replica| node(replica) == node(extra));
         if self.optional_surge().is_some() && self.service.unit.ports.is_empty() && shares_node {
-            "; it ran beside the old replica, so if it listens on a fixed port, declare that in `ports`"
+            "; it ran alongside the old replica, so if it listens on a fixed port, declare that in `ports`"
         } else {
             ""
         }
@@ -87,7 +87,7 @@ impl RolloutView<'_> {
             None => {
                 match self.seen.report(assignment.node.as_str(), &replica.id).and_then(|old| old.message.as_ref()) {
                     Some(message) => format!("its agent has not started it: {message}"),
-                    None => "its agent has not taken it up".to_owned(),
+                    None => "its agent has not applied it".to_owned(),
                 }
             }
             Some(_) if replica.serves() => "healthy, but not for long enough".to_owned(),
@@ -98,13 +98,13 @@ impl RolloutView<'_> {
         };
         let health = self.record.units.get(&assignment.revision).and_then(|planned| planned.unit.health.as_ref());
         let advice = match health.filter(|health| health.grace > deadline && !replica.serves()) {
-            Some(health) => format!("; the update's deadline is shorter than the check's grace ({})", health.grace),
+            Some(health) => format!("; the update's deadline is shorter than the health check's grace ({})", health.grace),
             None if !replica.serves() && health.is_some() => {
-                "; if it only needs longer to start, a longer `grace` of its check gives it the time".into()
+                "; if it is only slow to start, raise the `grace` of its health check".into()
             }
             None => String::new(),
         };
-        Some(format!("{} on {} did not prove itself within {deadline} ({what}){advice}", replica.id, assignment.node))
+        Some(format!("{} on {} did not become ready within {deadline} ({what}){advice}", replica.id, assignment.node))
     }
 
     /// Returns the time since when `replica` has had to prove itself.
@@ -171,6 +171,6 @@ impl RolloutView<'_> {
             return None;
         }
         let because = report.message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
-        Some(format!("{} ended {} times on {}{because}", replica.id, report.restarts, assignment.node))
+        Some(format!("{} exited {} times on {}{because}", replica.id, report.restarts, assignment.node))
     }
 }

@@ -21,7 +21,7 @@ impl RolloutView<'_> {
             ReplicaView::new(self.state, self.seen, replica, service.update.healthy_for, self.now).serves()
         };
         let serving = own.iter().filter(|index| serves(index)).count();
-        let waits = || UnmetDependency::Waits(format!("the service {name}, of which {serving} of {} serve", own.len()));
+        let waits = || UnmetDependency::Waits(format!("service {name} ({serving} of {} replicas ready)", own.len()));
         (serving < own.len()).then(waits)
     }
 }

@@ -32,9 +32,9 @@ impl RolloutView<'_> {
             }
             RolloutPhase::Held => {
                 return Some(match self.wait() {
-                    Wait::Hold(time) => format!("the trial succeeded; goes on after {time}"),
+                    Wait::Hold(time) => format!("new replicas are healthy; continuing after {time}"),
                     Wait::Promotion => {
-                        format!("the trial succeeded; `icefield rollout promote {}` continues it", self.name)
+                        format!("new replicas are healthy; `icefield rollout promote {}` continues it", self.name)
                     }
                 });
             }
@@ -45,12 +45,12 @@ impl RolloutView<'_> {
         }
         match self.optional_surge() {
             Some(OptionalSurge::WaitsFor(other)) => {
-                Some(format!("waits for room for an extra replica, until the rollout of {other} has ended"))
+                Some(format!("waiting for the rollout of {other} to free capacity for a surge replica"))
             }
             // Before its first step, room may have become free since the last placement.
             Some(OptionalSurge::NoCapacity) if !rollout.advanced.is_empty() => {
                 let waits = self.awaited_replica(&[]).map(|waits| format!("; {waits}")).unwrap_or_default();
-                Some(format!("replaces replicas in place, because an extra one fits on no node{waits}"))
+                Some(format!("replacing replicas in place, because a surge replica fits on no node{waits}"))
             }
             Some(OptionalSurge::Possible | OptionalSurge::NoCapacity) | None => self.awaited_replica(&self.surge),
         }
@@ -64,9 +64,9 @@ impl RolloutView<'_> {
             |replica: &&ReplicaView<'_>| matches!(replica.health, ReplicaHealth::Down | ReplicaHealth::Nowhere);
         if let Some(waiting) = all().find(is_down).or_else(|| all().find(|replica| !replica.serves())) {
             let last = waiting.report.map_or(ReplicaState::Pending, |report| report.state);
-            return Some(format!("waits for {} ({last})", waiting.id));
+            return Some(format!("waiting for {} ({last})", waiting.id));
         }
         let healthy = all().find(|replica| replica.health == ReplicaHealth::Healthy)?;
-        Some(format!("waits for {} to have been healthy for {}", healthy.id, self.healthy_for))
+        Some(format!("waiting for {} to stay healthy for {}", healthy.id, self.healthy_for))
     }
 }

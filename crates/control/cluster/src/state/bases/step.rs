@@ -366,7 +366,7 @@ fn finish(record: &mut BaseRecord, at: Timestamp) -> RolloutEvent {
 fn fail(record: &mut BaseRecord, base: &Base, reason: &str, at: Timestamp) -> RolloutEvent {
     let version = RolloutTarget::System(record.target.clone());
     let message = match record.rollout.state {
-        RolloutState::RollingBack => format!("{}; going back failed: {reason}", record.rollout.message),
+        RolloutState::RollingBack => format!("{}; rollback failed: {reason}", record.rollout.message),
         _ => reason.to_owned(),
     };
     let is_back = record.rollout.state == RolloutState::RollingBack;
@@ -462,7 +462,7 @@ fn undo(record: &mut BaseRecord, name: &Name, at: Timestamp) -> Result<RolloutEv
     let Some(to) = to else { return Err(RolloutRejection::NoRollbackTarget { subject: subject(), current }) };
     let back_to = RolloutTarget::System(to.clone());
     record.good = Some(to.clone());
-    go_to(record, to, "it was undone".into(), at);
+    go_to(record, to, "undone by a user".into(), at);
     Ok(RolloutEvent::Undone { version: current, back_to })
 }
 

@@ -65,7 +65,7 @@ impl Command {
             }
             Self::SetGitopsSource { change, .. } => {
                 let url = change.source.as_ref().map_or("nothing", |source| source.url.as_str());
-                Some(format!("{}, follows {url}", StackName::describe(change.stack.as_ref())))
+                Some(format!("{}, GitOps source {url}", StackName::describe(change.stack.as_ref())))
             }
             Self::Node { node, action, .. } => Some(format!("node {node}, {}", word(*action))),
             Self::Volume { step, .. } => Some(match step {
@@ -75,7 +75,7 @@ impl Command {
                 VolumeStep::Remove(removal) => format!("volumes of {} on {}, removed", removal.owner, removal.node),
                 VolumeStep::Move { owner, node } => format!("volumes of {owner}, to {node}"),
                 VolumeStep::CompleteMove { replica, .. } | VolumeStep::AbortMove { replica, .. } => {
-                    format!("volumes of {replica}, their move")
+                    format!("volumes of {replica}, move")
                 }
                 VolumeStep::Sync { .. } | VolumeStep::Resume { .. } => return None,
             }),

@@ -62,23 +62,23 @@ impl NodeConditionEvent {
 
     pub(super) fn message(&self, machine: &Identity) -> String {
         match self {
-            Self::Unreachable => "does not answer".into(),
-            Self::Reachable { after } => format!("answers again, after {}", span(*after)),
+            Self::Unreachable => "not responding".into(),
+            Self::Reachable { after } => format!("responding again after {}", span(*after)),
             Self::FullDisk(disk) => {
                 let until = match machine {
-                    Identity::Server(_) => "takes no changes",
+                    Identity::Server(_) => "rejects writes",
                     Identity::Node(_) => "gets no new replicas",
                 };
-                format!("its disk is nearly full ({disk}): it {until} until there is space")
+                format!("disk is nearly full ({disk}): {until} until space is freed")
             }
-            Self::FreeDisk => "its disk has space again".into(),
+            Self::FreeDisk => "disk has free space again".into(),
             Self::CertificateExpiring { left } => match left.get() / (24 * 3_600_000) {
-                0 => "its certificate was not renewed, and ends within a day".into(),
-                days => format!("its certificate was not renewed, and ends in {}", count(days, "day")),
+                0 => "certificate was not renewed and expires within a day".into(),
+                days => format!("certificate was not renewed and expires in {}", count(days, "day")),
             },
-            Self::Renewed => "its certificate is renewed".into(),
-            Self::RunawayClock { ppm } => format!("its clock {}; leases allow for 2%", describe_runaway(*ppm)),
-            Self::SteadyClock => "its clock keeps pace again".into(),
+            Self::Renewed => "certificate renewed".into(),
+            Self::RunawayClock { ppm } => format!("clock {}; leases tolerate 2% drift", describe_runaway(*ppm)),
+            Self::SteadyClock => "clock drift is back within tolerance".into(),
         }
     }
 }

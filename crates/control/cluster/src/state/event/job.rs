@@ -47,11 +47,11 @@ impl JobEvent {
             Self::Skipped { reason } => reason.clone(),
             Self::Begun { run, cause, revision } => {
                 let cause = match cause {
-                    RunCause::Declared => format!("revision {} was declared", revision.short()),
-                    RunCause::Schedule => "it is due by the schedule".into(),
-                    RunCause::Manual => "someone asked for it".into(),
+                    RunCause::Declared => format!("revision {} was applied", revision.short()),
+                    RunCause::Schedule => "scheduled".into(),
+                    RunCause::Manual => "triggered manually".into(),
                 };
-                format!("run {run} begins: {cause}")
+                format!("run {run} started: {cause}")
             }
             Self::AttemptFailed { reason, left } => format!("{reason}; {} left", count((*left).into(), "attempt")),
             Self::Ended { run, outcome, reason } => format!("run {run} {outcome}{}", because(reason)),

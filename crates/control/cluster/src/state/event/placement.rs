@@ -59,8 +59,8 @@ impl PlacementEvent {
             Self::Moved { from, to, reason } => format!("moved from {from} to {to}{}", because(reason)),
             Self::Replaced { node, reason } => format!("replaced on {node}{}", because(reason)),
             Self::Removed { node, reason } => format!("removed from {node}{}", because(reason)),
-            Self::Restarted { node } => format!("restarted on {node}: someone asked for it"),
-            Self::Released { node, reason } => format!("given up by {node}: {reason}"),
+            Self::Restarted { node } => format!("restarted on {node}: requested by a user"),
+            Self::Released { node, reason } => format!("released by {node}: {reason}"),
         }
     }
 }

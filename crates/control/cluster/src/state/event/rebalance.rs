@@ -51,22 +51,22 @@ impl RebalanceEvent {
             Self::Done { done, moves } if done == moves => format!("done: {}", count((*moves).into(), "move")),
             Self::Done { done, moves } => format!("done: {done} of {moves} moves; the others were no longer needed"),
             Self::Ended { left, moves, reason } => {
-                let reason = reason.as_deref().unwrap_or("another spec was put in force");
-                format!("ended with {left} of {moves} moves undone: {reason}")
+                let reason = reason.as_deref().unwrap_or("a new spec was applied");
+                format!("aborted with {left} of {moves} moves remaining: {reason}")
             }
             Self::Reserved { held, planned } if held == planned => {
-                format!("room is reserved for {}", count((*held).into(), "expected replica"))
+                format!("reserved capacity for {}", count((*held).into(), "expected replica"))
             }
             Self::Reserved { held, planned } => {
-                format!("room is reserved for {held} of {planned} expected replicas; that of the others is taken")
+                format!("reserved capacity for {held} of {planned} expected replicas; the rest is already in use")
             }
             Self::Released { released, cause } => {
                 let reason = match cause {
-                    ReleaseCause::Expired => "the expected load has not come",
-                    ReleaseCause::Needed => "a running replica needs a node",
-                    ReleaseCause::Stopped => "the rebalancing was stopped",
+                    ReleaseCause::Expired => "the forecast load did not arrive",
+                    ReleaseCause::Needed => "a running replica needs the capacity",
+                    ReleaseCause::Stopped => "the rebalance was stopped",
                 };
-                format!("{} given up: {reason}", count((*released).into(), "reservation"))
+                format!("{} released: {reason}", count((*released).into(), "reservation"))
             }
         }
     }

@@ -102,27 +102,27 @@ impl RolloutEvent {
                 format!("rollout started: revision {} → {}", from.short(), to.short())
             }
             Self::Started { from: None, to } => format!("rollout started: {}", named(to)),
-            Self::Retried { to } => format!("rollout started again: {}", named(to)),
-            Self::Begun => "rollout begins: its dependencies are ready".into(),
-            Self::Held { wait: Some(time) } => format!("rollout held for {time}: the trial succeeded"),
-            Self::Held { wait: None } => "rollout held until someone confirms: the trial succeeded".into(),
-            Self::Continued => "rollout goes on: the trial succeeded".into(),
+            Self::Retried { to } => format!("rollout retried: {}", named(to)),
+            Self::Begun => "rollout unblocked: its dependencies are ready".into(),
+            Self::Held { wait: Some(time) } => format!("rollout baking for {time}: the new version is healthy"),
+            Self::Held { wait: None } => "rollout awaiting promotion: the new version is healthy".into(),
+            Self::Continued => "rollout promoted automatically: the new version is healthy".into(),
             Self::Switched { replicas, revision } => {
                 format!("switched to {} at revision {}", count((*replicas).into(), "new replica"), revision.short())
             }
             Self::Done { count, version } => format!("rollout done: {}", counted(*count, version)),
             Self::RolledBack { count, version } => format!("rolled back: {} again", counted(*count, version)),
             Self::Failed { version, reason, back_to: Some(back_to) } => {
-                format!("rollout of {} failed: {reason}; going back to {}", named(version), back_to.short())
+                format!("rollout of {} failed: {reason}; rolling back to {}", named(version), back_to.short())
             }
             Self::Failed { version, reason, back_to: None } => {
                 format!("rollout of {} failed: {reason}", named(version))
             }
             Self::Paused => "rollout paused".into(),
             Self::Resumed => "rollout resumed".into(),
-            Self::Promoted => "rollout promoteed: it goes on".into(),
+            Self::Promoted => "rollout promoted".into(),
             Self::Undone { version, back_to } => {
-                format!("rollout of {} undone; going back to {}", named(version), back_to.short())
+                format!("rollout of {} undone; rolling back to {}", named(version), back_to.short())
             }
             Self::RestartStarted { replicas } => format!("restart of {} started", count(*replicas, "replica")),
             Self::Restarted { replicas } => format!("restarted: {}", count(*replicas, "replica")),

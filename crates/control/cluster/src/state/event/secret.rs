@@ -38,7 +38,7 @@ impl SecretEvent {
     pub(super) fn subject(&self) -> String {
         match self {
             Self::Set { id, .. } | Self::Removed { id } => format!("secret {id}"),
-            Self::KeyCreated | Self::KeyReplaced => "key of the secrets".into(),
+            Self::KeyCreated | Self::KeyReplaced => "secrets encryption key".into(),
             Self::Granted { server } => format!("server {server}"),
         }
     }
@@ -50,12 +50,12 @@ impl SecretEvent {
                     true => String::new(),
                     false => format!("; {what} {names}"),
                 };
-                format!("set: version {version}{}{}", of("taken up by", now), of("not before the next apply by", later))
+                format!("set: version {version}{}{}", of("rolling out to", now), of("deferred until the next apply for", later))
             }
             Self::Removed { .. } => "removed".into(),
-            Self::KeyCreated => "secrets are sealed with it".into(),
-            Self::KeyReplaced => "replaced by a new one: a server that had it is gone".into(),
-            Self::Granted { .. } => "can open secrets".into(),
+            Self::KeyCreated => "created".into(),
+            Self::KeyReplaced => "rotated: a server that held it was removed".into(),
+            Self::Granted { .. } => "received the secrets encryption key".into(),
         }
     }
 }

@@ -66,7 +66,7 @@ impl SpecEvent {
                 format!("spec {} applied: {services}, {nodes}", revision.short())
             }
             Self::Scaled { from, to, declared, .. } => {
-                format!("scaled from {from} to {}; its file says {declared}", count((*to).into(), "replica"))
+                format!("scaled from {from} to {}; its spec declares {declared}", count((*to).into(), "replica"))
             }
             Self::Autoscaled(ReplicaChange { from, to, reason, .. }) => {
                 format!("scaled from {from} to {}: {reason}", count((*to).into(), "replica"))
@@ -76,9 +76,9 @@ impl SpecEvent {
                 let memory = (from.memory != to.memory).then(|| format!("memory {} → {}", from.memory, to.memory));
                 format!("{}: {reason}", cpu.into_iter().chain(memory).collect::<Vec<_>>().join(", "))
             }
-            Self::Unpinned { .. } => "its number of replicas is left to auto() again".into(),
+            Self::Unpinned { .. } => "manual scale reset: autoscaling resumed".into(),
             Self::Unscaled { replicas, .. } => {
-                format!("scaled back to the {} of its file", count((*replicas).into(), "replica"))
+                format!("scaled back to the {} of its spec", count((*replicas).into(), "replica"))
             }
         }
     }

@@ -60,18 +60,18 @@ impl SystemEvent {
 
     pub(super) fn message(&self) -> String {
         match self {
-            Self::Requested { system } => format!("to run {}", system.short()),
-            Self::Draining => "draining: it must be restarted for its system".into(),
+            Self::Requested { system } => format!("switching to {}", system.short()),
+            Self::Draining => "draining: the new system requires a reboot".into(),
             Self::Ready { system, uncordoned: false } => format!("runs {} and is healthy", system.short()),
             Self::Ready { system, uncordoned: true } => {
-                format!("runs {} and is healthy; it takes replicas again", system.short())
+                format!("runs {} and is healthy; uncordoned", system.short())
             }
-            Self::Skipped { reason } => format!("left as it is: {reason}"),
+            Self::Skipped { reason } => format!("skipped: {reason}"),
             Self::Returned { system, base } => {
-                format!("goes back to {}; it stays there until base {base} gets another system", system.short())
+                format!("rolling back to {}; pinned there until base {base} gets a new system", system.short())
             }
             Self::RolledBack { system, reason } => {
-                format!("went back by itself from {}{}", system.short(), because(reason))
+                format!("rolled back automatically from {}{}", system.short(), because(reason))
             }
             Self::Failed { system, reason } => format!("could not switch to {}{}", system.short(), because(reason)),
         }

@@ -98,21 +98,21 @@ impl TrustEvent {
 
     pub(super) fn message(&self) -> String {
         match self {
-            Self::Bootstrapped => "has its authority, and a first admin".into(),
-            Self::JoinTokenCreated { by, role, .. } => format!("made by {by}, for a {role}"),
+            Self::Bootstrapped => "bootstrapped: created the CA and the first admin".into(),
+            Self::JoinTokenCreated { by, role, .. } => format!("created by {by} for a {role}"),
             Self::JoinTokenRevoked { .. } | Self::UserRevoked { .. } => "revoked".into(),
-            Self::Joined { token, .. } => format!("has a certificate, by join token {token}"),
-            Self::Adopted { .. } => "issued itself a certificate: it has the cluster's state".into(),
-            Self::Revoked { .. } => "its certificates are no longer valid".into(),
-            Self::UserCreated { by, role, .. } => format!("made by {by}, role {role}"),
-            Self::SshKeysChanged { .. } => "has other SSH keys".into(),
-            Self::UserRotated { .. } => "replaced by a new one".into(),
+            Self::Joined { token, .. } => format!("certificate issued with join token {token}"),
+            Self::Adopted { .. } => "issued itself a certificate from its copy of the cluster state".into(),
+            Self::Revoked { .. } => "certificates revoked".into(),
+            Self::UserCreated { by, role, .. } => format!("created by {by} with role {role}"),
+            Self::SshKeysChanged { .. } => "SSH keys updated".into(),
+            Self::UserRotated { .. } => "rotated".into(),
             Self::SsoConfigured => "single sign-on configuration applied".into(),
-            Self::RotationStarted => "a new one is made known to every machine".into(),
+            Self::RotationStarted => "rotation started: distributing the new CA to all machines".into(),
             Self::RotationAdvanced { phase, without } => {
                 let done = match phase {
-                    RotationPhase::Distributing => "the new one issues certificates; every machine renews its own",
-                    RotationPhase::Renewing => "the old one is no longer trusted",
+                    RotationPhase::Distributing => "the new CA is active; all machines are renewing their certificates",
+                    RotationPhase::Renewing => "rotation complete: the old CA is no longer trusted",
                 };
                 match without.is_empty() {
                     true => done.into(),

@@ -61,39 +61,39 @@ impl VolumeEvent {
 
     pub(super) fn message(&self) -> String {
         match self {
-            Self::Attached { key, node, .. } => format!("gets its volume {key:?} on {node} back"),
-            Self::Orphaned { key, node, reason, .. } => format!("its volume {key:?} is orphaned on {node}: {reason}"),
+            Self::Attached { key, node, .. } => format!("volume {key:?} reattached on {node}"),
+            Self::Orphaned { key, node, reason, .. } => format!("volume {key:?} is orphaned on {node}: {reason}"),
             Self::Found { key, node, epoch, .. } => {
-                format!("{node} has a copy of its volume {key:?} (epoch {epoch}) that the cluster had no record of")
+                format!("found an untracked copy of volume {key:?} (epoch {epoch}) on {node}")
             }
             Self::Checked { key, node, fault: Some(fault), .. } => {
-                format!("its volume {key:?} is unavailable on {node}: {fault}")
+                format!("volume {key:?} is unavailable on {node}: {fault}")
             }
-            Self::Checked { key, node, fault: None, .. } => format!("its volume {key:?} is available on {node} again"),
+            Self::Checked { key, node, fault: None, .. } => format!("volume {key:?} is available on {node} again"),
             Self::Released { nodes, .. } => {
                 let nodes: Vec<&str> = nodes.iter().map(Name::as_str).collect();
-                format!("its volumes are released, and stay on {}", nodes.join(" and "))
+                format!("volumes released; the data remains on {}", nodes.join(" and "))
             }
-            Self::Chosen { node, .. } => format!("continues with its volumes on {node}"),
-            Self::Detachable { key, .. } => format!("its next release may drop the volume {key:?}"),
-            Self::Removed { key, node, .. } => format!("its volume {key:?} on {node} is removed"),
-            Self::TakenOver { former, node, .. } => format!("takes over the data of {former} on {node}"),
+            Self::Chosen { node, .. } => format!("now using the volumes on {node}"),
+            Self::Detachable { key, .. } => format!("volume {key:?} may be detached by the next release"),
+            Self::Removed { key, node, .. } => format!("volume {key:?} removed from {node}"),
+            Self::TakenOver { former, node, .. } => format!("adopted the volumes of {former} on {node}"),
             Self::MoveBegun { from, to, .. } => {
-                format!("its volumes move from {from} to {to}: it stops until they are copied")
+                format!("moving volumes from {from} to {to}; the replica is stopped during the copy")
             }
-            Self::Moved { from, to, .. } => format!("its volumes are on {to} now; the original stays on {from}"),
+            Self::Moved { from, to, .. } => format!("volumes moved to {to}; the original remains on {from}"),
             Self::MoveAborted { from, to, reason, .. } => {
                 let reason = match reason {
                     MoveAbort::Cancelled => "cancelled".to_owned(),
                     MoveAbort::TargetGone => format!("{to} is gone"),
-                    MoveAbort::NoCapacity => format!("{to} can no longer take it"),
+                    MoveAbort::NoCapacity => format!("the replica no longer fits on {to}"),
                     MoveAbort::OwnerChanged => "its service has changed".to_owned(),
-                    MoveAbort::NotCopied(failure) => format!("they were not copied to {to}: {failure}"),
+                    MoveAbort::NotCopied(failure) => format!("the copy to {to} failed: {failure}"),
                 };
-                format!("its volumes stay on {from}: {reason}")
+                format!("move aborted, volumes stay on {from}: {reason}")
             }
             Self::Recovered => {
-                "the recovery from the restore is over: replicas with volumes follow the spec again".into()
+                "recovery from the restore is complete: replicas with volumes are reconciled again".into()
             }
         }
     }

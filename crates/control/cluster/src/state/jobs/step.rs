@@ -245,9 +245,9 @@ impl State {
             let Some(record) = self.jobs.get(&name) else { continue };
             let other = record.run.as_ref().is_some_and(|run| run.revision != record.revision);
             match spec.jobs.get(&name) {
-                None => self.end_run(at, &name, RunOutcome::Stopped, "the job is declared no more".into()),
+                None => self.end_run(at, &name, RunOutcome::Stopped, "the job was removed from the spec".into()),
                 Some(job) if other && job.schedule.is_none() => {
-                    self.end_run(at, &name, RunOutcome::Stopped, "another revision was declared".into());
+                    self.end_run(at, &name, RunOutcome::Stopped, "superseded by a new revision".into());
                 }
                 Some(_) => {}
             }

@@ -10,7 +10,7 @@ use super::names;
 #[serde(rename_all = "kebab-case")]
 pub enum AccessRejection {
     /// A secret of another namespace, or of none.
-    #[error("{author} may change secrets of the namespaces {} alone (--namespace)", names(.allowed))]
+    #[error("{author} may only change secrets in namespaces {} (--namespace)", names(.allowed))]
     Secret {
         /// The author.
         author: String,
@@ -19,7 +19,7 @@ pub enum AccessRejection {
     },
     /// A service of another namespace, or of none.
     #[error(
-        "{author} may change services of the namespaces {} alone, and service {service} {}",
+        "{author} may only change services in namespaces {}, but service {service} {}",
         names(.allowed),
         belongs(.namespace.as_ref())
     )]
@@ -34,7 +34,7 @@ pub enum AccessRejection {
         namespace: Option<Name>,
     },
     /// A job of another namespace, or of none.
-    #[error("{author} may run jobs of the namespaces {} alone", names(.allowed))]
+    #[error("{author} may only run jobs in namespaces {}", names(.allowed))]
     Job {
         /// The author.
         author: String,
@@ -42,7 +42,7 @@ pub enum AccessRejection {
         allowed: BTreeSet<Name>,
     },
     /// A declaration or a repository of another team.
-    #[error("{author} may use the namespaces {} alone, and this needs {}", names(.allowed), .needed.as_ref().map_or("all", Name::as_str))]
+    #[error("{author} may only use namespaces {}, but this needs {}", names(.allowed), .needed.as_ref().map_or("all", Name::as_str))]
     Team {
         /// The author.
         author: String,
@@ -53,7 +53,7 @@ pub enum AccessRejection {
     },
     /// A spec that changes more than the author's namespaces.
     #[error(
-        "{author} may change services of the namespaces {} alone, and this changes {}{}",
+        "{author} may only change services in namespaces {}, but this changes {}{}",
         names(.allowed),
         .outside.join(", "),
         and_more(*.more)
@@ -71,7 +71,7 @@ pub enum AccessRejection {
 }
 
 fn belongs(namespace: Option<&Name>) -> String {
-    namespace.map_or("is in no namespace".into(), |namespace| format!("is in namespace {namespace}"))
+    namespace.map_or("has no namespace".into(), |namespace| format!("is in namespace {namespace}"))
 }
 
 fn and_more(more: u64) -> String {

@@ -7,19 +7,19 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "kebab-case")]
 pub enum GitRejection {
     /// The lease of a push or a round has ended, or another one comes first.
-    #[error("it has lost its turn, because its server did not reach the others for a while; try again")]
+    #[error("the lock expired because this server lost contact with the others; try again")]
     LockLost,
     /// Too many pushes wait for the repository.
-    #[error("too many pushes wait for this repository; try again later")]
+    #[error("too many pushes are queued for this repository; try again later")]
     QueueFull,
     /// The user has as many repositories as allowed.
-    #[error("you have {limit} repositories, which is your quota; one goes when its last branch is deleted")]
+    #[error("quota of {limit} repositories reached; delete all branches of a repository to remove it")]
     Repositories {
         /// The quota.
         limit: u32,
     },
     /// The user's pushes would take up more than allowed.
-    #[error("your repositories would take up {needed}, and your quota is {limit}; delete branches, or ask an operator")]
+    #[error("storage quota exceeded: your repositories would use {needed} of {limit}; delete branches, or ask an operator")]
     Storage {
         /// The size with this push.
         needed: Bytes,
@@ -27,19 +27,19 @@ pub enum GitRejection {
         limit: Bytes,
     },
     /// The repository has as many branches as allowed.
-    #[error("a repository has at most {limit} branches; delete some")]
+    #[error("limit of {limit} branches per repository reached; delete some")]
     Branches {
         /// The limit.
         limit: u32,
     },
     /// The team has as many stacks as allowed.
-    #[error("the team has {limit} stacks, which is its quota; delete a branch that is no longer needed")]
+    #[error("the team's quota of {limit} stacks is reached; delete a branch that is no longer needed")]
     Stacks {
         /// The quota.
         limit: u32,
     },
     /// The stack follows no branch.
-    #[error("{} follows no branch; `icefield gitops` lists those that do", StackName::describe(.0.as_ref()))]
+    #[error("{} has no GitOps source; `icefield gitops` lists all sources", StackName::describe(.0.as_ref()))]
     NoGitopsSource(Option<StackName>),
 }
 

@@ -7,13 +7,13 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "kebab-case")]
 pub enum JobRejection {
     /// The job was removed from the spec.
-    #[error("the job {job} is no longer declared")]
+    #[error("job {job} is no longer declared")]
     Undeclared {
         /// The job.
         job: ServiceName,
     },
     /// Only one run can be under way.
-    #[error("run {run} of the job {job} is still under way")]
+    #[error("run {run} of job {job} is still in progress")]
     InProgress {
         /// The job.
         job: ServiceName,
@@ -21,7 +21,7 @@ pub enum JobRejection {
         run: u64,
     },
     /// The run is for a revision that is no longer declared.
-    #[error("the job {job} is at revision {}, not {}", .declared.short(), .revision.short())]
+    #[error("job {job} is at revision {}, not {}", .declared.short(), .revision.short())]
     OtherRevision {
         /// The job.
         job: ServiceName,
@@ -31,7 +31,7 @@ pub enum JobRejection {
         revision: Revision,
     },
     /// The run is over, or its last attempt is not.
-    #[error("run {run} of the job {job} cannot make another attempt now")]
+    #[error("run {run} of job {job} cannot start another attempt now")]
     NoAttempt {
         /// The job.
         job: ServiceName,
@@ -47,19 +47,19 @@ pub enum JobRejection {
         node: Name,
     },
     /// An earlier attempt is still placed.
-    #[error("an attempt of the job {job} is still placed")]
+    #[error("an attempt of job {job} is still placed")]
     StillPlaced {
         /// The job.
         job: ServiceName,
     },
     /// The attempt has ended already.
-    #[error("{attempt} has ended already")]
+    #[error("{attempt} has already finished")]
     AttemptEnded {
         /// The attempt.
         attempt: ReplicaId,
     },
     /// The run is over.
-    #[error("run {run} of the job {job} is over")]
+    #[error("run {run} of job {job} has already finished")]
     RunEnded {
         /// The job.
         job: ServiceName,

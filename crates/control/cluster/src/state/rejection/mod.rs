@@ -46,8 +46,7 @@ pub enum Rejection {
     NotFound(#[from] NotFound),
     /// The command was decided from a state that is out of date.
     #[error(
-        "the command was decided from version {seen} of the state, and version {basis} changed something that it depends on; \
-         decide again"
+        "conflict: the command is based on state version {seen}, but version {basis} changed its inputs; try again"
     )]
     Stale {
         /// The version that the command was decided from.

@@ -14,14 +14,14 @@ pub enum NodeRejection {
         node: Name,
     },
     /// The node was removed from the cluster.
-    #[error("node {node} was removed; it joins again when its agent is started anew")]
+    #[error("node {node} was removed; restart its agent to rejoin")]
     Removed {
         /// The node.
         node: Name,
     },
     /// A node that answers is removed only when it is drained.
     #[error(
-        "node {node} {}; drain it first (`icefield node drain {node} --wait`), or remove it as it is with --force",
+        "node {node} {}; drain it first (`icefield node drain {node} --wait`), or remove it anyway with --force",
         drained(*.draining, *.replicas)
     )]
     NotDrained {
@@ -41,13 +41,13 @@ pub enum NodeRejection {
         base: Name,
     },
     /// The node was never asked to run a system, so it cannot go back to an earlier one.
-    #[error("node {node} was never asked to run a system")]
+    #[error("node {node} has no system history")]
     NoSystem {
         /// The node.
         node: Name,
     },
     /// The node has no earlier system that worked.
-    #[error("node {node} has no earlier system that worked; `icefield node history {node}` shows all")]
+    #[error("node {node} has no known-good system to roll back to; see `icefield node history {node}`")]
     NoGoodSystem {
         /// The node.
         node: Name,
@@ -57,6 +57,6 @@ pub enum NodeRejection {
 fn drained(draining: bool, replicas: u64) -> String {
     match draining {
         true => format!("is draining and still has {}", count(replicas, "replica")),
-        false => "answers and is not drained".to_owned(),
+        false => "is online and not drained".to_owned(),
     }
 }

@@ -9,25 +9,25 @@ use crate::state::SecretId;
 #[serde(rename_all = "kebab-case")]
 pub enum NotFound {
     /// No spec was applied yet.
-    #[error("no spec is in force yet; `icefield apply` puts one in force")]
+    #[error("no spec has been applied yet; run `icefield apply`")]
     Spec,
     /// A service.
-    #[error("there is no service {0}")]
+    #[error("service {0} not found")]
     Service(ServiceName),
     /// A base whose nodes run a system.
-    #[error("there is no base {0} whose nodes run a system")]
+    #[error("base {0} not found, or it declares no system")]
     Base(Name),
     /// A job.
-    #[error("there is no job {0}")]
+    #[error("job {0} not found")]
     Job(ServiceName),
     /// A node.
-    #[error("there is no node {0}; `icefield node list` shows all nodes")]
+    #[error("node {0} not found; `icefield node list` shows all nodes")]
     Node(Name),
     /// A secret.
-    #[error("there is no secret {0}; `icefield secret list` shows all secrets")]
+    #[error("secret {0} not found; `icefield secret list` shows all secrets")]
     Secret(SecretId),
     /// A join token.
-    #[error("there is no join token {0}; `icefield auth join-token list` shows all join tokens")]
+    #[error("join token {0} not found; `icefield auth join-token list` shows all join tokens")]
     JoinToken(TokenId),
     /// A person or program with a token.
     #[error("{0} has no token; `icefield auth token list` shows who has one")]

@@ -13,7 +13,7 @@ pub enum PlaceRejection {
         replica: ReplicaId,
     },
     /// A replica that is to be placed is on a node already.
-    #[error("{replica} is to be placed, and is on {node} already")]
+    #[error("cannot place {replica}: it is already on {node}")]
     AlreadyPlaced {
         /// The replica.
         replica: ReplicaId,
@@ -31,7 +31,7 @@ pub enum PlaceRejection {
         expected: Name,
     },
     /// The target node does not exist.
-    #[error("{replica} cannot be on {node}: there is no such node")]
+    #[error("cannot place {replica} on {node}: node not found")]
     NoSuchNode {
         /// The replica.
         replica: ReplicaId,
@@ -45,7 +45,7 @@ pub enum PlaceRejection {
         replica: ReplicaId,
     },
     /// The replica's volumes are on another node.
-    #[error("{replica} cannot be on {node}: its volumes tie it to {pinned_to}")]
+    #[error("cannot place {replica} on {node}: its volumes pin it to {pinned_to}")]
     Pinned {
         /// The replica.
         replica: ReplicaId,
@@ -55,7 +55,7 @@ pub enum PlaceRejection {
         pinned_to: Name,
     },
     /// Another node may still run this singleton.
-    #[error("{replica} cannot be on {node}: {holder} may still run it, and it is a singleton")]
+    #[error("cannot place {replica} on {node}: it is a singleton, and {holder} may still run it")]
     Held {
         /// The replica.
         replica: ReplicaId,
@@ -73,7 +73,7 @@ pub enum PlaceRejection {
         revision: Revision,
     },
     /// A node that is to run a singleton cannot have given it up.
-    #[error("{replica} is placed on {node}, so {node} cannot give it up")]
+    #[error("cannot release {replica}: it is still placed on {node}")]
     StillPlaced {
         /// The replica.
         replica: ReplicaId,
@@ -81,10 +81,10 @@ pub enum PlaceRejection {
         node: Name,
     },
     /// Only one rebalancing can be under way.
-    #[error("a rebalancing is under way; wait for its end or stop it first")]
+    #[error("a rebalance is already in progress; wait for it or stop it first")]
     Rebalancing,
     /// A rebalancing only moves replicas.
-    #[error("a rebalancing cannot change {replica} where it is")]
+    #[error("a rebalance can only move {replica}, not change it in place")]
     NotAMove {
         /// The replica.
         replica: ReplicaId,

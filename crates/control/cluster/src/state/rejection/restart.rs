@@ -7,31 +7,31 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "kebab-case")]
 pub enum RestartRejection {
     /// The service is scaled to zero.
-    #[error("{service} has no replicas; `icefield service scale {service} N` gives it some")]
+    #[error("{service} has no replicas; scale it up with `icefield service scale {service} N`")]
     NoReplicas {
         /// The service.
         service: ServiceName,
     },
     /// No replica of the service is on a node.
-    #[error("no replica of {service} is on a node, so there is nothing to restart")]
+    #[error("no replica of {service} is placed, so there is nothing to restart")]
     NonePlaced {
         /// The service.
         service: ServiceName,
     },
     /// The replica is on no node.
-    #[error("{replica} is on no node, so there is nothing to restart")]
+    #[error("{replica} is not placed, so there is nothing to restart")]
     NotPlaced {
         /// The replica.
         replica: ReplicaId,
     },
     /// The service was removed from the spec.
-    #[error("{service} is no longer declared; its replicas are about to end")]
+    #[error("{service} is no longer declared; its replicas are stopping")]
     Undeclared {
         /// The service.
         service: ServiceName,
     },
     /// The service is being restarted.
-    #[error("{service} is being restarted already; `icefield rollout status {service}` shows the progress")]
+    #[error("{service} is already restarting; `icefield rollout status {service}` shows the progress")]
     InProgress {
         /// The service.
         service: ServiceName,
@@ -56,7 +56,7 @@ pub enum RestartRejection {
     },
     /// A rollout waits for confirmation, or for its hold to end.
     #[error(
-        "a rollout of {service} is under way and held; `icefield service restart {service}/N` restarts one replica at once"
+        "a rollout of {service} is baking or awaiting promotion; `icefield service restart {service}/N` restarts one replica at once"
     )]
     RolloutHeld {
         /// The service.
@@ -64,8 +64,8 @@ pub enum RestartRejection {
     },
     /// A rollout is replacing the replicas anyway.
     #[error(
-        "a rollout of {service} is under way and replaces its replicas anyway; `icefield service restart {service}/N` restarts one \
-         replica at once"
+        "a rollout of {service} is in progress and replaces its replicas anyway; `icefield service restart {service}/N` restarts \
+         one replica at once"
     )]
     RollingOut {
         /// The service.

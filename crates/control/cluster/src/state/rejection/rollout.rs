@@ -10,7 +10,7 @@ use crate::state::{RolloutSubject, RolloutTarget};
 #[serde(rename_all = "kebab-case")]
 pub enum RolloutRejection {
     /// The step is for another revision than the rollout leads to.
-    #[error("{subject} goes to {}, not to {}", .target.short(), .step.short())]
+    #[error("the rollout of {subject} targets {}, not {}", .target.short(), .step.short())]
     OtherTarget {
         /// The service or base.
         subject: RolloutSubject,
@@ -20,7 +20,7 @@ pub enum RolloutRejection {
         step: Revision,
     },
     /// The rollout has ended.
-    #[error("the rollout of {subject} is over")]
+    #[error("the rollout of {subject} has already finished")]
     Over {
         /// The service or base.
         subject: RolloutSubject,
@@ -32,13 +32,13 @@ pub enum RolloutRejection {
         subject: RolloutSubject,
     },
     /// The rollout no longer waits for the dependencies of its service.
-    #[error("the rollout of {service} has begun already")]
+    #[error("the rollout of {service} has already started")]
     Begun {
         /// The service.
         service: ServiceName,
     },
     /// The rollout is held already.
-    #[error("the rollout of {subject} is held already")]
+    #[error("the rollout of {subject} is already on hold")]
     Held {
         /// The service or base.
         subject: RolloutSubject,
@@ -50,13 +50,13 @@ pub enum RolloutRejection {
         replica: ReplicaId,
     },
     /// A daemon runs once on each node, so it has no additional replicas during a rollout.
-    #[error("{service} is a daemon, which cannot have additional replicas")]
+    #[error("{service} is a daemon, which cannot have surge replicas")]
     Daemon {
         /// The service.
         service: ServiceName,
     },
     /// There would be more additional replicas than `max_surge` allows.
-    #[error("{service} may have {max} additional replicas, and has {present}")]
+    #[error("{service} allows {max} surge replicas and already has {present}")]
     TooMany {
         /// The service.
         service: ServiceName,
@@ -66,13 +66,13 @@ pub enum RolloutRejection {
         present: u64,
     },
     /// An additional replica has the index of one that exists.
-    #[error("{replica} exists already")]
+    #[error("{replica} already exists")]
     Exists {
         /// The replica.
         replica: ReplicaId,
     },
     /// None of the replicas that are to be dropped is an additional one.
-    #[error("none of these is an additional replica of {service}")]
+    #[error("none of these is a surge replica of {service}")]
     NotAdditional {
         /// The service.
         service: ServiceName,
@@ -88,37 +88,37 @@ pub enum RolloutRejection {
         replicas: u32,
     },
     /// There is no rollout that could be paused, resumed or confirmed.
-    #[error("no rollout of {subject} is under way")]
+    #[error("no rollout of {subject} is in progress")]
     NotInProgress {
         /// The service or base.
         subject: RolloutSubject,
     },
     /// The rollout waits for no confirmation.
-    #[error("the rollout of {subject} does not wait for anyone to confirm")]
+    #[error("the rollout of {subject} is not awaiting promotion")]
     NotHeld {
         /// The service or base.
         subject: RolloutSubject,
     },
     /// A rollout that is under way cannot be retried.
-    #[error("the rollout of {subject} is under way")]
+    #[error("the rollout of {subject} is in progress")]
     InProgress {
         /// The service or base.
         subject: RolloutSubject,
     },
     /// The last rollout has neither failed nor was it undone.
-    #[error("{subject} is as declared; there is nothing to try again")]
+    #[error("{subject} is up to date; nothing to retry")]
     NothingToRetry {
         /// The service or base.
         subject: RolloutSubject,
     },
     /// The rollout is being undone.
-    #[error("{subject} is going back already")]
+    #[error("{subject} is already rolling back")]
     RollingBack {
         /// The service or base.
         subject: RolloutSubject,
     },
     /// The service has the revision that it is to go back to.
-    #[error("{service} is at {} already", .revision.short())]
+    #[error("{service} is already at {}", .revision.short())]
     AlreadyAt {
         /// The service.
         service: ServiceName,
@@ -126,7 +126,7 @@ pub enum RolloutRejection {
         revision: Revision,
     },
     /// The service cannot go back to this revision, because its unit is not kept.
-    #[error("the revision {} of {service} is not kept; {}", .revision.short(), rollback_targets(.kept))]
+    #[error("revision {} of {service} is not retained; {}", .revision.short(), rollback_targets(.kept))]
     NotKept {
         /// The service.
         service: ServiceName,
@@ -136,7 +136,7 @@ pub enum RolloutRejection {
         kept: Vec<Revision>,
     },
     /// The service or base went back to its last good version after a rollout had failed.
-    #[error("{subject} is at its last good {} {} already; apply another one", .current.noun(), .current.short())]
+    #[error("{subject} is already at its last good {} {}; apply another one", .current.noun(), .current.short())]
     AtLastGood {
         /// The service or base.
         subject: RolloutSubject,
@@ -144,7 +144,7 @@ pub enum RolloutRejection {
         current: RolloutTarget,
     },
     /// There is no earlier version that was proven to work.
-    #[error("there is no good {} of {subject} before {} to go back to", .current.noun(), .current.short())]
+    #[error("no good {} of {subject} before {} to roll back to", .current.noun(), .current.short())]
     NoRollbackTarget {
         /// The service or base.
         subject: RolloutSubject,
@@ -152,7 +152,7 @@ pub enum RolloutRejection {
         current: RolloutTarget,
     },
     /// The version to go back to can be chosen for services only.
-    #[error("base {base} goes back to its last good system only")]
+    #[error("base {base} can only roll back to its last good system")]
     ChosenSystem {
         /// The base.
         base: Name,
@@ -178,7 +178,7 @@ impl RolloutRejection {
 /// Lists the revisions that a service can go back to.
 fn rollback_targets(revisions: &[Revision]) -> String {
     match revisions {
-        [] => "no revision is kept to go back to".into(),
-        some => format!("kept are {}", some.iter().map(Revision::short).collect::<Vec<_>>().join(", ")),
+        [] => "there is no revision to roll back to".into(),
+        some => format!("available revisions: {}", some.iter().map(Revision::short).collect::<Vec<_>>().join(", ")),
     }
 }

@@ -8,18 +8,18 @@ use crate::state::{SecretId, TruncatedList};
 #[serde(rename_all = "kebab-case")]
 pub enum SecretRejection {
     /// The cluster key was replaced while the value was being sealed.
-    #[error("the cluster key that secrets are sealed with has just been replaced; try again")]
+    #[error("the secrets encryption key was just rotated; try again")]
     KeyReplaced,
     /// The limit of the number of secrets is reached.
-    #[error("there are {limit} secrets already; remove some (`icefield secret rm NAME`)")]
+    #[error("limit of {limit} secrets reached; remove some (`icefield secret rm NAME`)")]
     TooMany {
         /// The limit.
         limit: u64,
     },
     /// Services or jobs use the secret.
     #[error(
-        "the secret {id} is used by {users}; apply a file in which they do not name it, or remove it with --force: their replicas \
-         cannot be started again then"
+        "secret {id} is used by {users}; apply a spec that no longer references it, or remove it with --force, after which their \
+         replicas cannot restart"
     )]
     InUse {
         /// The secret.
@@ -28,6 +28,6 @@ pub enum SecretRejection {
         users: TruncatedList<ServiceName>,
     },
     /// The secrets, their key or the CAs changed while they were being sealed again.
-    #[error("the secrets, their key or the authorities have changed meanwhile")]
+    #[error("conflict: the secrets, their encryption key or the CAs changed concurrently")]
     Changed,
 }

@@ -10,7 +10,7 @@ use crate::state::{MissingSecret, VolumeSpecError};
 pub enum SpecRejection {
     /// The spec belongs to another cluster: most likely it is the wrong file.
     #[error(
-        "this is the cluster {cluster}, and the spec is of the cluster {declared}; is it the right file? A cluster keeps its name"
+        "the spec is for cluster {declared}, but this is cluster {cluster}; check the file (a cluster cannot be renamed)"
     )]
     OtherCluster {
         /// The name of this cluster.
@@ -19,7 +19,7 @@ pub enum SpecRejection {
         declared: Name,
     },
     /// A team's stack comes before the fleet's.
-    #[error("the cluster has no machines yet; an operator declares them first, with `icefield apply FILE`")]
+    #[error("the cluster has no machines yet; an operator must declare them first with `icefield apply FILE`")]
     NoFleet,
     /// The spec declares a service or job both with and without the namespace in its name.
     #[error("{0} is declared twice")]
@@ -31,13 +31,13 @@ pub enum SpecRejection {
     #[error(transparent)]
     Volumes(VolumeSpecError),
     /// A daemon has no number of replicas that could be set.
-    #[error("{service} is a daemon: it runs once on every node that it fits on")]
+    #[error("cannot scale {service}: a daemon runs one replica on every eligible node")]
     ScaledDaemon {
         /// The service.
         service: ServiceName,
     },
     /// The service already has the number of replicas of its file.
-    #[error("{service} is not scaled: it has the {replicas} of its file")]
+    #[error("{service} is not scaled manually: it has the {replicas} of its spec")]
     NotScaled {
         /// The service.
         service: ServiceName,

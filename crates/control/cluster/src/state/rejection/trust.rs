@@ -10,54 +10,54 @@ use crate::state::TruncatedList;
 #[serde(rename_all = "kebab-case")]
 pub enum TrustRejection {
     /// The cluster was started without certificates.
-    #[error("this cluster has no certificates: it was started for this machine alone")]
+    #[error("this cluster has no certificates: it was started in local-only mode")]
     NoCertificates,
     /// The first CA was created already.
-    #[error("this cluster has an authority already")]
+    #[error("this cluster already has a CA")]
     CaExists,
     /// The CA was replaced while it was issuing a certificate.
-    #[error("the authority was replaced at this very moment; join again with the same token")]
+    #[error("the CA was rotated during the join; join again with the same token")]
     CaReplaced,
     /// Another CA issues certificates now.
-    #[error("another authority issues certificates by now")]
+    #[error("the signing CA has changed")]
     CaMismatch,
     /// Only one rotation can be under way.
-    #[error("a rotation is under way: {}", phase(*.0))]
+    #[error("a CA rotation is in progress: {}", phase(*.0))]
     Rotating(RotationPhase),
     /// The rotation has gone on or ended since.
-    #[error("the rotation is no longer in this phase")]
+    #[error("the CA rotation is no longer in this phase")]
     NotRotating,
     /// A rotation needs the keys of all machines: otherwise others could renew certificates in their names.
     #[error(
-        "the keys of {0} are not known yet, so somebody else could renew a certificate in their name; start them and try again, or \
-         remove them first (`icefield node remove NAME`, `icefield cluster member remove NAME`)"
+        "the keys of {0} are not known yet, so an impostor could renew their certificates; start them and try again, or remove \
+         them first (`icefield node remove NAME`, `icefield cluster member remove NAME`)"
     )]
     UnknownKeys(TruncatedList<Identity>),
     /// No join token has this secret.
     #[error(
-        "this join token is not known here: it was revoked, or has ended long ago, or is another cluster's; make a new one"
+        "unknown join token: it was revoked, expired long ago, or belongs to another cluster; create a new one"
     )]
     UnknownJoinToken,
     /// The join token was revoked while the machine was joining.
     #[error("this join token was revoked")]
     JoinTokenRevoked,
     /// The join token has expired.
-    #[error("this join token has ended; make a new one")]
+    #[error("this join token has expired; create a new one")]
     JoinTokenExpired,
     /// Another machine has joined with the token.
-    #[error("this join token was used already, by {by}; each machine needs one of its own")]
+    #[error("this join token was already used by {by}; each machine needs its own")]
     JoinTokenUsed {
         /// The other machine.
         by: Identity,
     },
     /// As many machines have joined with a pool's token as it allows.
-    #[error("this join token is spent: its limit of {limit} is reached; make a new one")]
+    #[error("this join token has reached its use limit of {limit}; create a new one")]
     JoinTokenSpent {
         /// The number of machines that it allows.
         limit: u32,
     },
     /// The applied spec does not declare the pool of a join token.
-    #[error("there is no pool {0}; declare it, and apply the file first")]
+    #[error("pool {0} not found; declare it and apply the file first")]
     NoPool(Name),
     /// Every name of a pool belongs to a machine.
     #[error(
@@ -78,7 +78,7 @@ pub enum TrustRejection {
         name: Name,
     },
     /// The join token is for machines of the other role.
-    #[error("this join token is for a {only}, and not for a {role}")]
+    #[error("this join token is for a {only}, not a {role}")]
     OtherRole {
         /// The role that the token is for.
         only: JoinRole,
@@ -86,7 +86,7 @@ pub enum TrustRejection {
         role: JoinRole,
     },
     /// The join token is for one machine, and that has another name.
-    #[error("this join token is for the {role} {only}, and not for {name}")]
+    #[error("this join token is for {role} {only}, not {name}")]
     OtherName {
         /// The role of both.
         role: JoinRole,
@@ -99,48 +99,49 @@ pub enum TrustRejection {
     #[error("{}", taken(.0))]
     NameTaken(Identity),
     /// The machine whose name the new one takes over has renewed its certificate while the new one was being issued.
-    #[error("a certificate was renewed at this very moment; join again with the same token")]
+    #[error("a certificate was renewed during the join; join again with the same token")]
     CertificateRenewed,
     /// The machine was removed from the cluster.
     #[error("{0} no longer belongs to this cluster")]
     NotEnrolled(Identity),
     /// Another machine has joined under this name.
-    #[error("another machine has become {0}; this one needs a new join token")]
+    #[error("the identity of {0} was taken over by another machine; this one needs a new join token")]
     Replaced(Identity),
     /// A new token has the id of another one.
-    #[error("there is a token of this id already; make another one")]
+    #[error("a token with this ID already exists; create another one")]
     TokenIdTaken,
     /// The limit of the number of join tokens is reached.
-    #[error("there are {limit} join tokens already; revoke some that are not needed")]
+    #[error("limit of {limit} join tokens reached; revoke unused ones")]
     TooManyJoinTokens {
         /// The limit.
         limit: u64,
     },
     /// A join token would be valid for too short or too long.
-    #[error("a join token is good for a second to seven days; say another --ttl")]
+    #[error("invalid --valid: a join token's TTL must be between one second and seven days")]
     JoinTokenValidity,
     /// The user has a token.
     #[error(
-        "{0} has a token already; `icefield auth token rotate {0}` gives another one, `icefield auth token revoke {0}` takes it away"
+        "{0} already has a token; replace it with `icefield auth token rotate {0}`, or revoke it with `icefield auth token revoke \
+         {0}`"
     )]
     UserExists(Name),
     /// Another user has the SSH key.
-    #[error("{0} has this SSH key already; a key belongs to one user")]
+    #[error("this SSH key already belongs to {0}; users cannot share a key")]
     SshKeyTaken(Name),
     /// The limit of the number of users is reached.
-    #[error("there are {limit} users already; revoke the tokens of some")]
+    #[error("limit of {limit} users reached; revoke unused tokens")]
     TooManyUsers {
         /// The limit.
         limit: u64,
     },
     /// An admin cannot be restricted to namespaces.
-    #[error("an admin is one of the whole cluster; leave the namespaces out, or take the role deployer")]
+    #[error("the admin role is cluster-wide; omit the namespaces, or use the deployer role")]
     RestrictedAdmin,
     /// A user's token would have expired before it is created.
-    #[error("the token would have ended already; say another --ttl")]
+    #[error("invalid --valid: the token would already be expired")]
     TokenExpired,
     /// Without this user nobody could administer the cluster.
-    #[error("{0} is the only admin; make another one first (`icefield auth token create NAME --role admin`)")]
+    #[error("{0} is the only admin; create another one first (`icefield auth token create NAME --role admin`)")]
     OnlyAdmin(Name),
     /// Users of single sign-on have no permanent tokens and no SSH keys.
     #[error(
@@ -193,7 +194,7 @@ impl TrustRejection {
 
 fn phase(phase: RotationPhase) -> &'static str {
     match phase {
-        RotationPhase::Distributing => "the new authority is being made known",
+        RotationPhase::Distributing => "the new CA is being distributed",
         RotationPhase::Renewing => "certificates are being renewed",
     }
 }
@@ -202,11 +203,11 @@ fn phase(phase: RotationPhase) -> &'static str {
 fn taken(identity: &Identity) -> String {
     match identity {
         Identity::Node(name) => format!(
-            "there is a node {name} already; if this one replaces it, use a token made for it (`icefield auth join-token create \
-             --node {name}`), else give this one another name"
+            "node {name} already exists; to replace it, use a token created for it (`icefield auth join-token create --node \
+             {name}`), otherwise choose another name"
         ),
         Identity::Server(name) => format!(
-            "there is a server {name} already; remove it first (`icefield cluster member remove {name}`), or give this one another name"
+            "server {name} already exists; remove it first (`icefield cluster member remove {name}`), or choose another name"
         ),
     }
 }

@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "kebab-case")]
 #[expect(missing_docs, reason = "the message of each variant describes it and its fields")]
 pub enum VolumeRejection {
-    #[error("{} runs on each of its nodes, so the volumes of {owner} cannot move", .owner.service)]
+    #[error("{} is a daemon, so the volumes of {owner} cannot move", .owner.service)]
     Daemon { owner: VolumeOwner },
-    #[error("{owner} has no volumes on a node's disk; `icefield volume list` shows all")]
+    #[error("{owner} has no local volumes; see `icefield volume list`")]
     NoVolumes { owner: VolumeOwner },
-    #[error("{service} has no volume {key:?} on a node's disk; `icefield volume list` shows all")]
+    #[error("{service} has no local volume {key:?}; see `icefield volume list`")]
     NoSuchKey { service: ServiceName, key: Name },
     #[error("{owner} runs on {node}; drain {node} first, or {}", stop_first(.owner))]
     InService { owner: VolumeOwner, node: Name },
@@ -34,20 +34,20 @@ pub enum VolumeRejection {
     )]
     Incomplete { owner: VolumeOwner, node: Name, key: Name },
     #[error(
-        "{newer} has a newer copy of the volumes of {owner} than {node}; --allow-outdated gives up what was written there"
+        "{newer} has a newer copy of the volumes of {owner} than {node}; --allow-outdated discards the newer writes"
     )]
     Outdated { owner: VolumeOwner, node: Name, newer: Name },
     #[error("a volume of {owner} is unavailable on {node}: {fault}")]
     Faulty { owner: VolumeOwner, node: Name, fault: VolumeFault },
-    #[error("{owner} has data in two places; choose one first with `icefield volume use {owner} NODE`")]
+    #[error("{owner} has conflicting copies of its data; choose one first with `icefield volume use {owner} NODE`")]
     Contested { owner: VolumeOwner },
     #[error("{owner} is a job, and only the volumes of replicas such as db/0 can move")]
     OfJob { owner: VolumeOwner },
     #[error("the volumes of {owner} are moving to {to}; `icefield volume cancel {owner}` stops that")]
     Moving { owner: VolumeOwner, to: Name },
-    #[error("the volumes of {owner} are on {node} already")]
+    #[error("the volumes of {owner} are already on {node}")]
     AlreadyThere { owner: VolumeOwner, node: Name },
-    #[error("no node {node} is declared and has joined; `icefield node list` shows all")]
+    #[error("node {node} is not declared or has not joined; see `icefield node list`")]
     NoSuchNode { node: Name },
     #[error("{node} is lost, so nothing can be copied from or to it")]
     NodeLost { node: Name },
@@ -64,7 +64,7 @@ pub enum VolumeRejection {
 fn stop_first(owner: &VolumeOwner) -> String {
     match owner.index {
         Some(_) => format!("stop it with `icefield service scale {} 0`", owner.service),
-        None => "wait for the end of its run".into(),
+        None => "wait for its run to finish".into(),
     }
 }
 

@@ -29,7 +29,7 @@ impl fmt::Display for MissingSecret {
         };
         write!(
             f,
-            "{}{more} {} the secret {:?}, which is not there; {} makes it",
+            "{}{more} {} secret {:?}, which does not exist; create it with {}",
             named.join(", "),
             if self.users.len() == 1 { "references" } else { "reference" },
             name.as_str(),

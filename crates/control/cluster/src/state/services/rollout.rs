@@ -264,7 +264,7 @@ impl RolledService<'_> {
         let rolls_back = self.declared.is_some_and(|declared| declared.update.rollback);
         let good = record.good.filter(|good| rolls_back && *good != record.target);
         let message = match record.rollout.state {
-            RolloutState::RollingBack => format!("{}; going back failed: {reason}", record.rollout.message),
+            RolloutState::RollingBack => format!("{}; rollback failed: {reason}", record.rollout.message),
             _ => reason.clone(),
         };
         match good {

@@ -63,12 +63,12 @@ fn line(now: Timestamp, entry: &HistoryEntry) -> String {
     }
     let what = match (changed.len(), scaled_to) {
         (_, Some(replicas)) => format!("{names} was scaled to {replicas}"),
-        (0, _) => "no service differs".to_owned(),
-        (1, _) if *more_changed == 0 => format!("service {names} differs"),
-        _ => format!("services {names} differ"),
+        (0, _) => "no service changed".to_owned(),
+        (1, _) if *more_changed == 0 => format!("service {names} changed"),
+        _ => format!("services {names} changed"),
     };
     let by = by.as_ref().map_or_else(String::new, |who| format!(" by {who}"));
-    format!("spec {} was put in force {ago}{by} (version {version}): {what}", revision.short())
+    format!("spec {} was applied {ago}{by} (version {version}): {what}", revision.short())
 }
 
 /// Says how long before `now` something happened.

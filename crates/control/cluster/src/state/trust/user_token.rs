@@ -94,9 +94,9 @@ impl Trust {
         });
         match known {
             Some((name, record, secret)) if secret.is_good(now) => Ok((name, record)),
-            Some(_) => Err("this token has ended; ask an admin for a new one"),
+            Some(_) => Err("this token has expired; ask an admin for a new one"),
             None => {
-                Err("this token is not known here: it was revoked, its session has expired, or it is another cluster's")
+                Err("unknown token: it was revoked, its session has expired, or it belongs to another cluster")
             }
         }
     }

@@ -16,8 +16,8 @@ const MAX_ORPHANS: usize = 10_000;
 pub enum VolumeSpecError {
     /// A service or job no longer declares a volume with data.
     #[error(
-        "{owner} has data in the volume {key:?} on {node}, and would start without it; keep that key in its `volumes`, or \
-         give the data up first: `icefield volume detach {} {key}`",
+        "{owner} has data in the volume {key:?} on {node}, and would start without it; keep that key in its `volumes`, or detach \
+         the volume first: `icefield volume detach {} {key}`",
         .owner.service
     )]
     Dropped {
@@ -30,7 +30,8 @@ pub enum VolumeSpecError {
     },
     /// A service claims a named volume of another one that stays declared.
     #[error(
-        "{service} claims the volume {name:?}, which {owner} has; apply a file without {owner} first, so that {service} takes it over"
+        "{service} claims the volume {name:?}, which is in use by {owner}; apply a file without {owner} first, so that {service} \
+         can adopt it"
     )]
     InUse {
         /// The service that claims it.
@@ -42,7 +43,8 @@ pub enum VolumeSpecError {
     },
     /// A replica claims a named volume, and has other data.
     #[error(
-        "{owner} claims the volume {name:?} of {former}, but has volumes of its own; `icefield volume release {owner}` gives them up"
+        "{owner} claims the volume {name:?} of {former}, but has volumes of its own; release them with `icefield volume release \
+         {owner}`"
     )]
     HasOwn {
         /// The replica that claims it.

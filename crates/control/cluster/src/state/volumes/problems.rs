@@ -64,7 +64,7 @@ impl fmt::Display for VolumeProblem<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let owner = self.owner;
         let VolumeRecord { id, key, node, epoch, .. } = self.record;
-        let release = format!("`icefield volume release {owner}` gives the data up");
+        let release = format!("`icefield volume release {owner}` abandons the data");
         match self.cause {
             Cause::Rival(rival) => {
                 let other = &rival.node;
@@ -95,10 +95,10 @@ impl fmt::Display for VolumeProblem<'_> {
                 }
             }
             Cause::NodeRemoved => {
-                write!(f, "{owner} waits for its data on {node}, which was removed; join it again, or {release}")
+                write!(f, "{owner} is waiting for its data on {node}, which was removed; rejoin the node, or {release}")
             }
             Cause::NodeUndeclared => {
-                write!(f, "{owner} waits for its data on {node}, which is not declared; declare it, or {release}")
+                write!(f, "{owner} is waiting for its data on {node}, which is not declared; declare it, or {release}")
             }
         }
     }
