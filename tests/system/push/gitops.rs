@@ -167,7 +167,7 @@ service("web", run = exec(["sleep", "1000"]), update = rolling(healthy_for = "0s
     anna.ok(&["merge", "-q", "--ff-only", "proposed"]);
     following.round("in-sync");
     cluster.until("it is as proposed", |status| {
-        service(status, "web")["desired"] == 1 && service(status, "web")["size"]["asked"]["memory"] == "64MiB"
+        service(status, "web")["desired"] == 1 && service(status, "web")["size"]["requested"]["memory"] == "64MiB"
     });
     cluster.stop();
 }

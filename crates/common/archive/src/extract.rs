@@ -172,11 +172,11 @@ mod tests {
 
     #[test]
     fn nothing_hostile_is_extracted() {
-        let home = tempfile::tempdir().unwrap();
-        let to = home.path().join("to");
+        let data_dir = tempfile::tempdir().unwrap();
+        let to = data_dir.path().join("to");
         fs::create_dir(&to).unwrap();
         let _ = extracted(&tar("../outside", b"x"), &to);
-        assert_eq!(fs::read_dir(home.path()).unwrap().count(), 1);
+        assert_eq!(fs::read_dir(data_dir.path()).unwrap().count(), 1);
         let bomb = zstd::encode_all(&tar("zeros", &vec![0; 8 << 20])[..], 1).unwrap();
         assert!(bomb.len() < 10_000);
         assert!(extracted(&bomb, &to).unwrap_err().to_string().contains("zeros"));

@@ -42,8 +42,8 @@ mod tests {
             connection.write_all(b"HTTP/1.1 200 OK\r\n\r\n").unwrap();
             while connection.write_all(&[b' '; 4096]).is_ok() {}
         });
-        let answer = Http::new(HttpOptions::default(), None).client().get(url).send().await.unwrap();
-        let body = read_body(answer, 100_000).await.unwrap();
+        let response = Http::new(HttpOptions::default(), None).client().get(url).send().await.unwrap();
+        let body = read_body(response, 100_000).await.unwrap();
         assert!((1..=100_000).contains(&body.len()), "{}", body.len());
     }
 }

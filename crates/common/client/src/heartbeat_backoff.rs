@@ -47,7 +47,7 @@ impl HeartbeatBackoff {
 
     /// Returns the timeout of the next heartbeat: a quarter of the lease, so that every server can be tried before that expires.
     /// In a large fleet it grows with each failure, because then the servers are more likely slow than gone.
-    pub fn patience(&self) -> Duration {
+    pub fn timeout(&self) -> Duration {
         let first = self.lease.map_or(Self::INITIAL_TIMEOUT, |lease| lease / 4);
         (first * if self.is_small { 1 } else { self.busy + 1 }).clamp(Self::RESPONSE_TIMEOUT.0, Self::RESPONSE_TIMEOUT.1)
     }
@@ -129,9 +129,9 @@ mod tests {
         let mut spent = Duration::ZERO;
         let mut attempts = 0;
         loop {
-            let patience = backoff.patience();
+            let time_limit = backoff.timeout();
             let leaves = backoff.should_fail_over();
-            spent += patience.max(backoff.failed(true));
+            spent += time_limit.max(backoff.failed(true));
             attempts += 1;
             if leaves {
                 return (spent, attempts);

@@ -6,17 +6,17 @@ use icefield_api::Reach;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{sleep, timeout};
 
-/// Tries a TCP handshake with `address`, a host and a port, for at most `patience`.
+/// Tries a TCP handshake with `address`, a host and a port, for at most `time_limit`.
 ///
 /// A kernel answers for a process that stands still or has ended. So silence means that the machine is off, or cut off.
-pub async fn reach(address: &str, patience: Duration) -> Reach {
-    let Ok(Ok(Some(address))) = timeout(patience, async { lookup_host(address).await.map(|mut all| all.next()) }).await
+pub async fn reach(address: &str, time_limit: Duration) -> Reach {
+    let Ok(Ok(Some(address))) = timeout(time_limit, async { lookup_host(address).await.map(|mut all| all.next()) }).await
     else {
         return Reach::Unknown;
     };
     // TCP repeats a lost packet only after a second.
     let second = async {
-        sleep(patience / 2).await;
+        sleep(time_limit / 2).await;
         handshake(address).await
     };
     let either = async {
@@ -25,7 +25,7 @@ pub async fn reach(address: &str, patience: Duration) -> Reach {
             reach = second => reach,
         }
     };
-    timeout(patience, either).await.unwrap_or(Reach::Unreachable)
+    timeout(time_limit, either).await.unwrap_or(Reach::Unreachable)
 }
 
 async fn handshake(address: SocketAddr) -> Reach {

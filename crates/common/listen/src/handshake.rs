@@ -57,11 +57,11 @@ pub(crate) async fn secure(mut stream: TcpStream, security: &Security, http2: bo
     match stream.peek(&mut first).await {
         Ok(1) if first[0] == HANDSHAKE => {}
         Ok(1) => {
-            let answer = format!(
+            let response = format!(
                 "HTTP/1.1 400 Bad Request\r\nContent-Type: application/json\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{PLAIN}",
                 PLAIN.len()
             );
-            if let Err(error) = stream.write_all(answer.as_bytes()).await {
+            if let Err(error) = stream.write_all(response.as_bytes()).await {
                 tracing::debug!(%error, "a client without TLS left before it was told");
             }
             return None;

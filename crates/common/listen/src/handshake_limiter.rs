@@ -35,9 +35,9 @@ impl HandshakeLimiter {
         if is_full {
             return false;
         }
-        let began = Instant::now();
+        let started = Instant::now();
         let permit = self.permits.acquire().await;
-        if began.elapsed() > Self::MAX_WAIT {
+        if started.elapsed() > Self::MAX_WAIT {
             return false;
         }
         tokio::task::yield_now().await;

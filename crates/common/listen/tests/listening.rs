@@ -47,11 +47,11 @@ impl Host for TestHost {
                     SLOW_REQUEST.notify_one();
                     tokio::time::sleep(Duration::from_millis(500)).await;
                 }
-                let mut answer = Response::new(Full::from("hello"));
+                let mut response = Response::new(Full::from("hello"));
                 if !is_admitted {
-                    *answer.status_mut() = StatusCode::TOO_MANY_REQUESTS;
+                    *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
                 }
-                Ok::<_, Infallible>(answer)
+                Ok::<_, Infallible>(response)
             }
         }))
     }
@@ -96,14 +96,14 @@ async fn ask(stream: &mut TcpStream, path: &str) -> String {
     if stream.write_all(format!("GET {path} HTTP/1.1\r\nhost: x\r\n\r\n").as_bytes()).await.is_err() {
         return String::new();
     }
-    let mut answer = Vec::new();
-    while !answer.ends_with(b"hello") {
+    let mut response = Vec::new();
+    while !response.ends_with(b"hello") {
         match stream.read_u8().await {
-            Ok(byte) => answer.push(byte),
+            Ok(byte) => response.push(byte),
             Err(_) => break,
         }
     }
-    String::from_utf8(answer).unwrap().lines().next().unwrap_or_default().to_owned()
+    String::from_utf8(response).unwrap().lines().next().unwrap_or_default().to_owned()
 }
 
 /// Waits until the other side closes the connection.
@@ -160,9 +160,9 @@ async fn known_clients_are_bounded_too() {
     }
     assert_eq!(ask(&mut listening.connect().await, "/known").await, "HTTP/1.1 429 Too Many Requests");
     drop(known.pop());
-    let began = Instant::now();
+    let started = Instant::now();
     while ask(&mut listening.connect().await, "/known").await != "HTTP/1.1 200 OK" {
-        assert!(began.elapsed() < LONG, "the slot is not free again");
+        assert!(started.elapsed() < LONG, "the slot is not free again");
     }
 }
 
@@ -201,12 +201,12 @@ async fn certificates_authenticate_a_connection_and_pings_do_not() {
         h2::client::handshake(stream).await.unwrap()
     };
     let node = issue(Identity::Node(name("n1")));
-    let began = Instant::now();
+    let started = Instant::now();
     let (_idle, stranger) = connect(None).await;
     let (requests, known) = connect(Some(&node)).await;
     let known = tokio::spawn(known);
     let _ = timeout(LONG, stranger).await.expect("a stranger stays for ever");
-    assert!(began.elapsed() > AUTHENTICATION_TIMEOUT / 2, "{:?}", began.elapsed());
+    assert!(started.elapsed() > AUTHENTICATION_TIMEOUT / 2, "{:?}", started.elapsed());
     tokio::time::sleep(AUTHENTICATION_TIMEOUT).await;
     assert!(!known.is_finished());
     let (answer, _) =

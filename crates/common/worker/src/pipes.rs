@@ -33,16 +33,16 @@ impl Pipes {
     }
 
     /// Writes the questions and reads the responses until the worker has closed its output or has written more than
-    /// `most` bytes. Returns false if the worker was still busy at `deadline`.
+    /// `max` bytes. Returns false if the worker was still busy at `deadline`.
     pub(crate) fn exchange<Q: Serialize>(
         &mut self,
         mut requests: impl Iterator<Item = Q>,
-        most: usize,
+        max: usize,
         deadline: Instant,
     ) -> io::Result<bool> {
         let mut request = Zeroizing::new(Vec::new());
         let mut written = 0;
-        while self.output.is_some() && self.answer.len() <= most {
+        while self.output.is_some() && self.answer.len() <= max {
             if written == request.len() && self.input.is_some() {
                 request.clear();
                 written = 0;
@@ -70,7 +70,7 @@ impl Pipes {
                     Err(_) => self.input = None,
                 }
             }
-            read(&mut self.output, &mut self.answer, most.saturating_add(1))?;
+            read(&mut self.output, &mut self.answer, max.saturating_add(1))?;
             read(&mut self.errors, &mut self.stderr, MAX_STDERR)?;
         }
         Ok(true)
@@ -97,15 +97,15 @@ impl Pipes {
     }
 }
 
-/// Reads all available data, and closes the pipe at its end. Data beyond `most` bytes is read and dropped, so that the
+/// Reads all available data, and closes the pipe at its end. Data beyond `max` bytes is read and dropped, so that the
 /// worker can continue.
-fn read(pipe: &mut Option<impl Read>, into: &mut Vec<u8>, most: usize) -> io::Result<()> {
+fn read(pipe: &mut Option<impl Read>, into: &mut Vec<u8>, max: usize) -> io::Result<()> {
     let mut buffer = [0; 16 << 10];
     while let Some(open) = pipe {
         match open.read(&mut buffer) {
             Ok(0) => *pipe = None,
             Ok(bytes) => {
-                let room = most.saturating_sub(into.len());
+                let room = max.saturating_sub(into.len());
                 into.extend_from_slice(&buffer[..bytes.min(room)]);
                 if room == 0 {
                     return Ok(());

@@ -48,11 +48,11 @@ pub fn run_worker<Q: Serialize>(
         Ok(child) => child,
         Err(error) => return not_started(error),
     };
-    let answer = restrict(&child, limits).and_then(|()| exchange(&mut child, requests, limits));
+    let response = restrict(&child, limits).and_then(|()| exchange(&mut child, requests, limits));
     // A worker that is still running has failed. Killing one that has already ended does nothing.
     let _ = child.kill();
     let _ = child.wait();
-    answer.unwrap_or_else(not_started)
+    response.unwrap_or_else(not_started)
 }
 
 /// Sets the limits that the kernel enforces.
@@ -71,8 +71,8 @@ fn restrict(child: &Child, limits: &Limits) -> io::Result<()> {
     ];
     for (resource, soft, grace) in wanted {
         // Only root may raise a limit above its current maximum.
-        let most = getrlimit(resource).maximum.unwrap_or(u64::MAX);
-        let limit = Rlimit { current: Some(soft.min(most)), maximum: Some(soft.saturating_add(grace).min(most)) };
+        let max = getrlimit(resource).maximum.unwrap_or(u64::MAX);
+        let limit = Rlimit { current: Some(soft.min(max)), maximum: Some(soft.saturating_add(grace).min(max)) };
         prlimit(Some(pid), resource, limit)?;
     }
     Ok(())

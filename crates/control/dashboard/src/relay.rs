@@ -73,9 +73,9 @@ async fn relay(
     };
     match answered.await {
         // The page reads each response by the type that it expects. No response may count as a page of this origin.
-        Ok(answer) => {
+        Ok(response) => {
             let headers = [(CONTENT_TYPE, "text/plain; charset=utf-8"), (X_CONTENT_TYPE_OPTIONS, "nosniff")];
-            (answer.status(), headers, Body::from_stream(answer.bytes_stream())).into_response()
+            (response.status(), headers, Body::from_stream(response.bytes_stream())).into_response()
         }
         Err(error) => {
             (StatusCode::from_u16(error.code.status()).unwrap_or(StatusCode::BAD_GATEWAY), Json(error)).into_response()

@@ -187,8 +187,8 @@ impl Recorder {
                     let error =
                         |own| deadline::clock_error(status, own, Timestamp::from_millis(u64::from(time.0) * 1_000));
                     let error = sender.and_then(error).zip(error(service)).map(|(there, here)| there + here);
-                    let answers = deadline::evaluate(&sample, limit, error).map(|count| count as f32);
-                    own.extend(deadline::columns(limit).into_iter().zip(answers));
+                    let responses = deadline::evaluate(&sample, limit, error).map(|count| count as f32);
+                    own.extend(deadline::columns(limit).into_iter().zip(responses));
                 }
                 if fits(sample.values.len()) {
                     own.extend(sample.values.iter().map(|(name, value)| (format!("own.{name}"), *value as f32)));

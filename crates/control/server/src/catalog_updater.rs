@@ -79,15 +79,15 @@ impl CatalogUpdater {
             }
             changes.borrow_and_update();
             observation_changes.borrow_and_update();
-            let began = Instant::now();
+            let started = Instant::now();
             let (next, changed) = self.look(catalog).await;
             catalog = next;
             if changed || self.catalog.borrow().is_none() {
                 self.catalog.send_replace(Some(Arc::new(catalog.clone())));
             }
             let watching = u32::try_from(self.catalog.receiver_count()).unwrap_or(u32::MAX);
-            let answers = Duration::from_secs(1).saturating_mul(watching) / Self::MAX_RESPONSES_PER_SECOND;
-            tokio::time::sleep((began.elapsed() * Self::DUTY_CYCLE_DIVISOR).max(answers).max(Self::MIN_INTERVAL)).await;
+            let responses = Duration::from_secs(1).saturating_mul(watching) / Self::MAX_RESPONSES_PER_SECOND;
+            tokio::time::sleep((started.elapsed() * Self::DUTY_CYCLE_DIVISOR).max(responses).max(Self::MIN_INTERVAL)).await;
             tokio::select! {
                 _ = changes.changed() => {}
                 _ = observation_changes.changed() => {}

@@ -199,11 +199,11 @@ impl LeaderState {
     #[tracing::instrument(name = "server_polling", skip_all)]
     async fn survey(&self) {
         loop {
-            let answers = self.group.ask_all().await.into_iter();
-            let answers =
-                answers.filter_map(|(seat, answer)| Some((Name::new(&seat.member.name).ok()?, seat.votes, answer)));
+            let responses = self.group.ask_all().await.into_iter();
+            let responses =
+                responses.filter_map(|(seat, answer)| Some((Name::new(&seat.member.name).ok()?, seat.votes, answer)));
             if let Some(seen) = self.seen.lock().await.as_mut() {
-                seen.survey(answers, self.clock.now());
+                seen.survey(responses, self.clock.now());
             }
             tokio::time::sleep(Self::SERVER_POLL_INTERVAL).await;
         }

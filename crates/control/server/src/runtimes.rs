@@ -24,7 +24,7 @@ impl Runtimes {
         // From here on `Drop` ends it, also if the second one cannot start.
         let mut runtimes =
             Self { control: control.handle().clone(), bulk: control.handle().clone(), owned: vec![control] };
-        let bulk = start("crowd", (cores / 2).clamp(1, 8))?;
+        let bulk = start("bulk", (cores / 2).clamp(1, 8))?;
         runtimes.bulk = bulk.handle().clone();
         runtimes.owned.push(bulk);
         Ok(runtimes)

@@ -191,7 +191,7 @@ impl Agent {
             let sent = Instant::now();
             let (is_known, quiet, patience) = {
                 let mut memory = self.memory.lock();
-                (memory.reported == Some(number), std::mem::take(&mut memory.was_answered), memory.pace.patience())
+                (memory.reported == Some(number), std::mem::take(&mut memory.was_answered), memory.pace.timeout())
             };
             let send = async {
                 match is_known {

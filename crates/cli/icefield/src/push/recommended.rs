@@ -36,7 +36,7 @@ fn edit(service: &ServiceName, parameter: &'static str, argument: &'static str, 
 
 /// Returns the sizes that differ from the declared ones by more than a fifth, once nine tenths of a day were measured.
 fn sizes(service: &ServiceName, auto: Autosize, size: &Sizing) -> Option<impl Iterator<Item = Edit> + use<>> {
-    let asked = size.asked;
+    let asked = size.requested;
     let proposed = size.proposed?;
     if size.measured < auto.day * 9 / 10 {
         return None;

@@ -16,10 +16,10 @@ pub(crate) fn sizes<'a>(services: impl IntoIterator<Item = (&'a ServiceName, &'a
         let marked = |text: String, is_auto: bool| if is_auto { text + " auto" } else { text };
         table.row([
             name.to_string(),
-            marked(cpu(Some(size.asked)), size.max_cpu.is_some()),
+            marked(cpu(Some(size.requested)), size.max_cpu.is_some()),
             cpu(size.used),
             cpu(size.proposed),
-            marked(memory(Some(size.asked)), size.max_memory.is_some()),
+            marked(memory(Some(size.requested)), size.max_memory.is_some()),
             memory(size.used),
             memory(size.proposed),
             note(size),
@@ -36,8 +36,8 @@ fn note(size: &Sizing) -> String {
                 count(size.waiting.into(), "replica")
             )
         }),
-        (size.max_cpu == Some(size.asked.cpu)).then(|| "cpu is at its max".to_owned()),
-        (size.max_memory == Some(size.asked.memory)).then(|| "memory is at its max".to_owned()),
+        (size.max_cpu == Some(size.requested.cpu)).then(|| "cpu is at its max".to_owned()),
+        (size.max_memory == Some(size.requested.memory)).then(|| "memory is at its max".to_owned()),
         size.killed.then(|| "killed for want of memory lately".to_owned()),
         Some(if size.used.is_some() {
             format!("measured for {}", size.measured)

@@ -29,7 +29,7 @@ use super::{Client, ClientError};
 impl Client {
     /// Returns the cluster's status. With `after`, it first waits until the index is greater or `wait` is over.
     pub async fn status(&self, after: Option<u64>, wait: Duration) -> Result<Status, ClientError> {
-        self.answer(self.prepare(GetStatus, [], &())?.wait(after, wait)).await
+        self.send_json(self.prepare(GetStatus, [], &())?.wait(after, wait)).await
     }
 
     /// Returns the applied spec; `None` before the first apply.
@@ -39,12 +39,12 @@ impl Client {
 
     /// Returns what an apply would change.
     pub async fn plan(&self, request: &ApplyRequest) -> Result<PlanReport, ClientError> {
-        self.answer(self.prepare(Plan, [], request)?.placing(&request.spec)).await
+        self.send_json(self.prepare(Plan, [], request)?.placing(&request.spec)).await
     }
 
     /// Applies a spec.
     pub async fn apply(&self, request: &ApplyRequest) -> Result<ApplyResponse, ClientError> {
-        self.answer(self.prepare(Apply, [], request)?.placing(&request.spec)).await
+        self.send_json(self.prepare(Apply, [], request)?.placing(&request.spec)).await
     }
 
     /// Asks for a better layout.
@@ -89,7 +89,7 @@ impl Client {
 
     /// Returns the events after number `after`. If there are none, it waits for one for at most `wait`.
     pub async fn events(&self, after: Option<u64>, wait: Duration) -> Result<Events, ClientError> {
-        self.answer(self.prepare(ListEvents, [], &())?.wait(after, wait)).await
+        self.send_json(self.prepare(ListEvents, [], &())?.wait(after, wait)).await
     }
 
     /// Adds a note to the events.
@@ -188,7 +188,7 @@ impl Client {
         after: Option<u64>,
         wait: Duration,
     ) -> Result<ServiceEndpoints, ClientError> {
-        self.answer(self.prepare(GetEndpoints, [service], &())?.wait(after, wait)).await
+        self.send_json(self.prepare(GetEndpoints, [service], &())?.wait(after, wait)).await
     }
 
     /// Returns the changes of all services' endpoints since `known`, once there are any or `wait` is over. Without
@@ -199,13 +199,13 @@ impl Client {
         wait: Duration,
     ) -> Result<EndpointChanges, ClientError> {
         let call = self.prepare(GetAllEndpoints, [], &())?.wait(known.map(|known| known.index), wait);
-        self.answer(call.query_if("epoch", known.map(|known| known.epoch))).await
+        self.send_json(call.query_if("epoch", known.map(|known| known.epoch))).await
     }
 
     /// Measures what the replicas of `service`, or of all services, use.
     pub async fn usage(&self, service: Option<&ServiceName>) -> Result<Usage, ClientError> {
         let service = service.map(ServiceName::file_name);
-        self.answer(self.prepare(GetUsage, [], &())?.query_if("service", service)).await
+        self.send_json(self.prepare(GetUsage, [], &())?.query_if("service", service)).await
     }
 
     /// Returns the servers of the cluster.
@@ -225,7 +225,7 @@ impl Client {
 
     /// Removes a server; with `force` even if too few of the remaining ones answer.
     pub async fn remove_server(&self, server: &str, force: bool) -> Result<Servers, ClientError> {
-        self.answer(self.prepare(RemoveServer, [&server], &())?.query("force", force)).await
+        self.send_json(self.prepare(RemoveServer, [&server], &())?.query("force", force)).await
     }
 
     /// Returns the whole state, for a restore.
@@ -253,7 +253,7 @@ impl Client {
         after: Option<GenerationNumber>,
         wait: Duration,
     ) -> Result<Option<Generation>, ClientError> {
-        not_found_as_none(self.answer(self.prepare(GetNodeConfig, [node], &())?.wait(after, wait)).await)
+        not_found_as_none(self.send_json(self.prepare(GetNodeConfig, [node], &())?.wait(after, wait)).await)
     }
 
     /// Reports an agent's state. It is sent at most once to each server, because the next heartbeat replaces it.
@@ -264,6 +264,6 @@ impl Client {
     /// Confirms that an agent's last report is still true. This has no timeout, because the agent's lease decides how long it
     /// can wait.
     pub async fn alive(&self, node: &Name, alive: &Alive) -> Result<HeartbeatReply, ClientError> {
-        self.answer(self.prepare(SendKeepalive, [node], alive)?.timeout(None)).await
+        self.send_json(self.prepare(SendKeepalive, [node], alive)?.timeout(None)).await
     }
 }

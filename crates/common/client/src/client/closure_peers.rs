@@ -8,6 +8,6 @@ use super::{Client, ClientError};
 impl Client {
     /// Returns the nodes from which `node` may fetch the closure whose store path begins with `hash`. Only the node's agent may ask.
     pub async fn closure_peers(&self, node: &Name, hash: &str) -> Result<ClosurePeers, ClientError> {
-        self.answer(self.prepare(GetClosurePeers, [node], &())?.query("hash", hash)).await
+        self.send_json(self.prepare(GetClosurePeers, [node], &())?.query("hash", hash)).await
     }
 }

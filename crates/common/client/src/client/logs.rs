@@ -82,7 +82,7 @@ impl LogStream {
     /// # Errors
     /// The log breaks off.
     pub async fn next(&mut self) -> Result<Option<LogLines>, reqwest::Error> {
-        let Some(piece) = self.body.next().await.transpose()? else {
+        let Some(chunk) = self.body.next().await.transpose()? else {
             let last = std::mem::take(&mut self.unfinished);
             let mut lines = LogLines::default();
             if !last.is_empty() {
@@ -91,7 +91,7 @@ impl LogStream {
             return Ok((!lines.lines.is_empty()).then_some(lines));
         };
         let mut lines = LogLines::default();
-        for part in piece.split_inclusive(|byte| *byte == b'\n') {
+        for part in chunk.split_inclusive(|byte| *byte == b'\n') {
             match part.strip_suffix(b"\n") {
                 Some(line) if self.unfinished.is_empty() => lines.add(line),
                 end => {
@@ -125,9 +125,9 @@ mod tests {
 
     use super::*;
 
-    fn stream(pieces: &[&'static str]) -> LogStream {
-        let pieces: Vec<_> = pieces.iter().map(|piece| Ok(Bytes::from_static(piece.as_bytes()))).collect();
-        LogStream { body: Box::pin(iter(pieces)), unfinished: Vec::new() }
+    fn stream(chunks: &[&'static str]) -> LogStream {
+        let chunks: Vec<_> = chunks.iter().map(|chunk| Ok(Bytes::from_static(chunk.as_bytes()))).collect();
+        LogStream { body: Box::pin(iter(chunks)), unfinished: Vec::new() }
     }
 
     async fn read(mut stream: LogStream) -> Vec<(Vec<(Option<u64>, String)>, bool)> {

@@ -162,11 +162,11 @@ impl Client {
         self.preferred.load(Ordering::Relaxed) % self.servers().len().max(1)
     }
 
-    /// Returns true if server number `at` answers within `patience`. The connection stays open for further requests.
-    pub async fn is_reachable(&self, at: usize, patience: Duration) -> bool {
+    /// Returns true if server number `at` answers within `time_limit`. The connection stays open for further requests.
+    pub async fn is_reachable(&self, at: usize, time_limit: Duration) -> bool {
         let Some(url) = self.servers().get(at).map(|server| format!("{server}/healthz")) else { return false };
-        let answer = self.http.client().get(url).timeout(patience).send().await;
-        answer.is_ok_and(|answer| answer.status().is_success())
+        let response = self.http.client().get(url).timeout(time_limit).send().await;
+        response.is_ok_and(|response| response.status().is_success())
     }
 
     /// Returns the URLs of the servers.

@@ -16,6 +16,6 @@ impl Client {
         part: Bytes,
     ) -> Result<PackageProgress, ClientError> {
         let call = self.prepare(SendPackage, [&name], &FilePart)?.query("at", at).query("size", size);
-        self.answer(call.with_part(part)).await
+        self.send_json(call.with_part(part)).await
     }
 }

@@ -34,7 +34,7 @@ impl Client {
         force: bool,
     ) -> Result<SecretList, ClientError> {
         let call = self.prepare(RemoveSecret, [name], &())?;
-        self.answer(call.query("force", force).query_if("namespace", namespace)).await
+        self.send_json(call.query("force", force).query_if("namespace", namespace)).await
     }
 
     /// Returns the secrets that the plan of `node` names. Only the node's agent may ask.
@@ -51,7 +51,7 @@ impl Client {
         let only = versions.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
         // A longer list might not fit into the head of a request.
         let only = Some(only).filter(|only| only.len() < 4_000);
-        self.answer(self.prepare(GetNodeSecrets, [node], &())?.query_if("only", only)).await
+        self.send_json(self.prepare(GetNodeSecrets, [node], &())?.query_if("only", only)).await
     }
 
     /// Registers the public key of a server.

@@ -28,7 +28,7 @@ impl Client {
     where
         O: TypedOperation<Request: Serialize, Response: DeserializeOwned>,
     {
-        self.answer(self.prepare(operation, path, body)?).await
+        self.send_json(self.prepare(operation, path, body)?).await
     }
 
     /// Creates a call. If this client accepts outdated responses, the call does too, unless the operation has none.
@@ -47,7 +47,7 @@ impl Client {
     }
 
     /// Sends the request of a call until it is answered or its time for retries is over, and reads the response.
-    pub(super) async fn answer<O>(&self, call: Call<O>) -> Result<O::Response, ClientError>
+    pub(super) async fn send_json<O>(&self, call: Call<O>) -> Result<O::Response, ClientError>
     where
         O: TypedOperation<Response: DeserializeOwned>,
     {
@@ -68,7 +68,7 @@ impl Client {
         let mut retry = Retry::new(Instant::now() + self.retry_for);
         loop {
             let attempt = match self.try_each_server(request, &read).await {
-                Ok(answer) => return Ok(answer),
+                Ok(response) => return Ok(response),
                 Err(attempt) => attempt,
             };
             let RetryPolicy::After(asked) = attempt.policy else { return Err(attempt.error) };
@@ -93,11 +93,11 @@ impl Client {
                 self.http.client().request(method.clone(), format!("{}{path}", servers[at])).body(body.clone());
             let request = request.header(reqwest::header::CONTENT_TYPE, "application/json");
             match self.token.iter().fold(request, |request, token| request.bearer_auth(token)).send().await {
-                Ok(answer) => {
+                Ok(response) => {
                     // A server without a leader is not asked first again.
                     self.preferred
-                        .store(at + usize::from(answer.status() == StatusCode::SERVICE_UNAVAILABLE), Ordering::Relaxed);
-                    return Ok(answer);
+                        .store(at + usize::from(response.status() == StatusCode::SERVICE_UNAVAILABLE), Ordering::Relaxed);
+                    return Ok(response);
                 }
                 Err(source) => {
                     // The request has no idempotency key, so it is not repeated if it may have arrived.

@@ -113,19 +113,19 @@ impl Session {
     /// Opens a connection to the port that the session forwards.
     pub async fn connect(&self) -> Result<impl AsyncRead + AsyncWrite + Unpin + Send + use<>, SessionError> {
         let (near, far) = tokio::io::duplex(Self::BUFFER);
-        let answer = self.ask("POST", "connect", Body::wrap_stream(ReaderStream::new(far))).await?;
-        let reader = StreamReader::new(answer.into_data_stream().map_err(std::io::Error::other));
+        let response = self.ask("POST", "connect", Body::wrap_stream(ReaderStream::new(far))).await?;
+        let reader = StreamReader::new(response.into_data_stream().map_err(std::io::Error::other));
         Ok(tokio::io::join(reader, near))
     }
 
     async fn ask(&self, method: &str, path: &str, body: Body) -> Result<Incoming, SessionError> {
         let request = hyper::Request::builder().method(method).uri(format!("http://session/{path}")).body(body);
         let request = request.map_err(|error| SessionError::Refused(error.to_string()))?;
-        let answer = self.requests.clone().send_request(request).await?;
-        match answer.status().is_success() {
-            true => Ok(answer.into_body()),
+        let response = self.requests.clone().send_request(request).await?;
+        match response.status().is_success() {
+            true => Ok(response.into_body()),
             false => {
-                let message = read_short(answer.into_body()).await?;
+                let message = read_short(response.into_body()).await?;
                 Err(SessionError::Refused(String::from_utf8_lossy(&message).into_owned()))
             }
         }

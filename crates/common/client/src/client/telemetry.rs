@@ -47,12 +47,12 @@ impl Client {
 
     /// Returns the key performance indicators of one service or of all, over the time `since`.
     pub async fn slos(&self, service: Option<&ServiceName>, since: Millis) -> Result<SloReport, ClientError> {
-        self.answer(self.prepare(GetSlos, [], &())?.query("since", since).query_if("service", service)).await
+        self.send_json(self.prepare(GetSlos, [], &())?.query("since", since).query_if("service", service)).await
     }
 
     /// Returns the measurements of a service over the time `since`.
     pub async fn service_series(&self, service: &ServiceName, since: Millis) -> Result<TimeSeries, ClientError> {
-        self.answer(self.prepare(GetSeries, [], &())?.query("service", service).query("since", since)).await
+        self.send_json(self.prepare(GetSeries, [], &())?.query("service", service).query("since", since)).await
     }
 
     /// Returns the expected load of a service.
@@ -62,17 +62,17 @@ impl Client {
 
     /// Runs the last `days` of a service through the rules for its number of replicas.
     pub async fn replay(&self, service: &ServiceName, days: u32) -> Result<Replay, ClientError> {
-        self.answer(self.prepare(GetReplay, [service], &())?.query("days", days)).await
+        self.send_json(self.prepare(GetReplay, [service], &())?.query("days", days)).await
     }
 
     /// Lists the blocks of a server's history: all, or the `recent` ones.
     pub async fn blocks(&self, recent: bool) -> Result<HistoryBlocks, ClientError> {
-        self.answer(self.prepare(ListBlocks, [], &())?.query("recent", recent)).await
+        self.send_json(self.prepare(ListBlocks, [], &())?.query("recent", recent)).await
     }
 
     /// Returns the subjects after `from` in a block of a server's history.
     pub async fn block(&self, key: u64, from: &str) -> Result<BlockPage, ClientError> {
-        self.answer(self.prepare(GetBlock, [&key], &())?.query("from", from)).await
+        self.send_json(self.prepare(GetBlock, [&key], &())?.query("from", from)).await
     }
 
     /// Applies a spec, as a part of the trace of `parent`.
@@ -81,7 +81,7 @@ impl Client {
         request: &ApplyRequest,
         parent: Option<TraceParent>,
     ) -> Result<ApplyResponse, ClientError> {
-        self.answer(self.prepare(Apply, [], request)?.placing(&request.spec).within(parent)).await
+        self.send_json(self.prepare(Apply, [], request)?.placing(&request.spec).within(parent)).await
     }
 
     /// Does the same as [`Self::node_config`], and also returns the spans of the replicas. The generation lacks the units that `known`

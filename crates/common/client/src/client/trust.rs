@@ -84,7 +84,7 @@ impl Client {
 
     /// Returns the entries of the audit log after number `after`.
     pub async fn audit(&self, after: u64) -> Result<AuditLog, ClientError> {
-        self.answer(self.prepare(GetAuditLog, [], &())?.query("after", after)).await
+        self.send_json(self.prepare(GetAuditLog, [], &())?.query("after", after)).await
     }
 
     /// Reports once that this client's token expires soon, if a response says so.
@@ -113,14 +113,14 @@ impl Client {
     /// Fetches the cluster's current trust settings from `server`, and stores them in the keyring.
     pub(super) async fn follow(&self, server: &str) {
         let Some(keyring) = &self.trust_keyring else { return };
-        let answer =
+        let response =
             self.http.client().get(format!("{server}{}", GetTrust::OPERATION.path)).timeout(Self::RESPONSE_TIMEOUT).send().await;
-        let body = match answer {
-            Ok(answer) => read_body(answer, MAX_TRUST_BYTES).await,
+        let body = match response {
+            Ok(response) => read_body(response, MAX_TRUST_BYTES).await,
             Err(error) => Err(error),
         };
-        let answer: Option<TrustResponse> = body.ok().and_then(|body| serde_json::from_slice(&body).ok());
-        if let Some(TrustResponse { bundle, revoked, .. }) = answer {
+        let response: Option<TrustResponse> = body.ok().and_then(|body| serde_json::from_slice(&body).ok());
+        if let Some(TrustResponse { bundle, revoked, .. }) = response {
             keyring.update(|content| {
                 content.bundle = bundle;
                 content.policy.revoked = revoked;

@@ -176,8 +176,8 @@ mod tests {
 
     #[test]
     fn only_its_owner_can_read_an_identity() {
-        let home = tempfile::tempdir().unwrap();
-        let directory = IdentityDirectory::new(home.path().join("new"));
+        let data_dir = tempfile::tempdir().unwrap();
+        let directory = IdentityDirectory::new(data_dir.path().join("new"));
         assert!(directory.load().unwrap().is_none());
         let name = |text| Name::new(text).unwrap();
         let authority = CertificateAuthority::create(&name("shop"), Timestamp::from_millis(1_800_000_000_000)).unwrap();

@@ -64,7 +64,7 @@ impl ServerDiscovery for Keyring {
 /// token, which names the `authority`. If there is no such majority, all URLs are returned.
 pub(crate) async fn without_removed(authority: Fingerprint, named: &[String]) -> Vec<String> {
     let max_servers = named.len() / 2 + 1;
-    let agree = |responses: &[ServerList]| responses.iter().all(|answer| answer.servers == responses[0].servers);
+    let agree = |responses: &[ServerList]| responses.iter().all(|response| response.servers == responses[0].servers);
     // The request that follows reports an error better.
     let responses = query_all(joining_config(authority), named, max_servers, agree).await.unwrap_or_default();
     let members = member_urls(responses, named, max_servers);
@@ -83,9 +83,9 @@ async fn query_all(
     let ask = async |server: &String| {
         // Each server answers from its own state. Otherwise all would forward the question to the leader.
         let request = http.get(format!("{server}{}?stale=true", GetTrust::OPERATION.path)).timeout(DISCOVERY_TIMEOUT);
-        let answer = request.send().await?.error_for_status()?;
-        let name = sender(&answer);
-        let body = read_body(answer, MAX_TRUST_BYTES).await?;
+        let response = request.send().await?.error_for_status()?;
+        let name = sender(&response);
+        let body = read_body(response, MAX_TRUST_BYTES).await?;
         let list = |TrustResponse { servers, servers_as_of: as_of, revoked, .. }| ServerList {
             from: server.clone(),
             name,
@@ -98,9 +98,9 @@ async fn query_all(
     let mut asked: FuturesUnordered<_> = servers.iter().map(ask).collect();
     let mut responses = Vec::new();
     let mut untrusted = Vec::new();
-    while let Some(answer) = asked.next().await {
-        match answer {
-            Ok(Ok(answer)) => responses.push(answer),
+    while let Some(response) = asked.next().await {
+        match response {
+            Ok(Ok(response)) => responses.push(response),
             Ok(Err(error)) => tracing::debug!(%error, "a server's answer about whom the cluster trusts is no JSON"),
             Err(error) if explain(&error).is_some() => untrusted.push(error),
             Err(error) => tracing::debug!(%error, "a server does not say whom the cluster trusts"),

@@ -98,8 +98,8 @@ impl DiscoveryResult {
         // them. They never answer, so a majority of the current servers is enough.
         match confirmed(&responses) {
             Some((servers, own_majority)) if responses.len() < max_servers => {
-                let answered = responses.iter().map(|answer| answer.from.clone()).collect();
-                let agreeing = responses.into_iter().filter(|answer| answer.servers == servers).collect();
+                let answered = responses.iter().map(|response| response.from.clone()).collect();
+                let agreeing = responses.into_iter().filter(|response| response.servers == servers).collect();
                 Ok(Self { answered, ..Self::count(agreeing, own_majority) })
             }
             _ => Ok(Self::count(responses, max_servers)),
@@ -109,13 +109,13 @@ impl DiscoveryResult {
     fn count(responses: Vec<ServerList>, max_servers: usize) -> Self {
         let has_quorum = responses.len() >= max_servers;
         let needed = if has_quorum { max_servers } else { responses.len().max(1) };
-        let lists: Vec<&[KnownServer]> = responses.iter().map(|answer| usable(&answer.servers)).collect();
+        let lists: Vec<&[KnownServer]> = responses.iter().map(|response| usable(&response.servers)).collect();
         let servers = elected(&lists, needed);
         let mentioned = lists.iter().copied().flatten().map(|server| server.url.clone()).collect();
-        let mut changes: Vec<LogIndex> = responses.iter().map(|answer| answer.as_of).collect();
+        let mut changes: Vec<LogIndex> = responses.iter().map(|response| response.as_of).collect();
         changes.sort_by_key(|change| Reverse(*change));
         let as_of = changes.get(needed - 1).copied().unwrap_or_default();
-        let (answered, revoked) = responses.into_iter().map(|answer| (answer.from, answer.revoked)).unzip();
+        let (answered, revoked) = responses.into_iter().map(|response| (response.from, response.revoked)).unzip();
         Self { answered, has_quorum, servers, as_of, mentioned, max_servers, revoked }
     }
 
@@ -139,10 +139,10 @@ impl DiscoveryResult {
 /// Returns the URLs of `named` that at least `max_servers` of the `responses` list, or at which a listed server has answered.
 pub(super) fn member_urls(responses: Vec<ServerList>, named: &[String], max_servers: usize) -> Vec<String> {
     let responses = first_per_server(responses);
-    let lists: Vec<&[KnownServer]> = responses.iter().map(|answer| usable(&answer.servers)).collect();
+    let lists: Vec<&[KnownServer]> = responses.iter().map(|response| usable(&response.servers)).collect();
     let members = elected(&lists, max_servers);
     let is_member = |url: &&String| {
-        let name = responses.iter().find(|answer| answer.from == **url).map(|answer| &answer.name);
+        let name = responses.iter().find(|response| response.from == **url).map(|response| &response.name);
         members.iter().any(|member| member.url == **url || Some(&member.name) == name)
     };
     named.iter().filter(is_member).cloned().collect()
@@ -151,7 +151,7 @@ pub(super) fn member_urls(responses: Vec<ServerList>, named: &[String], max_serv
 /// Keeps only the first response of each server. A false server could name many URLs and answer at all of them.
 fn first_per_server(mut responses: Vec<ServerList>) -> Vec<ServerList> {
     let mut names = BTreeSet::new();
-    responses.retain(|answer| names.insert(answer.name.clone()));
+    responses.retain(|response| names.insert(response.name.clone()));
     responses
 }
 
@@ -159,8 +159,8 @@ fn first_per_server(mut responses: Vec<ServerList>) -> Vec<ServerList> {
 /// least two, because a single server could name only itself.
 fn confirmed(responses: &[ServerList]) -> Option<(Vec<KnownServer>, usize)> {
     let is_confirmed = |list: &&ServerList| {
-        let is_member = |answer: &&ServerList| list.servers.iter().any(|server| server.name == answer.name);
-        let agreeing = responses.iter().filter(|answer| answer.servers == list.servers);
+        let is_member = |response: &&ServerList| list.servers.iter().any(|server| server.name == response.name);
+        let agreeing = responses.iter().filter(|response| response.servers == list.servers);
         agreeing.filter(is_member).count() >= majority(&list.servers)
     };
     let list = responses.iter().filter(is_confirmed).max_by_key(|list| list.as_of)?;
@@ -276,13 +276,13 @@ mod tests {
         type Error = Infallible;
 
         async fn ask(&self, servers: &[String], _: usize) -> Result<Vec<ServerList>, Infallible> {
-            let answer = |url: &String| ServerList {
+            let response = |url: &String| ServerList {
                 from: url.clone(),
                 name: "s3".into(),
                 servers: self.0.clone(),
                 ..ServerList::default()
             };
-            Ok(servers.iter().map(answer).collect())
+            Ok(servers.iter().map(response).collect())
         }
     }
 
@@ -306,7 +306,7 @@ mod tests {
         type Error = Infallible;
 
         async fn ask(&self, servers: &[String], _: usize) -> Result<Vec<ServerList>, Infallible> {
-            Ok(self.0.iter().filter(|answer| servers.contains(&answer.from)).cloned().collect())
+            Ok(self.0.iter().filter(|response| servers.contains(&response.from)).cloned().collect())
         }
     }
 

@@ -89,9 +89,9 @@ pub async fn join(
     };
     let http = Http::new(HttpOptions::default(), Some(joining_config(token.authority())));
     let request = EnrollRequest { token: token.reveal(), request, identity, facts };
-    let answer = Client::over(http, servers.to_vec()).enroll(&request).await;
-    let refused = |source| JoinError::Refused { servers: servers.to_vec(), source: Box::new(source) };
-    let EnrollResponse { chain, bundle, .. } = answer.map_err(refused)?;
+    let response = Client::over(http, servers.to_vec()).enroll(&request).await;
+    let rejected = |source| JoinError::Refused { servers: servers.to_vec(), source: Box::new(source) };
+    let EnrollResponse { chain, bundle, .. } = response.map_err(rejected)?;
     if !bundle.contains(token.authority()) {
         return Err(JoinError::Unpinned);
     }

@@ -54,7 +54,7 @@ impl CertRenewer {
     pub async fn run(mut self) {
         let jitter = RandomState::new().hash_one(0) as f64 / u64::MAX as f64;
         let mut reported = None;
-        let mut pause = Self::BACKOFF.0;
+        let mut delay = Self::BACKOFF.0;
         loop {
             let mark = *self.mark.borrow_and_update();
             match due(&self.keyring.content(), reported, mark.as_ref(), now(), jitter) {
@@ -69,7 +69,7 @@ impl CertRenewer {
                     Ok(bundle) => {
                         let revoked = mark.and_then(|mark| mark.revoked);
                         reported = bundle.map(|bundle| LastExchange { bundle, revoked });
-                        pause = Self::BACKOFF.0;
+                        delay = Self::BACKOFF.0;
                         continue;
                     }
                     Err(error) => {
@@ -77,8 +77,8 @@ impl CertRenewer {
                     }
                 },
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(Self::BACKOFF.1);
+            tokio::time::sleep(delay).await;
+            delay = (delay * 2).min(Self::BACKOFF.1);
         }
     }
 
@@ -89,8 +89,8 @@ impl CertRenewer {
         let next = if renew { NextKey::of(&content)? } else { None };
         let request = next.as_ref().map(NextKey::request).transpose()?;
         let reported = content.bundle.revision();
-        let answer = self.client.renew(&RenewRequest { bundle: reported, request }).await?;
-        let credential = match (answer.chain, next) {
+        let response = self.client.renew(&RenewRequest { bundle: reported, request }).await?;
+        let credential = match (response.chain, next) {
             (Some(chain), Some(next)) => {
                 tracing::info!(identity = %chain.identity(), "the certificate was renewed");
                 Some(next.with(chain)?)
@@ -99,10 +99,10 @@ impl CertRenewer {
         };
         // A server takes the list from the state, which may have given it a newer one meanwhile.
         let is_server = matches!(content.credential.as_ref().map(Credential::identity), Some(Identity::Server(_)));
-        let revoked = if is_server { content.policy.revoked.clone() } else { answer.revoked };
-        if renew || answer.bundle != content.bundle || revoked != content.policy.revoked {
+        let revoked = if is_server { content.policy.revoked.clone() } else { response.revoked };
+        if renew || response.bundle != content.bundle || revoked != content.policy.revoked {
             let policy = PeerPolicy { revoked, ..content.policy };
-            let content = KeyringContent { bundle: answer.bundle, credential, policy, servers: content.servers };
+            let content = KeyringContent { bundle: response.bundle, credential, policy, servers: content.servers };
             // It is written to the disk first, because it would be lost at the next start otherwise.
             self.directory.save(&content)?;
             self.keyring.update(|now| {

@@ -25,7 +25,7 @@ impl Pod<'_> {
     }
 
     fn size(&self) -> Size {
-        self.service.size.as_ref().map_or(self.declared.unit.size(), |size| size.asked)
+        self.service.size.as_ref().map_or(self.declared.unit.size(), |size| size.requested)
     }
 
     const fn phase(&self) -> &'static str {

@@ -32,12 +32,12 @@ async fn serve(config: Arc<ServerConfig>) -> String {
                 let Ok(tls) = acceptor.accept(tcp).await else { return };
                 let peer = tls.get_ref().1.peer_certificates().map(|chain| Identity::of(&chain[0]).unwrap());
                 let peer = peer.map_or("nobody".to_owned(), |identity| identity.to_string());
-                let answer = service_fn(move |request: Request<Incoming>| {
+                let response = service_fn(move |request: Request<Incoming>| {
                     let text = format!("{:?} {peer}", request.version());
                     async move { Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(text)))) }
                 });
                 // The connection ends when the client disconnects.
-                let _ = auto::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(tls), answer).await;
+                let _ = auto::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(tls), response).await;
             });
         }
     });

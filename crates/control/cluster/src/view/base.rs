@@ -36,7 +36,7 @@ fn status(view: &BaseView<'_>) -> BaseStatus {
         system: record.target.clone(),
         desired: number(view.able()),
         updated: number(view.count(NodeProgress::Updated)),
-        unable: number(view.count(NodeProgress::Unable)),
+        unsupported: number(view.count(NodeProgress::Unable)),
         pending: number(view.pending()),
         held: number(view.left_behind().count()),
         rollout: rollout(view, record),

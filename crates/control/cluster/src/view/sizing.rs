@@ -17,7 +17,7 @@ pub fn sizing(state: &State, service: &ServiceName, unit: &Unit) -> Sizing {
     let known = declared.zip(record).filter(|(declared, record)| record.keeps_size(&declared.unit, unit));
     let present = known.map(|(declared, record)| record.desired_size(target.map_or(&declared.unit, |target| target)));
     Sizing {
-        asked: unit.nearest_size(present.unwrap_or(unit.size())),
+        requested: unit.nearest_size(present.unwrap_or(unit.size())),
         max_cpu: unit.auto_cpu().map(|bounds| bounds.max),
         max_memory: unit.auto_memory().map(|bounds| bounds.max),
         used: None,

@@ -243,7 +243,7 @@ fn agents_that_activate_no_systems_are_passed_over() {
     world.apply(&fleet(2, "v1", update()));
     world.until(60_000, |world| rollout(world) == RolloutState::Done);
     let status = world.status().bases.remove(0);
-    assert_eq!((status.desired, status.updated, status.unable), (0, 0, 2));
+    assert_eq!((status.desired, status.updated, status.unsupported), (0, 0, 2));
     assert!(status.rollout.message.contains("cannot switch systems"), "{}", status.rollout.message);
     assert_eq!(status.outcome(), RolloutState::Failed);
     assert_eq!(world.state.bases["std"].good, None, "nothing has proved it");

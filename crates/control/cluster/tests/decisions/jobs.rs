@@ -212,9 +212,9 @@ fn a_schedule_is_kept_and_what_is_missed_is_made_up_for_once() {
     assert!(runs(&world).is_empty(), "its time has not come");
     let first = until_over(&mut world, 1).remove(0);
     assert_eq!(first.cause, RunCause::Schedule);
-    assert!((1_020_000..1_021_000).contains(&first.asked.millis()), "{:?}", first.asked);
+    assert!((1_020_000..1_021_000).contains(&first.requested.millis()), "{:?}", first.requested);
     let second = until_over(&mut world, 2).remove(1);
-    assert!((1_080_000..1_081_000).contains(&second.asked.millis()), "{:?}", second.asked);
+    assert!((1_080_000..1_081_000).contains(&second.requested.millis()), "{:?}", second.requested);
     // There is no leader for ten minutes.
     world.now += 600_000;
     world.change_leader();
@@ -222,7 +222,7 @@ fn a_schedule_is_kept_and_what_is_missed_is_made_up_for_once() {
     let made_up = runs(&world);
     assert_eq!(made_up.len(), 3, "{made_up:#?}");
     let fourth = until_over(&mut world, 4).remove(3);
-    assert!(fourth.asked.millis() % 60_000 < 1_000, "{:?}", fourth.asked);
+    assert!(fourth.requested.millis() % 60_000 < 1_000, "{:?}", fourth.requested);
 }
 
 #[test]

@@ -14,7 +14,7 @@ fn with_policy(mut spec: Spec, policy: RiskPolicy) -> Spec {
 }
 
 fn mark(world: &mut World, node: &str, level: Option<RiskLevel>) {
-    let risk = level.map(|level| Risk { level, sign: FailureSignal::DiskErrors });
+    let risk = level.map(|level| Risk { level, signal: FailureSignal::DiskErrors });
     world.propose(Command::Risks { at: world.time(), changes: [(name(node), risk)].into() });
 }
 

@@ -266,7 +266,7 @@ fn a_rollback_brings_the_bounds_of_its_revision_back() {
     let own = world.node_of("web/0").unwrap();
     world.agents.get_mut(&own).unwrap().killed = vec![("web/0".parse().unwrap(), size(0, 64).memory)];
     world.until(5_000, |world| sizes(world) == [size(500, 128); 2]);
-    assert_eq!(world.status().services[0].size.as_ref().unwrap().asked, size(500, 128));
+    assert_eq!(world.status().services[0].size.as_ref().unwrap().requested, size(500, 128));
 }
 
 proptest! {

@@ -80,9 +80,9 @@ impl Points {
         combine(name, rows.filter(|(interval, _)| end(interval) > from))
     }
 
-    /// Keeps the columns with the first `most` names, those without a dot first. A service could have other names in each point.
-    pub(super) fn limit_columns(&mut self, most: usize) {
-        let mut room = most.saturating_sub(self.columns.keys().filter(|name| !name.contains('.')).count());
+    /// Keeps the columns with the first `max` names, those without a dot first. A service could have other names in each point.
+    pub(super) fn limit_columns(&mut self, max: usize) {
+        let mut room = max.saturating_sub(self.columns.keys().filter(|name| !name.contains('.')).count());
         self.columns.retain(|name, _| !name.contains('.') || room.checked_sub(1).map(|left| room = left).is_some());
     }
 

@@ -53,9 +53,9 @@ async fn send(app: &App, request: Request<BodyWrapper<Bytes>>) -> Result<BytesRe
     let (head, body) = request.into_parts();
     let body = body.collect().await.map_err(ExternalError::other)?.to_bytes();
     let request = app.monitoring.outside.request(head.method, &head.uri.to_string()).await?;
-    let answer = send_untrusted(request.header(USER_AGENT, "icefield").headers(head.headers).body(body)).await?;
+    let response = send_untrusted(request.header(USER_AGENT, "icefield").headers(head.headers).body(body)).await?;
     let (mut parts, ()) = hyper::Response::new(()).into_parts();
-    parts.status = answer.status();
-    parts.headers = answer.headers().clone();
-    Ok(BytesResponse { parts, body: Box::new(read_body(answer, MAX_RESPONSE_BYTES).await?) })
+    parts.status = response.status();
+    parts.headers = response.headers().clone();
+    Ok(BytesResponse { parts, body: Box::new(read_body(response, MAX_RESPONSE_BYTES).await?) })
 }

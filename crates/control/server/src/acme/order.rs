@@ -40,17 +40,17 @@ impl HostOrder {
         }
         let challenge =
             authorization.challenge(kind(acme)).ok_or(AcmeError::Unexpected("does not offer this challenge"))?;
-        let answer = challenge.key_authorization();
+        let response = challenge.key_authorization();
         let mut record = None;
         match acme.challenge {
             AcmeChallenge::Http => {
-                issued.http.insert(challenge.token.clone(), answer.as_str().into());
+                issued.http.insert(challenge.token.clone(), response.as_str().into());
             }
             AcmeChallenge::TlsAlpn => {
-                issued.tls_alpn.extend(answer.digest().as_ref().try_into().map(|digest| (host.into(), digest)))
+                issued.tls_alpn.extend(response.digest().as_ref().try_into().map(|digest| (host.into(), digest)))
             }
             AcmeChallenge::Dns(_) => {
-                record = Some([format!("_acme-challenge.{}.", host.trim_start_matches("*.")), answer.dns_value()])
+                record = Some([format!("_acme-challenge.{}.", host.trim_start_matches("*.")), response.dns_value()])
             }
         }
         Ok(Self { order, record })

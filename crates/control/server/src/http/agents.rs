@@ -81,17 +81,17 @@ impl AgentClient {
     }
 
     /// Returns another value that the agent knows. The response must start within `time_limit`, be complete after the same
-    /// time again, and have at most `most` bytes.
-    pub(crate) async fn json<T>(&self, path: &str, time_limit: Duration, most: usize) -> Result<T, ApiError>
+    /// time again, and have at most `max` bytes.
+    pub(crate) async fn json<T>(&self, path: &str, time_limit: Duration, max: usize) -> Result<T, ApiError>
     where
         T: DeserializeOwned + Send + 'static,
     {
-        body::json(self.bytes(path, time_limit, most).await?).await.map_err(|_| self.unreadable())
+        body::json(self.bytes(path, time_limit, max).await?).await.map_err(|_| self.unreadable())
     }
 
     /// Does the same for a response that is not JSON.
-    pub(crate) async fn bytes(&self, path: &str, time_limit: Duration, most: usize) -> Result<Bytes, ApiError> {
-        read(self.get(path, time_limit).await?, most, time_limit).await.ok_or_else(|| self.unreadable())
+    pub(crate) async fn bytes(&self, path: &str, time_limit: Duration, max: usize) -> Result<Bytes, ApiError> {
+        read(self.get(path, time_limit).await?, max, time_limit).await.ok_or_else(|| self.unreadable())
     }
 
     fn unreadable(&self) -> ApiError {
@@ -163,7 +163,7 @@ impl AgentClient {
     }
 }
 
-/// Reads a response up to `most` bytes. Returns `None` if it takes longer than `time_limit`, or breaks off.
-async fn read(answer: reqwest::Response, most: usize, time_limit: Duration) -> Option<Bytes> {
-    tokio::time::timeout(time_limit, read_body(answer, most)).await.ok()?.ok()
+/// Reads a response up to `max` bytes. Returns `None` if it takes longer than `time_limit`, or breaks off.
+async fn read(answer: reqwest::Response, max: usize, time_limit: Duration) -> Option<Bytes> {
+    tokio::time::timeout(time_limit, read_body(answer, max)).await.ok()?.ok()
 }

@@ -196,8 +196,8 @@ impl App {
     /// Returns the troubles of servers; none if this one does not lead.
     pub(crate) async fn server_conditions(&self) -> Vec<NodeCondition> {
         let of_servers = |seen: &Observations| {
-            let troubles = seen.node_conditions().all().iter();
-            troubles.filter(|trouble| matches!(trouble.machine, Identity::Server(_))).cloned().collect()
+            let conditions = seen.node_conditions().all().iter();
+            conditions.filter(|condition| matches!(condition.machine, Identity::Server(_))).cloned().collect()
         };
         self.leader_state.look(of_servers).await.unwrap_or_default()
     }

@@ -31,12 +31,12 @@ pub(crate) async fn read(
     let mut whole = BytesMut::new();
     let end = Instant::now() + BODY_TIMEOUT;
     loop {
-        let pause = Instant::now() + BODY_IDLE_TIMEOUT;
-        let chunk = match tokio::time::timeout_at(pause.min(end), chunks.next()).await {
+        let delay = Instant::now() + BODY_IDLE_TIMEOUT;
+        let chunk = match tokio::time::timeout_at(delay.min(end), chunks.next()).await {
             Ok(Some(Ok(chunk))) => chunk,
             Ok(Some(Err(error))) => return Err(ApiError::invalid(format!("the body ended early: {error}"))),
             Ok(None) => return Ok(whole.freeze()),
-            Err(_) if pause < end => {
+            Err(_) if delay < end => {
                 return Err(ApiError::invalid(format!("the body did not go on for {} seconds", BODY_IDLE_TIMEOUT.as_secs())));
             }
             Err(_) => {

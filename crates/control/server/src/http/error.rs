@@ -76,11 +76,11 @@ impl ApiError {
         failure
     }
 
-    /// Reports that the request may or may not have been carried out. `troubles` are the known problems of servers.
-    pub(crate) fn unknown(troubles: &[NodeCondition]) -> Self {
-        let why = match troubles {
+    /// Reports that the request may or may not have been carried out. `conditions` are the known problems of servers.
+    pub(crate) fn unknown(conditions: &[NodeCondition]) -> Self {
+        let why = match conditions {
             [] => "most of them may be down".to_owned(),
-            troubles => troubles.iter().filter_map(reason).collect::<Vec<_>>().join(", "),
+            conditions => conditions.iter().filter_map(reason).collect::<Vec<_>>().join(", "),
         };
         let message = format!(
             "the servers could not agree in time: {why}; the change may be done or not. Look at the status before you repeat \
@@ -91,9 +91,9 @@ impl ApiError {
 }
 
 /// Describes how a server's trouble keeps the servers from agreeing. Returns `None` if it does not.
-fn reason(trouble: &NodeCondition) -> Option<String> {
-    let server = trouble.machine.name();
-    match &trouble.kind {
+fn reason(condition: &NodeCondition) -> Option<String> {
+    let server = condition.machine.name();
+    match &condition.kind {
         NodeConditionKind::Unreachable => Some(format!("server {server} does not answer")),
         NodeConditionKind::FullDisk(disk) => Some(format!("the disk of server {server} is nearly full ({disk})")),
         NodeConditionKind::CertificateExpiring { .. } | NodeConditionKind::RunawayClock { .. } => None,
@@ -141,10 +141,10 @@ impl From<ProposeError> for ApiError {
     }
 }
 
-/// Copies the mark from the headers of another server's response to those of `answer`, which passes it on.
-pub(crate) fn retry_marker(from: &HeaderMap, answer: &mut HeaderMap) {
+/// Copies the mark from the headers of another server's response to those of `response`, which passes it on.
+pub(crate) fn retry_marker(from: &HeaderMap, response: &mut HeaderMap) {
     if let Some(mark) = from.get(RETRY) {
-        answer.insert(RETRY, mark.clone());
+        response.insert(RETRY, mark.clone());
     }
 }
 

@@ -59,7 +59,7 @@ impl Read {
     }
 
     /// Creates a response that was made from this state.
-    pub(crate) fn answer<T>(&self, body: T) -> ReadResponse<T> {
+    pub(crate) fn respond<T>(&self, body: T) -> ReadResponse<T> {
         ReadResponse { body, stale: self.stale }
     }
 }

@@ -89,15 +89,15 @@ mod tests {
         let share = shares.take(&Arc::new(Requester::Trusted), 1).unwrap();
         let mut body = ChargedBody::body(Body::from(whole.clone()), share);
         let mut came = Vec::new();
-        let mut pieces = 0;
+        let mut chunks = 0;
         while !body.is_end_stream() {
             assert_eq!(body.size_hint().exact(), Some((whole.len() - came.len()) as u64));
             assert!(shares.check(&Requester::Trusted, 1).is_err(), "it is charged for");
             let frame = std::future::poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await;
             came.extend_from_slice(&frame.unwrap().unwrap().into_data().unwrap());
-            pieces += 1;
+            chunks += 1;
         }
-        assert!(came == whole && pieces == 3, "{pieces}");
+        assert!(came == whole && chunks == 3, "{chunks}");
         drop(body);
         assert!(shares.check(&Requester::Trusted, 1).is_ok());
     }

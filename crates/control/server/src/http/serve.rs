@@ -168,13 +168,13 @@ impl Service<Request<Incoming>> for Requests {
         let uri = request.uri().clone();
         // The query and the headers stay out of the span: they can hold tokens and users' search terms.
         let span = tracing::info_span!("request", method = %request.method(), path = %uri.path());
-        let answer = AssertUnwindSafe(self.router.call(request)).catch_unwind();
+        let response = AssertUnwindSafe(self.router.call(request)).catch_unwind();
         let control = if Rpc::ALL.iter().all(|rpc| rpc.path() != uri.path()) { self.control.as_ref() } else { None };
-        let answer = answer.map(move |answer| answer.unwrap_or_else(|_| Ok(panicked(uri.path())))).instrument(span);
-        let Some(control) = control else { return Box::pin(answer) };
+        let response = response.map(move |response| response.unwrap_or_else(|_| Ok(panicked(uri.path())))).instrument(span);
+        let Some(control) = control else { return Box::pin(response) };
         // Dropping the set ends the handler, as when a client hangs up on any other request.
         let mut handler = JoinSet::new();
-        handler.spawn_on(answer, control);
+        handler.spawn_on(response, control);
         Box::pin(async move {
             handler.join_next().await.and_then(Result::ok).unwrap_or_else(|| Ok(ApiError::shutting_down().into_response()))
         })
@@ -223,8 +223,8 @@ mod tests {
         for (credential, expected) in [(Some(other), "false"), (Some(removed), "true"), (None, "true")] {
             let keyring = Keyring::new(KeyringContent::new(Bundle::from(&authority), credential));
             let http = keyring.http(HttpOptions::default(), ExpectedPeer::Server);
-            let answer = http.client().get(&url).send().await.unwrap();
-            assert_eq!(answer.text().await.unwrap(), expected);
+            let response = http.client().get(&url).send().await.unwrap();
+            assert_eq!(response.text().await.unwrap(), expected);
         }
         serving.abort();
     }
@@ -241,9 +241,9 @@ mod tests {
         let serving = tokio::spawn(serve(listener, None, None, (router, None), ends));
         let http = icefield_client::Http::new(Default::default(), None).client();
         for _ in 0..3 {
-            let answer = http.get(format!("{url}/panics")).send().await.unwrap();
-            assert_eq!(answer.status(), 500);
-            assert_eq!(answer.json::<ErrorBody>().await.unwrap().code, ErrorCode::Internal);
+            let response = http.get(format!("{url}/panics")).send().await.unwrap();
+            assert_eq!(response.status(), 500);
+            assert_eq!(response.json::<ErrorBody>().await.unwrap().code, ErrorCode::Internal);
             assert_eq!(http.get(format!("{url}/works")).send().await.unwrap().text().await.unwrap(), "ok");
         }
         shutting_down.send_replace(true);

@@ -34,14 +34,14 @@ impl<A: ServerDiscovery> Search<A> {
     #[tracing::instrument(name = "peer_discovery", skip_all)]
     pub async fn run(self) {
         let mut leader = self.group.leader();
-        let mut pause = Self::LEADERLESS_TIMEOUT;
+        let mut delay = Self::LEADERLESS_TIMEOUT;
         let mut had_seat = false;
         loop {
             had_seat |= self.group.is_member();
-            match timeout(pause, leader.changed()).await {
+            match timeout(delay, leader.changed()).await {
                 Ok(Ok(())) => {
                     self.peer_reports.miss(Vec::new());
-                    pause = Self::LEADERLESS_TIMEOUT;
+                    delay = Self::LEADERLESS_TIMEOUT;
                 }
                 Ok(Err(_)) => return,
                 Err(_) if self.is_alone() => {
@@ -49,9 +49,9 @@ impl<A: ServerDiscovery> Search<A> {
                     if !had_seat {
                         self.query_configured().await;
                     }
-                    pause = (pause * 2).min(Self::MAX_BACKOFF);
+                    delay = (delay * 2).min(Self::MAX_BACKOFF);
                 }
-                Err(_) => pause = Self::LEADERLESS_TIMEOUT,
+                Err(_) => delay = Self::LEADERLESS_TIMEOUT,
             }
         }
     }
@@ -137,9 +137,9 @@ impl<A: ServerDiscovery> ServerDiscovery for Search<A> {
     type Error = A::Error;
 
     /// Leaves out this server's own answer. It gets its own question if it has taken the address of a server that it knows.
-    async fn ask(&self, servers: &[String], most: usize) -> Result<Vec<ServerList>, A::Error> {
-        let mut answers = self.others.ask(servers, most).await?;
-        answers.retain(|answer| answer.name != self.group.name());
-        Ok(answers)
+    async fn ask(&self, servers: &[String], max: usize) -> Result<Vec<ServerList>, A::Error> {
+        let mut responses = self.others.ask(servers, max).await?;
+        responses.retain(|response| response.name != self.group.name());
+        Ok(responses)
     }
 }

@@ -31,7 +31,7 @@ pub(super) async fn run(app: &App) {
     loop {
         let start = Instant::now();
         let state = app.group.state().await;
-        let mut pause = Duration::from_secs(1);
+        let mut delay = Duration::from_secs(1);
         if let Some((spec, collector)) =
             state.spec.as_deref().and_then(|spec| Some((spec, spec.telemetry.as_ref()?.export.as_ref()?)))
         {
@@ -43,10 +43,10 @@ pub(super) async fn run(app: &App) {
                 );
                 add_event(app, EventKind::Leader, "telemetry".into(), message).await;
             }
-            pause = Duration::from_secs(app.monitoring.step.load(Ordering::Relaxed).into());
+            delay = Duration::from_secs(app.monitoring.step.load(Ordering::Relaxed).into());
         }
         drop(state);
-        tokio::time::sleep_until(start + pause).await;
+        tokio::time::sleep_until(start + delay).await;
     }
 }
 
@@ -138,7 +138,7 @@ struct Batches {
 }
 
 impl fmt::Write for Batches {
-    fn write_str(&mut self, piece: &str) -> fmt::Result {
+    fn write_str(&mut self, chunk: &str) -> fmt::Result {
         let Self { text, batch, bodies } = self;
         let mut add = |reading: &Reading<'_>| {
             if let Some(body) = batch.is_full_before(reading).then(|| batch.take()).flatten() {
@@ -147,6 +147,6 @@ impl fmt::Write for Batches {
             }
             batch.add(reading);
         };
-        text.feed(piece.as_bytes(), &mut add).ok().filter(|()| !bodies.is_closed()).ok_or(fmt::Error)
+        text.feed(chunk.as_bytes(), &mut add).ok().filter(|()| !bodies.is_closed()).ok_or(fmt::Error)
     }
 }

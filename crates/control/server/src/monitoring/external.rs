@@ -113,21 +113,21 @@ impl ExternalClients {
         json: Vec<u8>,
     ) -> Result<(), ExternalError> {
         let request = self.request_to(app, endpoint, Method::POST, url).await?;
-        let answer = send_untrusted(request.header(CONTENT_TYPE, "application/json").body(json)).await?;
-        let status = answer.status();
+        let response = send_untrusted(request.header(CONTENT_TYPE, "application/json").body(json)).await?;
+        let status = response.status();
         // With its body read, the connection can be used again.
-        let _ = read_body(answer, 4 << 10).await;
+        let _ = read_body(response, 4 << 10).await;
         if status.is_success() { Ok(()) } else { Err(ExternalError::Status(status)) }
     }
 }
 
 /// Sends a request, and reads a response of at most a megabyte.
 pub(crate) async fn read_json<T: DeserializeOwned>(request: RequestBuilder) -> Result<T, ExternalError> {
-    let answer = send_untrusted(request).await?;
-    if !answer.status().is_success() {
-        return Err(ExternalError::Status(answer.status()));
+    let response = send_untrusted(request).await?;
+    if !response.status().is_success() {
+        return Err(ExternalError::Status(response.status()));
     }
-    serde_json::from_slice(&read_body(answer, 1 << 20).await?).map_err(|_| ExternalError::Unexpected)
+    serde_json::from_slice(&read_body(response, 1 << 20).await?).map_err(|_| ExternalError::Unexpected)
 }
 
 /// Returns the newest value of a secret without a namespace.

@@ -65,7 +65,7 @@ impl Objectives {
     pub(super) fn by_service(&self) -> BTreeMap<ServiceName, Severity> {
         let mut highest = BTreeMap::new();
         for ((service, _), severity) in self.0.iter().filter_map(|(key, severity)| Some((key, (*severity)?))) {
-            highest.entry(service.clone()).and_modify(|most| *most = severity.max(*most)).or_insert(severity);
+            highest.entry(service.clone()).and_modify(|max| *max = severity.max(*max)).or_insert(severity);
         }
         highest
     }

@@ -43,9 +43,9 @@ pub(crate) async fn read_charts(
         let url = format!("{}/api/v1/query_range", prometheus.url.trim_end_matches('/'));
         let url = format!("{url}?start={start}&end={end}&step={step}&query={}", percent_encode(&query));
         let request = app.monitoring.outside.request_to(app, prometheus, Method::GET, &url).await?;
-        let answer: RangeResponse = read_json(request.timeout(QUERY_TIMEOUT)).await?;
+        let response: RangeResponse = read_json(request.timeout(QUERY_TIMEOUT)).await?;
         let mut column = vec![None; count as usize];
-        for (time, value) in answer.data.result.iter().take(1).flat_map(|series| &series.values) {
+        for (time, value) in response.data.result.iter().take(1).flat_map(|series| &series.values) {
             if let Some(place) =
                 (*time as u32).checked_sub(start).and_then(|since| column.get_mut((since / step) as usize))
             {

@@ -27,8 +27,8 @@ pub(super) async fn run(app: &Arc<App>) {
     let mut objectives = Objectives::default();
     let mut error_rates = ErrorRates::default();
     let mut values = 0;
-    let began = now(app);
-    let mut start = began;
+    let started = now(app);
+    let mut start = started;
     loop {
         let state = app.group.state().await;
         let every = state.spec.as_ref().map_or_else(|| Telemetry::default().interval, |spec| spec.telemetry().interval);
@@ -39,7 +39,7 @@ pub(super) async fn run(app: &Arc<App>) {
         // Each second is looked at, so that a shorter step begins at once.
         tokio::time::sleep(Duration::from_millis(1_001 - app.clock.now().millis() % 1_000)).await;
         let end = now(app) / step * step;
-        if end <= start || end < began + WARMUP_SECONDS {
+        if end <= start || end < started + WARMUP_SECONDS {
             continue;
         }
         // Nothing is known about a time in which this server did not run.

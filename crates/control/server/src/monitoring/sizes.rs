@@ -89,7 +89,7 @@ impl Monitoring {
         Some(Sizing {
             used: known.map(|known| known.used),
             killed: known.is_some_and(|known| known.was_killed),
-            proposed: proven.map(|known| proposal(unit, &known, sizing.asked)),
+            proposed: proven.map(|known| proposal(unit, &known, sizing.requested)),
             measured: Millis::new(known.map_or(0, |known| u64::from(known.measured) * 1_000)),
             ..sizing
         })
@@ -126,8 +126,8 @@ pub(super) async fn learn(app: &Arc<App>) {
         tokio::time::sleep(Duration::from_secs(1)).await;
         let Some(spec) = app.group.state().await.spec.clone() else { continue };
         let shortest = spec.services.values().map(|service| day_of(&service.unit)).min().unwrap_or(DAY);
-        let pause = if spec.services.keys().eq(&learned) { shortest / PASSES_PER_DAY } else { RESCAN_DELAY_SECONDS.min(shortest / PASSES_PER_DAY) };
-        if last.elapsed().as_secs() >= u64::from(pause) {
+        let delay = if spec.services.keys().eq(&learned) { shortest / PASSES_PER_DAY } else { RESCAN_DELAY_SECONDS.min(shortest / PASSES_PER_DAY) };
+        if last.elapsed().as_secs() >= u64::from(delay) {
             learned = spec.services.keys().cloned().collect();
             pass(app).await;
             last = Instant::now();
@@ -143,12 +143,12 @@ async fn pass(app: &App) -> Option<()> {
     let mut groups: BTreeMap<u32, Vec<(ServiceName, UsageHistory)>> = BTreeMap::new();
     let mut owed = Duration::ZERO;
     for (name, service) in &spec.services {
-        let began = Instant::now();
+        let started = Instant::now();
         let key = Subject::Service(name).key();
         let day = day_of(&service.unit);
         let past = app.monitoring.history.with(move |history| UsageHistory::read(history, &key, day, (time, step))).await?;
         groups.entry(day).or_default().push((name.clone(), past));
-        owed += began.elapsed() * 4;
+        owed += started.elapsed() * 4;
         if owed > Duration::from_millis(50) {
             tokio::time::sleep(std::mem::take(&mut owed)).await;
         }

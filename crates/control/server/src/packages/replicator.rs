@@ -101,11 +101,11 @@ impl PackageReplicator {
                 }
                 removal = Instant::now() + Self::GC_INTERVAL;
             }
-            let pause = if failed { Self::RETRY } else { removal.saturating_duration_since(Instant::now()) };
+            let delay = if failed { Self::RETRY } else { removal.saturating_duration_since(Instant::now()) };
             tokio::select! {
                 changed = changes.changed() => if changed.is_err() { return },
                 _ = requests.changed() => continue,
-                () = sleep(pause) => {}
+                () = sleep(delay) => {}
             }
             // Requests do not wait, because somebody waits for them.
             let _ = timeout(Self::MIN_INTERVAL, requests.changed()).await;
@@ -211,10 +211,10 @@ impl PackageReplicator {
         }
         let voters = self.group.member_infos().into_iter().filter(|seat| seat.votes).count();
         let asked = self.others().filter(|seat| seat.votes).map(|seat| self.ask(seat, hash));
-        let mut answers: FuturesUnordered<_> = asked.collect();
+        let mut responses: FuturesUnordered<_> = asked.collect();
         let mut having = 1;
         while having <= voters / 2 {
-            match answers.next().await {
+            match responses.next().await {
                 Some(has_it) => having += usize::from(has_it),
                 None => return false,
             }
@@ -225,7 +225,7 @@ impl PackageReplicator {
     /// Asks another server to get a package, and returns true if it has it.
     async fn ask(&self, seat: MemberInfo, hash: PathHash) -> bool {
         let url = format!("{}/v1/packages/{hash}.narinfo?stale=true&fetch=true", seat.member.api);
-        let answer = self.http.client().get(url).timeout(Self::REPLICATION_TIMEOUT * 2).send().await;
-        answer.is_ok_and(|answer| answer.status().is_success())
+        let response = self.http.client().get(url).timeout(Self::REPLICATION_TIMEOUT * 2).send().await;
+        response.is_ok_and(|response| response.status().is_success())
     }
 }

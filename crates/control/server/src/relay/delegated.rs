@@ -95,15 +95,15 @@ impl DelegatedNodes {
         &mut self,
         leader: Leader,
         sent: Vec<((Name, NodeMessage), Instant)>,
-        answer: &RelayResponse,
+        response: &RelayResponse,
         now: Instant,
     ) {
-        if !answer.continues {
+        if !response.continues {
             self.nodes.clear();
         }
         self.accepted = Some((leader, now));
-        for (((node, message), heard), answer) in sent.into_iter().zip(&answer.responses) {
-            match (message, answer) {
+        for (((node, message), heard), response) in sent.into_iter().zip(&response.responses) {
+            match (message, response) {
                 (NodeMessage::Alive(alive), NodeResponse::Delegated(reply)) => {
                     self.every = self.every.max(reply.every);
                     self.lease = reply.lease;
@@ -128,14 +128,14 @@ mod tests {
         let node = Name::new("n1").unwrap();
         let alive = Alive::new(Timestamp::from_millis(1), 3);
         let reply = r#"{"generation":4,"every":"10s","lease":"21s","endpoints":{}}"#;
-        let answer = RelayResponse {
+        let response = RelayResponse {
             responses: vec![NodeResponse::Delegated(serde_json::from_str(reply).unwrap())],
             continues: true,
         };
         let mut delegated = DelegatedNodes::default();
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        delegated.accept(Leader::Me(1), vec![((node.clone(), NodeMessage::Alive(alive)), start)], &answer, start);
+        delegated.accept(Leader::Me(1), vec![((node.clone(), NodeMessage::Alive(alive)), start)], &response, start);
         assert_eq!(delegated.hear(&node, &alive, &Leader::Me(1), at(1)).unwrap().generation.get(), 4);
         assert_eq!(delegated.hear(&node, &Alive { number: 4, ..alive }, &Leader::Me(1), at(1)), None);
         assert_eq!(delegated.hear(&node, &alive, &Leader::Me(2), at(1)), None);

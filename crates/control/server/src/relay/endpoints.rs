@@ -85,10 +85,10 @@ impl EndpointFeed {
         if self.table.borrow().as_ref().is_some_and(|before| table.is_copy_of(before)) {
             return;
         }
-        let began = Instant::now();
+        let started = Instant::now();
         self.table.send_replace(Some(table.clone()));
         let woken = self.waiters.wake(&(), table);
-        tokio::join!(rest_after(began.elapsed()), sleep(Duration::from_secs_f64(woken as f64 / MAX_RESPONSES_PER_SECOND)));
+        tokio::join!(rest_after(started.elapsed()), sleep(Duration::from_secs_f64(woken as f64 / MAX_RESPONSES_PER_SECOND)));
     }
 }
 
@@ -149,7 +149,7 @@ async fn compute(app: &Arc<App>, mut table: EndpointTable) {
         changes.borrow_and_update();
         observation_changes.borrow_and_update();
         let state = app.group.state().await;
-        let began = Instant::now();
+        let started = Instant::now();
         let changed =
             app.leader_state.observe(|seen, _| seen.take_changed_services(before.as_ref().unwrap_or(&state), &state));
         let Ok(changed) = changed.await else { return };
@@ -178,7 +178,7 @@ async fn compute(app: &Arc<App>, mut table: EndpointTable) {
             lists.into_iter().for_each(|(endpoints, service)| table.set(service, endpoints));
         }
         before = Some(state);
-        let took = began.elapsed();
+        let took = started.elapsed();
         feed.publish(&table).await;
         sleep(took.clamp(MIN_INTERVAL, Duration::from_secs(1))).await;
         tokio::select! {

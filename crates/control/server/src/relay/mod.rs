@@ -71,18 +71,18 @@ impl Relay {
         bytes: usize,
     ) -> Result<NodeResponse, ApiError> {
         let queue = if matches!(message, NodeMessage::Alive(_)) { &self.leases } else { &self.reports };
-        let answer = queue.push(node, message, bytes)?;
+        let response = queue.push(node, message, bytes)?;
         // An agent without a response takes its server for dead and connects to another one, which only adds to the load.
-        let answer = match max_wait(app).await {
-            Some(longest) => timeout(longest, answer).await.map_err(|_| match *app.group.leader().borrow() {
+        let response = match max_wait(app).await {
+            Some(longest) => timeout(longest, response).await.map_err(|_| match *app.group.leader().borrow() {
                 Leader::Unknown => ApiError::leaderless(&app.peer_reports.unreachable()),
                 Leader::Me(_) | Leader::Other(_) => ApiError::overloaded("the leader is busy".to_owned()),
             })?,
-            None => answer.await,
+            None => response.await,
         };
-        match answer.map_err(|_| ApiError::shutting_down())?? {
+        match response.map_err(|_| ApiError::shutting_down())?? {
             NodeResponse::Rejected(rejection) => Err(rejection.into()),
-            answer => Ok(answer),
+            response => Ok(response),
         }
     }
 
@@ -128,12 +128,12 @@ async fn forward_leases(app: Arc<App>, http: Http) {
         let confirmed: Vec<_> =
             messages.iter().zip(&pending).map(|(message, pending)| (message.clone(), pending.since)).collect();
         let mut batch = RelayBatch { vouching: Some(delegated.lock().liveness_report(Instant::now())), messages };
-        let answer = send(&app, &http, &leader, &mut batch).await;
-        match &answer {
-            Ok(answer) => delegated.lock().accept(leader, confirmed, answer, Instant::now()),
+        let response = send(&app, &http, &leader, &mut batch).await;
+        match &response {
+            Ok(response) => delegated.lock().accept(leader, confirmed, response, Instant::now()),
             Err(_) => *delegated.lock() = DelegatedNodes::default(),
         }
-        finish(&app, leases, batch, pending, answer).await;
+        finish(&app, leases, batch, pending, response).await;
     }
 }
 
@@ -145,8 +145,8 @@ async fn forward_reports(app: Arc<App>, http: Http) {
         let leader = app.group.leader().borrow().clone();
         let (messages, pending) = reports.take();
         let mut batch = RelayBatch { vouching: None, messages };
-        let answer = send(&app, &http, &leader, &mut batch).await;
-        finish(&app, reports, batch, pending, answer).await;
+        let response = send(&app, &http, &leader, &mut batch).await;
+        finish(&app, reports, batch, pending, response).await;
     }
 }
 

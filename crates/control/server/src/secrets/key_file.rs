@@ -97,8 +97,8 @@ mod tests {
 
     #[test]
     fn the_key_stays_in_its_directory_for_its_owner_alone() {
-        let home = tempfile::tempdir().unwrap();
-        let file = KeyFile::of(home.path());
+        let data_dir = tempfile::tempdir().unwrap();
+        let file = KeyFile::of(data_dir.path());
         let key = file.open().unwrap();
         assert_eq!(file.open().unwrap().public(), key.public());
         let mode = fs::metadata(file.path()).unwrap().permissions().mode();
@@ -107,8 +107,8 @@ mod tests {
 
     #[test]
     fn any_wrong_byte_is_repaired() {
-        let home = tempfile::tempdir().unwrap();
-        let file = KeyFile::of(home.path());
+        let data_dir = tempfile::tempdir().unwrap();
+        let file = KeyFile::of(data_dir.path());
         let key = file.open().unwrap();
         let intact = fs::read(file.path()).unwrap();
         for position in 0..intact.len() {
@@ -122,12 +122,12 @@ mod tests {
 
     #[test]
     fn a_file_beyond_repair_is_kept_and_replaced() {
-        let home = tempfile::tempdir().unwrap();
-        let file = KeyFile::of(home.path());
+        let data_dir = tempfile::tempdir().unwrap();
+        let file = KeyFile::of(data_dir.path());
         fs::write(file.path(), "junk").unwrap();
         assert!(file.read().unwrap_err().to_string().contains("holds no key"));
         let key = file.open().unwrap();
         assert_eq!(file.read().unwrap().unwrap().public(), key.public());
-        assert_eq!(fs::read_to_string(home.path().join("secrets.key.damaged")).unwrap(), "junk");
+        assert_eq!(fs::read_to_string(data_dir.path().join("secrets.key.damaged")).unwrap(), "junk");
     }
 }

@@ -138,8 +138,8 @@ pub(crate) async fn keep(group: Arc<Group>, vault: Arc<SecretStore>, http: Http,
         }
         tokio::time::sleep(MIN_INTERVAL).await;
         // The group's members can change without a change of the state, so it also looks at them at intervals.
-        let pause = if matches!(acted, Ok(true)) { Duration::ZERO } else { MIN_INTERVAL * 5 };
-        if let Ok(Err(_)) = tokio::time::timeout(pause, changes.changed()).await {
+        let delay = if matches!(acted, Ok(true)) { Duration::ZERO } else { MIN_INTERVAL * 5 };
+        if let Ok(Err(_)) = tokio::time::timeout(delay, changes.changed()).await {
             return;
         }
     }
@@ -314,11 +314,11 @@ mod tests {
         let change = two.step(&state, &names(&["s2"]), KeyTask::Change).unwrap().unwrap();
         let SecretStep::Key { before, last, record, sealed, .. } = change.clone() else { panic!() };
         let without = SecretStep::Key { before, last, record, sealed, authorities: BTreeMap::new() };
-        let refused =
+        let rejected =
             state.apply(StateVersion::new(99), Command::Secret { at: Timestamp::from_millis(1), step: without });
         assert!(
-            matches!(refused, icefield_cluster::Applied::Rejected(_)),
-            "the authority's key would be lost: {refused:?}"
+            matches!(rejected, icefield_cluster::Applied::Rejected(_)),
+            "the authority's key would be lost: {rejected:?}"
         );
         done(&mut state, change);
         assert_eq!(two.signer(&state).unwrap(), Some(authority));

@@ -131,18 +131,18 @@ fn next(path: &Path, position: FeedPosition) -> io::Result<Option<Batch>> {
 
 /// Reads whole lines from `offset` on, up to a batch's size; `None` if there is no whole line yet.
 fn whole_lines(file: &mut File, offset: u64) -> io::Result<Option<Vec<u8>>> {
-    let mut most = BATCH;
+    let mut max = BATCH;
     loop {
         let mut content = Vec::new();
         file.seek(SeekFrom::Start(offset))?;
-        file.take(most).read_to_end(&mut content)?;
+        file.take(max).read_to_end(&mut content)?;
         match content.iter().rposition(|byte| *byte == b'\n') {
             Some(end) => {
                 content.truncate(end + 1);
                 return Ok(Some(content));
             }
             // The line is longer than a batch.
-            None if content.len() as u64 == most => most *= 2,
+            None if content.len() as u64 == max => max *= 2,
             None => return Ok(None),
         }
     }
@@ -190,8 +190,8 @@ mod tests {
 
     #[test]
     fn every_entry_comes_once_and_in_order_though_the_file_is_replaced() {
-        let home = tempfile::tempdir().unwrap();
-        let path = home.path().join("audit.jsonl");
+        let data_dir = tempfile::tempdir().unwrap();
+        let path = data_dir.path().join("audit.jsonl");
         assert_eq!(next(&path, FeedPosition::default()).unwrap(), None);
         fs::write(&path, lines(1..=10_000) + "{\"number\":10001,").unwrap();
         let (sent, position) = all(&path, FeedPosition::default());
@@ -208,17 +208,17 @@ mod tests {
 
     #[test]
     fn a_damaged_line_and_an_endless_one_stop_nothing() {
-        let home = tempfile::tempdir().unwrap();
-        let path = home.path().join("audit.jsonl");
+        let data_dir = tempfile::tempdir().unwrap();
+        let path = data_dir.path().join("audit.jsonl");
         fs::write(&path, format!("{}garbage\n{}\n{}", lines(1..=1), "x".repeat(1 << 20), lines(2..=2))).unwrap();
         assert_eq!(all(&path, FeedPosition::default()).0, lines(1..=2));
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_syslog_that_comes_late_gets_everything_and_a_restart_sends_only_what_is_new() {
-        let home = tempfile::tempdir().unwrap();
-        let path = home.path().join("audit.jsonl");
-        let socket = home.path().join("log");
+        let data_dir = tempfile::tempdir().unwrap();
+        let path = data_dir.path().join("audit.jsonl");
+        let socket = data_dir.path().join("log");
         fs::write(&path, lines(1..=2)).unwrap();
         let feed = || AuditFeed::new(path.clone(), AuditSink::Syslog(Some(socket.clone())));
         let (written, changes) = watch::channel(0);

@@ -85,8 +85,8 @@ mod tests {
 
     #[test]
     fn goes_on_behind_the_last_whole_entry() {
-        let home = tempfile::tempdir().unwrap();
-        let path = home.path().join("audit.jsonl");
+        let data_dir = tempfile::tempdir().unwrap();
+        let path = data_dir.path().join("audit.jsonl");
         assert_eq!(last_number(&path), 0);
         let facts = AuditFacts {
             at: Timestamp::from_millis(1),

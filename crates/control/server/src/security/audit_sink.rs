@@ -61,11 +61,11 @@ impl AuditSink {
             }
             Self::Http { url, http } => {
                 let request = http.client().post(url).header("content-type", "application/x-ndjson").body(lines);
-                let answer =
+                let response =
                     request.timeout(Self::SEND_TIMEOUT).send().await.and_then(reqwest::Response::error_for_status);
-                match answer.map_err(|error| error.without_url()) {
-                    Ok(answer) if answer.status().is_success() => Ok(()),
-                    Ok(answer) => Err(AuditExportError::Status(answer.status())),
+                match response.map_err(|error| error.without_url()) {
+                    Ok(response) if response.status().is_success() => Ok(()),
+                    Ok(response) => Err(AuditExportError::Status(response.status())),
                     Err(error) => Err(AuditExportError::Request(error)),
                 }
             }

@@ -22,11 +22,11 @@ async fn send(url: String, method: &str, body: Option<Vec<u8>>) -> (u16, String)
     if let Some(body) = body {
         request = request.body(body);
     }
-    let answer = request.timeout(Duration::from_secs(120)).send().await.unwrap();
-    let status = answer.status().as_u16();
+    let response = request.timeout(Duration::from_secs(120)).send().await.unwrap();
+    let status = response.status().as_u16();
     // A stream of events has no end.
-    let is_stream = answer.headers().get("content-type").is_some_and(|kind| kind == "text/event-stream");
-    (status, if is_stream { String::new() } else { answer.text().await.unwrap() })
+    let is_stream = response.headers().get("content-type").is_some_and(|kind| kind == "text/event-stream");
+    (status, if is_stream { String::new() } else { response.text().await.unwrap() })
 }
 
 #[test]
@@ -111,7 +111,7 @@ fn every_operation_is_served() {
 fn without_the_token_nothing_is_answered() {
     let group = Group::start(1);
     let url = group.url(0);
-    let stranger = icefield_client::Http::new(Default::default(), None).client();
+    let outsider = icefield_client::Http::new(Default::default(), None).client();
     let paths = OPERATIONS.iter().map(|operation| (operation.method.as_str(), operation.path)).chain([
         ("GET", "/healthz"),
         ("GET", "/v1/openapi.json"),
@@ -122,7 +122,7 @@ fn without_the_token_nothing_is_answered() {
     ]);
     for (method, path) in paths {
         let request = |headers: &[(&str, &str)]| {
-            let request = stranger.request(method.parse().unwrap(), format!("{url}{path}"));
+            let request = outsider.request(method.parse().unwrap(), format!("{url}{path}"));
             headers.iter().fold(request, |request, (name, value)| request.header(*name, *value)).send()
         };
         let bearer = format!("Bearer {}", token().reveal());
@@ -160,17 +160,17 @@ fn what_is_too_large_or_never_ends_harms_nobody() {
         .collect();
     let mut stream = connect();
     stream.write_all(format!("{post}Content-Length: 99999999999\r\n\r\n").as_bytes()).unwrap();
-    let mut answer = [0; 4_096];
-    let length = stream.read(&mut answer).unwrap();
-    let answer = String::from_utf8_lossy(&answer[..length]);
-    assert!(answer.starts_with("HTTP/1.1 413 "), "{answer}");
-    assert!(answer.contains("the body is larger than 64 MiB"), "{answer}");
+    let mut response = [0; 4_096];
+    let length = stream.read(&mut response).unwrap();
+    let response = String::from_utf8_lossy(&response[..length]);
+    assert!(response.starts_with("HTTP/1.1 413 "), "{response}");
+    assert!(response.contains("the body is larger than 64 MiB"), "{response}");
     // Without a Content-Length, the server notices only when it has read too much.
     let chunks = futures_util::stream::iter((0..66).map(|_| Ok::<_, std::io::Error>(vec![b' '; 1 << 20])));
     let endless = http().post(format!("{}/v1/apply", group.url(0)));
-    let answer = group.block_on(endless.body(reqwest::Body::wrap_stream(chunks)).send());
+    let response = group.block_on(endless.body(reqwest::Body::wrap_stream(chunks)).send());
     // The server may close the connection before all is sent.
-    assert!(answer.is_err() || answer.is_ok_and(|answer| answer.status() == 413));
+    assert!(response.is_err() || response.is_ok_and(|response| response.status() == 413));
     group.block_on(group.client().apply(&request(1))).unwrap();
     drop(open);
 }

@@ -15,8 +15,8 @@ fn name<N: std::str::FromStr<Err = icefield_spec::InvalidName>>(text: &str) -> N
 }
 
 /// Returns the code and the full text of a refusal.
-fn refused<T: std::fmt::Debug>(answer: Result<T, ClientError>) -> (ErrorCode, String) {
-    match answer.unwrap_err() {
+fn refused<T: std::fmt::Debug>(response: Result<T, ClientError>) -> (ErrorCode, String) {
+    match response.unwrap_err() {
         ClientError::Rejected(body) => (body.code, body.to_string()),
         error => panic!("{error}"),
     }

@@ -106,7 +106,7 @@ fn a_log_that_was_cut_short_is_repaired_or_refused() {
     let log = config.data.join("log-00000001");
     let whole = fs::read(&log).unwrap();
     let files = Files::read(&config.data);
-    let mut refused = 0;
+    let mut rejected = 0;
     let mut served = 0;
     // It is cut at every byte of the last record, at some places after it, and at places throughout the written part.
     let record = last_record(&whole);
@@ -115,15 +115,15 @@ fn a_log_that_was_cut_short_is_repaired_or_refused() {
     for length in record.chain(behind).chain((1..used).step_by(used / 40)) {
         files.restore_but(&log, &whole[..length]);
         match try_start(&group, &config) {
-            Outcome::Refused => refused += 1,
+            Outcome::Refused => rejected += 1,
             Outcome::Started(found) => {
                 served += 1;
                 assert_eq!(found, history, "cut to {length} of {} bytes, and served so", whole.len());
             }
         }
     }
-    println!("{refused} refused, {served} repaired");
-    assert!(refused > 0 && served > 0);
+    println!("{rejected} refused, {served} repaired");
+    assert!(rejected > 0 && served > 0);
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn a_log_with_flipped_bits_is_repaired_or_refused() {
     let log = config.data.join("log-00000001");
     let whole = fs::read(&log).unwrap();
     let files = Files::read(&config.data);
-    let mut refused = 0;
+    let mut rejected = 0;
     let mut served = 0;
     let used = used(&whole);
     for at in (0..used).step_by(used / 150).chain([used + 9, used + 4096, whole.len() - 1]) {
@@ -140,13 +140,13 @@ fn a_log_with_flipped_bits_is_repaired_or_refused() {
         flipped[at] ^= 1 << (at % 8);
         files.restore_but(&log, &flipped);
         match try_start(&group, &config) {
-            Outcome::Refused => refused += 1,
+            Outcome::Refused => rejected += 1,
             Outcome::Started(found) => {
                 served += 1;
                 assert_eq!(found, history, "byte {at} was changed, and the rest served");
             }
         }
     }
-    println!("{refused} refused, {served} not concerned or repaired");
-    assert!(refused > 0 && served > 0);
+    println!("{rejected} refused, {served} not concerned or repaired");
+    assert!(rejected > 0 && served > 0);
 }

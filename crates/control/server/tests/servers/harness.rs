@@ -72,13 +72,13 @@ impl Group {
 
     /// Starts a group after `adjust` has been called with each server's index and default configuration.
     pub(crate) fn start_adjusted(count: usize, adjust: impl Fn(usize, &mut ServerConfig)) -> Self {
-        let home = tempfile::tempdir().unwrap();
+        let data_dir = tempfile::tempdir().unwrap();
         let config = |at: usize| ServerConfig {
             name: format!("s{at}"),
             listen: SocketAddr::from(([127, 0, 0, 1], 0)),
             security: Security::Plain(token()),
             begin: Begin::Form(Vec::new()),
-            data: home.path().join(format!("s{at}")),
+            data: data_dir.path().join(format!("s{at}")),
             audit_to: Vec::new(),
             timings: Timings::default(),
             cluster: Config::default(),
@@ -87,7 +87,7 @@ impl Group {
         };
         let configs: Vec<ServerConfig> = (0..count).map(config).collect();
         let running = (0..count).map(|_| None).collect();
-        let mut group = Self { configs, running, runtime: runtime(), _home: home };
+        let mut group = Self { configs, running, runtime: runtime(), _home: data_dir };
         group.take_new_ports();
         for at in 0..count {
             adjust(at, &mut group.configs[at]);
@@ -296,10 +296,10 @@ pub(crate) async fn send_with(url: String, method: &str, body: &str, headers: &[
     for (name, value) in headers {
         request = request.header(*name, *value);
     }
-    let answer = request.send().await.unwrap();
-    let status = answer.status().as_u16();
-    let head = answer.headers().clone();
-    RawResponse { status, head, text: answer.text().await.unwrap() }
+    let response = request.send().await.unwrap();
+    let status = response.status().as_u16();
+    let head = response.headers().clone();
+    RawResponse { status, head, text: response.text().await.unwrap() }
 }
 
 /// Parses the body of an error response.

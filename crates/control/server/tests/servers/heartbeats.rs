@@ -12,7 +12,7 @@ use crate::harness::{Group, heartbeat, request, send_with, two_replicas_placed, 
 /// Sends a report, and returns its confirmation and a stream that is open.
 async fn streaming(client: &Client, node: &Name, report: &Heartbeat) -> (Alive, HeartbeatStream) {
     let alive = Alive::new(report.started, report.number);
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
         let mut stream = HeartbeatStream::default();
         client.heartbeat(node, report).await.unwrap();
@@ -21,7 +21,7 @@ async fn streaming(client: &Client, node: &Name, report: &Heartbeat) -> (Alive, 
         if stream.is_open() {
             return (alive, stream);
         }
-        assert!(began.elapsed() < Duration::from_secs(20), "no stream is opened");
+        assert!(started.elapsed() < Duration::from_secs(20), "no stream is opened");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -52,10 +52,10 @@ fn a_stream_keeps_a_lease_and_goes_on_as_requests_when_its_server_ends() {
         assert!(stream.send(&client, &node, &Alive { number: 99, ..alive }).await.unwrap().unknown);
         (alive, stream)
     });
-    let began = Instant::now();
+    let started = Instant::now();
     group.end(follower);
     // An idle stream ends by itself after ten seconds.
-    assert!(began.elapsed() < Duration::from_secs(9), "the server does not wait for the stream");
+    assert!(started.elapsed() < Duration::from_secs(9), "the server does not wait for the stream");
     group.block_on(stream.send(&client, &node, &alive)).unwrap();
     assert!(!stream.is_open());
     wait_until("the node is lost", || group.block_on(is_any_lost(&group)));
@@ -106,9 +106,9 @@ fn a_stream_ends_at_the_first_line_that_is_no_heartbeat() {
     let answered = send(format!("{good}\n").repeat(3));
     assert_eq!(answered.text.lines().count(), 3);
     assert_eq!(answered.head["connection"], "close", "no other request may follow a stream");
-    let began = Instant::now();
+    let started = Instant::now();
     assert_eq!(send(format!("{good}\n{}", "\n".repeat(30))).text.lines().count(), 31);
-    assert!(began.elapsed() >= Duration::from_millis(300), "a flood is answered at the server's pace");
+    assert!(started.elapsed() >= Duration::from_millis(300), "a flood is answered at the server's pace");
     assert_eq!(send(format!("\n{good}\n")).status, 400, "there is nothing to repeat");
     for bad in ["junk\n".to_owned(), format!("{}{good}\n", " ".repeat(1_024))] {
         assert_eq!(send(format!("{bad}{good}\n")).status, 400, "{bad:?}");

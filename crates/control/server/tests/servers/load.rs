@@ -44,14 +44,14 @@ fn too_many_watches_are_refused_at_once_and_keep_nothing_else_from_being_done() 
     loop {
         let mut stream = ask();
         stream.set_read_timeout(Some(Duration::from_millis(500))).unwrap();
-        let mut answer = String::new();
-        if stream.read_to_string(&mut answer).is_err() {
+        let mut response = String::new();
+        if stream.read_to_string(&mut response).is_err() {
             // This request was accepted before some of the others, and waits.
             assert!(Instant::now() < until, "no watch is refused");
             held.push(stream);
             continue;
         }
-        let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+        let (head, body) = response.split_once("\r\n\r\n").unwrap();
         assert!(head.starts_with("HTTP/1.1 429 ") && head.contains("retry-after: 1"), "{head}");
         let error = error_body(body);
         assert_eq!(error.code, ErrorCode::Overloaded);
@@ -129,10 +129,10 @@ fn a_head_that_is_too_large_is_refused() {
         stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
         // The server may have closed the connection before everything is written.
         let _ = stream.write_all(head.as_bytes());
-        let mut answer = [0; 64];
-        if let Ok(length @ 1..) = stream.read(&mut answer) {
-            let answer = String::from_utf8_lossy(&answer[..length]);
-            assert!(answer.starts_with("HTTP/1.1 431 "), "{answer}");
+        let mut response = [0; 64];
+        if let Ok(length @ 1..) = stream.read(&mut response) {
+            let response = String::from_utf8_lossy(&response[..length]);
+            assert!(response.starts_with("HTTP/1.1 431 "), "{response}");
         }
     }
     group.block_on(group.client().note("still here")).unwrap();

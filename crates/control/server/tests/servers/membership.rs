@@ -163,9 +163,9 @@ fn a_backup_becomes_a_cluster_that_agents_believe() {
     let data = group.data(0).with_file_name("restored");
     let disk: std::sync::Arc<dyn Disk> = std::sync::Arc::new(DirectoryDisk::open(data.clone()).unwrap());
     for damage in [&backup[..backup.len() / 2], b"junk"] {
-        let refused =
+        let rejected =
             icefield_server::restore(&disk, Member::new("s0", ""), "g".into(), damage, RestoreSecrets::Required);
-        assert!(matches!(refused, Err(RestoreError::Damaged(_))), "{refused:?}");
+        assert!(matches!(rejected, Err(RestoreError::Damaged(_))), "{rejected:?}");
     }
     icefield_server::restore(&disk, Member::new("s0", ""), "g".into(), &backup, RestoreSecrets::Required).unwrap();
     let again = icefield_server::restore(&disk, Member::new("s0", ""), "g".into(), &backup, RestoreSecrets::Required);

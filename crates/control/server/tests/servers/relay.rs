@@ -13,7 +13,7 @@ use crate::harness::{Group, TIMEOUT, heartbeat, request, two_replicas_placed};
 /// Returns a client that keeps to a follower, once all servers answer agents themselves.
 fn follower(group: &Group) -> Client {
     let client = group.client_of((group.leader() + 1) % 3).staying();
-    let began = Instant::now();
+    let started = Instant::now();
     while group
         .block_on(client.call(
             WatchEndpoints,
@@ -22,7 +22,7 @@ fn follower(group: &Group) -> Client {
         ))
         .is_err()
     {
-        assert!(began.elapsed() < Duration::from_secs(20), "the follower has no endpoints");
+        assert!(started.elapsed() < Duration::from_secs(20), "the follower has no endpoints");
         std::thread::sleep(Duration::from_millis(50));
     }
     client

@@ -57,7 +57,7 @@ mod tests {
 
     fn status(token: &LocalToken, head: &[(HeaderName, &str)]) -> u16 {
         let headers = head.iter().map(|(name, value)| (name.clone(), value.parse().unwrap())).collect();
-        admit_local(token, &headers).map_or_else(|refusal| refusal.code.status(), |()| 200)
+        admit_local(token, &headers).map_or_else(|rejection| rejection.code.status(), |()| 200)
     }
 
     #[test]

@@ -131,7 +131,7 @@ pub struct BaseStatus {
     /// The number of those nodes that run the system and have stayed healthy with it.
     pub updated: u32,
     /// The number of further nodes whose agents activate no systems. They are skipped.
-    pub unable: u32,
+    pub unsupported: u32,
     /// The number of nodes that still have to switch, without lost ones. Until the first has joined, these are all declared ones.
     pub pending: u32,
     /// The number of nodes that keep another system, because they are lost, have failed after the rollout, or were switched by hand.
@@ -143,7 +143,7 @@ pub struct BaseStatus {
 impl BaseStatus {
     /// Returns the state of the rollout, which counts as failed if nodes stay on other systems.
     pub fn outcome(&self) -> RolloutState {
-        if self.rollout.state == RolloutState::Done && self.unable + self.held > 0 {
+        if self.rollout.state == RolloutState::Done && self.unsupported + self.held > 0 {
             RolloutState::Failed
         } else {
             self.rollout.state

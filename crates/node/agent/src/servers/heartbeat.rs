@@ -101,7 +101,7 @@ impl Heartbeats {
         loop {
             let sent = Instant::now();
             let boot = Uptime::now();
-            let patience = pace.patience();
+            let patience = pace.timeout();
             if report.has_changed().unwrap_or(false) || disk.has_changed() || clock.is_due(every) {
                 number += 1;
                 known = false;

@@ -33,8 +33,8 @@ pub(super) fn current_spec(spec: &mut Spec, status: &Status) {
     spec.pools.iter_mut().for_each(|(name, pool)| pool.count = counts.get(name).copied().unwrap_or(0));
     for own in &status.services {
         if let Some((service, size)) = spec.services.get_mut(&own.name).zip(own.size.as_ref()) {
-            service.unit.cpu = size.asked.cpu;
-            service.unit.memory = size.asked.memory;
+            service.unit.cpu = size.requested.cpu;
+            service.unit.memory = size.requested.memory;
         }
     }
 }

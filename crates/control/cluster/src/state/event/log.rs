@@ -93,7 +93,7 @@ impl State {
         let own = format!("job {job}");
         let is_of_job =
             |subject: &str| subject == own || subject.parse::<ReplicaId>().is_ok_and(|replica| replica.service == *job);
-        let is_of_run = |event: &EventRecord| event.at >= run.asked && is_of_job(&event.subject());
+        let is_of_run = |event: &EventRecord| event.at >= run.requested && is_of_job(&event.subject());
         let (routine, others) = std::mem::take(&mut self.events).into_iter().partition(is_of_run);
         self.events = others;
         self.routine.extend::<VecDeque<EventRecord>>(routine);

@@ -111,7 +111,7 @@ impl JobRecord {
             number: self.runs,
             revision: self.revision,
             cause,
-            asked: at,
+            requested: at,
             started: None,
             ended: None,
             outcome: None,

@@ -177,9 +177,9 @@ mod tests {
         let all = (0..request_limit(RequestKind::Compute).total)
             .map(|_| admit(&admission, RequestKind::Compute, &anyone).unwrap());
         let mut held: Vec<Admitted> = all.collect();
-        let refused = admit(&admission, RequestKind::Compute, &anyone).unwrap_err().into_response();
-        assert_eq!(refused.status(), 429);
-        assert_eq!(refused.headers()["retry-after"], "1");
+        let rejected = admit(&admission, RequestKind::Compute, &anyone).unwrap_err().into_response();
+        assert_eq!(rejected.status(), 429);
+        assert_eq!(rejected.headers()["retry-after"], "1");
         for kind in RequestKind::ALL.into_iter().filter(|kind| *kind != RequestKind::Compute) {
             assert!(admit(&admission, kind, &anyone).is_ok(), "{kind:?}");
         }
@@ -196,8 +196,8 @@ mod tests {
             Ok::<_, ApiError>(admission.charge_until_sent(admitted, kind, vec![0_u8; bytes].into_response()))
         };
         let mut untaken = Vec::new();
-        while let Ok(answer) = ask(RequestKind::Read, &vera, 4 << 20) {
-            untaken.push(answer);
+        while let Ok(response) = ask(RequestKind::Read, &vera, 4 << 20) {
+            untaken.push(response);
             assert!(untaken.len() < 100, "there is no end");
         }
         assert!(untaken.len() > 10, "{}", untaken.len());
@@ -218,10 +218,10 @@ mod tests {
         let admitted: Vec<_> =
             (0..100).map(|_| admit(&admission, RequestKind::Watch, &user("vera")).unwrap()).collect();
         let large = bytes::Bytes::from(vec![0; 32 << 20]);
-        let answer =
+        let response =
             |admitted| admission.charge_until_sent(admitted, RequestKind::Watch, large.clone().into_response());
-        let responses: Vec<Response> = admitted.into_iter().map(answer).collect();
-        let held = responses.iter().filter(|answer| answer.status() == 200).count() * large.len();
+        let responses: Vec<Response> = admitted.into_iter().map(response).collect();
+        let held = responses.iter().filter(|response| response.status() == 200).count() * large.len();
         assert!((1..=RESPONSE_MEMORY / 2).contains(&held), "{held}");
     }
 

@@ -69,13 +69,13 @@ mod tests {
                 limit.run(work).await
             });
         }
-        let mut most = 0;
+        let mut max = 0;
         while done.load(Ordering::Relaxed) < 2_000 {
             let before = done.load(Ordering::Relaxed);
             tokio::task::yield_now().await;
-            most = most.max(done.load(Ordering::Relaxed) - before);
+            max = max.max(done.load(Ordering::Relaxed) - before);
         }
-        assert!(most <= 3 * ComputeLimit::MAX_CONCURRENT, "{most} were done before another task had its turn");
+        assert!(max <= 3 * ComputeLimit::MAX_CONCURRENT, "{max} were done before another task had its turn");
         requests.join_all().await;
     }
 }

@@ -183,10 +183,10 @@ mod tests {
     #[test]
     fn who_is_charged_for_more_than_its_part_gets_no_more() {
         let shares = Shares::new(100, 4, 10);
-        let answer = shares.charge(&user(0), 500);
+        let response = shares.charge(&user(0), 500);
         assert_eq!(shares.check(&user(0), 0), Err(NoShare::OwnLimit(500)));
         assert_eq!(shares.check(&user(1), 0), Ok(()), "the others are not charged");
-        drop(answer);
+        drop(response);
         assert_eq!(shares.check(&user(0), 25), Ok(()));
     }
 

@@ -21,7 +21,7 @@ pub(crate) async fn history(
     let base = name(&base)?;
     let read = Read::of(&app, &uri).await?;
     let history = view::base_history(&read.state, &base).ok_or_else(|| not_found(&base))?;
-    Ok(read.answer(BaseHistory { stale: read.stale, ..history }))
+    Ok(read.respond(BaseHistory { stale: read.stale, ..history }))
 }
 
 /// Pauses, resumes, confirms, undoes or retries the rollout of a base.

@@ -44,7 +44,7 @@ pub(crate) async fn status(State(app): State<Arc<App>>, sender: Sender, uri: Uri
             service.size =
                 declared.and_then(|declared| app.monitoring.sizing(&read.state, &service.name, &declared.unit));
         }
-        read.answer(status).encode()
+        read.respond(status).encode()
     })
     .await
 }
@@ -63,7 +63,7 @@ pub(crate) async fn events(
     let read = Read::after_wait(&app, watch.stale).await;
     let events = read.state.events_after(watch.after().unwrap_or(0)).into_iter();
     let events = events.filter(|event| sender.scope(&read.state).has_event(event)).map(Event::from).collect();
-    Ok(read.answer(Events { schema: SCHEMA, events, stale: read.stale }))
+    Ok(read.respond(Events { schema: SCHEMA, events, stale: read.stale }))
 }
 
 /// Adds an operator's note to the events.

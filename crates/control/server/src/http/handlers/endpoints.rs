@@ -40,13 +40,13 @@ pub(crate) async fn of_service(
     {
         let has_changed = |catalog: &EndpointCatalog| catalog.index_of(service.as_str()).is_some_and(|index| index > after);
         let catalog = until(&app, watch.longest(), has_changed).await?;
-        return Ok(read.answer(catalog.service(service.as_str()).ok_or_else(absent)?));
+        return Ok(read.respond(catalog.service(service.as_str()).ok_or_else(absent)?));
     }
     // A request that does not wait gets the current endpoints, not those that were last sent to watches.
     let index = app.catalog_updater.subscribe().borrow().as_ref().and_then(|catalog| catalog.index_of(service.as_str()));
     let look = move |state: &_, seen: Option<&_>| seen.map(|seen| view::endpoints(state, seen, &service));
     match app.look(Arc::clone(&read.state), look).await? {
-        Some(endpoints) => Ok(read.answer(ServiceEndpoints { index: index.unwrap_or(0), endpoints })),
+        Some(endpoints) => Ok(read.respond(ServiceEndpoints { index: index.unwrap_or(0), endpoints })),
         None if read.stale.is_some() => {
             let message = "only the leading server knows which replicas are healthy; ask without stale=true";
             Err(ApiError::new(ErrorCode::Conflict, message))

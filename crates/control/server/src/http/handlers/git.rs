@@ -176,13 +176,13 @@ pub(crate) async fn step_sync(
     let mut step: SyncStep = body.parse().await?;
     let before = app.state().await?;
     let at = app.clock.now();
-    let mut answer = SyncResponse { status: None, credentials: None };
+    let mut response = SyncResponse { status: None, credentials: None };
     let mut notes = Vec::new();
     match &mut step {
         // Strangers call webhooks, so only a call that changes something may reach the log.
         SyncStep::Wake { hook } => match before.gitops_sources.iter().find(|status| status.source.hook == *hook) {
             None => return Err(ApiError::not_found("there is no such webhook")),
-            Some(status) if status.due <= at => return Ok(Json(answer)),
+            Some(status) if status.due <= at => return Ok(Json(response)),
             Some(_) => {}
         },
         SyncStep::Claim { .. } => {}
@@ -199,9 +199,9 @@ pub(crate) async fn step_sync(
     }
     let state = app.group.state().await;
     if let Some(status) = claimed.and_then(|stack| state.gitops_source(stack.as_ref())) {
-        answer = SyncResponse { credentials: credentials(&app, &state, status)?, status: Some(status.clone()) };
+        response = SyncResponse { credentials: credentials(&app, &state, status)?, status: Some(status.clone()) };
     }
-    Ok(Json(answer))
+    Ok(Json(response))
 }
 
 /// Opens the secret with the login for a followed repository; `None` if it needs none, or the secret is missing.

@@ -86,8 +86,8 @@ pub(crate) async fn stream(
             () = place.lost() => {}
         }
     };
-    let answers = iter([first]).chain(rest.take_until(end));
-    Ok(Body::from_stream(answers.map(Ok::<_, Infallible>)).into_response())
+    let responses = iter([first]).chain(rest.take_until(end));
+    Ok(Body::from_stream(responses.map(Ok::<_, Infallible>)).into_response())
 }
 
 /// The heartbeats in the body of one request.

@@ -24,7 +24,7 @@ pub(crate) async fn list(
     let jobs = app.leader_state.look(|seen| view::job_statuses(&read.state, Some(seen))).await;
     let mut jobs = jobs.unwrap_or_else(|_| view::job_statuses(&read.state, None));
     jobs.retain(|job| sender.scope(&read.state).has(&job.name));
-    Ok(read.answer(Jobs { schema: SCHEMA, jobs, stale: read.stale }))
+    Ok(read.respond(Jobs { schema: SCHEMA, jobs, stale: read.stale }))
 }
 
 /// Returns a job with its history.
@@ -38,7 +38,7 @@ pub(crate) async fn one(
     let job = readable(&read.state, &job, &sender)?;
     let history = view::job_history(&read.state, &job);
     let history = history.ok_or_else(|| ApiError::not_found(format!("there is no job {job}")))?;
-    Ok(read.answer(JobHistory { stale: read.stale, ..history }))
+    Ok(read.respond(JobHistory { stale: read.stale, ..history }))
 }
 
 /// Runs a job now.

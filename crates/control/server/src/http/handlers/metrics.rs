@@ -102,9 +102,9 @@ pub(crate) async fn targets(
     let TargetQuery { port } = query(&uri)?;
     let state = app.state().await?;
     let servers = app.servers().servers;
-    let troubles = app.server_conditions().await;
+    let conditions = app.server_conditions().await;
     let has_condition =
-        |name: &str| troubles.iter().any(|trouble| matches!(&trouble.machine, Identity::Server(own) if *own == name));
+        |name: &str| conditions.iter().any(|condition| matches!(&condition.machine, Identity::Server(own) if *own == name));
     let mut ways: Vec<String> =
         servers.iter().filter(|server| !has_condition(&server.name)).map(|server| server.api.clone()).collect();
     ways.extend(ways.is_empty().then(|| app.api.clone()));

@@ -79,7 +79,7 @@ pub(crate) async fn history(
     let read = Read::of(&app, &uri).await?;
     let history = view::node_history(&read.state, &node);
     let history = history.ok_or_else(|| ApiError::not_found(format!("there is no node {node}")))?;
-    Ok(read.answer(NodeHistory { stale: read.stale, ..history }))
+    Ok(read.respond(NodeHistory { stale: read.stale, ..history }))
 }
 
 /// Returns one of the last generations of a node, which its agent has kept.

@@ -157,8 +157,8 @@ pub(crate) async fn files(State(app): State<Arc<App>>, Path(file): Path<String>)
     let packages = app.packages.packages().clone();
     let nar = blocking(move || packages.nar(&file)).await?.map_err(unreadable)?;
     let (nar, _) = nar.ok_or_else(|| ApiError::not_found("this server does not have the package"))?;
-    let pieces = ReaderStream::with_capacity(tokio::fs::File::from_std(nar), CHUNK_BYTES);
-    let mut response = Response::new(Body::from_stream(pieces));
+    let chunks = ReaderStream::with_capacity(tokio::fs::File::from_std(nar), CHUNK_BYTES);
+    let mut response = Response::new(Body::from_stream(chunks));
     response.extensions_mut().insert(Streaming);
     Ok(response)
 }

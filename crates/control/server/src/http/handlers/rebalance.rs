@@ -137,10 +137,10 @@ pub(crate) async fn start_command(
         own.until <= at + RebalanceRequest::MAX_AHEAD && state.spec.as_deref().is_some_and(is_declared)
     };
     if reservations.len() > Reservation::MAX || !reservations.iter().all(is_possible) {
-        let most = Reservation::MAX;
+        let max = Reservation::MAX;
         let furthest = RebalanceRequest::MAX_AHEAD;
         let message =
-            format!("there may be {most} reservations, for declared services and nodes, and for at most {furthest}");
+            format!("there may be {max} reservations, for declared services and nodes, and for at most {furthest}");
         return Err(ApiError::invalid(message));
     }
     let changes = blocking(move || check(&state, &changes)).await?.map_err(conflict)?;

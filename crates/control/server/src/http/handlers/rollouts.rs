@@ -25,7 +25,7 @@ pub(crate) async fn history(
     let read = Read::of(&app, &uri).await?;
     let service = readable(&read.state, &service, &sender)?;
     let history = view::rollout_history(&read.state, &service).ok_or_else(|| not_found(&service))?;
-    Ok(read.answer(RolloutHistory { stale: read.stale, ..history }))
+    Ok(read.respond(RolloutHistory { stale: read.stale, ..history }))
 }
 
 /// Pauses, resumes, confirms, undoes or retries a rollout.

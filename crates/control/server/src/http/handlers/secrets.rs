@@ -36,7 +36,7 @@ pub(crate) async fn list(
 ) -> Result<ReadResponse<SecretList>, ApiError> {
     let read = Read::of(&app, &uri).await?;
     let list = visible_secrets(&read.state, &sender);
-    Ok(read.answer(list))
+    Ok(read.respond(list))
 }
 
 fn visible_secrets(state: &Agreed, sender: &Sender) -> SecretList {
@@ -256,16 +256,16 @@ pub(crate) async fn of_node(
         let only: std::collections::BTreeSet<&str> = only.split(',').collect();
         sealed.retain(|number, _| only.contains(number.to_string().as_str()));
     }
-    let mut answer = NodeSecrets { schema: SCHEMA, values: Default::default() };
+    let mut response = NodeSecrets { schema: SCHEMA, values: Default::default() };
     if sealed.is_empty() {
-        return Ok(Json(answer));
+        return Ok(Json(response));
     }
     let key = app.vault.cluster_key(&state).map_err(failure)?.ok_or_else(|| failure(VaultError::Closed))?;
     for (number, (id, version)) in &sealed {
-        answer.values.insert(*number, key.open(&id.to_string(), &version.sealed).map_err(failure)?);
+        response.values.insert(*number, key.open(&id.to_string(), &version.sealed).map_err(failure)?);
     }
     audit_read(&app, &node, sender.author, &sealed).await;
-    Ok(Json(answer))
+    Ok(Json(response))
 }
 
 /// Writes into the audit log which secret versions are new to a node that is given them. The node gets them even if

@@ -167,7 +167,7 @@ async fn servers(app: &App) -> Servers {
     };
     let troubles = app.server_conditions().await;
     let conditions =
-        troubles.iter().map(|trouble| icefield_cluster::view::machine_condition(trouble, app.clock.now())).collect();
+        troubles.iter().map(|condition| icefield_cluster::view::machine_condition(condition, app.clock.now())).collect();
     Servers { schema: SCHEMA, servers: member_infos.into_iter().map(entry).collect(), conditions }
 }
 

@@ -31,7 +31,7 @@ pub(crate) async fn explain(
     let service = readable(&read.state, &service, &sender)?;
     let absent = ApiError::not_found(format!("there is no service {service}"));
     let explanation = view::explain(&read.state, &service).ok_or(absent)?;
-    Ok(read.answer(ServiceExplanation { stale: read.stale, ..explanation }))
+    Ok(read.respond(ServiceExplanation { stale: read.stale, ..explanation }))
 }
 
 #[derive(Debug, Deserialize)]

@@ -29,7 +29,7 @@ use crate::http::write::JsonWrite;
 pub(crate) async fn spec(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Encoded<Spec>, ApiError> {
     let read = Read::of(&app, &uri).await?;
     let spec = read.state.spec.as_ref().ok_or_else(|| ApiError::not_found("no spec has been applied yet"))?;
-    Ok(may_block(async { read.answer(sender.scope(&read.state).spec(spec)).encode() }).await)
+    Ok(may_block(async { read.respond(sender.scope(&read.state).spec(spec)).encode() }).await)
 }
 
 /// Returns the history of the specs that were put in force, newest first.
@@ -41,7 +41,7 @@ pub(crate) async fn history(
     let read = Read::of(&app, &uri).await?;
     let entries = read.state.history.iter().rev().map(|entry| sender.scope(&read.state).history_entry(entry)).collect();
     let kept = read.state.retained_versions();
-    Ok(read.answer(History { schema: SCHEMA, entries, kept, stale: read.stale }))
+    Ok(read.respond(History { schema: SCHEMA, entries, kept, stale: read.stale }))
 }
 
 /// Returns an earlier spec of the fleet by its version in the history.
@@ -58,7 +58,7 @@ pub(crate) async fn past_spec(
         let kept: Vec<String> = read.state.retained_versions().iter().map(ToString::to_string).collect();
         ApiError::not_found(format!("the spec of version {number} is not kept; kept are {}", kept.join(", ")))
     })?;
-    Ok(may_block(async { read.answer(sender.scope(&read.state).spec(&spec)).encode() }).await)
+    Ok(may_block(async { read.respond(sender.scope(&read.state).spec(&spec)).encode() }).await)
 }
 
 /// Returns the changes that an apply would make.
@@ -96,7 +96,7 @@ pub(crate) async fn apply(
 ) -> Result<Json<ApplyResponse>, ApiError> {
     /// The maximum number of times that the plan is made, because something may change while it is being made.
     const MAX_ATTEMPTS: usize = 10;
-    let began = app.clock.now();
+    let started = app.clock.now();
     let parent = headers.get(TRACE).and_then(|value| value.to_str().ok()?.parse().ok());
     let mut request = body.parse().await?;
     check_request_size(&*app.group.state().await, &request, &sender.author.namespaces)?;
@@ -125,7 +125,7 @@ pub(crate) async fn apply(
         let numbers: Vec<u32> = declared.services.values().map(|service| service.replicas).collect();
         let (spec, plan) = report(&state, declared, &namespaces, request.part())?;
         let revision = spec.revision();
-        let trace = app.monitoring.traces.begin((&state, &spec), &plan, parent, began);
+        let trace = app.monitoring.traces.begin((&state, &spec), &plan, parent, started);
         let is_current = expect.is_none_or(|expect| expect.spec == state.history.back().map(|entry| entry.revision));
         let applied = match app.previous_outcome(&write, &state) {
             Some(first) => first,

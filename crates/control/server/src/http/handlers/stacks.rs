@@ -30,7 +30,7 @@ pub(crate) async fn releases(
     sender.author.check_team(Some(name.team())).map_err(Rejection::from)?;
     let read = Read::of(&app, &uri).await?;
     let releases = read.state.releases.of(&name).to_vec();
-    Ok(read.answer(Releases { schema: SCHEMA, releases }))
+    Ok(read.respond(Releases { schema: SCHEMA, releases }))
 }
 
 /// Leaves only the request's own part in its spec, under the names that the state has, and checks what needs no state.

@@ -45,29 +45,29 @@ pub(crate) async fn usage(State(app): State<Arc<App>>, sender: Sender, uri: Uri)
     let nodes: BTreeSet<Name> = placed.map(|(_, assignment)| assignment.node.clone()).collect();
     let end = Instant::now() + TOTAL_TIMEOUT;
     let ask = async |node: Name| {
-        let answer = match AgentClient::of(&app, &state, &node) {
+        let response = match AgentClient::of(&app, &state, &node) {
             Ok(agent) => {
-                let answer = agent.json::<NodeUsage>("/v1/usage", RESPONSE_TIMEOUT, MAX_RESPONSE_BYTES);
-                timeout_at(end, answer).await.ok().and_then(Result::ok)
+                let response = agent.json::<NodeUsage>("/v1/usage", RESPONSE_TIMEOUT, MAX_RESPONSE_BYTES);
+                timeout_at(end, response).await.ok().and_then(Result::ok)
             }
             Err(_) => None,
         };
-        (node, answer)
+        (node, response)
     };
     let mut usage = Usage { schema: SCHEMA, nodes: Vec::new(), unreachable: Vec::new() };
-    let mut answers = iter(nodes).map(ask).buffer_unordered(MAX_CONCURRENT);
-    while let Some((node, answer)) = answers.next().await {
-        let Some(mut answer) = answer else {
+    let mut responses = iter(nodes).map(ask).buffer_unordered(MAX_CONCURRENT);
+    while let Some((node, response)) = responses.next().await {
+        let Some(mut response) = response else {
             usage.unreachable.push(node);
             continue;
         };
         // A node may only speak for its own replicas, and once for each.
         let is_own = |replica: &_| state.placed.get(replica).is_some_and(|assignment| assignment.node == node);
-        answer.replicas.retain(|used| is_asked(&used.replica.service) && is_own(&used.replica));
-        answer.replicas.sort_by(|one, other| one.replica.cmp(&other.replica));
-        answer.replicas.dedup_by(|one, other| one.replica == other.replica);
-        answer.node = node;
-        usage.nodes.push(answer);
+        response.replicas.retain(|used| is_asked(&used.replica.service) && is_own(&used.replica));
+        response.replicas.sort_by(|one, other| one.replica.cmp(&other.replica));
+        response.replicas.dedup_by(|one, other| one.replica == other.replica);
+        response.node = node;
+        usage.nodes.push(response);
     }
     usage.nodes.sort_by(|one, other| one.node.cmp(&other.node));
     usage.unreachable.sort();

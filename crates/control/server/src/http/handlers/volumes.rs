@@ -27,7 +27,7 @@ pub(crate) async fn list(
     let volumes = app.leader_state.look(|seen| view::volumes(&read.state, Some(seen))).await;
     let mut volumes = volumes.unwrap_or_else(|_| view::volumes(&read.state, None));
     volumes.volumes.retain(|volume| sender.scope(&read.state).has(&volume.owner.service));
-    Ok(read.answer(Volumes { stale: read.stale, ..volumes }))
+    Ok(read.respond(Volumes { stale: read.stale, ..volumes }))
 }
 
 /// Gives up the data of a replica or job.

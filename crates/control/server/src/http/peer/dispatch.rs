@@ -171,10 +171,10 @@ async fn leader_response(app: &Arc<App>, route: &Route, parts: &Parts, body: Byt
             Leader::Unknown => {}
         }
         // A new leader is tried at once. If the leader stays the same, it is tried again after a pause.
-        let pause = if leader.borrow().clone() == Leader::Unknown { until } else { Instant::now() + RETRY_DELAY };
+        let delay = if leader.borrow().clone() == Leader::Unknown { until } else { Instant::now() + RETRY_DELAY };
         tokio::select! {
             _ = leader.changed() => {}
-            () = tokio::time::sleep_until(pause) => {}
+            () = tokio::time::sleep_until(delay) => {}
         }
         if Instant::now() >= until {
             let unknown = if operation.is_write { lost } else { None };

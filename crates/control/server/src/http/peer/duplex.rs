@@ -48,18 +48,18 @@ async fn admit_and_respond(app: &Arc<App>, route: &Route, request: Request, requ
         Ok(admitted) => admitted,
         Err(failure) => return failure.into_response(),
     };
-    let answer = match operation.is_relayed {
+    let response = match operation.is_relayed {
         true => local_response(app, route, request).await,
         false => leader_response(app, route, request).await,
     };
-    app.admission.charge_until_sent(admitted, operation.kind, answer.unwrap_or_else(IntoResponse::into_response))
+    app.admission.charge_until_sent(admitted, operation.kind, response.unwrap_or_else(IntoResponse::into_response))
 }
 
 /// Returns this server's response, unless that would need the leader's. Only the leader can refuse a sender, for example.
 async fn local_response(app: &Arc<App>, route: &Route, request: Request) -> Result<Response, ApiError> {
-    let answer = guard(app, route, request).await;
-    if !is_retryable(answer.headers()) {
-        return Ok(answer);
+    let response = guard(app, route, request).await;
+    if !is_retryable(response.headers()) {
+        return Ok(response);
     }
     Err(ApiError::new(ErrorCode::Unavailable, "this server cannot open the stream; a single heartbeat gets the reason"))
 }
@@ -78,8 +78,8 @@ async fn leader_response(app: &Arc<App>, route: &Route, request: Request) -> Res
         Leader::Other(member) => {
             let (parts, body) = request.into_parts();
             let body = reqwest::Body::wrap_stream(body.into_data_stream());
-            let answer = forward::forward(app, &member, route.operation, &parts, body).await;
-            answer.map_err(|(ForwardError::NotSent | ForwardError::Lost)| ApiError::not_leader())
+            let response = forward::forward(app, &member, route.operation, &parts, body).await;
+            response.map_err(|(ForwardError::NotSent | ForwardError::Lost)| ApiError::not_leader())
         }
     }
 }

@@ -35,8 +35,8 @@ impl HttpTransport {
         };
         let request = http.post(format!("{}{}", to.api, rpc.path()));
         let request = request.header(GROUP_HEADER, &*group).header(TO_HEADER, &*to.name);
-        let answer = request.timeout(time_limit).body(body).send().await?;
-        read_body(answer.error_for_status()?, MAX_RESPONSE_BYTES).await
+        let response = request.timeout(time_limit).body(body).send().await?;
+        read_body(response.error_for_status()?, MAX_RESPONSE_BYTES).await
     }
 }
 
@@ -46,7 +46,7 @@ impl Transport for HttpTransport {
         let to = message.to.clone();
         let silence = Arc::clone(&self.silence);
         Box::pin(async move {
-            let answer = if time_limit < LINGER {
+            let response = if time_limit < LINGER {
                 // Giving up would close the connection, and the next message would have to get a new one past the crowd.
                 let late = tokio::time::timeout(time_limit, tokio::spawn(Self::send(http, message, LINGER))).await;
                 late.ok()
@@ -55,14 +55,14 @@ impl Transport for HttpTransport {
             } else {
                 Self::send(http, message, time_limit).await.map_err(|error| chain(&error))
             };
-            match &answer {
+            match &response {
                 Ok(_) if silence.answered(&to.name) => tracing::info!("server {} answers again", to.name),
                 Err(error) if silence.missed(&to.name, Instant::now()) => {
                     tracing::warn!(error, "server {} at {} does not answer", to.name, to.api);
                 }
                 _ => {}
             }
-            answer.map_err(|reason| TransportError { to: to.api, reason })
+            response.map_err(|reason| TransportError { to: to.api, reason })
         })
     }
 }

@@ -96,9 +96,9 @@ pub(super) async fn learn(app: &Arc<App>) {
             autoscalers.iter().filter(|(_, autoscaler)| autoscaler.is_due(time)).map(|(name, _)| name.clone()).collect()
         };
         for name in due {
-            let began = Instant::now();
+            let started = Instant::now();
             train_service(app, name).await;
-            tokio::time::sleep(began.elapsed() * 4).await;
+            tokio::time::sleep(started.elapsed() * 4).await;
         }
     }
 }

@@ -38,7 +38,7 @@ pub(crate) async fn forecast(app: &App, name: ServiceName, service: Service) -> 
     let autoscaler = autoscaler.unwrap_or_else(|| Autoscaler::new(&service, auto));
     let time = now(app);
     let step = app.monitoring.step.load(Ordering::Relaxed);
-    let answer = app.monitoring.history.read(move |history| {
+    let response = app.monitoring.history.read(move |history| {
         let auto = &autoscaler.auto;
         let lessons = &autoscaler.lessons;
         let day = seconds(autoscaler.auto.day);
@@ -88,7 +88,7 @@ pub(crate) async fn forecast(app: &App, name: ServiceName, service: Service) -> 
             service: name,
         })
     });
-    answer.await
+    response.await
 }
 
 /// Returns the expected need in the `day` after `now`.
@@ -136,7 +136,7 @@ pub(crate) async fn replay(app: &App, name: ServiceName, service: Service, days:
     let auto = service.autoscale.clone().unwrap_or_else(usual);
     let time = now(app);
     let step = app.monitoring.step.load(Ordering::Relaxed);
-    let answer = app.monitoring.history.read(move |history| {
+    let response = app.monitoring.history.read(move |history| {
         let PastLoads { needs, start, .. } = PastLoads::read(history, (&name, &service, &auto), days, (time, step))?;
         let peak = || auto.clamp(needs.measured().fold(0.0, f32::max).ceil() as u32);
         let fixed = if service.autoscale.is_some() { peak() } else { service.replicas };
@@ -154,5 +154,5 @@ pub(crate) async fn replay(app: &App, name: ServiceName, service: Service, days:
             outcomes: outcomes.into(),
         })
     });
-    answer.await
+    response.await
 }

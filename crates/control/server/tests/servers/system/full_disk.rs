@@ -15,11 +15,11 @@ fn is_read_only(error: &ClientError) -> bool {
 
 #[test]
 fn a_server_alone_is_read_only_while_its_disk_is_full() {
-    let home = tempfile::tempdir().unwrap();
-    let disk = SmallDisk::mount(home.path(), "128m");
+    let data_dir = tempfile::tempdir().unwrap();
+    let disk = SmallDisk::mount(data_dir.path(), "128m");
     // There is a snapshot after every change, so that snapshots meet the full disk too.
     let timings = Timings { snapshot_every: 1, ..Timings::default() };
-    let mut group = Group::start_in(1, timings, |_| Some(home.path().join("server")));
+    let mut group = Group::start_in(1, timings, |_| Some(data_dir.path().join("server")));
     let client = group.client();
     let mut number = 0;
     let mut acknowledged = StateVersion::default();
@@ -35,13 +35,13 @@ fn a_server_alone_is_read_only_while_its_disk_is_full() {
     disk.fill();
     // Until the server has checked its disk, a change may hit the full disk itself. Such a change waits and is not lost.
     let until = Instant::now() + Duration::from_secs(30);
-    let refusal = loop {
+    let rejection = loop {
         match apply(&group) {
             Err(error) if is_read_only(&error) => break error.to_string(),
             other => assert!(Instant::now() < until, "{other:?}"),
         }
     };
-    assert!(refusal.contains("nearly full") && refusal.contains("goes on by itself"), "{refusal}");
+    assert!(rejection.contains("nearly full") && rejection.contains("goes on by itself"), "{rejection}");
     let history = group.block_on(group.client().history()).unwrap();
     assert!(history.entries.len() >= 5, "it can still be read");
     disk.empty();
@@ -55,9 +55,9 @@ fn a_server_alone_is_read_only_while_its_disk_is_full() {
 
 #[test]
 fn a_leader_whose_disk_is_full_lets_another_one_lead() {
-    let home = tempfile::tempdir().unwrap();
-    let disk = SmallDisk::mount(home.path(), "128m");
-    let mut group = Group::start_in(3, Timings::default(), |at| (at == 0).then(|| home.path().join("server")));
+    let data_dir = tempfile::tempdir().unwrap();
+    let disk = SmallDisk::mount(data_dir.path(), "128m");
+    let mut group = Group::start_in(3, Timings::default(), |at| (at == 0).then(|| data_dir.path().join("server")));
     // Restarts leaders until the server with the small disk leads.
     while group.leader() != 0 {
         let leader = group.leader();
@@ -89,9 +89,9 @@ fn a_leader_whose_disk_is_full_lets_another_one_lead() {
 
 #[test]
 fn a_follower_whose_disk_is_full_keeps_nobody_from_writing() {
-    let home = tempfile::tempdir().unwrap();
-    let disk = SmallDisk::mount(home.path(), "128m");
-    let mut group = Group::start_in(3, Timings::default(), |at| (at == 0).then(|| home.path().join("server")));
+    let data_dir = tempfile::tempdir().unwrap();
+    let disk = SmallDisk::mount(data_dir.path(), "128m");
+    let mut group = Group::start_in(3, Timings::default(), |at| (at == 0).then(|| data_dir.path().join("server")));
     while group.leader() == 0 {
         group.kill(0);
         group.wait_for(|status| status.leader.is_some());
