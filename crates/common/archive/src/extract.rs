@@ -9,7 +9,7 @@ use tar::{Archive, EntryType};
 use crate::entry::EntryReader;
 
 /// The position of the mark in the header of a tar archive, and the mark.
-const MAGIC_BYTES: usize = 257;
+const MAGIC_OFFSET: usize = 257;
 const USTAR: &[u8] = b"ustar";
 
 /// Extracts a tar archive of any origin into the directory `to`. It may be compressed with gzip, xz or Zstandard. Returns false, and
@@ -95,7 +95,7 @@ fn open(mut file: File, limit: u64) -> io::Result<Option<Archive<impl Read>>> {
 }
 
 fn has_magic(head: &[u8]) -> bool {
-    head.get(MAGIC_BYTES..).is_some_and(|rest| rest.starts_with(USTAR))
+    head.get(MAGIC_OFFSET..).is_some_and(|rest| rest.starts_with(USTAR))
 }
 
 /// Refuses to read more than a number of bytes, since a small file can be decompressed to any size.

@@ -5,13 +5,13 @@ use rustix::process::Signal;
 
 /// The reason why a worker did not finish its response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Failure {
+pub enum WorkerError {
     /// The process could not be started, or its limits could not be set.
     #[error("its process cannot be started: {0}")]
     NotStarted(String),
     /// The worker exceeded its time limit.
     #[error("it takes too long")]
-    OutOfTime,
+    TimedOut,
     /// The worker exceeded its memory limit.
     #[error("it needs too much memory")]
     OutOfMemory,
@@ -34,7 +34,7 @@ pub enum Failure {
     },
 }
 
-impl Failure {
+impl WorkerError {
     /// Explains why a process ended that wrote `stderr` to its standard error. Returns `None` if it succeeded.
     pub(crate) fn of(status: ExitStatus, stderr: &str) -> Option<Self> {
         if status.success() {
@@ -49,7 +49,7 @@ impl Failure {
         }
         let signal = status.signal();
         if signal == Some(Signal::XCPU.as_raw()) {
-            return Some(Self::OutOfTime);
+            return Some(Self::TimedOut);
         }
         if signal == Some(Signal::KILL.as_raw()) {
             return Some(Self::Killed);

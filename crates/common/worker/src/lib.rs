@@ -12,6 +12,6 @@ mod pipes;
 mod run;
 mod templates;
 
-pub use failure::Failure;
+pub use failure::WorkerError;
 pub use run::{Limits, WorkerOutput, run_worker};
 pub use templates::{TemplateRequest, TemplateWorker};

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use serde::Serialize;
 
-use crate::Failure;
+use crate::WorkerError;
 use crate::pipes::Pipes;
 
 /// The address space that a process needs before it starts to compute, in bytes: for its code, libraries and buffers.
@@ -29,7 +29,7 @@ pub struct WorkerOutput {
     /// Everything that the worker wrote to its standard output.
     pub output: Vec<u8>,
     /// The reason why the worker did not finish, if it did not.
-    pub result: Result<(), Failure>,
+    pub result: Result<(), WorkerError>,
 }
 
 /// Starts `worker`, writes each of `requests` as a line of JSON to its standard input, and reads its standard output until the
@@ -43,7 +43,7 @@ pub fn run_worker<Q: Serialize>(
     worker.env("MIMALLOC_ARENA_RESERVE", "0");
     worker.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let not_started =
-        |error: io::Error| WorkerOutput { output: Vec::new(), result: Err(Failure::NotStarted(error.to_string())) };
+        |error: io::Error| WorkerOutput { output: Vec::new(), result: Err(WorkerError::NotStarted(error.to_string())) };
     let mut child = match worker.spawn() {
         Ok(child) => child,
         Err(error) => return not_started(error),
@@ -88,13 +88,13 @@ fn exchange<Q: Serialize>(
     let in_time = pipes.exchange(requests, limits.answer, deadline)?;
     let (output, stderr) = pipes.close();
     let result = if !in_time {
-        Err(Failure::OutOfTime)
+        Err(WorkerError::TimedOut)
     } else if output.len() > limits.answer {
-        Err(Failure::TooLong)
+        Err(WorkerError::TooLong)
     } else {
         // The worker has closed its output, so it is about to end.
         let status = child.wait()?;
-        Failure::of(status, &String::from_utf8_lossy(&stderr)).map_or(Ok(()), Err)
+        WorkerError::of(status, &String::from_utf8_lossy(&stderr)).map_or(Ok(()), Err)
     };
     Ok(WorkerOutput { output, result })
 }

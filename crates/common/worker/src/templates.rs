@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use crate::{Failure, Limits, WorkerOutput, run_worker};
+use crate::{WorkerError, Limits, WorkerOutput, run_worker};
 
 /// The limits for rendering the templates of a replica. All results together may have 32 MiB.
 const RENDER: Limits = Limits { memory: 64 << 20, time: Duration::from_secs(5), answer: 32 << 20 };
@@ -89,7 +89,7 @@ impl TemplateWorker {
         &self,
         requests: impl Iterator<Item = TemplateRequest<'a>>,
         limits: &Limits,
-    ) -> (std::vec::IntoIter<Result<T, TemplateError>>, Result<(), Failure>) {
+    ) -> (std::vec::IntoIter<Result<T, TemplateError>>, Result<(), WorkerError>) {
         let mut words = self.command.iter();
         let mut command = Command::new(words.next().cloned().unwrap_or_default());
         command.args(words).env_clear();
@@ -102,21 +102,21 @@ impl TemplateWorker {
 }
 
 /// Explains why a worker stopped at a template.
-fn stopped(result: &Result<(), Failure>, limits: &Limits) -> TemplateError {
+fn stopped(result: &Result<(), WorkerError>, limits: &Limits) -> TemplateError {
     let grows = Some("does a text or a list in it grow far beyond what was meant?");
     let (message, help) = match result {
-        Err(Failure::OutOfMemory) => {
+        Err(WorkerError::OutOfMemory) => {
             (format!("the template needs more than {} MiB of memory", limits.memory >> 20), grows)
         }
-        Err(Failure::OutOfTime) => (format!("the template takes longer than {} s", limits.time.as_secs()), grows),
-        Err(Failure::TooLong) => (format!("the templates give more than {} MiB together", limits.answer >> 20), grows),
-        Err(Failure::TooDeep) => ("the template nests too deeply".to_owned(), Some("give parts of it names with set")),
-        Err(Failure::Killed) => {
+        Err(WorkerError::TimedOut) => (format!("the template takes longer than {} s", limits.time.as_secs()), grows),
+        Err(WorkerError::TooLong) => (format!("the templates give more than {} MiB together", limits.answer >> 20), grows),
+        Err(WorkerError::TooDeep) => ("the template nests too deeply".to_owned(), Some("give parts of it names with set")),
+        Err(WorkerError::Killed) => {
             ("the process that rendered the template was killed".to_owned(), Some("is the machine out of memory?"))
         }
-        Err(error @ Failure::NotStarted(_)) => (format!("the template is not rendered: {error}"), None),
+        Err(error @ WorkerError::NotStarted(_)) => (format!("the template is not rendered: {error}"), None),
         // The worker's last output may contain parts of the data, so it is left out.
-        Ok(()) | Err(Failure::Crashed { .. }) => ("the process that rendered the template failed".to_owned(), None),
+        Ok(()) | Err(WorkerError::Crashed { .. }) => ("the process that rendered the template failed".to_owned(), None),
     };
     TemplateError { message, help: help.map(str::to_owned), line: None }
 }

@@ -67,7 +67,7 @@ async fn relay(
             to_bytes(body, MAX_BODY_BYTES).await.map_err(|error| ErrorBody::new(ErrorCode::TooLarge, error.to_string()))?;
         let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
         client
-            .pass_on(head.method.clone(), path, body)
+            .forward(head.method.clone(), path, body)
             .await
             .map_err(|error| ErrorBody::new(ErrorCode::Unavailable, error.to_string()))
     };

@@ -38,7 +38,7 @@ mod secrets;
 mod security;
 mod server;
 
-pub use start_mode::Begin;
+pub use start_mode::StartMode;
 pub use clock::Clock;
 pub use extras::{Evaluator, Extras};
 pub use leader_state::LeaderState;

@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tracing::{Instrument, info_span};
 
-use crate::start_mode::Begin;
+use crate::start_mode::StartMode;
 use crate::catalog_updater::CatalogUpdater;
 use crate::clock::Clock;
 use crate::extras::Extras;
@@ -47,7 +47,7 @@ pub struct ServerConfig {
     /// The server's transport security.
     pub security: Security,
     /// The way in which it gets into a group if its directory is empty.
-    pub begin: Begin,
+    pub start_mode: StartMode,
     /// The server's directory. No other server may use it.
     pub data: PathBuf,
     /// The destinations of the audit log, besides the file in the server's directory.
@@ -165,14 +165,14 @@ impl Server {
         let (prepared, local, http) = match &config.security {
             Security::Plain(token) => (None, Some(token.clone()), Http::local(options, token)),
             Security::Tls { token, .. } => {
-                let ServerConfig { name, data, begin, .. } = &config;
-                let prepared = prepare(data, name, begin, token.as_deref(), clock.now()).await?;
+                let ServerConfig { name, data, start_mode, .. } = &config;
+                let prepared = prepare(data, name, start_mode, token.as_deref(), clock.now()).await?;
                 let http = prepared.keyring.http(options, ExpectedPeer::Server);
                 (Some(prepared), None, http)
             }
         };
         let keyring = prepared.as_ref().map(|prepared| prepared.keyring.clone());
-        let ServerConfig { name, data, timings, cluster, begin, audit_to, templates, extras, .. } = config;
+        let ServerConfig { name, data, timings, cluster, start_mode, audit_to, templates, extras, .. } = config;
         let disk =
             DirectoryDisk::open(data.clone()).map_err(|source| DirectoryError::Io { path: data.clone(), source });
         let disk: Arc<dyn Disk> = Arc::new(disk.map_err(GroupError::from)?);
@@ -181,11 +181,11 @@ impl Server {
         }
         let vault = SecretStore::of(&data, &name).map_err(|source| SecurityError::Io { path: data.clone(), source })?;
         let vault = Arc::new(vault);
-        let named = match &begin {
-            Begin::Join { servers, .. } => servers.clone(),
-            Begin::Form(_) | Begin::Resume => Vec::new(),
+        let named = match &start_mode {
+            StartMode::Join { servers, .. } => servers.clone(),
+            StartMode::Form(_) | StartMode::Resume => Vec::new(),
         };
-        let start = start(begin, &name, &api, &*disk, &http).await?;
+        let start = start(start_mode, &name, &api, &*disk, &http).await?;
         // A connection runs on the threads that have opened it, so Raft and the relay each have their own.
         let own_http =
             || keyring.as_ref().map_or_else(|| http.clone(), |keyring| keyring.http(options, ExpectedPeer::Server));
@@ -354,9 +354,9 @@ fn check(security: &Security, address: SocketAddr) -> Result<(), StartError> {
 
 /// Returns the URL at which this server is reached: the one that it or the founders were given, or else its listening address.
 fn own_url(config: &ServerConfig, address: SocketAddr) -> Result<String, StartError> {
-    let named = match &config.begin {
-        Begin::Form(peers) => peers.iter().find(|(name, _)| *name == config.name),
-        Begin::Join { .. } | Begin::Resume => None,
+    let named = match &config.start_mode {
+        StartMode::Form(peers) => peers.iter().find(|(name, _)| *name == config.name),
+        StartMode::Join { .. } | StartMode::Resume => None,
     };
     match (&config.security, named) {
         (Security::Tls { advertise: Some(advertise), .. }, _) => Ok(url(advertise, "https")),
@@ -373,12 +373,12 @@ fn url(api: &str, scheme: &str) -> String {
 }
 
 /// Returns the way in which the server gets into its group. If it is to join one, this asks the group.
-async fn start(begin: Begin, name: &str, api: &str, disk: &dyn Disk, http: &Http) -> Result<Start, StartError> {
-    match begin {
-        Begin::Form(peers) => initial_members(peers, name, api).map(Start::Form),
-        Begin::Resume => Ok(Start::Resume),
-        Begin::Join { .. } if icefield_raft::is_used(disk) => Ok(Start::Resume),
-        Begin::Join { servers, replaces } => {
+async fn start(start_mode: StartMode, name: &str, api: &str, disk: &dyn Disk, http: &Http) -> Result<Start, StartError> {
+    match start_mode {
+        StartMode::Form(peers) => initial_members(peers, name, api).map(Start::Form),
+        StartMode::Resume => Ok(Start::Resume),
+        StartMode::Join { .. } if icefield_raft::is_used(disk) => Ok(Start::Resume),
+        StartMode::Join { servers, replaces } => {
             let request = JoinRequest { name: name.to_owned(), api: api.to_owned(), replaces };
             let JoinResponse { number, group, .. } = join(http, servers, &request).await?;
             Ok(Start::Join { number, group })

@@ -1,6 +1,6 @@
 /// The way in which a new server gets into a group. A server whose directory has data is in a group already and continues there.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Begin {
+pub enum StartMode {
     /// The server forms a new group with these servers, itself included: the name and the URL of each. If the list is
     /// empty, it forms a group alone.
     Form(Vec<(String, String)>),

@@ -133,7 +133,7 @@ impl Connections {
     pub fn client(&self, user: Option<&Name>) -> Client {
         let client = Client::over(self.http.clone(), self.servers.clone());
         match user {
-            Some(user) => client.with_token(&format!("{}{user}", GitUser::IMPERSONATION_HEADER)),
+            Some(user) => client.with_token(&format!("{}{user}", GitUser::IMPERSONATION_PREFIX)),
             None => client,
         }
     }

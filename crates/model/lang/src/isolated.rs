@@ -3,7 +3,7 @@ use std::iter;
 use std::path::PathBuf;
 use std::process::Command;
 
-use icefield_worker::{Failure, WorkerOutput, run_worker};
+use icefield_worker::{WorkerError, WorkerOutput, run_worker};
 use serde::{Deserialize, Serialize};
 
 use crate::failure::out_of_memory;
@@ -38,31 +38,31 @@ pub fn evaluate_isolated(worker: Command, request: &Request) -> Evaluation {
     let Limits { memory, time, .. } = request.limits;
     let limits = icefield_worker::Limits { memory: memory.saturating_add(STACK as u64), time, answer: MAX_RESPONSE_BYTES };
     let WorkerOutput { output, result } = run_worker(worker, iter::once(request), &limits);
-    let unreadable = || Failure::Crashed { status: "exit status: 0".into(), stderr: String::new() };
+    let unreadable = || WorkerError::Crashed { status: "exit status: 0".into(), stderr: String::new() };
     let evaluation = result.and_then(|()| serde_json::from_slice(&output).map_err(|_| unreadable()));
     evaluation.unwrap_or_else(|failure| Evaluation::failed(&request.root, explain(&failure, &request.limits)))
 }
 
 /// Explains in the terms of a file why the worker did not answer.
-fn explain(failure: &Failure, limits: &Limits) -> Diagnostic {
+fn explain(failure: &WorkerError, limits: &Limits) -> Diagnostic {
     let (message, help) = match failure {
-        Failure::OutOfMemory => return out_of_memory(limits.memory),
-        Failure::NotStarted(error) => {
+        WorkerError::OutOfMemory => return out_of_memory(limits.memory),
+        WorkerError::NotStarted(error) => {
             return Diagnostic::error(format!("cannot start the evaluation's process: {error}"));
         }
-        Failure::OutOfTime => (
+        WorkerError::TimedOut => (
             format!("the evaluation takes longer than {} s", limits.time.as_secs_f64()),
             "does a loop, a range or a text grow far beyond what was meant?",
         ),
-        Failure::TooDeep => (
+        WorkerError::TooDeep => (
             "the file nests too deeply to be evaluated".into(),
             "does an expression go on for thousands of operators or brackets? give parts of it a name",
         ),
-        Failure::TooLong => {
+        WorkerError::TooLong => {
             (format!("the spec is larger than {} MiB", MAX_RESPONSE_BYTES >> 20), "declare machines that are alike as one pool")
         }
-        Failure::Killed => ("the evaluation was killed".into(), "did somebody do so, or is the machine out of memory?"),
-        Failure::Crashed { .. } => {
+        WorkerError::Killed => ("the evaluation was killed".into(), "did somebody do so, or is the machine out of memory?"),
+        WorkerError::Crashed { .. } => {
             (format!("the evaluation failed: {failure}"), "this is a bug in Icefield; please report it with the file")
         }
     };

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use icefield_spec::template::TemplateData;
 use icefield_spec::{Name, ReplicaIndex, Spec};
-use icefield_worker::{Failure, Limits, TemplateWorker, run_worker};
+use icefield_worker::{WorkerError, Limits, TemplateWorker, run_worker};
 use libtest_mimic::{Arguments, Trial};
 use serde_json::json;
 
@@ -138,7 +138,7 @@ fn large_requests_and_responses_are_transferred() {
     let answer = run_worker(Command::new("cat"), iter::repeat_n(&long, 20), &SOME);
     assert_eq!((answer.output.len(), answer.result), (20 * ((1 << 20) + 3), Ok(())));
     let answer = run_worker(Command::new("cat"), iter::repeat_n(&long, 20), &Limits { answer: 1 << 20, ..SOME });
-    assert_eq!(answer.result, Err(Failure::TooLong));
+    assert_eq!(answer.result, Err(WorkerError::TooLong));
     // A worker that reads no input must not block the caller.
     assert_eq!(run_worker(Command::new("true"), iter::repeat(&long), &SOME).result, Ok(()));
     let answer = run_worker(
@@ -146,7 +146,7 @@ fn large_requests_and_responses_are_transferred() {
         iter::repeat(&long),
         &Limits { time: Duration::from_millis(300), answer: usize::MAX - 1, ..SOME },
     );
-    assert_eq!(answer.result, Err(Failure::OutOfTime));
+    assert_eq!(answer.result, Err(WorkerError::TimedOut));
 }
 
 fn the_kernel_sets_the_limits() {

@@ -7,7 +7,7 @@ use icefield_api::is_local_url;
 use icefield_client::{Http, HttpOptions, IdentityDirectory};
 use icefield_cluster::reconcile::Config;
 use icefield_raft::{DirectoryDisk, Timings};
-use icefield_server::{AuditSink, Begin, Clock, Security, Server, ServerConfig, ServerError, StartError};
+use icefield_server::{AuditSink, StartMode, Clock, Security, Server, ServerConfig, ServerError, StartError};
 use icefield_spec::Millis;
 
 use crate::clock_arguments::ChronyArgs;
@@ -101,15 +101,15 @@ pub(crate) fn run(arguments: ServerArgs) -> Result<u8, CommandError> {
     log_to_stderr();
     raise_file_limit();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(workers()).enable_all().build()?;
-    let begin = match (arguments.new_cluster, arguments.join, arguments.peer) {
-        (true, _, _) => Begin::Form(Vec::new()),
+    let start_mode = match (arguments.new_cluster, arguments.join, arguments.peer) {
+        (true, _, _) => StartMode::Form(Vec::new()),
         (false, servers, _) if !servers.is_empty() => {
-            Begin::Join { servers: connect::server_urls(&servers)?, replaces: arguments.replace }
+            StartMode::Join { servers: connect::server_urls(&servers)?, replaces: arguments.replace }
         }
-        (false, _, peers) if !peers.is_empty() => Begin::Form(peers),
-        (false, _, _) => Begin::Resume,
+        (false, _, peers) if !peers.is_empty() => StartMode::Form(peers),
+        (false, _, _) => StartMode::Resume,
     };
-    let joins = matches!(begin, Begin::Join { .. });
+    let joins = matches!(start_mode, StartMode::Join { .. });
     let security = match &arguments.plain {
         Some(file) => Security::Plain(connect::read_local_token(file)?),
         None => Security::Tls {
@@ -122,7 +122,7 @@ pub(crate) fn run(arguments: ServerArgs) -> Result<u8, CommandError> {
         name: arguments.name,
         listen: arguments.listen,
         security,
-        begin,
+        start_mode,
         data: arguments.data,
         audit_to: arguments.audit_to.iter().map(|sink| audit_sink(sink)).collect::<Result<_, _>>()?,
         timings: Timings::with_heartbeat(arguments.heartbeat.duration()),
@@ -146,7 +146,7 @@ enum Shutdown {
 }
 
 async fn serve(config: ServerConfig) -> Result<Shutdown, CommandError> {
-    let joins = matches!(config.begin, Begin::Join { .. });
+    let joins = matches!(config.start_mode, StartMode::Join { .. });
     // `icefield dev` has no certificates, and its clock steps whenever a laptop wakes up.
     let follows_clock = matches!(config.security, Security::Tls { .. });
     let clock = Clock::start();

@@ -83,7 +83,7 @@ impl Client {
     ///
     /// # Errors
     /// No server answers.
-    pub async fn pass_on(&self, method: reqwest::Method, path: &str, body: Bytes) -> Result<Response, ClientError> {
+    pub async fn forward(&self, method: reqwest::Method, path: &str, body: Bytes) -> Result<Response, ClientError> {
         self.survey().await.map_err(|attempt| attempt.error)?;
         let servers = self.servers();
         let first = self.preferred.load(Ordering::Relaxed);

@@ -75,7 +75,7 @@ impl RiskWatch {
         let mut offsets: Vec<i64> = reports.values().map(|(_, ahead)| *ahead).chain([0]).collect();
         offsets.sort_unstable();
         let usual = offsets[offsets.len() / 2];
-        let mut signs = Vec::new();
+        let mut signals = Vec::new();
         for (at, node) in nodes.iter().enumerate() {
             let report = reports.get(&node.name);
             let before = before.get(&node.name);
@@ -103,11 +103,11 @@ impl RiskWatch {
                         && state.nodes.get(&node.name).is_some_and(|record| !record.draining),
                 ),
             ];
-            signs.extend(found.into_iter().filter(|(_, is_seen)| *is_seen).map(|(sign, _)| (at, sign)));
+            signals.extend(found.into_iter().filter(|(_, is_seen)| *is_seen).map(|(signal, _)| (at, signal)));
         }
         let fleet: Vec<Member<'_>> = nodes.iter().map(|node| member(node)).collect();
         let risks = self.risks.get_or_insert_with(|| Risks::resume(&state.risks, now));
-        risks.note(&fleet, &signs, now);
+        risks.note(&fleet, &signals, now);
         // A lost node must have its risk when it returns, and must not use up the places of those that can still be left.
         let (lost, present): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.state == NodeState::Lost);
         let mut judged = risks.evaluate(

@@ -25,14 +25,14 @@ const SMALL: usize = 8;
 /// # Errors
 /// This server does not lead.
 pub(crate) async fn answer(app: &Arc<App>, batch: RelayBatch) -> Result<RelayResponse, ApiError> {
-    let RelayBatch { vouching, messages } = batch;
+    let RelayBatch { liveness, messages } = batch;
     let mut seen = app.leader_state.hold().await;
-    let intake = BatchContext::new(app, vouching.as_ref().map(|vouching| vouching.session)).await;
+    let intake = BatchContext::new(app, liveness.as_ref().map(|liveness| liveness.session)).await;
     let is_small = messages.len() <= SMALL;
     let leader_state = Arc::clone(&app.leader_state);
     let take = move || {
         let seen = seen.as_mut()?;
-        let continues = vouching.is_some_and(|vouching| seen.renew_session(&vouching, intake.now));
+        let continues = liveness.is_some_and(|liveness| seen.renew_session(&liveness, intake.now));
         let taken: Vec<_> =
             messages.into_iter().map(|(node, message)| (intake.take(seen, &node, message), node)).collect();
         leader_state.publish(seen);

@@ -127,7 +127,7 @@ async fn forward_leases(app: Arc<App>, http: Http) {
         let (messages, pending) = leases.take();
         let confirmed: Vec<_> =
             messages.iter().zip(&pending).map(|(message, pending)| (message.clone(), pending.since)).collect();
-        let mut batch = RelayBatch { vouching: Some(delegated.lock().liveness_report(Instant::now())), messages };
+        let mut batch = RelayBatch { liveness: Some(delegated.lock().liveness_report(Instant::now())), messages };
         let response = send(&app, &http, &leader, &mut batch).await;
         match &response {
             Ok(response) => delegated.lock().accept(leader, confirmed, response, Instant::now()),
@@ -144,7 +144,7 @@ async fn forward_reports(app: Arc<App>, http: Http) {
         reports.filled().await;
         let leader = app.group.leader().borrow().clone();
         let (messages, pending) = reports.take();
-        let mut batch = RelayBatch { vouching: None, messages };
+        let mut batch = RelayBatch { liveness: None, messages };
         let response = send(&app, &http, &leader, &mut batch).await;
         finish(&app, reports, batch, pending, response).await;
     }

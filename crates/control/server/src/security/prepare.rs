@@ -7,7 +7,7 @@ use icefield_spec::{Name, Timestamp};
 
 use super::local_ca::{LocalCa, known};
 use super::{Bootstrap, PendingIdentity, SecurityError};
-use crate::start_mode::Begin;
+use crate::start_mode::StartMode;
 
 /// A server's identity, ready to use.
 pub(crate) struct PreparedIdentity {
@@ -22,7 +22,7 @@ pub(crate) struct PreparedIdentity {
 pub(crate) async fn prepare(
     data: &Path,
     name: &str,
-    begin: &Begin,
+    begin: &StartMode,
     token: Option<&str>,
     now: Timestamp,
 ) -> Result<PreparedIdentity, SecurityError> {
@@ -31,7 +31,7 @@ pub(crate) async fn prepare(
     DirectoryDisk::open(data.to_owned()).map_err(|source| SecurityError::Io { path: data.to_owned(), source })?;
     let directory = IdentityDirectory::new(data);
     let token = token.map(str::parse::<JoinToken>).transpose()?;
-    let joins = matches!(begin, Begin::Join { .. });
+    let joins = matches!(begin, StartMode::Join { .. });
     let is_new_token = joins && token.as_ref().is_some_and(|token| !directory.is_of(token.id()));
     if let Some(content) = directory.load()?
         && !is_new_token
@@ -73,13 +73,13 @@ pub(crate) async fn prepare(
                 return Err(SecurityError::LostIdentity { data: data.to_owned(), name: name.to_string() });
             }
         }
-        Begin::Form(peers) if peers.len() > 1 => return Err(SecurityError::MultipleInitialMembers),
-        Begin::Form(_) => found()?,
-        Begin::Join { servers, .. } => {
+        StartMode::Form(peers) if peers.len() > 1 => return Err(SecurityError::MultipleInitialMembers),
+        StartMode::Form(_) => found()?,
+        StartMode::Join { servers, .. } => {
             let token = token.ok_or(SecurityError::NoToken)?;
             (join(&directory, servers, &token, Identity::Server(name).into()).await?, None)
         }
-        Begin::Resume => return Err(SecurityError::NoIdentity(data.to_owned())),
+        StartMode::Resume => return Err(SecurityError::NoIdentity(data.to_owned())),
     };
     directory.save(&content)?;
     Ok(PreparedIdentity { keyring: Keyring::new(content), directory, unwritten })

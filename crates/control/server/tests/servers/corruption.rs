@@ -20,7 +20,7 @@ enum Outcome {
 
 fn try_start(group: &Group, config: &ServerConfig) -> Outcome {
     let listen = "127.0.0.1:0".parse().unwrap();
-    let config = ServerConfig { listen, begin: icefield_server::Begin::Resume, ..config.clone() };
+    let config = ServerConfig { listen, start_mode: icefield_server::StartMode::Resume, ..config.clone() };
     group.block_on(async {
         let server = loop {
             match Server::start(config.clone()).await {

@@ -12,7 +12,7 @@ use icefield_cluster::reconcile::Config;
 use icefield_lab::reserve_port;
 use icefield_pki::LocalToken;
 use icefield_raft::Timings;
-use icefield_server::{Begin, Security, Server, ServerConfig, StartError};
+use icefield_server::{StartMode, Security, Server, ServerConfig, StartError};
 use icefield_spec::{Bytes, Cpu, Millis, Spec, Timestamp};
 use icefield_worker::TemplateWorker;
 use tempfile::TempDir;
@@ -77,7 +77,7 @@ impl Group {
             name: format!("s{at}"),
             listen: SocketAddr::from(([127, 0, 0, 1], 0)),
             security: Security::Plain(token()),
-            begin: Begin::Form(Vec::new()),
+            start_mode: StartMode::Form(Vec::new()),
             data: data_dir.path().join(format!("s{at}")),
             audit_to: Vec::new(),
             timings: Timings::default(),
@@ -110,7 +110,7 @@ impl Group {
         }
         let peer = |config: &ServerConfig| (config.name.clone(), format!("http://{}", config.listen));
         let peers: Vec<(String, String)> = self.configs.iter().map(peer).collect();
-        self.configs.iter_mut().for_each(|config| config.begin = Begin::Form(peers.clone()));
+        self.configs.iter_mut().for_each(|config| config.start_mode = StartMode::Form(peers.clone()));
     }
 
     /// Blocks all threads of a running server until the result is dropped.

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use icefield_server::{Begin, ServerConfig};
+use icefield_server::{StartMode, ServerConfig};
 
 use crate::harness::{Group, heartbeat, request};
 
@@ -11,9 +11,9 @@ impl Group {
     fn join(&mut self, replaces: Option<usize>) -> usize {
         let at = self.configs.len();
         let data = self.data(0).with_file_name(format!("s{at}"));
-        let begin =
-            Begin::Join { servers: vec![self.url(self.leader())], replaces: replaces.map(|at| format!("s{at}")) };
-        self.add(ServerConfig { name: format!("s{at}"), begin, data, ..self.configs[0].clone() });
+        let start_mode =
+            StartMode::Join { servers: vec![self.url(self.leader())], replaces: replaces.map(|at| format!("s{at}")) };
+        self.add(ServerConfig { name: format!("s{at}"), start_mode, data, ..self.configs[0].clone() });
         at
     }
 
@@ -52,7 +52,7 @@ fn a_group_grows_from_one_and_survives_the_loss_of_the_first() {
         group.kill(at);
     }
     for at in 0..3 {
-        group.configs[at].begin = Begin::Resume;
+        group.configs[at].start_mode = StartMode::Resume;
         group.restart(at);
     }
     group.wait_for(|status| status.revision == Some(last.revision));
@@ -123,10 +123,10 @@ fn a_name_that_is_taken_and_an_eighth_server_are_refused() {
     let servers = vec![group.url(0)];
     let data = group.data(0).with_file_name("more");
     let refusal = |group: &Group, name: &str| {
-        let begin = Begin::Join { servers: servers.clone(), replaces: None };
+        let start_mode = StartMode::Join { servers: servers.clone(), replaces: None };
         let config = ServerConfig {
             name: name.into(),
-            begin,
+            start_mode,
             data: data.clone(),
             listen: "127.0.0.1:0".parse().unwrap(),
             ..group.configs[0].clone()
@@ -170,7 +170,7 @@ fn a_backup_becomes_a_cluster_that_agents_believe() {
     icefield_server::restore(&disk, Member::new("s0", ""), "g".into(), &backup, RestoreSecrets::Required).unwrap();
     let again = icefield_server::restore(&disk, Member::new("s0", ""), "g".into(), &backup, RestoreSecrets::Required);
     assert!(matches!(again, Err(RestoreError::NotEmpty { .. })), "{again:?}");
-    group.configs[0] = ServerConfig { begin: Begin::Resume, data, ..group.configs[0].clone() };
+    group.configs[0] = ServerConfig { start_mode: StartMode::Resume, data, ..group.configs[0].clone() };
     group.restart(0);
     group.wait_for(|status| status.revision == Some(applied.revision) && status.servers.len() == 1);
     let after = group.block_on(group.client().node_config(&node, None, Duration::ZERO)).unwrap().unwrap();
@@ -178,9 +178,9 @@ fn a_backup_becomes_a_cluster_that_agents_believe() {
     assert_eq!(after.config.replicas, before.config.replicas);
     assert!(after.config.recovering, "the node has not reported its volumes");
     // Other servers can join the restored cluster.
-    let begin = Begin::Join { servers: vec![group.url(0)], replaces: None };
+    let start_mode = StartMode::Join { servers: vec![group.url(0)], replaces: None };
     let data = group.data(0).with_file_name("second");
-    group.configs[1] = ServerConfig { begin, data, ..group.configs[1].clone() };
+    group.configs[1] = ServerConfig { start_mode, data, ..group.configs[1].clone() };
     group.restart(1);
     group.wait_for_voters(&[0, 1]);
 }
@@ -218,7 +218,7 @@ fn one_server_that_is_left_of_three_recovers_what_it_knows() {
     });
     assert_eq!(recovered.version, known.version);
     assert!(aside.size("log-00000001").unwrap().is_some());
-    group.configs[left].begin = Begin::Resume;
+    group.configs[left].start_mode = StartMode::Resume;
     group.restart(left);
     group.wait_for(|status| status.revision == Some(applied.revision) && status.servers.len() == 1);
     // A server of the old group that comes back is ignored.

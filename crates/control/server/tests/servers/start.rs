@@ -3,7 +3,7 @@
 use std::fs;
 
 use icefield_raft::Timings;
-use icefield_server::{Begin, Server, ServerConfig};
+use icefield_server::{StartMode, Server, ServerConfig};
 
 use crate::harness::Group;
 
@@ -52,15 +52,15 @@ fn a_directory_that_another_server_uses() {
 fn a_directory_of_another_server_or_group() {
     let (group, config) = ended();
     let peers = vec![("other".to_owned(), "127.0.0.1:1".to_owned())];
-    let rejected = refusal(&group, ServerConfig { name: "other".into(), begin: Begin::Form(peers), ..config.clone() });
+    let rejected = refusal(&group, ServerConfig { name: "other".into(), start_mode: StartMode::Form(peers), ..config.clone() });
     assert!(rejected.contains("holds the data of server \"s0\""), "{rejected}");
     let peers = ["s0", "s1"].map(|name| (name.to_owned(), "127.0.0.1:1".to_owned())).to_vec();
-    let rejected = refusal(&group, ServerConfig { begin: Begin::Form(peers), ..config.clone() });
+    let rejected = refusal(&group, ServerConfig { start_mode: StartMode::Form(peers), ..config.clone() });
     assert!(rejected.contains("group of s0, and this server is started in a group of s0, s1"), "{rejected}");
     let rejected = refusal(&group, ServerConfig { name: "s7".into(), ..config.clone() });
     assert!(rejected.contains("\"s7\" is not among the servers of the group (s0)"), "{rejected}");
     let peers = vec![("s0".to_owned(), String::new()); 2];
-    let rejected = refusal(&group, ServerConfig { begin: Begin::Form(peers), ..config });
+    let rejected = refusal(&group, ServerConfig { start_mode: StartMode::Form(peers), ..config });
     assert!(rejected.contains("two servers are named \"s0\""), "{rejected}");
 }
 

@@ -149,7 +149,7 @@ pub struct GitUser {
 
 impl GitUser {
     /// The beginning of the bearer token with which a server acts for a user. The user's name follows.
-    pub const IMPERSONATION_HEADER: &str = "acting-for.";
+    pub const IMPERSONATION_PREFIX: &str = "acting-for.";
 }
 
 /// The secret from which the git endpoints of all servers derive their SSH host key.

@@ -11,7 +11,7 @@ use crate::{Alive, ErrorBody, Heartbeat, HeartbeatReply, NodeSample, SampleRespo
 pub struct RelayBatch {
     /// The server's statement about the nodes whose heartbeats it answers itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub vouching: Option<LivenessReport>,
+    pub liveness: Option<LivenessReport>,
     /// The messages, each with its node.
     pub messages: Vec<(Name, NodeMessage)>,
 }

@@ -12,7 +12,7 @@ pub struct Risk {
     /// The level.
     pub level: RiskLevel,
     /// The sign that counted most when it reached that level.
-    pub sign: FailureSignal,
+    pub signal: FailureSignal,
 }
 
 /// A level of risk. Nodes are avoided only under `placement(risks = "avoid")`.
@@ -69,7 +69,7 @@ impl fmt::Display for RiskLevel {
 
 impl fmt::Display for Risk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let sign = match self.sign {
+        let signal = match self.signal {
             FailureSignal::MemoryErrors => "errors of its memory",
             FailureSignal::DiskErrors => "errors of a disk",
             FailureSignal::LateHeartbeats => "late heartbeats",
@@ -79,6 +79,6 @@ impl fmt::Display for Risk {
             FailureSignal::LossInRack => "losses in its rack",
             FailureSignal::LossInZone => "losses in its zone",
         };
-        write!(f, "{} risk of failing: {sign}", self.level)
+        write!(f, "{} risk of failing: {signal}", self.level)
     }
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Sizing {
     /// The size that is asked of nodes: the declared one, or the one that the cluster has chosen.
-    pub asked: Size,
+    pub requested: Size,
     /// The most CPU that the cluster may choose; absent if it does not change the CPU.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_cpu: Option<Cpu>,
@@ -32,12 +32,12 @@ pub struct Sizing {
 impl Sizing {
     /// True if the cluster chooses the size, or if the proposal is less than half or more than all of what is asked.
     pub fn is_notable(&self) -> bool {
-        let differs = |asked: u64, proposed: u64| proposed > asked || proposed < asked / 2;
-        let asked = self.asked;
+        let differs = |requested: u64, proposed: u64| proposed > requested || proposed < requested / 2;
+        let requested = self.requested;
         let is_auto = self.max_cpu.is_some() || self.max_memory.is_some();
         is_auto
             || self.proposed.is_some_and(|Size { cpu, memory }| {
-                differs(asked.cpu.millis(), cpu.millis()) || differs(asked.memory.get(), memory.get())
+                differs(requested.cpu.millis(), cpu.millis()) || differs(requested.memory.get(), memory.get())
             })
     }
 }

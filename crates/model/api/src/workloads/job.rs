@@ -48,7 +48,7 @@ pub struct JobRun {
     /// The reason why it runs.
     pub cause: RunCause,
     /// The time when the run was created, in milliseconds since 1970 (UTC).
-    pub asked: Timestamp,
+    pub requested: Timestamp,
     /// The time when the first attempt began, in milliseconds since 1970 (UTC).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started: Option<Timestamp>,
