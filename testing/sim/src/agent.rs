@@ -163,7 +163,7 @@ impl Agent {
             disk: None,
             foreign_ports: Vec::new(),
             killed: Vec::new(),
-            ended_logs: Vec::new(),
+            archived_logs: Vec::new(),
             boot: None,
             directory: None,
             copies,

@@ -139,7 +139,7 @@ impl Process {
             since: Millis::new(now.saturating_sub(self.since)),
             restarts: self.restarts,
             message: (self.state == ReplicaState::Failed || self.restarts > 0).then(|| "exit status 1".into()),
-            memory_kills: 0,
+            oom_kills: 0,
             crash_loop: false,
             oversized_volume: None,
             exit: self.exit,

@@ -298,7 +298,7 @@ impl Host {
                 since: Millis::new(60_000),
                 restarts: 0,
                 message: None,
-                memory_kills: 0,
+                oom_kills: 0,
                 crash_loop: false,
                 oversized_volume: None,
                 exit: None,

@@ -57,7 +57,7 @@ pub struct AgentConfig {
     /// The limits for the logs that are kept of each replica.
     pub log: LogLimits,
     /// The limits for the logs of replicas that no longer run on the node.
-    pub ended_logs: LogRetention,
+    pub archived_logs: LogRetention,
     /// The settings for changing the node's NixOS system; `None` turns that off.
     pub system: Option<SystemConfig>,
     /// The systemd instance that runs `nix(…)` services. Without one, supervisors run them.

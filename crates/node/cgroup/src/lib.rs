@@ -15,7 +15,7 @@ mod tasks;
 pub use group::Groups;
 pub use hierarchy::groups_of;
 pub use orphans::{OrphanProcesses};
-pub use oom::{without_group_oom, last_killed, memory_kills};
+pub use oom::{without_group_oom, last_killed, oom_kills};
 pub use runtime::{
     delegate_to_container, group_for_monitor, groups_of_container, has_cgroup_v1, path_for_runtime,
     prepare_for_runtime, with_subgroups,

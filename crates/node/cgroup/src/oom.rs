@@ -16,7 +16,7 @@ pub fn without_group_oom(groups: &[PathBuf]) -> Vec<PathBuf> {
 }
 
 /// Returns how many processes the kernel has killed in the groups for want of memory. The counter has the same name in both versions.
-pub fn memory_kills(groups: &[PathBuf]) -> u64 {
+pub fn oom_kills(groups: &[PathBuf]) -> u64 {
     let count = |path: PathBuf| {
         let text = fs::read_to_string(path).ok()?;
         text.lines().find_map(|line| line.strip_prefix("oom_kill ")?.trim().parse::<u64>().ok())
@@ -86,6 +86,6 @@ mod tests {
         let single = group("single", "memory.oom.group", "0\n");
         let all = [first.clone(), group("whole", "memory.oom.group", "1\n"), single.clone(), "/nowhere".into()];
         assert_eq!(without_group_oom(&all), [first, single]);
-        assert_eq!(memory_kills(&all), 2);
+        assert_eq!(oom_kills(&all), 2);
     }
 }

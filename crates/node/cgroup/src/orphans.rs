@@ -16,12 +16,12 @@ pub struct OrphanProcesses {
 impl OrphanProcesses {
     /// Creates this for a program that has not joined `groups` yet.
     pub fn new(groups: &[PathBuf]) -> Self {
-        Self { groups: groups.to_vec(), kills_before: memory_kills(groups) }
+        Self { groups: groups.to_vec(), kills_before: oom_kills(groups) }
     }
 
     /// True if the kernel has killed one of the program's processes because memory ran out.
     pub fn was_oom_killed(&self) -> bool {
-        memory_kills(&self.groups) > self.kills_before
+        oom_kills(&self.groups) > self.kills_before
     }
 
     /// Kills every process in the groups and returns their number.

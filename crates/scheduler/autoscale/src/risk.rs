@@ -77,7 +77,7 @@ impl Risks {
     pub fn resume(known: &BTreeMap<Name, Risk>, now: u32) -> Self {
         let scores = |risk: &Risk| {
             let value = if risk.level == RiskLevel::High { HIGH } else { RAISED };
-            BTreeMap::from([(risk.sign, Score { value, at: now })])
+            BTreeMap::from([(risk.signal, Score { value, at: now })])
         };
         Self { nodes: known.iter().map(|(node, risk)| (node.clone(), scores(risk))).collect(), ..Self::default() }
     }
@@ -147,7 +147,7 @@ impl Risks {
             if reaches(RiskLevel::Raised, RAISED) && risks.len() < fleet.len().div_ceil(3) {
                 high -= usize::from(level == RiskLevel::High);
                 let same = known.get(member.name).filter(|risk| risk.level == level);
-                risks.insert(member.name.clone(), same.copied().unwrap_or(Risk { level, sign }));
+                risks.insert(member.name.clone(), same.copied().unwrap_or(Risk { level, signal: sign }));
             }
         }
         risks

@@ -181,7 +181,7 @@ impl SimulatedProcess {
             since: Millis::new(since),
             restarts: 0,
             message: None,
-            memory_kills: 0,
+            oom_kills: 0,
             crash_loop: false,
             oversized_volume: None,
             exit: None,

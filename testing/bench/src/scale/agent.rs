@@ -305,7 +305,7 @@ impl Agent {
             since: since.elapsed().into(),
             restarts: 0,
             message: None,
-            memory_kills: 0,
+            oom_kills: 0,
             crash_loop: false,
             oversized_volume: None,
             exit: None,

@@ -231,7 +231,7 @@ impl LogsReader<'_> {
             return locations;
         }
         // The logs of running replicas are still worth showing if this request fails.
-        let ended = self.client.ended_logs(&self.service).await.map_or_else(|_| Vec::new(), |ended| ended.logs);
+        let ended = self.client.archived_logs(&self.service).await.map_or_else(|_| Vec::new(), |ended| ended.logs);
         let wanted = ended.into_iter().filter(|log| self.index.is_none_or(|index| index == log.index));
         let ended: Vec<LogLocation> =
             wanted.map(|log| LogLocation { index: log.index, node: Some(log.node), is_stopped: true }).collect();

@@ -71,7 +71,7 @@ impl Client {
     }
 
     /// Returns the logs of replicas of `service` that no longer run where they were.
-    pub async fn ended_logs(&self, service: &ServiceName) -> Result<ArchivedLogs, ClientError> {
+    pub async fn archived_logs(&self, service: &ServiceName) -> Result<ArchivedLogs, ClientError> {
         self.call(ListArchivedLogs, [service], &()).await
     }
 }

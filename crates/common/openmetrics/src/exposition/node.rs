@@ -42,7 +42,7 @@ pub fn expose_node(out: &mut Exposition<'_>, node: &str, counters: &NodeCounters
     )?;
     each(
         out.counter("container_oom_events", "The processes of a replica that were killed for want of memory.")?,
-        &|replica| Some(replica.memory_kills as f64),
+        &|replica| Some(replica.oom_kills as f64),
     )?;
     each(
         out.gauge("kube_pod_container_status_last_terminated_exitcode", "The exit code of a replica's last run.")?,

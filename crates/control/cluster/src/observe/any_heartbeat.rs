@@ -34,7 +34,7 @@ fn whole() -> Heartbeat {
         foreign_ports: vec![20_000],
         killed: Vec::new(),
         log_sinks: vec![LogSinkFailure::none("central".parse().unwrap())],
-        ended_logs: vec!["web/1".parse().unwrap()],
+        archived_logs: vec!["web/1".parse().unwrap()],
         boot: Some("1b4e28ba".into()),
         directory: Some([2_049, 17]),
         copies: Vec::new(),

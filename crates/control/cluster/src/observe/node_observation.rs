@@ -51,7 +51,7 @@ pub(crate) struct NodeObservation {
     /// The replicas with `memory = auto()` that were just killed for want of memory, each with its limit.
     pub(crate) killed: Vec<(ReplicaId, icefield_spec::Bytes)>,
     /// The replicas that no longer run on it, but whose logs it still has.
-    pub(crate) ended_logs: Vec<ReplicaId>,
+    pub(crate) archived_logs: Vec<ReplicaId>,
     /// The data on it, once its agent has read its disk.
     pub(super) inventory: Option<Arc<VolumeInventory>>,
     /// The volumes that it copies from other nodes.
@@ -102,7 +102,7 @@ impl NodeObservation {
             disk: if heartbeat.returning { before.and_then(|before| before.disk.clone()) } else { heartbeat.disk },
             foreign_ports: heartbeat.foreign_ports.into_iter().collect(),
             killed: heartbeat.killed,
-            ended_logs: heartbeat.ended_logs,
+            archived_logs: heartbeat.archived_logs,
             inventory: heartbeat.inventory.map(Arc::new),
             copies: heartbeat.copies,
             log_sinks: heartbeat.log_sinks,

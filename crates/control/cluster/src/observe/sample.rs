@@ -28,7 +28,7 @@ pub(crate) fn report(text: &str, version: &str, state: ReplicaState, since: u64)
         since: Millis::new(since),
         restarts: 0,
         message: None,
-        memory_kills: 0,
+        oom_kills: 0,
         crash_loop: false,
         oversized_volume: None,
         exit: None,

@@ -27,7 +27,7 @@ pub(super) fn describe(node: &Name, before: &ReplicaReport, after: &ReplicaRepor
         _ if after.restarts > before.restarts => {
             Some(format!("restarted on {node} ({} so far){because}", after.restarts))
         }
-        _ if after.memory_kills > before.memory_kills => Some(format!("still running on {node}{because}")),
+        _ if after.oom_kills > before.oom_kills => Some(format!("still running on {node}{because}")),
         _ => None,
     }
 }
@@ -47,7 +47,7 @@ mod tests {
             since: Millis::new(0),
             restarts,
             message: message.map(Into::into),
-            memory_kills: 0,
+            oom_kills: 0,
             crash_loop: false,
             oversized_volume: None,
             exit: None,

@@ -53,7 +53,7 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(GetEndpoints, endpoints::of_service),
         route(GetAllEndpoints, endpoints::all),
         route(GetLogs, services::logs),
-        route(ListArchivedLogs, services::ended_logs),
+        route(ListArchivedLogs, services::archived_logs),
         route(OpenSession, sessions::open),
         route(GetUsage, usage::usage),
         route(ListServers, servers::list),

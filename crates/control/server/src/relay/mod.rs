@@ -161,7 +161,7 @@ async fn finish(
     match answer {
         Ok(RelayResponse { responses, .. }) => {
             let is_busy = pending.len() >= BUSY_BATCH_SIZE;
-            pending.into_iter().zip(responses).for_each(|(one, answer)| one.answer(Ok(answer)));
+            pending.into_iter().zip(responses).for_each(|(one, answer)| one.respond(Ok(answer)));
             if is_busy && !queue.has_full_batch() {
                 sleep(BATCH_DELAY).await;
             }

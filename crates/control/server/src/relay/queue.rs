@@ -32,7 +32,7 @@ pub(super) struct Pending {
 }
 
 impl Pending {
-    pub(super) fn answer(self, answer: Result<NodeResponse, ApiError>) {
+    pub(super) fn respond(self, answer: Result<NodeResponse, ApiError>) {
         // The agent may have given up.
         drop(self.answer.send(answer));
     }
@@ -137,7 +137,7 @@ impl MessageQueue {
                     content.count(&message.0, &pending);
                     content.messages.push_front((message, pending));
                 }
-                _ => pending.answer(Err(failure())),
+                _ => pending.respond(Err(failure())),
             }
         }
     }

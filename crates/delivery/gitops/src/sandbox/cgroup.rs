@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::path::PathBuf;
 
-use icefield_cgroup::{Groups, memory_kills};
+use icefield_cgroup::{Groups, oom_kills};
 use icefield_spec::{Bytes, Cpu};
 
 /// The groups of one build; none if this process may create none. They are removed when this value is dropped.
@@ -25,7 +25,7 @@ impl BuildCgroup {
 
     /// Returns true if the kernel has killed one of its processes for want of memory.
     pub(super) fn was_oom_killed(&self) -> bool {
-        memory_kills(&self.0) > 0
+        oom_kills(&self.0) > 0
     }
 }
 

@@ -82,7 +82,7 @@ pub struct Heartbeat {
         skip_serializing_if = "Vec::is_empty",
         deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_ARCHIVED_LOGS }>"
     )]
-    pub ended_logs: Vec<ReplicaId>,
+    pub archived_logs: Vec<ReplicaId>,
     /// The id that the machine's kernel chose when it booted. It tells whether two agents run on the same machine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot: Option<Line>,
@@ -157,7 +157,7 @@ impl Heartbeat {
             disk: None,
             foreign_ports: Vec::new(),
             killed: Vec::new(),
-            ended_logs: Vec::new(),
+            archived_logs: Vec::new(),
             boot: None,
             directory: None,
             inventory: None,
@@ -231,7 +231,7 @@ pub struct ReplicaReport {
     pub message: Option<Line>,
     /// The number of its processes that the kernel has killed for want of memory, while the replica went on.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub memory_kills: u32,
+    pub oom_kills: u32,
     /// The exit of a process that is never restarted, once it has ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exit: Option<Exit>,

@@ -43,7 +43,7 @@ pub struct ReplicaCounters {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<NetworkCounters>,
     /// The number of its processes that were killed for want of memory since the agent began.
-    pub memory_kills: u64,
+    pub oom_kills: u64,
     /// The end of its last process.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_exit: Option<LastExit>,

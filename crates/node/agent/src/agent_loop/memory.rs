@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use icefield_cgroup::{groups_of, without_group_oom, last_killed, memory_kills, with_subgroups};
+use icefield_cgroup::{groups_of, without_group_oom, last_killed, oom_kills, with_subgroups};
 use icefield_runtime::time::{Moment, align_down};
 
 use super::AgentLoop;
@@ -30,7 +30,7 @@ impl AgentLoop {
     /// Checks all replicas if that is due.
     pub(super) fn check_memory(&mut self) {
         let now = self.now();
-        if !self.runs.iter().any(|(_, run)| !run.memory_kills.groups.is_empty()) {
+        if !self.runs.iter().any(|(_, run)| !run.oom_kills.groups.is_empty()) {
             self.oom_checks.next = None;
             return;
         }
@@ -42,12 +42,12 @@ impl AgentLoop {
         self.oom_checks.next = Some(next);
         let mut changed = Vec::new();
         for (id, run) in self.runs.iter_mut() {
-            let count = memory_kills(&run.memory_kills.groups);
-            if count > u64::from(run.memory_kills.count) {
-                self.meter.facts().record_oom_kills(id, count - u64::from(run.memory_kills.count));
-                run.memory_kills.count = u32::try_from(count).unwrap_or(u32::MAX);
+            let count = oom_kills(&run.oom_kills.groups);
+            if count > u64::from(run.oom_kills.count) {
+                self.meter.facts().record_oom_kills(id, count - u64::from(run.oom_kills.count));
+                run.oom_kills.count = u32::try_from(count).unwrap_or(u32::MAX);
                 self.sizes.record_oom_kill(id, run, now);
-                run.memory_kills.message = Some(describe(run));
+                run.oom_kills.message = Some(describe(run));
                 changed.push(id.clone());
             }
         }
@@ -59,7 +59,7 @@ impl AgentLoop {
 
 /// Finds the groups of a run that has just started, or was adopted.
 pub(super) fn watch_memory(run: &mut Run) {
-    run.memory_kills.groups = match (&run.spec.units, run.process.as_ref().and_then(|process| process.pid())) {
+    run.oom_kills.groups = match (&run.spec.units, run.process.as_ref().and_then(|process| process.pid())) {
         (Some(_), Some(pid)) => without_group_oom(&groups_of(pid)),
         _ if run.spec.sandbox.is_some() => without_group_oom(&with_subgroups(&run.spec.groups)),
         _ => without_group_oom(&run.spec.groups),
@@ -67,7 +67,7 @@ pub(super) fn watch_memory(run: &mut Run) {
 }
 
 fn describe(run: &Run) -> String {
-    let killed = match last_killed(&run.memory_kills.groups) {
+    let killed = match last_killed(&run.oom_kills.groups) {
         Some((name, pid)) => format!("its process {name} ({pid}) was killed"),
         None => "one of its processes was killed".to_owned(),
     };

@@ -76,7 +76,7 @@ pub(crate) struct AgentLoop {
     oom_checks: OomChecks,
     foreign_ports: ForeignPorts,
     sizes: resize::ResizeState,
-    ended_logs: ArchivedLogs,
+    archived_logs: ArchivedLogs,
     log_sinks: LogSinks,
     system: NodeSystem,
     mesh: NodeMesh,
@@ -131,7 +131,7 @@ impl AgentLoop {
             oom_checks: OomChecks::default(),
             foreign_ports: ForeignPorts::default(),
             sizes: resize::ResizeState::default(),
-            ended_logs: ArchivedLogs::open(&launcher.dirs, config.ended_logs),
+            archived_logs: ArchivedLogs::open(&launcher.dirs, config.archived_logs),
             log_sinks: LogSinks::new(launcher.dirs.clone(), context, sender.clone()),
             system: NodeSystem::new(activation),
             mesh: NodeMesh::open(&launcher.dirs),
@@ -244,7 +244,7 @@ impl AgentLoop {
             self.update_sizes();
             self.check_units();
             self.check_memory();
-            self.ended_logs.check(unix_time(), self.now());
+            self.archived_logs.check(unix_time(), self.now());
             next = self.act();
             self.publish_state(link);
         }
@@ -336,7 +336,7 @@ impl AgentLoop {
             self.generation.next(),
             self.foreign_ports.next(),
             self.sizes.next(),
-            self.ended_logs.next(),
+            self.archived_logs.next(),
             self.volume_scans.next(),
             self.requirements.next_collection,
         ];
@@ -358,7 +358,7 @@ impl AgentLoop {
                 // The directory of a job's attempt stays.
                 if !run.as_ref().is_some_and(|run| run.spec.once) {
                     let dirs = self.launcher.dirs.replica(&id);
-                    self.ended_logs.keep(&id, &dirs, (unix_time(), self.now()));
+                    self.archived_logs.keep(&id, &dirs, (unix_time(), self.now()));
                 }
                 self.launcher.remove(&id, run.as_ref().map(|run| &*run.spec));
                 self.release_closures();

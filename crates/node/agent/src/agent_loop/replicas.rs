@@ -136,7 +136,7 @@ impl AgentLoop {
     pub(super) fn message_about(&self, id: &ReplicaId) -> Option<String> {
         let planned = self.generation.plan().and_then(|plan| plan.unit(id));
         let user = planned.and_then(|planned| self.launcher.accounts.message(&planned.unit));
-        let memory = self.runs.get(id).and_then(|run| run.memory_kills.message.clone());
+        let memory = self.runs.get(id).and_then(|run| run.oom_kills.message.clone());
         let all: Vec<String> = [memory, user].into_iter().flatten().collect();
         (!all.is_empty()).then(|| all.join("; "))
     }

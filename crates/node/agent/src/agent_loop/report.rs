@@ -18,7 +18,7 @@ impl AgentLoop {
         self.publish_volumes();
         let mut replicas = self.state.report(self.now());
         for (_, report) in &mut replicas {
-            report.memory_kills = self.runs.get(&report.replica).map_or(0, |run| run.memory_kills.count);
+            report.oom_kills = self.runs.get(&report.replica).map_or(0, |run| run.oom_kills.count);
             report.oversized_volume = self.volume_scans.oversized.volumes.get(&report.replica).cloned();
         }
         let problems = self.problems();
@@ -31,7 +31,7 @@ impl AgentLoop {
             system: self.system.report(),
             foreign_ports: self.foreign_ports.current(self.now()),
             killed: self.sizes.killed(self.now()),
-            ended_logs: self.ended_logs.replicas().to_vec(),
+            archived_logs: self.archived_logs.replicas().to_vec(),
             inventory: self.inventory(),
             copies: self.copies.report(),
             log_sinks: self.log_sinks.failures(),

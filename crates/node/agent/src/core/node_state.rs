@@ -178,7 +178,7 @@ impl NodeState {
                 crash_loop: replica.is_crash_looping(),
                 oversized_volume: None,
                 message: waits_for.or_else(|| messages.get(id)).cloned().or_else(|| replica.message()).map(Line::from),
-                memory_kills: 0,
+                oom_kills: 0,
                 exit: replica.exit(),
             };
             Some((since, report))

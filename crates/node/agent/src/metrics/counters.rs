@@ -29,7 +29,7 @@ impl Meter {
                 process: measured.as_ref().map(|one| ProcessCounters { cpu_time: one.cpu_time, memory: one.memory }),
                 throttled_time: measured.as_ref().map_or(0, ReplicaMeasurement::throttled_time),
                 network: measured.as_ref().and_then(own_network),
-                memory_kills: facts.memory_kills,
+                oom_kills: facts.oom_kills,
                 last_exit: facts.last_exit,
                 volumes: volumes.take(64).collect(),
             }

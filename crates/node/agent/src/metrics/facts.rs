@@ -37,7 +37,7 @@ pub(super) struct ReplicaInfo {
     pub(super) image: String,
     /// The directory and the declared size of each volume.
     pub(super) volumes: BTreeMap<Name, (PathBuf, Option<Bytes>)>,
-    pub(super) memory_kills: u64,
+    pub(super) oom_kills: u64,
     pub(super) last_exit: Option<LastExit>,
 }
 
@@ -59,12 +59,12 @@ impl MetricsState {
                 let size = unit.volumes.get(&key).and_then(|volume| volume.size);
                 (key, (path, size))
             });
-            let (memory_kills, last_exit) = known.map_or((0, None), |known| (known.memory_kills, known.last_exit));
+            let (oom_kills, last_exit) = known.map_or((0, None), |known| (known.oom_kills, known.last_exit));
             let facts = ReplicaInfo {
                 revision,
                 image: image_of(&unit.run),
                 volumes: volumes.collect(),
-                memory_kills,
+                oom_kills,
                 last_exit,
             };
             self.replicas.insert(id.clone(), facts);
@@ -94,14 +94,14 @@ impl MetricsState {
         };
         if let Some(replica) = self.replicas.get_mut(id) {
             replica.last_exit = Some(LastExit { code, out_of_memory });
-            replica.memory_kills += u64::from(out_of_memory);
+            replica.oom_kills += u64::from(out_of_memory);
         }
     }
 
     /// Notes that the kernel has killed `count` processes of a replica that goes on.
     pub(crate) fn record_oom_kills(&mut self, id: &ReplicaId, count: u64) {
         if let Some(replica) = self.replicas.get_mut(id) {
-            replica.memory_kills += count;
+            replica.oom_kills += count;
         }
     }
 

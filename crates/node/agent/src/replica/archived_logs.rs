@@ -58,7 +58,7 @@ impl ArchivedLogs {
 
     /// Finds the logs that an earlier agent has kept.
     pub(crate) fn open(dirs: &DataDir, limits: LogRetention) -> Self {
-        Self { directory: dirs.ended_logs(), limits, replicas: Vec::new(), next: Some(Duration::ZERO) }
+        Self { directory: dirs.archived_logs(), limits, replicas: Vec::new(), next: Some(Duration::ZERO) }
     }
 
     /// Returns the replicas with such a log. Those that ended last come first.
@@ -124,13 +124,13 @@ impl ArchivedLogs {
 
 /// Returns the logs that were kept of a replica, oldest first, if it ended after `since`.
 pub(crate) fn of_replica(dirs: &DataDir, id: &ReplicaId, since: Timestamp) -> Vec<PathBuf> {
-    let logs = all(&dirs.ended_logs()).into_iter().filter(|log| log.replica == *id && log.ended >= since);
+    let logs = all(&dirs.archived_logs()).into_iter().filter(|log| log.replica == *id && log.ended >= since);
     logs.map(|log| log.directory.join("log")).collect()
 }
 
 /// Returns the path of each kept log with its replica, oldest first.
 pub(crate) fn kept(dirs: &DataDir) -> impl Iterator<Item = (ReplicaId, PathBuf)> {
-    all(&dirs.ended_logs()).into_iter().map(|log| (log.replica, log.directory.join("log")))
+    all(&dirs.archived_logs()).into_iter().map(|log| (log.replica, log.directory.join("log")))
 }
 
 /// Returns all kept logs, oldest first.
@@ -249,7 +249,7 @@ mod tests {
         assert_eq!(node.kept(), ["web/1", "web/0"]);
         node.end("web/2", &[20], 2);
         assert_eq!(node.kept(), ["web/2", "web/1", "web/0"]);
-        let left: Vec<String> = all(&node.dirs.ended_logs())
+        let left: Vec<String> = all(&node.dirs.archived_logs())
             .iter()
             .map(|log| format!("{} {}", log.replica, fs::read_dir(&log.directory).unwrap().count()))
             .collect();
@@ -266,6 +266,6 @@ mod tests {
         let id = "web/0".parse().unwrap();
         let dirs = node.dirs.replica(&id);
         node.logs.keep(&id, &dirs, at(0));
-        assert!(node.kept().is_empty() && !node.dirs.ended_logs().exists());
+        assert!(node.kept().is_empty() && !node.dirs.archived_logs().exists());
     }
 }

@@ -27,7 +27,7 @@ pub(crate) struct Run {
     pub(crate) rendered_from: Option<Revision>,
     /// The number of times that it was killed.
     kills: u32,
-    pub(crate) memory_kills: OomKills,
+    pub(crate) oom_kills: OomKills,
 }
 
 /// The processes of a run that the kernel has killed for want of memory while others went on.
@@ -58,8 +58,8 @@ pub(crate) struct NumberedRunEvent {
 
 impl Run {
     pub(crate) const fn new(spec: Arc<LaunchSpec>, dirs: ReplicaDir) -> Self {
-        let memory_kills = OomKills { groups: Vec::new(), count: 0, message: None };
-        Self { spec, dirs, process: None, marked: false, rendered_from: None, kills: 0, memory_kills }
+        let oom_kills = OomKills { groups: Vec::new(), count: 0, message: None };
+        Self { spec, dirs, process: None, marked: false, rendered_from: None, kills: 0, oom_kills }
     }
 
     /// Records that an earlier agent has started the process. `healthy` is true if that agent has marked the replica as healthy.

@@ -250,7 +250,7 @@ fn config(data: &Path, server: &str, log: LogLimits) -> AgentConfig {
         secrets_on_disk: true,
         timings: Timings::default(),
         log,
-        ended_logs: LogRetention::default(),
+        archived_logs: LogRetention::default(),
         system: None,
         systemd: None,
         guests: Default::default(),

@@ -221,7 +221,7 @@ impl DataDir {
     }
 
     /// Returns the directory with the output of replicas that no longer run here.
-    pub fn ended_logs(&self) -> PathBuf {
+    pub fn archived_logs(&self) -> PathBuf {
         self.root.join("ended-logs")
     }
 

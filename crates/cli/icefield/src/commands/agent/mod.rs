@@ -219,7 +219,7 @@ pub(crate) fn run(arguments: AgentArgs) -> Result<u8, CommandError> {
         secrets_on_disk: is_local,
         timings: Timings::default(),
         log: LogLimits::default(),
-        ended_logs: LogRetention { keep_for: arguments.log_retention, bytes: arguments.log_max_size },
+        archived_logs: LogRetention { keep_for: arguments.log_retention, bytes: arguments.log_max_size },
         system,
         systemd,
         guests: arguments.guests.config(),

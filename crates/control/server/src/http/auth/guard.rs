@@ -67,7 +67,7 @@ pub(crate) async fn guard(app: &Arc<App>, route: &Route, request: Request) -> Re
             parts.extensions.insert(sender);
             let answer = route.run(app, Request::from_parts(parts, body));
             let answer = match long_request {
-                Some(long_request) => Box::pin(long_request.answer(answer)).await,
+                Some(long_request) => Box::pin(long_request.respond(answer)).await,
                 None => answer.await,
             };
             match author.zip(answer.extensions().get()) {

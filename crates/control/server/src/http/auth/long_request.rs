@@ -66,7 +66,7 @@ impl LongRequest {
     }
 
     /// Waits for `answer` and returns it, or returns a failure if the sender loses the permission.
-    pub(crate) async fn answer(self, answer: impl Future<Output = Response>) -> Response {
+    pub(crate) async fn respond(self, answer: impl Future<Output = Response>) -> Response {
         if self.token.is_none() {
             let response = answer.await;
             return match self.check_permission().await {

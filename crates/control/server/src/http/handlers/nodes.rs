@@ -132,7 +132,7 @@ pub(crate) async fn plan(
         .ok_or_else(|| ApiError::not_found(format!("node {node} has no generation yet")))?;
     generation.leave_out(known.unwrap_or_default());
     let answer = read
-        .answer(generation)
+        .respond(generation)
         .encode()
         .with_header(TRACES_OF_REPLICAS, app.monitoring.traces.of_node(&read.state, &node));
     turn.end().await;

@@ -88,7 +88,7 @@ pub(crate) async fn logs(
 }
 
 /// Lists the logs of replicas that no longer run where they were.
-pub(crate) async fn ended_logs(
+pub(crate) async fn archived_logs(
     State(app): State<Arc<App>>,
     Path(service): Path<String>,
     sender: Sender,
@@ -96,7 +96,7 @@ pub(crate) async fn ended_logs(
     let state = app.state().await?;
     let service = readable(&state, &service, &sender)?;
     let look = move |state: &icefield_cluster::State, seen: Option<&Observations>| {
-        seen.map(|seen| view::ended_logs(state, seen, &service))
+        seen.map(|seen| view::archived_logs(state, seen, &service))
     };
     app.look(state, look).await?.map(Json).ok_or_else(ApiError::not_leader)
 }

@@ -50,7 +50,7 @@ async fn one_killed_process_among_several_is_told() {
         // With version 2, the kernel kills the whole replica.
         return assert_eq!(message, "killed: out of memory (limit 32MiB)");
     }
-    assert_eq!((reported.state, reported.memory_kills, reported.restarts), (ReplicaState::Healthy, 1, 0), "{message}");
+    assert_eq!((reported.state, reported.oom_kills, reported.restarts), (ReplicaState::Healthy, 1, 0), "{message}");
     let rest = " was killed: out of memory (limit 32MiB); declare more memory";
     let who = message.strip_suffix(rest).unwrap_or_else(|| panic!("{message}"));
     assert!(who == "one of its processes" || who.starts_with("its process tail ("), "{message}");

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use icefield_cgroup::{memory_kills, max_tasks, path_for_runtime, prepare_for_runtime, with_subgroups};
+use icefield_cgroup::{oom_kills, max_tasks, path_for_runtime, prepare_for_runtime, with_subgroups};
 use icefield_spec::{Stop, StopTarget};
 use rustix::mount::{MountPropagationFlags, mount_bind_recursive, mount_change};
 use rustix::process::{Pid, Signal, WaitStatus, pidfd_send_signal, setpriority_process};
@@ -260,7 +260,7 @@ struct RunningContainer {
 
 impl RunningContainer {
     async fn wait_for_exit(mut self, monitor: &mut Monitor, spec: &LaunchSpec) -> io::Result<Outcome> {
-        let was_oom_killed = || memory_kills(&with_subgroups(&spec.groups)) > 0;
+        let was_oom_killed = || oom_kills(&with_subgroups(&spec.groups)) > 0;
         let mut out_of_memory = was_oom_killed();
         let status = loop {
             if let Some(status) = monitor.status(self.conmon) {
