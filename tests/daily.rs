@@ -78,7 +78,7 @@ fn a_service_is_restarted_a_replica_at_a_time_and_one_replica_at_once() {
 
     for (of, why) in [
         ("migrate", "`icefield job run migrate` runs it again"),
-        ("web/7", "web/7 is on no node"),
+        ("web/7", "web/7 is not placed"),
         ("wbe", "did you mean web?"),
     ] {
         let refused = environment.run(["service", "restart", of]);
@@ -110,7 +110,7 @@ fn a_service_stays_scaled_until_the_files_own_number_changes() {
     assert_eq!(desired(), 3);
     environment.ok(["service", "scale", "web", "0"]);
     let nothing = environment.run(["service", "restart", "web"]);
-    assert!(nothing.stderr.contains("`icefield service scale web N` gives it some"), "{nothing:#?}");
+    assert!(nothing.stderr.contains("scale it up with `icefield service scale web N`"), "{nothing:#?}");
     environment.ok(["service", "scale", "web", "--reset"]);
     assert_eq!(desired(), 3);
 

@@ -73,5 +73,5 @@ fn a_deployer_changes_the_services_of_the_own_namespace_alone() {
     // For sam, "web" is the one of the own namespace.
     let restarted = cluster.run_as(&sam, &["service", "restart", "web"]);
     assert!(restarted.stdout.contains("shop/web is restarted"), "{restarted:#?}");
-    refused(&cluster.run_as(&sam, &["service", "restart", "bank/web"]), "may change services of the namespaces shop alone");
+    refused(&cluster.run_as(&sam, &["service", "restart", "bank/web"]), "may only change services in namespaces shop");
 }

@@ -217,9 +217,9 @@ for team in ["shop", "bank"]:
     let vera = cluster.token(&["auth", "token", "create", "vera", "--role", "viewer"]);
     let sam = cluster.token(&["auth", "token", "create", "sam", "--role", "deployer", "--namespace", "shop"]);
     let refused = cluster.run_as(&vera, &["exec", "shop/web/0", "--", "id"]);
-    assert!(refused.stderr.contains("this is for the role deployer, and vera has the role viewer"), "{refused:#?}");
+    assert!(refused.stderr.contains("restricted to the role deployer, but vera has the role viewer"), "{refused:#?}");
     let refused = cluster.run_as(&sam, &["exec", "bank/web/0", "--", "id"]);
-    assert!(refused.stderr.contains("of the namespaces shop alone"), "{refused:#?}");
+    assert!(refused.stderr.contains("in namespaces shop"), "{refused:#?}");
 
     // One of the two servers does not lead, and passes the session on.
     let mut sessions = Vec::new();

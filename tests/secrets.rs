@@ -227,7 +227,7 @@ fn a_secret_reaches_its_node_and_is_nowhere_else() {
 
     // A new value is rolled out. If the service does not work with it, the previous value is restored.
     let answer = set(&cluster, &["db-password"], SECOND);
-    assert!(answer.stdout.contains("taken up by web"), "{answer:#?}");
+    assert!(answer.stdout.contains("rolling out to web"), "{answer:#?}");
     for replica in ["web/0", "web/1"] {
         wait_for("the new value", || has_log(&cluster, replica, &[format!("variable {}", short_hash(SECOND))]));
     }
@@ -355,7 +355,7 @@ fn who_joins_can_open_secrets_and_who_leaves_changes_their_key() {
     for name in ["s2", "s3"] {
         let token = cluster.token(&["auth", "join-token", "create", "--as-server"]);
         cluster.server(name, &["--join", &url, "--token", &token]);
-        wait_for("it to be granted the key", || happened(&cluster, &format!("server {name}"), "can open secrets"));
+        wait_for("it to be granted the key", || happened(&cluster, &format!("server {name}"), "received the secrets encryption key"));
     }
     let file = cluster.environment.write("icefield.star", FILE);
     cluster.environment.ok(["apply", file.to_str().unwrap(), "--yes"]);
@@ -365,7 +365,7 @@ fn who_joins_can_open_secrets_and_who_leaves_changes_their_key() {
 
     // Secrets are now encrypted with a new key, which the removed server does not have.
     cluster.environment.ok(["cluster", "member", "remove", "s3"]);
-    wait_for("another key", || happened(&cluster, "key of the secrets", "replaced by a new one"));
+    wait_for("another key", || happened(&cluster, "secrets encryption key", "rotated"));
     assert_eq!(set(&cluster, &["db-password"], SECOND).code, Some(0));
     wait_for("the second value", || is_told(&cluster, SECOND));
 

@@ -53,14 +53,14 @@ fn machines_join_and_people_may_do_what_their_role_says() {
     cluster.until_heard(&["n1", "n2"]);
     cluster.agent("n3", &["s1"], &["--join", &any]);
     let log = cluster.ended("n3");
-    assert!(log.contains("used already, by node/n2"), "{log}");
+    assert!(log.contains("already used by node/n2"), "{log}");
     let short = cluster.token(&["auth", "join-token", "create", "--ttl", "1s"]);
     std::thread::sleep(Duration::from_millis(1_100));
     cluster.agent("n4", &["s1"], &["--join", &short]);
-    assert!(cluster.ended("n4").contains("this join token has ended"));
+    assert!(cluster.ended("n4").contains("this join token has expired"));
     let wrong = cluster.token(&["auth", "join-token", "create", "--as-server"]);
     cluster.agent("n5", &["s1"], &["--join", &wrong]);
-    assert!(cluster.ended("n5").contains("is for a server, and not for a node"));
+    assert!(cluster.ended("n5").contains("is for a server, not a node"));
     let taken = cluster.token(&["auth", "join-token", "create"]);
     fs::create_dir_all(cluster.data("thief")).unwrap();
     let data = cluster.data("thief");
@@ -68,7 +68,7 @@ fn machines_join_and_people_may_do_what_their_role_says() {
         ["agent", "--node", "n1", "--address", "127.77.0.9", "--data", data.to_str().unwrap(), "--join", &taken];
     refused(
         &cluster.environment.run([&thief[..], &["--server", &cluster.url("s1")]].concat()),
-        "there is a node n1 already",
+        "node n1 already exists",
     );
     // An agent with an identity refuses plain HTTP, because anybody could then give it orders.
     let data = cluster.data("n1");
@@ -86,7 +86,7 @@ fn machines_join_and_people_may_do_what_their_role_says() {
     let front = cluster.token(&["auth", "token", "create", "fred", "--role", "deployer", "--namespace", "front"]);
     let deployer = cluster.token(&["auth", "token", "create", "dora", "--role", "deployer", "--ttl", "1h"]);
     refused(&cluster.run_as(&viewer, &["apply", &file, "--yes"]), "vera has the role viewer");
-    refused(&cluster.run_as(&front, &["apply", &file, "--yes"]), "may change services of the namespaces front alone");
+    refused(&cluster.run_as(&front, &["apply", &file, "--yes"]), "may only change services in namespaces front");
     assert_eq!(cluster.run_as(&deployer, &["apply", &file, "--yes"]).code, Some(0));
     cluster.until("all is healthy", &["status", "--json"], all_healthy);
     assert_eq!(cluster.run_as(&front, &["apply", &file, "--yes", "-D", "web=ahoy"]).code, Some(0));
@@ -95,11 +95,11 @@ fn machines_join_and_people_may_do_what_their_role_says() {
     let denied = cluster.run_as(&front, &["apply", &file, "--yes", "-D", "web=ahoy", "-D", "priority=1000"]);
     refused(&denied, "priority 1000 is above the highest of \"front\", which is 0");
     assert_eq!(cluster.run_as(&viewer, &["status"]).code, Some(0));
-    refused(&cluster.run_as(&deployer, &["node", "drain", "n1"]), "this is for the role admin");
-    refused(&cluster.run_as(&front, &["auth", "token", "list"]), "this is for the role admin");
+    refused(&cluster.run_as(&deployer, &["node", "drain", "n1"]), "restricted to the role admin");
+    refused(&cluster.run_as(&front, &["auth", "token", "list"]), "restricted to the role admin");
     assert_eq!(cluster.environment.json(["node", "show", "n1"])["config"]["node"], "n1");
     let show = ["node", "show", "n1", "--target", "systemd"];
-    refused(&cluster.run_as(&deployer, &show), "this is for the node itself and the role admin");
+    refused(&cluster.run_as(&deployer, &show), "restricted to the node itself and the role admin");
     assert!(cluster.environment.ok(show).contains("### "), "an admin sees what a node is");
     let of_fred = cluster.run_as(&viewer, &["events", "web", "--by", "fred"]).stdout;
     assert!(of_fred.contains("(user fred)") && !of_fred.contains("dora"), "{of_fred}");
@@ -168,7 +168,7 @@ fn machines_join_and_people_may_do_what_their_role_says() {
 
     // The audit log has all of this, but no secret.
     let audit = cluster.environment.ok(["cluster", "audit"]);
-    for words in ["user fred", "user vera", "join token", "refused: this is for the role admin", "node/n1"] {
+    for words in ["user fred", "user vera", "join token", "refused: permission denied: restricted to the role admin", "node/n1"] {
         assert!(audit.contains(words), "{words:?} is not in {audit}");
     }
     assert!(cluster.environment.ok(["cluster", "audit", "verify"]).contains("follow each other"));
@@ -209,15 +209,15 @@ fn tokens_are_rotated_and_revoked() {
     let second = cluster.token(&["auth", "token", "rotate", "vera", "--overlap", "1h"]);
     assert!(works(&first) && works(&second), "both are good for a while");
     let third = cluster.token(&["auth", "token", "rotate", "vera", "--overlap", "0s"]);
-    refused(&cluster.run_as(&second, &["status"]), "not known here");
+    refused(&cluster.run_as(&second, &["status"]), "unknown token");
     assert!(works(&third));
-    refused(&cluster.environment.run(["auth", "token", "create", "vera", "--role", "admin"]), "has a token already");
-    refused(&cluster.environment.run(["auth", "token", "create", "x", "--role", "admin", "--namespace", "a"]), "whole cluster");
+    refused(&cluster.environment.run(["auth", "token", "create", "vera", "--role", "admin"]), "already has a token");
+    refused(&cluster.environment.run(["auth", "token", "create", "x", "--role", "admin", "--namespace", "a"]), "cluster-wide");
     cluster.environment.ok(["auth", "token", "revoke", "vera"]);
-    refused(&cluster.run_as(&third, &["status"]), "this token is not known here");
+    refused(&cluster.run_as(&third, &["status"]), "unknown token");
     refused(&cluster.environment.run(["auth", "token", "revoke", "admin"]), "the only admin");
     refused(&cluster.run_as("icefield-user.abc", &["status"]), "cut short or mistyped");
-    refused(&cluster.environment.run(["login", &cluster.url("s1"), "--token", &third]), "not known here");
+    refused(&cluster.environment.run(["login", &cluster.url("s1"), "--token", &third]), "unknown token");
 }
 
 #[test]
@@ -240,7 +240,7 @@ fn servers_join_and_are_shut_out_when_they_are_removed() {
     for name in ["s1", "s2", "s3"] {
         let url = cluster.url(name);
         assert_eq!(cluster.run_as(&viewer, &["--server", &url, "status"]).code, Some(0));
-        refused(&cluster.run_as(&viewer, &["--server", &url, "auth", "token", "list"]), "this is for the role admin");
+        refused(&cluster.run_as(&viewer, &["--server", &url, "auth", "token", "list"]), "restricted to the role admin");
     }
     let token = cluster.token(&["auth", "join-token", "create", "--node", "n1"]);
     cluster.agent("n1", &["s2"], &["--join", &token]);
@@ -392,7 +392,7 @@ fn a_restored_cluster_knows_its_machines_and_its_people() {
     cluster.server("s9", &[]);
     let url = cluster.url("s9");
     wait_for("its people", || cluster.run_as(&viewer, &["--server", &url, "status"]).code == Some(0));
-    refused(&cluster.run_as(&viewer, &["--server", &url, "auth", "ca", "rotate"]), "this is for the role admin");
+    refused(&cluster.run_as(&viewer, &["--server", &url, "auth", "ca", "rotate"]), "restricted to the role admin");
     cluster.agent("n1", &["s9"], &[]);
     wait_for("its node", || get_as(&cluster.data("n1"), &format!("{url}/v1/nodes/n1/config")).0 == 404);
     assert_eq!(get_as(&cluster.data("n1"), &format!("{url}/v1/nodes/n2/config")).0, 403);

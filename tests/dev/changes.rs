@@ -88,7 +88,7 @@ fn a_saved_plan_is_applied_only_while_it_is_what_would_happen() {
     let late = environment.run(apply);
     assert_eq!(late.code, Some(1), "{late:#?}");
     assert!(late.stderr.contains("the nodes or the placement have changed since it was made"), "{late:#?}");
-    assert!(late.stderr.contains("cordoned: it takes no new replicas"), "{late:#?}");
+    assert!(late.stderr.contains("cordoned: marked unschedulable"), "{late:#?}");
     for node in ["a", "b", "c"] {
         environment.ok(["node", "uncordon", node]);
     }

@@ -160,7 +160,7 @@ fn nodes_go_to_another_system_in_waves_and_all_go_back_from_a_bad_one() {
     fs::write(fleet.root("n3").join("trouble"), "switch v4 fail\nboot v4 fail\n").unwrap();
     let outcome = fleet.apply("v4");
     assert_eq!(outcome.code, Some(3), "{outcome:#?}");
-    assert!(outcome.stderr.contains("base std: rolled back, because n3 went back by itself"), "{}", outcome.stderr);
+    assert!(outcome.stderr.contains("base std: rolled back, because n3 rolled back automatically"), "{}", outcome.stderr);
     assert!(outcome.stderr.contains("goes wrong, as it was told to"), "{}", outcome.stderr);
     assert_eq!(fleet.asked("v4"), ["n1", "n2", "n3"]);
     fleet.assert_all("v3");

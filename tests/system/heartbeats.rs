@@ -92,7 +92,7 @@ fn the_connection_of_a_machine_that_a_rotation_left_out_gets_nothing_more() {
             cluster.environment.ok(["auth", "ca", "rotate", "--finish", "--yes"]);
         }
     });
-    assert!(refusal.contains("the authority of this machine's certificate was replaced"), "{refusal}");
+    assert!(refusal.contains("the CA that issued this machine's certificate was replaced"), "{refusal}");
 }
 
 #[test]

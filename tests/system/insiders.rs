@@ -69,7 +69,7 @@ fn a_node_in_wrong_hands_tells_others_addresses_alone_and_wipes_no_events() {
     assert_eq!(say(&directory, &url, [elsewhere].into_iter())[0].0, 200);
     let message = cluster.environment.json(["node", "list", "--json"])["nodes"][0]["message"].clone();
     let message = message.as_str().unwrap();
-    assert!(message.starts_with("its API is not used: https://127.0.0.66:22 is not at its address"), "{message}");
+    assert!(message.starts_with("ignoring its API: https://127.0.0.66:22 does not match the node's address"), "{message}");
     assert!(message.ends_with("; \u{fffd}[2Jall is well"), "{message}");
 
     // Each heartbeat has something new: thousands of lines of drift, and another start of the agent.

@@ -169,11 +169,11 @@ fn a_sink_that_misbehaves_gets_everything_in_the_end() {
     });
     let reported = events(&cluster);
     assert_eq!(
-        reported.iter().filter(|message| message.starts_with("gets nothing from n1: ")).count(),
+        reported.iter().filter(|message| message.starts_with("delivery from n1 is failing: ")).count(),
         1,
         "{reported:?}"
     );
-    assert!(reported.contains(&"refuses lines of n1: 400 Bad Request: it is bad".to_owned()), "{reported:?}");
+    assert!(reported.contains(&"rejected log lines from n1: 400 Bad Request: it is bad".to_owned()), "{reported:?}");
 
     // The end of what a removed service has written is sent as well, and nothing of it stays.
     write(&cluster, 400..410);

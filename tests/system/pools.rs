@@ -99,7 +99,7 @@ fn machines_that_join_at_once_get_the_next_names_up_to_the_limit() {
     let answers = enroll(&cluster, &requests);
     let names: BTreeSet<&String> = answers.iter().filter(|answer| answer.starts_with("web-")).collect();
     assert_eq!(names.len(), 30, "{answers:?}");
-    assert_eq!(answers.iter().filter(|answer| answer.contains("is spent")).count(), 3, "{answers:?}");
+    assert_eq!(answers.iter().filter(|answer| answer.contains("reached its use limit")).count(), 3, "{answers:?}");
     assert!(cluster.environment.ok(["auth", "join-token", "list"]).contains("30 of 30"));
 
     // A response that was lost is given again, until another machine has the name.
@@ -111,7 +111,7 @@ fn machines_that_join_at_once_get_the_next_names_up_to_the_limit() {
     assert!(enroll(&cluster, repeated)[0].contains("no longer belongs"));
     let next = pool_token(&cluster, "web", "5", "1h");
     assert_eq!(enroll(&cluster, &[request(&next, Some(name), "a")]), [name]);
-    assert!(enroll(&cluster, repeated)[0].contains("another machine has become"));
+    assert!(enroll(&cluster, repeated)[0].contains("was taken over by another machine"));
 }
 
 #[test]
@@ -125,11 +125,11 @@ fn a_token_of_a_pool_opens_nothing_else() {
     let as_server =
         EnrollRequest { identity: Some(Identity::Server("db-2".parse().unwrap())), ..request(&token, None, "a") };
     for (request, refusal) in [
-        (request(&token, Some("db-1"), "a"), "there is a node db-1 already"),
+        (request(&token, Some("db-1"), "a"), "node db-1 already exists"),
         (request(&token, Some("web-1"), "a"), "has no node web-1"),
         (request(&token, Some("db-3"), "a"), "has no node db-3"),
         (request(&token, None, "a\nb"), "zone"),
-        (as_server, "not for a server"),
+        (as_server, "not a server"),
         (request(&cluster.token(&["auth", "join-token", "create"]).parse().unwrap(), None, "a"), "needs a name"),
     ] {
         let answer = answer(request);
@@ -140,9 +140,9 @@ fn a_token_of_a_pool_opens_nothing_else() {
 
     let short = pool_token(&cluster, "web", "1", "1s");
     std::thread::sleep(std::time::Duration::from_millis(1_100));
-    assert!(answer(request(&short, None, "a")).contains("has ended"));
+    assert!(answer(request(&short, None, "a")).contains("has expired"));
     let unknown = cluster.environment.run(["auth", "join-token", "create", "--pool", "mail", "--limit", "1"]);
-    assert!(unknown.stderr.contains("there is no pool mail"), "{unknown:?}");
+    assert!(unknown.stderr.contains("pool mail not found"), "{unknown:?}");
 }
 
 #[test]
@@ -178,7 +178,7 @@ fn a_seed_makes_one_node_however_often_it_is_used() {
     cluster.until_heard(&["web-1"]);
 
     boot(&mut cluster, "twin", "web-1");
-    until_says(&cluster, "twin", "there is a node web-1 already", 1);
+    until_says(&cluster, "twin", "node web-1 already exists", 1);
     assert!(!cluster.data("twin").join("identity.pem").exists());
 
     // A reboot needs no server, whatever the instance is called now.

@@ -99,7 +99,7 @@ fn a_machine_that_shuts_down_is_not_waited_for() {
     until_it_is(&cluster, "lost");
     let reported = events(&cluster, "node n1");
     assert!(
-        reported.iter().any(|event| event == "lost: its agent has ended, and its replicas with it"),
+        reported.iter().any(|event| event == "lost: agent shut down and stopped its replicas"),
         "{reported:#?}"
     );
 }

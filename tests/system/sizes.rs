@@ -182,7 +182,7 @@ fn errors_of_a_disk_become_a_risk_of_the_node() {
     });
     environment.write("icefield.star", text);
     environment.ok(["apply", "--yes"]);
-    wait_for("its end", || environment.ok(["events"]).contains("no longer counts as being at risk"));
+    wait_for("its end", || environment.ok(["events"]).contains("no longer at risk of failure"));
     cluster.stop();
 }
 

@@ -65,8 +65,8 @@ fn a_node_with_a_full_disk_gets_no_new_replicas_until_there_is_space() {
     cluster.until("it takes replicas again", &["status", "own", "--json"], |status| {
         status["services"][0]["healthy"] == 1 && !has(status, "node/n2", "disk-pressure")
     });
-    assert_eq!(events(&cluster, "node n2", "its disk is nearly full"), 1);
-    assert_eq!(events(&cluster, "node n2", "its disk has space again"), 1);
+    assert_eq!(events(&cluster, "node n2", "disk is nearly full"), 1);
+    assert_eq!(events(&cluster, "node n2", "disk has free space again"), 1);
 }
 
 #[test]
@@ -92,8 +92,8 @@ fn a_silent_server_and_one_with_a_full_disk_are_named() {
     assert!(log.lines().filter(|line| line.contains("s3")).count() < 10 && !log.contains('\u{1b}'), "{log}");
     cluster.server("s3", &[]);
     cluster.until("it is back", &["status", "--json"], |status| !has(status, "server/s3", "server-lost"));
-    cluster.until("that is told of", &["events", "--json"], |_| events(&cluster, "server s3", "answers again") == 1);
-    assert_eq!(events(&cluster, "server s3", "does not answer"), 1);
+    cluster.until("that is told of", &["events", "--json"], |_| events(&cluster, "server s3", "responding again") == 1);
+    assert_eq!(events(&cluster, "server s3", "not responding"), 1);
 
     disk.fill();
     cluster.until("its full disk is told of", &["cluster", "member", "list", "--json"], |answer| {

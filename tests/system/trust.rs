@@ -99,7 +99,7 @@ fn whoever_has_the_authoritys_key_can_pass_for_nobody() {
     let server = http(bundle.clone(), forge(Identity::Server(name("s2"))));
     let node = http(bundle.clone(), forge(Identity::Node(name("n1"))));
     let (status, body) = fetch(&node, &format!("{url}/v1/nodes/n1/secrets"), None);
-    assert!(status == 401 && body.contains("another key than the machine's"), "{status} {body}");
+    assert!(status == 401 && body.contains("does not match its key"), "{status} {body}");
     let peer = run(async {
         let request = server.client().post(format!("{url}/raft/vote")).header("icefield-to", "s1");
         request.header("icefield-group", "g").send().await.unwrap().status().as_u16()
@@ -202,7 +202,7 @@ fn a_removed_server_is_refused_by_agents_and_by_peoples_commands() {
     let plan = format!("{url}/v1/nodes/n9/secrets");
     assert_eq!(get_as(&cluster.data("n9"), &plan).0, 200);
     let listed = cluster.environment.ok(["node", "list"]);
-    assert!(listed.contains("n9") && listed.contains("its agent has not been heard of yet"), "{listed}");
+    assert!(listed.contains("n9") && listed.contains("its agent has not sent a heartbeat yet"), "{listed}");
     assert_eq!(cluster.environment.ok(["node", "remove", "n9"]), "node n9 is removed\n");
     assert_eq!(get_as(&cluster.data("n9"), &plan).0, 401);
     assert!(!cluster.environment.ok(["node", "list"]).contains("n9"));

@@ -149,7 +149,7 @@ mod platforms {
     fn agents_that_say_too_early_that_all_is_well_are_found_out() {
         breaks(
             Setup { honest_agents: false, ..Setup::default() },
-            "no more nodes of a base are changed at once than may be",
+            "base rollouts respect max_unavailable",
         );
     }
 
@@ -160,6 +160,6 @@ mod platforms {
 
     #[test]
     fn servers_that_believe_their_own_old_list_alone_are_found_out() {
-        breaks(Setup { learning_servers: false, ..Setup::default() }, "every joined server votes in the end");
+        breaks(Setup { learning_servers: false, ..Setup::default() }, "every joined server eventually becomes a voter");
     }
 }

@@ -71,7 +71,7 @@ fn apply_builds_a_system_and_rolls_it_out_through_the_clusters_cache() {
     // This is what `nixos-rebuild switch --rollback` does.
     let script = "ln -sfn system-1-link n1-profiles/system; ln -sfn $0 n1-run/current-system";
     output(Command::new("sh").args(["-ec", script]).arg(first).current_dir(environment.path("")));
-    wait_for("the drift", || environment.run(["status"]).stdout.contains("n1 was switched by hand"));
+    wait_for("the drift", || environment.run(["status"]).stdout.contains("n1 was switched manually"));
     environment.ok(["rollout", "retry", "base/std"]);
     environment.ok(["apply", "shop", "--yes"]);
     assert_eq!(installed(), ["htop-3.4"; 2]);

@@ -74,9 +74,9 @@ fn no_team_reaches_another() {
     assert_has(&capturing.stderr, &["shop-qa-one, an environment of shop"]);
 
     anna.commit(&[("icefield.star", &declaring("a"))]);
-    anna.refused("shop-eu", "main:other", "may use the namespaces");
+    anna.refused("shop-eu", "main:other", "may only use namespaces");
     anna.refused("shop", "main:eu main:eu-x", "another team's");
-    assert_has(&anna.git(&["fetch", &anna.url("shop-eu")]).stderr, &["may use the namespaces"]);
+    assert_has(&anna.git(&["fetch", &anna.url("shop-eu")]).stderr, &["may only use namespaces"]);
     for command in ["logs shop-eu/web", "status shop-eu", "rollback shop-eu"] {
         let outcome = anna.ssh(&[], command);
         assert!(outcome.code == Some(1) && outcome.stdout.is_empty(), "{outcome:#?}");
@@ -90,7 +90,7 @@ fn no_team_reaches_another() {
 
     anna.commit(&[("icefield.star", &declaring("a").replace("cpu =", "replicas = 2, cpu ="))]);
     anna.refused("shop", "main", "quota of shop");
-    anna.refused("shop/second", "main", "1 repositories, which is your quota");
+    anna.refused("shop/second", "main", "quota of 1 repositories reached");
     let noise: String = (0..20_000_u64)
         .map(|number| {
             format!("{:x}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(17).wrapping_mul(number | 1))
@@ -102,7 +102,7 @@ fn no_team_reaches_another() {
     assert_has(&cluster.environment.ok(["cluster", "audit"]), &["repository shop, branch staging", "user anna"]);
     assert_has(
         &cluster.environment.run(["auth", "token", "keys", "vera", &anna.public_key()]).stderr,
-        &["anna has this SSH key"],
+        &["SSH key already belongs to anna"],
     );
     cluster.environment.ok(["auth", "token", "revoke", "anna"]);
     assert_has(&anna.ssh(&[], "status").stderr, &["Permission denied"]);
@@ -235,7 +235,7 @@ fn the_systems_sshd_passes_users_on_by_their_keys() {
     let commit = anna.commit(&[("icefield.star", &declaring("a"))]);
     assert_has(&anna.git(&["push", &url("shop"), "main"]).stderr, &["✓ shop is as declared"]);
     assert_has(&anna.ok(&["ls-remote", &url("shop")]), &[&commit]);
-    assert_has(&anna.git(&["push", &url("bank"), "main"]).stderr, &["may use the namespaces shop alone"]);
+    assert_has(&anna.git(&["push", &url("bank"), "main"]).stderr, &["may only use namespaces shop"]);
     assert_has(&anna.ssh(&["-l", "root"], "id").stderr, &["unrecognized subcommand"]);
     let stranger = Pusher::new(&cluster.environment, "stranger");
     assert_has(&stranger.git(&["ls-remote", &url("shop")]).stderr, &["Permission denied"]);

@@ -314,7 +314,7 @@ pub(crate) mod tests {
         rollout.message = "`icefield rollout promote web`".into();
         let revision = Revision::of("spec");
         assert!(matches!(progress(&status, &revision, false), Progress::NeedsApproval(_)));
-        status.services[0].rollout.as_mut().unwrap().message = "goes on after 5s".into();
+        status.services[0].rollout.as_mut().unwrap().message = "continuing after 5s".into();
         assert!(matches!(progress(&status, &revision, false), Progress::Waiting(_)));
         status.services[0].rollout.as_mut().unwrap().paused = true;
         assert!(matches!(progress(&status, &revision, false), Progress::NeedsApproval(_)));

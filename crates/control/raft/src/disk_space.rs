@@ -22,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The error that a server's disk is nearly full.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the disk of server {server} is nearly full ({} MiB free at {}), so it takes no changes; free some space, and it \
+    "the disk of server {server} is nearly full ({} MiB free at {}), so it rejects writes; free some space, and it \
      goes on by itself from {} MiB on", free >> 20, path.display(), RESUME_FREE >> 20
 )]
 pub struct DiskFull {
@@ -53,7 +53,7 @@ pub(super) async fn watch(server: String, disk: Arc<dyn Disk>, full: watch::Send
             }
             Ok(Ok(_)) => {
                 if was_full {
-                    tracing::warn!("there is space on the disk again; changes are taken");
+                    tracing::warn!("disk space recovered; accepting writes again");
                     full.send_replace(None);
                 }
                 if was_full || !is_reserved {
@@ -61,7 +61,7 @@ pub(super) async fn watch(server: String, disk: Arc<dyn Disk>, full: watch::Send
                     is_reserved = matches!(blocking(move || keep.reserve(RESERVE)).await, Ok(Ok(())));
                 }
             }
-            Ok(Err(error)) => tracing::debug!(%error, "how full the disk is cannot be told"),
+            Ok(Err(error)) => tracing::debug!(%error, "cannot determine free disk space"),
             Err(_) => return,
         }
         tokio::time::sleep(POLL_INTERVAL).await;

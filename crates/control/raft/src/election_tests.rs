@@ -38,7 +38,7 @@ impl std::fmt::Debug for Link {
 }
 
 impl Transport for Link {
-    fn ask(&self, message: Message, timeout: Duration) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+    fn ask(&self, message: Message, limit: Duration) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         let links = self.1.lock();
         let delay = |name: &str| links.delays.get(name).copied().unwrap_or_default();
         let group = links.groups.get(&message.to.name).cloned();
@@ -49,7 +49,7 @@ impl Transport for Link {
             group?.answer(message.rpc, &message.group, &message.to.name, message.body.concat().into()).await.ok()
         });
         Box::pin(async move {
-            let answer = timeout(timeout, delivery).await.ok().and_then(Result::ok).flatten();
+            let answer = timeout(limit, delivery).await.ok().and_then(Result::ok).flatten();
             answer.map(Bytes::from).ok_or_else(|| TransportError { to: String::new(), reason: "no answer".into() })
         })
     }

@@ -29,7 +29,7 @@ impl ReadBarrier {
     /// Waits for the confirmation.
     pub(super) async fn confirm(&self) -> Result<(), ProposeError> {
         let (reply, answer) = oneshot::channel();
-        let stopped = || ProposeError::Stopped("it is ending".into());
+        let stopped = || ProposeError::Stopped("shutting down".into());
         self.queue.send(reply).map_err(|_| stopped())?;
         answer.await.map_err(|_| stopped())?
     }

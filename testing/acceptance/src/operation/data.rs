@@ -39,7 +39,7 @@ pub(super) fn undeclare_node(Scenario { fleet, .. }: &Scenario, victim: Victim<'
     fleet.operator().run(&format!("sed -i \"/node('{name}'/d\" icefield.star"));
     fleet.operator().try_run("icefield apply --yes").expect_err("--yes has stopped the database");
     fleet.operator().run("icefield apply --yes --allow-unplaced --no-wait");
-    let cause = format!("waits for its data on {name}, which is not declared");
+    let cause = format!("is waiting for its data on {name}, which is not declared");
     fleet.wait_for_status("the database to wait", |status| status.check_condition("volume-unavailable", &cause));
     fleet.apply();
     Disruption::AllRequests.with_event("placement", "shop/db/0")

@@ -236,7 +236,7 @@ mod tests {
         let mut after = state.clone();
         let seen = after.version;
         apply(&mut after, Command::Place { at: Timestamp::EPOCH, seen, changes: vec![remove] });
-        for (well, verdict) in [(true, Err("web/1 was taken down, and 1 of 2 are left".to_owned())), (false, Ok(()))] {
+        for (well, verdict) in [(true, Err("web/1 was taken down, leaving 1 of 2 required replicas".to_owned())), (false, Ok(()))] {
             let mut availability = Availability::default();
             for now in 0..100 {
                 availability.note(&running(well), now * 50);

@@ -89,6 +89,6 @@ mod tests {
         assert_eq!(check(&fleet, "v0"), Ok(()));
         assert!(check(&fleet, "v1").unwrap_err().contains("n1 runs"));
         fleet.state.bases.get_mut(&Name::new("std").unwrap()).unwrap().past[0].to = Revision::of("another");
-        assert!(check(&fleet, "v0").unwrap_err().contains("the last that was done"));
+        assert!(check(&fleet, "v0").unwrap_err().contains("its last completed rollout"));
     }
 }

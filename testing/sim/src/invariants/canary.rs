@@ -77,10 +77,10 @@ mod tests {
         assert_eq!(canaries.check(&fleet.state), Ok(()));
         let mut two = Fleet { state: fleet.state.clone() };
         two.ask(&[4]);
-        assert!(canaries.check(&two.state).unwrap_err().contains("2 were asked"));
+        assert!(canaries.check(&two.state).unwrap_err().contains("2 nodes were told to switch"));
         let std = Name::new("std").unwrap();
         fleet.state.bases.get_mut(&std).unwrap().rollout.phase = RolloutPhase::Rolling;
-        assert!(canaries.check(&fleet.state).unwrap_err().contains("0 of 1 had proved themselves"));
+        assert!(canaries.check(&fleet.state).unwrap_err().contains("0 of 1 canaries ready"));
         assert_eq!(canaries.check(&fleet.state), Ok(()), "it is told once");
     }
 }

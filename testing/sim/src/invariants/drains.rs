@@ -111,6 +111,6 @@ mod tests {
             check(&availability, &fleet.state)
         };
         assert_eq!(verdict(1), Ok(()));
-        assert_eq!(verdict(2).unwrap_err(), "web/0 had to leave its node (drained), and 0 of 1 are left");
+        assert_eq!(verdict(2).unwrap_err(), "web/0 was evicted (drained), leaving 0 of 1 required replicas");
     }
 }

@@ -56,6 +56,6 @@ mod tests {
         record.rollout.state = RolloutState::Done;
         assert_eq!(check(&fleet.state), Ok(()));
         fleet.state.services.get_mut(&web).unwrap().target = icefield_spec::Revision::of("another");
-        assert!(check(&fleet.state).unwrap_err().starts_with("web/0 is of revision"));
+        assert!(check(&fleet.state).unwrap_err().starts_with("web/0 is at revision"));
     }
 }

@@ -86,6 +86,6 @@ mod tests {
         reads.check(early, &state(3)).unwrap();
         let late = reads.floor();
         assert!(reads.check(late, &state(3)).is_err());
-        assert!(reads.check(late, &state(5)).is_err(), "nobody has proposed it");
+        assert!(reads.check(late, &state(5)).is_err(), "never proposed");
     }
 }

@@ -62,9 +62,9 @@ mod tests {
         record.own = Some([0, 1].map(ReplicaIndex::new).into());
         assert_eq!(check(&state), Ok(()));
         state.services.get_mut(&web).unwrap().rollout.green = [6].map(ReplicaIndex::new).into();
-        assert!(check(&state).unwrap_err().starts_with("web has 2 replicas beside its own"));
+        assert!(check(&state).unwrap_err().starts_with("web has 2 extra replicas"));
         state.services.get_mut(&web).unwrap().rollout.green.clear();
         state.services.get_mut(&web).unwrap().own = Some([0, 5].map(ReplicaIndex::new).into());
-        assert_eq!(check(&state).unwrap_err(), "web/5 is one of the service's own, and beside them");
+        assert_eq!(check(&state).unwrap_err(), "web/5 is both a regular and an extra replica");
     }
 }

@@ -120,7 +120,7 @@ mod tests {
         let mut stale = fleet.state.clone();
         stale.spec = old;
         let message = versions.check(&Arc::new(stale)).unwrap_err();
-        assert_eq!(message, "api is to run with version 1 of api-key, and Some(3) is there");
+        assert_eq!(message, "api targets version 1 of api-key, but the newest is Some(3)");
 
         let mut versions = Versions::default();
         versions.check(&Arc::new(fleet.state.clone())).unwrap();
@@ -129,7 +129,7 @@ mod tests {
             .values_mut()
             .for_each(|job| job.unit.secrets.values_mut().for_each(|number| *number = SecretVersion::new(3)));
         assert!(
-            versions.check(&Arc::new(fleet.state.clone())).unwrap_err().starts_with("the job move is to run again")
+            versions.check(&Arc::new(fleet.state.clone())).unwrap_err().starts_with("job move would rerun")
         );
     }
 

@@ -76,7 +76,7 @@ mod tests {
         };
         assert_eq!(verdict(0, 9_000), Ok(()));
         assert_eq!(verdict(4, 9_000), Ok(()), "the order within a zone is nobody's promise");
-        assert!(verdict(1, 9_000).unwrap_err().contains("n2 was begun with before n1"));
+        assert!(verdict(1, 9_000).unwrap_err().contains("started n2 before n1"));
         assert_eq!(verdict(1, 1_000), Ok(()), "the leader may not have heard of the first");
     }
 }

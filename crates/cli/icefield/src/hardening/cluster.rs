@@ -173,7 +173,7 @@ mod tests {
         assert_eq!(outcome(vec![done("ca-rotate", NOW - DAY), done("backup", NOW)]), Outcome::Pass);
         assert_eq!(outcome(vec![done("backup", NOW - DAY), done("ca-rotate", NOW)]), Outcome::Warn);
         let mut refused = done("backup", NOW);
-        refused.facts.outcome = "refused: this is for the role admin".into();
+        refused.facts.outcome = "refused: permission denied: restricted to the role admin".into();
         assert_eq!(outcome(vec![refused]), Outcome::Warn);
     }
 

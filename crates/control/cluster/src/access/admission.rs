@@ -205,7 +205,7 @@ mod tests {
         assert_eq!(found(&["log"]), [""; 0], "an operator has let it");
         assert_eq!(
             found(&["log", "bank/vault"]),
-            ["service shop/web would keep away service bank/vault, of namespace bank, wherever it is (anti_affinity)"]
+            ["service shop/web would repel service bank/vault (in namespace bank) through its anti_affinity rule"]
         );
         let both = BTreeSet::from([name("shop"), name("bank")]);
         assert_eq!(violations(&sample.state, &declared(&["bank/vault"]), &both), [""; 0]);
@@ -219,7 +219,7 @@ mod tests {
         spec.services.get_mut("shop/web").unwrap().rules.talks_to = traffic.into();
         assert_eq!(
             violations(&sample.state, &spec, &BTreeSet::from([name("shop")])),
-            ["service shop/web would attract service bank/vault, of namespace bank, wherever it is (talks_to)"]
+            ["service shop/web would attract service bank/vault (in namespace bank) through its talks_to rule"]
         );
     }
 
@@ -253,7 +253,7 @@ mod tests {
         let shop = BTreeSet::from([name("shop")]);
         let found = |before, after| violations(&Sample::with(&["n1"], &declared(before)).state, &declared(after), &shop);
         assert_eq!(found(2, 150), [""; 0]);
-        let reported = "namespace shop would have 1000000 replicas, and at most 150 may be declared";
+        let reported = "namespace shop would have 1000000 replicas; the limit is 150";
         let budget = "your namespaces would have 1000000 replicas; the limit is 20050";
         assert_eq!(found(2, 1_000_000), [reported, budget]);
         assert_eq!(found(2_000, 1_000), [""; 0], "fewer than before are let through");

@@ -96,12 +96,12 @@ mod tests {
     fn says_which_role_is_needed_and_whether_it_is_known_who_asks() {
         let denied = allows(&user(Role::Viewer, &[]), Access::Admin, None).unwrap_err();
         assert_eq!(denied.code, ErrorCode::Forbidden);
-        assert_eq!(denied.message, "this is for the role admin, and anna has the role viewer");
+        assert_eq!(denied.message, "permission denied: restricted to the role admin, but anna has the role viewer");
         let denied = allows(&user(Role::Deployer, &["shop"]), Access::DeployerOfAll, None).unwrap_err();
-        assert!(denied.message.ends_with("anna has the role deployer for the namespaces shop"), "{}", denied.message);
-        let denied = allows(&Caller::Anonymous("this token has ended"), Access::Viewer, None).unwrap_err();
+        assert!(denied.message.ends_with("anna has the role deployer in namespaces shop"), "{}", denied.message);
+        let denied = allows(&Caller::Anonymous("this token has expired"), Access::Viewer, None).unwrap_err();
         assert_eq!(denied.code, ErrorCode::Unauthenticated);
-        assert_eq!(denied.message, "this token has ended");
+        assert_eq!(denied.message, "this token has expired");
     }
 
     #[test]

@@ -123,7 +123,7 @@ mod tests {
         let after = of(&[("web", "b", "shop"), ("new", "a", "shop"), ("api", "a", "bank"), ("db", "a", "")]);
         assert_eq!(outside(&after), [""; 0]);
         let after = of(&[("api", "b", "bank")]);
-        assert_eq!(outside(&after), ["service bank/api", "service db, which is of no namespace"]);
+        assert_eq!(outside(&after), ["service bank/api", "service db, which has no namespace"]);
         // Moving a service out of one's own namespaces or into them does not get around the check.
         let after = of(&[("web", "a", "bank"), ("api", "a", "shop"), ("db", "a", "")]);
         assert_eq!(outside(&after), ["service bank/api", "service bank/web"]);

@@ -107,10 +107,10 @@ mod tests {
         assert_eq!(foreign.api, None);
         assert_eq!(
             foreign.message.unwrap(),
-            "its API is not used: https://10.0.0.99:22 is not at its address 10.0.0.3"
+            "ignoring its API: https://10.0.0.99:22 does not match the node's address 10.0.0.3"
         );
         let plain = checked("http://127.0.0.1:8899", "127.0.0.1", "127.0.0.1").unwrap_err();
-        assert!(plain.starts_with("http://127.0.0.1:8899 is not secured"), "{plain}");
+        assert!(plain.starts_with("invalid agent URL http://127.0.0.1:8899: this cluster requires https"), "{plain}");
     }
 
     #[test]

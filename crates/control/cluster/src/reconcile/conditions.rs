@@ -152,12 +152,12 @@ mod tests {
         let mut case = Case::new();
         case.pass(true, true);
         (0..9).for_each(|_| case.pass(true, false));
-        assert_eq!(case.messages("server s3"), ["does not answer"]);
+        assert_eq!(case.messages("server s3"), ["not responding"]);
         case.seen = Observations::new(case.now);
         (0..9).for_each(|_| case.pass(true, false));
         assert_eq!(case.seen.node_conditions().all()[0].since, time(2_000), "the new leader knows since when");
         case.pass(true, true);
-        assert_eq!(case.messages("server s3"), ["does not answer", "answers again, after 18 s"]);
+        assert_eq!(case.messages("server s3"), ["not responding", "responding again after 18 s"]);
         assert!(case.seen.node_conditions().is_empty());
     }
 
@@ -218,11 +218,11 @@ mod tests {
         case.now = time(24 * DAY);
         case.pass(true, true);
         let last = |case: &Case| case.messages("node n1").pop().unwrap();
-        assert_eq!(last(&case), "its certificate was not renewed, and ends in 6 days");
+        assert_eq!(last(&case), "certificate was not renewed and expires in 6 days");
         let machine = case.sample.state.trust.enrolled.keys().next().unwrap().clone();
         let record = Arc::make_mut(&mut case.sample.state.trust).enrolled.get_mut(&machine).unwrap();
         record.newest = case.now;
         case.pass(true, true);
-        assert_eq!(last(&case), "its certificate is renewed");
+        assert_eq!(last(&case), "certificate renewed");
     }
 }

@@ -336,8 +336,7 @@ mod tests {
         assert_eq!(
             reported,
             [
-                "3 of 6 nodes went silent together, so the network has probably failed, not they: held for 30s, not replaced: \
-                 n1, n2, n3",
+                "3 of 6 nodes became unreachable together; suspecting a network partition, so failover is held for 30s: n1, n2, n3",
                 "failover hold lifted: the nodes are reachable again",
             ]
         );

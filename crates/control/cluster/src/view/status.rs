@@ -152,7 +152,7 @@ mod tests {
                 (1, name("n1"), ReplicaState::Stopping),
             ]
         );
-        assert_eq!(web.replicas[1].message.as_deref(), Some("n2 has not been heard of since this server leads"));
+        assert_eq!(web.replicas[1].message.as_deref(), Some("no heartbeat from n2 since the leader election"));
         let rollout = web.rollout.unwrap();
         assert_eq!((rollout.state, rollout.message.as_str()), (RolloutState::Progressing, "waits for web/1 (pending)"));
         sample.apply(&spec(&["n1", "n2"], &[]));

@@ -100,7 +100,7 @@ fn a_node_on_another_system_is_never_a_success() {
     world.agents.get_mut("n1").unwrap().system.as_mut().unwrap().report.running = Some(system("manual"));
     world.until(10_000, |world| world.status().bases[0].outcome() == RolloutState::Failed);
     assert!(
-        world.status().bases[0].rollout.message.contains("n1 was switched by hand; `icefield rollout retry base/n1`")
+        world.status().bases[0].rollout.message.contains("n1 was switched manually; `icefield rollout retry base/n1`")
     );
 
     let step = view::base_step(&world.state, &world.seen, &name("n1"), RolloutAction::Retry);

@@ -101,7 +101,7 @@ fn a_node_that_goes_back_has_all_go_back() {
     let touched = world.state.nodes.values().zip(generations).filter(|(record, before)| record.generation > *before);
     assert_eq!(touched.count(), 1, "only the first was asked");
     let status = world.status().bases.remove(0);
-    assert_eq!(status.rollout.message, "n1 went back by itself: no server answers");
+    assert_eq!(status.rollout.message, "n1 rolled back automatically: no server answers");
     // The version that failed is not tried again by itself.
     world.run(30_000);
     assert_eq!(rollout(&world), RolloutState::RolledBack);
@@ -139,7 +139,7 @@ fn what_takes_too_long_has_failed() {
     follow(&mut world, 1);
     assert_eq!(rollout(&world), RolloutState::RolledBack);
     let message = &world.state.bases["std"].rollout.message;
-    assert_eq!(message, "n1 did not prove itself within 20s (fetching)");
+    assert_eq!(message, "n1 did not become ready within 20s (fetching)");
 }
 
 #[test]
@@ -193,7 +193,7 @@ fn a_node_that_is_lost_on_its_way_fails_and_one_that_is_lost_before_follows_late
     world.until(60_000, |world| {
         rollout(world) == RolloutState::RollingBack || rollout(world) == RolloutState::RolledBack
     });
-    assert!(world.state.bases["std"].rollout.message.starts_with(&format!("{first} did not prove itself")));
+    assert!(world.state.bases["std"].rollout.message.starts_with(&format!("{first} did not become ready")));
     world.agents.get_mut(&first).unwrap().powered = true;
     world.until(120_000, |world| running(world) == BTreeSet::from(["v2".to_owned()]));
 }

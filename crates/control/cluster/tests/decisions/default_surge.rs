@@ -28,7 +28,7 @@ fn services_that_are_updated_together_take_turns_with_the_room_for_an_extra_repl
     let mut world = World::settled(&room_for_one("v1", "v1"));
     world.reset_counts();
     world.apply(&room_for_one("v2", "v2"));
-    world.until(30_000, |world| rollout_message(world, "web").ends_with("until the rollout of api has ended"));
+    world.until(30_000, |world| rollout_message(world, "web").ends_with("the rollout of api to free capacity for a surge replica"));
     world.until(30_000, |world| world.is_settled() || world.healthy("api") == 0);
     assert_eq!((world.rollout(), world.revisions(), world.fewest_known), (RolloutState::Done, only("v2"), 1));
 }
@@ -73,7 +73,7 @@ fn a_preferred_surge_evicts_nobody_and_is_left_out_without_room() {
     let mut world = World::settled(&full("v1"));
     world.reset_counts();
     world.apply(&full("v2"));
-    world.until(30_000, |world| rollout_message(world, "web").starts_with("replaces replicas in place"));
+    world.until(30_000, |world| rollout_message(world, "web").starts_with("replacing replicas in place"));
     world.until(30_000, |world| world.is_settled() || world.healthy("batch") < 6);
     assert_eq!((world.rollout(), world.revisions(), world.fewest_known), (RolloutState::Done, only("v2"), 1));
 }

@@ -31,7 +31,7 @@ fn status_and_explanations_know_of_it() {
     let status = world.status();
     assert!(status.nodes[0].message.as_ref().unwrap().starts_with("unreachable"), "{status:#?}");
     let left = status.services[0].replicas.iter().find(|replica| replica.node == Some(name("n1"))).unwrap();
-    assert!(left.message.as_ref().unwrap().contains("may stay if n1 returns"), "{left:#?}");
+    assert!(left.message.as_ref().unwrap().contains("may be kept if n1 returns"), "{left:#?}");
     let explained = view::explain(&world.state, &status.services[0].name).unwrap().replicas;
     assert!(explained.iter().flat_map(|one| &one.explanation.alternatives).all(|other| other.node != "n1"));
 }

@@ -170,7 +170,7 @@ fn a_node_that_comes_back_in_time_tells_that_it_ended_well() {
 fn the_deadline_bounds_all_attempts_together() {
     let mut world = world(&declared(job("v1-long")));
     let run = until_over(&mut world, 1).remove(0);
-    assert_eq!((run.outcome, run.message.as_str()), (Some(RunOutcome::Failed), "it was not done within 30s"));
+    assert_eq!((run.outcome, run.message.as_str()), (Some(RunOutcome::Failed), "deadline of 30s exceeded"));
     assert_eq!(outcomes(&run), [AttemptOutcome::Stopped]);
     world.until(10_000, |world| world.state.holders.is_empty());
     assert!(world.agents.values().all(|agent| agent.processes.is_empty()));
@@ -232,6 +232,6 @@ fn a_run_that_still_goes_lets_the_next_one_be_skipped_and_says_so() {
     let mut world = world(&spec);
     let run = until_over(&mut world, 1).remove(0);
     assert_eq!((run.outcome, run.attempts.len()), (Some(RunOutcome::Failed), 1));
-    let output = "job move: a run that was due is skipped: run 1 is still under way".to_owned();
+    let output = "job move: scheduled run skipped: run 1 is still in progress".to_owned();
     assert!(world.messages().contains(&output), "{:#?}", world.messages());
 }

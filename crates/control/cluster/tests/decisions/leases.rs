@@ -16,7 +16,7 @@ fn replicas_of_a_node_without_power_run_elsewhere_soon() {
     let took = world.until(5_000, |world| world.healthy("web") == 3);
     assert!((1_000..3_000).contains(&took), "{took} ms");
     assert!(record(&world, "n2").lost);
-    assert!(world.messages().iter().any(|message| message.starts_with("node n2: lost: not heard of for 1")));
+    assert!(world.messages().iter().any(|message| message.starts_with("node n2: lost: no heartbeat for 1")));
 }
 
 #[test]

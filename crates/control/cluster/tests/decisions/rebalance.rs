@@ -93,7 +93,7 @@ fn full_nodes_swap_at_once_or_not_at_all() {
     let other = on(&world, "web", "n2");
     start(&mut world, &[(&one, "n2"), (&other, "n1")]);
     let reported = end(&mut world);
-    assert_eq!(reported, "ended with 2 of 2 moves undone: there is no room to move them one after the other");
+    assert_eq!(reported, "aborted with 2 of 2 moves remaining: not enough spare capacity to move the replicas one at a time");
 }
 
 #[test]
@@ -103,6 +103,6 @@ fn a_node_that_is_lost_on_the_way_is_not_moved_to() {
     world.run(300);
     world.agents.get_mut("n3").unwrap().lose_power();
     let reported = end(&mut world);
-    assert!(reported.starts_with("ended with 2 of 3 moves undone"), "{reported}");
+    assert!(reported.starts_with("aborted with 2 of 3 moves remaining"), "{reported}");
     assert!(TO_N3.iter().all(|(replica, node)| world.node_of(replica) != Some(name(node))));
 }

@@ -96,7 +96,7 @@ fn a_reservation_ends_at_its_time() {
     world.apply(&fragmented(1, 1));
     world.change_leader();
     world.until(300_000, |world| world.node_of("other/0").is_some());
-    assert!(has_said(&world, "1 reservation given up: the expected load has not come"), "{:?}", world.messages());
+    assert!(has_said(&world, "1 reservation released: the forecast load did not arrive"), "{:?}", world.messages());
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn no_running_replica_stays_down_for_a_reservation() {
     let lost = world.node_of("web/0").unwrap();
     world.agents.get_mut(&lost).unwrap().lose_power();
     world.until(60_000, |world| world.node_of("web/0").as_ref() == Some(&reserved));
-    assert!(has_said(&world, "given up: a running replica needs a node"), "{:?}", world.messages());
+    assert!(has_said(&world, "released: a running replica needs the capacity"), "{:?}", world.messages());
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn room_that_is_taken_meanwhile_is_not_reserved() {
     let proposal = plan(&world, &expecting(&world, 1));
     // Without the move, the room is not free.
     accept(&mut world, RebalanceProposal { changes: Vec::new(), ..proposal });
-    assert!(has_said(&world, "room is reserved for 0 of 1 expected replicas"), "{:?}", world.messages());
+    assert!(has_said(&world, "reserved capacity for 0 of 1 expected replicas"), "{:?}", world.messages());
     assert_eq!((world.placed(), world.status().reservations), (1, Vec::new()));
 }
 

@@ -93,7 +93,7 @@ fn a_version_that_never_gets_healthy_goes_back_at_its_deadline() {
     assert_eq!(status.message, "waits for web/0 (unhealthy)");
     world.until(6_000, |world| world.rollout() == RolloutState::RolledBack);
     let message = &world.state.services["web"].rollout.message;
-    assert!(message.contains("did not prove itself within 10s (unhealthy)"), "{message}");
+    assert!(message.contains("did not become ready within 10s (unhealthy)"), "{message}");
 }
 
 #[test]

@@ -52,7 +52,7 @@ fn a_short_stall_does_it_no_harm() {
         world.run(2_000);
         assert_eq!((holder(&world), world.healthy("one")), (first.clone(), 1));
     }
-    assert!(!world.messages().iter().any(|message| message.contains("given up")));
+    assert!(!world.messages().iter().any(|message| message.contains("released by")));
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn it_moves_by_stopping_first() {
     let first = holder(&world);
     world.propose(Command::Node { at: world.time(), node: name(&first), action: NodeAction::Drain });
     world.until(10_000, |world| world.is_settled() && holder_is_not(world, &first));
-    let output = format!("one/0: given up by {first}: it has stopped it");
+    let output = format!("one/0: released by {first}: the replica has stopped");
     assert!(world.messages().contains(&output), "{:#?}", world.messages());
 }
 

@@ -81,7 +81,7 @@ fn canaries_are_held_and_then_the_rest_follows() {
     assert_eq!(new(&world), 2);
     world.run(4_800);
     assert_eq!(new(&world), 2, "not before the time is over");
-    assert!(world.status().services[0].rollout.as_ref().unwrap().message.contains("goes on after 5s"));
+    assert!(world.status().services[0].rollout.as_ref().unwrap().message.contains("continuing after 5s"));
     world.until(20_000, World::is_settled);
     assert_eq!((world.rollout(), world.fewest_known, world.most_placed), (RolloutState::Done, 3, 4));
 }
@@ -198,7 +198,7 @@ fn what_is_undone_goes_back_in_its_own_way() {
         assert_eq!((world.rollout(), world.revisions()), (RolloutState::RolledBack, only("v1")), "when it is done");
         let least = 4 - two.services["web"].update.unavailable() as usize;
         assert!(world.fewest_known >= least, "{} {:#?}", world.fewest_known, world.summary());
-        assert_eq!(world.state.services["web"].rollout.message, "it was undone");
+        assert_eq!(world.state.services["web"].rollout.message, "undone by a user");
     }
 }
 

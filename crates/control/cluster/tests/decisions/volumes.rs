@@ -75,7 +75,7 @@ fn a_replica_waits_for_an_undeclared_node_until_its_data_is_released() {
     world.apply(&without);
     world.run(20_000);
     assert_eq!(data_of(&world, "web/1"), []);
-    assert_condition(&world, &format!("web/1 waits for its data on {home}, which is not declared"));
+    assert_condition(&world, &format!("web/1 is waiting for its data on {home}, which is not declared"));
 
     world.apply(&databases(3, "v1"));
     world.until(20_000, World::is_settled);

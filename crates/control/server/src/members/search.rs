@@ -69,7 +69,7 @@ impl<A: ServerDiscovery> Search<A> {
     /// joined: neither is in its own list.
     async fn query_known(&self, had_seat: bool) {
         let member_infos = self.group.member_infos();
-        let is_member = self.group.is_member();
+        let is_recorded_member = self.group.is_member();
         let others = member_infos.iter().filter(|seat| seat.member.name != self.group.name());
         let known: Vec<String> = others.clone().map(|seat| seat.member.api.clone()).collect();
         let own_change = *self.group.members().borrow();
@@ -88,7 +88,7 @@ impl<A: ServerDiscovery> Search<A> {
         let own = key(&*self.group.state().await, self.group.name());
         let is_member = servers.iter().any(|server| server.name == self.group.name() && server.key == own);
         let is_news = as_of > own_change;
-        let was_member = if is_member { is_news } else { had_seat };
+        let was_member = if is_recorded_member { is_news } else { had_seat };
         if has_quorum && was_member && !is_member {
             self.group.leave();
         } else if is_news {

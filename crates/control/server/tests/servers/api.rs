@@ -265,7 +265,7 @@ fn a_better_layout_is_started_by_its_version_and_stopped() {
         let client = group.client_of((leader + 1) % 3);
         // No replica ever runs, so the first rollout never ends.
         let asked = client.rebalance(&RebalanceRequest::default()).await.unwrap_err().to_string();
-        assert_eq!(asked, "a rollout of web is under way; try again when it is done");
+        assert_eq!(asked, "a rollout of web is in progress; try again when it is done");
         let replica = &status.services[0].replicas[0];
         let from = replica.node.clone().unwrap();
         let to: icefield_spec::Name = if from == "n1" { name("n2") } else { name("n1") };
@@ -282,12 +282,12 @@ fn a_better_layout_is_started_by_its_version_and_stopped() {
         let started = client.rebalance_start(&start(u64::MAX)).await.unwrap().rebalance.unwrap();
         assert_eq!((started.moves, started.left), (1, 1));
         let second = client.rebalance_start(&start(u64::MAX)).await.unwrap_err().to_string();
-        assert!(second.contains("a rebalancing is under way"), "{second}");
+        assert!(second.contains("a rebalance is already in progress"), "{second}");
         assert_eq!(client.status(None, Duration::ZERO).await.unwrap().rebalance, Some(started));
         assert_eq!(client.rebalance_stop().await.unwrap().rebalance, None);
         assert_eq!(client.rebalance_stop().await.unwrap().rebalance, None, "also when there is none");
         let events = client.events(None, Duration::ZERO).await.unwrap().events;
-        assert!(events.iter().any(|event| event.message == "ended with 1 of 1 moves undone: stopped"), "{events:?}");
+        assert!(events.iter().any(|event| event.message == "aborted with 1 of 1 moves remaining: stopped"), "{events:?}");
         let mut wrong = start(u64::MAX);
         wrong.changes.push(change);
         assert!(client.rebalance_start(&wrong).await.is_err(), "one replica twice");

@@ -140,7 +140,7 @@ fn a_plan_that_has_become_another_one_is_refused_and_a_heartbeat_makes_it_none()
         let (code, words) = refused(client.apply(&apply(6, plan.basis)).await);
         assert_eq!(code, ErrorCode::PlanOutdated, "{words}");
         assert!(
-            words.contains("node n2: cordoned: it takes no new replicas (") && words.contains(" s ago)"),
+            words.contains("node n2: cordoned: marked unschedulable (") && words.contains(" s ago)"),
             "{words}"
         );
         // An apply without a plan's hash is accepted.

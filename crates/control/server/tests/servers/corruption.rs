@@ -28,7 +28,7 @@ fn try_start(group: &Group, config: &ServerConfig) -> Outcome {
                 // The server before has not quite ended.
                 Err(error) if error.to_string().contains("in use") => {}
                 Err(error) => {
-                    let words = ["is damaged", "cannot be continued"];
+                    let words = ["is damaged", "cannot resume the Raft log"];
                     assert!(words.iter().any(|words| error.to_string().contains(words)), "{error}");
                     return Outcome::Refused;
                 }

@@ -98,7 +98,7 @@ fn a_server_is_removed_only_if_the_others_can_decide_without_it() {
     group.kill(dead);
     let client = group.client_of(leader);
     let error = group.block_on(client.remove_server(&format!("s{other}"), false)).unwrap_err().to_string();
-    assert!(error.contains("only 1 of 2 needed answer") && error.contains("--force"), "{error}");
+    assert!(error.contains("only 1 of the 2 needed respond") && error.contains("--force"), "{error}");
     let error = group.block_on(client.remove_server("s9", false)).unwrap_err().to_string();
     assert!(error.contains("no server \"s9\"") && error.contains("s0, s1, s2"), "{error}");
     group.block_on(client.remove_server(&format!("s{dead}"), false)).unwrap();
@@ -108,7 +108,7 @@ fn a_server_is_removed_only_if_the_others_can_decide_without_it() {
     group.block_on(client.remove_server(&format!("s{other}"), false)).unwrap();
     group.wait_for_voters(&[leader]);
     let error = group.block_on(client.remove_server(&format!("s{leader}"), true)).unwrap_err().to_string();
-    assert!(error.contains("only server with a vote"), "{error}");
+    assert!(error.contains("only voter"), "{error}");
     let events = group.block_on(client.events(None, std::time::Duration::ZERO)).unwrap().events;
     assert_eq!(events.iter().filter(|event| event.message.starts_with("is removed")).count(), 2, "{events:#?}");
 }
@@ -134,7 +134,7 @@ fn a_name_that_is_taken_and_an_eighth_server_are_refused() {
         let error = group.block_on(icefield_server::Server::start(config)).err().unwrap();
         std::error::Error::source(&error).unwrap().to_string()
     };
-    assert!(refusal(&group, "s3").contains("there is a server s3 at http://127.0.0.1:"));
+    assert!(refusal(&group, "s3").contains("server s3 already exists at http://127.0.0.1:"));
     assert!(refusal(&group, "s7").contains("has 7 servers"));
     assert!(refusal(&group, "No Name").contains("cannot be a server's name"));
 }

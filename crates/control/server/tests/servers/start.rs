@@ -56,9 +56,9 @@ fn a_directory_of_another_server_or_group() {
     assert!(rejected.contains("holds the data of server \"s0\""), "{rejected}");
     let peers = ["s0", "s1"].map(|name| (name.to_owned(), "127.0.0.1:1".to_owned())).to_vec();
     let rejected = refusal(&group, ServerConfig { start_mode: StartMode::Form(peers), ..config.clone() });
-    assert!(rejected.contains("group of s0, and this server is started in a group of s0, s1"), "{rejected}");
+    assert!(rejected.contains("group of s0, but this server was started with s0, s1"), "{rejected}");
     let rejected = refusal(&group, ServerConfig { name: "s7".into(), ..config.clone() });
-    assert!(rejected.contains("\"s7\" is not among the servers of the group (s0)"), "{rejected}");
+    assert!(rejected.contains("\"s7\" is not among the initial members (s0)"), "{rejected}");
     let peers = vec![("s0".to_owned(), String::new()); 2];
     let rejected = refusal(&group, ServerConfig { start_mode: StartMode::Form(peers), ..config });
     assert!(rejected.contains("two servers are named \"s0\""), "{rejected}");
@@ -100,7 +100,7 @@ fn a_directory_that_a_recovery_left_half_way_is_none_to_begin_with() {
         fs::remove_file(config.data.join(file)).unwrap();
     }
     let refusal = refusal(&group, config);
-    assert!(refusal.contains("a snapshot beside it") && refusal.contains("`icefield cluster recover`"), "{refusal}");
+    assert!(refusal.contains("a log or snapshot exists") && refusal.contains("`icefield cluster recover`"), "{refusal}");
 }
 
 #[test]
@@ -129,5 +129,5 @@ fn timings_that_contradict_each_other() {
     let (group, config) = ended();
     let timings = Timings { heartbeat: Timings::default().lease * 2, ..Timings::default() };
     let refusal = refusal(&group, ServerConfig { timings, ..config });
-    assert!(refusal.contains("timings do not fit together"), "{refusal}");
+    assert!(refusal.contains("invalid Raft timings"), "{refusal}");
 }

@@ -172,7 +172,7 @@ mod tests {
         assert_eq!(serde_json::from_str::<State>(&text).unwrap(), sample.state);
         let reported = Event::from(sample.state.events.back().unwrap());
         assert_eq!((reported.subject.as_str(), reported.kind), ("node n1", EventKind::Node));
-        assert_eq!(reported.message, "uncordoned: it takes replicas again");
+        assert_eq!(reported.message, "uncordoned: schedulable again");
     }
 
     /// Returns a state with the jobs "tick" and "fail".

@@ -346,16 +346,16 @@ mod tests {
         sample.done(step(JobStep::Attempt { run: 1 }));
         assert_eq!(refusal(put(&mut sample, "shop/move/1", "n1")), "shop/move/1 is not declared");
         assert!(matches!(put(&mut sample, "shop/move/0", "n1"), Applied::Done(_)));
-        assert!(refusal(sample.command(step(JobStep::Attempt { run: 1 }))).contains("cannot make another attempt now"));
+        assert!(refusal(sample.command(step(JobStep::Attempt { run: 1 }))).contains("cannot start another attempt now"));
         sample.remove("shop/move/0");
         let attempt = &sample.state.jobs["shop/move"].run.as_ref().unwrap().attempts[0];
         assert_eq!((attempt.outcome, attempt.node.as_ref()), (Some(AttemptOutcome::Lost), Some(&name("n1"))));
         assert_eq!(refusal(sample.command(step(JobStep::Attempt { run: 1 }))), "n1 may still run shop/move/0");
         let at = 6;
-        let reason = "it has stopped it".into();
+        let reason = "the replica has stopped".into();
         sample.done(Command::Release { at: time(at), replica: replica("shop/move/0"), node: name("n1"), reason });
         sample.done(step(JobStep::Attempt { run: 1 }));
-        assert_eq!(refusal(sample.command(ended(0, true))), "shop/move/0 has ended already", "the next one has begun");
+        assert_eq!(refusal(sample.command(ended(0, true))), "shop/move/0 has already finished", "the next one has begun");
         let text = serde_json::to_string(&sample.state).unwrap();
         assert_eq!(serde_json::from_str::<State>(&text).unwrap().jobs, sample.state.jobs);
     }
@@ -370,7 +370,7 @@ mod tests {
         assert!(sample.state.placed.get(&replica("shop/move/0")).is_none() && sample.state.holders.is_empty());
         assert!(sample.generation("n1") > generation);
         assert!(sample.state.jobs["shop/move"].is_done());
-        assert!(refusal(sample.command(ended(0, false))).contains("has ended already"));
+        assert!(refusal(sample.command(ended(0, false))).contains("has already finished"));
     }
 
     #[test]
@@ -388,7 +388,7 @@ mod tests {
             };
             Proposal { author: Some(author), ..Proposal::from(step(JobStep::Fail { run: 1, reason: "asked".into() })) }
         };
-        let refused = "user anna may run jobs of the namespaces bank alone";
+        let refused = "user anna may only run jobs in namespaces bank";
         assert_eq!(refusal(sample.command(ask("bank"))), refused);
         assert!(matches!(sample.command(ask("shop")), Applied::Done(_)));
     }

@@ -108,7 +108,7 @@ mod tests {
         sample.done(step(time(6_000), &disk, NodeConditionStep::Begin));
         assert_eq!(
             sample.last_message(),
-            "its disk is nearly full (5 MiB free at /data): it gets no new replicas until there is space"
+            "disk is nearly full (5 MiB free at /data): gets no new replicas until space is freed"
         );
         assert_eq!(sample.state.basis, sample.state.version, "placement depends on it");
         sample.done(step(time(6_000), &silent, NodeConditionStep::Begin));
@@ -116,9 +116,9 @@ mod tests {
         assert!(sample.state.node_conditions.has_full_disk(&name("n1")) && !sample.state.node_conditions.has_full_disk(&name("s2")));
         assert_eq!(sample.state.node_conditions.find(&silent.machine, &NodeConditionKind::Unreachable), Some(&silent));
         sample.done(step(time(91_000), &silent, NodeConditionStep::End));
-        assert_eq!(sample.last_message(), "answers again, after 90 s");
+        assert_eq!(sample.last_message(), "responding again after 90 s");
         sample.done(step(time(92_000), &disk, NodeConditionStep::Forget));
-        assert_eq!(sample.last_message(), "answers again, after 90 s", "a machine that is gone has no good news");
+        assert_eq!(sample.last_message(), "responding again after 90 s", "a machine that is gone has no good news");
         assert!(sample.state.node_conditions.is_empty());
     }
 }

@@ -49,14 +49,14 @@ mod tests {
     use crate::state::{Applied, Command, NotFound};
 
     fn lease(node: &str, lost: bool) -> Command {
-        Command::Lease { at: time(1), node: name(node), lost, reason: "not heard of for 3s".into() }
+        Command::Lease { at: time(1), node: name(node), lost, reason: "no heartbeat for 3s".into() }
     }
 
     #[test]
     fn a_node_is_lost_once_and_returns_once() {
         let mut sample = Sample::with(&["n1"], &spec(&["n1"], &[]));
         sample.done(lease("n1", true));
-        assert_eq!(sample.last_message(), "lost: not heard of for 3s");
+        assert_eq!(sample.last_message(), "lost: no heartbeat for 3s");
         assert!(matches!(sample.command(lease("n1", true)), Applied::Unchanged(_)));
         sample.done(lease("n1", false));
         assert!(!sample.state.nodes["n1"].lost);

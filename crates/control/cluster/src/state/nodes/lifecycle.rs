@@ -149,14 +149,14 @@ mod tests {
         sample.done(ask("n1", NodeAction::Uncordon));
         let record = &sample.state.nodes["n1"];
         assert!(!record.cordoned && !record.draining);
-        assert_eq!(sample.last_message(), "uncordoned: it takes replicas again");
+        assert_eq!(sample.last_message(), "uncordoned: schedulable again");
     }
 
     #[test]
     fn says_whether_a_node_is_unknown_or_only_not_here_yet() {
         let mut sample = Sample::with(&[], &spec(&["n1"], &[]));
         assert!(refusal(sample.command(ask("n1", NodeAction::Drain))).contains("has not joined yet"));
-        assert!(refusal(sample.command(ask("n2", NodeAction::Drain))).contains("there is no node n2"));
+        assert!(refusal(sample.command(ask("n2", NodeAction::Drain))).contains("node n2 not found"));
     }
 
     #[test]
@@ -168,7 +168,7 @@ mod tests {
             sample
         };
         let mut drained = placed();
-        assert!(refused(&mut drained).starts_with("node n1 answers and is not drained; drain it first"));
+        assert!(refused(&mut drained).starts_with("node n1 is online and not drained; drain it first"));
         drained.done(ask("n1", NodeAction::Drain));
         assert!(refused(&mut drained).starts_with("node n1 is draining and still has 1 replica"));
         drained.remove("web/0");
@@ -178,7 +178,7 @@ mod tests {
             sample.done(ask("n1", NodeAction::Remove));
             assert_eq!(sample.last_message(), "removed");
             assert!(matches!(sample.command(ask("n1", NodeAction::Remove)), Applied::Unchanged(_)));
-            assert!(refusal(sample.command(ask("n1", NodeAction::Cordon))).contains("joins again"));
+            assert!(refusal(sample.command(ask("n1", NodeAction::Cordon))).contains("restart its agent to rejoin"));
         }
         let mut forced = placed();
         forced.done(ask("n1", NodeAction::ForceRemove));

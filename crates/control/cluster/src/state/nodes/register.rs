@@ -123,6 +123,6 @@ mod tests {
         sample.register("n1", "10.0.0.1");
         let record = &sample.state.nodes["n1"];
         assert!(!record.lost && !record.removed);
-        assert_eq!((sample.last_message().as_str(), record.generation.get()), ("joined again", number + 1));
+        assert_eq!((sample.last_message().as_str(), record.generation.get()), ("rejoined", number + 1));
     }
 }

@@ -145,7 +145,7 @@ mod tests {
             at: time(1),
             replica: replica("web/0"),
             node: name(node),
-            reason: "it has stopped it".into(),
+            reason: "the replica has stopped".into(),
         }
     }
 
@@ -153,15 +153,15 @@ mod tests {
     fn a_singleton_is_on_another_node_only_once_the_last_one_has_given_it_up() {
         let mut sample = Sample::with(&NODES, &declared(true));
         assert!(matches!(put(&mut sample, None, "n1"), Applied::Done(_)));
-        let held = "web/0 cannot be on n2: n1 may still run it, and it is a singleton";
+        let held = "cannot place web/0 on n2: it is a singleton, and n1 may still run it";
         assert_eq!(refusal(put(&mut sample, Some("n1"), "n2")), held);
-        assert!(refusal(sample.command(release("n1"))).contains("is placed on n1, so n1 cannot give it up"));
+        assert!(refusal(sample.command(release("n1"))).contains("it is still placed on n1"));
         sample.remove("web/0");
         assert_eq!(refusal(put(&mut sample, None, "n2")), held);
         let text = serde_json::to_string(&sample.state).unwrap();
         assert_eq!(serde_json::from_str::<State>(&text).unwrap().holders, sample.state.holders);
         sample.done(release("n1"));
-        assert_eq!(sample.last_message(), "given up by n1: it has stopped it");
+        assert_eq!(sample.last_message(), "released by n1: the replica has stopped");
         assert!(matches!(sample.command(release("n1")), Applied::Unchanged(_)));
         assert!(matches!(put(&mut sample, None, "n2"), Applied::Done(_)));
         assert_eq!(sample.state.holders.get(&replica("web/0")), Some(&name("n2")));

@@ -210,7 +210,7 @@ mod tests {
         let change = Change { replica: replica("web/0"), kind: ChangeKind::Place { to }, reason: "new replica".into() };
         sample.done(Command::Place { at: time(1), seen, changes: vec![change] });
         let reason = refused(&mut sample, seen, ChangeKind::Remove { from: name("n1") });
-        assert!(reason.starts_with("the command was decided from version 3 of the state"), "{reason}");
+        assert!(reason.starts_with("conflict: the command is based on state version 3"), "{reason}");
     }
 
     #[test]
@@ -218,7 +218,7 @@ mod tests {
         let mut sample = sample();
         let version = sample.state.version;
         let place = |node, text| ChangeKind::Place { to: assignment(node, text) };
-        assert_eq!(refused(&mut sample, version, place("n9", "a")), "web/0 cannot be on n9: there is no such node");
+        assert_eq!(refused(&mut sample, version, place("n9", "a")), "cannot place web/0 on n9: node not found");
         let reason = refused(&mut sample, version, place("n1", "b"));
         assert_eq!(reason, format!("web/0 has no revision {}", revision("b").short()));
         let reason = refused(&mut sample, version, ChangeKind::Remove { from: name("n1") });
@@ -226,7 +226,7 @@ mod tests {
         sample.place("web/0", "n1");
         let version = sample.state.version;
         let reason = refused(&mut sample, version, place("n2", "a"));
-        assert_eq!(reason, "web/0 is to be placed, and is on n1 already");
+        assert_eq!(reason, "cannot place web/0: it is already on n1");
         let to = assignment("n2", "a");
         let reason = refused(&mut sample, version, ChangeKind::Move { from: name("n2"), to: to.clone() });
         assert_eq!(reason, "web/0 is on n1, not on n2");

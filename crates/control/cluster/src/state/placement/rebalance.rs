@@ -180,7 +180,7 @@ mod tests {
         let mut sample = started();
         sample.apply(&spec(&NODES, &[("web", "a", 2)]));
         assert_eq!(sample.state.rebalance, None);
-        assert_eq!(sample.last_message(), "ended with 2 of 2 moves undone: another spec was put in force");
+        assert_eq!(sample.last_message(), "aborted with 2 of 2 moves remaining: a new spec was applied");
         let end = || Command::Rebalance { at: time(7), step: RebalanceStep::End { reason: "stopped".into() } };
         assert!(matches!(sample.command(end()), Applied::Unchanged(_)));
     }
@@ -189,14 +189,14 @@ mod tests {
     fn refuses_a_second_one_and_what_no_longer_fits() {
         let mut sample = started();
         let second = start(&mut sample, vec![to_n3("web/1", "n1")]);
-        assert!(refusal(second).starts_with("a rebalancing is under way"));
+        assert!(refusal(second).starts_with("a rebalance is already in progress"));
         sample.done(Command::Rebalance { at: time(7), step: RebalanceStep::End { reason: "stopped".into() } });
-        assert_eq!(sample.last_message(), "ended with 2 of 2 moves undone: stopped");
+        assert_eq!(sample.last_message(), "aborted with 2 of 2 moves remaining: stopped");
         assert!(refusal(start(&mut sample, vec![to_n3("web/1", "n2")])).contains("is on n1, not on n2"));
         let replace = Change { kind: ChangeKind::Replace { to: assignment("n1", "a") }, ..to_n3("web/1", "n1") };
-        assert!(refusal(start(&mut sample, vec![replace])).contains("cannot change web/1 where it is"));
+        assert!(refusal(start(&mut sample, vec![replace])).contains("can only move web/1, not change it in place"));
         let late =
             RebalanceStep::Start { seen: version(1), changes: vec![to_n3("web/1", "n1")], reservations: Vec::new() };
-        assert!(refusal(sample.command(Command::Rebalance { at: time(8), step: late })).contains("decide again"));
+        assert!(refusal(sample.command(Command::Rebalance { at: time(8), step: late })).contains("changed its inputs; try again"));
     }
 }

@@ -133,7 +133,7 @@ mod tests {
     fn refusals_are_data_in_the_state() {
         let refusal = Rejection::from(NotFound::Service(name("api")));
         let text = serde_json::to_string(&refusal).unwrap();
-        assert_eq!(text, r#"{"unknown":{"service":"api"}}"#);
+        assert_eq!(text, r#"{"not-found":{"service":"api"}}"#);
         assert_eq!(serde_json::from_str::<Rejection>(&text).unwrap(), refusal);
         assert_eq!(refusal.code(), ErrorCode::NotFound);
     }

@@ -146,7 +146,7 @@ fn what_is_used_goes_by_force_alone() {
     let (mut sample, key) = settled();
     let reason = refusal(sample.command(remove("db", false)));
     assert!(reason.starts_with("the secret db is used by web;"), "{reason}");
-    assert!(refusal(sample.command(remove("nothing", false))).contains("there is no secret nothing"));
+    assert!(refusal(sample.command(remove("nothing", false))).contains("secret nothing not found"));
     sample.done(remove("db", true));
     assert!(view::secrets_of(&sample.state, &name("n1")).is_empty());
     sample.done(set(&key, "db", "again"));
@@ -171,7 +171,7 @@ fn a_job_that_is_run_once_keeps_the_version_that_it_has() {
     let (takers, keepers) = sample.state.consumers_of(&id("db"));
     assert_eq!((takers, keepers), (vec![name("web"), name("report")], vec![name("migrate")]));
     let reported = sample.state.events.iter().rev().find(|event| event.subject() == "secret db").unwrap();
-    assert_eq!(reported.message(), "set: version 2; taken up by web, report; not before the next apply by migrate");
+    assert_eq!(reported.message(), "set: version 2; rolling out to web, report; deferred until the next apply for migrate");
 }
 
 #[test]
@@ -224,7 +224,7 @@ fn a_deployer_of_a_namespace_sets_its_secrets_alone() {
         sample.command(Proposal { command, request: None, author: Some(author), clock_error: None })
     };
     let reason = refusal(by(set(&key, "db", "x"), "shop"));
-    assert!(reason.starts_with("user fred may change secrets of the namespaces shop alone"), "{reason}");
+    assert!(reason.starts_with("user fred may only change secrets in namespaces shop"), "{reason}");
     assert!(matches!(by(set(&key, "shop/db", "x"), "shop"), Applied::Done(_)));
     assert!(matches!(by(remove("shop/db", false), "bank"), Applied::Rejected(_)));
     let audit = serde_json::to_string(&sample.state.audit).unwrap();

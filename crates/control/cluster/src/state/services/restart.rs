@@ -159,7 +159,7 @@ mod tests {
         assert_eq!((sample.generation("n1"), sample.generation("n2")), (before.0, before.1 + 1));
         assert_eq!(planned(&sample, "n1", "web/0"), 0);
         assert_eq!(planned(&sample, "n2", "web/1"), sample.state.version.get());
-        assert_eq!(sample.last_message(), "restarted on n2: someone asked for it");
+        assert_eq!(sample.last_message(), "restarted on n2: requested by a user");
         assert_eq!(sample.state.services["web"].rollout.state, RolloutState::Done);
         let first = planned(&sample, "n2", "web/1");
         sample.done(steer(RolloutAction::RestartReplica(ReplicaIndex::new(1))));
@@ -168,7 +168,7 @@ mod tests {
         sample.place("web/1", "n1");
         assert_eq!(planned(&sample, "n1", "web/1"), 0, "its process is a new one there");
         let refused = sample.command(steer(RolloutAction::RestartReplica(ReplicaIndex::new(7))));
-        assert_eq!(refusal(refused), "web/7 is on no node, so there is nothing to restart");
+        assert_eq!(refusal(refused), "web/7 is not placed, so there is nothing to restart");
     }
 
     #[test]
@@ -184,7 +184,7 @@ mod tests {
         sample.step("a", RolloutStep::Advance { indexes: vec![ReplicaIndex::new(0)] });
         assert!(planned(&sample, "n1", "web/0") > 0 && planned(&sample, "n2", "web/1") == 0);
         let again = sample.command(steer(RolloutAction::Restart));
-        assert!(refusal(again).contains("being restarted already"));
+        assert!(refusal(again).contains("already restarting"));
         sample.step("a", RolloutStep::Advance { indexes: vec![ReplicaIndex::new(1)] });
         sample.step("a", RolloutStep::Finish);
         let record = &sample.state.services["web"];
@@ -203,6 +203,6 @@ mod tests {
         assert_eq!((record.rollout.restart, record.rollout.to), (None, revision("b")));
         assert_eq!(record.past.back().unwrap().state, RolloutState::Done);
         let refused = sample.command(steer(RolloutAction::Restart));
-        assert!(refusal(refused).contains("under way"));
+        assert!(refusal(refused).contains("in progress"));
     }
 }

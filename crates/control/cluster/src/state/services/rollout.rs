@@ -370,7 +370,7 @@ mod tests {
         sample.step("a", RolloutStep::Fail { reason: "web/1 is not healthy".into() });
         let rollout = &sample.state.services["web"].rollout;
         assert_eq!(rollout.state, RolloutState::Failed);
-        assert_eq!(rollout.message, "web/0 crashed; going back failed: web/1 is not healthy");
+        assert_eq!(rollout.message, "web/0 crashed; rollback failed: web/1 is not healthy");
     }
 
     #[test]
@@ -386,7 +386,7 @@ mod tests {
             seen: sample.state.version,
             step: fail(),
         };
-        assert_eq!(refusal(sample.command(unknown)), "there is no service api");
+        assert_eq!(refusal(sample.command(unknown)), "service api not found");
         sample.step("b", RolloutStep::Advance { indexes: vec![ReplicaIndex::new(1)] });
         let again = try_step(&mut sample, "b", RolloutStep::Advance { indexes: vec![ReplicaIndex::new(1)] });
         assert!(matches!(again, Applied::Unchanged(_)));

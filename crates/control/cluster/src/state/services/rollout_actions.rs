@@ -221,7 +221,7 @@ mod tests {
     #[test]
     fn what_has_failed_or_was_undone_is_tried_again() {
         let mut sample = gone_through(&["a", "b"]);
-        let done = "web is as declared; there is nothing to try again";
+        let done = "web is up to date; nothing to retry";
         assert_eq!(refusal(sample.command(retry())), done);
         sample.done(Command::Steer { at: time(9), service: name("web"), action: RolloutAction::Undo });
         sample.step("a", RolloutStep::Finish);

@@ -168,7 +168,7 @@ mod tests {
         let mut sample = Sample::with(&["n1"], &web(3));
         assert!(matches!(scale(&mut sample, Some(5)), Applied::Done(_)));
         assert_eq!(replicas(&sample), 5);
-        assert_eq!(sample.last_message(), "scaled from 3 to 5 replicas; its file says 3");
+        assert_eq!(sample.last_message(), "scaled from 3 to 5 replicas; its spec declares 3");
         let again = Command::Apply { at: time(8), spec: Box::new(web(3)), expect: None };
         assert!(matches!(sample.command(again), Applied::Unchanged(_)));
         sample.apply(&spec(&["n1"], &[("web", "b", 3)]));
@@ -228,7 +228,7 @@ mod tests {
     #[test]
     fn there_is_a_way_back() {
         let mut sample = Sample::with(&["n1"], &web(3));
-        assert_eq!(refusal(scale(&mut sample, None)), "web is not scaled: it has the 3 of its file");
+        assert_eq!(refusal(scale(&mut sample, None)), "web is not scaled manually: it has the 3 of its spec");
         scale(&mut sample, Some(5));
         scale(&mut sample, Some(7));
         assert_eq!(sample.state.scales.get(&name("web")).unwrap().declared, 3);

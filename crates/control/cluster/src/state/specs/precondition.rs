@@ -118,7 +118,7 @@ mod tests {
         match apply(&mut sample, &web("c"), on(Some(&web("a")))) {
             Applied::Outdated(Outdated::Spec(lines)) => {
                 assert_eq!(lines.len(), 2, "{lines:?}");
-                assert!(lines[0].starts_with(&format!("spec {} was put in force ", web("b").revision().short())));
+                assert!(lines[0].starts_with(&format!("spec {} was applied ", web("b").revision().short())));
                 assert!(lines[0].ends_with("(version 4): service web differs"), "{lines:?}");
                 assert!(lines[1].ends_with("(version 5): service api differs"), "{lines:?}");
             }

@@ -151,28 +151,28 @@ fn a_join_token_is_good_once_for_what_it_says_and_for_a_time() {
     let (mut cluster, _) = Cluster::new();
     let token = cluster.join_token(JoinRole::Node, Some("n1"));
     let step = cluster.enroll(&token, "a", Identity::Server(name("n1")));
-    cluster.refused(step, "is for a node, and not for a server");
+    cluster.refused(step, "is for a node, not a server");
     let step = cluster.enroll(&token, "a", node("n2"));
-    cluster.refused(step, "is for the node n1, and not for n2");
+    cluster.refused(step, "is for node n1, not n2");
     let step = cluster.enroll(&token, "a", node("n1"));
     cluster.done(step.clone());
     assert!(matches!(cluster.step(step), Applied::Unchanged(_)), "the same request again");
     let step = cluster.enroll(&token, "b", node("n1"));
-    cluster.refused(step, "used already, by node/n1");
+    cluster.refused(step, "already used by node/n1");
 
     let token = cluster.join_token(JoinRole::Node, None);
     let step = cluster.enroll(&token, "c", node("n1"));
-    cluster.refused(step, "there is a node n1 already");
+    cluster.refused(step, "node n1 already exists");
     cluster.now += Millis::new(HOUR);
     let step = cluster.enroll(&token, "c", node("n2"));
-    cluster.refused(step, "has ended");
+    cluster.refused(step, "has expired");
     cluster.done(TrustStep::RevokeJoinToken { id: token.id() });
     let step = cluster.enroll(&token, "c", node("n2"));
     cluster.refused(step, "was revoked");
     let other = issue(&authority(), node("n3"), time(NOW));
     let token = cluster.join_token(JoinRole::Node, None);
     let step = TrustStep::Join { token: token.id(), request: Revision::of("d"), chain: other, facts: None };
-    cluster.refused(step, "the authority was replaced");
+    cluster.refused(step, "the CA was rotated");
 }
 
 #[test]
@@ -192,13 +192,13 @@ fn certificates_count_from_the_first_one_on() {
     // A token for exactly this name replaces the machine, with all certificates that it had renewed until then.
     let token = cluster.join_token(JoinRole::Node, Some("n1"));
     let step = cluster.enroll(&token, "b", node("n1"));
-    cluster.refused(step, "renewed at this very moment");
+    cluster.refused(step, "renewed during the join");
     cluster.now += Millis::new(1_000);
     let step = cluster.enroll(&token, "b", node("n1"));
     cluster.done(step.clone());
     assert!(!cluster.admits(&first) && !cluster.admits(&renewed));
     let again = cluster.renewal(&renewed, Some(&of_others));
-    cluster.refused(again, "another machine has become");
+    cluster.refused(again, "was taken over by another machine");
     let TrustStep::Join { chain: second, .. } = step else { panic!() };
     assert!(cluster.admits(&second));
     let revoked = |cluster: &Cluster, chain: &Chain| cluster.trust().revoked.contains(chain.identity(), chain.starts());
@@ -224,12 +224,12 @@ fn a_certificate_that_was_forged_with_the_authoritys_key_is_for_another_key() {
     assert!(!cluster.admits(&forged));
     let next = cluster.chain(node("n1"));
     let renew = cluster.renewal(&forged, Some(&next));
-    cluster.refused(renew, "another machine has become node/n1");
+    cluster.refused(renew, "the identity of node/n1 was taken over");
     // The same holds during a rotation.
     let step = TrustStep::Rotate { authority: cluster.sealed(&authority()), until: time(NOW) };
     cluster.done(step);
     let renew = cluster.renewal(&forged, Some(&next));
-    cluster.refused(renew, "another machine has become node/n1");
+    cluster.refused(renew, "the identity of node/n1 was taken over");
     let reported = cluster.renewal(&own, None);
     cluster.done(reported);
 }
@@ -264,7 +264,7 @@ fn a_ca_key_must_be_sealed_with_the_current_cluster_key() {
     let (mut cluster, _) = Cluster::new();
     assert!(!serde_json::to_string(&cluster.sample.state).unwrap().contains("PRIVATE KEY"));
     let foreign = ClusterKey::generate().unwrap().seal_ca(&authority()).unwrap();
-    cluster.refused(TrustStep::Rotate { authority: foreign.into(), until: time(NOW) }, "has just been replaced");
+    cluster.refused(TrustStep::Rotate { authority: foreign.into(), until: time(NOW) }, "was just rotated");
 }
 
 #[test]
@@ -331,7 +331,7 @@ fn a_rotation_waits_for_everyone_in_both_phases() {
     let next = authority();
     let step = TrustStep::Rotate { authority: cluster.sealed(&next), until: time(NOW + HOUR) };
     cluster.done(step.clone());
-    cluster.refused(step, "is under way");
+    cluster.refused(step, "is in progress");
     let spreading = cluster.trust().mark.unwrap();
     assert!(spreading.signer == old.signer && spreading.bundle != old.bundle);
     assert_eq!(cluster.trust().waits_for(), [n1.identity(), n2.identity()]);

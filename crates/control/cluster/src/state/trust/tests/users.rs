@@ -26,21 +26,21 @@ fn tokens_of_people_end_are_rotated_and_revoked() {
     };
     let first = new();
     let create = |record| TrustStep::CreateUser { name: name("vera"), record };
-    cluster.refused(create(record(&first, Role::Admin, &["a"], None)), "whole cluster");
-    cluster.refused(create(record(&first, Role::Viewer, &[], Some(time(NOW)))), "ended already");
-    cluster.refused(create(record(&admin, Role::Viewer, &[], None)), "token of this id");
+    cluster.refused(create(record(&first, Role::Admin, &["a"], None)), "cluster-wide");
+    cluster.refused(create(record(&first, Role::Viewer, &[], Some(time(NOW)))), "already be expired");
+    cluster.refused(create(record(&admin, Role::Viewer, &[], None)), "token with this ID");
     cluster.done(create(record(&first, Role::Viewer, &[], Some(time(NOW + HOUR)))));
-    cluster.refused(create(record(&new(), Role::Viewer, &[], None)), "has a token already");
+    cluster.refused(create(record(&new(), Role::Viewer, &[], None)), "already has a token");
     let second = new();
     let rotate =
         TrustStep::RotateUser { name: name("vera"), token: secret(&second, None), overlap: Millis::new(HOUR / 2) };
     cluster.done(rotate);
     assert!(who(&cluster, &first).is_ok() && who(&cluster, &second).is_ok());
     cluster.now += Millis::new(HOUR / 2);
-    assert_eq!(who(&cluster, &first), Err("this token has ended; ask an admin for a new one"));
+    assert_eq!(who(&cluster, &first), Err("this token has expired; ask an admin for a new one"));
     assert!(who(&cluster, &second).is_ok());
     cluster.done(TrustStep::RevokeUser { name: name("vera") });
-    assert!(who(&cluster, &second).unwrap_err().contains("not known here"));
+    assert!(who(&cluster, &second).unwrap_err().contains("unknown token"));
     cluster.refused(TrustStep::RevokeUser { name: name("vera") }, "has no token");
     cluster.refused(TrustStep::RevokeUser { name: name("admin") }, "the only admin");
 }
