@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_thread_waits_for_a_client_that_takes_nothing() {
+    async fn stalled_client_releases_its_thread() {
         let permit = permit(Duration::from_millis(50));
         let (sender, receiver) = mpsc::channel(1);
         let began = Instant::now();
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_is_long_at_something_large_is_waited_for() {
+    async fn slow_client_that_makes_progress_does_not_time_out() {
         let permit = permit(Duration::from_secs(2));
         let progress = permit.progress();
         let (sender, mut receiver) = mpsc::channel(1);

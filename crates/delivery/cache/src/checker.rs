@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_unpacked_is_the_nar() {
+    fn decompressed_output_is_the_nar() {
         let nar = nar_of(&[7; 100_000]);
         for (compression, file) in compressed(&nar) {
             let out = tempfile::tempfile().unwrap();
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_off_too_large_or_no_nar_is_refused() {
+    fn truncated_oversized_and_invalid_nars_are_rejected() {
         for (compression, file) in compressed(&nar_of(&[7; 100_000])) {
             for cut in [0, 1, file.len() / 2, file.len() - 1] {
                 let whole = check(&compression, &file).unwrap();

@@ -274,7 +274,7 @@ CA: text:sha256:1md7nfiwhigx1741y6n0cf0gcznbhhh2d6i5mkrmjhyp6f8389my
 ";
 
     #[test]
-    fn what_nix_writes_is_written_alike() {
+    fn nix_narinfo_round_trips() {
         let info: NarInfo = REAL.parse().unwrap();
         assert_eq!(info.to_string(), REAL);
         assert_eq!(info.file_name(), Some("199gnwhsrbwq93lv16fixrdfz5xgbsk4diha6ds17l1vqr2yfjmh.nar.xz"));
@@ -287,7 +287,7 @@ CA: text:sha256:1md7nfiwhigx1741y6n0cf0gcznbhhh2d6i5mkrmjhyp6f8389my
     }
 
     #[test]
-    fn a_signature_covers_what_counts() {
+    fn signature_covers_the_fingerprint_fields() {
         let key = SecretKey::generate("k").unwrap();
         let keys = [key.public()];
         let mut info: NarInfo = REAL.parse().unwrap();
@@ -311,7 +311,7 @@ CA: text:sha256:1md7nfiwhigx1741y6n0cf0gcznbhhh2d6i5mkrmjhyp6f8389my
     }
 
     #[test]
-    fn mistakes_are_told() {
+    fn parse_errors_are_reported() {
         let reported = |from: &str, to: &str| REAL.replace(from, to).parse::<NarInfo>().unwrap_err().to_string();
         assert_eq!(reported("NarSize: 208\n", ""), "the field NarSize is missing");
         assert_eq!(reported("NarSize: 208", "NarSize: -1"), "NarSize: \"-1\" is no number of bytes");

@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn bits_that_no_byte_has_are_refused() {
+    fn excess_bits_are_rejected() {
         assert_eq!(decode::<1>("7z"), Some([255]));
         assert_eq!(decode::<1>("8z"), None);
         assert_eq!(decode::<1>("7e"), None);

@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_keys_are_refused() {
+    fn malformed_keys_are_rejected() {
         let text = SecretKey::generate("k").unwrap().reveal();
         for text in ["", "k", "k:", ":AAAA", "k k:AAAA", &text[..text.len() - 4], &text.replace("k:", "k:A")] {
             assert!(text.parse::<SecretKey>().is_err(), "{text}");

@@ -149,7 +149,7 @@ mod tests {
     const HELLO: &str = "q21fflpvcd8pl7zsyj2437gljcpv3g8m-hello";
 
     #[test]
-    fn a_path_is_known_by_its_first_letters() {
+    fn store_path_is_keyed_by_its_hash_part() {
         let dir = StoreDir::default();
         let path = dir.path(&format!("/nix/store/{HELLO}/bin/hello")).unwrap();
         assert_eq!(path.as_str(), HELLO);
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_store_path_is_refused() {
+    fn invalid_store_paths_are_rejected() {
         let dir = StoreDir::default();
         for text in [
             "",

@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rest_is_refused_with_a_reason() {
+    fn invalid_packages_are_rejected_with_a_reason() {
         for (text, reason) in [
             ("", "attribute paths"),
             ("a..b", "attribute paths"),

@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slip_of_the_hand_is_named() {
+    fn typo_gets_a_suggestion() {
         let message = |text: &str| text.parse::<Target>().unwrap_err().to_string();
         assert_eq!(message("systmed"), "there is no target \"systmed\"; did you mean \"systemd\"?");
         assert_eq!(message("helm"), "there is no target \"helm\"; there are: nix, systemd");

@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_given_and_what_is_said_is_logged() {
+    fn stdout_is_returned_and_stderr_is_logged() {
         let directory = tempfile::tempdir().unwrap();
         let log = directory.path().join("logs/a.log");
         assert_eq!(sh("echo well >&2; echo 42").log(&log).run().unwrap(), "42\n");
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn what_takes_too_long_or_is_not_wanted_any_longer_is_ended() {
+    fn process_is_killed_on_timeout_or_cancellation() {
         let error = sh("echo before >&2; exec sleep 100").timeout(Duration::from_secs(2)).run().unwrap_err();
         assert!(matches!(&error, NixError::TimedOut { output, .. } if output == "before"), "{error}");
         let stop = AtomicBool::new(true);
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn neither_an_answer_nor_a_log_grows_without_end() {
+    fn stdout_and_log_sizes_are_bounded() {
         let error = sh("exec cat /dev/zero").timeout(Duration::from_secs(30)).run().unwrap_err();
         assert_eq!(error.to_string(), "trying: the answer of nix is longer than 64MiB");
         let directory = tempfile::tempdir().unwrap();
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn a_confined_program_is_ended_when_it_takes_too_much_memory() {
+    fn confined_process_is_killed_at_its_memory_limit() {
         let mut confinement = Confinement::new(&crate::NixConfig::default(), &[]).unwrap();
         confinement.memory = Bytes::new(16 << 20);
         let doubling = sh("x=a; for _ in $(seq 26); do x=$x$x; done; sleep 5");

@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_answers_of_all_versions_are_read() {
+    fn path_info_of_all_nix_versions_is_parsed() {
         let a = "d8saylrbwdk1qrhr29965vdb9ahx5y0d-a";
         let b = "d8saylrbwdk1qrhr29965vdb9ahx5y0d-b";
         let list = format!(

@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn inputs_of_this_machine_are_told_from_those_of_networks() {
+    fn local_and_remote_inputs_are_distinguished() {
         for (locked, place) in [
             (json!({"type": "path", "path": "/home/me/x"}), Some("/home/me/x")),
             (json!({"type": "git", "url": "file:///home/me/x?dir=y"}), Some("/home/me/x")),

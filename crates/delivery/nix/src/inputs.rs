@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_file_can_reach_goes_in_and_nothing_else() {
+    fn inputs_are_exactly_the_reachable_files() {
         let directory = tempfile::tempdir().unwrap();
         let at = directory.path();
         write(at, "web.nix", "let lib = import ./lib; in derivation { src = ./src/web.sh; x = ./conf/${lib.name}; }");
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn what_depends_on_more_than_files_is_told() {
+    fn impure_expressions_are_reported() {
         let directory = tempfile::tempdir().unwrap();
         for (text, uncacheable) in [
             ("{ t = builtins.currentTime; }", true),

@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_is_not_there_is_told() {
+    fn missing_executable_is_reported() {
         let config = NixConfig { program: "/nowhere/nix".into(), store: None };
         let error = Nix::find(config).unwrap_err().to_string();
         assert!(error.contains("\"/nowhere/nix\"") && error.contains("install Nix"), "{error}");

@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_forms_are_told_apart() {
+    fn all_reference_forms_are_parsed() {
         let parse = |text| Reference::parse(text, Path::new("/home/me/shop"));
         let local = |path: &str, attribute: &str| Reference::Local { path: path.into(), attribute: attribute.into() };
         assert_eq!(parse(".#web"), local("/home/me/shop", "web"));

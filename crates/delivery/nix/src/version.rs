@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_kinds_of_nix_say_their_version() {
+    fn versions_of_all_nix_implementations_are_parsed() {
         let version = |text: &str| Version::parse(text).map(|version| version.to_string());
         assert_eq!(version("nix (Nix) 2.8.0\n").as_deref(), Some("2.8"));
         assert_eq!(version("nix (Nix) 2.31.0pre20250701_abc").as_deref(), Some("2.31"));

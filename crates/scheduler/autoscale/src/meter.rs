@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn the_part_that_needs_most_decides_and_nonsense_counts_as_not_measured() {
+    fn highest_signal_wins_and_implausible_values_are_ignored() {
         let level = |number: f64| Level::try_from(number).unwrap();
         let metrics = [("queue".into(), level(10.0))].into();
         let target =
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_answers_ask_for_at_most_twice_the_replicas() {
+    fn high_latency_at_most_doubles_the_replicas() {
         let target = LoadTarget { latency: Some(Millis::new(100)), ..LoadTarget::default() };
         let at = |p99| need(&target, &[Reading { latency: Some(p99), ..reading(50.0) }]).unwrap().0;
         assert_eq!([0.01, 0.08, 0.15, 60.0].map(at), [3.0, 4.0, 6.0, 8.0]);

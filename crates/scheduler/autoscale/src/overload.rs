@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn idle_replicas_count_on_a_busy_node_but_flee_from_no_small_one() {
+    fn idle_replicas_count_on_busy_nodes_but_stay_on_small_ones() {
         let loads = [between(0.0, 0.0), between(3.0, 3.0)];
         let cost = |cpu, services| LoadedNode::new(Cpu::from_millis(cpu), services).load(&loads).cost(cpu as f64 / 1e3);
         assert!(cost(4_000, [vec![0; 30], vec![1]].concat()) > 2.0 * cost(4_000, vec![1]));

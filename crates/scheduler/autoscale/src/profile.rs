@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn one_lie_does_not_come_back_each_day() {
+    fn single_outlier_does_not_become_seasonal() {
         let profile = fit(700, |time| if time == 1_610 { 1e30 } else { rush(time) }).unwrap();
         assert!(profile.usual(5_010) < 4.0);
     }

@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sign_of_all_nodes_marks_only_a_few_and_always_the_same() {
+    fn fleet_wide_signal_marks_a_small_stable_subset() {
         let all = |_| (0..40).map(|node| (node, FailureSignal::DiskErrors)).collect();
         assert_eq!(levels(5, all), [(14, 0), (10, 4)]);
     }

@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn the_plain_rule_tolerates_a_tenth_grows_at_once_and_shrinks_after_the_hold() {
+    fn reactive_rule_has_a_tolerance_scales_up_at_once_and_down_after_the_delay() {
         assert_eq!(
             reactive(10, &[10.9, 9.1, 11.2, 3.0, 5.0, 3.0, 3.0, 3.0, 0.0, 0.0, 0.0]),
             [10, 10, 12, 12, 12, 5, 5, 3, 3, 3, 2]
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_goes_until_a_whole_hold_was_measured() {
+    fn no_scale_down_until_the_whole_delay_was_measured() {
         let unknown = [f32::NAN, -1.0, f32::NAN, f32::NAN];
         assert_eq!(reactive(9, &[&[9.0][..], &unknown, &[2.0; 4]].concat()), [9, 9, 9, 9, 9, 9, 9, 9, 2]);
         let jumps = [500, 501, 90_000, 90_001, 20, 21, 22, 23].map(|now| (now, 2.0));
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn sick_replicas_and_rollouts_keep_others_from_going() {
+    fn unhealthy_replicas_and_rollouts_block_scale_down() {
         let last = |change: fn(Observation) -> Observation| {
             let mut scaler = Scaler::default();
             (0..9).fold(0, |_, now| scaler.decide(&auto(), &LearnedPolicy::default(), change(seen(now, 9, 3.0))).0)
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn replicas_are_ordered_a_start_before_the_rush_unless_they_start_at_once() {
+    fn scale_up_precedes_the_peak_by_the_startup_time() {
         let day = |policy| run(&mut Scaler::default(), &policy, 2, (120..180).map(|now| (now, rush(now))));
         let ahead = day(learned(5));
         assert_eq!([20, 25, 40, 55].map(|at| ahead[at] >= 11), [false, true, true, false], "{ahead:?}");

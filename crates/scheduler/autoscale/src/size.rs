@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn peaks_share_room_only_on_one_node_and_at_different_times() {
+    fn peaks_share_capacity_only_on_one_node_and_at_different_times() {
         let day = [shift(0), shift(12), shift(0), vec![f32::NAN; 288]];
         let shares = |nodes: &[Vec<usize>]| {
             FleetDay(&day).shares(nodes).into_iter().map(|share| share.map(f32::round)).collect::<Vec<_>>()

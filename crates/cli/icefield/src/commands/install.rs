@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use clap::{Args};
 use icefield_agent::{is_public};
 use icefield_pki::{Bundle, JoinToken};
-use icefield_provision::install::{FirstStart, Installation, Program, SERVER_DATA, SERVER_PORT, Shell, SshTarget, Step, Survey};
+use icefield_provision::install::{FirstStart, Installation, Program, SERVER_DATA, SERVER_PORT, Shell, SshTarget, Step, HostFacts};
 use icefield_spec::{Millis, Name};
 
 use super::apply::{confirmed};
@@ -93,7 +93,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
     let arguments = &InstallArgs { token, ..arguments.clone() };
     let shell = arguments.on.clone().map_or(Shell::Local, |target| arguments.ssh.shell(target, &[]));
     let place = arguments.on.as_ref().map_or("this machine", |target| &target.host);
-    let survey = Survey::of(&shell).map_err(|error| {
+    let survey = HostFacts::of(&shell).map_err(|error| {
         CommandError::caused_by(format!("cannot run commands as root on {place}"), &error)
             .hint("it needs root or sudo without a password, and on another machine a login by SSH; --ssh gives options for that")
     })?;
@@ -163,7 +163,7 @@ impl InstallArgs {
         step: &Step,
         cluster: &ClusterArgs,
         shell: &Shell,
-        survey: &Survey,
+        survey: &HostFacts,
         installation: &Installation,
     ) -> Result<Option<FirstStart>, CommandError> {
         let token = match step {
@@ -185,7 +185,7 @@ impl InstallArgs {
     }
 
     /// Decides what the machine is to run, and refuses what would harm it.
-    fn installation(&self, cluster: &ClusterArgs, survey: &Survey, place: &str) -> Result<Installation, CommandError> {
+    fn installation(&self, cluster: &ClusterArgs, survey: &HostFacts, place: &str) -> Result<Installation, CommandError> {
         if !survey.has_systemd {
             return Err(CommandError::new(format!("{place} does not run systemd")));
         }
@@ -265,7 +265,7 @@ impl InstallArgs {
     }
 
     /// Returns true if the machine has a server that was removed, or that belongs to the cluster from before a restore.
-    fn has_foreign_server(&self, cluster: &ClusterArgs, survey: &Survey, name: &Name) -> Result<bool, CommandError> {
+    fn has_foreign_server(&self, cluster: &ClusterArgs, survey: &HostFacts, name: &Name) -> Result<bool, CommandError> {
         if self.new_cluster || survey.server.is_none() || !survey.server_has_state {
             return Ok(false);
         }
@@ -278,7 +278,7 @@ impl InstallArgs {
     }
 
     /// Chooses the address of the machine's server and node.
-    fn address(&self, survey: &Survey, place: &str) -> Result<IpAddr, CommandError> {
+    fn address(&self, survey: &HostFacts, place: &str) -> Result<IpAddr, CommandError> {
         let dialled = place.parse().ok().filter(|address| survey.addresses.contains(address));
         let address = self.address.or_else(|| survey.address()).or(dialled).ok_or_else(|| {
             let all = survey.addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
@@ -295,7 +295,7 @@ impl InstallArgs {
     }
 
     /// Returns false if the node that a machine is already does not belong to the cluster that it is to be installed for.
-    fn is_of_cluster(&self, cluster: &ClusterArgs, survey: &Survey, name: &Name) -> Result<bool, CommandError> {
+    fn is_of_cluster(&self, cluster: &ClusterArgs, survey: &HostFacts, name: &Name) -> Result<bool, CommandError> {
         if self.new_cluster {
             return Ok(survey.server.is_some());
         }

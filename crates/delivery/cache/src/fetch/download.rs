@@ -261,7 +261,7 @@ impl Download {
         let (mut response, begins) = match source.nar(url, via, partial.received).await {
             Ok(response) => response,
             Err(NarUnavailable::Busy(after)) => return Err(Interrupted::Busy(Box::new(partial), after)),
-            Err(NarUnavailable::Other(error)) => return Err(Interrupted::Disconnected(Box::new(partial), error)),
+            Err(NarUnavailable::Other(error)) => return Err(Interrupted::Disconnected(Box::new(partial), error.to_string())),
         };
         // A source without support for ranges starts from the beginning. The part that is here already is skipped.
         let mut again = partial.received - begins;

@@ -51,7 +51,7 @@ fn equal_files_have_the_same_path_and_are_unpacked_as_they_were() {
 }
 
 #[test]
-fn parts_that_arrive_twice_or_damaged_do_no_harm() {
+fn duplicate_and_corrupt_chunks_are_harmless() {
     let temp_dir = tempfile::tempdir().unwrap();
     let [from, to] = ["from", "to"].map(|name| Packages::open(temp_dir.path().join(name)).unwrap());
     sample(&temp_dir.path().join("files"));
@@ -77,7 +77,7 @@ fn parts_that_arrive_twice_or_damaged_do_no_harm() {
 }
 
 #[test]
-fn what_is_needed_or_young_stays() {
+fn gc_keeps_referenced_and_recent_packages() {
     let temp_dir = tempfile::tempdir().unwrap();
     let packages = Packages::open(temp_dir.path().join("packed")).unwrap();
     let add = |text: &str| {

@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_sent_is_read_into_again() {
+    fn buffers_are_reused() {
         let buffers = Buffers::default();
         let mut first = buffers.take();
         first[..2].copy_from_slice(b"ab");

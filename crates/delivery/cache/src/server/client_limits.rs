@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_caller_has_a_part_over_all_its_connections() {
+    fn client_limits_span_all_its_connections() {
         let clients = ClientLimitTable::new(&Limits { sending: 16, reading: 1, ..Limits::default() }, 4);
         let first = clients.find("n1");
         let second = clients.find("n1");

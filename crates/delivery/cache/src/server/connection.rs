@@ -89,8 +89,8 @@ impl Host for Authenticator {
             let span = tracing::info_span!("cache_request", client = %address, method = %request.method(), path = request.uri().path());
             async move {
                 Ok::<_, Infallible>(match rejection {
-                    Some(rejection) => rejection.answer(),
-                    None => service.answer(request, &client).await,
+                    Some(rejection) => rejection.into_response(),
+                    None => service.handle(request, &client).await,
                 })
             }
             .instrument(span)

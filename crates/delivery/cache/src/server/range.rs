@@ -51,7 +51,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_are_read_as_http_has_them() {
+    fn ranges_follow_http_semantics() {
         for (text, expected) in [
             ("bytes=0-", RequestedRange::Bytes(0..100)),
             ("bytes=10-19", RequestedRange::Bytes(10..20)),

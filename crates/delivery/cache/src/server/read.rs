@@ -13,7 +13,7 @@ use super::Body;
 use super::client_limits::ClientLimits;
 use super::etag::{matches_if_range, etag, matches_if_none_match, quoted};
 use super::range::{RequestedRange, part};
-use super::response::{HttpResponse, Rejection, answer, text};
+use super::response::{HttpResponse, Rejection, build_response, text};
 use super::route::{Service, Target};
 use crate::blocking_permit::BlockingPermit;
 use crate::directory::{Directory, NarFile, NarInfoResponse};
@@ -44,9 +44,9 @@ impl Service {
                 Ok(text(StatusCode::OK, home))
             }
             Target::Health => Ok(text(StatusCode::OK, "ok\n")),
-            Target::Metrics => Ok(answer(StatusCode::OK, OPENMETRICS, Body::Whole(self.counts.text().into()))),
+            Target::Metrics => Ok(build_response(StatusCode::OK, OPENMETRICS, Body::Whole(self.counts.text().into()))),
             Target::CacheInfo => {
-                Ok(answer(StatusCode::OK, "text/x-nix-cache-info", Body::Whole(self.cache.info.to_string().into())))
+                Ok(build_response(StatusCode::OK, "text/x-nix-cache-info", Body::Whole(self.cache.info.to_string().into())))
             }
             Target::NarInfo(hash) => {
                 let sent = self.narinfo(hash, headers).await?;
@@ -54,7 +54,7 @@ impl Service {
                 let known = matches_if_none_match(headers, &sent.etag);
                 let status = if known { StatusCode::NOT_MODIFIED } else { StatusCode::OK };
                 let body = if known { Bytes::new() } else { sent.text };
-                let mut answer = answer(status, NARINFO, Body::Whole(body));
+                let mut answer = build_response(status, NARINFO, Body::Whole(body));
                 answer.headers_mut().insert(ETAG, sent.etag);
                 Ok(answer)
             }
@@ -73,7 +73,7 @@ impl Service {
                 let found = self.cache.directory.as_ref().map_or(Ok(None), |directory| directory.extra(name))?;
                 let found = found.ok_or_else(|| Rejection::not_found("no such thing"))?;
                 let kind = if name.starts_with("log/") { "text/plain; charset=utf-8" } else { "application/json" };
-                Ok(answer(StatusCode::OK, kind, Body::Whole(found.into())))
+                Ok(build_response(StatusCode::OK, kind, Body::Whole(found.into())))
             }
         }
     }
@@ -132,7 +132,7 @@ impl Service {
             found = Some(blocking(move || store.listing(&path.info)).await?);
         }
         let found = found.ok_or_else(|| Rejection::not_found("no such path, or it came without a listing"))?;
-        Ok(answer(StatusCode::OK, "application/json", Body::Whole(found.into())))
+        Ok(build_response(StatusCode::OK, "application/json", Body::Whole(found.into())))
     }
 
     /// Sends a NAR: from the directory, else from the store, else from other caches. With `ahead`, one thread reads the
@@ -176,7 +176,7 @@ impl Service {
                 Some(size) => {
                     send(name, size, headers, |from, to| Body::Chunks(reader.send(from, to), Some(to - from)))
                 }
-                None => answer(StatusCode::OK, NAR, Body::Chunks(reader.send(0, u64::MAX), None)),
+                None => build_response(StatusCode::OK, NAR, Body::Chunks(reader.send(0, u64::MAX), None)),
             });
         }
         Err(not_found())
@@ -255,16 +255,16 @@ fn send(name: &str, size: u64, headers: &HeaderMap, body: impl FnOnce(u64, u64) 
     // The name of a NAR contains its hash, so the contents for a name never change.
     let tag = quoted(name);
     if matches_if_none_match(headers, &tag) {
-        let mut known = answer(StatusCode::NOT_MODIFIED, NAR, Body::Whole(Bytes::new()));
+        let mut known = build_response(StatusCode::NOT_MODIFIED, NAR, Body::Whole(Bytes::new()));
         known.headers_mut().insert(ETAG, tag);
         return known;
     }
     let range = if matches_if_range(headers, &tag) { headers.get(RANGE).and_then(|range| range.to_str().ok()) } else { None };
     let (mut sent, content_range) = match part(range, size) {
-        RequestedRange::Whole => (answer(StatusCode::OK, NAR, body(0, size)), None),
+        RequestedRange::Whole => (build_response(StatusCode::OK, NAR, body(0, size)), None),
         RequestedRange::Bytes(bytes) => {
             let text = format!("bytes {}-{}/{size}", bytes.start, bytes.end - 1);
-            (answer(StatusCode::PARTIAL_CONTENT, NAR, body(bytes.start, bytes.end)), Some(text))
+            (build_response(StatusCode::PARTIAL_CONTENT, NAR, body(bytes.start, bytes.end)), Some(text))
         }
         RequestedRange::Unsatisfiable => {
             let nothing = text(StatusCode::RANGE_NOT_SATISFIABLE, "there are not so many bytes\n");

@@ -67,7 +67,7 @@ CA: text:sha256:1md7nfiwhigx1741y6n0cf0gcznbhhh2d6i5mkrmjhyp6f8389my
     }
 
     #[test]
-    fn what_is_signed_does_not_change() {
+    fn signed_fields_are_immutable() {
         for change in [
             |info: &mut NarInfo| info.nar_hash = Hash::of(b""),
             |info: &mut NarInfo| info.nar_size += 1,

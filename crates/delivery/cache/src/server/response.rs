@@ -51,7 +51,7 @@ impl Rejection {
         Self::new(status, error.to_string())
     }
 
-    pub(super) fn answer(self) -> HttpResponse {
+    pub(super) fn into_response(self) -> HttpResponse {
         let mut answer = text(self.status, format!("{}\n", self.message));
         let headers = answer.headers_mut();
         if self.status == StatusCode::UNAUTHORIZED {
@@ -86,10 +86,10 @@ impl From<io::Error> for Rejection {
 
 /// Returns a response with a message for people.
 pub(super) fn text(status: StatusCode, text: impl Into<Bytes>) -> HttpResponse {
-    answer(status, "text/plain; charset=utf-8", Body::Whole(text.into()))
+    build_response(status, "text/plain; charset=utf-8", Body::Whole(text.into()))
 }
 
-pub(super) fn answer(status: StatusCode, kind: &'static str, body: Body) -> HttpResponse {
+pub(super) fn build_response(status: StatusCode, kind: &'static str, body: Body) -> HttpResponse {
     let mut answer = Response::new(body);
     *answer.status_mut() = status;
     answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));

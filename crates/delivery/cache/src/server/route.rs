@@ -117,7 +117,7 @@ impl Service {
     }
 
     /// Answers a request. Errors become answers as well.
-    pub(super) async fn answer(&self, request: Request<Incoming>, client: &ClientLimits) -> HttpResponse {
+    pub(super) async fn handle(&self, request: Request<Incoming>, client: &ClientLimits) -> HttpResponse {
         let (head, body) = request.into_parts();
         let target = Target::of(head.uri.path(), head.uri.query());
         let result = match &target {
@@ -144,7 +144,7 @@ impl Service {
             } else {
                 tracing::debug!(path = head.uri.path(), status = rejection.status.as_u16(), "{}", rejection.message);
             }
-            rejection.answer()
+            rejection.into_response()
         });
         self.counts.add(&head.method, target.as_ref(), answer.status());
         if head.method == Method::HEAD {
@@ -177,7 +177,7 @@ mod tests {
     const HASH: &str = "q21fflpvcd8pl7zsyj2437gljcpv3g8m";
 
     #[test]
-    fn names_are_told_apart() {
+    fn request_paths_are_routed() {
         let hash: PathHash = HASH.parse().unwrap();
         assert_eq!(Target::of("/nix-cache-info", None), Some(Target::CacheInfo));
         assert_eq!(Target::of(&format!("/{HASH}.narinfo"), None), Some(Target::NarInfo(hash)));
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_leads_elsewhere() {
+    fn path_traversal_is_rejected() {
         for path in [
             "",
             "x",

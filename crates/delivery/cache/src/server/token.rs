@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_comes_in_two_forms() {
+    fn bearer_and_basic_auth_are_accepted() {
         let tokens = Tokens::read("# of the builders\nsecret\n\n");
         let admits = |text: &str| {
             let headers = [(AUTHORIZATION, text.parse().unwrap())].into_iter().collect();

@@ -240,7 +240,7 @@ printf '}'
     }
 
     #[tokio::test]
-    async fn one_that_leaves_takes_nobody_s_answer_along() {
+    async fn cancelled_caller_does_not_cancel_the_batch() {
         let directory = tempfile::tempdir().unwrap();
         let nix = fake_nix(directory.path());
         let path_info = |number: u32| {

@@ -4,7 +4,7 @@ use tempfile::tempdir;
 use crate::serving::{SamplePath, TestServer, client, noise};
 
 #[tokio::test]
-async fn a_damaged_file_is_never_served_as_whole() {
+async fn corrupt_file_is_never_served_completely() {
     let temp_dir = tempdir().unwrap();
     let serving = TestServer::directory(temp_dir.path(), &StoreDir::default()).await;
     for (number, length) in [(1, 100), (2, 256 << 10), (3, 3 << 20)] {
@@ -31,7 +31,7 @@ async fn a_damaged_file_is_never_served_as_whole() {
 }
 
 #[tokio::test]
-async fn a_damaged_narinfo_is_the_server_s_fault() {
+async fn corrupt_narinfo_is_a_server_error() {
     let temp_dir = tempdir().unwrap();
     let serving = TestServer::directory(temp_dir.path(), &StoreDir::default()).await;
     let path = SamplePath::new(1, b"one", &[]);
@@ -46,7 +46,7 @@ async fn a_damaged_narinfo_is_the_server_s_fault() {
 }
 
 #[tokio::test]
-async fn parts_and_heads_are_as_http_has_them() {
+async fn range_and_head_requests_follow_http_semantics() {
     let temp_dir = tempdir().unwrap();
     let serving = TestServer::directory(temp_dir.path(), &StoreDir::default()).await;
     let path = SamplePath::new(1, &noise(1, 1 << 20), &[]);

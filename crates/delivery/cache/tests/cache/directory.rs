@@ -12,7 +12,7 @@ fn collection(roots: Option<&[&SamplePath]>, older_than: Duration) -> GcOptions 
 }
 
 #[tokio::test]
-async fn what_no_root_reaches_goes_and_nothing_else() {
+async fn gc_deletes_exactly_the_unreachable_paths() {
     let temp_dir = tempdir().unwrap();
     let paths: Vec<SamplePath> = {
         let a = SamplePath::new(1, b"a", &[]);
@@ -46,7 +46,7 @@ async fn what_no_root_reaches_goes_and_nothing_else() {
 }
 
 #[test]
-fn nothing_goes_while_a_narinfo_cannot_be_read() {
+fn unreadable_narinfo_aborts_gc() {
     let temp_dir = tempdir().unwrap();
     let kept = directory(temp_dir.path(), &StoreDir::default());
     let needed = SamplePath::new(1, b"needed", &[]);
@@ -65,7 +65,7 @@ fn nothing_goes_while_a_narinfo_cannot_be_read() {
 }
 
 #[tokio::test]
-async fn age_alone_keeps_what_the_young_need() {
+async fn gc_by_age_keeps_references_of_recent_paths() {
     let temp_dir = tempdir().unwrap();
     let kept = directory(temp_dir.path(), &StoreDir::default());
     let old = SamplePath::new(1, b"old", &[]);
@@ -86,7 +86,7 @@ async fn age_alone_keeps_what_the_young_need() {
 }
 
 #[tokio::test]
-async fn a_client_gets_to_the_end_of_what_is_collected_meanwhile() {
+async fn download_survives_concurrent_gc() {
     let temp_dir = tempdir().unwrap();
     let path = SamplePath::new(1, &noise(1, 20 << 20), &[]);
     let serving = TestServer::directory(temp_dir.path(), &StoreDir::default()).await;

@@ -94,7 +94,7 @@ async fn origin(size: usize) -> (TestServer, SamplePath, Vec<PublicKey>, TempDir
 }
 
 #[tokio::test]
-async fn one_node_gets_it_from_elsewhere_and_the_others_from_each_other() {
+async fn one_node_fetches_upstream_and_the_rest_from_peers() {
     let (origin, path, trusted, _temp_dir) = origin(2 << 20).await;
     let (counted, sent) = between(&origin.url, None).await;
     let first = Node::start("n1", &[], &[&counted], &trusted).await;
@@ -146,7 +146,7 @@ pub(crate) async fn fake_peer(answer: impl Fn(&str) -> Option<Vec<u8>> + Send + 
 }
 
 #[tokio::test]
-async fn one_that_lies_is_passed_over_and_told_of() {
+async fn malicious_peer_is_skipped_and_reported() {
     let (origin, path, trusted, _temp_dir) = origin(300_000).await;
     let narinfo = path.info.to_string();
     let mut file = path.file.clone();
@@ -168,7 +168,7 @@ async fn one_that_lies_is_passed_over_and_told_of() {
 }
 
 #[tokio::test]
-async fn one_that_hangs_is_passed_over() {
+async fn unresponsive_peer_is_skipped() {
     let (origin, path, trusted, _temp_dir) = origin(300_000).await;
     let requests = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&requests);
@@ -189,7 +189,7 @@ async fn one_that_hangs_is_passed_over() {
 }
 
 #[tokio::test]
-async fn one_that_has_too_much_to_do_is_asked_again_and_nobody_else_is() {
+async fn busy_peer_is_retried_without_failover() {
     let (origin, path, trusted, _temp_dir) = origin(8 << 20).await;
     let limits = Limits { sending: 1, ..Limits::default() };
     let first = Node::limited("n1", &[], &[&origin.url], &trusted, limits).await;

@@ -63,7 +63,7 @@ pub(crate) async fn between(url: &str, cut_after: Option<u64>) -> (String, Arc<A
 }
 
 #[tokio::test]
-async fn what_others_have_comes_through_and_stays() {
+async fn upstream_paths_are_proxied_and_cached() {
     let origin_dir = tempdir().unwrap();
     let temp_dir = tempdir().unwrap();
     let (secret, trusted) = key();
@@ -85,7 +85,7 @@ async fn what_others_have_comes_through_and_stays() {
 }
 
 #[tokio::test]
-async fn many_who_ask_at_once_are_one_request() {
+async fn concurrent_requests_are_coalesced() {
     let origin_dir = tempdir().unwrap();
     let temp_dir = tempdir().unwrap();
     let (secret, trusted) = key();
@@ -113,7 +113,7 @@ async fn many_who_ask_at_once_are_one_request() {
 }
 
 #[tokio::test]
-async fn a_source_that_lies_or_ends_early_is_replaced_by_the_next() {
+async fn forged_or_truncated_download_fails_over() {
     let (secret, trusted) = key();
     let path = SamplePath::new(1, &noise(1, 3 << 20), &[]).signed(&secret);
     let good_dir = tempdir().unwrap();
@@ -186,7 +186,7 @@ async fn a_source_cannot_say_afterwards_that_a_path_is_larger() {
 }
 
 #[tokio::test]
-async fn a_source_that_has_it_in_a_form_that_is_not_read_is_passed_over() {
+async fn source_with_unsupported_compression_is_skipped() {
     let (secret, trusted) = key();
     let path = SamplePath::new(1, &noise(1, 1000), &[]).signed(&secret);
     let mut other = path.info.clone();
@@ -213,7 +213,7 @@ async fn a_source_that_has_it_in_a_form_that_is_not_read_is_passed_over() {
 }
 
 #[tokio::test]
-async fn that_it_cannot_be_kept_here_is_no_source_s_fault() {
+async fn local_write_error_is_not_blamed_on_the_source() {
     let origin_dir = tempdir().unwrap();
     let temp_dir = tempdir().unwrap();
     let (secret, trusted) = key();
@@ -234,7 +234,7 @@ async fn that_it_cannot_be_kept_here_is_no_source_s_fault() {
 }
 
 #[tokio::test]
-async fn nodes_get_it_from_each_other() {
+async fn nodes_fetch_from_peers() {
     const NODES: usize = 16;
     let (secret, trusted) = key();
     let origin_dir = tempdir().unwrap();

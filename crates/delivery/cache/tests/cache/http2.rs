@@ -6,7 +6,7 @@ use tempfile::tempdir;
 use crate::serving::{SamplePath, TestServer, TOKEN, cache, certificates, directory, noise};
 
 #[tokio::test]
-async fn one_connection_of_http_2_has_all_that_clients_ask_at_once() {
+async fn http2_multiplexes_concurrent_requests() {
     let temp_dir = tempdir().unwrap();
     let [ca, chain, key] = certificates();
     let security = Security::Certificate(certificate_config(&chain, &key).unwrap());

@@ -27,7 +27,7 @@ fn filled() -> (TempDir, SamplePath, SamplePath) {
 }
 
 #[tokio::test]
-async fn a_client_of_http_2_that_is_gone_without_a_word_loses_its_connection() {
+async fn unresponsive_http2_client_is_disconnected() {
     let [ca, chain, key] = certificates();
     let security = Security::Certificate(certificate_config(&chain, &key).unwrap());
     let mut served = cache(None);
@@ -46,7 +46,7 @@ async fn a_client_of_http_2_that_is_gone_without_a_word_loses_its_connection() {
 }
 
 #[tokio::test]
-async fn a_stream_of_which_nothing_is_taken_holds_no_thread() {
+async fn stalled_stream_holds_no_thread() {
     let (temp_dir, large, small) = filled();
     let [ca, chain, key] = certificates();
     let security = Security::Certificate(certificate_config(&chain, &key).unwrap());
@@ -74,7 +74,7 @@ async fn a_stream_of_which_nothing_is_taken_holds_no_thread() {
 }
 
 #[tokio::test]
-async fn whoever_comes_while_all_threads_wait_for_clients_waits_for_a_turn() {
+async fn requests_queue_while_all_reader_threads_are_busy() {
     let (temp_dir, large, small) = filled();
     let mut served = cache(Some(directory(temp_dir.path(), &StoreDir::default())));
     served.limits.reading = 1;
@@ -89,7 +89,7 @@ async fn whoever_comes_while_all_threads_wait_for_clients_waits_for_a_turn() {
 }
 
 #[tokio::test]
-async fn whoever_takes_nothing_holds_only_its_own_threads() {
+async fn stalled_client_holds_only_its_own_threads() {
     let (temp_dir, large, small) = filled();
     let mut served = cache(Some(directory(temp_dir.path(), &StoreDir::default())));
     served.limits.reading = 4;

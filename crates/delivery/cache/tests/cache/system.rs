@@ -103,7 +103,7 @@ async fn nix_copies_to_a_directory_and_back() {
 }
 
 #[tokio::test]
-async fn a_push_brings_all_and_nix_takes_it() {
+async fn pushed_closure_is_substitutable() {
     let nix = RealNix::find().await;
     let temp_dir = nix.path("cache");
     let serving = TestServer::directory(&temp_dir, &nix.dir()).await;

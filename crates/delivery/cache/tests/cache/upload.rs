@@ -8,7 +8,7 @@ use tokio::net::TcpStream;
 use crate::serving::{SamplePath, TestServer, TOKEN, cache, client, directory, key, noise};
 
 #[tokio::test]
-async fn a_path_is_there_when_all_of_it_is() {
+async fn path_is_published_only_when_complete() {
     let temp_dir = tempdir().unwrap();
     let serving = TestServer::directory(temp_dir.path(), &StoreDir::default()).await;
     let below = SamplePath::new(1, &noise(1, 300_000), &[]);
@@ -62,7 +62,7 @@ async fn a_published_path_is_not_replaced() {
 }
 
 #[tokio::test]
-async fn what_is_not_true_is_not_taken() {
+async fn inconsistent_uploads_are_rejected() {
     let temp_dir = tempdir().unwrap();
     let serving = TestServer::directory(temp_dir.path(), &StoreDir::default()).await;
     let path = SamplePath::new(1, &noise(1, 10_000), &[]);
@@ -128,7 +128,7 @@ async fn uploads_need_a_token_and_a_signature_that_is_trusted() {
 }
 
 #[tokio::test]
-async fn what_is_too_large_or_too_slow_is_not_taken() {
+async fn oversized_and_stalled_uploads_are_rejected() {
     let temp_dir = tempdir().unwrap();
     let mut served = cache(Some(directory(temp_dir.path(), &StoreDir::default())));
     served.limits.max_nar_size = 50_000;
@@ -150,7 +150,7 @@ async fn what_is_too_large_or_too_slow_is_not_taken() {
 }
 
 #[tokio::test]
-async fn what_is_small_may_come_slowly_too() {
+async fn small_files_may_be_uploaded_slowly() {
     let temp_dir = tempdir().unwrap();
     let mut served = cache(Some(directory(temp_dir.path(), &StoreDir::default())));
     served.limits.stall_timeout = Duration::from_millis(1500);
@@ -168,7 +168,7 @@ async fn what_is_small_may_come_slowly_too() {
 }
 
 #[tokio::test]
-async fn two_may_upload_the_same_at_once() {
+async fn concurrent_identical_uploads_succeed() {
     let temp_dir = tempdir().unwrap();
     let serving = TestServer::directory(temp_dir.path(), &StoreDir::default()).await;
     let path = SamplePath::new(1, b"one", &[]);
@@ -195,7 +195,7 @@ async fn begin(serving: &TestServer, path: &SamplePath) -> TcpStream {
 }
 
 #[tokio::test]
-async fn an_upload_that_is_cut_off_leaves_nothing() {
+async fn interrupted_upload_leaves_no_files() {
     let temp_dir = tempdir().unwrap();
     let serving = TestServer::directory(temp_dir.path(), &StoreDir::default()).await;
     let path = SamplePath::new(1, &noise(1, 1_000_000), &[]);

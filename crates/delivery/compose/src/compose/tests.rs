@@ -37,7 +37,7 @@ fn code(starlark: &str) -> String {
 }
 
 #[test]
-fn the_ten_projects_have_these_declarations() {
+fn sample_projects_match_their_snapshots() {
     let projects = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../tests/system/compose")).unwrap();
     for project in projects.map(Result::unwrap) {
         let name = project.file_name().into_string().unwrap();
@@ -48,7 +48,7 @@ fn the_ten_projects_have_these_declarations() {
 }
 
 #[test]
-fn keys_are_carried_over_or_noted() {
+fn keys_are_converted_or_noted() {
     for (keys, expected) in [
         ("volumes: ['/var/log:/log:ro']", r#""/log": node_path("/var/log")"#),
         ("devices: [/dev/fuse]", r#"user = "root""#),

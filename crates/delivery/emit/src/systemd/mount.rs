@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn is_called_by_its_directory() {
+    fn mount_unit_is_named_after_its_path() {
         assert_eq!(name("/var/lib/db-0/data"), "var-lib-db\\x2d0-data.mount");
     }
 }

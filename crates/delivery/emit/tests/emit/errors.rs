@@ -47,7 +47,7 @@ fn characters_that_systemd_would_ignore_the_variable_for() {
 }
 
 #[test]
-fn references_to_nothing() {
+fn dangling_references() {
     let message = web_error(|unit| unit.run = exec(&["web", "$PORT_HTPP"]));
     assert_snapshot!(message, @"argument 1 of service web: unknown variable $PORT_HTPP");
     let message = web_error(|unit| drop(unit.env.insert("GREETING".into(), "$PLAIN".into())));
@@ -77,7 +77,7 @@ fn a_working_directory_that_only_agents_create() {
 }
 
 #[test]
-fn options_that_are_none() {
+fn invalid_options() {
     let of_base = |option: &str, value: serde_json::Value| {
         refused(Target::Nix, |spec| {
             let base = spec.bases.values_mut().next().expect("there is a base");
@@ -97,7 +97,7 @@ fn nix(package: &str, program: &str) -> Run {
 }
 
 #[test]
-fn packages_that_are_none() {
+fn invalid_packages() {
     let of_cow = |target, package: &str, command: &str| {
         refused(target, |spec| {
             spec.services.retain(|name, _| *name == "cow");
@@ -119,7 +119,7 @@ fn a_path_within_a_package_needs_the_nix_target() {
 }
 
 #[test]
-fn plans_that_do_not_fit() {
+fn inconsistent_node_configs() {
     let spec = shop(true);
     let mut odd = plans(&spec);
     odd[0].address = "10.0.0.1\nEvil=1".into();
@@ -138,7 +138,7 @@ fn plans_that_do_not_fit() {
 }
 
 #[test]
-fn files_that_cannot_be_known_and_secrets_that_nothing_could_be_given() {
+fn runtime_only_files_and_unsupported_secrets() {
     let of_web = |target: Target, content: FileContent, run: Option<Run>| {
         refused(target, |spec| {
             let file = ConfigFile { content: content.clone(), mode: FileMode::DEFAULT, reload: None };

@@ -58,7 +58,7 @@ fn the_old_revision_of_a_rollout_has_a_file_of_its_own() {
 }
 
 #[test]
-fn the_manifest_is_the_plan() {
+fn manifest_is_the_node_config() {
     let spec = shop(true);
     let plans = plans(&spec);
     let tree = emit(Target::Nix, &spec, &plans).expect("the shop can be written");

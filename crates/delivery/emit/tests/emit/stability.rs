@@ -19,7 +19,7 @@ fn with_more_memory(spec: &Spec, service: &str) -> Spec {
 }
 
 #[test]
-fn twice_is_the_same() {
+fn output_is_deterministic() {
     for target in Target::ALL {
         let again = |_| {
             let spec = shop(target == Target::Nix);
@@ -31,7 +31,7 @@ fn twice_is_the_same() {
 }
 
 #[test]
-fn parts_make_the_whole_whatever_their_order() {
+fn output_is_independent_of_emit_order() {
     for target in Target::ALL {
         let spec = shop(target == Target::Nix);
         let plans = plans(&spec);

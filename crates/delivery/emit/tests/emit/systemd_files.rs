@@ -144,7 +144,7 @@ proptest! {
 }
 
 #[test]
-fn a_secret_is_named_by_the_place_where_it_is_and_nothing_else() {
+fn secrets_are_referenced_by_path_only() {
     let (mut spec, mut plans) = one(&Default::default(), &[]);
     let secret = "key".parse().expect("a name");
     let unit = &mut spec.services.get_mut("s").expect("it is declared").unit;
@@ -168,7 +168,7 @@ mod system {
     use super::*;
 
     #[test]
-    fn systemd_finds_no_fault() {
+    fn systemd_analyze_accepts_the_units() {
         require::program("systemd-analyze");
         let directory = tempfile::TempDir::new().expect("a directory for the test");
         let tree = emitted(Target::Systemd);

@@ -58,12 +58,12 @@ impl Host for GitHost {
         Some(hyper::service::service_fn(move |request| -> BoxFuture<'static, Result<HttpResponse, Infallible>> {
             let endpoint = Arc::clone(&endpoint);
             let slot = Arc::clone(&slot);
-            Box::pin(async move { Ok(answer(&endpoint, &slot, request).await) })
+            Box::pin(async move { Ok(handle(&endpoint, &slot, request).await) })
         }))
     }
 }
 
-async fn answer(endpoint: &Endpoint, slot: &ConnectionSlot, request: Request<Incoming>) -> HttpResponse {
+async fn handle(endpoint: &Endpoint, slot: &ConnectionSlot, request: Request<Incoming>) -> HttpResponse {
     let (head, body) = request.into_parts();
     let hook = head
         .uri

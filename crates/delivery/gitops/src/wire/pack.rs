@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pack_is_copied_to_its_end_however_it_is_cut_up() {
+    fn pack_is_copied_regardless_of_chunking() {
         let pack =
             pack(&[entry(3, 5, &[], b"hello"), entry(3, 0, &[], b""), entry(3, 200_000, &[], &[0; 200_000]), delta(9)]);
         for piece in [1, 7, 1 << 20] {
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pack_that_explodes_is_refused() {
+    fn pack_bomb_is_rejected() {
         assert!(rejection(&pack(&[delta(1 << 40)])).contains("sent as a delta has 1048576 MiB"));
         assert!(rejection(&pack(&vec![delta(MAX_DELTA_SIZE); 12])).contains("deltas explode"));
         assert!(rejection(&pack(&[entry(3, 1 << 30, &[], b"")])).contains("a file has 1024 MiB"));

@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_without_end_is_refused() {
+    fn unbounded_request_is_rejected() {
         let one = "1".repeat(40);
         assert!(read(&vec![format!("shallow {one}"); 200]).unwrap_err().to_string().contains("at most 100"));
         let branches: Vec<String> = (0..200).map(|number| format!("{ZERO_ID} {one} refs/heads/b{number}")).collect();

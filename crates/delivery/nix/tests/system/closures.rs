@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::project::{Project, derivation, nix, program};
 
 #[test]
-fn a_node_fetches_only_what_is_signed_and_keeps_it_by_a_link() {
+fn node_substitutes_only_signed_paths_and_adds_a_gc_root() {
     let project = Project::new();
     let path = project.service(nix(json!({"name": "web", "text": derivation("web", "signed")}))).unwrap();
     let path = path.to_str().unwrap().parse().unwrap();
@@ -66,7 +66,7 @@ fn a_node_fetches_only_what_is_signed_and_keeps_it_by_a_link() {
 }
 
 #[test]
-fn only_paths_that_are_named_by_their_contents_are_taken_from_a_stranger() {
+fn only_content_addressed_paths_are_imported_from_untrusted_stores() {
     let project = Project::new();
     let built = project.service(nix(json!({"name": "web", "text": derivation("web", "honest")}))).unwrap();
     let built = [built.to_str().unwrap().parse().unwrap()];

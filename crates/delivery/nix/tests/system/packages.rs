@@ -35,7 +35,7 @@ fn packages_come_from_files_texts_flakes_and_nixpkgs() {
 }
 
 #[test]
-fn mistakes_are_told_in_the_words_of_nix() {
+fn nix_errors_are_passed_through() {
     let project = Project::new();
     let fails = |package: Value| project.service(nix(package)).expect_err("it is no good");
     let text = |text: &str| json!({"name": "web", "text": text});
@@ -57,7 +57,7 @@ fn mistakes_are_told_in_the_words_of_nix() {
 }
 
 #[test]
-fn one_that_fails_keeps_none_of_the_others() {
+fn failed_build_does_not_block_the_others() {
     let project = Project::new();
     let good = nix(json!({"name": "web", "text": derivation("web", "good")}));
     let mut both = spec(&json!({"bad": nix(json!({"name": "bad", "text": "throw \"no\""})), "web": good}), &json!({}));
@@ -67,7 +67,7 @@ fn one_that_fails_keeps_none_of_the_others() {
 }
 
 #[test]
-fn what_depends_on_more_than_files_is_asked_for_each_time() {
+fn impure_expressions_are_not_cached() {
     let project = Project::new();
     let cached = |text: &str| {
         let fresh = || spec(&json!({"web": nix(json!({"name": "web", "text": text}))}), &json!({}));
@@ -84,7 +84,7 @@ fn what_depends_on_more_than_files_is_asked_for_each_time() {
 }
 
 #[test]
-fn lines_are_passed_on_while_it_is_built() {
+fn build_output_is_streamed() {
     let project = Project::new();
     let text = derivation("web", "x").replace("mkdir", "echo compiling >&2; mkdir");
     let mut wanted = spec(&json!({"web": nix(json!({"name": "web", "text": text}))}), &json!({}));

@@ -71,7 +71,7 @@ impl SeedSources {
 }
 
 fn read(path: &Path) -> io::Result<Option<Seed>> {
-    let seed = read_small(path, Seed::LARGEST)?.map(|json| Seed::parse(&json).map_err(io::Error::other));
+    let seed = read_small(path, Seed::MAX_SIZE)?.map(|json| Seed::parse(&json).map_err(io::Error::other));
     seed.transpose().context(format_args!("use the seed {}", path.display()))
 }
 
@@ -79,7 +79,7 @@ async fn fetch(url: &str) -> io::Result<Seed> {
     let http = Http::new(HttpOptions::default(), None).client();
     let get = async {
         let answer = http.get(format!("{url}{}", SeedDirectory::JSON)).timeout(TIMEOUT).send().await?;
-        read_body(answer.error_for_status()?, Seed::LARGEST).await
+        read_body(answer.error_for_status()?, Seed::MAX_SIZE).await
     };
     // The URL is a secret.
     let json = get.await.map_err(|error| io::Error::other(error.without_url()))?;

@@ -60,7 +60,7 @@ impl Program {
 
 /// The state of a machine before anything is installed or replaced.
 #[derive(Debug, Clone, Default)]
-pub struct Survey {
+pub struct HostFacts {
     /// The first part of its host name.
     pub host_name: String,
     /// Its addresses, without those of loopback, links and bridges of containers.
@@ -99,7 +99,7 @@ pub struct Survey {
     pub is_upgrading: bool,
 }
 
-impl Survey {
+impl HostFacts {
     /// Looks at a machine, and changes nothing.
     ///
     /// # Errors
@@ -188,7 +188,7 @@ mod tests {
     fn an_address_is_chosen_only_if_there_is_no_doubt() {
         let choose = |all: &[&str]| {
             let facts =
-                Survey { addresses: all.iter().map(|one| one.parse().unwrap()).collect(), ..Survey::default() };
+                HostFacts { addresses: all.iter().map(|one| one.parse().unwrap()).collect(), ..HostFacts::default() };
             facts.address().map(|address| address.to_string())
         };
         assert_eq!(choose(&["203.0.113.9", "10.0.0.2", "2001:db8::1"]).as_deref(), Some("10.0.0.2"));

@@ -12,7 +12,7 @@ mod unit;
 pub use self::plan::{FirstStart, Installation, Step};
 pub use self::replace::Replacement;
 pub use self::shell::{InvalidSshUrl, Shell, SshTarget};
-pub use self::host_facts::{Program, Survey};
+pub use self::host_facts::{Program, HostFacts};
 pub use self::unit::Unit;
 
 /// The path of the installed program.

@@ -5,7 +5,7 @@ use icefield_pki::JoinToken;
 use icefield_spec::Name;
 
 use super::unit::{SERVER_USER, first_start_file};
-use super::{AGENT_DATA, PACKAGED, PROGRAM, Program, SERVER_DATA, Shell, Survey, Unit, nixos};
+use super::{AGENT_DATA, PACKAGED, PROGRAM, Program, SERVER_DATA, Shell, HostFacts, Unit, nixos};
 
 /// The time that a server or an agent has to join, in seconds.
 const JOIN_TIMEOUT_SECS: u32 = 120;
@@ -65,7 +65,7 @@ pub enum FirstStart {
 
 impl Installation {
     /// Returns the steps for a machine in the state `facts`; none if it runs all of this already.
-    pub fn steps(&self, facts: &Survey) -> Vec<Step> {
+    pub fn steps(&self, facts: &HostFacts) -> Vec<Step> {
         let is_same = |hash: &Option<String>| hash.as_ref() == Some(&self.program.sha256);
         // A program of a package manager is used where it is, so that upgrades of the package reach it.
         let path = if is_same(&facts.packaged) && facts.installed.is_none() { PACKAGED } else { PROGRAM };

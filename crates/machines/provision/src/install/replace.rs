@@ -77,7 +77,7 @@ impl Replacement {
     ///
     /// # Errors
     /// The machine cannot be reached, or a step fails.
-    pub fn go_back(&self) -> io::Result<()> {
+    pub fn roll_back(&self) -> io::Result<()> {
         self.shell.run(&format!("systemctl stop {TIMER}.timer 2>/dev/null || true\n{}", self.undo())).map(drop)
     }
 

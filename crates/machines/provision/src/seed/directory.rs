@@ -63,8 +63,8 @@ impl SeedDirectory {
     /// The seed is too large, there is one of this name already, or a file cannot be written.
     pub fn write(&self, name: &str, seed: &Seed, url: Option<&str>) -> io::Result<()> {
         let json = seed.to_json();
-        if json.len() > Seed::LARGEST {
-            return Err(io::Error::other(format!("a seed has at most {} bytes; use fewer SSH keys", Seed::LARGEST)));
+        if json.len() > Seed::MAX_SIZE {
+            return Err(io::Error::other(format!("a seed has at most {} bytes; use fewer SSH keys", Seed::MAX_SIZE)));
         }
         let write = || {
             DirBuilder::new().recursive(true).mode(0o700).create(&self.path)?;
@@ -120,7 +120,7 @@ impl SeedDirectory {
     /// It cannot be read, or is not valid.
     pub fn read(&self, name: &str) -> io::Result<Option<Seed>> {
         let path = self.path.join(name).join(Self::JSON);
-        let seed = read_small(&path, Seed::LARGEST)?.map(|json| Seed::parse(&json).map_err(io::Error::other));
+        let seed = read_small(&path, Seed::MAX_SIZE)?.map(|json| Seed::parse(&json).map_err(io::Error::other));
         seed.transpose().context(format_args!("use {}", path.display()))
     }
 

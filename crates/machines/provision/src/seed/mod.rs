@@ -90,7 +90,7 @@ pub enum InvalidSeed {
 
 impl Seed {
     /// The largest size of a seed, in bytes.
-    pub const LARGEST: usize = 64 << 10;
+    pub const MAX_SIZE: usize = 64 << 10;
     const ID_BYTES: usize = 16;
 
     /// Creates a seed with a new id. One for a named `node` also gets a new host key.

@@ -139,7 +139,7 @@ mod tests {
     use crate::seed::tests::sample;
 
     #[test]
-    fn a_seed_is_spent_by_joining_and_not_by_reading() {
+    fn seed_is_consumed_by_joining_not_by_reading() {
         let home = tempfile::tempdir().unwrap();
         let directory = SeedDirectory::new(home.path());
         let own = sample(Some("web-1"), b"a");

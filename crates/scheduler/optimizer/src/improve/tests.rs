@@ -80,7 +80,7 @@ proptest! {
 }
 
 #[test]
-fn places_all_where_that_takes_making_room() {
+fn places_all_replicas_when_that_requires_repacking() {
     // The replicas that need 3 and 1 are on one node, so neither node has room for the one that needs 4.
     let problem = tight([4, 3, 2, 1]);
     let improved = found(&problem, &[None, Some(0), Some(1), Some(0)], &effort(1, 1, 20_000));
@@ -89,7 +89,7 @@ fn places_all_where_that_takes_making_room() {
 }
 
 #[test]
-fn what_matters_less_gives_way() {
+fn less_important_replicas_are_displaced() {
     let problem = tight([5, 5, 3, 2]);
     let improved = found(&problem, &[None, None, Some(0), Some(1)], &effort(1, 1, 20_000));
     assert_eq!(improved.cost.unplaced, 9 + 4);

@@ -147,7 +147,7 @@ mod tests {
     use crate::examples::{solved, three, with};
 
     #[test]
-    fn lower_priorities_give_way_at_the_least_cost() {
+    fn lower_priorities_are_preempted_at_minimum_cost() {
         let mut fleet = three();
         let sized = |priority, count: u32, cpu| {
             with(|demand| {

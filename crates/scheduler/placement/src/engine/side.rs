@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stands_beside_a_services_own_is_spread_by_itself() {
+    fn parallel_replica_set_is_spread_independently() {
         let mut fleet = three();
         // All of the service's own replicas are in zone a, as if there had been no other zone when they were placed.
         for (replica, node) in [("web/0", "n1"), ("web/1", "n1"), ("web/2", "n2"), ("web/3", "n2")] {

@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn tied_replicas_keep_their_place_on_a_lost_node() {
+    fn pinned_replicas_stay_assigned_to_a_lost_node() {
         let mut fleet = three();
         let pinned = |db: &mut crate::Demand| {
             db.indexes = [0, 1, 2].map(ReplicaIndex::new).into();

@@ -65,7 +65,7 @@ mod tests {
     use crate::fleet::name;
 
     #[test]
-    fn a_service_follows_another() {
+    fn affinity_colocates_services() {
         let mut fleet = three();
         let near = |label: &str| vec![Affinity { service: name("store"), label: label.into() }];
         fleet.add_service(
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_kept_with_itself_is_all_in_one_domain() {
+    fn self_affinity_keeps_a_service_in_one_domain() {
         let mut fleet = three();
         fleet.add_service(
             "job",

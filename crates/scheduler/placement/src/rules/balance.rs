@@ -71,7 +71,7 @@ mod tests {
     use crate::{Balance, Weight};
 
     #[test]
-    fn what_is_left_stays_useful() {
+    fn free_resources_stay_balanced() {
         let mut fleet = three();
         fleet.host("n2").memory = Bytes::new(2 << 30);
         fleet.add_service(

@@ -156,7 +156,7 @@ mod tests {
     use crate::examples::{counts, prefer, solved, three, with};
 
     #[test]
-    fn no_domain_runs_ahead() {
+    fn max_skew_is_enforced() {
         let mut fleet = three();
         let mut web = with(|web| {
             web.indexes = ReplicaIndex::first(6).collect();

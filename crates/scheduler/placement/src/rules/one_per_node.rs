@@ -53,7 +53,7 @@ mod tests {
     use crate::fleet::demand;
 
     #[test]
-    fn the_fourth_of_three_nodes() {
+    fn fourth_replica_does_not_fit_on_three_nodes() {
         let mut fleet = three();
         let mut single = demand(4);
         single.one_per_node = true;

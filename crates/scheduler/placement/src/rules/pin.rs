@@ -46,7 +46,7 @@ mod tests {
     use crate::fleet::name;
 
     #[test]
-    fn a_tied_replica_waits_for_its_node() {
+    fn pinned_replica_waits_for_its_node() {
         let mut fleet = three();
         fleet.add_service(
             "db",

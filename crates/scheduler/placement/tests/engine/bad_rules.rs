@@ -76,7 +76,7 @@ fn a_replica_that_is_larger_than_any_node() {
 }
 
 #[test]
-fn services_that_are_kept_with_each_other_in_a_ring() {
+fn affinity_cycle() {
     let mut fleet = three();
     let near = |other: &str| vec![Affinity { service: name(other), label: "zone".into() }];
     for (service, other) in [("a", "b"), ("b", "c"), ("c", "a")] {
@@ -99,7 +99,7 @@ fn services_that_are_kept_with_each_other_in_a_ring() {
 }
 
 #[test]
-fn a_service_that_is_kept_from_itself_and_with_itself() {
+fn self_affinity_with_self_anti_affinity() {
     let mut fleet = three();
     let own = vec![Affinity { service: name("web"), label: "zone".into() }];
     let web = with(|web| {
@@ -147,7 +147,7 @@ fn quotas_of_nothing_and_of_everything() {
 }
 
 #[test]
-fn what_moves_finds_nothing_free() {
+fn moving_replica_without_free_capacity() {
     let mut fleet = three();
     fleet.objective.transient.extend(["memory".into(), "nothing".into()]);
     fleet.add_service("web", [with(|web| web.memory = Bytes::new(8 << 30))]);
@@ -191,7 +191,7 @@ fn extreme_weights() {
 }
 
 #[test]
-fn ties_to_nodes_that_are_not_there() {
+fn pins_to_unknown_nodes() {
     let mut fleet = three();
     fleet.add_service(
         "db",

@@ -93,7 +93,7 @@ proptest! {
 
     /// For a while, all demands of a service but the first are for replicas beside its own.
     #[test]
-    fn what_comes_to_stand_beside_others_leaves_no_trace(fleet in fleet()) {
+    fn parallel_replica_set_leaves_no_trace(fleet in fleet()) {
         let mut engine = fleet.engine();
         engine.solve();
         let mut accompanied = fleet.clone();

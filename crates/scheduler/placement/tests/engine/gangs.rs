@@ -39,7 +39,7 @@ fn solved(fleet: &Fleet) -> Fleet {
 }
 
 #[test]
-fn a_gang_without_room_for_all_leaves_the_room_to_others() {
+fn gang_that_does_not_fit_leaves_the_capacity_to_others() {
     let mut fleet = racks(&["a", "a", "a"]);
     fleet.add_service("sim", [gang(4, 3, None)]).add_service("web", [cores(3, 2)]);
     let solution = fleet.solve();
@@ -55,7 +55,7 @@ fn a_gang_without_room_for_all_leaves_the_room_to_others() {
 }
 
 #[test]
-fn a_gang_goes_to_the_rack_that_has_room_for_all() {
+fn gang_goes_to_the_rack_that_fits_all_replicas() {
     let mut fleet = racks(&["a", "a", "b", "c", "c", "c"]);
     fleet.add_service("sim", [gang(3, 3, Some("rack"))]);
     assert_eq!(nodes_of(&solved(&fleet), "sim"), ["n3", "n4", "n5"]);

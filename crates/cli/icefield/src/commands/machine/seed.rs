@@ -81,7 +81,7 @@ impl SshKeyArgs {
     pub(super) fn read(&self) -> Result<Vec<String>, CommandError> {
         let mut keys = Vec::new();
         for path in &self.ssh_key {
-            let is_small = path.metadata().is_ok_and(|file| file.is_file() && file.len() <= Seed::LARGEST as u64);
+            let is_small = path.metadata().is_ok_and(|file| file.is_file() && file.len() <= Seed::MAX_SIZE as u64);
             let text = is_small.then(|| std::fs::read_to_string(path).ok()).flatten();
             keys.extend(text.and_then(|text| authorized_keys(&text)).ok_or_else(|| {
                 CommandError::new(format!("{} is not a file with public SSH keys", path.display()))

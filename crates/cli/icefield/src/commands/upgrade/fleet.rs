@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use icefield_api::NodeState;
 use icefield_client::Client;
-use icefield_provision::install::{PROGRAM, Program, Replacement, SshTarget, Survey, Unit};
+use icefield_provision::install::{PROGRAM, Program, Replacement, SshTarget, HostFacts, Unit};
 use icefield_spec::Name;
 use tokio::runtime::Runtime;
 
@@ -59,7 +59,7 @@ impl Fleet {
         let machines = fleet.list(client, runtime, arguments)?;
         for batch in machines.chunks(MAX_PARALLEL_SURVEYS) {
             for (machine, survey) in
-                batch.iter().zip(in_parallel(batch, |machine| Survey::of(&machine.replacement.shell)))
+                batch.iter().zip(in_parallel(batch, |machine| HostFacts::of(&machine.replacement.shell)))
             {
                 let units = &machine.replacement.units;
                 let reason = match survey {

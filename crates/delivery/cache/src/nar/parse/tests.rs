@@ -198,7 +198,7 @@ proptest! {
 }
 
 #[test]
-fn names_that_lead_elsewhere_are_refused() {
+fn path_traversal_names_are_rejected() {
     for (names, problem) in [
         (vec![".."], "a name that no file can have"),
         (vec!["a/b"], "a name that no file can have"),
@@ -236,7 +236,7 @@ fn directories_may_not_be_too_deep() {
 }
 
 #[test]
-fn a_listing_says_what_is_where() {
+fn listing_describes_every_entry() {
     let file = |contents: &[u8]| Tree::File { executable: true, contents: contents.to_vec() };
     let bin = Tree::Directory([(b"a\"b".to_vec(), file(b"hello")), (b"c".to_vec(), Tree::Link(b"a".to_vec()))].into());
     let bytes = nar(&Tree::Directory([(b"bin".to_vec(), bin), (b"empty".to_vec(), Tree::Directory([].into()))].into()));

@@ -117,7 +117,7 @@ fn a_job_in_a_container_is_a_plain_unit() {
 }
 
 #[test]
-fn jobs_run_to_their_end_and_volumes_are_mounted() {
+fn jobs_run_to_completion_and_volumes_are_mounted() {
     let nix = Nix::of(&emitted(Target::Nix));
     let config = nix.node("metal-1");
     let migrate = &config["systemd"]["services"]["icefield-migrate@0"];
