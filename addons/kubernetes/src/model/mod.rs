@@ -111,14 +111,14 @@ fn host(node: &NodeFacts, may_empty: bool) -> Host {
     let (cpu, memory, resources) = resources(&node.allocatable);
     let labels = node.labels.iter().map(|(key, value)| (constraints::label(key), value.clone()));
     let own = [("node".to_owned(), name.to_string()), (AVOIDED.to_owned(), node.is_avoided.to_string())];
-    let acceptance = match node {
+    let schedulability = match node {
         NodeFacts { is_failing: true, .. } if may_empty => Schedulability::Evicting,
         NodeFacts { is_failing: false, is_schedulable: true, .. } => Schedulability::Ready,
         _ => Schedulability::Cordoned,
     };
     let labels = labels.chain(own).collect();
     let taints = node.taints.iter().map(taint_name).collect();
-    Host { resources, labels, taints, acceptance, ..Host::new(name, cpu, memory) }
+    Host { resources, labels, taints, schedulability, ..Host::new(name, cpu, memory) }
 }
 
 /// The facts about a whole snapshot that the demand of each pod depends on.

@@ -112,12 +112,12 @@ impl Git {
         if ids.is_empty() {
             return Ok(BTreeSet::new());
         }
-        let answer = run(
+        let stdout = run(
             self.command(["cat-file", "--batch-check=%(objectname) %(objecttype)"]),
             ids.as_bytes(),
             "look for commits",
         )?;
-        Ok(answer.lines().filter_map(|line| line.strip_suffix(" commit")?.parse().ok()).collect())
+        Ok(stdout.lines().filter_map(|line| line.strip_suffix(" commit")?.parse().ok()).collect())
     }
 
     /// Returns true if all objects that can be reached from `commit` exist.

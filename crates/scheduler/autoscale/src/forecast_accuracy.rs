@@ -7,7 +7,7 @@ const MAX_PENDING: usize = 64;
 
 /// The record of the forecasts that have asked for more replicas. It goes on while they are not used, so that they can earn trust again.
 #[derive(Debug, Clone, Default)]
-pub struct Trust {
+pub struct ForecastAccuracy {
     /// The forecasts whose time has not come: that time, the expected need, and the highest need since.
     open: VecDeque<(u32, f32, f32)>,
     /// The number of forecasts in a row that speak against [`Self::is_lost`].
@@ -20,7 +20,7 @@ pub struct Trust {
     pub too_high: u32,
 }
 
-impl Trust {
+impl ForecastAccuracy {
     pub(crate) fn expect(&mut self, until: u32, need: f32) {
         if self.open.len() < MAX_PENDING {
             self.open.push_back((until, need, 0.0));

@@ -42,7 +42,7 @@ pub use replay::{Replayer, propose};
 pub use risk::{Member, Risks};
 pub use scaler::{Cause, Observation, Scaler};
 pub use trace::Trace;
-pub use forecast_accuracy::Trust;
+pub use forecast_accuracy::ForecastAccuracy;
 pub use vertical::vertical_proposal;
 
 use icefield_spec::Millis;

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use icefield_api::ForecastUse;
 use icefield_spec::Autoscale;
 
-use crate::{LearnedPolicy, Trust};
+use crate::{LearnedPolicy, ForecastAccuracy};
 
 /// The share by which the load may be off its target.
 const TOLERANCE: f32 = 0.1;
@@ -53,7 +53,7 @@ pub struct Scaler {
     /// The needs of the last two steps, newest first.
     recent: [Option<f32>; 2],
     /// The record of its forecasts.
-    pub trust: Trust,
+    pub accuracy: ForecastAccuracy,
 }
 
 impl Scaler {
@@ -63,7 +63,7 @@ impl Scaler {
             _ if !auto.learn => ForecastUse::Off,
             None => ForecastUse::NoPattern,
             Some(_) if policy.start < step => ForecastUse::QuickStart,
-            Some(_) if self.trust.is_lost => ForecastUse::Inaccurate,
+            Some(_) if self.accuracy.is_lost => ForecastUse::Inaccurate,
             Some(_) => ForecastUse::Used,
         }
     }
@@ -80,7 +80,7 @@ impl Scaler {
             // This is a new leader, the end of a silence, or a clock that has jumped. What was needed meanwhile is unknown.
             self.recommendations = [(now, replicas)].into();
             self.recent = [None; 2];
-            self.trust.forget_open();
+            self.accuracy.forget_open();
         }
         let is_on_target = (need - replicas as f32).abs() <= TOLERANCE * replicas as f32;
         let measured = if is_on_target { replicas } else { need.ceil() as u32 };
@@ -115,14 +115,14 @@ impl Scaler {
 
     /// Returns the replicas that the profile asks for; 0 if it expects no rise, or is not used.
     fn forecast(&mut self, auto: &Autoscale, policy: &LearnedPolicy, seen: Observation, need: f32) -> u32 {
-        self.trust.observe(seen.now, need);
+        self.accuracy.observe(seen.now, need);
         let Some(profile) = &policy.profile else { return 0 };
         let lead = policy.lead(seen.step);
         let peak = profile.moments(lead).map(|ahead| profile.expected((seen.now, need), ahead)).fold(0.0, f32::max);
         if peak <= need * (1.0 + TOLERANCE) + 0.5 {
             return 0;
         }
-        self.trust.expect(seen.now.saturating_add(lead), peak);
+        self.accuracy.expect(seen.now.saturating_add(lead), peak);
         let is_used = self.forecasts(auto, policy, seen.step) == ForecastUse::Used;
         if is_used { (peak / (1.0 + TOLERANCE)).ceil() as u32 } else { 0 }
     }

@@ -102,7 +102,7 @@ impl Problem {
         let place = || format!("service {index}");
         let limits = service.limits.iter().map(|limit| limit.label);
         let labels = limits
-            .chain(service.min_domains.iter().map(|least| least.label))
+            .chain(service.min_domains.iter().map(|min| min.label))
             .chain(service.max_skew.iter().map(|skew| skew.label))
             .chain(service.even.iter().map(|even| even.label))
             .chain(service.traffic.iter().map(|traffic| traffic.label))

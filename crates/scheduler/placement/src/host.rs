@@ -27,7 +27,7 @@ pub struct Host {
     /// can start, and the users, groups and capabilities that services may have ([`Privilege::driver`]).
     pub drivers: Option<BTreeSet<String>>,
     /// Tells whether the node takes new replicas and keeps those it has.
-    pub acceptance: Schedulability,
+    pub schedulability: Schedulability,
 }
 
 /// A node's readiness to take new replicas and to keep those it has.
@@ -63,7 +63,7 @@ impl Host {
             foreign_ports: BTreeSet::new(),
             taints: BTreeSet::new(),
             drivers: None,
-            acceptance: Schedulability::Ready,
+            schedulability: Schedulability::Ready,
         }
     }
 

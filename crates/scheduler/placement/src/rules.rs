@@ -3,7 +3,7 @@
 //! Each rule is compiled once for a group of identical replicas and then evaluated for many nodes. A hard rule admits a
 //! node or refuses it; a soft rule gives it points.
 
-mod acceptance;
+mod schedulability;
 mod affinity;
 mod anti_affinity;
 mod balance;
@@ -235,7 +235,7 @@ pub(crate) fn compile(state: &mut State, group: &mut Group, service: &ServiceRul
     let side = Side::of(&demand, service.has_parallel_set);
     let spreads = service.spreads(&demand);
     let mut hard: Vec<Box<dyn HardRule>> = Vec::new();
-    hard.extend(acceptance::compile(demand.survives_loss).map(boxed));
+    hard.extend(schedulability::compile(demand.survives_loss).map(boxed));
     hard.push(boxed(taint::Taint::new(&rules.tolerate)));
     hard.extend(demand.driver.as_deref().map(driver::Driver::new).map(boxed));
     hard.extend(demand.privileges.iter().cloned().map(privilege::Privilege::new).map(boxed));

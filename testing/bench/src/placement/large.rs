@@ -177,7 +177,7 @@ fn lose_nodes(engine: &mut TimedEngine, random: &mut Random, count: u32) -> Chan
     for number in 0..count {
         let Some(host) = engine.fleet.hosts.get(random.one_of(&names)).cloned() else { continue };
         let mut lost = host.clone();
-        lost.acceptance = Schedulability::Lost;
+        lost.schedulability = Schedulability::Lost;
         engine.set_host(lost);
         engine.solve();
         changes.0.push(engine.take_timings());

@@ -66,10 +66,10 @@ pub(crate) fn preview_drain(
 
 /// Moves all replicas that can leave `host` away in `engine`, and returns the moves.
 fn leave(engine: &mut Engine, state: &State, host: Host) -> Vec<Change> {
-    engine.set_host(Host { acceptance: Schedulability::Evicting, ..host.clone() });
+    engine.set_host(Host { schedulability: Schedulability::Evicting, ..host.clone() });
     let is_move = |change: &Change| matches!(change.kind, ChangeKind::Move { .. });
     let moves: Vec<Change> = engine.solve().changes.into_iter().filter(is_move).collect();
-    engine.set_host(Host { acceptance: Schedulability::Draining, ..host });
+    engine.set_host(Host { schedulability: Schedulability::Draining, ..host });
     let placement = state.placed.placement();
     let moves = match fitting(engine, placement, &moves) {
         Ok(moves) => moves,

@@ -32,7 +32,7 @@ pub(super) fn host(state: &State, node: &FleetNode<'_>, joining: UnjoinedNodes) 
     let clock = if is_expected { Some(Nanos::default()) } else { state.clock_error(&node.name) };
     host.labels.extend(clock.map(clock_label));
     host.drivers = Some(record.drivers.iter().cloned().collect());
-    host.acceptance = acceptance(state, &node.name, record);
+    host.schedulability = schedulability(state, &node.name, record);
     let reserve = Size { cpu: host.reserve.cpu, memory: host.reserve.memory };
     Size { cpu: host.reserve.cpu, memory: host.reserve.memory } = add(reserve, state.reservations.on(&node.name));
     Some(host)
@@ -53,7 +53,7 @@ fn clock_label(error: Nanos) -> (String, String) {
 ///
 /// The engine does not move the replicas of a draining node: they leave step by step, see [`super::drain`]. If the node
 /// is lost as well, its replicas serve nobody, and all leave at once.
-pub(super) fn acceptance(state: &State, node: &Name, record: &NodeRecord) -> Schedulability {
+pub(super) fn schedulability(state: &State, node: &Name, record: &NodeRecord) -> Schedulability {
     if record.lost && record.draining {
         Schedulability::Evicting
     } else if record.lost {

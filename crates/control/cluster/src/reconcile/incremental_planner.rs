@@ -9,7 +9,7 @@ use super::changed_nodes::{ChangedNodes};
 use super::demands::{Demands};
 use super::desired_replicas::{DesiredReplicas, nodes_of};
 use super::displaced::{fitting};
-use super::host::{UnjoinedNodes, acceptance, host};
+use super::host::{UnjoinedNodes, schedulability, host};
 use super::job_demands::{JobInputs};
 use super::objective::{objective};
 use crate::{State};
@@ -38,7 +38,7 @@ pub(super) struct IncrementalPlanner {
 /// The facts of a node that placement depends on. [`ChangedNodes`] must know the source of each.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct NodeInputs {
-    acceptance: Schedulability,
+    schedulability: Schedulability,
     capacity: Capacity,
     drivers: Vec<String>,
     foreign_ports: BTreeSet<u16>,
@@ -70,14 +70,14 @@ impl NodeInputs {
         if record.removed {
             return None;
         }
-        let acceptance = match acceptance(state, node, record) {
+        let schedulability = match schedulability(state, node, record) {
             Schedulability::Ready if planner.suspects.contains(node) => Schedulability::Suspect,
-            acceptance => acceptance,
+            schedulability => schedulability,
         };
         let foreign_ports = planner.foreign_ports.get(node).cloned().unwrap_or_default();
         let reported = state.facts(node).cloned();
         Some(Self {
-            acceptance,
+            schedulability,
             capacity: record.capacity,
             drivers: record.drivers.clone(),
             foreign_ports,
@@ -116,13 +116,13 @@ impl IncrementalPlanner {
             .filter_map(|node| {
                 let mut host = host(state, &spec.fleet_node(node.as_str())?, UnjoinedNodes::Absent)?;
                 let facts = self.hosts.get(*node)?;
-                host.acceptance = facts.acceptance;
+                host.schedulability = facts.schedulability;
                 host.foreign_ports.clone_from(&facts.foreign_ports);
                 Some(host)
             })
             .collect();
         for host in &hosts {
-            self.engine.set_host(Host { acceptance: Schedulability::Evicting, ..host.clone() });
+            self.engine.set_host(Host { schedulability: Schedulability::Evicting, ..host.clone() });
         }
         let changes = self.engine.solve().changes;
         for host in hosts {
@@ -307,7 +307,7 @@ impl IncrementalPlanner {
             return self.hosts.remove(&node.name).is_some();
         };
         let foreign_ports = facts.foreign_ports.clone();
-        self.engine.set_host(Host { acceptance: facts.acceptance, foreign_ports, ..host });
+        self.engine.set_host(Host { schedulability: facts.schedulability, foreign_ports, ..host });
         self.hosts.insert(node.name.clone(), facts);
         true
     }

@@ -54,17 +54,17 @@ impl Service {
                 let known = matches_if_none_match(headers, &sent.etag);
                 let status = if known { StatusCode::NOT_MODIFIED } else { StatusCode::OK };
                 let body = if known { Bytes::new() } else { sent.text };
-                let mut answer = build_response(status, NARINFO, Body::Whole(body));
-                answer.headers_mut().insert(ETAG, sent.etag);
-                Ok(answer)
+                let mut response = build_response(status, NARINFO, Body::Whole(body));
+                response.headers_mut().insert(ETAG, sent.etag);
+                Ok(response)
             }
             Target::Listing(hash) => self.listing(hash).await,
             Target::Nar(name, hash) => {
                 let permits = [&client.sending, &self.sending].map(|places| Arc::clone(places).try_acquire_owned());
                 let [Ok(own), Ok(permit)] = permits else { return Err(Rejection::busy()) };
                 let ahead = self.sending.available_permits() > self.idle_above;
-                let answer = self.nar(name, hash, headers, ahead, client).await?;
-                Ok(answer.map(|body| match body {
+                let response = self.nar(name, hash, headers, ahead, client).await?;
+                Ok(response.map(|body| match body {
                     Body::Whole(_) => body,
                     body => Body::Counted { body: Box::new(body), _permits: [own, permit] },
                 }))

@@ -52,15 +52,15 @@ impl Rejection {
     }
 
     pub(super) fn into_response(self) -> HttpResponse {
-        let mut answer = text(self.status, format!("{}\n", self.message));
-        let headers = answer.headers_mut();
+        let mut response = text(self.status, format!("{}\n", self.message));
+        let headers = response.headers_mut();
         if self.status == StatusCode::UNAUTHORIZED {
             headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"uploads\", Bearer"));
         }
         if self.status == StatusCode::SERVICE_UNAVAILABLE {
             headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
         }
-        answer
+        response
     }
 }
 
@@ -90,8 +90,8 @@ pub(super) fn text(status: StatusCode, text: impl Into<Bytes>) -> HttpResponse {
 }
 
 pub(super) fn build_response(status: StatusCode, kind: &'static str, body: Body) -> HttpResponse {
-    let mut answer = Response::new(body);
-    *answer.status_mut() = status;
-    answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
-    answer
+    let mut response = Response::new(body);
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    response
 }

@@ -131,13 +131,13 @@ impl Service {
             }
             Some(target) if head.method == Method::PUT => self.take(target, &head.headers, body).await,
             Some(_) => {
-                let mut answer =
+                let mut response =
                     text(StatusCode::METHOD_NOT_ALLOWED, "a Nix binary cache knows GET, HEAD and PUT alone\n");
-                answer.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD, PUT"));
-                Ok(answer)
+                response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD, PUT"));
+                Ok(response)
             }
         };
-        let mut answer = result.unwrap_or_else(|rejection| {
+        let mut response = result.unwrap_or_else(|rejection| {
             // A 503 is usually over in a moment. If it lasts, the cause is logged where it occurs.
             if rejection.status.is_server_error() && rejection.status != StatusCode::SERVICE_UNAVAILABLE {
                 tracing::warn!(path = head.uri.path(), status = rejection.status.as_u16(), "{}", rejection.message);
@@ -146,14 +146,14 @@ impl Service {
             }
             rejection.into_response()
         });
-        self.counts.add(&head.method, target.as_ref(), answer.status());
+        self.counts.add(&head.method, target.as_ref(), response.status());
         if head.method == Method::HEAD {
-            if let Some(length) = hyper::body::Body::size_hint(answer.body()).exact() {
-                answer.headers_mut().insert(CONTENT_LENGTH, length.into());
+            if let Some(length) = hyper::body::Body::size_hint(response.body()).exact() {
+                response.headers_mut().insert(CONTENT_LENGTH, length.into());
             }
-            *answer.body_mut() = Body::Whole(bytes::Bytes::new());
+            *response.body_mut() = Body::Whole(bytes::Bytes::new());
         }
-        answer
+        response
     }
 }
 

@@ -89,11 +89,11 @@ impl Nix {
     }
 
     async fn query_batch(&self, dir: &StoreDir, path: StorePath) -> Result<Option<NarInfo>, QueryError> {
-        let (reply, mut answer) = oneshot::channel();
+        let (reply, mut response) = oneshot::channel();
         self.waiting().push((path, reply));
         loop {
             let permit = tokio::select! {
-                answer = &mut answer => return answer.unwrap_or(Err(QueryError::TimedOut)),
+                response = &mut response => return response.unwrap_or(Err(QueryError::TimedOut)),
                 permit = self.query_lock.acquire() => permit,
             };
             let batch: Vec<_> = {
@@ -103,7 +103,7 @@ impl Nix {
             };
             if batch.is_empty() {
                 drop(permit);
-                return answer.await.unwrap_or(Err(QueryError::TimedOut));
+                return response.await.unwrap_or(Err(QueryError::TimedOut));
             }
             let paths: Vec<StorePath> = batch.iter().map(|(path, _)| path.clone()).collect();
             let mut found = self.path_info(dir, &paths, false).await;
@@ -158,8 +158,8 @@ fn read(dir: &StoreDir, json: &[u8]) -> Result<HashMap<StorePath, NarInfo>, Quer
         List(Vec<PathInfo>),
         ByPath(HashMap<String, Option<PathInfo>>),
     }
-    let answer: PathInfoOutput = serde_json::from_slice(json).map_err(|error| QueryError::InvalidOutput(error.to_string()))?;
-    let named: Vec<(Option<String>, PathInfo)> = match answer {
+    let response: PathInfoOutput = serde_json::from_slice(json).map_err(|error| QueryError::InvalidOutput(error.to_string()))?;
+    let named: Vec<(Option<String>, PathInfo)> = match response {
         PathInfoOutput::List(list) => list.into_iter().map(|info| (info.path.clone(), info)).collect(),
         PathInfoOutput::ByPath(all) => all.into_iter().filter_map(|(path, info)| Some((Some(path), info?))).collect(),
     };
@@ -216,7 +216,7 @@ mod tests {
         tokio::time::timeout(QUERY_TIMEOUT, waiting).await.unwrap();
     }
 
-    /// Creates a replacement for `nix` that knows every path. It answers query N once the file `answer-N` exists.
+    /// Creates a replacement for `nix` that knows every path. It answers query N once the file `response-N` exists.
     fn fake_nix(directory: &Path) -> Arc<Nix> {
         const SCRIPT: &str = r#"#!/bin/sh
 cd "${0%/*}"

@@ -58,10 +58,10 @@ async fn range_and_head_requests_follow_http_semantics() {
     assert_eq!(head.headers()["accept-ranges"], "bytes");
     let etag = head.headers()["etag"].clone();
     for (range, from, to) in [("bytes=0-9", 0, 10), ("bytes=500000-", 500_000, size), ("bytes=-7", size - 7, size)] {
-        let answer = client().get(&url).header("range", range).send().await.unwrap();
-        assert_eq!(answer.status(), 206);
-        assert_eq!(answer.headers()["content-range"], format!("bytes {from}-{}/{size}", to - 1));
-        assert_eq!(answer.bytes().await.unwrap(), path.file[from..to]);
+        let response = client().get(&url).header("range", range).send().await.unwrap();
+        assert_eq!(response.status(), 206);
+        assert_eq!(response.headers()["content-range"], format!("bytes {from}-{}/{size}", to - 1));
+        assert_eq!(response.bytes().await.unwrap(), path.file[from..to]);
     }
     let beyond = client().get(&url).header("range", format!("bytes={size}-")).send().await.unwrap();
     assert_eq!(

@@ -91,11 +91,11 @@ async fn download_survives_concurrent_gc() {
     let path = SamplePath::new(1, &noise(1, 20 << 20), &[]);
     let serving = TestServer::directory(temp_dir.path(), &StoreDir::default()).await;
     path.write(temp_dir.path());
-    let mut answer = serving.get(&path.info.url).await;
-    let mut got = answer.chunk().await.unwrap().unwrap().to_vec();
+    let mut response = serving.get(&path.info.url).await;
+    let mut got = response.chunk().await.unwrap().unwrap().to_vec();
     directory(temp_dir.path(), &StoreDir::default()).collect(&collection(Some(&[]), Duration::ZERO)).unwrap();
     assert_eq!(serving.status(&path.info.url).await, 404);
-    while let Some(more) = answer.chunk().await.unwrap() {
+    while let Some(more) = response.chunk().await.unwrap() {
         got.extend_from_slice(&more);
     }
     assert_eq!(got, path.file);

@@ -116,20 +116,20 @@ async fn one_node_fetches_upstream_and_the_rest_from_peers() {
     assert_eq!(other.status(), 404);
 }
 
-/// Starts a fake node. It answers each request with what `answer` returns for the first line. On `None` it does not
+/// Starts a fake node. It answers each request with what `response` returns for the first line. On `None` it does not
 /// answer and keeps the connection open.
-pub(crate) async fn fake_peer(answer: impl Fn(&str) -> Option<Vec<u8>> + Send + Sync + 'static) -> String {
+pub(crate) async fn fake_peer(response: impl Fn(&str) -> Option<Vec<u8>> + Send + Sync + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
-    let answer = Arc::new(answer);
+    let response = Arc::new(response);
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
-            let answer = Arc::clone(&answer);
+            let response = Arc::clone(&response);
             tokio::spawn(async move {
                 let mut asked = vec![0; 4096];
                 let read = stream.read(&mut asked).await.unwrap_or(0);
                 let line = String::from_utf8_lossy(&asked[..read]).lines().next().unwrap_or_default().to_owned();
-                match answer(&line) {
+                match response(&line) {
                     Some(body) => {
                         let head =
                             format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\nconnection: close\r\n\r\n", body.len());

@@ -18,9 +18,9 @@ async fn http2_multiplexes_concurrent_requests() {
     let paths: Vec<SamplePath> =
         (1..=8).map(|number| SamplePath::new(number, &noise(number.into(), 2 << 20), &[])).collect();
     let put = async |name: String, body: Vec<u8>, token: &str| {
-        let answer = client.put(url(&name)).bearer_auth(token).body(body).send().await.unwrap();
-        assert_eq!(answer.version(), reqwest::Version::HTTP_2);
-        (answer.status().as_u16(), answer.text().await.unwrap())
+        let response = client.put(url(&name)).bearer_auth(token).body(body).send().await.unwrap();
+        assert_eq!(response.version(), reqwest::Version::HTTP_2);
+        (response.status().as_u16(), response.text().await.unwrap())
     };
     let untrusted = put(paths[0].info.url.clone(), paths[0].file.clone(), "somebody").await;
     assert_eq!(untrusted.0, 401, "{}", untrusted.1);
@@ -35,9 +35,9 @@ async fn http2_multiplexes_concurrent_requests() {
     bytes[1 << 20] ^= 1;
     std::fs::write(&corrupt, bytes).unwrap();
     let get = async |name: &str| {
-        let answer = client.get(url(name)).send().await?.error_for_status()?;
-        assert_eq!(answer.version(), reqwest::Version::HTTP_2);
-        answer.bytes().await
+        let response = client.get(url(name)).send().await?.error_for_status()?;
+        assert_eq!(response.version(), reqwest::Version::HTTP_2);
+        response.bytes().await
     };
     for _ in 0..3 {
         let downloads = join_all(paths.iter().map(|path| get(&path.info.url))).await;

@@ -47,8 +47,8 @@ impl TestServer {
 
     /// Returns the body, or an error if it is not complete.
     pub(crate) async fn body(&self, name: &str) -> Result<Vec<u8>, reqwest::Error> {
-        let answer = client().get(format!("{}/{name}", self.url)).send().await?;
-        Ok(answer.error_for_status()?.bytes().await?.to_vec())
+        let response = client().get(format!("{}/{name}", self.url)).send().await?;
+        Ok(response.error_for_status()?.bytes().await?.to_vec())
     }
 
     pub(crate) async fn narinfo(&self, hash: PathHash) -> Option<NarInfo> {
@@ -59,8 +59,8 @@ impl TestServer {
     /// Uploads something, and returns the status and the text of the response.
     pub(crate) async fn put(&self, name: &str, body: impl Into<reqwest::Body>) -> (u16, String) {
         let request = client().put(format!("{}/{name}", self.url)).bearer_auth(TOKEN).body(body);
-        let answer = request.send().await.unwrap();
-        (answer.status().as_u16(), answer.text().await.unwrap())
+        let response = request.send().await.unwrap();
+        (response.status().as_u16(), response.text().await.unwrap())
     }
 
     /// Uploads a path, and returns the response to its narinfo, or to its NAR if that is refused.

@@ -62,9 +62,9 @@ async fn stalled_stream_holds_no_thread() {
     // The connection is alive, but nothing reads from the stream.
     let mut stalled = get(&large).await;
     assert_eq!(stalled.version(), reqwest::Version::HTTP_2);
-    let answer = get(&small).await;
-    assert_eq!(answer.status(), 200);
-    assert!(answer.bytes().await.unwrap() == small.file);
+    let response = get(&small).await;
+    assert_eq!(response.status(), 200);
+    assert!(response.bytes().await.unwrap() == small.file);
     // The server has given up, so the file is incomplete.
     let mut came = 0;
     while let Ok(Some(chunk)) = stalled.chunk().await {

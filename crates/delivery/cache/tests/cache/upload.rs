@@ -114,9 +114,9 @@ async fn uploads_need_a_token_and_a_signature_that_is_trusted() {
         client().put(format!("{}/{}", serving.url, path.info.url)).bearer_auth("another"),
         client().put(format!("{}/{}", serving.url, path.info.url)).basic_auth(TOKEN, Some("another")),
     ] {
-        let answer = request.body(path.file.clone()).send().await.unwrap();
-        assert_eq!(answer.status(), 401);
-        assert!(answer.headers().contains_key("www-authenticate"));
+        let response = request.body(path.file.clone()).send().await.unwrap();
+        assert_eq!(response.status(), 401);
+        assert!(response.headers().contains_key("www-authenticate"));
     }
     let (status, message) = serving.put_path(&path).await;
     assert!(status == 403 && message.contains("signed by one of test-1"), "{status} {message}");
@@ -143,9 +143,9 @@ async fn oversized_and_stalled_uploads_are_rejected() {
     let small = SamplePath::new(3, &noise(1, 10_000), &[]);
     let mut stream = begin(&serving, &small).await;
     stream.write_all(&small.file[..5_000]).await.unwrap();
-    let mut answer = Vec::new();
-    drop(tokio::time::timeout(Duration::from_secs(25), stream.read_to_end(&mut answer)).await.unwrap());
-    assert!(answer.is_empty() || answer.starts_with(b"HTTP/1.1 408"), "{}", String::from_utf8_lossy(&answer));
+    let mut response = Vec::new();
+    drop(tokio::time::timeout(Duration::from_secs(25), stream.read_to_end(&mut response)).await.unwrap());
+    assert!(response.is_empty() || response.starts_with(b"HTTP/1.1 408"), "{}", String::from_utf8_lossy(&response));
     assert_eq!(serving.put_path(&small).await.0, 200);
 }
 

@@ -89,9 +89,9 @@ async fn handle(endpoint: &Endpoint, slot: &ConnectionSlot, request: Request<Inc
     let principal = match identified {
         Ok(Some(principal)) => principal,
         Ok(None) => {
-            let mut answer = text(StatusCode::UNAUTHORIZED, "the password is your token of this cluster");
-            answer.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"icefield\""));
-            return answer;
+            let mut response = text(StatusCode::UNAUTHORIZED, "the password is your token of this cluster");
+            response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"icefield\""));
+            return response;
         }
         Err(_) => return text(StatusCode::SERVICE_UNAVAILABLE, "the cluster does not answer; try again"),
     };
@@ -117,8 +117,8 @@ async fn handle(endpoint: &Endpoint, slot: &ConnectionSlot, request: Request<Inc
         drop(received.await);
         None
     });
-    let answer = Response::builder().header(CONTENT_TYPE, kind).header(CACHE_CONTROL, "no-cache");
-    answer.body(StreamBody::new(frames).boxed_unsync()).unwrap_or_else(|_| text(StatusCode::INTERNAL_SERVER_ERROR, ""))
+    let response = Response::builder().header(CONTENT_TYPE, kind).header(CACHE_CONTROL, "no-cache");
+    response.body(StreamBody::new(frames).boxed_unsync()).unwrap_or_else(|_| text(StatusCode::INTERNAL_SERVER_ERROR, ""))
 }
 
 /// Passes at most `max_size` bytes of a body to a session. Those that it no longer reads are dropped.
@@ -163,8 +163,8 @@ fn token(headers: &HeaderMap) -> Option<Vec<u8>> {
 }
 
 fn text(status: StatusCode, text: &str) -> HttpResponse {
-    let mut answer = Response::new(Full::from(format!("{text}\n")).map_err(|never| match never {}).boxed_unsync());
-    *answer.status_mut() = status;
-    answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
-    answer
+    let mut response = Response::new(Full::from(format!("{text}\n")).map_err(|never| match never {}).boxed_unsync());
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    response
 }

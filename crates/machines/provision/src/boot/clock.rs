@@ -50,11 +50,11 @@ impl ClockCheck {
     pub async fn server_time(&self) -> Option<Timestamp> {
         let http = Http::new(HttpOptions::default(), Some(clockless_config(self.authority, self.earliest))).client();
         for server in &self.servers {
-            let answer =
+            let response =
                 http.get(format!("{server}{}?stale=true", GetTrust::OPERATION.path)).timeout(TIMEOUT).send().await;
-            let date = answer
+            let date = response
                 .ok()
-                .and_then(|answer| httpdate::parse_http_date(answer.headers().get("date")?.to_str().ok()?).ok());
+                .and_then(|response| httpdate::parse_http_date(response.headers().get("date")?.to_str().ok()?).ok());
             let time =
                 date.and_then(|date| date.duration_since(UNIX_EPOCH).ok()).map(|since| Timestamp::EPOCH + since.into());
             // The clock of the computer that made the seed may be a little ahead.

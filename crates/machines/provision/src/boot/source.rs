@@ -78,8 +78,8 @@ fn read(path: &Path) -> io::Result<Option<Seed>> {
 async fn fetch(url: &str) -> io::Result<Seed> {
     let http = Http::new(HttpOptions::default(), None).client();
     let get = async {
-        let answer = http.get(format!("{url}{}", SeedDirectory::JSON)).timeout(TIMEOUT).send().await?;
-        read_body(answer.error_for_status()?, Seed::MAX_SIZE).await
+        let response = http.get(format!("{url}{}", SeedDirectory::JSON)).timeout(TIMEOUT).send().await?;
+        read_body(response.error_for_status()?, Seed::MAX_SIZE).await
     };
     // The URL is a secret.
     let json = get.await.map_err(|error| io::Error::other(error.without_url()))?;

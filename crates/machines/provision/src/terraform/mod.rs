@@ -157,9 +157,9 @@ impl Terraform {
 
     fn query<T: DeserializeOwned>(&self, state: &str, arguments: &[&str]) -> Result<T, TerraformError> {
         let path = self.run(state, arguments, &mut |_| {})?;
-        let answer = fs::read(&path)?;
+        let stdout = fs::read(&path)?;
         fs::remove_file(path)?;
-        Ok(serde_json::from_slice(&answer).context("read Terraform's answer")?)
+        Ok(serde_json::from_slice(&stdout).context("read Terraform's answer")?)
     }
 
     /// Runs a subcommand to its end, and returns the file with its output.

@@ -79,7 +79,7 @@ fn penalty(state: &State<'_>, price: f64) -> Vec<i64> {
     }
     // In the worst case, all replicas use one node and it also holds resources for all of them. Even then the penalty
     // must stay below the limit for costs.
-    let most = (1_u64 << 58) as f64 / needs.len() as f64;
-    let penalty = needs.iter().map(|sum| (price * replicas as f64 / sum.max(1.0)).ceil().min(most / sum.max(1.0)));
+    let max = (1_u64 << 58) as f64 / needs.len() as f64;
+    let penalty = needs.iter().map(|sum| (price * replicas as f64 / sum.max(1.0)).ceil().min(max / sum.max(1.0)));
     penalty.map(|penalty| penalty as i64).collect()
 }

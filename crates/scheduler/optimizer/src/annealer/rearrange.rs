@@ -163,13 +163,13 @@ impl Annealer<'_, '_> {
             let offset = self.random.below(nodes);
             let looks = (0..nodes.min(CANDIDATE_NODES)).map(|look| ((offset + look) % nodes) as u32);
             let mut best = None;
-            let mut least = f64::INFINITY;
+            let mut min = f64::INFINITY;
             for to in looks.chain([home, left]).filter(|to| *to != NO_NODE) {
                 let Some(cost) = self.state.placing(other, to) else { continue };
                 let cost = cost as f64 + temperature * self.noise.next(&mut self.random);
-                if cost < least {
+                if cost < min {
                     best = Some(to);
-                    least = cost;
+                    min = cost;
                 }
             }
             match best {

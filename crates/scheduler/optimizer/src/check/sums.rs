@@ -86,8 +86,8 @@ impl Problem {
         }
         let share = |(resource, used): (usize, &SumBound)| {
             let capacities = self.nodes.iter().map(|node| node.capacity[resource]);
-            let least = capacities.filter(|capacity| *capacity > 0).min();
-            least.map_or(0, |least| used.times(1_000_000).0 / i128::from(least) + 1)
+            let min = capacities.filter(|capacity| *capacity > 0).min();
+            min.map_or(0, |min| used.times(1_000_000).0 / i128::from(min) + 1)
         };
         // Each replica's share is the greatest over the resources. So the sum of all shares is at most the sum over all resources.
         let share: i128 = uses.iter().enumerate().map(share).fold(0, i128::saturating_add);

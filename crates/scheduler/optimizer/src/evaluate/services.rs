@@ -21,10 +21,10 @@ impl View<'_> {
             let by = over.sum::<i64>() + self.outside(index, limit.label);
             found.push(Violation { rule: Rule::Limit { service: number, label: limit.label }, by });
         }
-        for least in &service.min_domains {
+        for min in &service.min_domains {
             let size = self.size(index);
-            let placed = self.domains(index, least.label).len() as i64;
-            let count = i64::from(least.count);
+            let placed = self.domains(index, min.label).len() as i64;
+            let count = i64::from(min.count);
             let required = if placed == 0 {
                 0
             } else if placed == size {
@@ -32,8 +32,8 @@ impl View<'_> {
             } else {
                 count.min(placed)
             };
-            let by = required - self.distinct(index, least.label).len() as i64;
-            found.push(Violation { rule: Rule::MinDomains { service: number, label: least.label }, by });
+            let by = required - self.distinct(index, min.label).len() as i64;
+            found.push(Violation { rule: Rule::MinDomains { service: number, label: min.label }, by });
         }
         for skew in &service.max_skew {
             let counts = self.counts(index, skew.label);

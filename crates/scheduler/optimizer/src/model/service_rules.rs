@@ -105,9 +105,9 @@ pub(super) fn all(problem: &Problem, sizes: &[u32], tallies: &mut Vec<(u32, u32)
             let tally = rules.tally(limit.label, tallies);
             rules.limits.push(Bound { tally, label: limit.label, bound: limit.max });
         }
-        for least in &service.min_domains {
-            let tally = rules.tally(least.label, tallies);
-            rules.min_domains.push(Bound { tally, label: least.label, bound: least.count });
+        for min in &service.min_domains {
+            let tally = rules.tally(min.label, tallies);
+            rules.min_domains.push(Bound { tally, label: min.label, bound: min.count });
         }
         for skew in &service.max_skew {
             let tally = rules.tally(skew.label, tallies);

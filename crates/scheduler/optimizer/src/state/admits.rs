@@ -26,10 +26,10 @@ impl State<'_> {
                 let first = self.tallies.occupied(together.tally) == 0;
                 within(together.tally, together.label).is_some_and(|count| first || count > 0)
             })
-            && rules.min_domains.iter().all(|least| {
-                let occupied = self.tallies.occupied(least.tally);
-                let opens = u32::from(within(least.tally, least.label) == Some(0));
-                shortage(rules, least, placed + 1, occupied + opens) <= shortage(rules, least, placed, occupied)
+            && rules.min_domains.iter().all(|min| {
+                let occupied = self.tallies.occupied(min.tally);
+                let opens = u32::from(within(min.tally, min.label) == Some(0));
+                shortage(rules, min, placed + 1, occupied + opens) <= shortage(rules, min, placed, occupied)
             })
             && rules.skews.iter().all(|skew| {
                 let histogram = &self.histograms[skew.histogram];
@@ -64,17 +64,17 @@ impl State<'_> {
                 return None;
             }
         }
-        for least in &rules.min_domains {
-            let left = model.domain(least.label, from);
-            let joined = model.domain(least.label, to);
-            let occupied = self.tallies.occupied(least.tally);
+        for min in &rules.min_domains {
+            let left = model.domain(min.label, from);
+            let joined = model.domain(min.label, to);
+            let occupied = self.tallies.occupied(min.tally);
             // Most services are in more domains than they must be, which saves the exact check.
-            if left == joined || occupied > least.bound {
+            if left == joined || occupied > min.bound {
                 continue;
             }
-            let after = self.occupied_after(least.tally, left, joined);
+            let after = self.occupied_after(min.tally, left, joined);
             let placed = self.placed[service];
-            if shortage(rules, least, placed, after) > shortage(rules, least, placed, occupied) {
+            if shortage(rules, min, placed, after) > shortage(rules, min, placed, occupied) {
                 return None;
             }
         }

@@ -4,30 +4,30 @@
 pub(crate) struct Histogram {
     /// The number of domains, by number of replicas.
     domains: Vec<u32>,
-    least: u32,
+    min: u32,
     greatest: u32,
 }
 
 impl Histogram {
     /// Creates the histogram of `domains` domains without replicas.
     pub(crate) fn new(domains: u32) -> Self {
-        Self { domains: vec![domains], least: 0, greatest: 0 }
+        Self { domains: vec![domains], min: 0, greatest: 0 }
     }
 
     /// Returns the difference between the greatest and the least number of replicas.
     pub(crate) fn skew(&self) -> u32 {
-        self.greatest - self.least
+        self.greatest - self.min
     }
 
     /// Returns what [`Self::skew`] would be if a domain with `left` replicas had one less and one with `joined` had one more.
     pub(crate) fn skew_after(&self, left: Option<u32>, joined: Option<u32>) -> u32 {
-        let (least, greatest) = self.extremes(left, joined);
-        greatest - least
+        let (min, greatest) = self.extremes(left, joined);
+        greatest - min
     }
 
     /// Records that a domain with `left` replicas now has one less, or that one with `joined` has one more, or both.
     pub(crate) fn change(&mut self, left: Option<u32>, joined: Option<u32>) {
-        (self.least, self.greatest) = self.extremes(left, joined);
+        (self.min, self.greatest) = self.extremes(left, joined);
         if let Some(count) = left {
             self.domains[count as usize] -= 1;
             self.domains[count as usize - 1] += 1;
@@ -50,11 +50,11 @@ impl Histogram {
             i64::from(now) - out + come
         };
         // One step changes the least and the greatest number by at most one. Without domains, both are 0.
-        let from = self.least.saturating_sub(1);
-        let least = (from..=self.least + 1).find(|count| domains(*count) > 0).unwrap_or(0);
+        let from = self.min.saturating_sub(1);
+        let min = (from..=self.min + 1).find(|count| domains(*count) > 0).unwrap_or(0);
         let to = self.greatest.saturating_sub(1);
         let greatest = (to..=self.greatest + 1).rev().find(|count| domains(*count) > 0).unwrap_or(0);
-        (least, greatest)
+        (min, greatest)
     }
 }
 

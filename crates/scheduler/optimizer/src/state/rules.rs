@@ -46,10 +46,10 @@ impl State<'_> {
         for limit in &rules.limits {
             broken += i64::from(self.within(limit.tally, limit.label, node).is_none_or(|count| count >= limit.bound));
         }
-        for least in &rules.min_domains {
-            let opens = u32::from(self.within(least.tally, least.label, node) == Some(0));
-            broken += shortage(rules, least, self.placed[service] + 1, self.tallies.occupied(least.tally) + opens);
-            broken -= shortage(rules, least, self.placed[service], self.tallies.occupied(least.tally));
+        for min in &rules.min_domains {
+            let opens = u32::from(self.within(min.tally, min.label, node) == Some(0));
+            broken += shortage(rules, min, self.placed[service] + 1, self.tallies.occupied(min.tally) + opens);
+            broken -= shortage(rules, min, self.placed[service], self.tallies.occupied(min.tally));
         }
         for skew in &rules.skews {
             let histogram = &self.histograms[skew.histogram];
@@ -110,8 +110,8 @@ impl State<'_> {
     /// Returns the number of domains that the service lacks to meet its rules.
     pub(super) fn shortage(&self, service: usize) -> i64 {
         let rules = &self.model.rules[service];
-        let least = rules.min_domains.iter();
-        least.map(|least| shortage(rules, least, self.placed[service], self.tallies.occupied(least.tally))).sum()
+        let min = rules.min_domains.iter();
+        min.map(|min| shortage(rules, min, self.placed[service], self.tallies.occupied(min.tally))).sum()
     }
 
     /// Returns the number of replicas that the tally has in the node's domain; `None` if the node is in no domain.
@@ -123,8 +123,8 @@ impl State<'_> {
 }
 
 /// Returns by how much `occupied` domains are fewer than `placed` replicas must be in.
-pub(super) fn shortage(rules: &ServiceRules, least: &Bound, placed: u32, occupied: u32) -> i64 {
+pub(super) fn shortage(rules: &ServiceRules, min: &Bound, placed: u32, occupied: u32) -> i64 {
     let whole = placed == rules.size && placed > 0;
-    let required = if whole { least.bound } else { least.bound.min(placed) };
+    let required = if whole { min.bound } else { min.bound.min(placed) };
     i64::from(required.saturating_sub(occupied))
 }

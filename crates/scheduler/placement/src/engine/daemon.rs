@@ -23,8 +23,8 @@ impl Engine {
                 && driver.is_none_or(|driver| host.has_driver(driver))
                 && privileges.iter().all(|privilege| host.allows(privilege))
         };
-        let keeps = |host: &Host| host.acceptance != Schedulability::Evicting && matches(host);
-        let takes = |host: &Host| host.acceptance == Schedulability::Ready && matches(host);
+        let keeps = |host: &Host| host.schedulability != Schedulability::Evicting && matches(host);
+        let takes = |host: &Host| host.schedulability == Schedulability::Ready && matches(host);
         let mut pins = BTreeMap::new();
         let mut served = BTreeSet::new();
         for (index, assignment) in self.current.service(service.as_str()) {
@@ -82,9 +82,9 @@ mod tests {
         let mut fleet = three();
         fleet.put("log/5", "n2", "one", &[]).put("log/7", "n2", "one", &[]).put("log/1", "n3", "one", &[]);
         assert_eq!(pins(&fleet, &Rules::default()), "0 on n1, 1 on n3, 5 on n2");
-        fleet.host("n3").acceptance = Schedulability::Evicting;
-        fleet.host("n2").acceptance = Schedulability::Cordoned;
-        fleet.host("n1").acceptance = Schedulability::Cordoned;
+        fleet.host("n3").schedulability = Schedulability::Evicting;
+        fleet.host("n2").schedulability = Schedulability::Cordoned;
+        fleet.host("n1").schedulability = Schedulability::Cordoned;
         assert_eq!(pins(&fleet, &Rules::default()), "5 on n2");
     }
 }

@@ -132,9 +132,9 @@ mod tests {
     #[test]
     fn several_rules_at_once() {
         let mut fleet = three();
-        fleet.host("n1").acceptance = Schedulability::Lost;
-        fleet.host("n2").acceptance = Schedulability::Evicting;
-        fleet.host("n3").acceptance = Schedulability::Cordoned;
+        fleet.host("n1").schedulability = Schedulability::Lost;
+        fleet.host("n2").schedulability = Schedulability::Evicting;
+        fleet.host("n3").schedulability = Schedulability::Cordoned;
         fleet.add_service("web", [with(|web| web.cpu = Cpu::from_millis(6000))]);
         fleet.add_service("node-wide", [with(|single| single.one_per_node = true)]);
         assert_snapshot!(solved(&fleet), @"

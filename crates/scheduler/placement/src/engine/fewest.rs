@@ -35,7 +35,7 @@ impl State {
     pub(crate) fn is_eligible(&self, node: NodeId, rules: &Rules) -> bool {
         let Some(host) = &self.world.node(node).host else { return false };
         let value = |label: &String| host.labels.get(label).map(String::as_str);
-        host.acceptance <= Schedulability::Draining
+        host.schedulability <= Schedulability::Draining
             && rules.require.iter().all(|(label, condition)| condition.admits(value(label)))
             && host.taints.iter().all(|taint| rules.tolerate.contains(taint))
     }

@@ -39,12 +39,12 @@ pub(super) fn place_with_preemption(state: &mut State, group: &Arc<Group>, index
 /// Calls `complete` with the replicas to place until it succeeds, and undoes the attempts that fail.
 ///
 /// A gang that is kept with itself ends up in the domain of its first replica, and the best node for that one may be in a domain
-/// without room for the others. So further attempts begin in the roomiest domains that have room for `least` replicas.
+/// without room for the others. So further attempts begin in the roomiest domains that have room for `min` replicas.
 fn try_domains<T>(
     state: &mut State,
     group: &Group,
     indexes: &[ReplicaIndex],
-    least: u64,
+    min: u64,
     complete: impl Fn(&mut State, Vec<ReplicaIndex>) -> Option<T>,
 ) -> Option<T> {
     let (first, rest) = indexes.split_first()?;
@@ -53,7 +53,7 @@ fn try_domains<T>(
         return Some(done);
     }
     state.undo_to(mark);
-    for node in domains_by_capacity(state, group, least) {
+    for node in domains_by_capacity(state, group, min) {
         state.put(ReplicaKey { service: group.service, index: *first }, node, &[]);
         if let Some(done) = complete(state, rest.to_vec()) {
             return Some(done);
@@ -70,13 +70,13 @@ fn shared_labels<'a>(state: &'a State, group: &'a Group) -> impl Iterator<Item =
 }
 
 /// Returns a node that admits a replica from each of the domains with the most room, the roomiest first.
-fn domains_by_capacity(state: &mut State, group: &Group, least: u64) -> Vec<NodeId> {
+fn domains_by_capacity(state: &mut State, group: &Group, min: u64) -> Vec<NodeId> {
     if shared_labels(state, group).next().is_none() || !group.demand.pins.is_empty() {
         return Vec::new();
     }
     group.hard.iter().for_each(|rule| rule.prepare(state));
     let domains = domain_capacities(state, group, group.candidates(state, true));
-    domains.into_iter().filter(|(room, _)| *room >= least).take(DOMAINS).map(|(_, node)| node).collect()
+    domains.into_iter().filter(|(room, _)| *room >= min).take(DOMAINS).map(|(_, node)| node).collect()
 }
 
 /// Returns the number of replicas that the free resources of `nodes` suffice for in each domain, with its first node. The roomiest

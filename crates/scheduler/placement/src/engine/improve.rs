@@ -162,13 +162,13 @@ fn can_apply(state: &mut State, lowered: &Lowered, layout: &[Option<u32>]) -> bo
     is_accepted
 }
 
-/// Returns `better` without the moves that gain nothing, and its cost. If more than `most` moves are left, those that
-/// gain least are reverted too. Returns `None` if that does not get down to `most` moves.
+/// Returns `better` without the moves that gain nothing, and its cost. If more than `max` moves are left, those that
+/// gain least are reverted too. Returns `None` if that does not get down to `max` moves.
 fn pruned(
     problem: &search::Problem,
     layout: &[Option<u32>],
     better: &[Option<u32>],
-    most: usize,
+    max: usize,
 ) -> Option<(Vec<Option<u32>>, search::Cost)> {
     let mut state = search::State::new(problem, better).ok()?;
     let moved = (0..).zip(layout.iter().zip(better)).filter(|(_, (before, after))| before != after);
@@ -180,7 +180,7 @@ fn pruned(
         let mut back: BinaryHeap<Reverse<(i64, u32)>> = priced.collect();
         let before = moves;
         while let Some(Reverse((price, at))) = back.pop() {
-            if price > 0 && moves <= most {
+            if price > 0 && moves <= max {
                 break;
             }
             let current_node = homes[&at];
@@ -199,7 +199,7 @@ fn pruned(
             break;
         }
     }
-    (moves <= most).then(|| (state.layout(), state.cost()))
+    (moves <= max).then(|| (state.layout(), state.cost()))
 }
 
 /// Changes the state to `layout` if that breaks no rule, and else leaves it unchanged. Returns true if it was changed.

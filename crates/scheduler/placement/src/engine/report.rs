@@ -77,7 +77,7 @@ impl Report<'_> {
         let Some(node) = node.filter(|node| world.node(*node).host.is_some()) else {
             return Some(format!("node {name} no longer exists"));
         };
-        match world.acceptance(node) {
+        match world.schedulability(node) {
             Schedulability::Lost => Some(format!("node {name} is lost")),
             Schedulability::Evicting => Some(format!("{name} is draining")),
             Schedulability::Ready

@@ -109,7 +109,7 @@ fn with_revision_change(state: &State, key: ReplicaKey, current: &Placement, rea
         return reason;
     };
     let leaves =
-        state.world.find_node(&before.node).is_none_or(|node| state.world.acceptance(node) > Schedulability::Draining);
+        state.world.find_node(&before.node).is_none_or(|node| state.world.schedulability(node) > Schedulability::Draining);
     match group.demand.revision {
         after if after != before.revision && !leaves => {
             format!("revision {} → {}: {reason}", before.revision.short(), after.short())

@@ -149,8 +149,8 @@ impl State {
 
 /// True if two versions of a node keep their replicas, and differ at most in whether they take new ones.
 fn differ_only_for_arrivals(before: &Host, after: &Host) -> bool {
-    before.acceptance.max(after.acceptance) <= Schedulability::Draining
-        && *before == Host { acceptance: before.acceptance, ..after.clone() }
+    before.schedulability.max(after.schedulability) <= Schedulability::Draining
+        && *before == Host { schedulability: before.schedulability, ..after.clone() }
 }
 
 /// Returns the ports of `assignment` that `demand` may keep, in the order of their names; 0 for the others.

@@ -16,7 +16,7 @@ use crate::{Schedulability, Host, Objective, ReplicaId};
 pub(crate) struct World {
     pub(crate) resources: Resources,
     pub(crate) nodes: Vec<Node>,
-    acceptances: Vec<Schedulability>,
+    schedulabilities: Vec<Schedulability>,
     tainted: Vec<bool>,
     /// The amounts that replicas may use, by node and then by resource.
     limits: Vec<i64>,
@@ -93,7 +93,7 @@ impl World {
             largest: vec![0; resources.len()],
             resources,
             nodes: Vec::new(),
-            acceptances: Vec::new(),
+            schedulabilities: Vec::new(),
             tainted: Vec::new(),
             limits: Vec::new(),
             whole: Vec::new(),
@@ -125,7 +125,7 @@ impl World {
         }
         self.scales.resize(self.limits.len(), 0.0);
         self.ranks.push(u32::MAX);
-        self.acceptances.push(Schedulability::Lost);
+        self.schedulabilities.push(Schedulability::Lost);
         self.tainted.push(false);
         self.columns.set(id, &self.nodes[id.at()]);
         self.node_by_name.insert(name.clone(), id);
@@ -156,12 +156,12 @@ impl World {
             self.stale |= scale != self.scales[to];
             self.scales[to] = scale;
         }
-        let acceptance = host.as_ref().map_or(Schedulability::Lost, |host| host.acceptance);
+        let schedulability = host.as_ref().map_or(Schedulability::Lost, |host| host.schedulability);
         let presence = self.nodes[id.at()].host.is_some() != host.is_some();
         self.generation += u64::from(presence);
         self.unordered |= presence;
-        self.stale |= presence || self.acceptances[id.at()] != acceptance;
-        self.acceptances[id.at()] = acceptance;
+        self.stale |= presence || self.schedulabilities[id.at()] != schedulability;
+        self.schedulabilities[id.at()] = schedulability;
         self.tainted[id.at()] = host.as_ref().is_some_and(|host| !host.taints.is_empty());
         self.nodes[id.at()].host = host;
         self.columns.set(id, &self.nodes[id.at()]);
@@ -180,7 +180,7 @@ impl World {
         let largest: Vec<i64> = (0..size).map(most).collect();
         self.generation += u64::from(largest != self.largest);
         self.largest = largest;
-        let open = self.order.iter().copied().filter(|id| self.acceptances[id.at()] == Schedulability::Ready);
+        let open = self.order.iter().copied().filter(|id| self.schedulabilities[id.at()] == Schedulability::Ready);
         self.open = open.collect();
     }
 
@@ -240,8 +240,8 @@ impl World {
     }
 
     /// Returns the node's readiness to take and keep replicas. A node that does not exist is lost.
-    pub(crate) fn acceptance(&self, node: NodeId) -> Schedulability {
-        self.acceptances[node.at()]
+    pub(crate) fn schedulability(&self, node: NodeId) -> Schedulability {
+        self.schedulabilities[node.at()]
     }
 
     pub(crate) fn node(&self, node: NodeId) -> &Node {
@@ -304,7 +304,7 @@ impl World {
 
     /// True if `node` takes replicas.
     pub(crate) fn is_open(&self, node: NodeId) -> bool {
-        self.acceptances[node.at()] == Schedulability::Ready
+        self.schedulabilities[node.at()] == Schedulability::Ready
     }
 
     /// Returns the size of `node` in millionths of the largest node: the smaller of its relative CPU and its relative memory.

@@ -34,7 +34,7 @@ impl HardRule for SchedulabilityRule {
     }
 
     fn admits(&self, state: &State, node: NodeId) -> bool {
-        state.world.acceptance(node) != self.rejection
+        state.world.schedulability(node) != self.rejection
     }
 
     /// Removes nothing, since `nodes` has only nodes that take replicas.
@@ -78,8 +78,8 @@ mod tests {
     #[test]
     fn nodes_that_go_away() {
         let mut fleet = three();
-        fleet.host("n1").acceptance = Schedulability::Lost;
-        fleet.host("n2").acceptance = Schedulability::Evicting;
+        fleet.host("n1").schedulability = Schedulability::Lost;
+        fleet.host("n2").schedulability = Schedulability::Evicting;
         fleet.add_service("web", [demand(5)]);
         fleet.put("web/0", "n1", "one", &[]).put("web/1", "n2", "one", &[]).put("web/2", "n3", "one", &[]);
         fleet.put("web/3", "n4", "one", &[]);
@@ -89,7 +89,7 @@ mod tests {
         web/3 n4 → n3: node n4 no longer exists
         web/4 → n3: new replica
         ");
-        fleet.host("n3").acceptance = Schedulability::Cordoned;
+        fleet.host("n3").schedulability = Schedulability::Cordoned;
         assert_snapshot!(solved(&fleet), @"
         web/0 leaves n1: node n1 is lost, and no other node can take it
         web/1 leaves n2: n2 is draining, and no other node can take it
@@ -128,8 +128,8 @@ mod tests {
         };
         fleet.add_service("db", [with(pinned)]).add_service("web", [demand(1)]);
         fleet.put("db/0", "n1", "one", &[]).put("db/2", "n2", "one", &[]).put("web/0", "n1", "one", &[]);
-        fleet.host("n1").acceptance = Schedulability::Lost;
-        fleet.host("n2").acceptance = Schedulability::Evicting;
+        fleet.host("n1").schedulability = Schedulability::Lost;
+        fleet.host("n2").schedulability = Schedulability::Evicting;
         assert_snapshot!(solved(&fleet), @"
         db/2 leaves n2: n2 is draining, and no other node can take it
         web/0 n1 → n3: node n1 is lost
@@ -145,9 +145,9 @@ mod tests {
     #[test]
     fn a_node_with_a_full_disk_keeps_what_it_has() {
         let mut fleet = three();
-        fleet.host("n1").acceptance = Schedulability::Lost;
-        fleet.host("n2").acceptance = Schedulability::Evicting;
-        fleet.host("n3").acceptance = Schedulability::Full;
+        fleet.host("n1").schedulability = Schedulability::Lost;
+        fleet.host("n2").schedulability = Schedulability::Evicting;
+        fleet.host("n3").schedulability = Schedulability::Full;
         fleet.add_service("web", [demand(2)]);
         fleet.put("web/0", "n3", "one", &[]);
         assert_snapshot!(solved(&fleet), @"

@@ -91,7 +91,7 @@ mod tests {
         cache/0 → n3: new replica
         ");
         fleet.put("api/0", "n3", "one", &[]).put("api/1", "n3", "one", &[]).put("cache/0", "n3", "one", &[]);
-        fleet.host("n3").acceptance = Schedulability::Cordoned;
+        fleet.host("n3").schedulability = Schedulability::Cordoned;
         assert_snapshot!(solved(&fleet), @"");
         fleet.add_service(
             "store",

@@ -3,7 +3,7 @@ use icefield_spec::{Condition, Rules};
 use super::{AppliesTo, ExcludedNode, HardRule, NewNodeValue, Remedy, SimilarNode};
 use crate::engine::{LabelId, NodeId, ServiceId, Side, State, World};
 
-/// Hard rule for arriving replicas: no domain gets more than `most` replicas of the service above the domain with the
+/// Hard rule for arriving replicas: no domain gets more than `max` replicas of the service above the domain with the
 /// fewest. Only domains count that have a node which the service may be on. A node without the label takes none.
 #[derive(Debug, Clone)]
 pub(super) struct MaxSkew {
@@ -11,18 +11,18 @@ pub(super) struct MaxSkew {
     side: Side,
     label: LabelId,
     slot: usize,
-    most: u32,
+    max: u32,
     rules: Rules,
 }
 
 impl MaxSkew {
-    pub(super) fn new(service: ServiceId, side: Side, label: LabelId, slot: usize, most: u32, rules: &Rules) -> Self {
-        Self { service, side, label, slot, most, rules: rules.clone() }
+    pub(super) fn new(service: ServiceId, side: Side, label: LabelId, slot: usize, max: u32, rules: &Rules) -> Self {
+        Self { service, side, label, slot, max, rules: rules.clone() }
     }
 
-    /// Lowers the limit to `most`, if that is less: of two limits for the same label, the lower one implies the other.
-    pub(super) fn lower(&mut self, most: u32) {
-        self.most = self.most.min(most);
+    /// Lowers the limit to `max`, if that is less: of two limits for the same label, the lower one implies the other.
+    pub(super) fn lower(&mut self, max: u32) {
+        self.max = self.max.min(max);
     }
 
     pub(super) fn is_about(&self, label: LabelId) -> bool {
@@ -57,7 +57,7 @@ impl MaxSkew {
             None => tally.on(excluded.node),
         };
         let skew = there.saturating_add(1);
-        let raise = (skew > self.most).then(|| self.raise(state, skew));
+        let raise = (skew > self.max).then(|| self.raise(state, skew));
         // If a condition is met by removing the label, or is dropped, the node may end up without the label.
         let unlabelled = |condition: &Condition| {
             let plain = Condition { any_of: condition.any_of.clone(), ..Condition::default() };
@@ -79,11 +79,11 @@ impl MaxSkew {
 
 impl HardRule for MaxSkew {
     fn name(&self, world: &World) -> String {
-        format!("spread {} max_skew {}", world.column(self.label).label, self.most)
+        format!("spread {} max_skew {}", world.column(self.label).label, self.max)
     }
 
     fn admits(&self, state: &State, node: NodeId) -> bool {
-        self.skew(state, node).is_some_and(|skew| skew <= self.most)
+        self.skew(state, node).is_some_and(|skew| skew <= self.max)
     }
 
     fn retain_admitted(&self, state: &State, nodes: &mut Vec<NodeId>) {
@@ -92,7 +92,7 @@ impl HardRule for MaxSkew {
         let fewest = self.fewest(state);
         nodes.retain(|node| {
             let domain = column.domain(*node);
-            domain.is_some_and(|domain| tally.within(self.slot, domain) < self.most.saturating_add(fewest))
+            domain.is_some_and(|domain| tally.within(self.slot, domain) < self.max.saturating_add(fewest))
         });
     }
 

@@ -1,24 +1,24 @@
 use super::{ExcludedNode, HardRule, NewNodeValue, Remedy, SimilarNode};
 use crate::engine::{LabelId, NodeId, ServiceId, Side, State, World};
 
-/// Hard rule: the service's replicas are in at least `least` domains once all are placed. A node without the label is in no domain.
+/// Hard rule: the service's replicas are in at least `min` domains once all are placed. A node without the label is in no domain.
 #[derive(Debug, Clone)]
 pub(super) struct MinDomains {
     service: ServiceId,
     side: Side,
     label: LabelId,
     slot: usize,
-    least: u32,
+    min: u32,
 }
 
 impl MinDomains {
-    pub(super) fn new(service: ServiceId, side: Side, label: LabelId, slot: usize, least: u32) -> Self {
-        Self { service, side, label, slot, least }
+    pub(super) fn new(service: ServiceId, side: Side, label: LabelId, slot: usize, min: u32) -> Self {
+        Self { service, side, label, slot, min }
     }
 
-    /// Raises the minimum to `least`, if that is more: of two minimums for the same label, the higher one implies the other.
-    pub(super) fn raise(&mut self, least: u32) {
-        self.least = self.least.max(least);
+    /// Raises the minimum to `min`, if that is more: of two minimums for the same label, the higher one implies the other.
+    pub(super) fn raise(&mut self, min: u32) {
+        self.min = self.min.max(min);
     }
 
     pub(super) fn is_about(&self, label: LabelId) -> bool {
@@ -43,12 +43,12 @@ impl MinDomains {
 
 impl HardRule for MinDomains {
     fn name(&self, world: &World) -> String {
-        format!("spread {} min_domains {}", world.column(self.label).label, self.least)
+        format!("spread {} min_domains {}", world.column(self.label).label, self.min)
     }
 
     fn admits(&self, state: &State, node: NodeId) -> bool {
-        let least = self.least as usize;
-        self.wanted(state) >= least && (self.is_new(state, node) || self.within_reach(state) >= least)
+        let min = self.min as usize;
+        self.wanted(state) >= min && (self.is_new(state, node) || self.within_reach(state) >= min)
     }
 
     fn may_admit_later(&self) -> bool {
@@ -56,7 +56,7 @@ impl HardRule for MinDomains {
     }
 
     fn phase(&self, state: &State) -> u64 {
-        (self.within_reach(state) >= self.least as usize).into()
+        (self.within_reach(state) >= self.min as usize).into()
     }
 
     fn label(&self) -> Option<LabelId> {

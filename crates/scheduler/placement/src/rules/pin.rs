@@ -62,7 +62,7 @@ mod tests {
         db/1 nowhere:
           tied to n9 excludes 3 (n1 n2 n3): give up its data on n9
         ");
-        fleet.host("n3").acceptance = Schedulability::Lost;
+        fleet.host("n3").schedulability = Schedulability::Lost;
         assert_snapshot!(solved(&fleet), @"
         db/0 leaves n1: it can only run on n3, and no other node can take it
         db/2 → n1: new replica

@@ -8,17 +8,17 @@ pub(super) struct Quota {
     /// The limited resource; `None` if the number of replicas is limited.
     resource: Option<ResourceId>,
     need: i64,
-    most: i64,
+    max: i64,
 }
 
 /// Makes one rule for each limit of the quota that `group` counts towards.
 pub(super) fn compile(group: &Group, world: &World) -> Vec<Quota> {
     let Some(quota) = group.quota else { return Vec::new() };
     let limits = &world.quotas[quota.at()];
-    let count = limits.replicas.map(|most| Quota { quota, resource: None, need: 1, most: most.into() });
+    let count = limits.replicas.map(|max| Quota { quota, resource: None, need: 1, max: max.into() });
     let amounts = world.resources.ids().filter_map(|resource| {
-        let most = limits.amounts[resource.at()]?;
-        Some(Quota { quota, resource: Some(resource), need: group.need[resource.at()], most })
+        let max = limits.amounts[resource.at()]?;
+        Some(Quota { quota, resource: Some(resource), need: group.need[resource.at()], max })
     });
     count.into_iter().chain(amounts.filter(|rule| rule.need > 0)).collect()
 }
@@ -38,11 +38,11 @@ impl HardRule for Quota {
     }
 
     fn admits(&self, state: &State, _node: NodeId) -> bool {
-        self.needed(state) <= i128::from(self.most)
+        self.needed(state) <= i128::from(self.max)
     }
 
     fn retain_admitted(&self, state: &State, nodes: &mut Vec<NodeId>) {
-        if self.needed(state) > i128::from(self.most) {
+        if self.needed(state) > i128::from(self.max) {
             nodes.clear();
         }
     }

@@ -95,10 +95,10 @@ fn a_placement_on_nodes_and_of_services_that_are_not_there_is_cleared() {
     let mut fleet = Fleet::default();
     fleet.put("web/0", "n9", "one", &[]).put("web/7", "n1", "one", &[]).put("old/0", "n9", "one", &[]);
     let mut lost = host("n1", &[]);
-    lost.acceptance = Schedulability::Lost;
+    lost.schedulability = Schedulability::Lost;
     fleet.add_host(lost).add_service("web", [demand(1)]);
     let after = fleet.after(&fleet.solve());
     assert!(after.placement.is_empty());
     assert_eq!(after.placement.get(&"web/0".parse().unwrap()), None);
-    assert_eq!(after.hosts["n1"].acceptance, Schedulability::Lost);
+    assert_eq!(after.hosts["n1"].schedulability, Schedulability::Lost);
 }

@@ -63,7 +63,7 @@ pub(crate) fn violations(fleet: &Fleet) -> Vec<String> {
 
 /// True if `node` could take `replica` as a new one without a breach that is not there already.
 pub(crate) fn takes(fleet: &Fleet, replica: &ReplicaId, node: &Name) -> bool {
-    let ready = fleet.hosts.get(node).is_some_and(|host| host.acceptance == Schedulability::Ready);
+    let ready = fleet.hosts.get(node).is_some_and(|host| host.schedulability == Schedulability::Ready);
     let with = if ready { fits(fleet, replica, node) } else { None };
     with.is_some_and(|with| arrivals(fleet, &with).is_empty())
 }

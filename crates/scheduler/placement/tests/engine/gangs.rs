@@ -83,7 +83,7 @@ fn the_survivors_of_a_gang_stay_while_the_lost_replicas_wait_together() {
     let mut fleet = racks(&["a", "a"]);
     fleet.add_service("sim", [gang(4, 2, None)]);
     let mut fleet = solved(&fleet);
-    fleet.host("n0").acceptance = Schedulability::Lost;
+    fleet.host("n0").schedulability = Schedulability::Lost;
     assert!(
         fleet.solve().unplaced[0]
             .reasons

@@ -71,7 +71,7 @@ proptest! {
     fn changes_say_what_is_so(fleet in fleet()) {
         for change in fleet.solve().changes {
             let before = fleet.placement.get(&change.replica);
-            let ready = |to: &Assignment| fleet.hosts[&to.node].acceptance == Schedulability::Ready;
+            let ready = |to: &Assignment| fleet.hosts[&to.node].schedulability == Schedulability::Ready;
             let node = before.map(|at| &at.node);
             let holds = match &change.kind {
                 ChangeKind::Place { to } => before.is_none() && ready(to),

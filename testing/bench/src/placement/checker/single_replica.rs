@@ -14,7 +14,7 @@ pub(super) fn check(case: &Case<'_>, placed: &PlacedReplicas<'_>, violations: &m
         if replica.at.revision != demand.revision {
             report(format!("is of revision {:?} instead of {:?}", replica.at.revision, demand.revision));
         }
-        let refused = match host.acceptance {
+        let refused = match host.schedulability {
             Schedulability::Ready => None,
             Schedulability::Suspect => case.cold.then_some("the node is suspect"),
             Schedulability::Full => case.cold.then_some("the node has a full disk"),

@@ -107,7 +107,7 @@ impl Limits<'_> {
 
 fn admits(host: &Host, demand: &Demand) -> bool {
     let value = |label: &String| host.labels.get(label).map(String::as_str);
-    host.acceptance == Schedulability::Ready
+    host.schedulability == Schedulability::Ready
         && demand.rules.require.iter().all(|(label, condition)| condition.admits(value(label)))
         && single_replica::untolerated(host, &demand.rules.tolerate).is_none()
 }

@@ -166,13 +166,13 @@ fn the_first_demand_has_an_index() {
 }
 
 #[test]
-fn acceptance() {
-    let with = |acceptance| after(|scenario| scenario.host("n1").acceptance = acceptance);
+fn schedulability() {
+    let with = |schedulability| after(|scenario| scenario.host("n1").schedulability = schedulability);
     assert_eq!(with(Schedulability::Lost), ["a/0 on n1: the node is lost"]);
     assert_eq!(with(Schedulability::Evicting), ["a/0 on n1: the node is draining"]);
     assert_eq!(with(Schedulability::Cordoned), ["a/0 on n1: the node is cordoned"]);
     let kept = after(|scenario| {
-        scenario.host("n1").acceptance = Schedulability::Cordoned;
+        scenario.host("n1").schedulability = Schedulability::Cordoned;
         scenario.cold = false;
     });
     assert_eq!(kept, [""; 0]);
@@ -275,7 +275,7 @@ fn skew_of_a_spread() {
     assert_eq!(after(|scenario| (skewed(scenario), scenario.put("a/1", "n3")).1), [""; 0]);
     // A zone without a node that admits the service does not count, and the skew is only checked if all was placed at
     // once.
-    assert_eq!(after(|scenario| (skewed(scenario), scenario.host("n3").acceptance = Schedulability::Lost).1), [""; 0]);
+    assert_eq!(after(|scenario| (skewed(scenario), scenario.host("n3").schedulability = Schedulability::Lost).1), [""; 0]);
     assert_eq!(
         after(|scenario| (skewed(scenario), scenario.host("n3").taints = BTreeSet::from(["old".into()])).1),
         [""; 0]

@@ -63,7 +63,7 @@ impl Churn {
         }
         if let Some(lost) = engine.fleet.hosts.get::<icefield_spec::Name>(&name("node", self.oldest)).cloned() {
             engine.set_host(host(self.next, lost.cpu.millis(), lost.memory.get()));
-            engine.set_host(icefield_placement::Host { acceptance: Schedulability::Lost, ..lost });
+            engine.set_host(icefield_placement::Host { schedulability: Schedulability::Lost, ..lost });
             self.oldest += 1;
             self.next += 1;
         }

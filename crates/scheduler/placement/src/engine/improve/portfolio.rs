@@ -58,13 +58,13 @@ impl<'a> Portfolio<'a> {
         })
     }
 
-    /// Returns a solver's layout with at most `most` moves, and its cost by the independent checker. That is the start
+    /// Returns a solver's layout with at most `max` moves, and its cost by the independent checker. That is the start
     /// if the moves cannot be reduced so far. Returns `None` if the layout is refused.
-    fn check(&self, found: &Improved, most: usize) -> Option<(Vec<Option<u32>>, search::Cost)> {
+    fn check(&self, found: &Improved, max: usize) -> Option<(Vec<Option<u32>>, search::Cost)> {
         if self.cost_if_admissible(&found.assignment)? != found.cost {
             return None;
         }
-        match pruned(self.problem, self.start, &found.assignment, most) {
+        match pruned(self.problem, self.start, &found.assignment, max) {
             None => Some((self.start.to_vec(), self.start_cost())),
             Some((layout, _)) if layout == found.assignment => Some((layout, found.cost)),
             Some((layout, _)) => self.cost_if_admissible(&layout).map(|cost| (layout, cost)),

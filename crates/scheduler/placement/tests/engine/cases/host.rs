@@ -10,7 +10,7 @@ use super::demand::resources;
 use crate::fleet::name;
 
 /// Generates the acceptance of a node; most nodes are ready.
-pub(super) fn acceptance() -> impl Strategy<Value = Schedulability> {
+pub(super) fn schedulability() -> impl Strategy<Value = Schedulability> {
     prop_oneof![
         8 => Just(Schedulability::Ready),
         1 => Just(Schedulability::Cordoned),
@@ -30,12 +30,12 @@ pub(super) fn host() -> impl Strategy<Value = Host> {
         1 => btree_set(select(&["gpu", "old"][..]).prop_map(str::to_owned), 1..=2),
     ];
     let ports = (100..104u16, 0..4u16, prop_oneof![3 => Just(BTreeSet::new()), 1 => btree_set(100..107u16, 1..=2)]);
-    (size, ports, labels(), acceptance(), resources, reserve(), taints).prop_map(
-        |((cpu, memory), (first, more, foreign_ports), labels, acceptance, resources, reserve, taints)| Host {
+    (size, ports, labels(), schedulability(), resources, reserve(), taints).prop_map(
+        |((cpu, memory), (first, more, foreign_ports), labels, schedulability, resources, reserve, taints)| Host {
             ports: PortRange::new(first, first + more).unwrap(),
             foreign_ports: foreign_ports.range(first..=first + more).copied().collect(),
             labels,
-            acceptance,
+            schedulability,
             resources,
             reserve,
             taints,

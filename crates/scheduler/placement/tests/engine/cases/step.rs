@@ -30,9 +30,9 @@ impl Step {
                 fleet.add_host(host.clone());
                 engine.set_host(host);
             }
-            Self::SetSchedulability(node, acceptance) => {
+            Self::SetSchedulability(node, schedulability) => {
                 if let Some(host) = fleet.hosts.get(&node) {
-                    Self::SetHost(Host { acceptance, ..host.clone() }).take(engine, fleet, solution);
+                    Self::SetHost(Host { schedulability, ..host.clone() }).take(engine, fleet, solution);
                 }
             }
             Self::RemoveHost(node) => {
@@ -77,10 +77,10 @@ pub(crate) fn steps() -> impl Strategy<Value = Vec<Step>> {
     let host = (node(), host::host()).prop_map(|(node, host)| host::called(node, host));
     let service = (0..7u8).prop_map(|service| name(&format!("s{service}")));
     let demands = prop_oneof![4 => demands().boxed(), 1 => Just(vec![]).boxed()];
-    let acceptance = prop_oneof![6 => host::acceptance(), 1 => Just(Schedulability::Draining)];
+    let schedulability = prop_oneof![6 => host::schedulability(), 1 => Just(Schedulability::Draining)];
     let step = prop_oneof![
         4 => host.prop_map(Step::SetHost),
-        4 => (node(), acceptance).prop_map(|(node, acceptance)| Step::SetSchedulability(node, acceptance)),
+        4 => (node(), schedulability).prop_map(|(node, schedulability)| Step::SetSchedulability(node, schedulability)),
         3 => node().prop_map(Step::RemoveHost),
         4 => (service, demands).prop_map(|(service, demands)| Step::SetService(service, demands)),
         4 => (replica(), option::weighted(0.7, assignment())).prop_map(|(id, at)| Step::SetReplica(id, at)),

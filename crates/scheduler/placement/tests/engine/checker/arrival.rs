@@ -93,7 +93,7 @@ fn astray(fleet: &Fleet, id: &ReplicaId, node: &Name) -> Vec<String> {
 
 fn may_hold(rules: &Rules, host: &Host) -> bool {
     let value = |label: &String| host.labels.get(label).map(String::as_str);
-    host.acceptance <= Schedulability::Cordoned
+    host.schedulability <= Schedulability::Cordoned
         && rules.require.iter().all(|(label, condition)| condition.admits(value(label)))
         && host.taints.iter().all(|taint| rules.tolerate.contains(taint))
 }

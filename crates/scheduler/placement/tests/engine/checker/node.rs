@@ -15,9 +15,9 @@ pub(super) fn violated_rules(demand: &Demand, id: &ReplicaId, at: &Assignment, h
     if at.revision != demand.revision {
         report("has another revision".into());
     }
-    let lets_go = match host.acceptance {
+    let lets_go = match host.schedulability {
         Schedulability::Lost => !demand.survives_loss,
-        acceptance => acceptance == Schedulability::Evicting,
+        schedulability => schedulability == Schedulability::Evicting,
     };
     if lets_go {
         report("the node lets nothing stay".into());

@@ -29,7 +29,7 @@ pub(super) fn change(fleet: &mut Fleet, words: &[&str]) -> bool {
         ["add", "a", "node", "like", node, ref but @ ..] => {
             let mut host = fleet.host(node).clone();
             host.name = other_node();
-            host.acceptance = Schedulability::Ready;
+            host.schedulability = Schedulability::Ready;
             host.labels.insert("node".into(), host.name.to_string());
             match but {
                 ["in", "another", label] => {
@@ -47,7 +47,7 @@ pub(super) fn change(fleet: &mut Fleet, words: &[&str]) -> bool {
             fleet.add_host(host);
         }
         ["uncordon", node] | ["bring", node, "back", "online"] | ["free", "space", "on", "the", "disk", "of", node] => {
-            fleet.host(node).acceptance = Schedulability::Ready
+            fleet.host(node).schedulability = Schedulability::Ready
         }
         _ => return false,
     }
