@@ -57,7 +57,7 @@ impl BlockingPermit {
                     next = again
                 }
                 Err(SendTimeoutError::Timeout(_)) => {
-                    return Err(io::Error::new(io::ErrorKind::TimedOut, "the client takes nothing of it"));
+                    return Err(io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for the client to read"));
                 }
             }
         }

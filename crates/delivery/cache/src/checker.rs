@@ -36,14 +36,14 @@ impl FileHashes {
             let has = (self.nar_hash, self.nar_size);
             let says = (info.nar_hash, info.nar_size);
             return Some(format!(
-                "the NAR has {} bytes with the hash {}, not {} with {}",
+                "NAR mismatch: got {} bytes with hash {}, expected {} bytes with hash {}",
                 has.1, has.0, says.1, says.0
             ));
         }
         if (self.file_hash, self.file_size) != (file_hash, file_size) {
             let size = self.file_size;
             let hash = self.file_hash;
-            return Some(format!("the file has {size} bytes with the hash {hash}, not {file_size} with {file_hash}"));
+            return Some(format!("file mismatch: got {size} bytes with hash {hash}, expected {file_size} bytes with hash {file_hash}"));
         }
         None
     }
@@ -99,7 +99,7 @@ impl Checker {
                 Decoder::Xz(Box::new(liblzma::write::XzDecoder::new_stream(plain, stream)))
             }
             Compression::Other(name) => {
-                let message = format!("files that are compressed by {name:?} cannot be checked; use zstd, xz or none");
+                let message = format!("unsupported compression {name:?}; use zstd, xz or none");
                 return Err(io::Error::new(io::ErrorKind::Unsupported, message));
             }
         };
@@ -143,7 +143,7 @@ impl Checker {
     pub(crate) fn update(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.size += bytes.len() as u64;
         if self.size > self.max_size {
-            let message = format!("the file is larger than {} bytes, more than its NAR can need", self.max_size);
+            let message = format!("compressed file is larger than {} bytes, the limit for its NAR", self.max_size);
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
         }
         match &mut self.decoder {
@@ -173,7 +173,7 @@ impl Checker {
             Decoder::Xz(decoder) => (decoder.finish().map_err(of_file)?, self.hasher.finish()),
         };
         if !plain.parser.is_complete() {
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the NAR ends early"));
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "NAR is truncated"));
         }
         if let Some(listing) = plain.listing {
             listing.finish()?.flush()?;

@@ -13,7 +13,7 @@ pub struct Hash([u8; 32]);
 
 /// The error for a text that is not a SHA-256 hash.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no SHA-256 hash; one is written sha256:BASE32, sha256:HEX or sha256-BASE64")]
+#[error("invalid SHA-256 hash {0:?}: expected sha256:BASE32, sha256:HEX or sha256-BASE64")]
 pub struct InvalidHash(pub String);
 
 impl Hash {

@@ -44,13 +44,13 @@ pub enum InvalidNarInfo {
     #[error("line {0} is not of the form `Name: value`")]
     Line(usize),
     /// A field is missing.
-    #[error("the field {0} is missing")]
+    #[error("field {0} is missing")]
     Missing(&'static str),
     /// A field occurs twice, though it may occur only once.
-    #[error("the field {0} is there twice")]
+    #[error("duplicate field {0}")]
     Duplicate(&'static str),
     /// A size is not a number.
-    #[error("{0}: {1:?} is no number of bytes")]
+    #[error("{0}: invalid size {1:?}")]
     Size(&'static str, String),
     /// A path cannot be read.
     #[error(transparent)]
@@ -62,7 +62,7 @@ pub enum InvalidNarInfo {
     #[error(transparent)]
     Signature(#[from] InvalidKey),
     /// The URL of the NAR leads out of the cache.
-    #[error("{0:?} is no address of a NAR within a cache")]
+    #[error("invalid NAR URL {0:?}: must be a relative path inside the cache")]
     Url(String),
 }
 

@@ -31,10 +31,10 @@ pub struct SecretKey {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidKey {
     /// The name is missing or invalid.
-    #[error("a {0} is written NAME:BASE64, and the name is without spaces")]
+    #[error("invalid {0}: expected NAME:BASE64, with no spaces in the name")]
     Name(&'static str),
     /// The name is not followed by the right number of bytes in base 64.
-    #[error("what follows the name of the {what} {name:?} is not {bytes} bytes in base 64")]
+    #[error("invalid {what} {name:?}: expected {bytes} base64-encoded bytes after the name")]
     Bytes {
         /// The kind of key or signature.
         what: &'static str,
@@ -44,10 +44,10 @@ pub enum InvalidKey {
         bytes: usize,
     },
     /// The public half of a secret key does not belong to its private half.
-    #[error("the secret key {0:?} is damaged: its public half does not belong to it")]
+    #[error("secret key {0:?} is corrupt: its public and private parts do not match")]
     KeyMismatch(String),
     /// The system has no random bytes.
-    #[error("the system gives no random bytes for a key")]
+    #[error("cannot generate a key: the system random number generator failed")]
     Random,
 }
 

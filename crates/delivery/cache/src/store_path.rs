@@ -20,7 +20,7 @@ pub struct StorePath(String);
 
 /// The error for a text that is not a store path or not a store directory.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no store path; one is like /nix/store/q21fflpvcd8pl7zsyj2437gljcpv3g8m-hello")]
+#[error("invalid store path {0:?}: expected a path like /nix/store/q21fflpvcd8pl7zsyj2437gljcpv3g8m-hello")]
 pub struct InvalidStorePath(pub String);
 
 fn invalid(text: &str) -> InvalidStorePath {

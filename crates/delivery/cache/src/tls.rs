@@ -8,13 +8,13 @@ use icefield_pki::rustls::{ClientConfig, DEFAULT_VERSIONS, Error, RootCertStore,
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidCertificate {
     /// The text is not in PEM format.
-    #[error("it is no PEM file: {0}")]
+    #[error("invalid PEM file: {0}")]
     Pem(#[from] pem::PemError),
     /// The file does not contain one.
-    #[error("there is no {0} in it")]
+    #[error("no {0} found in the PEM file")]
     Missing(&'static str),
     /// TLS rejects it.
-    #[error("it cannot be used: {0}")]
+    #[error("invalid certificate or key: {0}")]
     Tls(#[from] Error),
 }
 
@@ -48,7 +48,7 @@ pub fn certificate_config(chain: &str, key: &str) -> Result<Arc<ServerConfig>, I
     }
     let key = pem::parse_many(key)?.into_iter().find(|one| one.tag().ends_with("PRIVATE KEY"));
     let key = key.ok_or(InvalidCertificate::Missing("private key"))?.into_contents();
-    let key = PrivateKeyDer::try_from(key).map_err(|_| InvalidCertificate::Missing("private key that is known"))?;
+    let key = PrivateKeyDer::try_from(key).map_err(|_| InvalidCertificate::Missing("supported private key"))?;
     let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));
     let mut config =
         builder.with_protocol_versions(DEFAULT_VERSIONS)?.with_no_client_auth().with_single_cert(chain, key)?;

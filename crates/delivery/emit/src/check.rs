@@ -28,7 +28,7 @@ pub(crate) fn unit(service: &ServiceName, unit: &Unit) -> Result<(), EmitError> 
     }
     known.extend(unit.env.keys().cloned());
     for (at, argument) in unit.run.command().iter().enumerate() {
-        text(service, argument, &known, &|| if at == 0 { "the program".into() } else { format!("argument {at}") })?;
+        text(service, argument, &known, &|| if at == 0 { "the executable".into() } else { format!("argument {at}") })?;
     }
     if let Some(workdir) = &unit.process.workdir {
         text(service, workdir, &known, &|| "the working directory".into())?;
@@ -126,9 +126,9 @@ fn program_name(service: &ServiceName, program: &str) -> Result<(), EmitError> {
     let reason = if program.is_empty() {
         "is empty"
     } else if program.starts_with('-') {
-        "starts with \"-\"; write its whole path"
+        "starts with \"-\"; use an absolute path"
     } else if program.contains('=') && !program.starts_with('/') {
-        "holds a \"=\"; write its whole path"
+        "contains \"=\"; use an absolute path"
     } else {
         return Ok(());
     };

@@ -10,7 +10,7 @@ use crate::Target;
 pub enum EmitError {
     /// The target does not support this kind of service.
     #[error(
-        "service {service} is of the kind {kind}, which the target {target} cannot express; the target {instead} can"
+        "service {service}: target {target} does not support kind {kind}; use target {instead}"
     )]
     Unsupported {
         /// The service.
@@ -23,15 +23,15 @@ pub enum EmitError {
         instead: Target,
     },
     /// The service is a gateway, whose proxy needs an agent.
-    #[error("{service} is a gateway, which only the agents of a cluster run; leave it out of the file for compile")]
+    #[error("{service} is a gateway, which requires cluster agents; remove it from the file before compiling")]
     Gateway {
         /// The gateway.
         service: ServiceName,
     },
     /// The service comes with its own files, and written files would refer to nothing that a node has.
     #[error(
-        "service {service} comes with its own files, which only the agents of a cluster give to nodes; have Nix build it \
-         (run = nix(…)), or install it on the nodes and leave out package"
+        "service {service} has a package, which only cluster agents can distribute; build it with Nix (run = nix(…)), or install \
+         it on the nodes and remove package"
     )]
     OwnFiles {
         /// The service.
@@ -39,7 +39,7 @@ pub enum EmitError {
     },
     /// A container or virtual machine has a setting that files for Nix or systemd do not express.
     #[error(
-        "service {service} has {setting}, which only the agents of a cluster provide; use `icefield apply`, or leave it out"
+        "service {service} has {setting}, which only cluster agents support; use `icefield apply`, or remove the setting"
     )]
     AgentsOnly {
         /// The service.
@@ -49,8 +49,8 @@ pub enum EmitError {
     },
     /// The content of a file depends on endpoints, which are only known while the cluster runs.
     #[error(
-        "the file {file:?} of service {service} contains endpoints of {peer}, which change while it runs, but the target \
-         {target} cannot update files; have the program read {peer}.json in $ICEFIELD_ENDPOINTS (uses = [\"{peer}\"]), or ask DNS"
+        "file {file:?} of service {service} contains endpoints of {peer}, which change at runtime, but target {target} cannot \
+         update files; read {peer}.json in $ICEFIELD_ENDPOINTS (uses = [\"{peer}\"]), or use DNS"
     )]
     Peers {
         /// The service.
@@ -64,8 +64,8 @@ pub enum EmitError {
     },
     /// A file would contain the value of a secret, but emitted files never contain secrets.
     #[error(
-        "the file {file:?} of service {service} is a template with the secret {secret} in it, but the written files never \
-         contain secrets; give the program the secret as a file of its own (content = secret(\"{secret}\"))"
+        "file {file:?} of service {service} is a template that uses secret {secret}, but generated files never contain secrets; \
+         pass the secret as a separate file (content = secret(\"{secret}\"))"
     )]
     SecretInTemplate {
         /// The service.
@@ -76,7 +76,7 @@ pub enum EmitError {
         secret: Name,
     },
     /// This kind of service cannot have files.
-    #[error("service {service} of the kind {kind} cannot be given the file {file:?}: write it into its modules")]
+    #[error("service {service} of kind {kind} does not support files; define {file:?} in its modules")]
     File {
         /// The service.
         service: ServiceName,
@@ -97,7 +97,7 @@ pub enum EmitError {
     },
     /// The target cannot pass secrets to this kind of service.
     #[error(
-        "service {service} of the kind {kind} has secrets in env, but only programs and containers can have secret variables"
+        "service {service} of kind {kind} has secrets in env, which only processes and containers support"
     )]
     Secrets {
         /// The service.
@@ -116,7 +116,7 @@ pub enum EmitError {
         source: InvalidReference,
     },
     /// A text contains a character that is not allowed in the place where it must be written.
-    #[error("{place} holds the character {character:?}, which {holder} cannot hold; remove it")]
+    #[error("{place} contains the character {character:?}, which is not allowed in {holder}; remove it")]
     Character {
         /// A description of the text.
         place: String,
@@ -127,8 +127,7 @@ pub enum EmitError {
     },
     /// The working directory of a service is below its replicas' own directories, which only agents create.
     #[error(
-        "service {service} starts in {workdir:?}, a directory that only agents create; name a volume (\"$VOLUME_…\") or an absolute \
-         path as its workdir"
+        "service {service} has workdir {workdir:?}, which only agents create; use a volume (\"$VOLUME_…\") or an absolute path"
     )]
     Workdir {
         /// The service.
@@ -137,13 +136,13 @@ pub enum EmitError {
         workdir: String,
     },
     /// A service has no command, although its kind needs one.
-    #[error("service {service} has no command; name the program and its arguments")]
+    #[error("service {service} has no command; specify the executable and its arguments")]
     NoCommand {
         /// The service.
         service: ServiceName,
     },
     /// A program cannot be started under its declared name.
-    #[error("service {service} cannot be started: its program {program:?} {reason}")]
+    #[error("cannot start service {service}: executable {program:?} {reason}")]
     Program {
         /// The service.
         service: ServiceName,
@@ -153,7 +152,7 @@ pub enum EmitError {
         reason: &'static str,
     },
     /// A package is neither an attribute path nor a flake reference, or cannot be used.
-    #[error("service {service}: {package:?} is not a package: {reason}")]
+    #[error("service {service}: invalid package {package:?}: {reason}")]
     Package {
         /// The service.
         service: ServiceName,
@@ -164,8 +163,7 @@ pub enum EmitError {
     },
     /// A base starts from a flake that is relative to the declaration, and so cannot be found from the emitted files.
     #[error(
-        "base {base}: the flake {flake:?} is beside the declaration and cannot be found from elsewhere; write its URL or its \
-         whole path"
+        "base {base}: cannot resolve the relative flake {flake:?} from the generated files; use a URL or an absolute path"
     )]
     Flake {
         /// The base.
@@ -202,7 +200,7 @@ pub enum EmitError {
         number: String,
     },
     /// A plan contains a replica, but not the unit of its revision.
-    #[error("the plan of node {node} has the replica {replica} and no unit of its revision; compile the plan again")]
+    #[error("the config of node {node} has replica {replica} but no unit for its revision; recompile the node config")]
     NoUnit {
         /// The node.
         node: Name,

@@ -35,7 +35,7 @@ impl<'a> Package<'a> {
             NixSource::File(file) => &file.file,
             NixSource::Text(text) => &text.name,
         };
-        let reason = "it was not built; `icefield build FILE --out SPEC` builds it, then compile SPEC";
+        let reason = "not built yet; run `icefield build FILE --out SPEC`, then compile SPEC";
         Err(EmitError::Package { service: service.clone(), package: package.clone(), reason })
     }
 
@@ -59,12 +59,12 @@ impl<'a> Package<'a> {
         }
         if url.is_empty() || url.starts_with('.') {
             return Err(fail(
-                "a flake beside the declaration cannot be found from elsewhere; write its URL, or build it first (`icefield \
-                 build FILE --out SPEC`)",
+                "cannot resolve a relative flake from the generated files; use a URL, or build it first (`icefield build FILE \
+                 --out SPEC`)",
             ));
         }
         if url.chars().any(|c| c.is_whitespace() || c.is_control()) || url.starts_with('-') {
-            return Err(fail("a flake reference holds no white space and does not start with \"-\""));
+            return Err(fail("a flake reference must not contain whitespace or start with \"-\""));
         }
         Ok(Self::Flake { url, attributes })
     }

@@ -39,8 +39,8 @@ pub(crate) fn unsupported_container_setting(container: &Container) -> Option<&'s
 /// Returns the first setting of a virtual machine that these files cannot express.
 pub(crate) fn unsupported_microvm_setting(machine: &Microvm) -> Option<&'static str> {
     first([
-        (machine.kernel.is_some(), "a kernel of its own"),
-        (machine.nixpkgs.is_some(), "a nixpkgs of its own"),
+        (machine.kernel.is_some(), "a custom kernel"),
+        (machine.nixpkgs.is_some(), "a custom nixpkgs"),
         (!machine.cmdline.is_empty(), "a cmdline"),
         (!machine.publish.is_empty(), "published ports"),
         (VmSettings { boot_timeout: None, ..machine.vm } != VmSettings::default(), "a vmm or vcpus"),

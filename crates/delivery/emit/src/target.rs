@@ -55,10 +55,10 @@ impl FromStr for Target {
 impl fmt::Display for UnknownTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names = Target::ALL.map(Target::name);
-        write!(f, "there is no target {:?}; ", self.0)?;
+        write!(f, "unknown target {:?}; ", self.0)?;
         match nearest(&self.0, names) {
             Some(near) => write!(f, "did you mean {near:?}?"),
-            None => write!(f, "there are: {}", names.join(", ")),
+            None => write!(f, "valid targets: {}", names.join(", ")),
         }
     }
 }

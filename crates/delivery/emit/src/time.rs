@@ -97,7 +97,7 @@ pub(crate) fn daemons(time: &TimeSync) -> Vec<TimeDaemon> {
             let gpsd = gps.receiver.gpsd.then(|| TimeDaemon {
                 program: "gpsd",
                 package: "gpsd",
-                description: "Reader of the satellite receiver",
+                description: "GPS receiver daemon",
                 arguments: format!("--foreground --nowait --speed {} {}", gps.receiver.baud, gps.receiver.device),
                 serves: false,
             });
@@ -129,7 +129,7 @@ fn linuxptp(Ptp { interface, domain, hardware, gptp, .. }: &Ptp, serves: bool) -
         };
         daemons.push(daemon(
             "phc2sys",
-            "Link between the clocks of the system and the interface",
+            "Synchronization of the system clock and the PTP hardware clock",
             format!("{way} {common}"),
         ));
     }

@@ -17,10 +17,10 @@ pub enum PushError {
         output: String,
     },
     /// A build has exceeded a limit, and was ended.
-    #[error("the build was ended: {0}")]
+    #[error("build killed: {0}")]
     Limit(String),
     /// The client has gone, or the lease on the turn is lost.
-    #[error("it was cancelled")]
+    #[error("the operation was cancelled")]
     Cancelled,
     /// The sandbox cannot be set up on this machine.
     #[error("this server cannot start a sandbox: {0}")]

@@ -146,7 +146,7 @@ impl Git {
         let mut command = self.command(["-c", "core.bare=false", "read-tree", "--reset", "-u", commit.as_str()]);
         let index = tempfile::tempdir_in(&self.directory)?;
         command.env("GIT_WORK_TREE", to).env("GIT_INDEX_FILE", index.path().join("index"));
-        run(command, &[], "write the files").map(drop)
+        run(command, &[], "check out the files").map(drop)
     }
 }
 
@@ -155,7 +155,7 @@ pub(crate) fn run(mut command: Command, input: &[u8], what: &'static str) -> Res
     /// The number of git's last lines in an error.
     const STDERR_TAIL_LINES: usize = 5;
     let spawned = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-    let mut child = spawned.map_err(|error| PushError::Git { what, output: format!("it does not start: {error}") })?;
+    let mut child = spawned.map_err(|error| PushError::Git { what, output: format!("cannot start git: {error}") })?;
     let pipe = child.stdin.take();
     let output = std::thread::scope(|scope| {
         // If git ends without reading, its exit status says so.

@@ -43,13 +43,13 @@ impl PushOptions {
                 ["no-wait"] => options.no_wait = true,
                 ["confirm"] => options.confirm = true,
                 ["set", name @ ("environment" | "namespace"), _] => {
-                    return Err(PushError::refused(format!("the variable {name} follows from the branch")));
+                    return Err(PushError::refused(format!("cannot set variable {name}: it is derived from the branch")));
                 }
                 ["set", name, value] => drop(options.variables.insert(name.into(), Some(value.into()))),
                 ["unset", name] => drop(options.variables.insert(name.into(), None)),
                 _ => {
                     let known = "dry-run, no-wait, confirm, set=NAME=VALUE and unset=NAME";
-                    return Err(PushError::refused(format!("there is no option {text:?}; there are {known}")));
+                    return Err(PushError::refused(format!("unknown push option {text:?}; valid options are {known}")));
                 }
             }
         }
@@ -124,12 +124,12 @@ fn upload(session: &Session, request: &GitRequest, name: &RepositoryName) -> Res
     const MAX_FETCH_REQUEST_SIZE: u64 = 16 << 20;
     let record = read_record(session, name)?;
     if record.branches.is_empty() {
-        return Err(PushError::refused(format!("there is no repository {name}; the first push creates it")));
+        return Err(PushError::refused(format!("repository {name} not found; the first push creates it")));
     }
     let Objects { git, available, .. } = Objects::fetch(session, name, &record)?;
     if available.branches.is_empty() {
         return Err(PushError::refused(format!(
-            "no server has the objects of {name}, as after a restore; push it again"
+            "no server has the objects of {name} (expected after a restore); push it again"
         )));
     }
     let mut command = git.command(["upload-pack", "--strict", "--timeout=600"]);
@@ -255,14 +255,14 @@ impl Push<'_> {
         let current = locked.record.branches.get(&branch);
         let is_lost = objects.lost_branches.contains(&branch);
         if !is_lost && current != update.from.as_ref() {
-            return Err(PushError::refused("another push has moved the branch meanwhile; fetch first"));
+            return Err(PushError::refused("the branch was updated by another push; fetch first"));
         }
         let Some(commit) = &update.to else {
             // Otherwise the name of a branch that never existed could remove a stack.
-            return if current.is_some() { Ok(branch) } else { Err(PushError::refused("there is no such branch")) };
+            return if current.is_some() { Ok(branch) } else { Err(PushError::refused("branch not found")) };
         };
         if objects.intact_commits([commit])?.is_empty() {
-            return Err(PushError::refused("a branch must name a commit"));
+            return Err(PushError::refused("a branch must point to a commit"));
         }
         // Git refuses a push that is no fast-forward only if it can see the branch.
         if let Some(current) = current
@@ -291,13 +291,13 @@ impl Push<'_> {
         let directory_of = locked.record.branches.keys().find(|other| is_below(other, branch) || is_below(branch, other));
         let same = locked.branch_of(&stack).map(|(other, _)| other).filter(|other| *other != branch);
         if let Some(other) = same.or(directory_of) {
-            return Err(PushError::refused(format!("its name is too similar to that of the branch {other}")));
+            return Err(PushError::refused(format!("the branch name is too similar to the existing branch {other}")));
         }
         if self.session.stop.load(Ordering::Relaxed) {
             return Err(PushError::Cancelled);
         }
         if to.is_some() && stack.branch.as_ref().is_some_and(|branch| *branch == "production") {
-            return Err(PushError::refused("production is the branch main; push to that"));
+            return Err(PushError::refused("production deploys from branch main; push to main"));
         }
         if !self.options.dry_run {
             locked.begin_trial(branch, to)?;
@@ -320,7 +320,7 @@ impl Push<'_> {
             return Ok(RefStatus::DryRun);
         }
         let failed = |error| {
-            PushError::refused(format!("the branch could not be moved, so the cluster goes back; push again\n{error}"))
+            PushError::refused(format!("cannot update the branch, so the deploy is being rolled back; push again\n{error}"))
         };
         locked.move_branch(branch, to).map(|()| RefStatus::Moved).map_err(failed)
     }

@@ -93,7 +93,7 @@ impl<'a> Remote<'a> {
         output
             .trim()
             .parse()
-            .map_err(|_| PushError::Git { what: "fetch the branch", output: "it names no SHA-1 commit".into() })
+            .map_err(|_| PushError::Git { what: "fetch the branch", output: "the branch does not point to a SHA-1 commit".into() })
     }
 
     /// Runs a script that talks to the repository.
@@ -151,7 +151,8 @@ impl<'a> Remote<'a> {
         if let Some(applied) = applied {
             if !self.git.is_ancestor(applied, commit)? {
                 return Err(PushError::refused(format!(
-                    "{} does not come after {}, which is in force\nif the history was rewritten on purpose, run `icefield gitops` again",
+                    "{} is not a descendant of the applied commit {}\nif the history was rewritten on purpose, run `icefield \
+                     gitops` again",
                     commit.short(),
                     applied.short()
                 )));
@@ -179,7 +180,7 @@ impl<'a> Remote<'a> {
         let keys: String = self.source.signers.iter().map(entry).collect();
         match self.run_sandboxed(VERIFY, &commits, keys.as_bytes(), "verify the signatures")?.trim() {
             "signed" => Ok(()),
-            commit => Err(PushError::refused(format!("commit {commit:.8} is not signed by one of the signers"))),
+            commit => Err(PushError::refused(format!("commit {commit:.8} is not signed by an allowed signer"))),
         }
     }
 
@@ -195,7 +196,7 @@ impl<'a> Remote<'a> {
         message: &str,
         branch: &BranchName,
     ) -> Result<CommitId, PushError> {
-        const WHAT: &str = "make the commit for review";
+        const WHAT: &str = "create the commit for review";
         let git = |arguments: &[&str], input: &str| {
             let date = run(self.git.command(["log", "-1", "--format=%cI", parent.as_str()]), &[], WHAT)?;
             let mut command = self

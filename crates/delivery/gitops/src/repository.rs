@@ -164,7 +164,7 @@ impl<'a> LockedRepository<'a> {
         fs::create_dir(&whole)?;
         let mut command = objects.git.command(["pack-objects", "--quiet", "--revs", "--delta-base-offset"]);
         command.arg(whole.join("pack"));
-        run(command, wanted.as_bytes(), "compact the repository")?;
+        run(command, wanted.as_bytes(), "repack the repository")?;
         let compacted = self.session.new_repository()?;
         compacted.link_packs(&whole)?;
         self.store_pack(&whole, compacted.commits(&shallow)?, true, send)

@@ -115,7 +115,7 @@ impl GitRequest {
     pub(crate) fn repository(&self) -> Result<RepositoryName, PushError> {
         let path = self.path.trim_matches('/');
         let name = path.strip_suffix(".git").unwrap_or(path).parse();
-        name.map_err(|error| PushError::refused(format!("a repository is called NAMESPACE or NAMESPACE/NAME; {error}")))
+        name.map_err(|error| PushError::refused(format!("invalid repository name: expected NAMESPACE or NAMESPACE/NAME; {error}")))
     }
 }
 

@@ -234,7 +234,7 @@ impl StderrLog {
         self.logged += line.len() as u64 + 1;
         // A full disk must not stop the program. The last lines are shown in any case.
         if let Some(mut full) = self.log.take_if(|_| self.logged > MAX_LOG) {
-            let _ = writeln!(full, "The log has reached {}; the rest is left out.", Bytes::new(MAX_LOG));
+            let _ = writeln!(full, "Log truncated at {}.", Bytes::new(MAX_LOG));
         } else if let Some(file) = &mut self.log {
             let _ = writeln!(file, "{line}");
         }

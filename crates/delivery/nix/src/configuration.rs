@@ -70,7 +70,7 @@ impl Nix {
     pub fn configuration_names(&self, source: &str, impure: bool) -> Result<Vec<String>, NixError> {
         if !impure && !Path::new(source).is_file() {
             let own = own_directory(source);
-            let what = format!("looking at the inputs of {source}");
+            let what = format!("checking the inputs of {source}");
             check_inputs(self, Path::new("/"), source, &own, self.confinement(Some(&with_repositories(&own)))?, &what)?;
         }
         self.eval_configurations(source, impure, "builtins.attrNames", format!("evaluating {source}"))

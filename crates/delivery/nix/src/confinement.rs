@@ -81,7 +81,7 @@ impl Confinement {
         let _ = fs::create_dir_all(&cache);
         // The cache comes first, because many machines mount /tmp with `noexec`.
         let temporary = directory_with_git(&cache).or_else(|_| directory_with_git(&env::temp_dir()));
-        let temporary = temporary.map_err(NixError::file("put a program into", env::temp_dir()))?;
+        let temporary = temporary.map_err(NixError::file("create an executable in", env::temp_dir()))?;
         let link = temporary.path().join("config/nix");
         fs::create_dir(temporary.path().join("config"))
             .and_then(|()| symlink(&own, &link))
@@ -159,7 +159,7 @@ pub(crate) fn scrub_environment(command: &mut Command) {
 }
 
 /// Has the kernel kill the program when the thread ends that starts it. A Nix that only computes ignores other signals.
-#[expect(unsafe_code, reason = "only the new process itself can ask for this")]
+#[expect(unsafe_code, reason = "the parent-death signal can only be set by the child process")]
 fn kill_on_parent_death(command: &mut Command) {
     // SAFETY: the closure makes one system call, and neither allocates nor takes a lock.
     unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::KILL))?)) };

@@ -17,15 +17,14 @@ pub enum NixError {
     },
     /// The program does not exist.
     #[error(
-        "there is no program {program:?}; install Nix (nixos.org/download, or the package nix-bin of Debian 13), or name it by \
-         ICEFIELD_NIX"
+        "executable {program:?} not found; install Nix (nixos.org/download, or the Debian 13 package nix-bin), or set ICEFIELD_NIX"
     )]
     Absent {
         /// The program that was looked for.
         program: String,
     },
     /// The installed Nix is too old.
-    #[error("{program} says it is {version:?}; Nix 2.18 or newer is needed")]
+    #[error("{program} reports version {version:?}; Nix 2.18 or newer is needed")]
     TooOld {
         /// The program.
         program: String,
@@ -41,7 +40,7 @@ pub enum NixError {
         source: io::Error,
     },
     /// The program failed. The error includes its own message.
-    #[error("{what}: nix failed{}\n{output}", .log.as_ref().map_or_else(String::new, |log| format!("; the whole log is in {}", log.display())))]
+    #[error("{what}: nix failed{}\n{output}", .log.as_ref().map_or_else(String::new, |log| format!("; the full log is in {}", log.display())))]
     Failed {
         /// The purpose of the call.
         what: String,
@@ -51,7 +50,7 @@ pub enum NixError {
         log: Option<PathBuf>,
     },
     /// The program did not end in time.
-    #[error("{what}: nix did not finish in {after:?}{}\n{output}", .log.as_ref().map_or_else(String::new, |log| format!("; the whole log is in {}", log.display())))]
+    #[error("{what}: nix timed out after {after:?}{}\n{output}", .log.as_ref().map_or_else(String::new, |log| format!("; the full log is in {}", log.display())))]
     TimedOut {
         /// The purpose of the call.
         what: String,
@@ -63,7 +62,7 @@ pub enum NixError {
         log: Option<PathBuf>,
     },
     /// A confined evaluation has taken too much memory.
-    #[error("{what}: the evaluation takes more than {limit} of memory")]
+    #[error("{what}: evaluation exceeded the memory limit of {limit}")]
     OutOfMemory {
         /// The purpose of the call.
         what: String,
@@ -71,7 +70,7 @@ pub enum NixError {
         limit: Bytes,
     },
     /// The program's response is too long.
-    #[error("{what}: the answer of nix is longer than {limit}")]
+    #[error("{what}: nix output exceeds {limit}")]
     OutputTooLarge {
         /// The purpose of the call.
         what: String,
@@ -79,13 +78,13 @@ pub enum NixError {
         limit: Bytes,
     },
     /// The program was stopped, because something else had failed or the user asked for it.
-    #[error("{what}: not done, because something else failed")]
+    #[error("{what}: cancelled because of another failure")]
     Stopped {
         /// The purpose of the call.
         what: String,
     },
     /// The program's response could not be parsed.
-    #[error("{what}: cannot parse the answer of nix: {response}")]
+    #[error("{what}: cannot parse nix output: {response}")]
     Unreadable {
         /// The purpose of the call.
         what: String,
@@ -103,7 +102,7 @@ pub enum NixError {
         source: io::Error,
     },
     /// A flake uses files of this machine that pure evaluation must not read.
-    #[error("{what}: a flake takes {}, which is forbidden in pure evaluation", .path.display())]
+    #[error("{what}: a flake uses the local input {}, which is forbidden in pure evaluation", .path.display())]
     Forbidden {
         /// The purpose of the call.
         what: String,

@@ -163,7 +163,7 @@ impl Inputs {
     /// Adds the result of a search like `<nixpkgs>`. It is reproducible as long as the search path leads into a store.
     fn search(&mut self, name: &str, search_path: Option<&str>) {
         let Some(search_path) = search_path else {
-            return self.mark_uncacheable(format!("<{name}> is searched for on Nix's own search path"));
+            return self.mark_uncacheable(format!("<{name}> is looked up on Nix's default search path"));
         };
         for entry in search_path.split(':').filter(|entry| !entry.is_empty()) {
             let path = entry.split_once('=').map_or(entry, |(_, path)| path);
@@ -172,7 +172,7 @@ impl Inputs {
                     self.hashes.insert(format!("NIX_PATH {entry}"), found.to_string_lossy().into_owned());
                 }
                 Ok(found) if found.exists() && is_small(&found) => self.path(&found, Some(search_path)),
-                _ => self.mark_uncacheable(format!("<{name}> is searched for outside of the store ({entry})")),
+                _ => self.mark_uncacheable(format!("<{name}> is looked up outside the store ({entry})")),
             }
         }
     }

@@ -103,7 +103,7 @@ impl Nix {
     pub fn find(config: NixConfig) -> Result<Self, NixError> {
         let mut command = Command::new(&config.program);
         command.arg("--version");
-        let output = Call::new(command, "asking for its version").timeout(VERSION_TIMEOUT).run()?;
+        let output = Call::new(command, "querying the Nix version").timeout(VERSION_TIMEOUT).run()?;
         let version_text = output.trim().to_owned();
         match Version::parse(&version_text) {
             Some(version) if version >= Version::MIN_SUPPORTED => Ok(Self { config, version_text }),

@@ -108,7 +108,7 @@ impl Nix {
             return Ok(Closure::default());
         }
         let arguments = ["path-info", "--json", "--offline"].into_iter().chain(paths.iter().map(StorePath::as_str));
-        self.path_info(arguments, "asking which paths the store has")
+        self.path_info(arguments, "querying valid store paths")
     }
 
     /// Returns `path` and everything that it needs.
@@ -116,7 +116,7 @@ impl Nix {
     /// # Errors
     /// Fails if a part of the closure is missing in the store.
     pub fn closure(&self, path: &StorePath) -> Result<Closure, NixError> {
-        let what = format!("asking what {path} needs");
+        let what = format!("querying the closure of {path}");
         self.path_info(["path-info", "--json", "--recursive", path.as_str()], &what)
     }
 
@@ -128,7 +128,7 @@ impl Nix {
 
     /// Returns the metadata of a flake, without evaluating it. With `sources`, Nix is confined to them.
     pub(crate) fn flake_metadata(&self, url: &str, sources: Option<&[PathBuf]>) -> Result<FlakeMetadata, NixError> {
-        let what = format!("looking for the flake {url}");
+        let what = format!("resolving flake {url}");
         let mut command = self.command(["flake", "metadata", "--json", "--no-write-lock-file", "--refresh", url]);
         command.current_dir("/");
         let response = Call::new(command, &*what).confined(self.confinement(sources)?).run()?;
@@ -150,7 +150,7 @@ impl Nix {
     pub fn sign(&self, paths: &[StorePath], key: &Path) -> Result<(), NixError> {
         let mut command = self.command(["store", "sign", "--recursive", "--key-file"]);
         command.arg(key).args(paths.iter().map(StorePath::as_str));
-        Call::new(command, "signing what was built").run().map(drop)
+        Call::new(command, "signing build outputs").run().map(drop)
     }
 
     /// Copies `paths` and everything they need to another store: `https://cache.example`, `file:///srv/cache`, `ssh-ng://node`.
@@ -160,6 +160,6 @@ impl Nix {
     pub fn copy_to(&self, paths: &[StorePath], store: &str) -> Result<(), NixError> {
         let mut command = self.command(["copy", "--to", store]);
         command.args(paths.iter().map(StorePath::as_str));
-        Call::new(command, format!("copying what was built to {store}")).timeout(COPY_TIMEOUT).run().map(drop)
+        Call::new(command, format!("copying build outputs to {store}")).timeout(COPY_TIMEOUT).run().map(drop)
     }
 }

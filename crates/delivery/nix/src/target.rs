@@ -278,7 +278,7 @@ impl Collector<'_, '_> {
     fn text(&self, what: &str, text: &str, inputs: &mut Inputs) -> Result<(), NixError> {
         if let Some(path) = relative_path(text) {
             let reason = format!(
-                "{path} is relative, but an expression without a file has no directory; give a file, or an absolute path"
+                "{path} is relative, but an inline expression has no base directory; use a file, or an absolute path"
             );
             return Err(NixError::Declared { what: what.to_owned(), reason });
         }

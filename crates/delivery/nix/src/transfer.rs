@@ -28,7 +28,7 @@ impl Nix {
         struct RewriteOutput {
             rewrites: BTreeMap<StorePath, StorePath>,
         }
-        let what = "naming what was built by its contents";
+        let what = "making build outputs content-addressed";
         let mut command = self.command(["store", "make-content-addressed", "--json"]);
         command.args(paths.iter().map(StorePath::as_str));
         let response = Call::new(command, what).run()?;
@@ -58,7 +58,7 @@ impl Nix {
             "",
         ]);
         command.args(paths.iter().map(StorePath::as_str));
-        Call::new(command, "checking what was built").run().map(drop)
+        Call::new(command, "verifying build outputs").run().map(drop)
     }
 
     /// Copies the closures of `paths` into the directory `to` as they are. An initrd has store paths in compressed form, so a NixOS
@@ -79,7 +79,7 @@ impl Nix {
         check_cache(from).map_err(NixError::file("read", from))?;
         let mut command = self.command(["copy", "--no-check-sigs", "--from", &self.cache_url(from)]);
         command.args(paths.iter().map(StorePath::as_str));
-        Call::new(command, "taking over the systems").run().map(drop)
+        Call::new(command, "importing NixOS systems").run().map(drop)
     }
 
     fn cache_url(&self, directory: &Path) -> String {
@@ -90,7 +90,7 @@ impl Nix {
 /// Refuses a cache that would make Nix read anything but the plain files in it, or unpack them.
 fn check_cache(directory: &Path) -> std::io::Result<()> {
     let refused =
-        |path: &Path| std::io::Error::other(format!("{} does not belong into a binary cache", path.display()));
+        |path: &Path| std::io::Error::other(format!("unexpected file {} in the binary cache", path.display()));
     let is_nar = |url: &str| {
         let hash = url.strip_prefix("nar/").and_then(|file| file.strip_suffix(".nar"));
         hash.is_some_and(|hash| hash.bytes().all(|byte| byte.is_ascii_alphanumeric()))

@@ -79,7 +79,7 @@ impl Infrastructure {
             let copies = block.pool.as_ref().map_or(1, |pool| self.pools[pool].count.div_ceil(GROUP_SIZE) as usize);
             bytes += copies * (Value::from(block.settings.clone()).to_string().len() + 1_000);
             if bytes > MAX_BYTES {
-                let message = format!("with this, the files for Terraform have more than {} MiB", MAX_BYTES >> 20);
+                let message = format!("the generated Terraform files would exceed {} MiB", MAX_BYTES >> 20);
                 checker.errors.push(InfraError::new(block.subject.clone(), message));
             }
             if bytes > MAX_BYTES || checker.errors.len() >= Self::MAX_ERRORS {
@@ -100,12 +100,12 @@ impl Checker<'_> {
         if let Subject::Resource(_) = block.subject
             && let Some(word) = reserved.find(|word| address.name.starts_with(&format!("{word}_")))
         {
-            self.errors.push(error(format!("names that begin with {word}_ are those of machines")));
+            self.errors.push(error(format!("the name prefix {word}_ is reserved for machines")));
         }
         self.kind(address, block);
         for key in ["count", "for_each"].into_iter().filter(|key| block.settings.contains_key(*key)) {
             let help = "write a loop around the call, or refer to each_machine() for one resource for each machine";
-            self.errors.push(error(format!("{key} is not for settings")).at(Some(key)).help(help));
+            self.errors.push(error(format!("{key} is not allowed in settings")).at(Some(key)).help(help));
         }
         self.credentials(&block.subject, &block.settings);
         for (key, _) in block.settings.iter().filter(|(_, value)| texts(value).into_iter().any(has_damaged_reference)) {
@@ -115,7 +115,7 @@ impl Checker<'_> {
             let is_own = block.is_part && matches!(reference.target, Target::EachMachine(_));
             let found = match reference.is_user_data() && !is_own {
                 true => {
-                    Some(error("only a machine itself can have its user data, because that holds its token".into()))
+                    Some(error("user data contains the join token, so only the machine's own resource may use it".into()))
                 }
                 false => self.reference(&block.subject, &reference),
             };
@@ -126,7 +126,7 @@ impl Checker<'_> {
             && !block.references().any(|(_, reference)| reference.is_user_data())
         {
             let help =
-                format!("give it to the setting for cloud-init: \"user_data\": each_machine(\"{pool}\").user_data");
+                format!("pass the seed as cloud-init user data: \"user_data\": each_machine(\"{pool}\").user_data");
             self.errors.push(error("these machines get no seed, so they could never join".into()).help(help));
         }
     }
@@ -144,7 +144,7 @@ impl Checker<'_> {
                     None => format!("declare it: provider(\"{name}\", source = \"OWNER/{name}\")"),
                 };
                 self.errors
-                    .push(error(format!("{kind} is of the provider {name}, which is not declared")).help(help));
+                    .push(error(format!("{kind} belongs to provider {name}, which is not declared")).help(help));
             }
             return;
         };
@@ -156,7 +156,7 @@ impl Checker<'_> {
             Some(TypeSchema::Missing(near)) => {
                 let what = if address.is_data { "data source" } else { "resource" };
                 let help = near.map_or_else(
-                    || format!("if another version has it, name that: provider(\"{name}\", version = \"…\")"),
+                    || format!("if another provider version has it, pin that version: provider(\"{name}\", version = \"…\")"),
                     |near| format!("did you mean {near}?"),
                 );
                 let message =
@@ -179,19 +179,19 @@ impl Checker<'_> {
             Target::Resource(address) if !self.graph.blocks.contains_key(address) => {
                 let all: Vec<String> = self.graph.blocks.keys().map(Address::to_string).collect();
                 let help = nearest(&address.to_string(), all.iter().map(String::as_str))
-                    .map_or("a call with settings declares it".into(), |near| format!("did you mean {near}?"));
-                Some(error(format!("there is no {address}")).help(help))
+                    .map_or("declare it by passing settings to the call".into(), |near| format!("did you mean {near}?"));
+                Some(error(format!("{address} not found")).help(help))
             }
             Target::EachMachine(pool) | Target::AllMachines(pool) if !self.graph.machines.contains_key(pool) => {
-                Some(error(format!("there is no pool {pool} with machine = of a cloud")))
+                Some(error(format!("pool {pool} not found, or its machine = is not a cloud machine")))
             }
             Target::AllMachines(pool) if self.infrastructure.pools[pool].count > STATE_SIZE => Some(
                 error(format!("machines() lists at most {STATE_SIZE} machines, and pool {pool} has more"))
-                    .help(format!("each_machine(\"{pool}\") makes one resource for each machine")),
+                    .help(format!("each_machine(\"{pool}\") creates one resource per machine")),
             ),
             Target::Port(service, port) if fixed_port(self.spec, service, port).is_none() => Some(
-                error(format!("there is no service {service} with a fixed port {port}"))
-                    .help("a dynamic port differs from node to node; fix it, or name the port of a gateway"),
+                error(format!("service {service} with a fixed port {port} not found"))
+                    .help("dynamic ports differ between nodes; use a fixed port or a gateway port"),
             ),
             _ => None,
         }
@@ -203,8 +203,8 @@ impl Checker<'_> {
             let subject = Subject::Provider(at);
             if !seen.insert((&provider.name, provider.settings.get("alias").and_then(Value::as_str))) {
                 let error =
-                    InfraError::new(subject.clone(), format!("there is a provider {} already", provider.name));
-                self.errors.push(error.help("a second one needs the setting \"alias\""));
+                    InfraError::new(subject.clone(), format!("duplicate provider {}", provider.name));
+                self.errors.push(error.help("set \"alias\" on the second one"));
             }
             self.credentials(&subject, &provider.settings);
             for (key, value) in &provider.settings {
@@ -221,7 +221,7 @@ impl Checker<'_> {
         for (at, output) in self.infrastructure.outputs.iter().enumerate() {
             let subject = Subject::Output(at);
             if *values.entry(output.key()).or_insert(&output.value) != &output.value {
-                let message = format!("there is an output {} with another value already", output.name);
+                let message = format!("output {} is already defined with a different value", output.name);
                 self.errors.push(InfraError::new(subject.clone(), message));
             }
             self.errors.extend(has_damaged_reference(&output.value).then(|| damaged(&subject)));
@@ -229,7 +229,7 @@ impl Checker<'_> {
                 let found = match self.graph.pool_of(&reference).is_some() || reference.is_user_data() {
                     true => Some(InfraError::new(
                         subject.clone(),
-                        "an output has one value, and this has one for each machine",
+                        "an output must be a single value, not one per machine",
                     )),
                     false => self.reference(&subject, &reference),
                 };
@@ -253,8 +253,8 @@ impl Checker<'_> {
             .flat_map(texts)
             .any(|text| text.contains(Backend::STATE))
         {
-            let error = InfraError::new(Subject::Backend, "large pools have several states, which need a place each");
-            self.errors.push(error.help("write {state} where the name of each goes: \"key\": \"shop/{state}\""));
+            let error = InfraError::new(Subject::Backend, "large pools use several Terraform states, which each need their own backend location");
+            self.errors.push(error.help("use {state} as a placeholder for the state name: \"key\": \"shop/{state}\""));
         }
     }
 
@@ -263,22 +263,22 @@ impl Checker<'_> {
         for (key, _) in settings.iter().filter(|(key, value)| has_credential(key, value, is_login)) {
             let help = match subject {
                 Subject::Backend => {
-                    "leave it out: a backend reads credentials from its own environment variables".into()
+                    "remove it: a backend reads credentials from its own environment variables".into()
                 }
                 _ => format!(
-                    "write secret(\"{}\") instead, and change the credential if others have seen the file",
+                    "use secret(\"{}\") instead, and rotate the credential if others have seen the file",
                     key.replace('_', "-")
                 ),
             };
-            let error = InfraError::new(subject.clone(), format!("{key:?} has a credential in the file"));
+            let error = InfraError::new(subject.clone(), format!("{key:?} contains a plaintext credential"));
             self.errors.push(error.at(Some(key)).help(help));
         }
     }
 }
 
 fn damaged(subject: &Subject) -> InfraError {
-    InfraError::new(subject.clone(), "this has a part of a reference, or one of the signs ⟦ and ⟧ that mark references")
-        .help("a reference has no value before the apply, so it can only be joined with other texts")
+    InfraError::new(subject.clone(), "this string contains a partial reference, or one of the reference delimiters ⟦ and ⟧")
+        .help("a reference is unknown until apply, so it can only be concatenated with other strings")
 }
 
 /// Returns true if a setting holds a credential, judging by its name or its text. `is_login` is for the settings of providers and

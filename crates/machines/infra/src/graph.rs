@@ -40,9 +40,9 @@ impl Graph {
         for (at, Resource { address, settings }) in infrastructure.resources.iter().cloned().enumerate() {
             let block = Block { subject: Subject::Resource(at), settings, pool: None, is_part: false };
             if graph.blocks.insert(address.clone(), block).is_some() {
-                let error = InfraError::new(Subject::Resource(at), format!("there is a {address} already"));
+                let error = InfraError::new(Subject::Resource(at), format!("{address} is already declared"));
                 errors
-                    .push(error.help("give one of them another name; without settings, the call only refers to it"));
+                    .push(error.help("rename one of them, or omit the settings to reference the existing one"));
             }
         }
         for (name, pool) in &infrastructure.pools {
@@ -118,9 +118,9 @@ impl Graph {
         let first = &self.blocks[members[0]];
         let second = members[1 % members.len()];
         let key = first.references().find(|(_, one)| self.needed(one) == Some(second)).map(|(key, _)| key);
-        InfraError::new(first.subject.clone(), format!("references go in a circle: {}", names.join(" → ")))
+        InfraError::new(first.subject.clone(), format!("dependency cycle: {}", names.join(" → ")))
             .at(key)
-            .help("none of them can be made first; move one reference into a resource of its own, such as a rule or an attachment")
+            .help("break the cycle by moving one reference into a separate resource, such as a rule or an attachment")
     }
 
     /// Gives a resource the pool of the single machines that it refers to.
@@ -131,7 +131,7 @@ impl Graph {
             let Some(pool) = self.pool_of(&reference) else { continue };
             let first = found.get_or_insert_with(|| pool.clone());
             if first != pool {
-                let message = format!("this refers to single machines of two pools, {first} and {pool}");
+                let message = format!("this refers to individual machines of two pools, {first} and {pool}");
                 let help = format!("machines(\"{pool}\") is the list of all its machines");
                 errors.push(InfraError::new(block.subject.clone(), message).at(Some(key)).help(help));
             }

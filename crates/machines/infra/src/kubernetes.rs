@@ -144,17 +144,17 @@ impl Infrastructure {
             };
             machines += u64::from(pool.count);
             if machines > Spec::MAX_NODES {
-                report("count", format!("a file declares at most {} machines", Spec::MAX_NODES), "");
+                report("count", format!("a file may declare at most {} machines", Spec::MAX_NODES), "");
             }
             if spec.pools.contains_key(name) {
-                report("name", format!("there is a pool {name} already"), "give one of them another name");
+                report("name", format!("pool {name} is already declared"), "rename one of them");
             }
             if Name::new(&format!("{name}-{}", pool.count)).is_err() {
                 report("name", "the names of its machines would be too long".into(), "");
             }
             let base = pool.base.as_ref().map(|base| (base, spec.bases.get(base)));
             if let Some((base, None)) = base {
-                report("base", format!("there is no base {base}"), "");
+                report("base", format!("base {base} not found"), "");
             }
             let pairs = pool.labels.iter().map(|(key, value)| ("labels", key.as_str(), value.as_str()));
             let taints = pool.taints.iter().map(|taint| taint.split_once('=').unwrap_or((taint, "")));
@@ -167,28 +167,28 @@ impl Infrastructure {
                 KubernetesRole::Worker { endpoint, credentials: None }
                     if plane.map(KubernetesPool::endpoint) != Some(endpoint) =>
                 {
-                    let help = "give token and ca_hash, which `kubeadm token create --print-join-command` shows";
+                    let help = "set token and ca_hash from the output of `kubeadm token create --print-join-command`";
                     report("join", format!("this file declares no control plane at {endpoint}"), help);
                 }
                 KubernetesRole::Worker { .. } => {}
                 KubernetesRole::ControlPlane(_) if plane.is_some_and(|first| !std::ptr::eq(first, pool)) => {
                     report(
                         "base",
-                        "there is a control plane already".into(),
+                        "a control plane is already declared".into(),
                         "declare each Kubernetes cluster in its own file",
                     );
                 }
                 KubernetesRole::ControlPlane(_) if pool.count > 1 => {
                     report(
                         "count",
-                        "a control plane is one machine".into(),
-                        "for several, make it with kubeadm, and join workers to it",
+                        "a control plane must be a single machine".into(),
+                        "for a highly available control plane, create it with kubeadm and join workers to it",
                     );
                 }
                 KubernetesRole::ControlPlane(_)
                     if base.is_some_and(|(_, base)| base.is_some_and(|base| base.root.is_some())) =>
                 {
-                    report("base", "a control plane is NixOS, and this base has a root file system".into(), "");
+                    report("base", "a control plane must run NixOS, but this base has a custom root file system".into(), "");
                 }
                 KubernetesRole::ControlPlane(_) => {}
             }
@@ -217,5 +217,5 @@ fn label_error(key: &str, value: &str, is_label: bool) -> Option<&'static str> {
         || is_within(".kubelet.kubernetes.io")
         || ["topology.kubernetes.io/zone", "topology.kubernetes.io/region"].contains(&key);
     (is_label && !is_allowed && (is_within(".kubernetes.io") || is_within(".k8s.io")))
-        .then_some("is a label that a kubelet may not give itself")
+        .then_some("is a label that a kubelet may not set on its own node")
 }

@@ -56,7 +56,7 @@ pub(crate) fn run_with(command: &mut Command, input: Stdio) -> io::Result<String
     });
     match child.wait()? {
         status if status.success() => Ok(out),
-        status if messages.is_empty() => Err(io::Error::other(format!("{program} ended with {status}"))),
+        status if messages.is_empty() => Err(io::Error::other(format!("{program} failed with {status}"))),
         _ => Err(io::Error::other(messages)),
     }
 }

@@ -46,7 +46,7 @@ impl Signal {
             Self::Cpu => "cpu".into(),
             Self::Requests => "requests".into(),
             Self::Latency => "latency".into(),
-            Self::Slo => target.slo.iter().map(|slo| format!("the objective {slo}")).collect(),
+            Self::Slo => target.slo.iter().map(|slo| format!("SLO {slo}")).collect(),
             Self::Metric(at) => target.metrics.keys().nth(at).cloned().unwrap_or_default(),
         }
     }

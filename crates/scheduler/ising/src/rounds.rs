@@ -38,7 +38,7 @@ impl Rounds {
             let effort = Effort { seed: effort.seed ^ (thread << 56), steps, ..*effort };
             Ok(self.run(&mut sampler.clone(), problem, State::new(problem, start)?, &effort, progress))
         };
-        #[expect(clippy::disallowed_methods, reason = "the threads only compute, and have ended when this returns")]
+        #[expect(clippy::disallowed_methods, reason = "the threads only compute, and are joined before this returns")]
         std::thread::scope(|scope| {
             let others: Vec<_> = (1..threads).map(|thread| scope.spawn(move || search(thread, &mut |_| ()))).collect();
             let mut best = search(0, progress)?;

@@ -93,7 +93,7 @@ impl Problem {
         let mut keys = kind.exclusive.to_vec();
         keys.sort_unstable();
         match keys.windows(2).find(|pair| pair[0] == pair[1]) {
-            Some(pair) => reject(format!("{} wants exclusive {} twice; name it once", place(), pair[0])),
+            Some(pair) => reject(format!("{} lists exclusive resource {} twice; list it once", place(), pair[0])),
             None => Ok(()),
         }
     }

@@ -35,7 +35,7 @@ pub fn improve(
     let steps = AtomicU64::new(0);
     let threads = effort.threads.max(1) as u64;
     let share = effort.steps.map(|steps| steps.div_ceil(threads));
-    #[expect(clippy::disallowed_methods, reason = "the threads only compute, and have ended when this returns")]
+    #[expect(clippy::disallowed_methods, reason = "the threads only compute, and are joined before this returns")]
     std::thread::scope(|scope| {
         for thread in 1..threads {
             let shared = &shared;

@@ -32,7 +32,7 @@ pub struct InvalidReplica(String);
 
 impl fmt::Display for InvalidReplica {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} is not a replica; write it like web/3", self.0)
+        write!(f, "invalid replica {:?}: expected a name like web/3", self.0)
     }
 }
 

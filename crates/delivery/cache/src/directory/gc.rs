@@ -47,7 +47,7 @@ impl Directory {
         for hash in &hashes {
             let name = format!("{hash}.narinfo");
             let unread = |error: io::Error| {
-                io::Error::new(error.kind(), format!("{name} cannot be read: {error}; nothing was removed"))
+                io::Error::new(error.kind(), format!("cannot read {name}: {error}; nothing was removed"))
             };
             let file = fs::metadata(self.path.join(&name)).map_err(unread)?;
             if !is_older(file.modified()?, what.older_than) {

@@ -85,10 +85,10 @@ pub(crate) struct NarFile {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MissingDependency {
     /// A path that it refers to.
-    #[error("it refers to {0}, which is not here; send that first")]
+    #[error("reference {0} is not in the cache; upload it first")]
     Reference(StorePath),
     /// Its NAR, which may have been removed since it was uploaded.
-    #[error("{0} is not here any more; send it again")]
+    #[error("{0} is no longer in the cache; upload it again")]
     Nar(String),
 }
 
@@ -96,7 +96,7 @@ pub(crate) enum MissingDependency {
 #[derive(Debug, thiserror::Error)]
 pub enum DirectoryError {
     /// It cannot be read or written.
-    #[error("{path} cannot be used: {source}")]
+    #[error("cannot access {path}: {source}")]
     Io {
         /// The file or directory.
         path: PathBuf,
@@ -105,7 +105,7 @@ pub enum DirectoryError {
         source: io::Error,
     },
     /// It is a cache of another store.
-    #[error("{path} is a cache of the store {is}, not of {wanted}; use another directory, or give the other store")]
+    #[error("{path} is a cache for store {is}, not {wanted}; use another directory, or specify that store")]
     OtherStore {
         /// The directory.
         path: PathBuf,
@@ -115,7 +115,7 @@ pub enum DirectoryError {
         wanted: StoreDir,
     },
     /// Its `nix-cache-info` cannot be read.
-    #[error("{path} cannot be read: {source}")]
+    #[error("cannot read {path}: {source}")]
     Info {
         /// The file.
         path: PathBuf,
@@ -183,7 +183,7 @@ impl Directory {
         let lock = File::options().write(true).create(true).truncate(false).open(incoming.join(".serving"))?;
         flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(|error| match error {
             rustix::io::Errno::WOULDBLOCK => {
-                io::Error::new(io::ErrorKind::ResourceBusy, "another process takes uploads into it")
+                io::Error::new(io::ErrorKind::ResourceBusy, "the cache directory is locked by another process that accepts uploads")
             }
             error => error.into(),
         })?;
@@ -194,7 +194,7 @@ impl Directory {
             let old = || entry.metadata().and_then(|file| file.modified()).is_ok_and(|at| is_older(at, PENDING_UPLOAD_TTL));
             let left = if name.ends_with(temp_file::SUFFIX) { !is_owned_by_other_process(name) } else { name != ".serving" && old() };
             if left {
-                tracing::info!(name, "removing what is left of an upload");
+                tracing::info!(name, "removing incomplete upload");
                 fs::remove_file(entry.path())?;
             }
         }
@@ -219,11 +219,11 @@ impl Directory {
         let stamp = FileStamp::from(&file.metadata()?);
         Read::by_ref(&mut file).take(MAX_NARINFO_SIZE as u64).read_to_string(&mut text)?;
         let corrupt = |problem: String| {
-            io::Error::new(io::ErrorKind::InvalidData, format!("{} is damaged: {problem}", path.display()))
+            io::Error::new(io::ErrorKind::InvalidData, format!("{} is corrupt: {problem}", path.display()))
         };
         let info: NarInfo = text.parse().map_err(|error| corrupt(format!("{error}")))?;
         if info.path.hash() != hash || info.store_dir != self.info.store_dir {
-            return Err(corrupt(format!("it is of {}", info.store_dir.join(&info.path))));
+            return Err(corrupt(format!("it describes a different path, {}", info.store_dir.join(&info.path))));
         }
         let kept = Arc::new(CachedNarInfo { info: Arc::new(info), stamp, response: OnceLock::new() });
         let mut narinfo_cache = self.narinfo_cache.lock();

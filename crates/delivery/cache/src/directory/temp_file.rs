@@ -50,7 +50,7 @@ impl Drop for TempFile {
         if !self.placed
             && let Err(error) = fs::remove_file(&self.path)
         {
-            tracing::debug!(%error, path = %self.path.display(), "a draft stays until the next start");
+            tracing::debug!(%error, path = %self.path.display(), "cannot remove temporary file; it will be cleaned up at the next start");
         }
     }
 }

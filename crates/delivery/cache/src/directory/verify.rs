@@ -80,18 +80,18 @@ impl Directory {
         let info = &kept.info;
         let mut problems = Vec::new();
         if !keys.is_empty() && !info.is_signed_by(keys) {
-            problems.push((own.clone(), "no key that is trusted has signed it".to_owned()));
+            problems.push((own.clone(), "not signed by a trusted key".to_owned()));
         }
         for reference in info.references.iter().filter(|reference| !self.has(reference.hash())) {
-            problems.push((own.clone(), format!("it refers to {reference}, which is not here")));
+            problems.push((own.clone(), format!("reference {reference} is not in the cache")));
         }
         let Some(name) = info.file_name() else {
-            problems.push((own, format!("its NAR is at {:?}, not in nar/", info.url)));
+            problems.push((own, format!("NAR URL {:?} is outside nar/", info.url)));
             return Ok(problems);
         };
         let file = format!("nar/{name}");
         match self.nar(name)? {
-            None => problems.push((own, format!("{file} is not there"))),
+            None => problems.push((own, format!("{file} is missing"))),
             Some(nar) => {
                 *bytes += nar.size;
                 match check_file(&nar.file, &info.compression, u64::MAX) {

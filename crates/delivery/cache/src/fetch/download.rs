@@ -108,7 +108,7 @@ impl Interrupted {
     }
 
     fn cancelled() -> Self {
-        Self::LocalFailure(io::Error::other("the work was ended"))
+        Self::LocalFailure(io::Error::other("task was cancelled"))
     }
 }
 
@@ -136,7 +136,7 @@ impl Download {
         // The semaphore is never closed.
         let _permit = fetcher.download_permits.acquire().await;
         let (mut peers, others): (Vec<_>, Vec<_>) = sources.into_iter().partition(|source| source.is_peer());
-        let mut progress = Progress { problem: "no source has it".to_owned(), ..Progress::default() };
+        let mut progress = Progress { problem: "not found in any source".to_owned(), ..Progress::default() };
         let deadline = Instant::now() + BUSY_RETRY_WINDOW;
         loop {
             let mut again = None;
@@ -239,14 +239,14 @@ impl Download {
 
     fn fail(&self, problem: String) {
         let path = self.info.path.to_string();
-        tracing::warn!(path, "it cannot be got: {problem}");
+        tracing::warn!(path, "cannot fetch path: {problem}");
         self.state.send_replace(State::Failed(FetchError::BadData { path, problem }));
     }
 
     /// Ends the download with an error that is no source's fault.
     fn fail_locally(&self, error: io::Error) {
         let path = self.info.path.to_string();
-        tracing::error!(path, "it cannot be kept: {error}");
+        tracing::error!(path, "cannot store path: {error}");
         self.state.send_replace(State::Failed(FetchError::Store { path, source: Arc::new(error) }));
     }
 
@@ -272,7 +272,7 @@ impl Download {
                 Ok(Ok(Some(chunk))) => chunk,
                 Ok(Ok(None)) => break,
                 Ok(Err(error)) => return Err(Interrupted::Disconnected(Box::new(partial), with_causes(&error))),
-                Err(_) => return Err(Interrupted::Disconnected(Box::new(partial), "it does not go on".into())),
+                Err(_) => return Err(Interrupted::Disconnected(Box::new(partial), "download stalled".into())),
             };
             let skipped = usize::try_from(again).unwrap_or(usize::MAX).min(chunk.len());
             again -= skipped as u64;
@@ -289,7 +289,7 @@ impl Download {
         // If the size is not known, the hash shows whether the connection was closed too early.
         match partial.info.file_size {
             Some(size) if partial.received < size => {
-                Err(Interrupted::Disconnected(Box::new(partial), "it was cut off".into()))
+                Err(Interrupted::Disconnected(Box::new(partial), "connection closed before the download completed".into()))
             }
             _ => Ok(partial),
         }
@@ -318,7 +318,7 @@ impl Download {
         match arrived.map(|state| state.clone()) {
             Ok(State::Failed(error)) => Err(error),
             Ok(_) => Ok(Reader { state }),
-            Err(_) => Err(FetchError::Sources("it was ended".into())),
+            Err(_) => Err(FetchError::Sources("download was cancelled".into())),
         }
     }
 }
@@ -364,7 +364,7 @@ impl Reader {
         match done.map(|state| state.clone()) {
             Ok(State::Failed(error)) => Err(error),
             Ok(_) => Ok(()),
-            Err(_) => Err(FetchError::Sources("it was ended".into())),
+            Err(_) => Err(FetchError::Sources("download was cancelled".into())),
         }
     }
 
@@ -389,7 +389,7 @@ impl Reader {
                 if let Some(file) = file {
                     if *first_round.get_or_insert(round) != round {
                         // The bytes sent so far may belong to another file than the new ones.
-                        drop(chunks.send(Err(io::Error::other("it was begun anew"))).await);
+                        drop(chunks.send(Err(io::Error::other("download restarted from the beginning"))).await);
                         return;
                     }
                     while at < ready.min(to) {
@@ -400,7 +400,7 @@ impl Reader {
                             file.read_exact_at(&mut chunk, at)?;
                             Ok(Bytes::from(chunk))
                         });
-                        let chunk = chunk.await.unwrap_or_else(|_| Err(io::Error::other("reading was ended")));
+                        let chunk = chunk.await.unwrap_or_else(|_| Err(io::Error::other("read was cancelled")));
                         let ends = chunk.is_err();
                         at += length;
                         if chunks.send(chunk).await.is_err() || ends {

@@ -102,7 +102,7 @@ pub enum FetchError {
     #[error("{0}")]
     Sources(String),
     /// Every source has sent wrong data.
-    #[error("{path} cannot be got: {problem}")]
+    #[error("cannot fetch {path}: {problem}")]
     BadData {
         /// The path.
         path: String,
@@ -110,7 +110,7 @@ pub enum FetchError {
         problem: String,
     },
     /// This machine cannot store the path, whichever source sends it.
-    #[error("{path} cannot be kept: {source}")]
+    #[error("cannot store {path}: {source}")]
     Store {
         /// The path.
         path: String,
@@ -119,7 +119,7 @@ pub enum FetchError {
         source: Arc<io::Error>,
     },
     /// Too many other downloads come first.
-    #[error("too many other downloads come first; ask again in a second")]
+    #[error("too many downloads are queued; retry in a second")]
     Busy,
 }
 
@@ -244,7 +244,7 @@ impl Fetcher {
                 };
                 // A separate task continues even if the client that asked first has gone.
                 let task = tokio::spawn(query_sources);
-                async move { task.await.unwrap_or_else(|_| Err(FetchError::Sources("the question was ended".into()))) }
+                async move { task.await.unwrap_or_else(|_| Err(FetchError::Sources("lookup was cancelled".into()))) }
                     .boxed()
                     .shared()
             };
@@ -274,7 +274,7 @@ impl Fetcher {
                 Ok(None) => {}
                 // Another source may have it with a supported compression.
                 Ok(Some(info)) if !info.compression.is_supported() => {
-                    tracing::debug!(source = source.url(), %hash, "passed over: it has it by {}", info.compression);
+                    tracing::debug!(source = source.url(), %hash, "skipping source: unsupported compression {}", info.compression);
                 }
                 Ok(Some(info)) => match self.rejection_reason(hash, &info) {
                     None => {
@@ -309,30 +309,30 @@ impl Fetcher {
     /// Returns the reason to reject a source's narinfo, if there is one.
     fn rejection_reason(&self, hash: PathHash, info: &NarInfo) -> Option<String> {
         if info.path.hash() != hash {
-            return Some("it answers with another path".into());
+            return Some("narinfo describes a different path".into());
         }
         if info.store_dir != *self.store_dir() {
-            return Some(format!("it is of the store {}, not of {}", info.store_dir, self.store_dir()));
+            return Some(format!("narinfo is for store {}, expected {}", info.store_dir, self.store_dir()));
         }
         if self.packages {
             if info.nar_size > MAX_PACKAGE_SIZE {
-                return Some(format!("a package has at most {} MiB", MAX_PACKAGE_SIZE >> 20));
+                return Some(format!("package exceeds the limit of {} MiB", MAX_PACKAGE_SIZE >> 20));
             }
             if info.path != StorePath::of_package(info.nar_hash) || !info.references.is_empty() {
-                return Some("its contents are not those that its name stands for".into());
+                return Some("content hash does not match the package name".into());
             }
         } else if !info.is_signed_by(&self.trusted) {
             let keys: Vec<&str> = self.trusted.iter().map(PublicKey::name).collect();
-            return Some(format!("no key that is trusted here has signed it ({})", keys.join(", ")));
+            return Some(format!("not signed by a trusted key ({})", keys.join(", ")));
         }
-        info.file_name().is_none().then(|| format!("its NAR is at {:?}, not in nar/", info.url))
+        info.file_name().is_none().then(|| format!("NAR URL {:?} is outside nar/", info.url))
     }
 
     /// Starts to download the NAR of a path, or joins a download that is under way. Returns a reader for it.
     pub(crate) async fn nar(self: &Arc<Self>, info: &Arc<NarInfo>, via: Option<&str>) -> Result<Reader, FetchError> {
         let hash = info.path.hash();
         if self.is_loop(via) {
-            return Err(FetchError::Sources("the peers ask each other for it".into()));
+            return Err(FetchError::Sources("request loop between peers".into()));
         }
         let known = self.known.lock().get(&hash).and_then(|one| one.1.clone());
         let download = {

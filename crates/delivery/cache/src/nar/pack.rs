@@ -81,7 +81,7 @@ impl<S: Sink> Packer<'_, S> {
         } else if kind.is_dir() {
             self.directory(path)?;
         } else {
-            return Err(io::Error::other(format!("{} is neither a file nor a directory nor a link", path.display())));
+            return Err(io::Error::other(format!("{} is not a regular file, directory or symlink", path.display())));
         }
         self.text(b")")
     }
@@ -128,7 +128,7 @@ impl<S: Sink> Packer<'_, S> {
         let mut left = length;
         while left > 0 {
             match file.read(&mut self.chunk) {
-                Ok(0) => return Err(io::Error::other(format!("{} has become shorter", path.display()))),
+                Ok(0) => return Err(io::Error::other(format!("{} was truncated while being read", path.display()))),
                 Ok(read) => {
                     self.sink.write(&self.chunk[..read])?;
                     left -= read as u64;
@@ -142,5 +142,5 @@ impl<S: Sink> Packer<'_, S> {
 }
 
 fn of(path: &Path, error: &io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("{} cannot be read: {error}", path.display()))
+    io::Error::new(error.kind(), format!("cannot read {}: {error}", path.display()))
 }

@@ -26,7 +26,7 @@ pub enum Event<'a> {
 
 /// The error for bytes that are not a NAR.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("this is no NAR: at byte {offset}, {problem}")]
+#[error("invalid NAR at byte {offset}: {problem}")]
 pub struct InvalidNar {
     /// The position of the error, in bytes.
     pub offset: u64,
@@ -121,7 +121,7 @@ impl Parser {
     pub fn read(&mut self, mut bytes: &[u8], on_event: &mut impl FnMut(Event<'_>) -> io::Result<()>) -> io::Result<()> {
         while !bytes.is_empty() {
             if self.is_complete() {
-                return Err(self.invalid("something follows its end"));
+                return Err(self.invalid("trailing data"));
             }
             let wanted = match self.part {
                 TokenPart::Length => 8 - self.text.len() as u64,
@@ -167,7 +167,7 @@ impl Parser {
                 *left -= taken;
                 let left = *left;
                 if now.iter().any(|byte| *byte != 0) {
-                    return Err(self.invalid("what fills up to eight bytes is not zero"));
+                    return Err(self.invalid("non-zero padding"));
                 }
                 if left == 0 {
                     self.part = TokenPart::Length;
@@ -200,7 +200,7 @@ impl Parser {
             _ => MAX_KEYWORD_LEN,
         };
         if length > longest {
-            return Err(self.invalid("a text is too long"));
+            return Err(self.invalid("string is too long"));
         }
         self.part = TokenPart::Text { left: length, padding };
         if length == 0 { self.end_text(0, on_event) } else { Ok(()) }
@@ -223,7 +223,7 @@ impl Parser {
     fn accept(&mut self, text: &[u8], on_event: &mut impl FnMut(Event<'_>) -> io::Result<()>) -> io::Result<NextToken> {
         Ok(match (self.expects, text) {
             (NextToken::Magic, b"nix-archive-1") => NextToken::Open,
-            (NextToken::Magic, _) => return Err(self.invalid("it does not begin as one")),
+            (NextToken::Magic, _) => return Err(self.invalid("bad magic")),
             (NextToken::Open, b"(") => NextToken::TypeWord,
             (NextToken::TypeWord, b"type") => NextToken::Type,
             (NextToken::Type, b"regular") => {
@@ -233,7 +233,7 @@ impl Parser {
             (NextToken::Type, b"symlink") => NextToken::TargetWord,
             (NextToken::Type, b"directory") => {
                 if self.open.len() == MAX_DEPTH {
-                    return Err(self.invalid("its directories are too deep"));
+                    return Err(self.invalid("directory nesting is too deep"));
                 }
                 self.open.push(Vec::new());
                 on_event(Event::Directory)?;
@@ -248,7 +248,7 @@ impl Parser {
             (NextToken::TargetWord, b"target") => NextToken::Target,
             (NextToken::Target, target) => {
                 if target.is_empty() || target.contains(&0) {
-                    return Err(self.invalid("a link leads nowhere"));
+                    return Err(self.invalid("invalid symlink target"));
                 }
                 on_event(Event::Symlink(target))?;
                 NextToken::Close
@@ -269,7 +269,7 @@ impl Parser {
             }
             (NextToken::NodeWord, b"node") => NextToken::Open,
             (NextToken::EntryClose, b")") => NextToken::Entry,
-            _ => return Err(self.invalid("another word should stand there")),
+            _ => return Err(self.invalid("unexpected token")),
         })
     }
 
@@ -280,11 +280,11 @@ impl Parser {
 
     fn check_name(&mut self, name: &[u8]) -> io::Result<()> {
         if matches!(name, b"" | b"." | b"..") || name.iter().any(|byte| matches!(byte, b'/' | 0)) {
-            return Err(self.invalid("an entry has a name that no file can have"));
+            return Err(self.invalid("invalid file name"));
         }
         match self.open.last_mut() {
             Some(last) if name > last.as_slice() => *last = name.to_vec(),
-            _ => return Err(self.invalid("the entries of a directory are not sorted")),
+            _ => return Err(self.invalid("directory entries are not sorted")),
         }
         Ok(())
     }

@@ -20,7 +20,7 @@ pub fn manifest_narinfos(manifest: &ClosureManifest) -> io::Result<Vec<NarInfo>>
     let store_dir: StoreDir = store.parse().map_err(io::Error::other)?;
     let member = |path: &icefield_spec::StorePath| {
         if !manifest.paths.contains_key(path) {
-            return Err(io::Error::other(format!("the manifest lacks {path}")));
+            return Err(io::Error::other(format!("{path} is missing from the manifest")));
         }
         store_dir.path(path.as_str()).map_err(io::Error::other)
     };

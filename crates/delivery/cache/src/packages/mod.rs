@@ -81,7 +81,7 @@ impl Packages {
             })?;
             if entries > MAX_ENTRIES {
                 return Err(io::Error::other(format!(
-                    "it has {entries} files, and a package has at most {MAX_ENTRIES}"
+                    "package has {entries} files; the limit is {MAX_ENTRIES}"
                 )));
             }
             Ok(())
@@ -180,7 +180,7 @@ impl Sink for NarWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.checker.update(bytes)?;
         if self.checker.unpacked() > MAX_PACKAGE_SIZE {
-            return Err(io::Error::other(format!("a package has at most {} MiB", MAX_PACKAGE_SIZE >> 20)));
+            return Err(io::Error::other(format!("package exceeds the limit of {} MiB", MAX_PACKAGE_SIZE >> 20)));
         }
         self.temp_file.write_all(bytes)
     }

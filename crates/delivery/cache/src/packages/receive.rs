@@ -22,10 +22,10 @@ pub enum ReceiveError {
     #[error("the package has more than {0} bytes")]
     TooLarge(u64),
     /// The package has other contents than its name stands for. Everything that has arrived is deleted.
-    #[error("the package arrived damaged ({0}); send it again")]
+    #[error("uploaded package is corrupt ({0}); upload it again")]
     Damaged(String),
     /// The disk has no room for it.
-    #[error("a package of {size} bytes does not fit: the disk has {free} free bytes, of which {RESERVE} are reserved")]
+    #[error("not enough disk space for a package of {size} bytes: {free} bytes are free, of which {RESERVE} are reserved")]
     Full {
         /// The size of the package.
         size: u64,
@@ -107,7 +107,7 @@ impl Packages {
         })?;
         let info = info(&hashes);
         if info.path != *path {
-            return Err(ReceiveError::Damaged(format!("it is {}", info.path)));
+            return Err(ReceiveError::Damaged(format!("content hashes to {}", info.path)));
         }
         if self.renew(path.hash())? {
             return Ok(fs::remove_file(name)?);

@@ -55,7 +55,7 @@ struct OpenFile {
 impl Unpacker {
     fn take(&mut self, event: Event<'_>) -> io::Result<()> {
         if self.depth == 0 && event != Event::Directory {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "it is no directory"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "package root is not a directory"));
         }
         match event {
             Event::Directory => {
@@ -65,7 +65,7 @@ impl Unpacker {
             Event::Entry(name) => {
                 self.entries += 1;
                 if self.entries > MAX_ENTRIES {
-                    let message = format!("it has more than {MAX_ENTRIES} files");
+                    let message = format!("package has more than {MAX_ENTRIES} files");
                     return Err(io::Error::new(io::ErrorKind::InvalidData, message));
                 }
                 self.at.push(OsStr::from_bytes(name));

@@ -44,7 +44,7 @@ impl Destination {
                 match self.send(&name, Method::HEAD, |request| request).await? {
                     (status, _) if status.is_success() => Ok(true),
                     (StatusCode::NOT_FOUND | StatusCode::FORBIDDEN, _) => Ok(false),
-                    (status, _) => Err(PushError::Refused { path: name, problem: format!("it answers {status}") }),
+                    (status, _) => Err(PushError::Refused { path: name, problem: format!("unexpected status {status}") }),
                 }
             }
         }
@@ -61,7 +61,7 @@ impl Destination {
                 io::copy(&mut &file, &mut temp_file)?;
                 temp_file.place(&to.nar_path(&name))
             });
-            return kept.await.unwrap_or_else(|_| Err(io::Error::other("writing was ended"))).map_err(failed);
+            return kept.await.unwrap_or_else(|_| Err(io::Error::other("write was cancelled"))).map_err(failed);
         }
         // A NAR that an earlier attempt has sent completely is not sent again.
         let (status, _) = self.send(&info.url, Method::HEAD, |request| request).await?;
@@ -81,7 +81,7 @@ impl Destination {
                     file.read_exact_at(&mut chunk, at)?;
                     Ok(Bytes::from(chunk))
                 });
-                let chunk = read.await.unwrap_or_else(|_| Err(io::Error::other("reading was ended")))?;
+                let chunk = read.await.unwrap_or_else(|_| Err(io::Error::other("read was cancelled")))?;
                 Ok(Some((chunk, at + length)))
             }
         });

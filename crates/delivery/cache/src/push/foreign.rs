@@ -81,7 +81,7 @@ impl Destination {
         let packed = info.file_name().map(|name| directory.nar(name)).transpose()?.flatten();
         let mut nar = tempfile::tempfile_in(scratch)?;
         decompress(
-            &packed.ok_or_else(|| io::Error::other(format!("the cache lacks the file {}", info.url)))?.file,
+            &packed.ok_or_else(|| io::Error::other(format!("file {} not found in the cache", info.url)))?.file,
             info,
             nar.try_clone()?,
         )?;

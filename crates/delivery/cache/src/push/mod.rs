@@ -51,7 +51,7 @@ pub enum PushError {
     #[error("{0} is not in the store")]
     NotInStore(String),
     /// A path cannot be packed.
-    #[error("{path} cannot be packed: {source}")]
+    #[error("cannot pack {path}: {source}")]
     Pack {
         /// The path.
         path: StorePath,
@@ -60,7 +60,7 @@ pub enum PushError {
         source: std::io::Error,
     },
     /// The cache rejects a file.
-    #[error("the cache does not take {path}: {problem}")]
+    #[error("the cache rejected {path}: {problem}")]
     Refused {
         /// The file.
         path: String,
@@ -104,11 +104,11 @@ impl Push {
         let real = self.store.real_path(info);
         let level = self.level;
         let packed = tokio::task::spawn_blocking(move || pack(&real, level)).await;
-        let packed = packed.unwrap_or_else(|_| Err(std::io::Error::other("packing was ended")));
+        let packed = packed.unwrap_or_else(|_| Err(std::io::Error::other("packing was cancelled")));
         let Packed { file, hashes, compression } = packed.map_err(|source| PushError::Pack { path, source })?;
         let mut info = info.clone();
         if let Some(problem) = hashes.mismatch(&NarInfo { file_hash: None, file_size: None, ..info.clone() }) {
-            let source = std::io::Error::other(format!("it is damaged: {problem}"));
+            let source = std::io::Error::other(format!("store path is corrupt: {problem}"));
             return Err(PushError::Pack { path: info.path, source });
         }
         info.url = format!("nar/{}.nar{}", hashes.file_hash.base32(), compression.extension());

@@ -122,7 +122,7 @@ impl FilePart {
         let Some(reading) = &mut self.reading else { return Poll::Pending };
         let read = ready!(Pin::new(reading).poll(context));
         self.reading = None;
-        let chunk = read.unwrap_or_else(|_| Err(io::Error::other("reading was ended")))?;
+        let chunk = read.unwrap_or_else(|_| Err(io::Error::other("read was cancelled")))?;
         self.at += chunk.len() as u64;
         Poll::Ready(Ok(chunk))
     }

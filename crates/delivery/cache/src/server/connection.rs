@@ -61,7 +61,7 @@ impl Host for Authenticator {
         let (owner, shown) = match (&self.members, chain) {
             (Some(members), shown) => {
                 let Some((member, chain)) = shown.and_then(|chain| Some((members.member(&chain)?, chain))) else {
-                    tracing::debug!(%address, "a client that is neither a node nor a server was sent away");
+                    tracing::debug!(%address, "rejected connection: client is not a node or server of this cluster");
                     return None;
                 };
                 (member.to_string(), Some((members.clone(), chain)))

@@ -38,7 +38,7 @@ impl RequestCounts {
         let mut text = String::new();
         // Writing to a string does not fail.
         let _ = write(&mut text, None, move |out| {
-            let mut requests = out.counter("icefield_cache_requests", "The requests that this cache has answered.")?;
+            let mut requests = out.counter("icefield_cache_requests", "Requests served by this cache.")?;
             for (kind, counts) in KINDS.into_iter().zip(counts) {
                 let mut outcomes = OUTCOMES.into_iter().zip(counts);
                 outcomes.try_for_each(|(outcome, count)| {

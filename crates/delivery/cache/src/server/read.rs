@@ -40,7 +40,7 @@ impl Service {
     ) -> Result<HttpResponse, Rejection> {
         match *target {
             Target::Home => {
-                let home = "a Nix binary cache of Icefield; `nix copy --from` this address gets paths from it\n";
+                let home = "Icefield Nix binary cache; use this URL with `nix copy --from`\n";
                 Ok(text(StatusCode::OK, home))
             }
             Target::Health => Ok(text(StatusCode::OK, "ok\n")),
@@ -50,7 +50,7 @@ impl Service {
             }
             Target::NarInfo(hash) => {
                 let sent = self.narinfo(hash, headers).await?;
-                let sent = sent.ok_or_else(|| Rejection::not_found("no such path"))?;
+                let sent = sent.ok_or_else(|| Rejection::not_found("path not found"))?;
                 let known = matches_if_none_match(headers, &sent.etag);
                 let status = if known { StatusCode::NOT_MODIFIED } else { StatusCode::OK };
                 let body = if known { Bytes::new() } else { sent.text };
@@ -71,7 +71,7 @@ impl Service {
             }
             Target::Extra(name) => {
                 let found = self.cache.directory.as_ref().map_or(Ok(None), |directory| directory.extra(name))?;
-                let found = found.ok_or_else(|| Rejection::not_found("no such thing"))?;
+                let found = found.ok_or_else(|| Rejection::not_found("file not found"))?;
                 let kind = if name.starts_with("log/") { "text/plain; charset=utf-8" } else { "application/json" };
                 Ok(build_response(StatusCode::OK, kind, Body::Whole(found.into())))
             }
@@ -131,7 +131,7 @@ impl Service {
             let store = Arc::clone(store);
             found = Some(blocking(move || store.listing(&path.info)).await?);
         }
-        let found = found.ok_or_else(|| Rejection::not_found("no such path, or it came without a listing"))?;
+        let found = found.ok_or_else(|| Rejection::not_found("path not found, or it has no listing"))?;
         Ok(build_response(StatusCode::OK, "application/json", Body::Whole(found.into())))
     }
 
@@ -151,7 +151,7 @@ impl Service {
         {
             return self.nar_file(directory, name, nar, headers, ahead, client).await;
         }
-        let not_found = || Rejection::not_found("no such NAR");
+        let not_found = || Rejection::not_found("NAR not found");
         let hash = hash.ok_or_else(not_found)?;
         if let Some(store) = &cache.store
             && let Some(found) = store.narinfo(hash).await.map_err(unavailable)?
@@ -202,7 +202,7 @@ impl Service {
             return Ok(send(name, nar.size, headers, |from, to| read_ahead(nar.file, from..to, permit)));
         }
         let hash = name.split_once('.').and_then(|(hash, _)| Hash::from_base32(hash));
-        let hash = hash.ok_or_else(|| Rejection::not_found("NARs that are not called by their hash are not served"))?;
+        let hash = hash.ok_or_else(|| Rejection::not_found("only NARs named by their hash are served"))?;
         let owned = name.to_owned();
         let stamp = nar.stamp;
         let size = nar.size;
@@ -267,7 +267,7 @@ fn send(name: &str, size: u64, headers: &HeaderMap, body: impl FnOnce(u64, u64) 
             (build_response(StatusCode::PARTIAL_CONTENT, NAR, body(bytes.start, bytes.end)), Some(text))
         }
         RequestedRange::Unsatisfiable => {
-            let nothing = text(StatusCode::RANGE_NOT_SATISFIABLE, "there are not so many bytes\n");
+            let nothing = text(StatusCode::RANGE_NOT_SATISFIABLE, "range not satisfiable\n");
             (nothing, Some(format!("bytes */{size}")))
         }
     };
@@ -316,9 +316,9 @@ fn compare(name: &str, is: Hash, hash: Hash) -> io::Result<()> {
     }
     tracing::error!(
         name,
-        "a file is damaged: its hash is {is}; `icefield cache verify --repair` takes it out of the way"
+        "corrupt file with hash {is}; run `icefield cache verify --repair` to quarantine it"
     );
-    let message = format!("nar/{name} is damaged: its hash is {is}");
+    let message = format!("nar/{name} is corrupt: its hash is {is}");
     // This kind of error becomes status 500, because it is not the client's fault.
     Err(io::Error::other(message))
 }
@@ -326,7 +326,7 @@ fn compare(name: &str, is: Hash, hash: Hash) -> io::Result<()> {
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    tokio::task::spawn_blocking(work).await.unwrap_or_else(|_| Err(io::Error::other("the work was ended")))
+    tokio::task::spawn_blocking(work).await.unwrap_or_else(|_| Err(io::Error::other("task was cancelled")))
 }
 
 /// Returns the names of the peers that a request has passed.

@@ -36,7 +36,7 @@ impl Rejection {
 
     /// Too many requests of this kind are under way.
     pub(super) fn busy() -> Self {
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, "too much is being sent; come again in a second")
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, "too many concurrent transfers; retry in a second")
     }
 
     /// Converts an error of an upload. Errors in the data are the client's fault.

@@ -121,7 +121,7 @@ impl Service {
         let (head, body) = request.into_parts();
         let target = Target::of(head.uri.path(), head.uri.query());
         let result = match &target {
-            None => Err(Rejection::not_found("there is nothing of that name in a Nix binary cache")),
+            None => Err(Rejection::not_found("not a Nix binary cache URL")),
             // A client that repeats an interrupted upload learns by this which NARs it need not send again.
             Some(Target::Nar(name, _)) if head.method == Method::HEAD && self.is_pending_upload(name, &head.headers) => {
                 Ok(text(StatusCode::OK, ""))
@@ -132,7 +132,7 @@ impl Service {
             Some(target) if head.method == Method::PUT => self.take(target, &head.headers, body).await,
             Some(_) => {
                 let mut response =
-                    text(StatusCode::METHOD_NOT_ALLOWED, "a Nix binary cache knows GET, HEAD and PUT alone\n");
+                    text(StatusCode::METHOD_NOT_ALLOWED, "method not allowed; use GET, HEAD or PUT\n");
                 response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD, PUT"));
                 Ok(response)
             }

@@ -56,11 +56,11 @@ impl Service {
         let directory = match cache.directory.clone() {
             Some(directory) if !cache.tokens.is_empty() => directory,
             _ => {
-                return Err(Rejection::new(StatusCode::FORBIDDEN, "this cache takes no uploads"));
+                return Err(Rejection::new(StatusCode::FORBIDDEN, "this cache is read-only"));
             }
         };
         if !cache.tokens.admits(headers) {
-            let hint = "uploads need a token: a Bearer token, or the password of this host in Nix's netrc-file";
+            let hint = "uploads need a token: send it as a bearer token, or as this host's password in Nix's netrc-file";
             return Err(Rejection::new(StatusCode::UNAUTHORIZED, hint));
         }
         // This is only what the client claims. The real size is checked while the body arrives.
@@ -75,7 +75,7 @@ impl Service {
             return Err(Rejection::new(StatusCode::PAYLOAD_TOO_LARGE, message));
         }
         if directory.free()? < announced.saturating_add(MIN_FREE_DISK) {
-            return Err(Rejection::new(StatusCode::INSUFFICIENT_STORAGE, "the cache's disk has no room for it"));
+            return Err(Rejection::new(StatusCode::INSUFFICIENT_STORAGE, "not enough disk space in the cache"));
         }
         match *target {
             Target::Nar(name, _) => self.upload_nar(directory, name, body).await?,
@@ -94,14 +94,14 @@ impl Service {
                     if directory.conflicts_with_record(&name, &body)? {
                         return Ok(Err(Rejection::new(
                             StatusCode::CONFLICT,
-                            format!("{name} is here with another path"),
+                            format!("{name} already exists with a different output path"),
                         )));
                     }
                     directory.write(&name, &body).map(Ok)
                 };
                 blocking(write).await??;
             }
-            Target::Home | Target::Health | Target::Metrics => return Err(Rejection::bad("that is not for upload")),
+            Target::Home | Target::Health | Target::Metrics => return Err(Rejection::bad("this URL does not accept uploads")),
         }
         Ok(text(StatusCode::OK, Bytes::new()))
     }
@@ -117,12 +117,11 @@ impl Service {
         let compression = Compression::of_file(name).ok_or_else(|| {
             Rejection::new(
                 StatusCode::UNSUPPORTED_MEDIA_TYPE,
-                "NARs are taken as .nar, .nar.zst and .nar.xz; \
-                 add ?compression=zstd to the cache's address",
+                "unsupported NAR format: expected .nar, .nar.zst or .nar.xz; add ?compression=zstd to the cache URL",
             )
         })?;
         let hash = name.split_once('.').and_then(|(hash, _)| Hash::from_base32(hash));
-        let hash = hash.ok_or_else(|| Rejection::bad("a NAR's file is called by its hash: nar/HASH.nar.zst"))?;
+        let hash = hash.ok_or_else(|| Rejection::bad("a NAR file must be named by its hash: nar/HASH.nar.zst"))?;
         let Ok(_permit) = self.uploads.acquire().await else { return Err(cancelled().into()) };
         let (chunks, receiver) = mpsc::channel(BUFFERED_CHUNKS);
         let owned = name.to_owned();
@@ -140,7 +139,7 @@ impl Service {
                     }
                 }
                 Ok(Some(Err(error))) => {
-                    came = Err(Rejection::bad(format!("the upload was cut off: {error}")));
+                    came = Err(Rejection::bad(format!("upload was interrupted: {error}")));
                     break;
                 }
                 Ok(None) => {
@@ -149,7 +148,7 @@ impl Service {
                     break;
                 }
                 Err(_) => {
-                    came = Err(Rejection::new(StatusCode::REQUEST_TIMEOUT, "the upload did not go on"));
+                    came = Err(Rejection::new(StatusCode::REQUEST_TIMEOUT, "upload timed out"));
                     break;
                 }
             }
@@ -164,26 +163,26 @@ impl Service {
     async fn upload_narinfo(&self, directory: Arc<Directory>, hash: PathHash, body: &[u8]) -> Result<(), Rejection> {
         let cache = &self.cache;
         let invalid = |message: String| Rejection::new(StatusCode::UNPROCESSABLE_ENTITY, message);
-        let text = std::str::from_utf8(body).map_err(|_| invalid("a narinfo is text".into()))?;
+        let text = std::str::from_utf8(body).map_err(|_| invalid("narinfo is not valid UTF-8".into()))?;
         let mut info: NarInfo = text.parse().map_err(|error| invalid(format!("{error}")))?;
         if info.path.hash() != hash {
-            return Err(invalid(format!("{}.narinfo must be of a path that begins so, not of {}", hash, info.path)));
+            return Err(invalid(format!("{}.narinfo does not match the hash part of {}", hash, info.path)));
         }
         if info.store_dir != cache.info.store_dir {
             let is = &cache.info.store_dir;
             let other = &info.store_dir;
-            return Err(invalid(format!("this is a cache of the store {is}, not of {other}")));
+            return Err(invalid(format!("this cache is for store {is}, not {other}")));
         }
         if !cache.trusted.is_empty() && !info.is_signed_by(&cache.trusted) {
             let keys: Vec<&str> = cache.trusted.iter().map(crate::PublicKey::name).collect();
             return Err(Rejection::new(
                 StatusCode::FORBIDDEN,
-                format!("it must be signed by one of {}", keys.join(", ")),
+                format!("the path must be signed by one of {}", keys.join(", ")),
             ));
         }
         let name = info.file_name().ok_or_else(|| invalid(format!("{:?} is not in nar/", info.url)))?.to_owned();
         if Compression::of_file(&name).as_ref() != Some(&info.compression) {
-            return Err(invalid(format!("{name} is not what a file compressed by {} is called", info.compression)));
+            return Err(invalid(format!("file extension of {name} does not match compression {}", info.compression)));
         }
         // Clients look into the directory first, so an upload must not hide a path of the store that has the same hash but
         // other contents.
@@ -214,7 +213,7 @@ impl Service {
                 info.sign(key);
             }
             let Some((hashes, waiting)) = find(&directory, &name, &info)? else {
-                let message = format!("{} has not been uploaded, or not as a whole; send it again", info.url);
+                let message = format!("{} has not been uploaded completely; upload it again", info.url);
                 return Ok(Err(invalid(message)));
             };
             if let Some(problem) = hashes.mismatch(&info) {
@@ -243,9 +242,9 @@ impl Service {
                 }
                 Ok(None) => return Ok(came.freeze()),
                 Ok(Some(Err(error))) => {
-                    return Err(Rejection::bad(format!("the upload was cut off, or is too large: {error}")));
+                    return Err(Rejection::bad(format!("upload was interrupted or is too large: {error}")));
                 }
-                Err(_) => return Err(Rejection::new(StatusCode::REQUEST_TIMEOUT, "the upload did not go on")),
+                Err(_) => return Err(Rejection::new(StatusCode::REQUEST_TIMEOUT, "upload timed out")),
             }
         }
     }
@@ -254,8 +253,7 @@ impl Service {
 /// Refuses the upload of a path that is already published with other contents.
 fn conflict(info: &NarInfo) -> Rejection {
     let message = format!(
-        "{} is here already with other contents or references, and is not replaced; if it is wrong, remove it first with \
-         `icefield cache gc`",
+        "{} already exists with different contents or references; to replace it, remove it first with `icefield cache gc`",
         info.path
     );
     Rejection::new(StatusCode::CONFLICT, message)
@@ -293,12 +291,12 @@ fn receive(
                 checker.update(&chunk)?;
             }
             Some(None) => break,
-            None => return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the upload was cut off")),
+            None => return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "upload was interrupted")),
         }
     }
     let hashes = checker.finish()?;
     if hashes.file_hash != hash {
-        let message = format!("what came has the hash {}, not that of its name", hashes.file_hash.base32());
+        let message = format!("uploaded file has hash {}, which does not match its name", hashes.file_hash.base32());
         return Err(io::Error::new(io::ErrorKind::InvalidData, message));
     }
     let listing = Arc::into_inner(listing).ok_or_else(cancelled)?;
@@ -330,10 +328,10 @@ fn discard(path: &std::path::Path) {
     if let Err(error) = fs::remove_file(path)
         && error.kind() != io::ErrorKind::NotFound
     {
-        tracing::debug!(%error, path = %path.display(), "a file stays until it is swept");
+        tracing::debug!(%error, path = %path.display(), "cannot remove file; leaving it for the next cleanup");
     }
 }
 
 fn cancelled() -> io::Error {
-    io::Error::other("the work was ended")
+    io::Error::other("task was cancelled")
 }

@@ -103,7 +103,7 @@ impl NixStore {
                 }
                 _ => tokio::task::spawn_blocking(move || this.index.lock().find(&this.real, hash))
                     .await
-                    .unwrap_or_else(|_| Err(io::Error::other("the search was ended")))?,
+                    .unwrap_or_else(|_| Err(io::Error::other("lookup was cancelled")))?,
             }
         };
         let Some(path) = looked_up else { return Ok(None) };
@@ -156,7 +156,7 @@ impl NixStore {
                 })
             };
             if let Err(error) = sent {
-                tracing::warn!(%error, path = %path.display(), "a NAR was not sent to its end");
+                tracing::warn!(%error, path = %path.display(), "NAR transfer aborted");
                 // If the channel is full, the client learns of the error by the early end of the body.
                 drop(parts.try_send(Err(error)));
             }
@@ -224,8 +224,8 @@ impl StoreEntry {
     fn compare(&self, hash: Hash, size: u64) -> io::Result<()> {
         if (hash, size) != (self.info.nar_hash, self.info.nar_size) {
             let message = format!(
-                "{} is damaged: its NAR has {size} bytes with the hash {hash}, not {} with {}; \
-                 `nix-store --verify-path` says the same, `nix-store --repair-path` may help",
+                "{} is corrupt: its NAR has {size} bytes with hash {hash}, expected {} bytes with hash {}; confirm with `nix-store \
+                 --verify-path`, and try `nix-store --repair-path`",
                 self.info.path, self.info.nar_size, self.info.nar_hash
             );
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
@@ -284,7 +284,7 @@ impl<'a> Sender<'a> {
     fn finish(mut self, found: &StoreEntry) -> io::Result<()> {
         match self.hasher.take() {
             Some(hasher) => found.compare(hasher.finish(), self.at)?,
-            None if self.at != found.info.nar_size => return Err(io::Error::other("it has another size than before")),
+            None if self.at != found.info.nar_size => return Err(io::Error::other("NAR size has changed")),
             None => {}
         }
         if self.chunk.is_empty() { Ok(()) } else { self.send_chunk() }

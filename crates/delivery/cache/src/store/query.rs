@@ -36,16 +36,16 @@ type Reply = oneshot::Sender<Result<Option<NarInfo>, QueryError>>;
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum QueryError {
     /// The program cannot be started, or the store's directory cannot be read.
-    #[error("the store cannot be asked: {0}; is Nix installed, and may this user read the store?")]
+    #[error("cannot query the Nix store: {0}; check that Nix is installed and this user can read the store")]
     Io(Arc<io::Error>),
     /// The program takes too long.
-    #[error("nix has not answered within {} seconds", QUERY_TIMEOUT.as_secs())]
+    #[error("nix timed out after {} seconds", QUERY_TIMEOUT.as_secs())]
     TimedOut,
     /// The program fails.
-    #[error("nix path-info has failed: {0}")]
+    #[error("nix path-info failed: {0}")]
     Failed(String),
     /// The program's output is not understood.
-    #[error("what nix path-info says is not understood: {0}")]
+    #[error("cannot parse the output of nix path-info: {0}")]
     InvalidOutput(String),
 }
 
@@ -85,7 +85,7 @@ impl Nix {
         let dir = dir.clone();
         // A separate task continues even if this client has gone, because others may wait for the same answer.
         let query_task = tokio::spawn(async move { this.query_batch(&dir, path).await });
-        query_task.await.unwrap_or_else(|_| Err(io::Error::other("the question was ended").into()))
+        query_task.await.unwrap_or_else(|_| Err(io::Error::other("query was cancelled").into()))
     }
 
     async fn query_batch(&self, dir: &StoreDir, path: StorePath) -> Result<Option<NarInfo>, QueryError> {

@@ -70,15 +70,15 @@ impl fmt::Display for ComposeNote {
 #[derive(Debug, thiserror::Error)]
 pub enum ComposeError {
     /// The text is not YAML, or its aliases or its depth exceed the parser's budget.
-    #[error("it cannot be read as YAML: {0}")]
+    #[error("invalid YAML: {0}")]
     Syntax(String),
     /// No service can be declared.
-    #[error("it has no services with an image or a build")]
+    #[error("no services with an image or a build found")]
     NoServices,
     /// The file exceeds a limit of the conversion.
-    #[error("it is too large, with its variables and the files that it names; split it")]
+    #[error("the Compose file is too large once its variables and referenced files are included; split it")]
     TooLarge,
     /// A text has a malformed reference to a variable, or a NUL character.
-    #[error("{0:?} has a NUL character or a malformed ${{…}}; write $$ for a plain $")]
+    #[error("{0:?} has a NUL character or a malformed ${{…}}; write $$ for a literal $")]
     Interpolation(String),
 }

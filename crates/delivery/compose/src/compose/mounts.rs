@@ -58,7 +58,7 @@ impl ServiceReader<'_> {
         for text in self.texts("tmpfs") {
             let (path, options) = text.split_once(':').unwrap_or((&text, ""));
             if !options.is_empty() {
-                self.note(format!("the options of tmpfs {path} are not carried over"));
+                self.note(format!("the options of tmpfs {path} are not converted"));
             }
             let target = self.claim(path, &mut table);
             table.tmpfs.extend(target.as_deref().map(quote));
@@ -67,16 +67,16 @@ impl ServiceReader<'_> {
         for text in self.texts("devices") {
             let path = text.split(':').next().unwrap_or_default();
             if text != path && text != format!("{path}:{path}") {
-                self.note(format!("the device {text} has the path and the permissions that it has on the node"));
+                self.note(format!("device {text} keeps its host path and permissions"));
             }
             devices.extend(self.claim(path, &mut table).as_deref().map(quote));
         }
         if table.needs_root || !devices.is_empty() {
             self.draft.arguments.set("user", quote("root"));
-            self.note("it has files or devices of the node, so the node's agent must allow it: --allow-user root");
+            self.note("mounting host paths or devices requires an agent started with --allow-user root");
         }
         if self.draft.replicas > 1 && !table.volumes.is_empty() {
-            self.note("each replica has volumes of its own; nfs(shared = True) can be shared");
+            self.note("each replica gets its own volumes; use nfs(shared = True) to share one");
         }
         let volumes: Vec<_> = table.volumes.values().map(|name| format!("{}: volume()", quote(name))).collect();
         self.draft.arguments.group("volumes", "{", &volumes, "}");
@@ -91,7 +91,7 @@ impl ServiceReader<'_> {
     fn claim(&mut self, path: &str, table: &mut MountTable) -> Option<String> {
         let target = normalize_absolute(path).filter(|target| table.targets.insert(target.clone()));
         if target.is_none() {
-            self.note(format!("the mount at {path:?} is left out: the path is not absolute and plain, or is taken"));
+            self.note(format!("mount at {path:?} is skipped: the path is not absolute and normalized, or is already in use"));
         }
         target
     }
@@ -109,19 +109,19 @@ impl ServiceReader<'_> {
         };
         let read_only = options.split(',').any(|option| ["ro", "true"].contains(&option));
         for option in options.split(',').filter(|option| !["", "ro", "rw", "true", "false"].contains(option)).take(8) {
-            self.note(format!("the option {option} of the mount at {target} is not carried over"));
+            self.note(format!("option {option} of the mount at {target} is not converted"));
         }
         let Some(target) = self.claim(&target, table) else { return Ok(()) };
         if kind == "tmpfs" {
             table.tmpfs.push(quote(&target));
         } else if source.is_empty() && table.in_image.iter().any(|outer| Path::new(&target).starts_with(outer)) {
-            self.note(format!("the volume at {target} is left out, as it would hide the image's files"));
+            self.note(format!("volume at {target} is skipped: it would hide the image's files"));
         } else if source.is_empty() {
             table.add_volume(&target, &target);
         } else if source.ends_with("docker.sock") {
-            self.note(format!("{source} is left out: nodes run no Docker daemon"));
+            self.note(format!("{source} is skipped: nodes run no Docker daemon"));
         } else if ["/etc/localtime", "/etc/timezone"].contains(&source.as_str()) {
-            self.note(format!("{source} is left out, as it would need root; set TZ in env"));
+            self.note(format!("{source} is skipped: it would require root; set TZ in env"));
         } else if let Some(path) = normalize_absolute(&source) {
             let writable = if read_only { "" } else { ", writable = True" };
             table.mounts.entry(&target, format!("node_path({}{writable})", quote(&path)));
@@ -154,7 +154,7 @@ impl ServiceReader<'_> {
         match self.files.kind(&path) {
             ProjectEntry::Directory if !is_data && self.draft.copied_directory.as_ref() == Some(&path) => {
                 self.note(format!(
-                    "{source} is not mounted: the image has it, and `icefield dev` builds it after each change"
+                    "{source} is not mounted: it is part of the image, which `icefield dev` rebuilds after each change"
                 ));
                 table.in_image.push(target.to_owned());
             }
@@ -162,11 +162,11 @@ impl ServiceReader<'_> {
                 table.mounts.entry(target, format!("directory({})", quote(&path)));
                 if path == "." || self.files.read(&format!("{path}/.env")).is_some() {
                     self.note(format!(
-                        "all files of {source} go to the cluster; name secret ones in directory(exclude = […])"
+                        "all files in {source} are uploaded to the cluster; exclude secrets with directory(exclude = […])"
                     ));
                 }
                 if !read_only {
-                    self.note(format!("{target} is a read-only copy of {source}; `icefield apply` brings changes"));
+                    self.note(format!("{target} is a read-only copy of {source}; run `icefield apply` to update it"));
                 }
             }
             ProjectEntry::Directory | ProjectEntry::Empty => {
@@ -192,7 +192,7 @@ impl ServiceReader<'_> {
                 self.draft.texts.push(text);
                 table.add_file(target, &format!("text_file({})", quote(&path)), mode);
             }
-            None => self.note(format!("{source} is left out: it is not a small text file in the project's directory")),
+            None => self.note(format!("{source} is skipped: not a small text file in the project directory")),
         }
         Ok(())
     }
@@ -232,7 +232,7 @@ impl ServiceReader<'_> {
             self.draft.texts.push(text);
             table.add_file(&target, &self.variables.expression(content, "$"), mode.as_deref());
         } else {
-            self.note(format!("the config {source} is left out: it has neither file nor content"));
+            self.note(format!("config {source} is skipped: it has neither file nor content"));
         }
         Ok(())
     }

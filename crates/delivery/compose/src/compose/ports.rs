@@ -54,10 +54,10 @@ impl ServiceReader<'_> {
                 };
                 match parse(&text).filter(|ports| ports.len() + self.draft.ports.len() <= MAX_PORTS) {
                     Some(ports) => self.draft.ports.extend(ports),
-                    None => self.note(format!("the port {text} is left out: it is malformed, or there are too many")),
+                    None => self.note(format!("port {text} is skipped: it is malformed, or there are too many ports")),
                 }
                 if text.matches(':').count() > 1 {
-                    self.note(format!("the port {text} is open on the node's address, not only on the given one"));
+                    self.note(format!("port {text} is published on the node's address, not only on the given one"));
                 }
             }
             if key == "ports" {
@@ -140,7 +140,7 @@ impl ServiceDraft {
             self.ports.iter_mut().for_each(|port| port.node = Some(port.inner));
             self.container.set("network", quote("host"));
         } else if self.ports.is_empty() {
-            self.notes.push("no port of it is known; other services can reach only those in ports".to_owned());
+            self.notes.push("no ports detected; other services can reach only those listed in ports".to_owned());
         }
         self.write_ports();
     }
@@ -169,10 +169,10 @@ impl ServiceDraft {
                 publish.entry(&name, port.inner);
             }
             if let Some(number) = port.node.filter(|number| *number < FIRST_UNPRIVILEGED) {
-                self.notes.push(format!("the port {number} needs a node whose agent runs as root"));
+                self.notes.push(format!("privileged port {number} requires a node whose agent runs as root"));
             }
             if port.node == Some(DEV_DNS_PORT) {
-                self.notes.push(format!("`icefield dev` has the port {DEV_DNS_PORT} for DNS; choose another one"));
+                self.notes.push(format!("`icefield dev` uses port {DEV_DNS_PORT} for DNS; choose another port"));
             }
             names.insert(name);
         }

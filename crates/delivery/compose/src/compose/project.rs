@@ -45,7 +45,7 @@ pub fn convert(
     for (compose_name, keys) in services {
         let name = unique_name(&compose_name, |name| name != compose_name && names.contains(name));
         names.insert(name.clone());
-        let missing = format!("the service {name} is left out: it has no image, and no build in this directory");
+        let missing = format!("service {name} is skipped: it has no image, and no build in this directory");
         let draft = ServiceDraft { compose_name, name, ..ServiceDraft::default() };
         match (ServiceReader { files, variables: &mut variables, root: &root, keys, draft }).read()? {
             Some(draft) => drafts.push(draft),
@@ -125,20 +125,20 @@ fn resolve_dependencies(drafts: &mut [ServiceDraft], notes: &mut Vec<String>) ->
     for draft in drafts {
         if draft.name != draft.compose_name {
             let old = one_line(&draft.compose_name);
-            draft.notes.push(format!("it was named {old}; change that name wherever it is used as a host"));
+            draft.notes.push(format!("renamed from {old}; update that name wherever it is used as a hostname"));
         }
         if !jobs.contains(&draft.name) || !draft.ports.is_empty() {
             draft.declare_ports(references.get(&draft.compose_name));
         }
         if healthy.contains(&draft.name) && draft.service_only.iter().all(|(key, _)| *key != "health") {
-            draft.notes.push("others wait for its health, but an image's own check is not used; add health".to_owned());
+            draft.notes.push("other services wait for it to be healthy, but the image's HEALTHCHECK is not used; add health".to_owned());
         }
         let mut after = Vec::new();
         for (dependency, _) in &draft.dependencies {
             match names.get(dependency) {
                 Some(name) if jobs.contains(name) => after.push(format!("job({})", quote(name))),
                 Some(name) => after.push(quote(name)),
-                None => draft.notes.push(format!("depends_on {dependency} is left out: there is no such service")),
+                None => draft.notes.push(format!("depends_on {dependency} is skipped: service not found")),
             }
         }
         draft.arguments.group("after", "[", &after, "]");
@@ -147,7 +147,7 @@ fn resolve_dependencies(drafts: &mut [ServiceDraft], notes: &mut Vec<String>) ->
     for (source, users) in users.iter().filter(|(_, users)| users.len() > 1) {
         let users = users.join(", ");
         notes.push(format!(
-            "{source} is no longer shared: {users} each have their own; nfs(shared = True) can be shared"
+            "{source} is no longer shared: {users} each get their own; use nfs(shared = True) to share it"
         ));
     }
     jobs
@@ -179,7 +179,7 @@ fn call(draft: &mut ServiceDraft, jobs: &BTreeSet<String>) -> String {
     for (key, value) in &draft.service_only {
         match *key {
             "restart" if is_job && *value == quote("never") => arguments.push("retries = 0".to_owned()),
-            _ if is_job => draft.notes.push(format!("{key} is left out, as this is a job")),
+            _ if is_job => draft.notes.push(format!("{key} is skipped: it does not apply to jobs")),
             "replicas" | "daemon" => arguments.insert(1, format!("{key} = {value}")),
             _ => arguments.push(format!("{key} = {value}")),
         }

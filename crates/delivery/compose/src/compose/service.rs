@@ -91,7 +91,7 @@ impl ServiceReader<'_> {
         match value {
             Yaml::Text(text) => return Some(text),
             Yaml::Null => {}
-            _ => self.note(format!("{key} is left out: it has a list or a map in place of a text")),
+            _ => self.note(format!("{key} is skipped: expected a string, found a list or a map")),
         }
         None
     }
@@ -118,7 +118,7 @@ impl ServiceReader<'_> {
 
     fn limited<T>(&mut self, mut items: Vec<T>, key: &str) -> Vec<T> {
         if items.len() > MAX_ITEMS {
-            self.note(format!("{key} is cut to its first {MAX_ITEMS} items"));
+            self.note(format!("{key} is truncated to its first {MAX_ITEMS} items"));
             items.truncate(MAX_ITEMS);
         }
         items
@@ -162,7 +162,7 @@ impl ServiceReader<'_> {
             };
             match inherited.filter(|marked| !self.variables.current(marked).is_empty()) {
                 Some(marked) => found.push((name, marked)),
-                None => self.note(format!("{name} of {key} is left out: it has no value here or in .env")),
+                None => self.note(format!("{name} of {key} is skipped: it has no value here or in .env")),
             }
         }
         found
@@ -174,7 +174,7 @@ impl ServiceReader<'_> {
         let mut seen = BTreeSet::new();
         for (name, value) in pairs.iter().rev().filter(|(name, _)| seen.insert(name)) {
             if name.is_empty() || name_length(name) != name.len() {
-                self.note(format!("the variable {name} is left out: a name has only letters, digits and _"));
+                self.note(format!("variable {name} is skipped: names may contain only letters, digits and _"));
             } else {
                 entries.entry(name, self.variables.expression(value, dollar));
             }
@@ -194,11 +194,11 @@ impl ServiceReader<'_> {
         };
         let context = self.text(context, "build").unwrap_or_else(|| ".".to_owned());
         let Some(context) = project_path(&context).filter(|path| !path.contains(':')) else {
-            self.note(format!("build is left out: {context} is not in the directory of the Compose file"));
+            self.note(format!("build is skipped: {context} is outside the Compose file's directory"));
             return image.map(|image| self.variables.expression(&image, "$"));
         };
         if image.is_some() {
-            self.note(format!("the built image does not get the name {}", self.draft.image));
+            self.note(format!("the built image is not tagged {}", self.draft.image));
         }
         let mut build = SourceList(vec![quote(&context)]);
         let file = self.setting("build.dockerfile", |file| project_path(&format!("{context}/{file}")));
@@ -230,7 +230,7 @@ impl ServiceReader<'_> {
                 list => list.items().into_iter().map(|word| self.marked(word, key)).collect(),
             };
             let Some(words) = words else {
-                self.note(format!("{key} is left out: it cannot be split into words"));
+                self.note(format!("{key} is skipped: cannot split it into shell words"));
                 continue;
             };
             let words = self.words(&words);
@@ -247,7 +247,7 @@ impl ServiceReader<'_> {
             let Some(path) = self.text(path, "env_file") else { continue };
             let Some(text) = project_path(&path).and_then(|path| self.files.read(&path)) else {
                 self.note(format!(
-                    "env_file {path} is left out: it cannot be read in the directory of the Compose file"
+                    "env_file {path} is skipped: cannot read it in the Compose file's directory"
                 ));
                 continue;
             };
@@ -293,7 +293,7 @@ pub(crate) fn unsupported_note(key: &str) -> String {
         "cpus" | "deploy.resources.limits.cpus" => "; cpu is a reservation, not a limit",
         _ => "",
     };
-    format!("{key} is not carried over{consequence}")
+    format!("{key} is not converted{consequence}")
 }
 
 /// Returns a path without `.` and `..`; `None` if it leaves the project's directory. The directory itself is `.`.

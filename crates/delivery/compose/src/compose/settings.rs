@@ -21,7 +21,7 @@ impl ServiceReader<'_> {
         if !profiles.is_empty() {
             self.draft.replicas = 0;
             self.note(format!(
-                "it is off, as it is only in the profile {}; set replicas to start it",
+                "disabled, because it is only in profile {}; set replicas to start it",
                 profiles.join(", ")
             ));
         }
@@ -59,7 +59,7 @@ impl ServiceReader<'_> {
         for (name, mut value) in self.pairs("ulimits") {
             if value.get("soft").is_some() {
                 if value.get("soft") != value.get("hard") {
-                    self.note(format!("ulimits.{name} has its soft value as the hard one, too"));
+                    self.note(format!("ulimits.{name} uses its soft limit as the hard limit too"));
                 }
                 value = value.take("soft");
             }
@@ -67,7 +67,7 @@ impl ServiceReader<'_> {
             match number {
                 Some(..0) if LIMITS.contains(&name.as_str()) => limits.entry(&name, quote("unlimited")),
                 Some(number) if LIMITS.contains(&name.as_str()) => limits.entry(&name, number),
-                _ => self.note(format!("ulimits.{name} is not carried over")),
+                _ => self.note(format!("ulimits.{name} is not converted")),
             }
         }
         process.group("limits", "{", &limits.0, "}");
@@ -92,7 +92,7 @@ impl ServiceReader<'_> {
         }
         if words.is_empty() || !["CMD", "CMD-SHELL"].contains(&form.as_str()) {
             if self.keys.take("healthcheck") != Yaml::Null {
-                self.note("healthcheck is left out: it has no test with CMD or CMD-SHELL");
+                self.note("healthcheck is skipped: it has no test with CMD or CMD-SHELL");
             }
             return;
         }
@@ -128,10 +128,10 @@ impl ServiceReader<'_> {
             ("no" | "none" | "false", _) => self.draft.service_only.push(("restart", quote("never"))),
             (_, Some(attempts)) => self.draft.service_only.push(("restart", format!("restart(attempts = {attempts})"))),
             ("" | "always" | "unless-stopped" | "any" | "on-failure", None) => {}
-            (other, None) => self.note(format!("restart: {other} is not carried over")),
+            (other, None) => self.note(format!("restart: {other} is not converted")),
         }
         if policy == "on-failure" {
-            self.note("a service is restarted after a success, too; a program that ends belongs in a job()");
+            self.note("services are restarted even after a successful exit; use job() for a process that runs to completion");
         }
         let signal = |text: &str| SIGNALS.into_iter().find(|name| *name == text.trim_start_matches("SIG"));
         if let Some(name) = self.setting("stop_signal", signal) {

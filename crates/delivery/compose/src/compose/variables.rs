@@ -163,7 +163,7 @@ impl ComposeVariables {
         let mut lines = String::new();
         for ComposeVariable { name, identifier, value, is_declared, is_fixed } in &self.all {
             if *is_fixed {
-                notes.push(format!("${{{name}}} is replaced by its present value in ports, paths and other settings"));
+                notes.push(format!("${{{name}}} is replaced by its current value in ports, paths and other settings"));
             }
             if !is_declared {
                 continue;

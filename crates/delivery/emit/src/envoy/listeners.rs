@@ -100,7 +100,7 @@ impl EnvoyGateway<'_> {
         };
         let gzip = filter("gzip", "compression.gzip.compressor.v3.Gzip", json!({}));
         let compression = json!({"compressor_library": gzip, "response_direction_config": {"common_config": {"min_content_length": 1_024}}});
-        let login = json!({"users": {"inline_string": "# The routes have the users."}, "forward_username_header": "x-forwarded-user"});
+        let login = json!({"users": {"inline_string": "# Users are configured per route."}, "forward_username_header": "x-forwarded-user"});
         let mut filters = vec![
             filter("forgeries", "filters.http.header_mutation.v3.HeaderMutation", removal(SPOOFABLE_HEADERS)),
             optional("clients", "rbac.v3.RBAC", json!({})),

@@ -86,7 +86,7 @@ impl EnvoyGateway<'_> {
         let mut notes: Vec<String> =
             files.map(|file| format!("Envoy reads a certificate and its key from {file}")).collect();
         if matches!(gateway.tls, Some(GatewayTls::Acme(_) | GatewayTls::SelfSigned {})) {
-            notes.push("Envoy neither orders nor signs that certificate".into());
+            notes.push("Envoy does not request or issue that certificate".into());
         }
         for route in &gateway.routes {
             if let Some(RouteAuth::Basic { secret }) = &route.auth {
@@ -94,14 +94,14 @@ impl EnvoyGateway<'_> {
             }
         }
         if !gateway.trusted_proxies.is_empty() {
-            notes.push("trusted_proxies is left out: the client is whoever connects".into());
+            notes.push("trusted_proxies is ignored: Envoy uses the peer address as the client address".into());
         }
         for (name, port) in self.ports {
             if port.number().is_none() {
-                notes.push(format!("the port {name} is left out: Envoy needs a number, not dynamic()"));
+                notes.push(format!("port {name} is skipped: Envoy needs a fixed port, not dynamic()"));
             } else if matches!(port, Port::Udp(_)) && self.udp_backend(name).is_none() {
                 notes.push(format!(
-                    "the port {name} is left out: for UDP, Envoy has neither weights nor allow and deny"
+                    "port {name} is skipped: Envoy does not support weights, allow or deny for UDP"
                 ));
             }
         }
@@ -110,7 +110,7 @@ impl EnvoyGateway<'_> {
             && let Some(service) = gateway.services().into_iter().find(|service| spec.mesh_member(service).is_some())
         {
             notes.push(format!(
-                "a strict mesh keeps Envoy from {service}; leave it out: mesh(exclude = [\"{service}\"])"
+                "strict mTLS blocks Envoy from reaching {service}; exclude it: mesh(exclude = [\"{service}\"])"
             ));
         }
         notes.sort();

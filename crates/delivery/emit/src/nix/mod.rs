@@ -81,7 +81,7 @@ impl TargetWriter for Nix<'_> {
                 return Err(EmitError::Character {
                     place: file.path.clone(),
                     character: '\0',
-                    holder: "a file of Nix",
+                    holder: "a Nix file",
                 });
             }
         }

@@ -72,7 +72,7 @@ pub(super) fn text(fleet: &Fleet<'_>, plan: &NodeConfig, has_flows: bool) -> Res
 
 fn replicas(count: usize) -> String {
     match count {
-        0 => "no replica".into(),
+        0 => "no replicas".into(),
         1 => "1 replica".into(),
         _ => format!("{count} replicas"),
     }

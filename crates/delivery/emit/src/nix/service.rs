@@ -33,7 +33,7 @@ pub(super) fn text(cluster: &Name, service: &ServiceRevision<'_>, inputs: &Input
     }
     let _ = writeln!(out, "    revision = \"{}\";", service.revision);
     let _ = writeln!(out, "    kind = \"{}\";", unit.run.kind());
-    let _ = writeln!(out, "    cpu = {}; # thousandths of a core", unit.cpu.millis());
+    let _ = writeln!(out, "    cpu = {}; # millicores", unit.cpu.millis());
     let _ = writeln!(out, "    memory = {}; # {}", unit.memory.get(), unit.memory);
     if let Some(user) = &unit.user {
         let _ = writeln!(out, "    user = \"{user}\";");
@@ -111,7 +111,7 @@ fn sandbox_options(out: &mut String, service: &ServiceRevision<'_>) {
 /// Writes everything before the service's options: comments, the module's arguments and its imports.
 fn head(out: &mut String, service: &ServiceRevision<'_>, package: Option<&Package<'_>>) {
     let unit = service.unit;
-    let _ = writeln!(out, "#\n# What the replicas of {} have in common, wherever they run.", service.service);
+    let _ = writeln!(out, "#\n# Settings shared by all replicas of {}.", service.service);
     if let Some(health) = unit.health.as_ref().or(unit.liveness.as_ref()) {
         let kind = match health.probe {
             Probe::Http { .. } => "http",
@@ -122,7 +122,7 @@ fn head(out: &mut String, service: &ServiceRevision<'_>, package: Option<&Packag
         let interval = health.interval;
         let _ = writeln!(
             out,
-            "# Its health check ({kind}, every {interval}) is made by Icefield's agent; systemd has none."
+            "# The health check ({kind}, every {interval}) is run by the Icefield agent; systemd has no equivalent."
         );
     }
     out.push_str(match package {

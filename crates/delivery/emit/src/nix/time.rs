@@ -25,7 +25,7 @@ pub(super) fn time(cluster: &Name, time: &TimeSync) -> String {
         let program = daemon.program;
         let package = daemon.package;
         if program == "gpsd" {
-            out.push_str("\n  # By this, the agent knows that it must leave the receiver alone.\n");
+            out.push_str("\n  # The agent does not read the GPS receiver if gpsd is installed.\n");
             out.push_str("  environment.systemPackages = [ pkgs.gpsd ];\n");
         }
         let _ = write!(

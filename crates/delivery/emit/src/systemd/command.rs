@@ -116,7 +116,7 @@ fn nix(
     let installable = match package {
         Package::Built { closures } => {
             let Some(closure) = closures.get(system) else {
-                let reason = "was not built for the system of a node that it is on";
+                let reason = "was not built for the system type of one of its nodes";
                 let program = command.swap_remove(0);
                 return Err(EmitError::Program { service: service.clone(), program, reason });
             };
@@ -133,8 +133,8 @@ fn nix(
         return Err(EmitError::Program {
             service: service.clone(),
             program: program.clone(),
-            reason: "is a path within its package, which the target systemd cannot know; name a program of its bin \
-                     directory, or use the target nix",
+            reason: "is a path inside its package, which target systemd cannot resolve; name an executable in its bin directory, or use \
+             target nix",
         });
     }
     let nix = ["/usr/bin/env", "nix", "--extra-experimental-features", "nix-command flakes", "shell"];

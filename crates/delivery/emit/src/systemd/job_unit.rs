@@ -44,7 +44,7 @@ pub(super) fn restart(out: &mut String, name: &ServiceName, revision: Revision, 
 pub(super) fn timer(plan: &NodeConfig, name: &ServiceName, job: &Job) -> Option<String> {
     let times = calendar(job.schedule.as_ref()?)?;
     let mut out = format!("# Made by Icefield from the cluster \"{}\"; edits are lost.\n", plan.cluster);
-    let _ = write!(out, "\n[Unit]\nDescription=Times of the job {name}\n\n[Timer]\n");
+    let _ = write!(out, "\n[Unit]\nDescription=Timer for job {name}\n\n[Timer]\n");
     for time in times {
         let _ = writeln!(out, "OnCalendar={time}");
     }

@@ -32,7 +32,7 @@ pub(super) fn text(
 ) -> String {
     let mut out = format!("# Made by Icefield from the cluster \"{}\"; edits are lost.\n", plan.cluster);
     if let VolumeSource::Rbd { .. } = source {
-        out.push_str("# The device is there once the image is mapped: see rbdmap.service of Ceph.\n");
+        out.push_str("# The device exists once the RBD image is mapped; see Ceph's rbdmap.service.\n");
     }
     let _ = write!(out, "\n[Unit]\nDescription=A volume of replica {index} of {service}\n");
     out.push_str("Wants=network-online.target\nAfter=network-online.target\n");

@@ -42,7 +42,7 @@ pub(super) fn text(
     let _ = writeln!(out, "# Made by Icefield from the cluster \"{}\"; edits are lost.", plan.cluster);
     if let Some(health) = unit.health.as_ref().or(unit.liveness.as_ref()) {
         let interval = health.interval;
-        let _ = writeln!(out, "# Its health check (every {interval}) is made by Icefield's agent; systemd has none.");
+        let _ = writeln!(out, "# The health check (every {interval}) is run by the Icefield agent; systemd has no equivalent.");
     }
     let mounts: Vec<String> = volumes::mounted(name, index, unit).map(|(directory, _)| directory).collect();
     match service.job {

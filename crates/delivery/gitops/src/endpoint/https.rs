@@ -76,11 +76,11 @@ async fn handle(endpoint: &Endpoint, slot: &ConnectionSlot, request: Request<Inc
         return match endpoint.client.call(StepSync, [], &SyncStep::Wake { hook: Revision::of(secret) }).await {
             Ok(_) => text(StatusCode::ACCEPTED, "the branch will be fetched"),
             Err(ClientError::Rejected(body)) if body.code.status() == 404 => text(StatusCode::NOT_FOUND, &body.message),
-            Err(_) => text(StatusCode::SERVICE_UNAVAILABLE, "the cluster does not answer; try again"),
+            Err(_) => text(StatusCode::SERVICE_UNAVAILABLE, "the cluster is unreachable; try again"),
         };
     }
     let Some(request) = git_request(&head) else {
-        return text(StatusCode::NOT_FOUND, "this is for `git push` and `git fetch` of /NAMESPACE or /NAMESPACE/NAME");
+        return text(StatusCode::NOT_FOUND, "not found; this endpoint serves `git push` and `git fetch` for /NAMESPACE or /NAMESPACE/NAME");
     };
     let identified = match token(&head.headers) {
         Some(token) => endpoint.identify(GitCredential::Token(token.into())).await,
@@ -89,11 +89,11 @@ async fn handle(endpoint: &Endpoint, slot: &ConnectionSlot, request: Request<Inc
     let principal = match identified {
         Ok(Some(principal)) => principal,
         Ok(None) => {
-            let mut response = text(StatusCode::UNAUTHORIZED, "the password is your token of this cluster");
+            let mut response = text(StatusCode::UNAUTHORIZED, "authentication required: use your cluster token as the password");
             response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"icefield\""));
             return response;
         }
-        Err(_) => return text(StatusCode::SERVICE_UNAVAILABLE, "the cluster does not answer; try again"),
+        Err(_) => return text(StatusCode::SERVICE_UNAVAILABLE, "the cluster is unreachable; try again"),
     };
     // If all places are taken, the connection keeps that of a stranger, and ends soon.
     let _ = slot.authenticate(Some(principal.name().as_ref().map_or("", |name| name.as_str())));

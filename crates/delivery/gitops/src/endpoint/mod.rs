@@ -117,7 +117,7 @@ impl Endpoint {
 
     /// Starts a session with these standard input, output and error.
     fn start(&self, principal: &Principal, task: Task, [input, output, errors]: [Stdio; 3]) -> io::Result<RunningSession> {
-        let busy = || io::Error::other("this server has too many sessions, of yours or in all; try again in a moment");
+        let busy = || io::Error::other("too many sessions for this user or server; try again in a moment");
         let permit = self.sessions.take(principal.name()).ok_or_else(busy)?;
         let id = random_hex()?;
         let span = session_span(&id, principal, &task);

@@ -25,7 +25,7 @@ pub async fn serve_rounds(endpoint: Arc<Endpoint>) {
     loop {
         match endpoint.client.call(ListGitopsSources, [], &()).await {
             Ok(sources) => start_due(&endpoint, &rounds, sources).await,
-            Err(error) => tracing::debug!(%error, "the followed branches are not known"),
+            Err(error) => tracing::debug!(%error, "cannot list GitOps sources"),
         }
         if cleaned.is_none_or(|at| at.elapsed() > CLEANUP_INTERVAL) {
             let directories = endpoint.directories.clone();
@@ -60,7 +60,7 @@ async fn start_due(endpoint: &Endpoint, rounds: &ConcurrencyLimit<Option<Name>>,
                 session.wait().await;
                 drop(permit);
             })),
-            Err(error) => tracing::warn!(%error, "a followed branch is not fetched"),
+            Err(error) => tracing::warn!(%error, "cannot start GitOps sync"),
         }
     }
 }

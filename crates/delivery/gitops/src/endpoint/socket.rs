@@ -62,7 +62,7 @@ pub async fn serve_socket(endpoint: Arc<Endpoint>, listener: UnixListener) {
         let endpoint = Arc::clone(&endpoint);
         tokio::spawn(async move {
             let code = handle_request(&endpoint, &mut stream).await.unwrap_or_else(|error| {
-                tracing::warn!(%error, "a request of sshd has failed");
+                tracing::warn!(%error, "sshd request failed");
                 1
             });
             // The command may have been ended.

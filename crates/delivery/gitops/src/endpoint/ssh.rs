@@ -83,7 +83,7 @@ pub async fn serve_ssh(endpoint: Arc<Endpoint>, listener: TcpListener, key: Host
             Connection { endpoint, authenticated, slot: ConnectionPermit::Unauthenticated { _permit: slot }, activity: Arc::default() };
         tokio::spawn(async move {
             if let Err(error) = serve_connection(config, stream, connection).await {
-                tracing::debug!(%from, %error, "an SSH connection has failed");
+                tracing::debug!(%from, %error, "SSH connection failed");
             }
         });
     }
@@ -152,7 +152,7 @@ impl Connection {
         match self.endpoint.identify(GitCredential::SshKey(key.clone())).await {
             Ok(principal) => Some((key, principal?)),
             Err(error) => {
-                tracing::warn!(%error, "a key is refused, because the cluster does not say whose it is");
+                tracing::warn!(%error, "rejecting SSH key: cannot look up its owner");
                 None
             }
         }

@@ -132,7 +132,7 @@ impl Sandbox<'_> {
             remove_tree(self.work);
         }
         watched?;
-        let result = result.map_err(|_| io::Error::other("the build's result cannot be read"))?;
+        let result = result.map_err(|_| io::Error::other("cannot read the build result"))?;
         Ok((result, outer.0.wait()?.success()))
     }
 }
@@ -169,7 +169,7 @@ fn connect(process: i32, search_path: &OsString) -> Result<(KillOnDrop, io::Pipe
     let spawned = command.stdin(signals).stdout(ends).stderr(Stdio::null()).spawn();
     drop(command);
     let failed = |error| {
-        PushError::NoSandbox(format!("slirp4netns (Debian: apt install slirp4netns) gives it no network: {error}"))
+        PushError::NoSandbox(format!("cannot set up networking with slirp4netns (Debian: apt install slirp4netns): {error}"))
     };
     let child = KillOnDrop(spawned.map_err(failed)?);
     ready.read_exact(&mut [0]).map_err(failed)?;

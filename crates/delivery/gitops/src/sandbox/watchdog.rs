@@ -62,15 +62,15 @@ impl<'a> Watchdog<'a> {
             let exceeded = if self.sandbox.stop.load(Ordering::Relaxed) {
                 return Err(PushError::Cancelled);
             } else if self.is_disk_exceeded() {
-                format!("it needs more than {} of disk space (build_disk)", policy.build_disk)
+                format!("used more than {} of disk space (build_disk)", policy.build_disk)
             } else if memory > policy.build_memory.get() || self.group.is_some_and(BuildCgroup::was_oom_killed) {
-                format!("it needs more than {} of memory (build_memory)", policy.build_memory)
+                format!("used more than {} of memory (build_memory)", policy.build_memory)
             } else if has_exited {
                 return Ok(());
             } else if Millis::from(start.elapsed()) > policy.build_time {
-                format!("it takes longer than {} (build_time)", policy.build_time)
+                format!("timed out after {} (build_time)", policy.build_time)
             } else if threads > policy.build_processes.into() {
-                format!("it has more than {} processes and threads (build_processes)", policy.build_processes)
+                format!("used more than {} processes and threads (build_processes)", policy.build_processes)
             } else if let Some(resource) = self.exhausted_resource() {
                 format!("the server is running out of {resource}")
             } else {

@@ -43,7 +43,7 @@ pub(crate) fn copy_pack(input: &mut dyn BufRead, output: &mut dyn Write, max_siz
     }
     let objects = u32::from_be_bytes(reader.bytes()?);
     if objects > MAX_OBJECTS {
-        return Err(PushError::refused(format!("a push has at most {MAX_OBJECTS} objects, and this one has {objects}")));
+        return Err(PushError::refused(format!("the push has {objects} objects; the limit is {MAX_OBJECTS}")));
     }
     for _ in 0..objects {
         reader.entry()?;
@@ -77,7 +77,7 @@ impl PackReader<'_> {
             BLOB => check_size("a file", size, MAX_BLOB_SIZE)?,
             OFFSET_DELTA => number(|| Ok(self.bytes::<1>()?[0])).and_then(|_| check_size("a delta", size, MAX_DELTA_SIZE))?,
             NAMED_DELTA => self.bytes::<20>().and_then(|_| check_size("a delta", size, MAX_DELTA_SIZE))?,
-            _ => check_size("a commit or a directory", size, MAX_METADATA_SIZE)?,
+            _ => check_size("a commit or tree", size, MAX_METADATA_SIZE)?,
         }
         let start = self.inflate(size)?;
         if kind >= OFFSET_DELTA {
@@ -139,7 +139,7 @@ impl PackReader<'_> {
         self.received += bytes;
         match self.received <= self.max_size.get() {
             true => Ok(()),
-            false => Err(PushError::refused(format!("this push has more than {}, which is your quota", self.max_size))),
+            false => Err(PushError::refused(format!("the push exceeds your quota of {}", self.max_size))),
         }
     }
 }
@@ -161,7 +161,7 @@ fn check_size(what: &str, size: u64, limit: u64) -> Result<(), PushError> {
     match size <= limit {
         true => Ok(()),
         false => Err(PushError::refused(format!(
-            "{what} has {} MiB, and may have at most {} MiB",
+            "{what} is {} MiB; the limit is {} MiB",
             size.div_ceil(1 << 20),
             limit >> 20
         ))),
@@ -170,14 +170,14 @@ fn check_size(what: &str, size: u64, limit: u64) -> Result<(), PushError> {
 
 fn expansion_error(what: &str, expanded: u64, received: u64) -> PushError {
     PushError::refused(format!(
-        "its {what} explode: {} KiB become more than {} MiB",
+        "possible pack bomb: its {what} expand from {} KiB to more than {} MiB",
         received.div_ceil(1 << 10),
         expanded >> 20
     ))
 }
 
 fn corrupt() -> PushError {
-    PushError::refused("the pack is damaged, or has broken off")
+    PushError::refused("the pack is corrupt or truncated")
 }
 
 #[cfg(test)]

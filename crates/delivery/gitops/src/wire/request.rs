@@ -43,7 +43,7 @@ impl RefUpdate {
     /// Returns the branch, or refuses another kind of reference.
     pub(crate) fn branch(&self) -> Result<BranchName, PushError> {
         let name =
-            self.name.strip_prefix("refs/heads/").ok_or_else(|| PushError::refused("only branches are kept here"))?;
+            self.name.strip_prefix("refs/heads/").ok_or_else(|| PushError::refused("only branches can be pushed"))?;
         name.parse().map_err(|error| PushError::refused(format!("{error}")))
     }
 }
@@ -71,8 +71,8 @@ pub(crate) struct UpdateRequest {
 impl UpdateRequest {
     /// Reads a request. It has no updates if the client has nothing to push.
     pub(crate) fn read(input: &mut dyn Read) -> Result<Self, PushError> {
-        let unreadable = || PushError::refused("this is not a push of a repository with SHA-1 hashes");
-        let too_many = |what| PushError::refused(format!("a push has at most {MAX_ITEMS} {what}"));
+        let unreadable = || PushError::refused("invalid push request; only SHA-1 repositories are supported");
+        let too_many = |what| PushError::refused(format!("a push is limited to {MAX_ITEMS} {what}"));
         let commit = |id: &str| if id == ZERO_ID { Ok(None) } else { id.parse().map(Some).map_err(|_| unreadable()) };
         let mut request = Self::default();
         let mut shallow = 0;

@@ -36,12 +36,12 @@ impl ClockCheck {
     /// # Errors
     /// No server tells the time, or the clock cannot be set.
     pub async fn correct(&self) -> io::Result<()> {
-        let time = self.server_time().await.ok_or_else(|| io::Error::other("no server tells the time"))?;
+        let time = self.server_time().await.ok_or_else(|| io::Error::other("cannot get the time from any server"))?;
         let error = Duration::from_millis(time.millis().abs_diff(now().millis()));
         if error > MAX_CLOCK_SKEW {
             let tv_sec = i64::try_from(time.millis() / 1_000).map_err(io::Error::other)?;
             clock_settime(ClockId::Realtime, Timespec { tv_sec, tv_nsec: 0 }).context("set the clock")?;
-            tracing::warn!("the clock was wrong by {} hours; it has the servers' time now", error.as_secs() / 3_600);
+            tracing::warn!("the clock was wrong by {} hours; set it to the servers' time", error.as_secs() / 3_600);
         }
         Ok(())
     }

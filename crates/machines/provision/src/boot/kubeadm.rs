@@ -52,7 +52,7 @@ impl KubeadmRun<'_> {
         write_private(&file, text.join("\n---\n").as_bytes())?;
         let outcome = run(Command::new("kubeadm").args(command).arg("--config").arg(&file));
         fs::remove_file(&file)?;
-        outcome.map_err(|error| io::Error::other(format!("kubeadm {} has failed: {}", command[0], reason(&error))))?;
+        outcome.map_err(|error| io::Error::other(format!("kubeadm {} failed: {}", command[0], reason(&error))))?;
         write_private(&done, b"").map(|()| true)
     }
 

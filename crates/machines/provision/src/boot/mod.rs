@@ -77,7 +77,7 @@ impl JoinedCluster {
 pub enum BootError {
     /// No source has a seed.
     #[error(
-        "this machine has no seed; `icefield machine seed` writes one, and docs/machines.md says how to hand it over"
+        "this machine has no seed; create one with `icefield machine seed`, and see docs/machines.md for how to provide it"
     )]
     NoSeed,
     /// The machine has no address yet.
@@ -160,7 +160,7 @@ impl Boot {
             Err(error) => return Err(error),
         };
         let identity = IdentityDirectory::new(&self.data).load()?.and_then(|content| content.credential);
-        let chain = identity.ok_or_else(|| io::Error::other("the node's identity is gone"))?.chain().clone();
+        let chain = identity.ok_or_else(|| io::Error::other("node identity not found"))?.chain().clone();
         let node = chain.identity().name().clone();
         if is_new || before.seed != record.seed {
             sources.spend(&seed).await?;
@@ -195,7 +195,7 @@ impl Boot {
             (Ok(()), _) => self.finish_replacing().map(|()| true).map_err(Into::into),
             (Err(error), BootStep::Rejoin | BootStep::ReplaceIfAdmitted) if error.is_refusal() => {
                 tracing::info!(
-                    "the seed's token does not let this machine join again, so it stays the node that it was"
+                    "cannot rejoin with the seed's token; keeping the existing node identity"
                 );
                 Ok(false)
             }
@@ -215,7 +215,7 @@ impl Boot {
         let hardware = facts::hardware(&self.dmi).unwrap_or_default();
         if !fs::read_to_string(&mark).is_ok_and(|known| known == hardware) {
             IdentityDirectory::new(directory).forget_request()?;
-            write_private(&mark, hardware.as_bytes()).context("begin to join")?;
+            write_private(&mark, hardware.as_bytes()).context("record the join attempt")?;
         }
         let facts = Some(facts::measure(directory, seed)?);
         let applicant = JoiningMachine { identity: seed.node.clone().map(Identity::Node), facts };
@@ -232,7 +232,7 @@ impl Boot {
         if self.data.exists() {
             let old = self.beside(&format!("before-{}", now().millis() / 1_000));
             fs::rename(&self.data, &old).context(format_args!("move {} aside", self.data.display()))?;
-            tracing::warn!("this machine is another node now; the directory of the earlier one is {}", old.display());
+            tracing::warn!("this machine joined as a different node; the previous data directory was moved to {}", old.display());
         }
         fs::rename(&new, &self.data).context(format_args!("create {}", self.data.display()))
     }

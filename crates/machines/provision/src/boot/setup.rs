@@ -27,13 +27,13 @@ pub(super) fn before_joining(seed: &Seed) -> io::Result<()> {
     }
     if !fs::read_to_string(KEYS_MARKER_FILE).is_ok_and(|known| known == seed.instance_id()) {
         seed.host_key.as_ref().map_or(Ok(()), write_host_key).context("write the host key")?;
-        authorize(&seed.authorized_keys).context("let the seed's SSH keys log in")?;
-        put(KEYS_MARKER_FILE, &seed.instance_id()).context("note that the keys are written")?;
+        authorize(&seed.authorized_keys).context("authorize the seed's SSH keys")?;
+        put(KEYS_MARKER_FILE, &seed.instance_id()).context("record that the SSH keys are installed")?;
     }
     if seed.console_shell {
-        open_console().context("open the console")?;
+        open_console().context("enable the console shell")?;
     }
-    seed.network.as_ref().map_or(Ok(()), configure).context("give the machine its address")
+    seed.network.as_ref().map_or(Ok(()), configure).context("configure the static address")
 }
 
 pub(super) fn set_host_name(node: &Name) -> io::Result<()> {

@@ -61,10 +61,10 @@ impl SeedSources {
     /// Keeps a copy of the seed that the machine has joined with, and then tells its server that it need not hand it out any more.
     /// That server may be gone, so a failure to reach it is only logged.
     pub(super) async fn spend(&self, seed: &Seed) -> io::Result<()> {
-        write_private(&self.copy, seed.to_json().as_bytes()).context("keep the seed")?;
+        write_private(&self.copy, seed.to_json().as_bytes()).context("save the seed")?;
         let Some((url, _)) = &self.url else { return Ok(()) };
         if let Err(error) = Http::new(HttpOptions::default(), None).client().delete(url).timeout(TIMEOUT).send().await {
-            tracing::warn!("the seed's server was not told that this machine has joined: {}", error.without_url());
+            tracing::warn!("cannot notify the seed server that this machine has joined: {}", error.without_url());
         }
         Ok(())
     }

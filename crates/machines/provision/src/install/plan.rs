@@ -179,13 +179,13 @@ impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::RetireServer => write!(f, "stop the old server, and rename {SERVER_DATA}"),
-            Self::CopyProgram => write!(f, "copy the program to {PROGRAM}"),
+            Self::CopyProgram => write!(f, "copy the binary to {PROGRAM}"),
             Self::CreateUser => write!(f, "create the user {SERVER_USER}"),
             Self::WriteUnit(unit) => write!(f, "write {}", unit.path()),
-            Self::StartServer => write!(f, "start {}, now and at every boot", Unit::SERVER),
-            Self::StartGit => write!(f, "start {}, now and at every boot", Unit::GIT),
+            Self::StartServer => write!(f, "enable and start {}", Unit::SERVER),
+            Self::StartGit => write!(f, "enable and start {}", Unit::GIT),
             Self::StartAgent => {
-                write!(f, "start {}, now and at every boot; it adds itself to /etc/resolv.conf", Unit::AGENT)
+                write!(f, "enable and start {}; it adds itself to /etc/resolv.conf", Unit::AGENT)
             }
         }
     }

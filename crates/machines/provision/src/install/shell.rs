@@ -24,7 +24,7 @@ pub struct SshTarget {
 
 /// The error for a text that does not name a machine.
 #[derive(Debug, thiserror::Error)]
-#[error("write it like ssh://root@10.0.0.1, or ssh://anna@host:2222")]
+#[error("expected a URL like ssh://root@10.0.0.1 or ssh://anna@host:2222")]
 pub struct InvalidSshUrl;
 
 impl FromStr for SshTarget {

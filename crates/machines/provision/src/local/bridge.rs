@@ -34,7 +34,7 @@ impl Bridge {
                 return bridge.bring_up().map(|()| bridge);
             }
         }
-        Err(io::Error::other("all networks of 10.77.0.0/16 are in use on this computer"))
+        Err(io::Error::other("all subnets of 10.77.0.0/16 are in use on this host"))
     }
 
     /// Creates the bridge again if it is gone, as after a reboot.

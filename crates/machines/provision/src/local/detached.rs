@@ -69,11 +69,11 @@ impl Detached {
     /// It may not be killed, or does not end.
     pub fn kill(&self) -> io::Result<()> {
         let Some(pid) = self.pid().and_then(Pid::from_raw) else { return Ok(()) };
-        kill_process(pid, Signal::KILL).context(format_args!("end process {}", pid.as_raw_nonzero()))?;
+        kill_process(pid, Signal::KILL).context(format_args!("kill process {}", pid.as_raw_nonzero()))?;
         let began = Instant::now();
         while self.pid().is_some() {
             if began.elapsed() > Duration::from_secs(30) {
-                return Err(io::Error::other(format!("process {} does not end", pid.as_raw_nonzero())));
+                return Err(io::Error::other(format!("timed out waiting for process {} to exit", pid.as_raw_nonzero())));
             }
             std::thread::sleep(Duration::from_millis(20));
         }

@@ -88,7 +88,7 @@ impl LocalMachine {
         let mut command = Command::new("qemu-img");
         command.args(["resize", "-q", DISK, &settings.disk.get().next_multiple_of(1 << 20).to_string()]);
         let too_small = |_| {
-            io::Error::other(format!("a disk of {} cannot be made; it must be larger than the image", settings.disk))
+            io::Error::other(format!("cannot create a disk of {}; it must be larger than the image", settings.disk))
         };
         run(command.current_dir(&directory)).map_err(too_small)?;
         icefield_fs::write_private(&directory.join(SETTINGS), &serde_json::to_vec_pretty(&settings)?)?;

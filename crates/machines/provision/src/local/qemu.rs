@@ -29,7 +29,7 @@ pub fn has_kvm() -> bool {
 pub(super) fn command(machine: &LocalMachine, port: &str, seeds: &SeedDirectory, url: &str) -> io::Result<Command> {
     let name = &machine.name;
     let settings = &machine.settings;
-    let seed = seeds.read(name.as_str())?.ok_or_else(|| io::Error::other(format!("the seed of {name} is gone")))?;
+    let seed = seeds.read(name.as_str())?.ok_or_else(|| io::Error::other(format!("seed for {name} not found")))?;
     let mut command = Command::new(PROGRAM);
     command.args(["-name", name.as_str(), "-nodefaults", "-no-user-config", "-display", "none"]);
     command.args(if !settings.emulated {

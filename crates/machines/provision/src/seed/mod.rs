@@ -73,7 +73,7 @@ pub struct Seed {
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidSeed {
     /// It is not the JSON of a seed.
-    #[error("it is not the JSON of a seed (line {line}, column {column})")]
+    #[error("invalid seed JSON (line {line}, column {column})")]
     Syntax {
         /// The line of the first error.
         line: usize,
@@ -84,7 +84,7 @@ pub enum InvalidSeed {
     #[error(transparent)]
     Token(#[from] InvalidToken),
     /// A field has a value that cannot be used.
-    #[error("its field `{0}` is not valid")]
+    #[error("invalid seed field `{0}`")]
     Field(&'static str),
 }
 
@@ -185,7 +185,7 @@ impl fmt::Debug for Seed {
 
 pub(crate) fn random<const N: usize>() -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
-    SystemRandom::new().fill(&mut bytes).map_err(|_| io::Error::other("the system has no random numbers"))?;
+    SystemRandom::new().fill(&mut bytes).map_err(|_| io::Error::other("the system random number generator failed"))?;
     Ok(bytes)
 }
 

@@ -28,7 +28,7 @@ pub struct Interface(String);
 
 /// The error for a text that cannot name an interface.
 #[derive(Debug, thiserror::Error)]
-#[error("the name of an interface has 1 to 15 letters, digits, '.', '_' and '-'")]
+#[error("an interface name must be 1 to 15 letters, digits, '.', '_' or '-'")]
 pub struct InvalidInterface;
 
 impl FromStr for Interface {

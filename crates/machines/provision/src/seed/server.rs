@@ -94,7 +94,7 @@ impl SeedServer {
         let (id, file) = path.trim_start_matches('/').split_once('/').ok_or(StatusCode::NOT_FOUND)?;
         let (name, seed) = self.find(id).ok_or(StatusCode::NOT_FOUND)?;
         if matches!(file, "user-data" | SeedDirectory::JSON) {
-            tracing::info!("{file} of {name} is asked for");
+            tracing::info!("{file} of {name} requested");
         }
         match (method, file) {
             (&Method::GET, SeedDirectory::JSON) => Ok(seed.to_json()),
@@ -102,10 +102,10 @@ impl SeedServer {
             (&Method::DELETE, "") if seed.node.is_none() => Ok(String::new()),
             (&Method::DELETE, "") => {
                 self.directory.spend(&name).map_err(|error| {
-                    tracing::error!(%error, "the seed of {name} cannot be marked as spent");
+                    tracing::error!(%error, "cannot mark the seed of {name} as used");
                     StatusCode::INTERNAL_SERVER_ERROR
                 })?;
-                tracing::info!("{name} has joined; its seed is no longer handed out");
+                tracing::info!("{name} has joined; its seed is no longer served");
                 Ok(String::new())
             }
             _ => Err(StatusCode::METHOD_NOT_ALLOWED),

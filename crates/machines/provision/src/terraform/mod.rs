@@ -31,10 +31,10 @@ const LOCK_FILE: &str = ".terraform.lock.hcl";
 #[derive(Debug, thiserror::Error)]
 pub enum TerraformError {
     /// Another command works in the same directory.
-    #[error("another command, or the Terraform that it has started, works in {}", .0.display())]
+    #[error("{} is locked by another command or its Terraform process", .0.display())]
     Busy(PathBuf),
     /// The backend has locked the state for somebody else.
-    #[error("somebody else holds the state {state}")]
+    #[error("Terraform state {state} is locked")]
     Locked {
         /// The state.
         state: String,
@@ -159,7 +159,7 @@ impl Terraform {
         let path = self.run(state, arguments, &mut |_| {})?;
         let stdout = fs::read(&path)?;
         fs::remove_file(path)?;
-        Ok(serde_json::from_slice(&stdout).context("read Terraform's answer")?)
+        Ok(serde_json::from_slice(&stdout).context("parse Terraform's output")?)
     }
 
     /// Runs a subcommand to its end, and returns the file with its output.
@@ -214,6 +214,6 @@ impl Terraform {
                 .for_each(|line| drop(messages.read(&line)));
         }
         let rest = Some(tail(&File::open(errors)?, 4 << 10)?).filter(|text| !text.is_empty());
-        Err(messages.into_error(subcommand, state, rest.unwrap_or_else(|| format!("it has ended with {status}"))))
+        Err(messages.into_error(subcommand, state, rest.unwrap_or_else(|| format!("Terraform failed with {status}"))))
     }
 }

@@ -68,7 +68,7 @@ impl Problem {
             SumBound(replicas.into())
                 .times(replicas)
                 .times(links)
-                .check("the number of pairs to keep near or apart")?;
+                .check("the number of affinity and anti-affinity pairs")?;
         }
         cost.check("the cost")?;
         self.check_fill(&uses)

@@ -24,8 +24,8 @@ impl EvictionReason {
     pub(crate) fn describe(&self, world: &World) -> String {
         match self {
             Self::ViolatesRule(reason) => reason.clone(),
-            Self::Preempted(by) => format!("gives way to {}, which has a higher priority", world.service(*by).name),
-            Self::Repacked => "makes room for other replicas".into(),
+            Self::Preempted(by) => format!("preempted by {}, which has a higher priority", world.service(*by).name),
+            Self::Repacked => "moved to free capacity for other replicas".into(),
             Self::Rebalanced => "its new node has a better score".into(),
         }
     }

@@ -105,7 +105,7 @@ pub(super) fn explain(state: &State, group: &Group, admitting: Vec<NodeId>, reas
         if missing > 1 {
             for reason in reasons.iter_mut() {
                 reason.fix =
-                    format!("{}; that is for one of the {missing} replicas that need room at once", reason.fix);
+                    format!("{}; that is for one of the {missing} replicas that must be placed together", reason.fix);
             }
         }
         return;
@@ -114,9 +114,9 @@ pub(super) fn explain(state: &State, group: &Group, admitting: Vec<NodeId>, reas
     let examples = admitting.iter().take(EXAMPLES).map(|node| state.world.name(*node).clone()).collect();
     let within: String = shared_labels(state, group).map(|label| format!(" in one {label}")).collect();
     let fix = match (group.quota_left(state), domain_capacities(state, group, admitting).first()) {
-        (left, _) if left < missing => format!("raise the namespace's quota, which has room for {left} of them"),
+        (left, _) if left < missing => format!("raise the namespace's quota, which allows {left} of them"),
         (_, Some((room, _))) if *room < missing => {
-            format!("make room for {missing}{within}, where there is room for {room}, or drop gang")
+            format!("add capacity for {missing}{within}, where only {room} can fit, or drop gang")
         }
         _ => format!("let the other rules admit all {missing} at once{within}, or drop gang"),
     };

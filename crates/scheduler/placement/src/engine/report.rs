@@ -159,7 +159,7 @@ fn replacement(before: &Assignment, after: &Assignment, host: Option<&Host>) -> 
     let changed = after.ports.iter().find_map(|(name, port)| match before.ports.get(name) {
         Some(old) if old == port => None,
         Some(old) if host.is_some_and(|host| host.foreign_ports.contains(old)) => {
-            Some(format!("port {name} {old} → {port}, because a program that is not Icefield's uses {old}"))
+            Some(format!("port {name} {old} → {port}, because an unmanaged process uses {old}"))
         }
         Some(old) => Some(format!("port {name} {old} → {port}")),
         None => Some(format!("port {name} was added")),

@@ -48,7 +48,7 @@ impl HardRule for Capacity {
     }
 
     fn eviction_reason(&self, state: &State, node: NodeId) -> String {
-        format!("{} has too little {}", state.world.name(node), self.name(&state.world))
+        format!("{} has insufficient {}", state.world.name(node), self.name(&state.world))
     }
 
     fn distance(&self, state: &State, node: NodeId) -> u64 {

@@ -16,7 +16,7 @@ impl Pin {
 
 impl HardRule for Pin {
     fn name(&self, _world: &World) -> String {
-        format!("tied to {}", self.name)
+        format!("pinned to {}", self.name)
     }
 
     fn admits(&self, _state: &State, node: NodeId) -> bool {

@@ -52,7 +52,7 @@ impl HardRule for Quota {
     }
 
     fn eviction_reason(&self, state: &State, _node: NodeId) -> String {
-        format!("the {} is used up", self.name(&state.world))
+        format!("the {} is exhausted", self.name(&state.world))
     }
 
     fn remedy(&self, excluded: &ExcludedNode<'_>) -> Remedy {

@@ -63,7 +63,7 @@ impl Require {
         if self.as_clock(self.condition.at_most).is_some() {
             return match self.as_clock(number) {
                 Some(grade) => format!("allow a clock error of {grade}"),
-                None => "give a node a source of time that works (`icefield node list --clocks`)".to_owned(),
+                None => "give a node a working time source (`icefield node list --clocks`)".to_owned(),
             };
         }
         let limited = own.is_some_and(|own| self.raise_for(excluded, own).is_some());

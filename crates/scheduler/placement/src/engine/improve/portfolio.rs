@@ -47,7 +47,7 @@ impl<'a> Portfolio<'a> {
                 Err(_) => Entry::default(),
             }
         };
-        #[expect(clippy::disallowed_methods, reason = "the threads only compute, and have ended when this returns")]
+        #[expect(clippy::disallowed_methods, reason = "the threads only compute, and are joined before this returns")]
         std::thread::scope(|scope| {
             let others: Vec<_> = (1..solvers.len()).map(|at| scope.spawn(move || enter(at, &mut |_| ()))).collect();
             let mut entries = vec![enter(0, progress)];
