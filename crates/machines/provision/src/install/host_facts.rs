@@ -50,8 +50,8 @@ impl Program {
         let script = format!(
             r#"mkdir -p "$(dirname {PROGRAM})"; rm -f {PROGRAM}.new; cat > {PROGRAM}.new; chmod 755 {PROGRAM}.new; sync {PROGRAM}.new
             fail() {{ rm -f {PROGRAM}.new; echo "$1" >&2; exit 1; }}
-            echo '{}  {PROGRAM}.new' | sha256sum -c --status || fail 'the program has arrived damaged'
-            timeout 60 {PROGRAM}.new --version | grep -q '^icefield ' || fail 'the program does not run there; ./dist builds a static one'"#,
+            echo '{}  {PROGRAM}.new' | sha256sum -c --status || fail 'checksum mismatch after copying the binary'
+            timeout 60 {PROGRAM}.new --version | grep -q '^icefield ' || fail 'the binary does not run there; ./dist builds a static one'"#,
             self.sha256
         );
         shell.send(&script, &self.path).map(drop)

@@ -164,7 +164,7 @@ impl Installation {
           [ -z "${{found:-}}" ] || exit 0
         done
         [ -e {proof} ] || {disable}
-        echo "{unit} has not come up:" >&2
+        echo "{unit} failed to start:" >&2
         journalctl -q -o cat -n 8 --since "@$since" _SYSTEMD_UNIT={unit}.service >&2
         exit 1"#
         )

@@ -68,7 +68,7 @@ impl Replacement {
     pub fn confirm(&self) -> io::Result<()> {
         let script = format!(
             "systemctl stop {TIMER}.timer 2>/dev/null || true
-            if [ {PROGRAM} -ef {PROGRAM}.previous ]; then echo 'it has gone back by itself' >&2; exit 1; fi"
+            if [ {PROGRAM} -ef {PROGRAM}.previous ]; then echo 'the upgrade was already rolled back automatically' >&2; exit 1; fi"
         );
         self.shell.run(&script).map(drop)
     }

@@ -42,7 +42,7 @@ SystemCallFilter=@system-service
 
 /// An agent cannot be confined like a server: its replicas would inherit that.
 const AGENT_SETTINGS: &str = "\
-# The users of services pass through it to their own directories.
+# Service users must traverse it to reach their own directories.
 StateDirectory=icefield
 StateDirectoryMode=0711
 # Its memory holds keys and secrets. Services can raise the limit for themselves.
@@ -54,7 +54,7 @@ Delegate=yes
 
 /// A git endpoint makes namespaces, which a server may not. As root, it can give builds users that own nothing.
 const GIT_SETTINGS: &str = "\
-# The kernel ends a build when memory runs out, which must not end the endpoint.
+# An OOM-killed build must not stop the endpoint.
 OOMPolicy=continue
 # Its memory holds keys and secrets.
 LimitCORE=0
